@@ -35,6 +35,8 @@ const RESERVE_BYTES_MAX: usize = 256 << 10;
 /// Size of one read, unless a frame needs more. A large packet has several small requests, and each
 /// read takes the lock of the connection.
 const READ_BYTES: usize = 8 << 10;
+/// Space for the head of a response. An acknowledgement fits into it.
+const HEAD_BYTES: usize = 64;
 
 /// A stopping node no longer waits for a client that sends nothing for this long.
 const SILENCE: Duration = Duration::from_millis(300);
@@ -174,7 +176,9 @@ impl Answers {
         // The task of the connection does not run before all responses are written, unless the client
         // reads too slowly.
         for mut response in responses {
-            let written = timeout_at(response.deadline, self.write(&mut send, &mut response.chunks)).await;
+            // Usually the stream takes the whole response at once. Then no timer is needed.
+            let Some(rest) = write_now(&mut send, &mut response.chunks).await else { continue };
+            let written = timeout_at(response.deadline, self.write(&mut send, rest)).await;
             if !matches!(written, Ok(Ok(()))) {
                 let (stall, longest) = (self.stall, self.longest);
                 let reason = format!(
@@ -211,9 +215,19 @@ impl Answers {
     }
 }
 
+/// Writes as much as the stream takes without waiting. Returns the rest, if there is one.
+async fn write_now<'a>(send: &mut SendStream, chunks: &'a mut [Bytes]) -> Option<&'a mut [Bytes]> {
+    let written = tokio::select! {
+        biased;
+        written = send.write_chunks(chunks) => written.map_or(0, |written| written.chunks),
+        () = std::future::ready(()) => 0,
+    };
+    chunks.get_mut(written..).filter(|rest| !rest.is_empty())
+}
+
 /// The bytes of a response. `None` if not even the error instead of it can be encoded.
 fn encoded(correlation: u64, reply: Reply) -> Option<Vec<Bytes>> {
-    let mut head = BytesMut::new();
+    let mut head = BytesMut::with_capacity(HEAD_BYTES);
     let payload_bytes = reply.payload.iter().map(Bytes::len).sum();
     let mut chunks = match encode_answer(correlation, &reply.answer, payload_bytes, &mut head) {
         Ok(()) => reply.payload,
@@ -236,7 +250,7 @@ struct UnderWay {
 
 impl UnderWay {
     fn new(peer: &Arc<Peer>, slot: OwnedSemaphorePermit, share: Option<OwnedSemaphorePermit>) -> Self {
-        peer.shared.under_way.send_modify(|requests| *requests += 1);
+        peer.count_under_way(|requests| requests + 1);
         Self { peer: Arc::clone(peer), _slot: slot, _share: share }
     }
 
@@ -248,7 +262,17 @@ impl UnderWay {
 
 impl Drop for UnderWay {
     fn drop(&mut self) {
-        self.peer.shared.under_way.send_modify(|requests| *requests = requests.saturating_sub(1));
+        self.peer.count_under_way(|requests| requests.saturating_sub(1));
+    }
+}
+
+impl Peer {
+    /// Changes the number of unanswered requests. A stop waits for 0, so no other value wakes it.
+    fn count_under_way(&self, change: impl FnOnce(usize) -> usize) {
+        self.shared.under_way.send_if_modified(|requests| {
+            *requests = change(*requests);
+            *requests == 0
+        });
     }
 }
 
@@ -353,15 +377,15 @@ async fn take(
     let answer = requests::begin(peer, request, payload);
     let answers = Arc::clone(answers);
     tokio::spawn(async move {
-        let connection = under_way.peer.connection.clone();
         tokio::select! {
+            biased;
             (reply, budget) = answer => {
                 if reply.answer.is_err() {
                     under_way.peer.shared.broker.counts().request_errors.add(1);
                 }
                 answers.put(under_way, correlation, reply, budget).await;
             }
-            _ = connection.closed() => {}
+            _ = answers.connection.closed() => {}
         }
     });
     Ok(true)

@@ -104,6 +104,8 @@ impl BatchBuilder {
             return Ok(Pushed::Full);
         }
         if self.is_empty() {
+            // Many batches have one record. It then needs one allocation instead of three.
+            self.bytes.reserve(HEADER_BYTES + whole);
             self.bytes.put_bytes(0, HEADER_BYTES);
         }
         varint::put(length(fields), &mut self.bytes);

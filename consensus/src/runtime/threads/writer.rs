@@ -13,12 +13,15 @@
 //! channels. The core sends all inputs of a pass, and one wake-up after the messages to followers
 //! have left. So one sync covers the pass.
 //!
+//! Wake-ups use the channel of the standard library, whose receiver sleeps at once. That of `crossbeam`
+//! first yields its processor, and on a busy machine it then misses the wake-up by up to 2 ms.
+//!
 //! Not here: what has to be persisted (`crate::core`).
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, bounded, unbounded};
+use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, unbounded};
 use tokio::sync::oneshot;
 
 use super::raft_thread::Inbox;
@@ -34,14 +37,15 @@ use crate::votes::{Vote, Votes};
 #[derive(Clone, Debug)]
 pub(in crate::runtime) struct ToWriter {
     inputs: Sender<WriterInput>,
-    wakes: Sender<()>,
+    wakes: mpsc::SyncSender<()>,
 }
 
 impl ToWriter {
     /// The two ends of the log writer's queue.
     pub(in crate::runtime) fn new() -> (Self, WriterInputs) {
         let (inputs, inputs_received) = unbounded();
-        let (wakes, wakes_received) = bounded(1);
+        let (wakes, wakes_received) = mpsc::sync_channel(1);
+        let wakes_received = Arc::new(Mutex::new(wakes_received));
         (Self { inputs, wakes }, WriterInputs { inputs: inputs_received, wakes: wakes_received })
     }
 
@@ -63,23 +67,27 @@ impl ToWriter {
 #[derive(Clone, Debug)]
 pub(in crate::runtime) struct WriterInputs {
     inputs: Receiver<WriterInput>,
-    wakes: Receiver<()>,
+    wakes: Arc<Mutex<mpsc::Receiver<()>>>,
 }
 
 impl WriterInputs {
+    fn wakes(&self) -> MutexGuard<'_, mpsc::Receiver<()>> {
+        self.wakes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
     /// Takes all inputs. Returns `None` if there are none and all senders are gone.
     fn take_all(&self) -> Option<Batch> {
         // Checked first, because the last sender may add inputs before it is gone.
-        let open = self.wakes.try_recv() != Err(TryRecvError::Disconnected);
+        let open = self.wakes().try_recv() != Err(mpsc::TryRecvError::Disconnected);
         let mut batch = Batch::default();
         self.inputs.try_iter().for_each(|input| batch.add(input));
         (open || !batch.is_empty()).then_some(batch)
     }
 
-    /// Whether a wake-up waits for the log writer.
+    /// Takes the wake-up that waits for the log writer, if there is one.
     #[cfg(test)]
     pub(super) fn is_woken(&self) -> bool {
-        !self.wakes.is_empty()
+        self.wakes().try_recv().is_ok()
     }
 }
 
@@ -173,9 +181,9 @@ impl NodeThread for Writer {
             return self.ending.recv_timeout(limit) == Err(RecvTimeoutError::Disconnected);
         }
         if limit.is_zero() {
-            return self.inputs.wakes.try_recv() != Err(TryRecvError::Empty);
+            return self.inputs.wakes().try_recv() != Err(mpsc::TryRecvError::Empty);
         }
-        self.inputs.wakes.recv_timeout(limit) != Err(RecvTimeoutError::Timeout)
+        self.inputs.wakes().recv_timeout(limit) != Err(mpsc::RecvTimeoutError::Timeout)
     }
 }
 
@@ -207,6 +215,7 @@ mod tests {
     use std::io;
     use std::path::Path;
 
+    use crossbeam_channel::bounded;
     use raft::eraftpb::Entry;
     use tidelog_engine::storage::sim_disk::SimDisk;
     use tidelog_wire::ids::{GroupId, RaftIndex};
