@@ -90,7 +90,34 @@ impl Archive {
     /// [`ArchiveError::Object`]. [`ArchiveError::Manifest`]: there are several histories, and a manifest
     /// that is needed to choose one is damaged.
     pub async fn segments(&self, log: LogId) -> Result<Vec<ArchivedSegment>, ArchiveError> {
-        let mut histories = histories(self.all_segments(log).await?);
+        self.newest_of(histories(self.all_segments(log).await?)).await
+    }
+
+    /// As [`Archive::segments`], but prefers the histories whose first segment `is_early`. So a restore up to
+    /// an offset or a time finds the records before a gap.
+    ///
+    /// # Errors
+    /// As [`Archive::segments`].
+    pub async fn segments_since(
+        &self,
+        log: LogId,
+        is_early: impl Fn(&Manifest) -> bool + Send,
+    ) -> Result<Vec<ArchivedSegment>, ArchiveError> {
+        let (all, mut early) = (histories(self.all_segments(log).await?), Vec::new());
+        for history in &all {
+            let Some(first) = history.first() else { continue };
+            if is_early(&self.manifest(first).await?) {
+                early.push(history.clone());
+            }
+        }
+        self.newest_of(if early.is_empty() { all } else { early }).await
+    }
+
+    /// The history whose last record was appended latest.
+    async fn newest_of(
+        &self,
+        mut histories: Vec<Vec<ArchivedSegment>>,
+    ) -> Result<Vec<ArchivedSegment>, ArchiveError> {
         if histories.len() < 2 {
             return Ok(histories.pop().unwrap_or_default());
         }
@@ -112,6 +139,15 @@ impl Archive {
     /// [`ArchiveError::Object`].
     pub async fn all_segments(&self, log: LogId) -> Result<Vec<ArchivedSegment>, ArchiveError> {
         self.listed(&self.names.log(log)).await
+    }
+
+    /// Bytes of all archived segments of a log.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Object`].
+    pub async fn bytes(&self, log: LogId) -> Result<u64, ArchiveError> {
+        let pieces = self.objects.list(&self.names.log_pieces(log)).await?;
+        Ok(pieces.iter().map(|piece| piece.len).fold(0, u64::saturating_add))
     }
 
     async fn listed(&self, folder: &str) -> Result<Vec<ArchivedSegment>, ArchiveError> {

@@ -1,6 +1,6 @@
 //! Copies a sealed segment into the archive.
 //!
-//! 1. If the manifest exists, the segment is already archived.
+//! 1. If the manifest is valid, and its pieces exist with their lengths, the segment is already archived.
 //! 2. Read the file piece by piece. Verify its frames, so that damage on this node's disk does not reach
 //!    the archive. Store each piece and read it back. A piece that an earlier upload stored is only read.
 //! 3. Store the manifest and read it back.
@@ -60,9 +60,10 @@ impl Archive {
     {
         let archived = ArchivedSegment::from(segment);
         match self.manifest(&archived).await {
-            Ok(_) => return Ok(archived),
-            // A damaged manifest is replaced.
-            Err(ArchiveError::Object(ObjectError::Missing { .. } | ObjectError::TooLong { .. }))
+            Ok(manifest) if self.has_pieces(&manifest).await? => return Ok(archived),
+            // A damaged manifest is replaced, and so is a missing or truncated piece.
+            Ok(_)
+            | Err(ArchiveError::Object(ObjectError::Missing { .. } | ObjectError::TooLong { .. }))
             | Err(ArchiveError::Manifest { .. }) => {}
             Err(error) => return Err(error),
         }
@@ -126,13 +127,16 @@ impl Archive {
         }
     }
 
-    /// Whether the store lists every piece of a manifest.
+    /// Whether the store lists every piece of a manifest, with its length.
     async fn has_pieces(&self, manifest: &Manifest) -> Result<bool, ArchiveError> {
         let stored = self.objects.list(&self.names.pieces(&manifest.segment)).await?;
         let mut expected = (0..).zip(&manifest.pieces);
         Ok(expected.all(|(number, digest)| {
             let name = self.names.piece(&manifest.segment, number, *digest);
-            stored.binary_search_by(|object| object.name.as_str().cmp(&name)).is_ok()
+            let place = stored.binary_search_by(|object| object.name.as_str().cmp(&name)).ok();
+            place
+                .and_then(|place| stored.get(place))
+                .is_some_and(|piece| piece.len == manifest.piece_len(number))
         }))
     }
 }

@@ -57,6 +57,8 @@ const RESTORE_LOGS: u8 = 14;
 const SET_LOCAL_START: u8 = 64;
 const COMPACT: u8 = 65;
 const COPY_COMPACTED: u8 = 66;
+const SKIP_ARCHIVE: u8 = 67;
+const CHECKPOINT: u8 = 68;
 /// Kind of a copied batch, which is not copied in memory.
 const COPY: u8 = 15;
 
@@ -90,18 +92,23 @@ pub enum Command {
     /// Closes all logs of these generations permanently, at most [`LOGS_PER_ENTRY_MAX`]. Data
     /// groups only.
     CloseLogs { generations: Vec<Generation> },
-    /// Raises the start of a log, at most to its end. A start at or below the current one changes
-    /// nothing. Data groups only.
+    /// Raises the start of a log, at most to its end. The log start never falls. The archive removes
+    /// its records below `start`, also those before a gap. Data groups only.
     SetLogStart { log: LogId, start: Offset },
     /// Removes the records below `start` from the nodes. The archive has them, and the log start does not
     /// change. Data groups only.
     SetLocalStart { log: LogId, start: Offset },
+    /// Raises the start of a log beyond records that are not archived. The archive keeps its older
+    /// records, so it has a gap. Data groups only.
+    SkipArchive { log: LogId, start: Offset },
     /// Has every replica keep only the last record of each key, up to this goal. A lower goal changes nothing.
     /// Data groups only.
     Compact { log: LogId, goal: CompactionGoal },
     /// Ends the active segment of a log if it begins at `base`, so that it can be removed as a whole
     /// later. Data groups only.
     EndSegment { log: LogId, base: Offset },
+    /// Changes nothing, but has every replica take a checkpoint. Data groups only.
+    Checkpoint,
     /// Removes idempotent producers whose last append is older than `before`. This is in the log's
     /// own time, which comes from append times and not from a clock. Data groups only.
     ExpireProducers { log: LogId, before: TimestampMs },
@@ -125,6 +132,7 @@ impl Command {
     #[must_use]
     pub fn since(&self) -> u16 {
         match self {
+            Self::SkipArchive { .. } | Self::Checkpoint => 7,
             Self::Compact { .. } | Self::Copy { after: Some(_), .. } => 6,
             Self::Copy { .. } | Self::RestoreLogs { .. } | Self::SetLocalStart { .. } => 5,
             Self::EndSegment { .. } => 4,
@@ -224,6 +232,8 @@ encode_struct!(OpenLog { log, segment_bytes, epoch_base });
 /// |   36 | `RestoreChannel`  | channel as in `CreateChannels`, settings, list by partition of: offset (8), chain (8) |
 /// |   64 | `SetLocalStart`   | log, start (8)                                                       |
 /// |   65 | `Compact`         | log, keys (8), tombstones (8)                                        |
+/// |   67 | `SkipArchive`     | log, start (8)                                                       |
+/// |   68 | `Checkpoint`      | none                                                                 |
 ///
 /// An `end` is offset (8) and list of: text cursor name, ascending. `settings` are a list of:
 /// setting (1), value (8), ascending; see [`Setting`]. `keys` are, for SHA-256 and then for SHA-512,
@@ -280,6 +290,8 @@ impl Command {
             Self::EndSegment { .. } => END_SEGMENT,
             Self::RestoreLogs { .. } => RESTORE_LOGS,
             Self::SetLocalStart { .. } => SET_LOCAL_START,
+            Self::SkipArchive { .. } => SKIP_ARCHIVE,
+            Self::Checkpoint => CHECKPOINT,
             Self::Compact { .. } => COMPACT,
             Self::Copy { after: None, .. } => COPY,
             Self::Copy { after: Some(_), .. } => COPY_COMPACTED,
@@ -292,9 +304,12 @@ impl Command {
         match self {
             // Their fields are in the context.
             Self::Append { .. } | Self::Copy { .. } => data,
+            Self::Checkpoint => data,
             Self::OpenLogs { logs } => data.put(logs),
             Self::CloseLogs { generations } => data.put(generations),
-            Self::SetLogStart { log, start } => data.put(log).put(start),
+            Self::SetLogStart { log, start }
+            | Self::SetLocalStart { log, start }
+            | Self::SkipArchive { log, start } => data.put(log).put(start),
             Self::ExpireProducers { log, before } => data.put(log).put(before),
             Self::SetCursor { log, name, offset } => data.put(log).put(name).put(offset),
             Self::DeleteCursor { log, name } => data.put(log).put(name),
@@ -302,7 +317,6 @@ impl Command {
             Self::ContinueLogs { logs } => data.put(logs),
             Self::EndSegment { log, base } => data.put(log).put(base),
             Self::RestoreLogs { logs } => data.put(logs),
-            Self::SetLocalStart { log, start } => data.put(log).put(start),
             Self::Compact { log, goal } => data.put(log).put(goal),
             Self::Consumers(command) => {
                 command.write_fields(data);
@@ -332,6 +346,8 @@ impl Command {
             9 => Self::ContinueLogs { logs: data.get("logs")? },
             END_SEGMENT => Self::EndSegment { log: data.get("log")?, base: data.get("base")? },
             SET_LOCAL_START => Self::SetLocalStart { log: data.get("log")?, start: data.get("start")? },
+            SKIP_ARCHIVE => Self::SkipArchive { log: data.get("log")?, start: data.get("start")? },
+            CHECKPOINT => Self::Checkpoint,
             COMPACT => Self::Compact { log: data.get("log")?, goal: data.get("goal")? },
             RESTORE_LOGS => Self::RestoreLogs { logs: data.get("logs")? },
             10..16 => return Ok(ConsumerCommand::read_fields(number, data)?.map(Self::Consumers)),

@@ -151,13 +151,15 @@ pub struct NodeMetrics {
     pub archived_bytes: Counter,
     /// Passes that ended because the archive could not be used.
     pub archive_failures: Counter,
+    /// Records that this node has removed before they were archived, because disks were full.
+    pub archive_skipped_records: Counter,
     /// Age of the oldest record that is not in the archive, in seconds, of the logs that this node leads.
     pub archive_lag_s: Gauge,
     /// Restore drills that succeeded.
     pub drills: Counter,
     /// Restore drills that failed: the archive could not restore a segment.
     pub drills_failed: Counter,
-    /// Time to restore all segments of this node at the speed of the last drill, in seconds.
+    /// Time to restore the logs that this node leads at the speed of the last drill, in seconds.
     pub restore_s: Gauge,
     /// Channels that this node deleted as the leader of the meta group, because nobody had used them.
     pub unused_channels_deleted: Counter,

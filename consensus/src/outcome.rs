@@ -36,6 +36,8 @@ pub enum Outcome {
     CompactionGoalSet(CompactionGoal),
     /// The segment takes no more appends.
     SegmentEnded,
+    /// The replicas take a checkpoint.
+    CheckpointDue,
     /// The producers were removed.
     ProducersExpired,
     /// The cursor is set.

@@ -200,6 +200,15 @@ impl Log {
         Ok(self.log.trim(Offset(to))?)
     }
 
+    /// Removes the records that the [`Retention`] of the log no longer keeps, as each append does. If
+    /// nothing is due, it does not use the disk.
+    ///
+    /// # Errors
+    /// [`Error::Refused`]: no record was removed.
+    pub fn expire(&self) -> Result<(), Error> {
+        Ok(self.cleaner.enforce(&self.log, self.now())?)
+    }
+
     /// Bytes of the segment files, which hold the records. Asks the system for the size of each
     /// file.
     #[must_use]

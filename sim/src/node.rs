@@ -23,7 +23,7 @@ use tidelog_consensus::outcome::Outcome;
 use tidelog_consensus::raft_log::{RaftLog, RaftLogError, SimLog, SimLogOptions};
 use tidelog_consensus::runtime::{
     Addresses, ArchiveConfig, CheckpointPace, Executor, Fatal, Node, NodeConfig, NodeHandle, NodeTuning,
-    Readiness, Reformat, Start, StartError,
+    Readiness, Reformat, Start, StartError, WhenDiskFull,
 };
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::{Checkpoint, Engine};
@@ -166,6 +166,7 @@ fn archive(store: &Arc<Store>) -> ArchiveConfig {
         pause: Duration::from_millis(300),
         cache_bytes: 64 << 20,
         drill_every: Some(Duration::from_secs(3)),
+        when_disk_full: WhenDiskFull::Refuse,
     }
 }
 

@@ -34,6 +34,8 @@ pub struct Kept {
     pub records: Option<u64>,
     /// The records that were appended within this time.
     pub age_ms: Option<i64>,
+    /// The newest segments with this many bytes.
+    pub bytes: Option<u64>,
 }
 
 /// Parameters of a run.
@@ -326,6 +328,7 @@ impl Settings {
         let records = chance.one_in(2).then(|| chance.between(5, 300));
         let age_ms = chance.between(1_000, 6_000);
         let has_age = records.is_none() || chance.one_in(2);
-        Kept { records, age_ms: i64::try_from(age_ms).ok().filter(|_| has_age) }
+        let bytes = chance.one_in(3).then(|| self.segment_bytes.saturating_mul(chance.between(1, 5)));
+        Kept { records, age_ms: i64::try_from(age_ms).ok().filter(|_| has_age), bytes }
     }
 }

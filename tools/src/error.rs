@@ -246,6 +246,15 @@ pub(crate) enum CliError {
     )]
     BeyondUntil { channel: String, partition: u32 },
     #[error(
+        "E3281 --as names one channel, and --channel names {channels}; nothing was restored: restore one at a time"
+    )]
+    OneNewName { channels: usize },
+    #[error(
+        "E3282 partition {partition} of channel `{channel}` starts at offset {found}, and its archive at {expected}, so no \
+         restore has created it; no record was changed: restore under another name with --as"
+    )]
+    OlderRecords { channel: String, partition: u32, found: Offset, expected: Offset },
+    #[error(
         "E3280 channel `{channel}` exists with {found} partitions, and the source has {expected}: delete the channel, repeat the \
          command, and keep clients away until it has ended"
     )]

@@ -113,6 +113,8 @@ impl CliError {
             | Self::SeveralArchived { .. }
             | Self::OtherPartitions { .. }
             | Self::BeyondUntil { .. }
+            | Self::OneNewName { .. }
+            | Self::OlderRecords { .. }
             | Self::NotConfirmed { .. } => Outcome::NotCommitted,
         }
     }

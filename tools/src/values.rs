@@ -60,30 +60,30 @@ pub(crate) fn channel_pattern(text: &str) -> Result<String, String> {
 #[derive(Clone, Debug, Default, Args)]
 pub(crate) struct Retention {
     /// Removes records this long after their append: 90s, 15m, 6h, 7d, 2w, or `none` for no limit.
-    #[arg(long, value_name = "AGE", value_parser = age)]
+    #[arg(long, value_name = "AGE", value_parser = age, allow_hyphen_values = true)]
     retention_age: Option<i64>,
     /// Removes the oldest records of a partition above this size: a number of bytes, or with KiB, MiB or
     /// GiB, or `none` for no limit.
-    #[arg(long, value_name = "B", value_parser = size_limit)]
+    #[arg(long, value_name = "B", value_parser = size_limit, allow_hyphen_values = true)]
     retention_bytes: Option<i64>,
     /// Removes the oldest records of a partition above this number, or `none` for no limit.
-    #[arg(long, value_name = "N", value_parser = count_limit)]
+    #[arg(long, value_name = "N", value_parser = count_limit, allow_hyphen_values = true)]
     retention_records: Option<i64>,
     /// Removes records from the nodes this long after their append. The archive keeps them.
-    #[arg(long, value_name = "AGE", value_parser = age)]
+    #[arg(long, value_name = "AGE", value_parser = age, allow_hyphen_values = true)]
     local_retention_age: Option<i64>,
     /// Removes the oldest records of a partition from the nodes above this size. The archive keeps them.
-    #[arg(long, value_name = "B", value_parser = size_limit)]
+    #[arg(long, value_name = "B", value_parser = size_limit, allow_hyphen_values = true)]
     local_retention_bytes: Option<i64>,
     /// Keeps only the last record of each key.
     #[arg(long)]
     compact: bool,
     /// How long consumers can read that a key was deleted, once its older records are gone. One day if not set.
-    #[arg(long, value_name = "AGE", value_parser = duration)]
+    #[arg(long, value_name = "AGE", value_parser = duration, allow_hyphen_values = true)]
     tombstone_retention: Option<i64>,
     /// Deletes the channel after this time without an append or a fetch: at least 5m, or `none` to keep
     /// it.
-    #[arg(long, value_name = "AGE", value_parser = age)]
+    #[arg(long, value_name = "AGE", value_parser = age, allow_hyphen_values = true)]
     delete_unused_after: Option<i64>,
 }
 
@@ -113,7 +113,8 @@ fn limit(text: &str, parse: impl FnOnce(&str) -> Option<i64>) -> Option<i64> {
 }
 
 fn age(text: &str) -> Result<i64, &'static str> {
-    limit(text, times::parse_age_ms).ok_or("expected an age, such as 90s, 15m, 6h, 7d or 2w, or `none`")
+    limit(text, times::parse_age_ms)
+        .ok_or("expected an age above 0, such as 90s, 15m, 6h, 7d or 2w, or `none`")
 }
 
 fn duration(text: &str) -> Result<i64, &'static str> {

@@ -60,6 +60,9 @@ fn segments_before_a_gap_are_left_out() {
     assert!(segments.len() >= 4);
     now(archive.remove(&segments[1])).unwrap();
     assert_eq!(now(archive.segments(LOG)).unwrap(), segments[2..]);
+    let until = |end| now(archive.segments_since(LOG, move |first| first.segment.base < end)).unwrap();
+    assert_eq!(until(segments[2].base), segments[..1], "a restore can ask for them");
+    assert_eq!(until(segments[2].end), segments[2..]);
     // The next upload closes the gap.
     assert_eq!(upload_all(&node, &archive), segments);
     assert_eq!(now(archive.segments(LOG)).unwrap(), segments);

@@ -34,6 +34,25 @@ fn an_uploaded_segment_comes_back_byte_for_byte() {
     assert!(now(objects.list(&format!("{CLUSTER}/"))).unwrap().is_empty(), "no piece is left");
 }
 
+/// Regression: a segment counted as archived if only its manifest existed. The node then removed the only whole
+/// copy.
+#[test]
+fn a_truncated_or_missing_piece_is_stored_again() {
+    let (node, objects) = (Node::new(LARGE), MemoryObjects::new());
+    let archive = Archive::new(Arc::new(objects.clone()), CLUSTER);
+    let file = node.sealed()[0];
+    let segment = now(node.upload(&archive, &file)).unwrap();
+    let piece = now(objects.list(&format!("{CLUSTER}/pieces/"))).unwrap().remove(0);
+    for is_missing in [false, true] {
+        let shorter = now(objects.get(&piece.name, piece.len)).unwrap().slice(..100);
+        now(if is_missing { objects.delete(&piece.name) } else { objects.put(&piece.name, shorter) })
+            .unwrap();
+        now(node.upload(&archive, &file)).unwrap();
+        assert_eq!(downloaded(&archive, &segment).unwrap(), node.bytes(&file));
+    }
+    assert_eq!(now(archive.bytes(LOG)).unwrap(), file.len);
+}
+
 /// The uploader dies at every single operation. Nothing counts as archived until it is complete, and the
 /// next uploader stores only what is missing.
 #[test]

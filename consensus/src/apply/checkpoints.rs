@@ -119,7 +119,7 @@ impl CheckpointJob {
 }
 
 /// Removes all logs from the checkpoint of a data group for which `kept` is false, with their
-/// cursors.
+/// positions.
 ///
 /// # Errors
 /// [`ApplyError::BadState`].
@@ -131,7 +131,7 @@ pub(crate) fn keep_logs(
     let bad_state = |what| ApplyError::BadState { group, applied, what };
     let mut state = DataState::decode(&checkpoint.state).map_err(bad_state)?;
     checkpoint.logs.retain(|log| kept(log.log));
-    state.cursors.retain(|log, _| kept(*log));
+    state.retain(kept);
     checkpoint.state = state.encode().into();
     Ok(checkpoint)
 }

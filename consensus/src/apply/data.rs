@@ -124,7 +124,7 @@ impl DataMachine {
         logs: Vec<LogCheckpoint>,
         state: &[u8],
     ) -> Result<Self, RestoreError> {
-        let DataState { closed, mut cursors, ends, consumers, mut archived_from, mut goals } =
+        let DataState { closed, mut cursors, ends, consumers, mut archived_from, mut goals, mut before_gap } =
             DataState::decode(state).map_err(RestoreError::State)?;
         let consumers = ConsumerGroups::of(consumers);
         readers.show_consumers(group, Some(consumers.clone()));
@@ -156,10 +156,11 @@ impl DataMachine {
             let cursors = Cursors::of(cursors.remove(&log.log).unwrap_or_default());
             let archived_from = ArchivedFrom::new(archived_from.remove(&log.log));
             let goal = Goal::new(goals.remove(&log.log).unwrap_or_default());
-            let marks = Marks { cursors, archived_from, goal };
+            let before_gap = ArchivedFrom::new(before_gap.remove(&log.log));
+            let marks = Marks { cursors, archived_from, before_gap, goal };
             machine.admit(log.log, writer, log.config, (log.producers, log.state.append_time), marks);
         }
-        if cursors.is_empty() && archived_from.is_empty() && goals.is_empty() {
+        if cursors.is_empty() && archived_from.is_empty() && goals.is_empty() && before_gap.is_empty() {
             Ok(machine)
         } else {
             let problem = "of a log that is not open";
@@ -253,6 +254,7 @@ impl DataMachine {
             Command::CloseLogs { generations } => Ok(self.close_logs(at, version, &generations)),
             Command::SetLogStart { log, start } => self.set_log_start(log, start),
             Command::SetLocalStart { log, start } => self.set_local_start(log, start),
+            Command::SkipArchive { log, start } => self.skip_archive(log, start),
             Command::Compact { log, goal } => Ok(self.compact(log, goal)),
             Command::EndSegment { log, base } => match self.logs.get_mut(&log) {
                 Some(opened) => match opened.writer.end_segment(base) {
@@ -261,6 +263,7 @@ impl DataMachine {
                 },
                 None => Ok(self.not_open(log)),
             },
+            Command::Checkpoint => Ok(Outcome::CheckpointDue),
             Command::ExpireProducers { log, before } => Ok(match self.logs.get_mut(&log) {
                 Some(opened) => {
                     opened.producers.expire(before);
@@ -308,9 +311,10 @@ impl DataMachine {
         let marks = || self.logs.iter().map(|(log, opened)| (*log, &opened.marks));
         let archived_from =
             marks().filter_map(|(log, marks)| Some((log, marks.archived_from.get()?))).collect();
+        let before_gap = marks().filter_map(|(log, marks)| Some((log, marks.before_gap.get()?))).collect();
         let goals = marks().map(|(log, marks)| (log, marks.goal.get()));
         let goals = goals.filter(|(_, goal)| *goal != CompactionGoal::default()).collect();
-        DataState { closed: self.closed.clone(), cursors, ends, consumers, archived_from, goals }
+        DataState { closed: self.closed.clone(), cursors, ends, consumers, archived_from, goals, before_gap }
     }
 
     /// The logs for a checkpoint, and the syncs that must finish before it is written.

@@ -76,8 +76,8 @@ use reconcile::GroupProgress;
 /// consumer groups. Since version 3, a channel that is created again continues the offsets and cursors
 /// of its name. Version 4 ends segments by age, and adds settings. Version 5 restores logs, and deletes
 /// unused channels. Version 6 compacts logs, with the first version of the encoder
-/// ([`tidelog_wire::records::retain`]).
-pub const APPLY_VERSION: u16 = 6;
+/// ([`tidelog_wire::records::retain`]). Version 7 allows gaps in the archive, and requests checkpoints.
+pub const APPLY_VERSION: u16 = 7;
 /// The apply version since which closed logs report their ends.
 const CONTINUING: u16 = 3;
 

@@ -16,24 +16,30 @@ use tidelog_wire::ids::{GroupId, LogId, Offset};
 use super::data::consumers::ConsumerGroups;
 use super::data::cursors::Cursors;
 
-/// The log start, if only the archive has the oldest records. Clones share it.
+/// An offset from which the archive has records, if there is one. Clones share it.
 #[derive(Clone, Debug)]
 pub(super) struct ArchivedFrom(Arc<AtomicU64>);
 
-/// Stands for a log whose records are all on the nodes.
-const ALL_LOCAL: u64 = u64::MAX;
+/// Stands for no offset.
+const NONE: u64 = u64::MAX;
+
+impl Default for ArchivedFrom {
+    fn default() -> Self {
+        Self::new(None)
+    }
+}
 
 impl ArchivedFrom {
     pub(super) fn new(from: Option<Offset>) -> Self {
-        Self(Arc::new(AtomicU64::new(from.map_or(ALL_LOCAL, Offset::get))))
+        Self(Arc::new(AtomicU64::new(from.map_or(NONE, Offset::get))))
     }
 
     pub(super) fn get(&self) -> Option<Offset> {
-        Some(self.0.load(Ordering::Acquire)).filter(|from| *from != ALL_LOCAL).map(Offset)
+        Some(self.0.load(Ordering::Acquire)).filter(|from| *from != NONE).map(Offset)
     }
 
     pub(super) fn set(&self, from: Option<Offset>) {
-        self.0.store(from.map_or(ALL_LOCAL, Offset::get), Ordering::Release);
+        self.0.store(from.map_or(NONE, Offset::get), Ordering::Release);
     }
 }
 
@@ -63,7 +69,10 @@ impl Goal {
 #[derive(Clone, Debug)]
 pub(super) struct Marks {
     pub(super) cursors: Cursors,
+    /// The log start, if only the archive has the oldest records.
     pub(super) archived_from: ArchivedFrom,
+    /// The first offset that the archive keeps before a gap. It is below the log start.
+    pub(super) before_gap: ArchivedFrom,
     pub(super) goal: Goal,
 }
 
@@ -95,6 +104,15 @@ impl LogReaders {
         let Open { reader, marks } = self.open(log)?;
         let local = reader.start();
         Some(marks.archived_from.get().map_or(local, |from| from.min(local)))
+    }
+
+    /// The oldest offset of a log that the archive must keep: the log start, or less if the archive has a
+    /// gap. `None` if the log is not open here.
+    #[must_use]
+    pub fn archive_start(&self, log: LogId) -> Option<Offset> {
+        // In this order, because apply marks a gap before it raises the log start.
+        let start = self.log_start(log)?;
+        Some(self.open(log)?.marks.before_gap.get().map_or(start, |from| from.min(start)))
     }
 
     /// Up to where the replicas compact a log. `None` if the log is not open here.

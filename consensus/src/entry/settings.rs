@@ -106,8 +106,13 @@ pub const RATIO_MAX: i64 = 1_000;
 /// Smallest limit of [`Setting::DeleteUnusedMs`]: five minutes.
 pub const UNUSED_MS_MIN: i64 = 300_000;
 /// The settings that remove old records.
-pub const RETENTION: [Setting; 3] =
-    [Setting::RetentionMs, Setting::RetentionBytes, Setting::RetentionRecords];
+pub const RETENTION: [Setting; 5] = [
+    Setting::RetentionMs,
+    Setting::RetentionBytes,
+    Setting::RetentionRecords,
+    Setting::LocalRetentionMs,
+    Setting::LocalRetentionBytes,
+];
 
 impl Setting {
     /// All settings, by name.

@@ -126,6 +126,7 @@ fn golden_of_logs() -> Vec<Golden> {
         case!("close-logs", Command::CloseLogs { generations: vec![generation, Generation(42)] }),
         case!("set-log-start", Command::SetLogStart { log: log(), start: Offset(77) }),
         case!("set-local-start", Command::SetLocalStart { log: log(), start: Offset(77) }),
+        case!("skip-archive", Command::SkipArchive { log: log(), start: Offset(77) }),
         case!(
             "compact",
             Command::Compact {
@@ -133,6 +134,7 @@ fn golden_of_logs() -> Vec<Golden> {
                 goal: CompactionGoal { keys: Offset(77), tombstones: Offset(70) },
             }
         ),
+        case!("checkpoint", Command::Checkpoint),
         case!("end-segment", Command::EndSegment { log: log(), base: Offset(70) }),
         case!("expire-producers", Command::ExpireProducers { log: log(), before: TimestampMs(-5) }),
         case!(

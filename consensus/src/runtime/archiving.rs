@@ -15,12 +15,12 @@
 //! no state that a new leader would need.
 //!
 //! If the store is unavailable, the archive falls behind, and nothing else happens. The nodes keep their
-//! segments until they are archived, and refuse appends if a disk becomes full: see [`ArchivedLogs`].
+//! segments until they are archived ([`ArchivedLogs`]). If their disks become full, [`WhenDiskFull`] decides.
 //!
 //! A damaged segment or object delays only its own log or group. A damaged segment of this node is archived
 //! after its repair.
 //!
-//! Not here: the objects (`tidelog-archive`), and the age at which a segment ends
+//! Not here: the objects (`tidelog-archive`), the age at which a segment ends, and the lag
 //! (`super::cluster::retention`).
 
 mod archived_logs;
@@ -33,8 +33,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_archive::{Archive, ArchiveError, ArchiveReader, ArchivedSegment, Objects};
-use tidelog_engine::log::{OldSegments, Verified};
+use tidelog_archive::{Archive, ArchiveError, ArchiveReader, ArchivedSegment, Objects, history_up_to};
+use tidelog_engine::log::{LogReader, OldSegments, Verified};
 use tidelog_engine::replica::{EntryId, LogConfig};
 use tidelog_wire::ids::{GroupId, LogId, Offset, Term};
 
@@ -73,6 +73,17 @@ pub struct ArchiveConfig {
     pub cache_bytes: u64,
     /// Time between two restore drills. `None`: there are none.
     pub drill_every: Option<Duration>,
+    /// What happens if records that are not archived fill the disks.
+    pub when_disk_full: WhenDiskFull,
+}
+
+/// What a leader does if the disks of its group are full, and the local limits of a log wait for the archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WhenDiskFull {
+    /// It refuses appends until the archive has the records. Nothing is lost.
+    Refuse,
+    /// It removes the records beyond the local limits, and reports the gap in the archive. They are lost.
+    Remove,
 }
 
 /// The task and its memory.
@@ -167,7 +178,10 @@ impl Archiving {
             match self.look_at(*led).await {
                 Ok(missing) => due.extend(missing.into_iter().map(|base| (led.log, base))),
                 Err(error) => {
-                    self.archived.forget_log(led.log);
+                    // An unavailable store still has the verified copies, so the local limits continue.
+                    if !matches!(&error, ReplicaError::Archive(error) if error.is_worth_a_retry()) {
+                        self.archived.forget_log(led.log);
+                    }
                     failures.note(&led.log, error)?;
                 }
             }
@@ -188,14 +202,13 @@ impl Archiving {
                 copied.or_else(|error| failures.note(log, error))?;
             }
         }
-        self.measure_lag(&led);
         let groups = self.node.group_status();
         for status in groups.iter().filter(|status| status.role == Role::Leader && status.serves) {
             let copied = self.copy_checkpoint(status.group).await;
             copied.or_else(|error| failures.note(&status.group, error))?;
         }
         self.node.shared.metrics.archive_failures.add(failures.count());
-        self.drill_if_due().await
+        self.drill_if_due(&led).await
     }
 
     /// Removes what has expired. Returns the segments that are missing in the archive.
@@ -211,6 +224,14 @@ impl Archiving {
             self.archived.learn(log, term, found);
         }
         Ok(())
+    }
+
+    /// The segments that only the archive has, and that lead to the records of `reader`. `None` if the start
+    /// of these has just moved, or is damaged.
+    fn before(&self, reader: &LogReader) -> Option<Vec<ArchivedSegment>> {
+        let local = reader.start();
+        let chain = reader.chain_at(local).ok()?;
+        Some(history_up_to(self.archived.below(reader.log(), local), (local, chain)))
     }
 
     /// The logs of the groups that this node leads, beginning after the last one of the previous pass.
@@ -241,7 +262,7 @@ impl Archiving {
         self.learn(led).await?;
         let archived = &self.archived;
         // A closed log has no start here. The one of `reader` may be above records that only the archive has.
-        let Some(start) = self.node.log_start(log) else { return Ok(Vec::new()) };
+        let Some(start) = self.node.shared.readers.archive_start(log) else { return Ok(Vec::new()) };
         for old in archived.below(log, start) {
             self.archive.remove(&old).await?;
             archived.forget(&old);
@@ -299,20 +320,6 @@ impl Archiving {
             self.checkpoints.insert(group, (index, now));
         }
         Ok(())
-    }
-
-    /// Shows the age of the oldest record that only the nodes have.
-    fn measure_lag(&mut self, led: &[Led]) {
-        let Some(now) = self.node.shared.time.now() else { return };
-        let mut oldest = now;
-        for Led { log, .. } in led {
-            let Some(reader) = self.node.reader(*log) else { continue };
-            let from = self.archived.safe_until(*log, reader.start());
-            let appended = self.segments.entry(*log).or_default().appended_at(&reader, from);
-            oldest = appended.map_or(oldest, |appended| oldest.min(appended));
-        }
-        let lag_ms = now.get().saturating_sub(oldest.get());
-        self.node.shared.metrics.archive_lag_s.set(u64::try_from(lag_ms / 1000).unwrap_or(0));
     }
 }
 

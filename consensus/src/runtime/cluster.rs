@@ -12,12 +12,14 @@
 //! | `readiness` | whether other nodes may be stopped |
 //! | `peers` | passes messages between the raft thread and the transport |
 //! | `recent_peers` | prevents two machines from using one node id |
+//! | `full_groups` | counts for how long groups have had full disks |
 //! | `echo` | measures round-trip times |
 //!
 //! Not here: connections (`crate::transport`), and where replicas belong (`crate::placement`).
 
 pub(super) mod cluster_time;
 mod echo;
+mod full_groups;
 pub(super) mod membership;
 pub(super) mod meta_requests;
 pub(super) mod peers;

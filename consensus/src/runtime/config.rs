@@ -146,12 +146,29 @@ pub struct NodeTuning {
     pub retention_pause: Duration,
     /// The node verifies all of its data once in this time. Zero: it only verifies what it reads.
     pub scrub_interval: Duration,
+    /// The share of the disk and of a processor that this may take.
+    pub scrub_pace: ScrubPace,
     /// Most keys that compaction has in memory. Fewer keys need more runs over a log.
     pub compaction_keys_max: usize,
     /// Bytes of the disk reserve, which a full disk needs for its recovery.
     pub reserve_bytes: u64,
     /// Threads that open and sync several logs at once.
     pub open_threads: usize,
+}
+
+/// Limits of the regular scrubs. If they are too low for the data, a round takes longer than its interval.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ScrubPace {
+    /// Highest speed.
+    pub bytes_per_second_max: u64,
+    /// The disk and one processor are busy for at most this part of the time: 1 to 100.
+    pub busy_percent_max: u32,
+}
+
+impl Default for ScrubPace {
+    fn default() -> Self {
+        Self { bytes_per_second_max: 16 << 20, busy_percent_max: 5 }
+    }
 }
 
 impl Default for NodeTuning {
@@ -167,6 +184,7 @@ impl Default for NodeTuning {
             producer_patience: PRODUCER_PATIENCE,
             retention_pause: Duration::from_secs(5),
             scrub_interval: Duration::from_secs(14 * 86_400),
+            scrub_pace: ScrubPace::default(),
             compaction_keys_max: KEYS_MAX,
             reserve_bytes: RESERVE_BYTES_DEFAULT,
             open_threads: OPEN_THREADS_DEFAULT,

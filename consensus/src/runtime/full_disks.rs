@@ -105,7 +105,8 @@ impl FullDisks {
         led.is_some_and(|status| self.is_full(self.here) || !self.has_majority(&status.members))
     }
 
-    fn has_majority(&self, members: &Members) -> bool {
+    /// Whether a majority of the voters has free disk space.
+    pub(super) fn has_majority(&self, members: &Members) -> bool {
         let has_space =
             |replica: &&ReplicaId| members.node_of(**replica).is_some_and(|node| !self.is_full(node));
         let majority = |voters: &[ReplicaId]| {

@@ -76,14 +76,14 @@ mod stop;
 mod tests;
 mod threads;
 
-pub use archiving::ArchiveConfig;
+pub use archiving::{ArchiveConfig, WhenDiskFull};
 pub use clock::{Clock, SystemClock};
 pub use cluster::membership::{directory, succession};
 pub use cluster::meta_requests::ForwardOutcome;
 pub use cluster::readiness::Readiness;
 pub use cluster::register::Reformat;
 pub use cluster::registration_step::{NextAction, NotRegistered, RegistrationStep};
-pub use config::{Addresses, GivenUp, NodeConfig, NodeTuning, Start, StartError};
+pub use config::{Addresses, GivenUp, NodeConfig, NodeTuning, ScrubPace, Start, StartError};
 pub use executor::{Executor, Job, NextStep, NodeThread, TokioExecutor};
 pub use fatal::Fatal;
 pub use handle::NodeHandle;

@@ -191,7 +191,7 @@ fn run(config: NodeConfig, recovered: Recovered) -> Result<NodeHandle, StartErro
     };
     let node = NodeHandle { shared: Arc::new(shared) };
     assert!(this.set(node.downgrade()).is_ok(), "the handle is set only once");
-    let scrubs = RegularScrubs::new(node.clone(), &replicas, config.tuning.scrub_interval);
+    let scrubs = RegularScrubs::new(node.clone(), &replicas, &config.tuning);
     let compaction = CompactionTask::new(node.clone(), &replicas, &config.tuning);
     let replicas = Arc::new(tokio::sync::Mutex::new(replicas));
     let registration = Registration { node: node.clone(), replicas: Arc::clone(&replicas), record, loss };

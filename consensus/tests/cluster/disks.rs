@@ -19,9 +19,9 @@ use super::nodes::{Cluster, PATIENCE, batch};
 
 /// The operating system's files, with disk errors that a test can switch on.
 #[derive(Debug, Default)]
-struct FaultyDisk {
+pub(crate) struct FaultyDisk {
     /// Reports that no byte is free.
-    full: AtomicBool,
+    pub(crate) full: AtomicBool,
     /// Writes to segments fail.
     refuses_writes: Arc<AtomicBool>,
     /// Renames of segments fail.

@@ -7,6 +7,8 @@ mod alone;
 #[cfg(test)]
 mod amnesia;
 #[cfg(test)]
+mod archive;
+#[cfg(test)]
 mod disks;
 #[cfg(test)]
 mod generations;

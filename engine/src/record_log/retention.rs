@@ -24,7 +24,8 @@ const RESERVE_BYTES_MAX: u64 = 1 << 20;
 /// Which records a [`Log`](crate::Log) keeps.
 ///
 /// A log stores its records in segment files and removes whole files, oldest first. It does so when
-/// it is opened and before an append, never in between: a log without appends keeps what it has.
+/// it is opened and before an append. It has no thread of its own: for a log that may get no appends
+/// for long, call [`Log::expire`](crate::Log::expire) now and then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Retention {
@@ -47,16 +48,40 @@ pub enum Retention {
     /// appended to. The clock of the system decides: if it is wrongly set ahead, records are removed
     /// too early.
     Age(Duration),
+    /// Several of these limits. Records are removed as soon as one of them no longer keeps them.
+    Several {
+        /// As [`Retention::Age`].
+        age: Option<Duration>,
+        /// As [`Retention::Bytes`].
+        bytes: Option<u64>,
+        /// As [`Retention::Records`].
+        records: Option<u64>,
+    },
+}
+
+/// A [`Retention`] as one value for each kind of limit.
+#[derive(Clone, Copy, Debug, Default)]
+struct Limits {
+    age: Option<Duration>,
+    bytes: Option<u64>,
+    records: Option<u64>,
 }
 
 impl Retention {
+    fn limits(self) -> Limits {
+        match self {
+            Self::All => Limits::default(),
+            Self::Bytes(bytes) => Limits { bytes: Some(bytes), ..Limits::default() },
+            Self::Records(records) => Limits { records: Some(records), ..Limits::default() },
+            Self::Age(age) => Limits { age: Some(age), ..Limits::default() },
+            Self::Several { age, bytes, records } => Limits { age, bytes, records },
+        }
+    }
+
     /// The configuration of the log's segment files.
     pub(super) fn config(self) -> LogConfig {
-        let segment_bytes = match self {
-            Self::Bytes(bytes) => (bytes / SEGMENTS_KEPT).clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX),
-            Self::All | Self::Records(_) | Self::Age(_) => SEGMENT_BYTES_MAX,
-        };
-        LogConfig { segment_bytes, epoch_base: 0 }
+        let part = self.limits().bytes.map_or(SEGMENT_BYTES_MAX, |bytes| bytes / SEGMENTS_KEPT);
+        LogConfig { segment_bytes: part.clamp(SEGMENT_BYTES_MIN, SEGMENT_BYTES_MAX), epoch_base: 0 }
     }
 
     /// The disk reserve of a directory with this log alone.
@@ -68,31 +93,34 @@ impl Retention {
     /// itself may occupy.
     pub(super) fn quarantine(self) -> quarantine::Limits {
         let limits = quarantine::Limits::default();
-        match self {
-            Self::Bytes(bytes) => {
-                quarantine::Limits { bytes_max: limits.bytes_max.min(bytes.max(SEGMENT_BYTES_MIN)), ..limits }
-            }
-            Self::All | Self::Records(_) | Self::Age(_) => limits,
-        }
+        let occupied = self.limits().bytes.map_or(u64::MAX, |bytes| bytes.max(SEGMENT_BYTES_MIN));
+        quarantine::Limits { bytes_max: limits.bytes_max.min(occupied), ..limits }
     }
 }
 
 /// Removes the segments of one log that its [`Retention`] does not cover.
 #[derive(Debug)]
 pub(super) struct Cleaner {
-    retention: Retention,
+    limits: Limits,
     /// Segment files after the last check. More of them make the next one due.
     files: AtomicUsize,
-    /// When the next check is due: for an age in ms since 1970, for a number of records at this log end.
-    next_check: AtomicI64,
+    /// When the next check of the age is due, in ms since 1970.
+    next_time: AtomicI64,
+    /// The log end at which the next check of the number of records is due.
+    next_end: AtomicI64,
     segments: Mutex<OldSegments>,
 }
 
 impl Cleaner {
     /// The first check is due at once.
     pub(super) fn new(retention: Retention) -> Self {
-        let (files, next_check) = (AtomicUsize::new(usize::MAX), AtomicI64::new(i64::MIN));
-        Self { retention, files, next_check, segments: Mutex::default() }
+        Self {
+            limits: retention.limits(),
+            files: AtomicUsize::new(usize::MAX),
+            next_time: AtomicI64::new(i64::MIN),
+            next_end: AtomicI64::new(i64::MIN),
+            segments: Mutex::default(),
+        }
     }
 
     /// Removes old segments, if a check is due and no other thread is removing them.
@@ -108,37 +136,28 @@ impl Cleaner {
             Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
             Err(TryLockError::WouldBlock) => return Ok(()),
         };
-        let (reader, end) = (log.reader(), end_of(log));
-        let limit = match self.retention {
-            Retention::All => return Ok(()),
-            Retention::Bytes(bytes) => Limit::Bytes(bytes),
-            Retention::Records(records) => Limit::Records(records),
-            Retention::Age(age) => Limit::AppendedSince(before(now, age_ms(age))),
-        };
+        let (reader, end, Limits { age, bytes, records }) = (log.reader(), end_of(log), self.limits);
         // A segment that would outlive its records must end, although it is not full.
         if let Some((base, begun)) = segments.active(&reader) {
-            let is_long = match self.retention {
-                Retention::All | Retention::Bytes(_) => false,
-                Retention::Records(records) => end.saturating_sub(offset(base)) >= records_step(records),
-                Retention::Age(age) => begun < before(now, step_of(age)),
-            };
-            if is_long {
+            let is_long =
+                records.is_some_and(|records| end.saturating_sub(offset(base)) >= records_step(records));
+            if is_long || age.is_some_and(|age| begun < before(now, step_of(age))) {
                 log.end_segment(base)?;
             }
         }
-        let start = segments.first_kept(&reader, limit);
-        if start.is_some_and(|start| start > reader.start()) {
-            log.trim(start.unwrap_or_default())?;
+        let since = age.map(|age| Limit::AppendedSince(before(now, age_ms(age))));
+        let limits = [since, bytes.map(Limit::Bytes), records.map(Limit::Records)].into_iter().flatten();
+        let start = limits.filter_map(|limit| segments.first_kept(&reader, limit)).max();
+        if let Some(start) = start.filter(|start| *start > reader.start()) {
+            log.trim(start)?;
         }
         self.files.store(log.segments(), Ordering::Release);
-        match self.retention {
-            Retention::All | Retention::Bytes(_) => {}
-            Retention::Records(records) => {
-                self.next_check.store(end.saturating_add(records_step(records)), Ordering::Release);
-            }
-            Retention::Age(age) => {
-                self.next_check.store(now.get().saturating_add(step_of(age)), Ordering::Release);
-            }
+        // A check for another limit must not delay this one, or a segment would get more records.
+        if let Some(records) = records.filter(|_| end >= self.next_end.load(Ordering::Acquire)) {
+            self.next_end.store(end.saturating_add(records_step(records)), Ordering::Release);
+        }
+        if let Some(age) = age {
+            self.next_time.store(now.get().saturating_add(step_of(age)), Ordering::Release);
         }
         Ok(())
     }
@@ -148,12 +167,10 @@ impl Cleaner {
         if log.is_fenced() {
             return false;
         }
-        match self.retention {
-            Retention::All => false,
-            Retention::Bytes(_) => log.segments() != self.files.load(Ordering::Acquire),
-            Retention::Records(_) => end_of(log) >= self.next_check.load(Ordering::Acquire),
-            Retention::Age(_) => now.get() >= self.next_check.load(Ordering::Acquire),
-        }
+        let Limits { age, bytes, records } = self.limits;
+        bytes.is_some() && log.segments() != self.files.load(Ordering::Acquire)
+            || records.is_some() && end_of(log) >= self.next_end.load(Ordering::Acquire)
+            || age.is_some() && now.get() >= self.next_time.load(Ordering::Acquire)
     }
 }
 

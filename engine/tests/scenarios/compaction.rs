@@ -1,6 +1,7 @@
 //! Compaction keeps the last record of each key, and creates the same files on all replicas.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -10,7 +11,7 @@ use tidelog_engine::log::{AppendStamp, LogReader, LogWriter, ReadError};
 use tidelog_engine::offline;
 use tidelog_engine::replica::{Engine, LogState};
 use tidelog_engine::storage::sim_disk::{Call, Crash, Failure, Fault, Lasting, Operation, SimDisk, Written};
-use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits, Codec, ProducerStamp};
+use tidelog_wire::batch::{AnyBatch, Batch, BatchHeader, BatchLimits, Codec, ProducerStamp};
 use tidelog_wire::ids::{LeaderEpoch, Offset, ProducerId, RaftIndex, TimestampMs};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
 
@@ -159,6 +160,41 @@ fn replicas_that_compact_in_different_steps_have_the_same_files() {
     first.compact(CompactionGoal { tombstones: goal.keys, ..goal }, KEYS_MAX, 1 << 20);
     let left = records(&first.reader(), 0);
     assert!(left.iter().all(|(offset, _, value)| value.is_some() || *offset >= goal.keys.get()));
+}
+
+/// The headers of all stored batches. A reader would skip those without records.
+fn headers(disk: &SimDisk) -> Vec<BatchHeader> {
+    let (storage, mut headers) = (disk.storage(), Vec::new());
+    let mut take = |dumped: offline::Dumped<'_>| {
+        if let offline::Dumped::Batch { bytes, .. } = dumped {
+            headers.push(BatchHeader::parse(&bytes).unwrap());
+        }
+        ControlFlow::Continue(())
+    };
+    for files in offline::find(storage.as_ref(), data()).unwrap().logs {
+        let all = Offset::ZERO..Offset(u64::MAX);
+        offline::dump(storage.as_ref(), &files, &all, &mut |_| {}, &mut take).unwrap();
+    }
+    headers
+}
+
+#[test]
+fn the_last_sequence_of_a_producer_stays_although_its_records_are_removed() {
+    let (disk, state) = written();
+    let replica = Replica::on(disk, &state);
+    let first_end = i64::try_from(replica.reader().segment_files()[1].base.get()).unwrap();
+    let in_first_segment =
+        || headers(&replica.disk).into_iter().filter(|header| header.base_offset < first_end);
+    let last_sequences = || {
+        let of_producers = in_first_segment().filter(|header| header.producer_id >= 0);
+        of_producers.map(|header| (header.producer_id, header.base_sequence)).collect::<BTreeMap<_, _>>()
+    };
+    let before = last_sequences();
+    assert_eq!(before.len(), 3);
+
+    replica.compact(CompactionGoal { tombstones: Offset(0), ..goal(&replica.reader()) }, KEYS_MAX, 1 << 20);
+    assert!(in_first_segment().all(|header| header.record_count == 0));
+    assert_eq!(last_sequences(), before);
 }
 
 /// A record that comes from a read at any offset is the next one that is left. Chains stay at the ends of

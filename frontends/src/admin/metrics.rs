@@ -236,6 +236,8 @@ fn archive(page: &mut Page, metrics: &NodeMetrics) {
         "tidelog_archive_bytes_total" metrics.archived_bytes.value();
         /// Attempts to archive that failed. They are repeated.
         "tidelog_archive_failures_total" metrics.archive_failures.value();
+        /// Records that this node removed before they were archived, because disks were full.
+        "tidelog_archive_skipped_records_total" metrics.archive_skipped_records.value();
         /// Restore drills that succeeded.
         "tidelog_archive_drills_total" metrics.drills.value();
         /// Restore drills that failed: the archive could not restore a segment.
@@ -244,7 +246,7 @@ fn archive(page: &mut Page, metrics: &NodeMetrics) {
     singles! { page, Gauge,
         /// Age of the oldest record that is not archived, of the logs that this node leads, in seconds.
         "tidelog_archive_lag_seconds" metrics.archive_lag_s.value();
-        /// Time to restore all segments of this node at the speed of the last drill, in seconds.
+        /// Time to restore the logs that this node leads at the speed of the last drill, in seconds.
         "tidelog_archive_restore_seconds" metrics.restore_s.value();
     }
 }

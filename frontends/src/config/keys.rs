@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
+use tidelog_consensus::runtime::WhenDiskFull;
 use tidelog_wire::access::Principal;
 use tidelog_wire::address::{self, Host};
 use tidelog_wire::ids::NodeId;
@@ -177,6 +178,10 @@ settings! {
     checkpoint_seconds: u64 = "checkpoint.seconds", "30", Number { min: 1, max: 86_400 };
     #[doc = "Days in which the node reads and verifies all of its data once, to find damage of the disk while other nodes still have the records. 0 switches this off."]
     scrub_days: u64 = "scrub.days", "14", Number { min: 0, max: 3_650 };
+    #[doc = "Most bytes per second that a scrub reads."]
+    scrub_bandwidth: u64 = "scrub.bandwidth", "16MiB", Bytes { min: 64 << 10, max: 1 << 40 };
+    #[doc = "Largest share of the time in which a scrub keeps the disk and one processor busy, in percent."]
+    scrub_busy_percent: u64 = "scrub.busy_percent", "5", Number { min: 1, max: 100 };
     #[doc = "Size at which a segment is sealed, for channels created without a size."]
     segment_bytes: u64 = "segment_bytes", "128MiB", Bytes { min: 64 << 10, max: 4 << 30 };
     #[doc = "Object store for a copy of all segments and checkpoints, from which `tidelog restore` restores a lost cluster: `s3://BUCKET/FOLDER`, `az://CONTAINER/FOLDER`, `gs://BUCKET/FOLDER` or `file:///DIRECTORY`. Credentials come from the environment. Use the same on every node. Empty: no archive."]
@@ -189,6 +194,8 @@ settings! {
     archive_cache: u64 = "archive.cache", "1GiB", Bytes { min: 64 << 20, max: 1 << 40 };
     #[doc = "Hours between two restore drills: a node restores an archived segment and compares it with the log. 0: none."]
     archive_drill_hours: u64 = "archive.drill_hours", "24", Number { min: 0, max: 8760 };
+    #[doc = "What happens if the disks are full of records beyond the local limits of a channel, because the archive does not have them yet. `refuse`: the nodes refuse appends. `remove`: they remove these records for good, and report the gap. Use the same on every node."]
+    archive_when_disk_full: WhenDiskFull = "archive.when_disk_full", "refuse", Choice(&[("refuse", WhenDiskFull::Refuse), ("remove", WhenDiskFull::Remove)]);
     #[doc = "Largest accepted record batch."]
     batch_bytes: u64 = "limits.batch_bytes", "1MiB", Bytes { min: 1 << 10, max: 16 << 20 };
     #[doc = "Most native connections at a time. Further ones are refused."]

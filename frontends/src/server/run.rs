@@ -29,7 +29,7 @@ use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::raft_log::open_engine_log;
 use tidelog_consensus::runtime::{
     Addresses, ArchiveConfig, CheckpointPace, Fatal, Node, NodeConfig, NodeHandle, NodeTuning, Reformat,
-    Start, SystemClock, TokioExecutor,
+    ScrubPace, Start, SystemClock, TokioExecutor,
 };
 use tidelog_engine::directory::lock::{self, LockError};
 use tidelog_engine::storage::Storage;
@@ -444,6 +444,7 @@ fn archive(settings: &Settings) -> Result<Option<ArchiveConfig>, ServerError> {
         cache_bytes: settings.archive_cache,
         drill_every: Some(Duration::from_secs(settings.archive_drill_hours.saturating_mul(3600)))
             .filter(|every| !every.is_zero()),
+        when_disk_full: settings.archive_when_disk_full,
     }))
 }
 
@@ -469,6 +470,10 @@ fn tuning(settings: &Settings) -> NodeTuning {
         },
         apply_version_max: known.unwrap_or(APPLY_VERSION).min(APPLY_VERSION),
         scrub_interval: Duration::from_secs(settings.scrub_days.saturating_mul(86_400)),
+        scrub_pace: ScrubPace {
+            bytes_per_second_max: settings.scrub_bandwidth,
+            busy_percent_max: u32::try_from(settings.scrub_busy_percent).unwrap_or(u32::MAX),
+        },
         ..NodeTuning::default()
     }
 }

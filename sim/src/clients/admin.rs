@@ -189,11 +189,12 @@ impl Admin {
             replicas: self.copies,
             segment_bytes: settings.segment_bytes,
         }];
-        let Kept { records, age_ms } = settings.kept;
+        let Kept { records, age_ms, bytes } = settings.kept;
         let records = records.and_then(|records| i64::try_from(records).ok());
         let limits = [
             (Setting::RetentionRecords, records),
             (Setting::RetentionMs, age_ms),
+            (Setting::RetentionBytes, bytes.and_then(|bytes| i64::try_from(bytes).ok())),
             (Setting::LocalRetentionBytes, settings.archived_beyond),
             (Setting::CleanupPolicy, settings.tombstones_ms.map(|_| COMPACT)),
             (Setting::DeleteRetentionMs, settings.tombstones_ms),

@@ -37,7 +37,12 @@ impl World {
         {
             self.oracles.continuation.appended(log, last_offset.plus(1));
             if !duplicate {
-                self.oracles.log_start.appended(log, last_offset.plus(1), *append_time);
+                self.oracles.log_start.appended(
+                    log,
+                    last_offset.plus(1),
+                    *append_time,
+                    committed.entry.data.len(),
+                );
             }
         } else if let Outcome::ApplyVersionRaised { version } = outcome {
             let known = self.apply_versions.entry(group).or_insert(*version);

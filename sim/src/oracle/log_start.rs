@@ -11,6 +11,10 @@ use tidelog_wire::ids::{Generation, LogId, NodeId, Offset, TimestampMs};
 use super::{Result, holds};
 use crate::settings::Kept;
 
+/// Most bytes that a segment has for a batch besides the batch: the headers of segment and frame, an entry
+/// of the index, and the footer.
+const OVERHEAD_BYTES: u64 = 80 + 48 + 24 + 64;
+
 /// The highest requested start of each log, and its appends.
 #[derive(Debug, Default)]
 pub(crate) struct LogStart {
@@ -18,8 +22,8 @@ pub(crate) struct LogStart {
     kept: Kept,
     /// The generations whose channel has these limits.
     limited: BTreeSet<Generation>,
-    /// The append time of each batch, by the offset after it.
-    appended: BTreeMap<LogId, BTreeMap<Offset, TimestampMs>>,
+    /// The append time and the bytes of each batch, by the offset after it.
+    appended: BTreeMap<LogId, BTreeMap<Offset, (TimestampMs, u64)>>,
     /// The highest error of each clock in milliseconds.
     ahead_ms: BTreeMap<NodeId, i64>,
     /// The cluster may have only one or two nodes. Then one clock may decide.
@@ -44,9 +48,10 @@ impl LogStart {
     }
 
     /// Records an append up to offset `end`.
-    pub(crate) fn appended(&mut self, log: LogId, end: Offset, time: TimestampMs) {
-        if self.kept.records.is_some() || self.kept.age_ms.is_some() {
-            self.appended.entry(log).or_default().entry(end).or_insert(time);
+    pub(crate) fn appended(&mut self, log: LogId, end: Offset, time: TimestampMs, bytes: usize) {
+        if self.kept != Kept::default() {
+            let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
+            self.appended.entry(log).or_default().entry(end).or_insert((time, bytes));
         }
     }
 
@@ -98,9 +103,18 @@ impl LogStart {
             let ahead = errors.iter().rev().nth(usize::from(!self.is_small))?;
             let time = now.get().saturating_add(*ahead).saturating_sub(kept);
             // Append times never fall.
-            appended.iter().take_while(|(_, at)| at.get() < time).last().map(|(end, _)| *end)
+            appended.iter().take_while(|(_, (at, _))| at.get() < time).last().map(|(end, _)| *end)
         });
-        by_count.max(by_age).unwrap_or_default()
+        let by_size = self.kept.bytes.and_then(|kept| {
+            let mut newer = 0_u64;
+            let removable = appended.iter().rev().find(|(_, (_, bytes))| {
+                let is_removable = newer >= kept;
+                newer = newer.saturating_add(*bytes).saturating_add(OVERHEAD_BYTES);
+                is_removable
+            });
+            removable.map(|(end, _)| *end)
+        });
+        by_count.max(by_age).max(by_size).unwrap_or_default()
     }
 }
 
@@ -130,8 +144,8 @@ mod tests {
     #[test]
     fn retention_may_remove_only_what_the_channel_does_not_keep() {
         let mut checker = LogStart::default();
-        checker.keeping(Kept { records: Some(10), age_ms: None }, false);
-        checker.appended(LOG, Offset(15), TimestampMs(0));
+        checker.keeping(Kept { records: Some(10), ..Kept::default() }, false);
+        checker.appended(LOG, Offset(15), TimestampMs(0), 1);
         assert!(!is(&checker, 5, 0, 0), "this channel has no limit");
         checker.limited(LOG.generation);
         assert!(is(&checker, 5, 0, 0));
@@ -139,12 +153,24 @@ mod tests {
     }
 
     #[test]
+    fn a_limit_in_bytes_keeps_the_newest_batches() {
+        let mut checker = LogStart::default();
+        checker.keeping(Kept { bytes: Some(2_000), ..Kept::default() }, false);
+        checker.limited(LOG.generation);
+        for end in 1..=5 {
+            checker.appended(LOG, Offset(end), TimestampMs(0), 1_000);
+        }
+        assert!(is(&checker, 3, 0, 0));
+        assert!(!is(&checker, 4, 0, 0));
+    }
+
+    #[test]
     fn one_wrong_clock_may_not_remove_young_records() {
         let mut checker = LogStart::default();
-        checker.keeping(Kept { records: None, age_ms: Some(1_000) }, false);
+        checker.keeping(Kept { age_ms: Some(1_000), ..Kept::default() }, false);
         checker.limited(LOG.generation);
-        checker.appended(LOG, Offset(5), TimestampMs(0));
-        checker.appended(LOG, Offset(9), TimestampMs(500));
+        checker.appended(LOG, Offset(5), TimestampMs(0), 1);
+        checker.appended(LOG, Offset(9), TimestampMs(500), 1);
         for (node, ahead_ms) in [(0, 90_000), (1, 100), (2, -50)] {
             checker.clock(NodeId(node), ahead_ms);
         }

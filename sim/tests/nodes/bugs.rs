@@ -9,7 +9,7 @@ use super::*;
 const CURSOR: &str = "audit";
 
 impl Cluster {
-    async fn wait(&self, what: &str, holds: impl Fn(&Self) -> bool) {
+    pub(crate) async fn wait(&self, what: &str, holds: impl Fn(&Self) -> bool) {
         let deadline = self.now() + PATIENCE;
         while !holds(self) {
             assert!(self.now() < deadline, "never true: {what}");
@@ -24,7 +24,7 @@ impl Cluster {
     }
 
     /// Repeats the command until a leader answers as expected.
-    async fn done(&self, group: GroupId, command: Command, expected: impl Fn(&Outcome) -> bool) {
+    pub(crate) async fn done(&self, group: GroupId, command: Command, expected: impl Fn(&Outcome) -> bool) {
         let deadline = self.now() + PATIENCE;
         while !self.submit(group, command.clone()).await.as_ref().is_some_and(&expected) {
             assert!(self.now() < deadline, "never done: {command:?}");
@@ -38,7 +38,7 @@ impl Cluster {
     }
 
     /// Starts all nodes, and appends three batches. Returns once cursors can be deleted.
-    async fn begin(&mut self) -> (GroupId, LogId) {
+    pub(crate) async fn begin(&mut self) -> (GroupId, LogId) {
         for number in 0..NODES {
             self.start(number).await;
         }

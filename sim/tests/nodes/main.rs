@@ -7,6 +7,7 @@
 #![cfg(feature = "defects")]
 
 mod bugs;
+mod retention;
 mod stopping_disks;
 
 use std::collections::BTreeMap;

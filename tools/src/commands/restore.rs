@@ -49,6 +49,9 @@ pub(crate) struct Restore {
     /// higher generation.
     #[arg(long, value_name = "G", requires = "channels")]
     generation: Option<u64>,
+    /// Restores the one channel of --channel under this name, for example beside the original.
+    #[arg(long = "as", value_name = "NAME", value_parser = channel_name, requires = "channels")]
+    new_name: Option<String>,
     /// Restores only records that were appended before a time, or that are below an offset: an offset, an
     /// age (90s, 15m, 6h, 7d), or a date with or without a time.
     #[arg(long, value_name = "TIME|OFFSET", value_parser = until)]
@@ -104,8 +107,14 @@ impl Answer for Restored {
 }
 
 pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> Result<()> {
-    let source = Source::open(&restore.from, restore.cluster).await?;
-    let saved = source.channels(&restore.channels, restore.generation.map(Generation)).await?;
+    if restore.new_name.is_some() && restore.channels.len() > 1 {
+        return Err(CliError::OneNewName { channels: restore.channels.len() });
+    }
+    let source = Source::open(&restore.from, restore.cluster, restore.until).await?;
+    let mut saved = source.channels(&restore.channels, restore.generation.map(Generation)).await?;
+    if let (Some(name), [channel]) = (restore.new_name, saved.as_mut_slice()) {
+        channel.template.name = name;
+    }
     let scratch = restore.scratch.unwrap_or_else(std::env::temp_dir);
     let mut restored = Restored::default();
     let mut logs = BTreeMap::new();
@@ -120,6 +129,7 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     for channel in &saved {
         for log in &channel.logs {
             let name = &channel.template.name;
+            archived::check_start(client, name, log).await?;
             let copied = archived::copy_log(client, &source, (name, log), restore.until, &scratch);
             let copied = Box::pin(copied).await?;
             let CopiedLog { log: here, start, end, chain, compared } = copied;

@@ -41,6 +41,15 @@ fn a_cluster_is_restored_after_the_loss_of_all_nodes() {
     cluster.wait_for(&["status"], "the archive lists the channel", |_| is_archived(b"flights"));
     cluster.wait_for(&["status"], "the archive has the cursor", |_| is_archived(b"billing"));
 
+    // The state before a mistake, beside the original.
+    let earlier = ["restore", "--from", &url, "--channel", "flights", "--as", "earlier", "--until", "2000"];
+    let mistake = b"a mistake,,,,,,,,,key\n";
+    cluster.send("flights", mistake);
+    cluster.json(&["backup"]);
+    let restored = cluster.json(&earlier);
+    assert!(cluster.consume(&["earlier", "--until-end"]) == records, "{restored}");
+    let records = [records.as_slice(), mistake].concat();
+
     drop(cluster);
     let cluster = Cluster::start();
     let restored = cluster.json(&["restore", "--from", &url]);
@@ -48,4 +57,29 @@ fn a_cluster_is_restored_after_the_loss_of_all_nodes() {
     assert_eq!(number(&cluster.json(&["cursor", "get", "flights", "billing"]), "/offset"), 700);
     let again = cluster.json(&["restore", "--from", &url]);
     assert!(cluster.consume(&["flights", "--until-end"]) == records, "repeated: {again}");
+
+    cluster.json(&["channel", "delete", "flights"]);
+    let deleted = cluster.json(&["restore", "--from", &url, "--channel", "flights"]);
+    assert!(cluster.consume(&["flights", "--until-end"]) == records, "under a deleted name: {deleted}");
+}
+
+/// Regression: the restore took the original for an interrupted copy, and trimmed it to the start of the archive.
+#[test]
+fn a_restore_leaves_a_channel_alone_that_has_older_records_than_the_archive() {
+    let store = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", store.path().display());
+    let records = flights();
+    let cluster = Cluster::with(1, &["--archive", &url]);
+    cluster.create("flights", &[]);
+    cluster.send("flights", &records);
+    // The archive gets a checkpoint with the end of the log, but no segment: the only one has not ended.
+    cluster.json(&["cursor", "set", "flights", "billing", "700"]);
+    let is_archived = |name: &[u8]| has_checkpoint_with(store.path(), name);
+    cluster.wait_for(&["status"], "the archive has checkpoints", |_| {
+        is_archived(b"flights") && is_archived(b"billing")
+    });
+
+    let refused = cluster.refused(1, &["restore", "--from", &url, "--channel", "flights"]);
+    assert!(refused.contains("E3282"), "{refused}");
+    assert!(cluster.consume(&["flights", "--until-end"]) == records);
 }

@@ -54,6 +54,9 @@ fn old_records_are_removed_by_the_defaults_of_a_channel() {
     // A limit that no log can meet is refused with the allowed range.
     let refused = cluster.refused(1, &["channel", "configure", "orders", "--retention-bytes", "1MiB"]);
     assert!(refused.contains("retention.bytes") && refused.contains("at least 134217728"), "{refused}");
-    cluster.refused(2, &["channel", "configure", "orders", "--retention-age", "-5d"]);
+    let refused = cluster.refused(1, &["channel", "configure", "orders", "--local-retention-bytes", "1MiB"]);
+    assert!(refused.contains("local.retention.bytes") && refused.contains("at least 134217728"), "{refused}");
+    let refused = cluster.refused(2, &["channel", "configure", "orders", "--retention-age", "-5d"]);
+    assert!(["--retention-age", "-5d", "above 0"].iter().all(|part| refused.contains(part)), "{refused}");
     cluster.json(&["channel", "create", "small", "--retention-bytes", "1MiB"]);
 }

@@ -22,6 +22,8 @@ const STATE_VERSION_CONSUMERS: u16 = 3;
 const STATE_VERSION_ARCHIVED: u16 = 4;
 /// Format version of a state with compacted logs.
 const STATE_VERSION_COMPACTED: u16 = 5;
+/// Format version of a state with logs whose archive has a gap.
+const STATE_VERSION_GAP: u16 = 6;
 /// Marks the state in a checkpoint as that of a data machine.
 const KIND_DATA: u8 = 2;
 
@@ -34,6 +36,8 @@ pub struct Positions {
     pub consumers: ConsumerState,
     /// The start of each log whose oldest records are only in the archive.
     pub archived_from: BTreeMap<LogId, Offset>,
+    /// The first offset that the archive keeps before a gap, of each log that has one.
+    pub before_gap: BTreeMap<LogId, Offset>,
 }
 
 impl Positions {
@@ -43,8 +47,8 @@ impl Positions {
     /// The invalid field.
     pub fn decode(state: &[u8]) -> Result<Self, MalformedField> {
         DataState::decode(state).map(|state| {
-            let DataState { cursors, consumers, archived_from, .. } = state;
-            Self { cursors, consumers, archived_from }
+            let DataState { cursors, consumers, archived_from, before_gap, .. } = state;
+            Self { cursors, consumers, archived_from, before_gap }
         })
     }
 }
@@ -61,6 +65,8 @@ pub(in crate::apply) struct DataState {
     pub(in crate::apply) archived_from: BTreeMap<LogId, Offset>,
     /// Up to where each compacted log is to be compacted.
     pub(super) goals: BTreeMap<LogId, CompactionGoal>,
+    /// The first offset that the archive keeps before a gap, of each log that has one.
+    pub(super) before_gap: BTreeMap<LogId, Offset>,
 }
 
 impl DataState {
@@ -73,14 +79,24 @@ impl DataState {
             consumers: ConsumerState::default(),
             archived_from: BTreeMap::new(),
             goals: BTreeMap::new(),
+            before_gap: BTreeMap::new(),
         }
+    }
+
+    /// Removes the positions in all logs for which `kept` is false.
+    pub(in crate::apply) fn retain(&mut self, kept: impl Fn(LogId) -> bool) {
+        let Self { cursors, archived_from, goals, before_gap, closed: _, ends: _, consumers: _ } = self;
+        cursors.retain(|log, _| kept(*log));
+        archived_from.retain(|log, _| kept(*log));
+        goals.retain(|log, _| kept(*log));
+        before_gap.retain(|log, _| kept(*log));
     }
 
     /// Encodes the state, little-endian. Texts and lists are as in [`crate::entry::encode`].
     ///
     /// | field             | size | meaning                                                    |
     /// |-------------------|-----:|------------------------------------------------------------|
-    /// | `version`         |    2 | 5 if there are `goals`, otherwise 4 if there is `archived_from`, 3 if there are consumer groups, 2 if there are only `ends`, otherwise 1; a reader refuses every value it does not know |
+    /// | `version`         |    2 | 6 if there is `before_gap`, otherwise 5 if there are `goals`, 4 if there is `archived_from`, 3 if there are consumer groups, 2 if there are only `ends`, otherwise 1; a reader refuses every value it does not know |
     /// | `kind`            |    1 | 2, a data machine                                          |
     /// | reserved          |    1 | zero, enforced                                             |
     /// | `forgotten_to`    |    8 | all generations up to this one are closed, unless their logs are open |
@@ -92,9 +108,12 @@ impl DataState {
     /// | `consumers`       | list | since version 3: text name, group epoch (4), hour of the last activity (8), list of: log, offset (8), leader epoch (4), text metadata; ascending by name and log |
     /// | `archived_from`   | list | since version 4: log, offset (8); ascending                |
     /// | `goals`           | list | since version 5, of compacted logs: log, keys (8), tombstones (8); ascending |
+    /// | `before_gap`      | list | since version 6: log, offset (8); ascending                |
     pub(in crate::apply) fn encode(&self) -> Vec<u8> {
         let mut out = FieldWriter::new();
-        let version = if !self.goals.is_empty() {
+        let version = if !self.before_gap.is_empty() {
+            STATE_VERSION_GAP
+        } else if !self.goals.is_empty() {
             STATE_VERSION_COMPACTED
         } else if !self.archived_from.is_empty() {
             STATE_VERSION_ARCHIVED
@@ -119,6 +138,9 @@ impl DataState {
         if version >= STATE_VERSION_COMPACTED {
             out.map(&self.goals, items(LOGS_PER_GROUP_MAX));
         }
+        if version >= STATE_VERSION_GAP {
+            out.map(&self.before_gap, items(LOGS_PER_GROUP_MAX));
+        }
         out.into_bytes()
     }
 
@@ -126,7 +148,7 @@ impl DataState {
     pub(in crate::apply) fn decode(state: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(state);
         let version = from.get("version")?;
-        if !(STATE_VERSION..=STATE_VERSION_COMPACTED).contains(&version) {
+        if !(STATE_VERSION..=STATE_VERSION_GAP).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not one that this release reads" });
         }
         from.only("kind", [KIND_DATA, 0])?;
@@ -144,13 +166,17 @@ impl DataState {
         if version >= STATE_VERSION_COMPACTED {
             state.goals = from.map("goals", items(LOGS_PER_GROUP_MAX))?;
         }
+        if version >= STATE_VERSION_GAP {
+            state.before_gap = from.map("before_gap", items(LOGS_PER_GROUP_MAX))?;
+        }
         from.end()?;
         let is_empty = match version {
             STATE_VERSION => false,
             STATE_VERSION_ENDS => state.ends.is_empty(),
             STATE_VERSION_CONSUMERS => state.consumers == ConsumerState::default(),
             STATE_VERSION_ARCHIVED => state.archived_from.is_empty(),
-            _ => state.goals.is_empty(),
+            STATE_VERSION_COMPACTED => state.goals.is_empty(),
+            _ => state.before_gap.is_empty(),
         };
         if is_empty {
             return Err(MalformedField { field: "version", problem: "newer than its fields need" });
@@ -228,6 +254,33 @@ mod tests {
         state.goals.insert(LogId { generation: Generation(4), partition: Partition(1) }, goal);
         assert_eq!(state.encode(), golden);
         assert_eq!(DataState::decode(golden), Ok(state));
+    }
+
+    #[test]
+    fn format_6_data_machine_bytes_never_change() {
+        let golden = include_bytes!("../../../testdata/format-1/data-machine-gap.bin");
+        let mut state = DataState::genesis();
+        state.before_gap.insert(LogId { generation: Generation(4), partition: Partition(1) }, Offset(77));
+        assert_eq!(state.encode(), golden);
+        assert_eq!(DataState::decode(golden), Ok(state));
+    }
+
+    /// Regression: an unsafe recovery dropped a log but kept its goal of compaction, or its start in the
+    /// archive. The node could not load the new checkpoint.
+    #[test]
+    fn a_dropped_log_leaves_no_position_behind() {
+        let goldens: [&[u8]; 3] = [
+            include_bytes!("../../../testdata/format-1/data-machine-archived.bin"),
+            include_bytes!("../../../testdata/format-1/data-machine-compacted.bin"),
+            include_bytes!("../../../testdata/format-1/data-machine-gap.bin"),
+        ];
+        for golden in goldens {
+            let mut state = DataState::decode(golden).unwrap();
+            state.retain(|_| true);
+            assert_eq!(state.encode(), golden);
+            state.retain(|_| false);
+            assert_eq!(state, DataState::genesis());
+        }
     }
 
     /// Another version or kind, a reserved byte that is not zero, a missing byte and an additional

@@ -3,6 +3,9 @@
 //!
 //! The engine knows one start, that of the records on the nodes. If the archive has older records, the log
 //! start is below it. It is stored beside the log, and readers get the older records from the archive.
+//!
+//! A log has no gaps. So if the nodes remove records that are not archived, the log start rises, too. The
+//! archive keeps its older records for a restore, until a trim or retention names an offset above them.
 
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::ids::{LogId, Offset};
@@ -20,6 +23,8 @@ impl DataMachine {
         if start > end {
             return Ok(Outcome::Refused(Refusal::OffsetOutOfRange { log, asked: start, start: first, end }));
         }
+        let before_gap = opened.marks.before_gap.get().filter(|_| start < first);
+        opened.marks.before_gap.set(before_gap.map(|from| from.max(start)));
         if start <= first {
             return Ok(Outcome::LogStartSet { start: first });
         }
@@ -27,11 +32,23 @@ impl DataMachine {
             opened.marks.archived_from.set(Some(start));
             return Ok(Outcome::LogStartSet { start });
         }
-        self.raise_start(log, start)?;
-        if let Some(opened) = self.logs.get(&log) {
-            opened.marks.archived_from.set(None);
+        self.raise_both_starts(log, start)
+    }
+
+    /// Removes the records below `start` from the nodes, although some of them are not archived. The log start
+    /// rises, and the archive keeps what it has.
+    pub(super) fn skip_archive(&mut self, log: LogId, start: Offset) -> Result<Outcome, ApplyError> {
+        let not_open = self.not_open(log);
+        let Some(opened) = self.logs.get(&log) else { return Ok(not_open) };
+        let (first, local, end) = opened.extent();
+        if start > end {
+            return Ok(Outcome::Refused(Refusal::OffsetOutOfRange { log, asked: start, start: local, end }));
         }
-        Ok(Outcome::LogStartSet { start })
+        if start <= local {
+            return Ok(Outcome::LogStartSet { start: first });
+        }
+        opened.marks.before_gap.set(opened.marks.before_gap.get().or(Some(first)));
+        self.raise_both_starts(log, start)
     }
 
     /// Removes the records below `start` from the nodes. The log start stays.
@@ -58,6 +75,14 @@ impl DataMachine {
             return Outcome::Refused(Refusal::OffsetOutOfRange { log, asked: goal.keys, start, end });
         }
         Outcome::CompactionGoalSet(opened.marks.goal.raise(goal))
+    }
+
+    fn raise_both_starts(&mut self, log: LogId, start: Offset) -> Result<Outcome, ApplyError> {
+        self.raise_start(log, start)?;
+        if let Some(opened) = self.logs.get(&log) {
+            opened.marks.archived_from.set(None);
+        }
+        Ok(Outcome::LogStartSet { start })
     }
 
     fn raise_start(&mut self, log: LogId, start: Offset) -> Result<(), ApplyError> {

@@ -61,7 +61,8 @@ impl DataMachine {
             let space = CURSORS_PER_GROUP_MAX.saturating_sub(self.cursors).min(CURSORS_PER_LOG_MAX);
             let names = begin.cursors.iter().take(items(space));
             let cursors = Cursors::of(names.map(|name| (name.clone(), begin.offset)).collect());
-            let marks = Marks { cursors, archived_from: ArchivedFrom::new(None), goal: Goal::default() };
+            let (archived_from, before_gap) = (ArchivedFrom::default(), ArchivedFrom::default());
+            let marks = Marks { cursors, archived_from, before_gap, goal: Goal::default() };
             self.admit(log, writer, config, (ProducerTable::new(), TimestampMs(0)), marks);
         }
         Ok(Outcome::LogsOpened)

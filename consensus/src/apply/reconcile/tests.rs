@@ -36,6 +36,8 @@ impl Done {
                 | Command::Copy { .. }
                 | Command::SetLogStart { .. }
                 | Command::SetLocalStart { .. }
+                | Command::SkipArchive { .. }
+                | Command::Checkpoint
                 | Command::Compact { .. }
                 | Command::EndSegment { .. }
                 | Command::ExpireProducers { .. }

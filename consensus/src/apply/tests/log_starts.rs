@@ -49,3 +49,31 @@ fn the_log_start_stays_when_only_the_nodes_remove_records() {
     world.crash_and_replay(Crash::ProcessOnly);
     assert_eq!(starts(&world), (30, 40));
 }
+
+#[test]
+fn the_archive_keeps_its_records_before_a_gap_until_a_trim_names_them() {
+    let mut world = World::new(1);
+    world.register(APPLY_VERSION);
+    world.apply(open(1));
+    for _ in 0..6 {
+        world.apply(plain(1, 10, 1));
+    }
+    let skip = |start| Command::SkipArchive { log: log(1), start: Offset(start) };
+    let kept_from = |world: &World| world.machines.readers().archive_start(log(1)).unwrap().get();
+    world.apply(local_start(20));
+    world.apply(skip(20));
+    assert_eq!(starts(&world), (0, 20), "late, so without effect");
+
+    assert_eq!(world.apply(skip(30)), Outcome::LogStartSet { start: Offset(30) });
+    assert_eq!((kept_from(&world), starts(&world)), (0, (30, 30)));
+    world.apply(skip(40));
+    world.apply(local_start(50));
+    world.checkpoint();
+    world.crash_and_replay(Crash::LoseUnsynced);
+    assert_eq!((kept_from(&world), starts(&world)), (0, (40, 50)), "two gaps");
+
+    world.apply(log_start(10));
+    assert_eq!((kept_from(&world), starts(&world)), (10, (40, 50)));
+    world.apply(log_start(40));
+    assert_eq!((kept_from(&world), starts(&world)), (40, (40, 50)));
+}

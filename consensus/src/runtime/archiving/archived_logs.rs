@@ -1,7 +1,7 @@
 //! Which segments the archive has, for the logs that this node leads.
 //!
 //! A segment is removed from the nodes, while its records stay in the log, only after its copy was verified.
-//! A manifest in the archive proves that, and the segment in it must have the chains of the local one. So
+//! A valid manifest with all its pieces proves that, and it must have the chains of the local segment. So
 //! after an unsafe recovery, the copy of another history does not count.
 //!
 //! Another leader may remove segments from the archive. So the knowledge about a log ends with the term in
@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tidelog_archive::ArchivedSegment;
-use tidelog_wire::ids::{LogId, Offset, Term};
+use tidelog_engine::log::{LogReader, OldSegments};
+use tidelog_wire::ids::{LogId, Offset, Term, TimestampMs};
 use tokio::sync::Notify;
 
 /// The archived segments of each log. Shared by the task that archives and the one that removes old
@@ -87,12 +88,11 @@ impl ArchivedLogs {
         self.logs().get(&log).is_some_and(|known| known.copied.contains_key(&base))
     }
 
-    /// One of the archived segments. Equal choices return the same one, as long as nothing changes.
-    pub(super) fn any(&self, choice: u64) -> Option<ArchivedSegment> {
+    /// The verified copies of the segments that have records at or above `start`.
+    pub(super) fn above(&self, log: LogId, start: Offset) -> Vec<ArchivedSegment> {
         let logs = self.logs();
-        let all = || logs.values().flat_map(|known| known.copied.values());
-        let count = u64::try_from(all().count()).ok()?;
-        all().nth(usize::try_from(choice.checked_rem(count)?).ok()?).copied()
+        let copied = logs.get(&log).into_iter().flat_map(|known| known.copied.values());
+        copied.filter(|segment| segment.end > start).copied().collect()
     }
 
     /// Whether the archive lists this segment, with the same chains.
@@ -108,6 +108,15 @@ impl ArchivedLogs {
         below.sort_unstable_by_key(|segment| (segment.base, segment.end));
         below.dedup();
         below
+    }
+
+    /// The append time of the oldest record of a log that only the nodes have. May block on a file.
+    pub(in crate::runtime) fn waits_since(
+        &self,
+        reader: &LogReader,
+        segments: &mut OldSegments,
+    ) -> Option<TimestampMs> {
+        segments.appended_at(reader, self.safe_until(reader.log(), reader.start()))
     }
 
     /// The offset up to which the archive has all records of a log from `start` on. The nodes may remove

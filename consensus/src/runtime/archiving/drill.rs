@@ -1,9 +1,12 @@
 //! Restore drills: at regular intervals, a node restores an archived segment and compares it with the log.
 //!
-//! 1. It chooses one of the segments that this node has seen in the archive.
+//! 1. It chooses an archived segment of a log that this node leads, also one that the nodes no longer have.
 //! 2. It downloads the segment into a folder of its own. That verifies every byte, and the chain at both ends.
-//! 3. It compares the chain at the end with the one that the running log has there.
-//! 4. It deletes the copy, and shows how long a restore of all data would take at this speed.
+//! 3. It compares the chain at the end with the one that the running log has there. If only the archive has
+//!    the segment, the chains of its successors lead to the running log.
+//! 4. It deletes the copy, and shows how long the archived records of these logs would take at this speed.
+//!
+//! A drill also fails if the archived segments do not reach back to the log start.
 //!
 //! A failed drill is an error in the log and a metric for an alert. If the store is only unavailable, the
 //! drill is repeated.
@@ -13,11 +16,11 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_archive::{ArchivedSegment, download};
+use tidelog_archive::{ArchiveError, ArchivedSegment, download};
 use tidelog_engine::log::LogError;
-use tidelog_wire::ids::Chain;
+use tidelog_wire::ids::{Chain, LogId};
 
-use super::Archiving;
+use super::{Archiving, Led};
 use crate::runtime::replicas::error::ReplicaError;
 use crate::runtime::snapshots::SnapshotManager;
 
@@ -28,7 +31,7 @@ const FIRST_AFTER: Duration = Duration::from_secs(600);
 
 impl Archiving {
     /// Carries out a drill if one is due.
-    pub(super) async fn drill_if_due(&mut self) -> Result<(), ReplicaError> {
+    pub(super) async fn drill_if_due(&mut self, led: &[Led]) -> Result<(), ReplicaError> {
         let Some(every) = self.config.drill_every else { return Ok(()) };
         let now = self.node.clock().now();
         let due = *self.drill_at.get_or_insert(now.saturating_add(FIRST_AFTER.min(every)));
@@ -36,14 +39,33 @@ impl Archiving {
             return Ok(());
         }
         let choice = u64::try_from(now.as_millis()).unwrap_or(0) ^ self.node.identity().node.get();
-        let Some(segment) = self.archived.any(choice) else { return Ok(()) };
+        let (mut segments, mut all) = (Vec::new(), 0_u64);
+        for Led { log, term, .. } in led.iter().copied() {
+            let of_log = match self.restorable(log) {
+                Ok(of_log) => of_log,
+                // The listing of this log has failed.
+                Err(_) if !self.archived.knows(log, term) => continue,
+                Err(error) => {
+                    self.node.shared.metrics.drills_failed.add(1);
+                    tracing::error!(%log, %error, "a restore drill has failed: the archive has lost segments");
+                    self.drill_at = Some(now.saturating_add(every));
+                    continue;
+                }
+            };
+            if !of_log.is_empty() {
+                all = all.saturating_add(self.archive.bytes(log).await?);
+            }
+            segments.extend(of_log);
+        }
+        let place = usize::try_from(choice).ok().and_then(|choice| choice.checked_rem(segments.len()));
+        let Some(segment) = place.and_then(|place| segments.get(place)).copied() else { return Ok(()) };
+        let now = self.node.clock().now();
         let metrics = Arc::clone(&self.node.shared.metrics);
         match self.drill(segment).await {
             Ok(bytes) => {
                 let took = self.node.clock().now().saturating_sub(now);
-                let all = metrics.segment_bytes.value();
-                let seconds =
-                    u128::from(all).saturating_mul(took.as_millis()) / u128::from(bytes.max(1)) / 1000;
+                let micros = u128::from(all).saturating_mul(took.as_micros()) / u128::from(bytes.max(1));
+                let seconds = micros.div_ceil(1_000_000);
                 metrics.restore_s.set(u64::try_from(seconds).unwrap_or(u64::MAX));
                 metrics.drills.add(1);
                 tracing::info!(log = %segment.log, base = %segment.base, bytes, ?took, "a restore drill has succeeded");
@@ -57,6 +79,26 @@ impl Archiving {
         }
         self.drill_at = Some(now.saturating_add(every));
         Ok(())
+    }
+
+    /// The archived segments with the records of a log.
+    ///
+    /// # Errors
+    /// [`ArchiveError::NotArchived`]: neither the nodes nor the archive have the oldest records.
+    fn restorable(&self, log: LogId) -> Result<Vec<ArchivedSegment>, ArchiveError> {
+        let Some(reader) = self.node.reader(log) else { return Ok(Vec::new()) };
+        let end = reader.start();
+        let mut segments = self.archived.above(log, end);
+        // The log start is read last, because it may rise meanwhile.
+        let (Some(older), Some(asked)) = (self.before(&reader), self.node.log_start(log)) else {
+            return Ok(segments);
+        };
+        let start = older.first().map_or(end, |first| first.base);
+        if asked < start {
+            return Err(ArchiveError::NotArchived { log, asked, start, end });
+        }
+        segments.extend(older.into_iter().filter(|segment| segment.end > asked));
+        Ok(segments)
     }
 
     /// Restores a segment into a folder of its own, and compares it with the running log. Returns its size.

@@ -6,16 +6,17 @@
 //! removes the objects.
 //!
 //! After an unsafe recovery, the archive may have two histories of a log. Only the segments that lead to the
-//! records on the nodes count.
+//! records on the nodes count, and those that the archive keeps before a gap.
 
 use std::time::Duration;
 
-use tidelog_archive::{ArchivedSegment, history_up_to};
+use tidelog_archive::ArchivedSegment;
 use tidelog_wire::ids::{Offset, TimestampMs};
 
 use super::{Archiving, Led};
-use crate::entry::Command;
-use crate::runtime::cluster::retention::Limits;
+use crate::entry::{Command, Setting};
+use crate::outcome::Outcome;
+use crate::runtime::cluster::retention::{Limits, Removal};
 use crate::runtime::replicas::error::ReplicaError;
 
 /// How long the task waits for the outcome of a proposal.
@@ -33,7 +34,8 @@ impl Archiving {
     /// Raises the start of a log whose oldest archived records have expired.
     pub(super) async fn expire(&mut self, led: Led) -> Result<(), ReplicaError> {
         let Led { group, log, .. } = led;
-        let (Some(reader), Some(first)) = (self.node.reader(log), self.node.log_start(log)) else {
+        let (start, first) = (self.node.log_start(log), self.node.shared.readers.archive_start(log));
+        let (Some(reader), Some(start), Some(first)) = (self.node.reader(log), start, first) else {
             return Ok(());
         };
         let (local, end) = (reader.start(), reader.end());
@@ -41,40 +43,51 @@ impl Archiving {
             return Ok(());
         }
         self.learn(led).await?;
-        // The start may have moved, or is damaged. The next pass looks again.
-        let Ok(chain) = reader.chain_at(local) else { return Ok(()) };
+        let Some(readable) = self.before(&reader) else { return Ok(()) };
         let catalogue = self.node.catalogue();
         let Some(channel) = catalogue.channel_of(log.generation) else { return Ok(()) };
         let limits = Limits::of(&catalogue, channel);
-        let mut old = history_up_to(self.archived.below(log, local), (local, chain));
+        let mut old = self.archived.below(log, start);
+        old.extend(readable.into_iter().filter(|segment| segment.end > start));
         old.retain(|segment| segment.end > first);
         let on_nodes = self.segments.entry(log).or_default().bytes_below(&reader, end);
-        let to = self.first_kept(&old, limits, (on_nodes, end)).await?;
-        if to <= first || !self.node.knows_settings().await {
+        let kept = self.first_kept(&old, limits, (on_nodes, end)).await?;
+        let Some((to, setting)) = kept.filter(|(to, _)| *to > first) else { return Ok(()) };
+        let mut bytes = 0_u64;
+        for segment in old.iter().filter(|segment| segment.end <= to) {
+            bytes = bytes.saturating_add(self.details(segment).await?.bytes);
+        }
+        if !self.node.knows_settings().await {
             return Ok(());
         }
         // The limits may have changed a moment ago.
         let catalogue = self.node.catalogue();
         if catalogue.channel_of(log.generation).is_some_and(|now| Limits::of(&catalogue, now) == limits) {
             let raised = self.node.submit(group, Command::SetLogStart { log, start: to }, ANSWER_MAX).await;
-            tracing::info!(%log, from = %first, %to, ?raised, "removed old records from the archive");
+            if let Ok(Outcome::LogStartSet { .. }) = raised {
+                self.node.report_removal(
+                    log,
+                    Removal { from: first, to, setting, bytes },
+                    "from the archive",
+                );
+            }
         }
         Ok(())
     }
 
-    /// The first offset that `limits` keep. `old` are the archived segments below the records on the nodes,
-    /// in order, and `on_nodes` are the bytes of the others.
+    /// The first offset that `limits` keep, and the setting that keeps no older one. `old` are the archived
+    /// segments below the records on the nodes, in order, and `on_nodes` are the bytes of the others.
     async fn first_kept(
         &mut self,
         old: &[ArchivedSegment],
         limits: Limits,
         (on_nodes, end): (u64, Offset),
-    ) -> Result<Offset, ReplicaError> {
-        let mut kept = Offset::ZERO;
+    ) -> Result<Option<(Offset, Setting)>, ReplicaError> {
+        let mut kept = None;
         if let Some(records) = limits.records {
             let boundary = Offset(end.get().saturating_sub(records));
             let expired = old.iter().take_while(|segment| segment.end <= boundary);
-            kept = expired.last().map_or(kept, |segment| segment.end);
+            kept = expired.last().map(|segment| (segment.end, Setting::RetentionRecords));
         }
         if let (Some(age_ms), Some(now)) = (limits.age_ms, self.node.shared.time.now()) {
             let since = now.get().saturating_sub(i64::try_from(age_ms).unwrap_or(i64::MAX));
@@ -82,14 +95,14 @@ impl Archiving {
                 if self.details(segment).await?.appended.get() >= since {
                     break;
                 }
-                kept = kept.max(segment.end);
+                kept = kept.max(Some((segment.end, Setting::RetentionMs)));
             }
         }
         if let Some(bytes) = limits.bytes {
             let mut sum = on_nodes;
             for segment in old.iter().rev() {
                 if sum >= bytes {
-                    kept = kept.max(segment.end);
+                    kept = kept.max(Some((segment.end, Setting::RetentionBytes)));
                     break;
                 }
                 sum = sum.saturating_add(self.details(segment).await?.bytes);

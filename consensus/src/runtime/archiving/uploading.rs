@@ -21,7 +21,7 @@ use crate::runtime::snapshots::SnapshotManager;
 
 impl SnapshotManager {
     /// Copies a sealed segment into the archive, at most at this speed, unless the archive has it. Returns
-    /// it with the number of copied bytes, or `None` if it was removed meanwhile or has no valid index and
+    /// it with the number of new bytes, or `None` if it was removed meanwhile or has no valid index and
     /// footer.
     pub(super) async fn archive_segment(
         self: &Arc<Self>,
@@ -40,17 +40,15 @@ impl SnapshotManager {
             };
             drop(engine);
             let Some((segment, file)) = sealed else { return Ok(None) };
-            let copy = ArchivedSegment::from(&segment);
-            if archived.lists(&copy) {
-                return Ok(Some((copy, 0)));
-            }
+            // A listed copy may be damaged, so the upload checks it, too.
+            let bytes = if archived.lists(&ArchivedSegment::from(&segment)) { 0 } else { segment.len };
             let read = |range| read(Arc::clone(&snapshots), Arc::clone(&file), range, bytes_per_second);
             let copied = tokio::select! {
                 biased;
                 _ = stopping.wait_for(|stopping| *stopping) => return Err(ReplicaError::Stopping),
                 copied = Box::pin(archive.upload(&segment, read)) => copied?,
             };
-            Ok(Some((copied, segment.len)))
+            Ok(Some((copied, bytes)))
         })
         .await
     }

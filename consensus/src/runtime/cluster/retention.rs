@@ -24,6 +24,8 @@
 //!
 //! With an archive, every segment ends at some age, and the local limits remove a segment only after its copy
 //! is verified (`crate::runtime::archiving`, which also removes old records that only the archive has).
+//! The exception is [`WhenDiskFull::Remove`], after full disks have stopped the group for three passes. This task
+//! also measures the lag of the archive, because the one that archives may wait for the store for hours.
 //!
 //! Not here: which segments a limit keeps ([`OldSegments`]), and whose clock counts
 //! (`super::cluster_time`).
@@ -37,6 +39,7 @@ use tidelog_engine::log::{Limit, LogReader, OldSegments};
 use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, Partition, TimestampMs};
 use tokio::sync::oneshot;
 
+use super::full_groups::FullGroups;
 use super::meta_requests::Question;
 use super::unused::Leading;
 use crate::apply::catalogue::channel::{Channel, ChannelState};
@@ -48,7 +51,7 @@ use crate::defects::{Defect, plays};
 use crate::entry::settings::{COMPACT, DELETE};
 use crate::entry::{Command, Setting};
 use crate::outcome::Outcome;
-use crate::runtime::archiving::{ArchiveConfig, ArchivedLogs};
+use crate::runtime::archiving::{ArchiveConfig, ArchivedLogs, WhenDiskFull};
 use crate::runtime::handle::NodeHandle;
 
 /// How long the node waits for the time of another one, for the newest settings, and for the outcome of a
@@ -74,6 +77,8 @@ pub(in crate::runtime) struct Retention {
     served: LogId,
     /// With an archive, every segment ends at this age.
     archive_ms: Option<u64>,
+    when_disk_full: WhenDiskFull,
+    full: FullGroups,
     /// Set while this node leads the meta group.
     pub(super) leading: Option<Leading>,
 }
@@ -95,19 +100,32 @@ struct Limited {
     group: GroupId,
     log: LogId,
     limits: Limits,
+    /// Whether the local limits no longer wait for the archive.
+    skips_archive: bool,
 }
 
 /// A proposal, and its outcome.
 type Proposed = (LogId, Due, oneshot::Receiver<Result<Outcome, ProposeError>>);
 
+/// The records `from..to`, which `setting` no longer keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::runtime) struct Removal {
+    pub(in crate::runtime) from: Offset,
+    pub(in crate::runtime) to: Offset,
+    pub(in crate::runtime) setting: Setting,
+    /// Bytes of their segments.
+    pub(in crate::runtime) bytes: u64,
+}
+
 /// What a log needs now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Due {
-    /// A higher start, because `setting` no longer keeps the older records. `bytes` are those of the
-    /// removed segments.
-    Start { from: Offset, to: Offset, setting: Setting, bytes: u64 },
+    /// A higher start.
+    Start(Removal),
     /// A higher start on the nodes. The archive keeps the records.
-    LocalStart { from: Offset, to: Offset },
+    LocalStart(Removal),
+    /// A higher start, although the archive lacks the records `from..to`.
+    Gap { from: Offset, to: Offset },
     /// The end of its active segment.
     SegmentEnd { base: Offset },
 }
@@ -125,6 +143,8 @@ impl Retention {
             segments: BTreeMap::new(),
             served: FIRST_LOG,
             archive_ms: archive.and_then(segment_ms),
+            when_disk_full: archive.map_or(WhenDiskFull::Refuse, |archive| archive.when_disk_full),
+            full: FullGroups::default(),
             leading: None,
         }
     }
@@ -156,11 +176,14 @@ impl Retention {
         }
         let catalogue = self.node.catalogue();
         let statuses = self.node.group_status();
-        let leads = statuses.iter().filter(|status| status.role == Role::Leader && status.serves);
-        let led: BTreeSet<GroupId> = leads.map(|status| status.group).collect();
+        let leads = || statuses.iter().filter(|status| status.role == Role::Leader && status.serves);
+        self.full.count(&self.node.shared.full_disks, leads().map(Arc::as_ref));
+        self.request_checkpoints(&catalogue);
+        let led: BTreeSet<GroupId> = leads().map(|status| status.group).collect();
         let logs = self.limited(&catalogue, &led);
         if logs.is_empty() {
             self.segments.clear();
+            self.node.shared.metrics.archive_lag_s.set(0);
             return;
         }
         let now = self.node.shared.time.now();
@@ -173,7 +196,11 @@ impl Retention {
             .shared
             .executor
             .start_blocking(async move { look(logs, known, (&readers, archived), now) });
-        let Ok((segments, due)) = looked.await else { return };
+        let Ok(Looked { segments, due, unarchived_since }) = looked.await else { return };
+        if let Some(now) = now {
+            let lag_ms = unarchived_since.map_or(0, |since| now.get().saturating_sub(since.get()));
+            self.node.shared.metrics.archive_lag_s.set(u64::try_from(lag_ms / 1000).unwrap_or(0));
+        }
         self.segments = segments;
         if due.is_empty() || !self.node.knows_settings().await {
             return;
@@ -183,20 +210,26 @@ impl Retention {
             self.selected(&catalogue, due).into_iter().map(|due| self.propose(due)).collect();
         for (log, due, outcome) in proposed {
             match (due, outcome.await) {
-                (Due::Start { from, to, setting, bytes }, Ok(Ok(Outcome::LogStartSet { .. }))) => {
-                    let (channel, records) =
-                        (catalogue.name_of(log.generation), to.get().saturating_sub(from.get()));
-                    let name = setting.name();
-                    tracing::info!(%log, channel, setting = name, %from, %to, records, bytes, "removed old records");
-                    if let Some(removed) = self.node.shared.metrics.removed_by(setting) {
-                        removed.records.add(records);
-                        removed.bytes.add(bytes);
-                    }
+                (Due::Start(removal), Ok(Ok(Outcome::LogStartSet { .. }))) => {
+                    self.node.report_removal(log, removal, "from the log");
                 }
-                (Due::LocalStart { from, to }, Ok(Ok(Outcome::LogStartSet { .. }))) => {
-                    tracing::info!(%log, %from, %to, "removed old records from the nodes; the archive has them");
+                (Due::LocalStart(removal), Ok(Ok(Outcome::LogStartSet { .. }))) => {
+                    self.node.report_removal(log, removal, "from the nodes; the archive has them");
+                }
+                (Due::Gap { from, to }, Ok(Ok(Outcome::LogStartSet { .. }))) => {
+                    self.node.shared.metrics.archive_skipped_records.add(to.get().saturating_sub(from.get()));
                 }
                 (due, outcome) => tracing::debug!(%log, ?due, ?outcome, "the group answered"),
+            }
+        }
+    }
+
+    /// Has the groups with a full disk take checkpoints. A later pass makes up for a lost proposal.
+    fn request_checkpoints(&self, catalogue: &Catalogue) {
+        for group in self.full.checkpoints_due() {
+            if refuse_new(catalogue, group, &Command::Checkpoint).is_none() {
+                let submitted = self.node.submit(group, Command::Checkpoint, ANSWER_MAX);
+                self.node.shared.executor.spawn(Box::pin(async move { drop(submitted.await) }));
             }
         }
     }
@@ -256,9 +289,12 @@ impl Retention {
             let limits = self.limits(catalogue, channel);
             (limits != Limits::default()).then_some((channel, limits))
         });
+        let skips_archive =
+            |group| self.when_disk_full == WhenDiskFull::Remove && self.full.is_stopped(group);
         let of_channel = |(channel, limits): (&Channel, Limits)| {
             let logs = channel.logs().filter(|(_, group)| led.contains(group));
-            logs.map(|(log, group)| Limited { group, log, limits }).collect::<Vec<_>>()
+            let limited = |(log, group)| Limited { group, log, limits, skips_archive: skips_archive(group) };
+            logs.map(limited).collect::<Vec<_>>()
         };
         with_limits.flat_map(of_channel).collect()
     }
@@ -271,12 +307,33 @@ impl Retention {
     }
 
     fn propose(&self, (limited, due): (Limited, Due)) -> Proposed {
+        if let Due::Gap { from, to } = due {
+            // Before the proposal, because its outcome may get lost.
+            let (log, catalogue) = (limited.log, self.node.catalogue());
+            tracing::error!(
+                %log, channel = catalogue.name_of(log.generation), %from, %to,
+                "E1254 log {log}: removing the records {from}..{to}, although they may not be archived: the disks \
+                 are full, and `archive.when_disk_full` is `remove`; make the archive available or add disk space"
+            );
+        }
         let submitted = self.node.submit(limited.group, due.command(limited.log), ANSWER_MAX);
         (limited.log, due, self.node.shared.executor.start(submitted))
     }
 }
 
 impl NodeHandle {
+    /// Reports removed records in the log of the node and in its metrics.
+    pub(in crate::runtime) fn report_removal(&self, log: LogId, removal: Removal, place: &str) {
+        let (Removal { from, to, setting, bytes }, catalogue) = (removal, self.catalogue());
+        let (channel, records) = (catalogue.name_of(log.generation), to.get().saturating_sub(from.get()));
+        let name = setting.name();
+        tracing::info!(%log, channel, setting = name, %from, %to, records, bytes, "removed old records {place}");
+        if let Some(removed) = self.shared.metrics.removed_by(setting) {
+            removed.records.add(records);
+            removed.bytes.add(bytes);
+        }
+    }
+
     /// Completes once this node has applied all settings that were committed before the call. Returns
     /// `false` if that takes too long, for example because the meta group has no leader.
     pub(in crate::runtime) async fn knows_settings(&self) -> bool {
@@ -290,8 +347,9 @@ impl NodeHandle {
 impl Due {
     const fn command(&self, log: LogId) -> Command {
         match *self {
-            Self::Start { to, .. } => Command::SetLogStart { log, start: to },
-            Self::LocalStart { to, .. } => Command::SetLocalStart { log, start: to },
+            Self::Start(Removal { to, .. }) => Command::SetLogStart { log, start: to },
+            Self::LocalStart(Removal { to, .. }) => Command::SetLocalStart { log, start: to },
+            Self::Gap { to, .. } => Command::SkipArchive { log, start: to },
             Self::SegmentEnd { base } => Command::EndSegment { log, base },
         }
     }
@@ -323,13 +381,13 @@ impl Limits {
     }
 
     /// What the log needs at the time `now`. Without a time, no record is too old. `archived`: the records on
-    /// this node may begin there.
+    /// this node may begin there, or anywhere with `skips_archive`.
     fn due(
         &self,
         reader: &LogReader,
         segments: &mut OldSegments,
         now: Option<TimestampMs>,
-        archived: Option<Range<Offset>>,
+        (archived, skips_archive): (Option<Range<Offset>>, bool),
     ) -> Option<Due> {
         let before = |ms: u64| Some(TimestampMs(now?.get().saturating_sub(i64::try_from(ms).ok()?)));
         let limits = [
@@ -346,9 +404,10 @@ impl Limits {
         });
         if let Some((to, setting)) = starts.max() {
             let bytes = segments.bytes_below(reader, to);
-            return Some(Due::Start { from, to, setting, bytes });
+            return Some(Due::Start(Removal { from, to, setting, bytes }));
         }
-        if let Some(due) = archived.and_then(|archived| self.local_due(reader, segments, before, archived)) {
+        let local = |archived| self.local_due(reader, segments, before, (archived, skips_archive));
+        if let Some(due) = archived.and_then(local) {
             return Some(due);
         }
         let (base, begun) = segments.active(reader)?;
@@ -368,39 +427,63 @@ impl Limits {
         reader: &LogReader,
         segments: &mut OldSegments,
         before: impl Fn(u64) -> Option<TimestampMs>,
-        archived: Range<Offset>,
+        (archived, skips_archive): (Range<Offset>, bool),
     ) -> Option<Due> {
         let from = reader.start();
         #[cfg(feature = "defects")]
         let archived = if plays(Defect::RemoveUnarchived) { archived.start..reader.end() } else { archived };
         let limits = [
-            self.local_age_ms.and_then(before).map(Limit::AppendedSince),
-            self.local_bytes.map(Limit::Bytes),
+            (Setting::LocalRetentionMs, self.local_age_ms.and_then(before).map(Limit::AppendedSince)),
+            (Setting::LocalRetentionBytes, self.local_bytes.map(Limit::Bytes)),
         ];
-        let starts = limits.into_iter().flatten().filter_map(|limit| segments.first_kept(reader, limit));
-        let to = starts.max()?.min(archived.end);
+        let start = |(setting, limit): (Setting, Option<Limit>)| {
+            Some((segments.first_kept(reader, limit?)?, setting))
+        };
+        let (wanted, setting) = limits.into_iter().filter_map(start).max()?;
+        let to = wanted.min(archived.end);
         // Otherwise clients would read a deleted key from the archive, although its tombstone is gone.
-        (to > from && to >= archived.start).then_some(Due::LocalStart { from, to })
+        if to > from && to >= archived.start {
+            return Some(Due::LocalStart(Removal {
+                from,
+                to,
+                setting,
+                bytes: segments.bytes_below(reader, to),
+            }));
+        }
+        // No archive could have the active segment yet.
+        let wanted = segments.active(reader).map_or(wanted, |(base, _)| base.min(wanted));
+        (skips_archive && wanted > archived.end).then_some(Due::Gap { from: archived.end, to: wanted })
     }
 }
 
-/// Looks at the segment files of `logs`. Returns what is known about them now, and what is due.
+/// What the segment files of the logs show.
+#[derive(Default)]
+struct Looked {
+    segments: BTreeMap<LogId, OldSegments>,
+    due: Vec<(Limited, Due)>,
+    /// The append time of the oldest record that waits for the archive.
+    unarchived_since: Option<TimestampMs>,
+}
+
+/// Looks at the segment files of `logs`.
 fn look(
     logs: Vec<Limited>,
     mut known: BTreeMap<LogId, OldSegments>,
     (readers, archived): (&LogReaders, Option<Arc<ArchivedLogs>>),
     now: Option<TimestampMs>,
-) -> (BTreeMap<LogId, OldSegments>, Vec<(Limited, Due)>) {
-    let (mut looked, mut all_due) = (BTreeMap::new(), Vec::new());
+) -> Looked {
+    let mut looked = Looked::default();
     for limited in logs {
         let Some(reader) = readers.reader(limited.log) else { continue };
         let mut segments = known.remove(&limited.log).unwrap_or_default();
+        let since = archived.as_ref().and_then(|known| known.waits_since(&reader, &mut segments));
+        looked.unarchived_since = looked.unarchived_since.into_iter().chain(since).min();
         let archived = archived.as_ref().map(|known| known.safe_until(limited.log, reader.start()));
         let tombstones = readers.compaction_goal(limited.log).unwrap_or_default().tombstones;
         let archived = archived.map(|until| tombstones..until);
-        let due = limited.limits.due(&reader, &mut segments, now, archived);
-        looked.insert(limited.log, segments);
-        all_due.extend(due.map(|due| (limited, due)));
+        let due = limited.limits.due(&reader, &mut segments, now, (archived, limited.skips_archive));
+        looked.segments.insert(limited.log, segments);
+        looked.due.extend(due.map(|due| (limited, due)));
     }
-    (looked, all_due)
+    looked
 }

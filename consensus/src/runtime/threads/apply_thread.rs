@@ -5,7 +5,8 @@
 //! 2. If a checkpoint of a group is due, the checkpointer syncs and writes it while apply
 //!    continues. A group has at most one running checkpoint.
 //! 3. After a change of the catalogue, the logs or the leaders, it proposes what brings its groups
-//!    closer to the catalogue's intent. It also expires producers of the logs that it leads.
+//!    closer to the catalogue's intent. It also expires producers of the logs that it leads, and frees
+//!    the disk space of removed records ([`proposing`]).
 //!
 //! If the disk is full, the group's entries wait and are retried, and another node should lead. So
 //! writes continue without an operator. After any other write error, the replica is halted, and the
@@ -26,6 +27,7 @@ use tidelog_wire::ids::{GroupId, LogId};
 use tokio::sync::{mpsc, oneshot};
 
 use changes::{changes_intent, leaves_several_voters};
+use removals::Removals;
 
 use super::apply_queue::ApplyBox;
 use super::board::Board;
@@ -35,15 +37,14 @@ use super::combining_queue::Worker;
 use super::raft_thread::Inbox;
 use super::waiters::Waiters;
 use crate::apply::{ApplyError, CheckpointDone, Expiries, Machines};
-use crate::core::{ApplyTask, Committed, Input, InstallSnapshot, Proposal, Token};
-use crate::entry::{self, Command, MetaCommand};
+use crate::core::{ApplyTask, Committed, Input, InstallSnapshot, Token};
+use crate::entry::MetaCommand;
+use crate::outcome::Outcome;
 use crate::runtime::clock::Clock;
 use crate::runtime::config::NodeTuning;
 use crate::runtime::observer::Observer;
 use crate::runtime::replicas::error::ReplicaError;
 
-/// A proposal of `reconcile` without an answer is repeated after this time.
-const RECONCILE_PATIENCE: Duration = Duration::from_secs(1);
 /// Entries that did not fit on the disk are applied again after this time.
 const STALL_PATIENCE: Duration = Duration::from_millis(250);
 /// If the inputs take this long, the disk counts as slow.
@@ -107,6 +108,7 @@ pub(in crate::runtime) struct ApplyState {
     /// Whether reports were sent to another node. They may get lost.
     reported: bool,
     expiries: Expiries,
+    removals: Removals,
     /// Snapshots that wait for a running checkpoint of their group, which could count as newer.
     installs: BTreeMap<GroupId, InstallSnapshot>,
     /// Groups that install a snapshot, and the requests to close them afterwards.
@@ -132,6 +134,7 @@ impl ApplyState {
             reconciled_at: Duration::ZERO,
             reported: false,
             expiries: Expiries::after(tuning.producer_patience),
+            removals: Removals::default(),
             installs: BTreeMap::new(),
             switching: BTreeMap::new(),
             finish: None,
@@ -158,6 +161,7 @@ impl Worker<ApplyInput> for ApplyThread {
             self.try_stalled();
             self.reconcile();
             self.expire();
+            self.free_space();
             self.checkpoint();
         } else if self.state.reconcile_due {
             self.mailbox.call();
@@ -304,8 +308,12 @@ impl ApplyThread {
             self.show_catalogue();
         }
         self.board.set_applied(group, applied.applied.index);
-        let mut told = Vec::with_capacity(applied.outcomes.len());
+        let (mut told, now) = (Vec::with_capacity(applied.outcomes.len()), self.clock.now());
         for (token, outcome) in applied.outcomes {
+            self.state.removals.applied(group, &outcome, now);
+            if outcome == Outcome::CheckpointDue {
+                self.state.pacer.soon(group);
+            }
             match token {
                 // A refused proposal is not repeated until something else changes.
                 Some(token) if self.state.reconciling.remove(&token) => {}
@@ -393,62 +401,6 @@ impl ApplyThread {
         }
     }
 
-    /// Proposes what brings the groups closer to the catalogue's intent, once the last proposals
-    /// have answers.
-    fn reconcile(&mut self) {
-        let now = self.clock.now();
-        let patient = now.saturating_sub(self.state.reconciled_at) < RECONCILE_PATIENCE;
-        if self.state.reported && !patient {
-            self.state.reconcile_due = true;
-        }
-        if self.state.reconciling.is_empty() && !self.state.reconcile_due
-            || !self.state.reconciling.is_empty() && patient
-            || self.board.is_stopping()
-        {
-            return;
-        }
-        self.state.reconcile_due = false;
-        self.state.reconciling.clear();
-        self.state.reconciled_at = now;
-        self.state.reported = false;
-        for (group, command) in self.machines.reconcile(&self.state.leading) {
-            let elsewhere = !self.state.leading.contains(&group);
-            if let (Command::Meta(report), true) = (&command, elsewhere) {
-                // If the queue is full or the report gets lost, a later call sends it again.
-                self.state.reported |= self.reports.try_send(report.clone()).is_ok();
-                continue;
-            }
-            match self.propose(group, command) {
-                Some(token) => {
-                    self.state.reconciling.insert(token);
-                }
-                None => self.state.reconcile_due = true,
-            }
-        }
-    }
-
-    /// Proposes the removal of expired producers. A proposal that gets lost is repeated later.
-    fn expire(&mut self) {
-        let now = self.clock.now();
-        for (group, command) in self.state.expiries.due(&self.machines, &self.state.leading, now) {
-            if self.propose(group, command).is_none() {
-                tracing::debug!(%group, "expired producers are removed later, because the queue is full");
-            }
-        }
-    }
-
-    /// Proposes a command of this node itself, unless the queue is full.
-    fn propose(&self, group: GroupId, command: Command) -> Option<Token> {
-        let token = self.waiters.token();
-        let Some((context, data)) = entry::try_encode(command) else {
-            tracing::error!(%group, "a command of this node is too long for an entry; report this as a bug");
-            return Some(token);
-        };
-        let bytes = data.len();
-        let entry = Proposal { context: context.into(), data };
-        self.raft.offer_input(Input::Propose { group, token, entry }, bytes).ok().map(|()| token)
-    }
-
     /// Starts due checkpoints, and answers the request for the last ones once they are done.
     fn checkpoint(&mut self) {
         for group in self.state.pacer.due(self.clock.now()) {
@@ -490,5 +442,7 @@ fn answer<T>(asked: oneshot::Sender<T>, with: T) {
 }
 
 mod changes;
+mod proposing;
+mod removals;
 #[cfg(test)]
 mod tests;

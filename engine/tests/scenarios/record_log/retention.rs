@@ -132,10 +132,38 @@ impl SetClock {
     }
 }
 
+const HOUR: Duration = Duration::from_secs(3_600);
+
 fn keeping_an_hour(disk: &SimDisk, clock: &Arc<SetClock>) -> Log {
+    keeping(disk, clock, Retention::Age(HOUR))
+}
+
+fn keeping(disk: &SimDisk, clock: &Arc<SetClock>, retention: Retention) -> Log {
     let lent: Arc<dyn Clock> = Arc::<SetClock>::clone(clock);
     let engine = Engine::open(disk.storage(), data(), Options { clock: Some(lent), ..options() }).unwrap();
-    Log::open_in(&engine, LOG, Retention::Age(Duration::from_secs(3_600))).unwrap()
+    Log::open_in(&engine, LOG, retention).unwrap()
+}
+
+#[test]
+fn the_strictest_of_several_limits_decides_also_without_appends() {
+    let (disk, clock) = (formatted(7), Arc::new(SetClock::default()));
+    let retention = Retention::Several { age: Some(HOUR), bytes: Some(1_000_000), records: Some(80) };
+    let log = keeping(&disk, &clock, retention);
+    for _ in 0..200 {
+        log.append(["small"]).unwrap();
+    }
+    assert!((80..=101).contains(&(log.end() - log.start())), "the number: from {}", log.start());
+    for _ in 0..40 {
+        log.append([vec![b'x'; 100_000]]).unwrap();
+    }
+    assert!((1_000_000..1_500_000).contains(&log.bytes()), "the size: {} bytes", log.bytes());
+
+    clock.set(59);
+    log.expire().unwrap();
+    assert!(log.bytes() >= 1_000_000);
+    clock.set(75);
+    log.expire().unwrap();
+    assert_eq!((log.start(), log.end()), (240, 240), "the age");
 }
 
 /// A log that keeps an hour has every record of the last hour, and none that is older than an hour

@@ -92,9 +92,7 @@ impl Broker {
                 check_fixed(&fixed, name, &SettingChange::Set(value.to_owned()))?;
             }
         }
-        if let Some(kept) =
-            new.stored.get(&Setting::RetentionBytes).and_then(|kept| u64::try_from(*kept).ok())
-        {
+        if let Some((kept, _)) = smallest_size_limit(&new.stored) {
             let default = self.shared.limits.segment_bytes;
             let fitting = (kept / SEGMENTS_KEPT).clamp(*SEGMENT_BYTES_RANGE.start(), default);
             let segment_bytes = *new.segment_bytes.get_or_insert(fitting);
@@ -379,13 +377,18 @@ const fn allowed(setting: Setting) -> &'static str {
     }
 }
 
+/// The smaller one of the limits in bytes, for the log and for the nodes.
+fn smallest_size_limit(settings: &Settings) -> Option<(u64, Setting)> {
+    let limit = |setting| Some((u64::try_from(*settings.get(&setting)?).ok()?, setting));
+    [Setting::RetentionBytes, Setting::LocalRetentionBytes].into_iter().filter_map(limit).min()
+}
+
 /// Refuses a limit that no log can meet, because it removes whole segments.
 pub(super) fn check_retention(settings: &Settings, segment_bytes: u64) -> Result<(), BrokerError> {
-    let kept = settings.get(&Setting::RetentionBytes).and_then(|kept| u64::try_from(*kept).ok());
-    match kept.filter(|kept| *kept < segment_bytes) {
-        Some(kept) => {
+    match smallest_size_limit(settings).filter(|(kept, _)| *kept < segment_bytes) {
+        Some((kept, setting)) => {
             let allowed = format!("at least {segment_bytes}, the size of one segment, or -1 for no limit");
-            Err(refused(Setting::RetentionBytes.name(), &kept.to_string(), &allowed))
+            Err(refused(setting.name(), &kept.to_string(), &allowed))
         }
         None => Ok(()),
     }

@@ -10,6 +10,7 @@ use tidelog_engine::storage::Storage as _;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{Chain, LogId, NodeId, Offset};
+use tidelog_wire::protocol::OffsetSpec;
 use tokio::sync::mpsc;
 
 use super::source::{SavedLog, Source};
@@ -26,6 +27,18 @@ pub(super) struct CopiedLog {
     pub(super) chain: Chain,
     /// The nodes whose replicas have this chain.
     pub(super) compared: Vec<NodeId>,
+}
+
+/// Refuses a partition with records below the archived ones. The restore would trim them, and they may be the
+/// only copy.
+pub(super) async fn check_start(client: &Client, channel: &str, saved: &SavedLog) -> Result<()> {
+    let (partition, (expected, _)) = (saved.log.partition.get(), saved.begin);
+    let found =
+        client.offset_at(channel, client.log(channel, partition).await?, OffsetSpec::Earliest).await?;
+    if found < expected {
+        return Err(CliError::OlderRecords { channel: channel.to_owned(), partition, found, expected });
+    }
+    Ok(())
 }
 
 /// Copies the archived records of a log, up to `until`, after those that the partition has already.

@@ -11,6 +11,7 @@ use tidelog_wire::ids::{Chain, ClusterId, Generation, GroupId, LogId, Offset, Pa
 
 use crate::commands::copying::Template;
 use crate::error::{CliError, Result};
+use crate::values::Until;
 
 /// The archive of one cluster.
 pub(super) struct Source {
@@ -20,6 +21,8 @@ pub(super) struct Source {
     pub(super) positions: Vec<Positions>,
     /// The logs in the newest checkpoints.
     states: BTreeMap<LogId, LogState>,
+    /// Where the restore ends.
+    until: Option<Until>,
 }
 
 /// A channel in the archive.
@@ -37,12 +40,12 @@ pub(super) struct SavedLog {
     pub(super) begin: (Offset, Chain),
     /// The log start.
     pub(super) start: Offset,
-    /// The log start and end in the newest checkpoint.
+    /// The first offset that the archive should keep, and the log end, in the newest checkpoint.
     pub(super) known: (Offset, Offset),
 }
 
 impl Source {
-    pub(super) async fn open(url: &str, wanted: Option<ClusterId>) -> Result<Self> {
+    pub(super) async fn open(url: &str, wanted: Option<ClusterId>, until: Option<Until>) -> Result<Self> {
         let objects = remote::open(url)?;
         let clusters = Archive::clusters(objects.as_ref()).await?;
         let refused = |why: String| CliError::BadArchive { url: url.to_owned(), why };
@@ -76,7 +79,7 @@ impl Source {
         }
         let catalogue =
             catalogue.ok_or_else(|| refused("it has no checkpoint of the meta group".to_owned()))?;
-        Ok(Self { archive, catalogue, positions, states })
+        Ok(Self { archive, catalogue, positions, states, until })
     }
 
     /// The channels with these names, or all that existed. `generation` chooses between several that had
@@ -133,13 +136,21 @@ impl Source {
     }
 
     async fn log(&self, log: LogId) -> Result<SavedLog> {
-        let segments = self.archive.segments(log).await?;
+        let segments = match self.until {
+            Some(Until::Offset(offset)) => {
+                self.archive.segments_since(log, |first| first.segment.base < offset).await?
+            }
+            Some(Until::Time(time)) => {
+                self.archive.segments_since(log, |first| first.appended.first < time).await?
+            }
+            None => self.archive.segments(log).await?,
+        };
         let state = self.states.get(&log).cloned().unwrap_or_default();
         // Without a segment, nothing can be restored, and the log continues at its end.
         let begin =
             segments.first().map_or((state.end, state.chain), |first| (first.base, first.chain_start));
-        let start = self.positions.iter().find_map(|positions| positions.archived_from.get(&log));
-        let start = start.copied().unwrap_or(state.start);
+        let kept_from = |of: &Positions| of.before_gap.get(&log).or(of.archived_from.get(&log)).copied();
+        let start = self.positions.iter().find_map(kept_from).unwrap_or(state.start);
         Ok(SavedLog { log, segments, begin, start: start.max(begin.0), known: (start, state.end) })
     }
 }

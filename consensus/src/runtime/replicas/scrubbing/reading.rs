@@ -26,6 +26,7 @@ use super::schedule::{Outcome, Part, rest};
 use super::unknown;
 use crate::core::{HaltReason, Input, Remedy};
 use crate::raft_log::{RaftLog, RaftLogError};
+use crate::runtime::config::ScrubPace;
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::replicas::error::ReplicaError;
 use crate::runtime::replicas::repair::group_of;
@@ -41,6 +42,7 @@ pub(super) struct PartReader {
     pub(super) snapshots: Arc<SnapshotManager>,
     /// Locked while a piece is read. The scrub of a damaged log keeps it locked.
     pub(super) turn: Arc<Mutex<()>>,
+    pub(super) pace: ScrubPace,
 }
 
 impl PartReader {
@@ -75,7 +77,7 @@ impl PartReader {
         drop(turn);
         shared.metrics.scrubbed_bytes.add(bytes);
         let took = shared.clock.now().saturating_sub(begun);
-        shared.executor.sleep(rest(bytes, took)).await;
+        shared.executor.sleep(rest(self.pace, bytes, took)).await;
         Ok(found)
     }
 

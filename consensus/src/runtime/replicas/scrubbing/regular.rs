@@ -20,6 +20,7 @@ use super::reading::PartReader;
 use super::schedule::{Part, Schedule};
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
+use crate::runtime::config::NodeTuning;
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::replicas::Replicas;
 use crate::runtime::replicas::error::ReplicaError;
@@ -44,10 +45,11 @@ pub(in crate::runtime) struct RegularScrubs {
 }
 
 impl RegularScrubs {
-    /// Scrubs that verify all data once in `interval`.
-    pub(in crate::runtime) fn new(node: NodeHandle, replicas: &Replicas, interval: Duration) -> Self {
+    /// Scrubs that verify all data once in the interval of `tuning`.
+    pub(in crate::runtime) fn new(node: NodeHandle, replicas: &Replicas, tuning: &NodeTuning) -> Self {
         let (snapshots, turn) = (Arc::clone(&replicas.snapshots), Arc::clone(&replicas.scrub_turn));
-        let reader = PartReader { node, snapshots, turn };
+        let (reader, interval) =
+            (PartReader { node, snapshots, turn, pace: tuning.scrub_pace }, tuning.scrub_interval);
         Self { reader, interval, schedule: Schedule::new(interval) }
     }
 

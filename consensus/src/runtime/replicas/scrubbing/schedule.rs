@@ -16,10 +16,8 @@ use std::time::Duration;
 
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 
-/// Highest pace while a part is read.
-const BYTES_PER_SECOND_MAX: u64 = 16 << 20;
-/// The disk and a processor are busy for at most one in this many parts of the time.
-const BUSY_ONE_IN: u32 = 20;
+use crate::runtime::config::ScrubPace;
+
 /// A part counts as this many bytes at least, because reading it also takes a seek.
 const PART_BYTES_MIN: u64 = 64 << 10;
 /// Pause before another attempt to read a part whose log is closed, for example by a restart.
@@ -153,9 +151,9 @@ fn pause(bytes: u64, all: u64, oldest: Duration, interval: Duration) -> Duration
 }
 
 /// The rest after `bytes` were read and verified in the time `took`.
-pub(super) fn rest(bytes: u64, took: Duration) -> Duration {
-    let least = Duration::from_micros(bytes.saturating_mul(1_000_000) / BYTES_PER_SECOND_MAX);
-    least.max(took.saturating_mul(BUSY_ONE_IN)).saturating_sub(took)
+pub(super) fn rest(pace: ScrubPace, bytes: u64, took: Duration) -> Duration {
+    let least = Duration::from_micros(bytes.saturating_mul(1_000_000) / pace.bytes_per_second_max.max(1));
+    least.max(took.saturating_mul(100) / pace.busy_percent_max.max(1)).saturating_sub(took)
 }
 
 fn millis(time: Duration) -> i64 {
@@ -191,11 +189,14 @@ mod tests {
 
     #[test]
     fn the_pace_has_an_upper_bound_in_bytes_and_in_time() {
-        let fast = Duration::from_millis(1);
-        assert_eq!(rest(1 << 20, fast) + fast, Duration::from_micros(62_500), "16 MiB/s");
+        let (pace, fast) = (ScrubPace::default(), Duration::from_millis(1));
+        assert_eq!(rest(pace, 1 << 20, fast) + fast, Duration::from_micros(62_500), "16 MiB/s");
         let slow = Duration::from_millis(50);
-        assert_eq!(rest(1 << 20, slow) + slow, Duration::from_secs(1), "one twentieth of the time");
-        assert_eq!(rest(0, Duration::ZERO), Duration::ZERO);
+        assert_eq!(rest(pace, 1 << 20, slow) + slow, Duration::from_secs(1), "one twentieth of the time");
+        assert_eq!(rest(pace, 0, Duration::ZERO), Duration::ZERO);
+        let pace = ScrubPace { bytes_per_second_max: 100 << 20, busy_percent_max: 50 };
+        assert_eq!(rest(pace, 1 << 20, fast) + fast, Duration::from_millis(10));
+        assert_eq!(rest(pace, 1 << 20, slow), slow);
     }
 
     #[test]

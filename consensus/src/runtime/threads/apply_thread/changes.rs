@@ -28,6 +28,7 @@ pub(super) fn changes_intent(outcome: &Outcome) -> bool {
         | Outcome::LogStartSet { .. }
         | Outcome::CompactionGoalSet(_)
         | Outcome::SegmentEnded
+        | Outcome::CheckpointDue
         | Outcome::ProducersExpired
         | Outcome::ProducerMinted(_)
         | Outcome::Refused(_) => false,

@@ -11,6 +11,7 @@ use super::super::waiters::Told;
 use super::*;
 use crate::apply::{Catalogue, EarlySync};
 use crate::core::{Members, ProposeError};
+use crate::entry::{self, Command};
 use crate::raft_log::InstallMark;
 use crate::runtime::config::NodeTuning;
 use crate::runtime::one_log::{GROUP, LOG, append, append_by, append_of, machines_with_a_batch};

@@ -1,0 +1,53 @@
+//! For how long the groups that this node leads have had full disks, in passes of retention.
+//!
+//! - If any replica has a full disk, the group takes checkpoints, because older ones may keep removed files. The
+//!   pauses between them double, so a disk that stays full gets few more entries.
+//! - If no majority has free space for some passes, the group may give up records that wait for the archive.
+//!
+//! Not here: which disks are full (`crate::runtime::full_disks`).
+
+use std::collections::BTreeMap;
+
+use tidelog_wire::ids::GroupId;
+
+use crate::core::GroupStatus;
+use crate::runtime::full_disks::FullDisks;
+
+/// Passes without a majority before a group counts as stopped. A running upload or another removal may still
+/// free the space.
+const STOPPED_PASSES: u32 = 3;
+
+/// The data groups with a full disk.
+#[derive(Debug, Default)]
+pub(super) struct FullGroups(BTreeMap<GroupId, Passes>);
+
+/// Numbers of passes in a row.
+#[derive(Clone, Copy, Debug, Default)]
+struct Passes {
+    any_full: u32,
+    no_majority: u32,
+}
+
+impl FullGroups {
+    /// Counts a pass. `led` are the groups that this node leads now.
+    pub(super) fn count<'a>(&mut self, disks: &FullDisks, led: impl Iterator<Item = &'a GroupStatus>) {
+        let before = std::mem::take(&mut self.0);
+        for GroupStatus { group, members, .. } in led.filter(|status| status.group != GroupId::META) {
+            if members.replicas.iter().any(|(_, node)| disks.is_full(*node)) {
+                let Passes { any_full, no_majority } = before.get(group).copied().unwrap_or_default();
+                let no_majority = if disks.has_majority(members) { 0 } else { no_majority.saturating_add(1) };
+                self.0.insert(*group, Passes { any_full: any_full.saturating_add(1), no_majority });
+            }
+        }
+    }
+
+    /// The groups that take a checkpoint in this pass.
+    pub(super) fn checkpoints_due(&self) -> impl Iterator<Item = GroupId> {
+        self.0.iter().filter(|(_, passes)| passes.any_full.is_power_of_two()).map(|(group, _)| *group)
+    }
+
+    /// Whether full disks have stopped the appends of a group for some passes.
+    pub(super) fn is_stopped(&self, group: GroupId) -> bool {
+        self.0.get(&group).is_some_and(|passes| passes.no_majority >= STOPPED_PASSES)
+    }
+}

@@ -1,0 +1,308 @@
+//! A node whose archive is slow, unavailable or damaged.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_archive::{Answer, Archive, MemoryObjects, ObjectError, ObjectInfo, Objects};
+use tidelog_consensus::core::ProposeError;
+use tidelog_consensus::entry::{ChannelChange, Command, MetaCommand, NewChannel, Setting};
+use tidelog_consensus::metrics::NodeMetrics;
+use tidelog_consensus::runtime::{ArchiveConfig, Clock as _, WhenDiskFull};
+use tidelog_wire::ids::{ChannelUuid, GroupId, LogId, Offset, Partition};
+use tokio::time::timeout;
+
+use super::disks::FaultyDisk;
+use super::nodes::{Cluster, PATIENCE};
+
+const SEGMENT_BYTES: u16 = 4096;
+
+/// An object store that a test can make refuse uploads.
+#[derive(Debug, Default)]
+struct Store {
+    objects: MemoryObjects,
+    refuses: AtomicBool,
+}
+
+impl Objects for Store {
+    fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Answer<'a, ()> {
+        if self.refuses.load(Ordering::Relaxed) {
+            let error = ObjectError::Unavailable { object: name.to_owned(), said: "a test".to_owned() };
+            return Box::pin(std::future::ready(Err(error)));
+        }
+        self.objects.put(name, content)
+    }
+
+    fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Answer<'a, Bytes> {
+        self.objects.get(name, bytes_max)
+    }
+
+    fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<ObjectInfo>> {
+        self.objects.list(prefix)
+    }
+
+    fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
+        self.objects.delete(name)
+    }
+}
+
+/// One node with an archive, and a log of which it keeps about one segment.
+struct Archived {
+    cluster: Cluster,
+    store: Arc<Store>,
+    disk: Arc<FaultyDisk>,
+    log: LogId,
+}
+
+impl Archived {
+    async fn start(change: impl Fn(&mut ArchiveConfig)) -> Self {
+        let (store, disk) = (Arc::<Store>::default(), Arc::<FaultyDisk>::default());
+        let cluster = Cluster::bootstrap_with(1, |config| {
+            config.storage = Arc::<FaultyDisk>::clone(&disk);
+            config.tuning.checkpoints.bytes = 2_000;
+            config.tuning.retention_pause = Duration::from_millis(20);
+            config.archive = Some(ArchiveConfig {
+                objects: Arc::<Store>::clone(&store),
+                segment_age: Duration::MAX,
+                bytes_per_second: None,
+                pause: Duration::from_millis(20),
+                cache_bytes: 1 << 20,
+                drill_every: None,
+                when_disk_full: WhenDiskFull::Refuse,
+            });
+            change(config.archive.as_mut().unwrap());
+        })
+        .await;
+        let (name, uuid, segment_bytes) = ("flights".to_owned(), ChannelUuid(1), SEGMENT_BYTES.into());
+        let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes };
+        let log = LogId { generation: cluster.create(new).await, partition: Partition(0) };
+        let this = Self { cluster, store, disk, log };
+        this.configure(log, Setting::LocalRetentionBytes, SEGMENT_BYTES.into()).await;
+        this
+    }
+
+    async fn configure(&self, log: LogId, setting: Setting, value: i64) {
+        let change = || ChannelChange::Settings { set: [(setting, value)].into(), reset: Vec::new() };
+        let command = || MetaCommand::ChangeChannel { generation: log.generation, change: change() };
+        self.cluster.propose(GroupId::META, || Command::Meta(command())).await;
+    }
+
+    /// Appends about five segments.
+    async fn append(&self, log: LogId) {
+        for _ in 0..20 {
+            self.cluster.append(log, &"x".repeat(1000)).await;
+        }
+    }
+
+    /// Archives records `0..20`. Then the store refuses `20..40`, and the disk becomes full.
+    async fn fill_the_disk(&self) {
+        self.append(self.log).await;
+        self.back_up(Offset(20)).await;
+        self.store.refuses.store(true, Ordering::Relaxed);
+        self.append(self.log).await;
+        self.disk.full.store(true, Ordering::Relaxed);
+        let is_refused = |answer: &Result<_, _>| matches!(answer, Err(ProposeError::DiskFull { .. }));
+        self.cluster.appends_until(self.log, is_refused).await;
+    }
+
+    /// Waits until the archive has the records on the node below `end`.
+    async fn back_up(&self, end: Offset) {
+        let (node, group) = (self.cluster.node(0), self.cluster.group_of(self.log));
+        let archived = async {
+            while node.archive_soon(group, (self.log, end), PATIENCE).await.unwrap() < Some(end) {
+                self.cluster.something_changes().await;
+            }
+        };
+        timeout(PATIENCE, archived).await.expect("the archive gets the records");
+    }
+
+    /// The first offset of the oldest archived segment.
+    async fn oldest_archived(&self) -> Option<Offset> {
+        self.archive().all_segments(self.log).await.unwrap().first().map(|segment| segment.base)
+    }
+
+    fn archive(&self) -> Archive {
+        Archive::new(Arc::<Store>::clone(&self.store), self.cluster.node(0).identity().cluster)
+    }
+
+    fn start_and_end(&self, log: LogId) -> (Offset, Offset) {
+        let node = self.cluster.node(0);
+        (node.log_start(log).unwrap(), node.reader(log).unwrap().end())
+    }
+
+    fn skipped(&self) -> u64 {
+        self.metrics().archive_skipped_records.value()
+    }
+
+    fn metrics(&self) -> Arc<NodeMetrics> {
+        self.cluster.node(0).metrics()
+    }
+
+    /// Overwrites the second half of each object whose name has this part.
+    async fn damage(&self, part: &str) {
+        let objects = &self.store.objects;
+        for object in objects.list("").await.unwrap().into_iter().filter(|object| object.name.contains(part))
+        {
+            let mut content = objects.get(&object.name, object.len).await.unwrap().to_vec();
+            let half = content.len() / 2;
+            content[half..].fill(b'!');
+            objects.put(&object.name, content.into()).await.unwrap();
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn by_default_a_full_disk_removes_no_record_that_the_archive_lacks() {
+    let archived = Archived::start(|_| {}).await;
+    let (name, uuid, segment_bytes) = ("clock".to_owned(), ChannelUuid(2), SEGMENT_BYTES.into());
+    let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes };
+    let other = LogId { generation: archived.cluster.create(new).await, partition: Partition(0) };
+    archived.append(other).await;
+    archived.append(other).await;
+    archived.fill_the_disk().await;
+
+    // Each of these limits takes effect in a later pass of retention than the one before.
+    for kept in [30, 24, 18, 12, 6] {
+        let (before, _) = archived.start_and_end(other);
+        archived.configure(other, Setting::RetentionRecords, kept).await;
+        archived.cluster.until("retention removes more", || archived.start_and_end(other).0 > before).await;
+    }
+    assert_eq!((archived.start_and_end(archived.log).0, archived.skipped()), (Offset(0), 0));
+    assert!(archived.cluster.node(0).reader(archived.log).unwrap().start() <= Offset(20));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reported_gap_leaves_the_older_records_in_the_archive_until_they_expire() {
+    let archived = Archived::start(|archive| archive.when_disk_full = WhenDiskFull::Remove).await;
+    let (cluster, log) = (&archived.cluster, archived.log);
+    archived.fill_the_disk().await;
+    cluster.until("the node reports a gap", || archived.skipped() > 0).await;
+    let (start, _) = archived.start_and_end(log);
+    assert_eq!(archived.skipped(), start.get() - 20, "the archive has the records below 20");
+    let first_file = cluster.node(0).reader(log).unwrap().segment_path(Offset(20));
+    cluster.until("the files are deleted, although the disk is full", || !first_file.exists()).await;
+
+    archived.store.refuses.store(false, Ordering::Relaxed);
+    archived.disk.full.store(false, Ordering::Relaxed);
+    cluster.appends_until(log, Result::is_ok).await;
+    let (_, end) = archived.start_and_end(log);
+    archived.back_up(end).await;
+    assert_eq!(archived.oldest_archived().await, Some(Offset(0)));
+
+    // This keeps the records from 15 on, so only some of those before the gap expire.
+    let kept = i64::try_from(end.get() - 15).unwrap();
+    archived.configure(log, Setting::RetentionRecords, kept).await;
+    let expired = async {
+        while archived.oldest_archived().await == Some(Offset(0)) {
+            cluster.something_changes().await;
+        }
+    };
+    timeout(PATIENCE, expired).await.expect("retention removes records before the gap");
+    assert!(archived.oldest_archived().await.is_some_and(|oldest| oldest <= Offset(15)));
+    assert_eq!(archived.start_and_end(log).0, start);
+    let metrics = archived.metrics();
+    let removed = metrics.removed_by(Setting::RetentionRecords).unwrap();
+    assert!(removed.records.value() > 0 && removed.bytes.value() > 0, "{removed:?}");
+}
+
+/// Regression: the node measured the lag only after a pass without a failure. So the alert stayed silent while
+/// the store was unavailable.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_lag_grows_while_the_store_is_unavailable() {
+    let archived = Archived::start(|_| {}).await;
+    let (cluster, metrics) = (&archived.cluster, archived.metrics());
+    archived.store.refuses.store(true, Ordering::Relaxed);
+    archived.append(archived.log).await;
+    cluster.until("uploads fail", || metrics.archive_failures.value() > 0).await;
+    let lag = metrics.archive_lag_s.value();
+    cluster.until("the lag grows", || metrics.archive_lag_s.value() > lag).await;
+
+    archived.store.refuses.store(false, Ordering::Relaxed);
+    archived.back_up(Offset(20)).await;
+    cluster.until("the lag is gone", || metrics.archive_lag_s.value() == 0).await;
+}
+
+/// Regression: after a restart, the name of a manifest was enough, and the node removed the only whole copy.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_damaged_manifest_is_replaced_before_the_node_removes_its_segment() {
+    let mut archived = Archived::start(|_| {}).await;
+    let log = archived.log;
+    archived.configure(log, Setting::LocalRetentionBytes, -1).await;
+    archived.append(log).await;
+    archived.back_up(Offset(20)).await;
+    archived.cluster.stop(0).await;
+    archived.damage(".json").await;
+    archived.cluster.start(0).await;
+    archived.cluster.ready().await;
+
+    archived.configure(log, Setting::LocalRetentionBytes, SEGMENT_BYTES.into()).await;
+    let node = archived.cluster.node(0);
+    archived
+        .cluster
+        .until("the node removes records", || node.reader(log).unwrap().start() > Offset(0))
+        .await;
+    let read = node.archive_reader().unwrap().read(log, Offset(0), 1).await;
+    assert_eq!(read.unwrap().next, Offset(1));
+}
+
+/// Regression: after a restart, drills left out all segments that only the archive had.
+#[tokio::test(flavor = "multi_thread")]
+async fn drills_succeed_until_an_object_is_modified() {
+    let mut archived = Archived::start(|archive| archive.drill_every = Some(Duration::from_millis(10))).await;
+    let log = archived.log;
+    archived.append(log).await;
+    archived.back_up(Offset(20)).await;
+    let (cluster, metrics) = (&archived.cluster, archived.metrics());
+    cluster
+        .until("only the archive has some", || cluster.node(0).reader(log).unwrap().start() > Offset(0))
+        .await;
+    cluster.until("drills succeed", || metrics.drills.value() > 3).await;
+    assert_eq!(metrics.drills_failed.value(), 0);
+    assert!(metrics.restore_s.value() > 0);
+
+    archived.cluster.stop(0).await;
+    archived.damage(&format!("/pieces/{log}/{:020}-", 0)).await;
+    archived.cluster.start(0).await;
+    archived.cluster.until("a drill fails", || archived.metrics().drills_failed.value() > 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drill_fails_if_the_archive_has_lost_a_segment() {
+    let mut archived = Archived::start(|archive| archive.drill_every = Some(Duration::from_millis(10))).await;
+    let log = archived.log;
+    archived.append(log).await;
+    archived.back_up(Offset(20)).await;
+    let cluster = &archived.cluster;
+    cluster
+        .until("only the archive has some", || cluster.node(0).reader(log).unwrap().start() > Offset(0))
+        .await;
+    let archive = archived.archive();
+
+    archived.cluster.stop(0).await;
+    archive.remove(&archive.all_segments(log).await.unwrap()[0]).await.unwrap();
+    archived.cluster.start(0).await;
+    archived.cluster.until("a drill fails", || archived.metrics().drills_failed.value() > 0).await;
+}
+
+/// A replica may keep removed files although no entry is on its way, for example after it has lagged.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_with_a_full_disk_takes_two_checkpoints() {
+    let archived = Archived::start(|_| {}).await;
+    let (cluster, group) = (&archived.cluster, archived.cluster.group_of(archived.log));
+    cluster.append(archived.log, "the only one").await;
+    let last = cluster.node(0).status(group).unwrap().last;
+    archived.disk.full.store(true, Ordering::Relaxed);
+    // The raft log is compacted up to the older checkpoint.
+    cluster.until("both checkpoints are new", || cluster.node(0).status(group).unwrap().first > last).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn uploads_keep_to_their_bandwidth() {
+    let archived = Archived::start(|archive| archive.bytes_per_second = Some(20_000)).await;
+    let begun = archived.cluster.clock.now();
+    archived.append(archived.log).await;
+    archived.back_up(Offset(20)).await;
+    assert!(archived.metrics().archived_bytes.value() > 20_000);
+    assert!(archived.cluster.clock.now() - begun > Duration::from_secs(1));
+}
