@@ -5,132 +5,115 @@
 //! or it looks for the pieces after that and finds them missing (`crate::upload`). So no manifest stays
 //! without its pieces.
 //!
-//! Not here: uploads (`crate::upload`) and checkpoints (`crate::checkpoints`).
+//! Not here: uploads (`crate::upload`), listings (`crate::inventory`), checkpoints (`crate::checkpoints`)
+//! and backups (`crate::backup`).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
-use tidelog_wire::ids::{ClusterId, LogId};
+use tidelog_wire::ids::{Chain, ClusterId, LogId, Offset};
 
 use crate::digest::Digest;
 use crate::error::ArchiveError;
-use crate::history::histories;
+use crate::history::{histories, history_up_to};
 use crate::lengths::wide;
 use crate::manifest::{MANIFEST_BYTES_MAX, Manifest};
-use crate::names::{ArchivedSegment, CLUSTERS, Names, parse_marker};
-use crate::objects::Objects;
+use crate::names::{ArchiveId, ArchivedSegment, Names, parse_archive};
+use crate::objects::{ObjectError, Objects};
 
 /// Content of the marker of a cluster.
 const MARKER: &[u8] = b"This cluster has an archive here. See docs/formats/archive.md of tidelog.\n";
 
-/// The archive of one cluster in an object store. Clones share the same state.
+/// How thoroughly [`Archive::verify`] checks a copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Check {
+    /// The manifest is valid, and the store lists each piece with its length.
+    Lengths,
+    /// Each piece is read, and has its digest.
+    Contents,
+}
+
+/// The archive of one cluster in an object store. It remembers nothing: each answer comes from the store.
 #[derive(Clone, Debug)]
 pub struct Archive {
     pub(crate) objects: Arc<dyn Objects>,
     pub(crate) names: Names,
-    /// Whether this process has stored the marker of the cluster.
-    marked: Arc<AtomicBool>,
 }
 
 impl Archive {
-    /// The archive of `cluster`. Does not access the store: see [`Archive::check`].
+    /// The archive `id`. Does not access the store: see [`Archive::check`].
     #[must_use]
-    pub fn new(objects: Arc<dyn Objects>, cluster: ClusterId) -> Self {
-        Self { objects, names: Names { cluster }, marked: Arc::default() }
+    pub fn new(objects: Arc<dyn Objects>, id: ArchiveId) -> Self {
+        Self { objects, names: Names { id } }
     }
 
-    /// The cluster.
+    /// Its name in the store.
+    #[must_use]
+    pub const fn id(&self) -> ArchiveId {
+        self.names.id
+    }
+
+    /// The cluster id in the frames of its segments.
     #[must_use]
     pub const fn cluster(&self) -> ClusterId {
-        self.names.cluster
+        self.names.id.cluster
     }
 
-    /// Checks that this process can list, store and read objects. Call it at the start, so that an
-    /// operator sees a wrong URL or wrong credentials at once. Stores the marker of the cluster.
+    /// Checks that this process can list, store and read objects. So a caller can tell an outage from a
+    /// failure of one object. Stores the marker of the cluster.
     ///
     /// # Errors
     /// [`ArchiveError::Object`]: the first operation that failed.
     pub async fn check(&self) -> Result<(), ArchiveError> {
         self.objects.list(&self.names.groups()).await?;
-        self.marked.store(false, Ordering::Relaxed);
-        self.mark().await?;
-        let name = self.names.marker();
-        let found = self.objects.get(&name, wide(MARKER.len())).await?;
-        same_content(&name, MARKER, &found)
+        self.store(&self.names.marker(), &Bytes::from_static(MARKER)).await
     }
 
-    /// The clusters that have an archive in this store, sorted.
+    /// The archives in this store, sorted. Lists all objects, so no lost object hides an archive.
     ///
     /// # Errors
     /// [`ArchiveError::Object`].
-    pub async fn clusters(objects: &dyn Objects) -> Result<Vec<ClusterId>, ArchiveError> {
-        let markers = objects.list(CLUSTERS).await?;
-        Ok(markers.iter().filter_map(|marker| parse_marker(&marker.name)).collect())
-    }
-
-    /// The logs with at least one archived segment, sorted.
-    ///
-    /// # Errors
-    /// [`ArchiveError::Object`].
-    pub async fn logs(&self) -> Result<Vec<LogId>, ArchiveError> {
-        let segments = self.listed(&self.names.logs()).await?;
-        let logs: BTreeSet<LogId> = segments.iter().map(|segment| segment.log).collect();
-        Ok(logs.into_iter().collect())
+    pub async fn all_in(objects: &dyn Objects) -> Result<BTreeSet<ArchiveId>, ArchiveError> {
+        Ok(objects.list("").await?.iter().filter_map(|object| parse_archive(&object.name)).collect())
     }
 
     /// The archived segments of a log as one history without gaps, in order. Empty if there is none.
     ///
     /// After an unsafe recovery of a group, the archive may contain two histories of a log. This returns
-    /// the one whose last record was appended latest. The other one stays in the archive, and
-    /// [`Archive::all_segments`] lists its segments. The same holds for segments before a gap.
+    /// the one that [`Archive::newest_end`] chooses, behind its last gap.
     ///
     /// # Errors
-    /// [`ArchiveError::Object`]. [`ArchiveError::Manifest`]: there are several histories, and a manifest
-    /// that is needed to choose one is damaged.
+    /// [`ArchiveError::Object`].
     pub async fn segments(&self, log: LogId) -> Result<Vec<ArchivedSegment>, ArchiveError> {
-        self.newest_of(histories(self.all_segments(log).await?)).await
+        let all = self.all_segments(log).await?;
+        let end = self.newest_end(&all).await?;
+        Ok(end.map(|end| history_up_to(all, end)).unwrap_or_default())
     }
 
-    /// As [`Archive::segments`], but prefers the histories whose first segment `is_early`. So a restore up to
-    /// an offset or a time finds the records before a gap.
+    /// The last offset and chain of the history whose last record was appended latest. `segments` belong to
+    /// one log, and are sorted. A history whose last manifest is damaged counts as the oldest.
     ///
     /// # Errors
-    /// As [`Archive::segments`].
-    pub async fn segments_since(
+    /// [`ArchiveError::Object`].
+    pub async fn newest_end(
         &self,
-        log: LogId,
-        is_early: impl Fn(&Manifest) -> bool + Send,
-    ) -> Result<Vec<ArchivedSegment>, ArchiveError> {
-        let (all, mut early) = (histories(self.all_segments(log).await?), Vec::new());
-        for history in &all {
-            let Some(first) = history.first() else { continue };
-            if is_early(&self.manifest(first).await?) {
-                early.push(history.clone());
-            }
-        }
-        self.newest_of(if early.is_empty() { all } else { early }).await
-    }
-
-    /// The history whose last record was appended latest.
-    async fn newest_of(
-        &self,
-        mut histories: Vec<Vec<ArchivedSegment>>,
-    ) -> Result<Vec<ArchivedSegment>, ArchiveError> {
-        if histories.len() < 2 {
-            return Ok(histories.pop().unwrap_or_default());
+        segments: &[ArchivedSegment],
+    ) -> Result<Option<(Offset, Chain)>, ArchiveError> {
+        let mut neighbours = segments.iter().zip(segments.iter().skip(1));
+        if neighbours.all(|(one, next)| one.end <= next.base) {
+            return Ok(segments.last().map(|last| (last.end, last.chain_end)));
         }
         let mut newest = None;
-        for history in histories {
-            let Some(last) = history.last() else { continue };
-            let appended = self.manifest(last).await?.appended.last;
-            let rank = (appended, last.end, last.chain_end);
-            if newest.as_ref().is_none_or(|(known, _)| *known < rank) {
-                newest = Some((rank, history));
-            }
+        for last in histories(segments.to_vec()).iter().filter_map(|history| history.last()) {
+            let appended = match self.manifest(last).await {
+                Ok(manifest) => Some(manifest.appended.last),
+                Err(error) if error.is_loss() => None,
+                Err(error) => return Err(error),
+            };
+            newest = newest.max(Some((appended, (last.end, last.chain_end))));
         }
-        Ok(newest.map(|(_, history)| history).unwrap_or_default())
+        Ok(newest.map(|(_, end)| end))
     }
 
     /// All archived segments of a log, of every history, sorted by base offset.
@@ -138,7 +121,7 @@ impl Archive {
     /// # Errors
     /// [`ArchiveError::Object`].
     pub async fn all_segments(&self, log: LogId) -> Result<Vec<ArchivedSegment>, ArchiveError> {
-        self.listed(&self.names.log(log)).await
+        Ok(self.stored_log(log).await?.segments)
     }
 
     /// Bytes of all archived segments of a log.
@@ -146,13 +129,7 @@ impl Archive {
     /// # Errors
     /// [`ArchiveError::Object`].
     pub async fn bytes(&self, log: LogId) -> Result<u64, ArchiveError> {
-        let pieces = self.objects.list(&self.names.log_pieces(log)).await?;
-        Ok(pieces.iter().map(|piece| piece.len).fold(0, u64::saturating_add))
-    }
-
-    async fn listed(&self, folder: &str) -> Result<Vec<ArchivedSegment>, ArchiveError> {
-        let objects = self.objects.list(folder).await?;
-        Ok(objects.iter().filter_map(|object| self.names.parse_manifest(&object.name)).collect())
+        Ok(self.piece_bytes(Some(log)).await?.into_values().fold(0, u64::saturating_add))
     }
 
     /// The manifest of a segment.
@@ -185,6 +162,37 @@ impl Archive {
         Ok(piece)
     }
 
+    /// Checks the copy of a segment against the store. Returns its manifest. Needs the memory of one piece.
+    ///
+    /// # Errors
+    /// If [`ArchiveError::is_loss`], the copy is missing or damaged. After any other error, that is unknown.
+    pub async fn verify(&self, segment: &ArchivedSegment, check: Check) -> Result<Manifest, ArchiveError> {
+        let manifest = self.manifest(segment).await?;
+        match check {
+            Check::Lengths => self.check_lengths(&manifest).await?,
+            Check::Contents => {
+                for (number, _) in (0..).zip(&manifest.pieces) {
+                    self.piece(&manifest, number).await?;
+                }
+            }
+        }
+        Ok(manifest)
+    }
+
+    /// Checks that the store lists every piece of a manifest, with its length.
+    pub(crate) async fn check_lengths(&self, manifest: &Manifest) -> Result<(), ArchiveError> {
+        let stored = self.objects.list(&self.names.pieces(&manifest.segment)).await?;
+        for (number, digest) in (0..).zip(&manifest.pieces) {
+            let object = self.names.piece(&manifest.segment, number, *digest);
+            let place = stored.binary_search_by(|piece| piece.name.cmp(&object)).ok();
+            let Some(piece) = place.and_then(|place| stored.get(place)) else {
+                return Err(ObjectError::Missing { object }.into());
+            };
+            same("its length", &object, &manifest.piece_len(number), &piece.len)?;
+        }
+        Ok(())
+    }
+
     /// Removes a segment: first its manifest, then its pieces. Succeeds if it is not in the archive.
     ///
     /// # Errors
@@ -210,18 +218,9 @@ impl Archive {
         Ok(())
     }
 
-    async fn delete_all(&self, folder: &str) -> Result<(), ArchiveError> {
+    pub(crate) async fn delete_all(&self, folder: &str) -> Result<(), ArchiveError> {
         for object in self.objects.list(folder).await? {
             self.objects.delete(&object.name).await?;
-        }
-        Ok(())
-    }
-
-    /// Stores the marker of the cluster, unless this process has done it.
-    pub(crate) async fn mark(&self) -> Result<(), ArchiveError> {
-        if !self.marked.load(Ordering::Relaxed) {
-            self.objects.put(&self.names.marker(), Bytes::from_static(MARKER)).await?;
-            self.marked.store(true, Ordering::Relaxed);
         }
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Checkpoints of raft groups in the archive. The archive does not interpret their bytes.
 //!
 //! The name of a checkpoint contains its digest, so a damaged one is recognized without a manifest. A
-//! restore then uses the one before it.
+//! restore then uses the one before it. A backup has checkpoints of its own, which newer ones do not replace.
 //!
 //! Not here: what a checkpoint contains, and when one is written (`tidelog-consensus`).
 
@@ -13,86 +13,107 @@ use crate::archive::{Archive, same};
 use crate::digest::Digest;
 use crate::error::ArchiveError;
 use crate::lengths::wide;
+use crate::names::{BackupName, StoredCheckpoint};
 use crate::objects::ObjectError;
 
 /// Checkpoints that the archive keeps per group.
 pub const CHECKPOINTS_KEPT: usize = 3;
 
+/// The result of a search for a checkpoint that is whole.
+#[derive(Clone, Debug, Default)]
+pub struct FoundCheckpoint {
+    /// Its last entry and its bytes. `None` if none is whole.
+    pub whole: Option<(EntryId, Bytes)>,
+    /// Why the newest one is unusable, if it has a newer state than `whole`.
+    pub loss: Option<ArchiveError>,
+}
+
 impl Archive {
-    /// Stores a checkpoint of `group` and reads it back. Then removes all but the
-    /// [`CHECKPOINTS_KEPT`] with the newest last entries `at`. `bytes` may have up to 1 GiB.
-    ///
-    /// An entry of a higher term is newer. So after an unsafe recovery, which lowers the raft index of a
-    /// group, its new checkpoints replace the old ones.
+    /// Stores a checkpoint of `group` and reads it back. `bytes` may have up to 1 GiB. Unless it belongs to a
+    /// backup, removes all but the [`CHECKPOINTS_KEPT`] with the newest last entries `at`.
     ///
     /// # Errors
     /// [`ArchiveError::Object`], [`ArchiveError::Damaged`]: the checkpoint may not be stored. No older one
     /// was removed, unless the error names a removal.
     pub async fn store_checkpoint(
         &self,
-        group: GroupId,
-        at: EntryId,
+        backup: Option<&BackupName>,
+        (group, at): (GroupId, EntryId),
         bytes: Bytes,
     ) -> Result<(), ArchiveError> {
-        let name = self.names.checkpoint(group, at, Digest::of(&bytes));
+        let (EntryId { index, term }, digest) = (at, Digest::of(&bytes).half());
+        let name = self.names.checkpoint(&StoredCheckpoint { group, term, index, backup: backup.cloned(), digest });
         let len = wide(bytes.len());
         if len > CHECKPOINT_BYTES_MAX {
             return Err(ObjectError::TooLong { object: name, len, bytes_max: CHECKPOINT_BYTES_MAX }.into());
         }
-        self.mark().await?;
         self.store(&name, &bytes).await?;
-        let stored = self.checkpoints(group).await?;
-        for (_, _, name) in stored.iter().rev().skip(CHECKPOINTS_KEPT) {
-            self.objects.delete(name).await?;
+        if backup.is_none() {
+            let stored = self.checkpoints_in(&self.names.group(group)).await?;
+            for old in stored.iter().rev().skip(CHECKPOINTS_KEPT) {
+                self.objects.delete(&self.names.checkpoint(old)).await?;
+            }
         }
         Ok(())
     }
 
-    /// The checkpoint of `group` with the newest last entry, verified with its digest. If it is damaged,
-    /// returns the one before it. `None` if the archive has no checkpoint of this group.
-    ///
-    /// # Errors
-    /// [`ArchiveError::Object`]. [`ArchiveError::Damaged`]: all checkpoints of the group are damaged.
-    pub async fn newest_checkpoint(&self, group: GroupId) -> Result<Option<(EntryId, Bytes)>, ArchiveError> {
-        let mut damage = None;
-        for (at, digest, name) in self.checkpoints(group).await?.into_iter().rev() {
-            let read = match self.objects.get(&name, CHECKPOINT_BYTES_MAX).await {
-                Ok(bytes) => same("its SHA-256", &name, &digest, &Digest::of(&bytes)).map(|()| bytes),
-                // Someone stored newer ones meanwhile and removed this one, or replaced it.
-                Err(error @ (ObjectError::Missing { .. } | ObjectError::TooLong { .. })) => Err(error.into()),
-                Err(error) => return Err(error.into()),
-            };
-            match read {
-                Ok(bytes) => return Ok(Some((at, bytes))),
-                Err(error) => {
-                    tracing::warn!(%group, entry = %at, %error, "an archived checkpoint is unusable; trying an older one");
-                    damage.get_or_insert(error);
-                }
-            }
-        }
-        damage.map_or(Ok(None), Err)
-    }
-
-    /// The groups with at least one checkpoint in the archive, sorted.
+    /// The newest checkpoint of `group` that is whole, without those of backups.
     ///
     /// # Errors
     /// [`ArchiveError::Object`].
-    pub async fn groups(&self) -> Result<Vec<GroupId>, ArchiveError> {
-        let objects = self.objects.list(&self.names.groups()).await?;
-        let found = objects.iter().filter_map(|object| self.names.parse_checkpoint(&object.name));
-        let mut groups: Vec<GroupId> = found.map(|(group, _, _)| group).collect();
-        groups.sort();
-        groups.dedup();
-        Ok(groups)
+    pub async fn newest_checkpoint(&self, group: GroupId) -> Result<FoundCheckpoint, ArchiveError> {
+        self.newest_whole(&self.checkpoints_in(&self.names.group(group)).await?).await
     }
 
-    /// Last entry, digest and name of the checkpoints of a group, the newest last.
-    async fn checkpoints(&self, group: GroupId) -> Result<Vec<(EntryId, Digest, String)>, ArchiveError> {
-        let objects = self.objects.list(&self.names.group(group)).await?;
-        let known = objects.into_iter().filter_map(|object| {
-            let (_, at, digest) = self.names.parse_checkpoint(&object.name)?;
-            Some((at, digest, object.name))
-        });
-        Ok(known.collect())
+    /// The last of `candidates` that has its digest. They belong to one group, and are sorted.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Object`]: the store did not say whether a checkpoint is whole.
+    pub async fn newest_whole(&self, candidates: &[StoredCheckpoint]) -> Result<FoundCheckpoint, ArchiveError> {
+        let mut lost = None;
+        for candidate in candidates.iter().rev() {
+            match self.checkpoint(candidate).await {
+                Ok(bytes) => {
+                    let loss = lost.filter(|(at, _)| *at != candidate.at()).map(|(_, error)| error);
+                    return Ok(FoundCheckpoint { whole: Some((candidate.at(), bytes)), loss });
+                }
+                Err(error) if error.is_loss() => drop(lost.get_or_insert((candidate.at(), error))),
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(FoundCheckpoint { whole: None, loss: lost.map(|(_, error)| error) })
+    }
+
+    async fn checkpoint(&self, stored: &StoredCheckpoint) -> Result<Bytes, ArchiveError> {
+        let name = self.names.checkpoint(stored);
+        let bytes = self.objects.get(&name, CHECKPOINT_BYTES_MAX).await?;
+        same("its SHA-256", &name, &stored.digest, &Digest::of(&bytes).half())?;
+        Ok(bytes)
+    }
+
+    /// The checkpoints of all groups, also those of backups, sorted.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Object`].
+    pub async fn checkpoints(&self) -> Result<Vec<StoredCheckpoint>, ArchiveError> {
+        let mut all = self.checkpoints_in(&self.names.groups()).await?;
+        all.extend(self.checkpoints_in(&self.names.backups()).await?);
+        all.sort();
+        Ok(all)
+    }
+
+    /// The checkpoints of one backup, sorted.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Object`].
+    pub async fn checkpoints_of(&self, backup: &BackupName) -> Result<Vec<StoredCheckpoint>, ArchiveError> {
+        self.checkpoints_in(&self.names.backup(backup)).await
+    }
+
+    async fn checkpoints_in(&self, folder: &str) -> Result<Vec<StoredCheckpoint>, ArchiveError> {
+        let objects = self.objects.list(folder).await?;
+        let mut found: Vec<_> = objects.iter().filter_map(|object| self.names.parse_checkpoint(&object.name)).collect();
+        found.sort();
+        Ok(found)
     }
 }

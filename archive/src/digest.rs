@@ -1,10 +1,13 @@
-//! SHA-256 of an object. Names and manifests contain it as 64 hexadecimal digits.
+//! SHA-256 of an object. Manifests contain it as 64 hexadecimal digits, and names contain the first half.
 
 use std::fmt;
 use std::str::FromStr;
 
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
+
+/// Hexadecimal digits of a digest in a name.
+pub(crate) const HALF_DIGITS: usize = 32;
 
 /// SHA-256 of some bytes.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -25,6 +28,11 @@ impl Digest {
         let mut out = [0; 32];
         out.copy_from_slice(digest(&SHA256, bytes).as_ref());
         Self(out)
+    }
+
+    /// The first half, as names contain it. Some stores refuse longer names.
+    pub(crate) fn half(self) -> String {
+        self.to_string().chars().take(HALF_DIGITS).collect()
     }
 }
 

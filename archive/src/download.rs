@@ -3,6 +3,8 @@
 //! Each piece is verified with its digest before it is written. At the end, the engine verifies the file
 //! as it was written: header, every frame, the chain at both ends, index and footer.
 //!
+//! A restore must get what it can, so [`salvage`] leaves out the pieces that are lost.
+//!
 //! Not here: the directory of the log (`tidelog_engine::replica::Engine::adopt_segment`).
 
 use std::io;
@@ -15,8 +17,11 @@ use tidelog_engine::storage::{File, OpenMode, Position, Storage, is_gone};
 
 use crate::archive::Archive;
 use crate::error::ArchiveError;
-use crate::lengths::wide;
+use crate::lengths::{narrow, wide};
 use crate::manifest::Manifest;
+
+/// Stands for the bytes of a lost piece. Zeros would look like the end of the file.
+const FILLER: u8 = 0xff;
 
 /// Writes an archived segment to the file `path`, and verifies and syncs it. Replaces an existing file.
 /// The caller syncs the directory. Blocks its thread while it writes and verifies.
@@ -32,31 +37,63 @@ pub async fn download(
     storage: &dyn Storage,
     path: &Path,
 ) -> Result<(), ArchiveError> {
+    copy(archive, manifest, (storage, path), Err).await
+}
+
+/// As [`download()`], but a lost piece costs only its own bytes: the file has a filler there, which is no
+/// frame. Returns why each one is lost. If there is one, the engine has not verified the file, so read it with
+/// `tidelog_engine::offline::dump`.
+///
+/// # Errors
+/// As [`download()`], except for those that are [`ArchiveError::is_loss`].
+pub async fn salvage(
+    archive: &Archive,
+    manifest: &Manifest,
+    storage: &dyn Storage,
+    path: &Path,
+) -> Result<Vec<ArchiveError>, ArchiveError> {
+    let mut lost = Vec::new();
+    let note = |loss| {
+        lost.push(loss);
+        Ok(())
+    };
+    copy(archive, manifest, (storage, path), note).await?;
+    Ok(lost)
+}
+
+/// `on_loss` decides whether the copy continues without a piece.
+async fn copy(
+    archive: &Archive,
+    manifest: &Manifest,
+    (storage, path): (&dyn Storage, &Path),
+    mut on_loss: impl FnMut(ArchiveError) -> Result<(), ArchiveError> + Send,
+) -> Result<(), ArchiveError> {
     remove(storage, path)?;
-    let copied = copy(archive, manifest, storage, path).await;
+    let write = async {
+        let file = storage.open(path, OpenMode::CreateNew).map_err(failed(path, "create"))?;
+        let (mut at, mut is_whole) = (0, true);
+        for (number, _) in (0..).zip(&manifest.pieces) {
+            let piece = match archive.piece(manifest, number).await {
+                Err(loss) if loss.is_loss() => {
+                    on_loss(loss)?;
+                    is_whole = false;
+                    vec![FILLER; narrow(manifest.piece_len(number))].into()
+                }
+                piece => piece?,
+            };
+            file.write_at(Position(at), &[&piece]).map_err(failed(path, "write"))?;
+            at = at.saturating_add(wide(piece.len()));
+        }
+        file.sync().map_err(failed(path, "sync"))?;
+        if is_whole { verify(archive, manifest, file.as_ref(), path) } else { Ok(()) }
+    };
+    let copied = write.await;
     if copied.is_err()
         && let Err(error) = remove(storage, path)
     {
         tracing::warn!(path = %path.display(), %error, "an incomplete copy of an archived segment is left");
     }
     copied
-}
-
-async fn copy(
-    archive: &Archive,
-    manifest: &Manifest,
-    storage: &dyn Storage,
-    path: &Path,
-) -> Result<(), ArchiveError> {
-    let file = storage.open(path, OpenMode::CreateNew).map_err(failed(path, "create"))?;
-    let mut at = 0;
-    for (number, _) in (0..).zip(&manifest.pieces) {
-        let piece = archive.piece(manifest, number).await?;
-        file.write_at(Position(at), &[&piece]).map_err(failed(path, "write"))?;
-        at = at.saturating_add(wide(piece.len()));
-    }
-    file.sync().map_err(failed(path, "sync"))?;
-    verify(archive, manifest, file.as_ref(), path)
 }
 
 fn verify(archive: &Archive, manifest: &Manifest, file: &dyn File, path: &Path) -> Result<(), ArchiveError> {

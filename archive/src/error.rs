@@ -72,9 +72,28 @@ pub enum ArchiveError {
          archive the segment again"
     )]
     Unsound { object: String, fault: SealedFault },
+    /// An object is not a valid manifest of a backup.
+    #[error(
+        "E1619 backup manifest {object} is unusable: {fault}; a restore uses the checkpoints of the backup instead: restore \
+         the object from another copy, or take a new backup"
+    )]
+    Backup { object: String, fault: ManifestFault },
 }
 
 impl ArchiveError {
+    /// Whether the store has answered, and an object is missing or damaged. After any other error, the object
+    /// may be whole.
+    #[must_use]
+    pub const fn is_loss(&self) -> bool {
+        matches!(
+            self,
+            Self::Object(ObjectError::Missing { .. } | ObjectError::TooLong { .. })
+                | Self::Damaged { .. }
+                | Self::Manifest { .. }
+                | Self::Backup { .. }
+        )
+    }
+
     /// Whether the same call may succeed later without any change by an operator.
     #[must_use]
     pub const fn is_worth_a_retry(&self) -> bool {

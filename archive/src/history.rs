@@ -43,6 +43,22 @@ pub fn history_up_to(segments: Vec<ArchivedSegment>, end: (Offset, Chain)) -> Ve
     back_from(&reached(segments), end)
 }
 
+/// As [`history_up_to`], and continues before each gap with the segment that ends last. A segment that ends
+/// where the gap ends has another chain there, so it belongs to another history.
+#[must_use]
+pub fn history_with_gaps(segments: Vec<ArchivedSegment>, end: (Offset, Chain)) -> Vec<ArchivedSegment> {
+    let reaching = reached(segments);
+    let (mut parts, mut next) = (Vec::new(), Some(end));
+    // The offset falls with each step, so this ends.
+    while let Some(end) = next {
+        let part = back_from(&reaching, end);
+        let gap_end = part.first().map_or(end.0, |first| first.base);
+        next = reaching.range(..(gap_end, Chain::ZERO)).next_back().map(|(end, _)| *end);
+        parts.push(part);
+    }
+    parts.into_iter().rev().flatten().collect()
+}
+
 fn reached(mut segments: Vec<ArchivedSegment>) -> Reached {
     segments.sort_by_key(|segment| (segment.end, segment.base));
     let mut reaching = Reached::new();
@@ -110,6 +126,14 @@ mod tests {
         assert_eq!(histories(vec![one, three]), [[one], [three]]);
         let foreign = segment(10, 20, 7, 2);
         assert_eq!(histories(vec![one, foreign]), [[one], [foreign]]);
+    }
+
+    #[test]
+    fn a_restore_continues_before_a_gap_but_not_in_another_history() {
+        let [one, three, four] = [segment(0, 10, 0, 1), segment(20, 30, 2, 3), segment(30, 40, 3, 4)];
+        let all = vec![one, segment(10, 20, 1, 9), three, four];
+        assert_eq!(history_with_gaps(all.clone(), (Offset(30), Chain(3))), [one, three]);
+        assert_eq!(history_with_gaps(all, (Offset(50), Chain(5))), [one, three, four]);
     }
 
     #[test]

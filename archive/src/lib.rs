@@ -13,8 +13,8 @@
 //!
 //! | for | use |
 //! |---|---|
-//! | storing, listing and removing segments and checkpoints | [`Archive`] |
-//! | copying a segment back to a disk | [`download()`] |
+//! | storing, listing and removing segments, checkpoints and backups | [`Archive`] |
+//! | copying a segment back to a disk | [`download()`], [`salvage`] |
 //! | reading old records without a copy | [`ArchiveReader`] |
 //! | S3, Azure, Google Cloud and directories | `remote::open`, with the Cargo feature `remote` |
 //! | tests and simulations | [`MemoryObjects`] |
@@ -24,11 +24,13 @@
 //! Not here: when to upload and what to remove (`tidelog-consensus`).
 
 mod archive;
+mod backup;
 mod checkpoints;
 mod digest;
 mod download;
 mod error;
 mod history;
+mod inventory;
 mod lengths;
 mod manifest;
 mod names;
@@ -38,14 +40,16 @@ mod reading;
 pub mod remote;
 mod upload;
 
-pub use archive::Archive;
-pub use checkpoints::CHECKPOINTS_KEPT;
+pub use archive::{Archive, Check};
+pub use backup::{Backup, BackupLog};
+pub use checkpoints::{CHECKPOINTS_KEPT, FoundCheckpoint};
 pub use digest::Digest;
-pub use download::download;
+pub use download::{download, salvage};
 pub use error::ArchiveError;
-pub use history::history_up_to;
+pub use history::{history_up_to, history_with_gaps};
+pub use inventory::{Absent, PieceBytes, StoredLog};
 pub use manifest::{AppendTimes, Manifest, ManifestFault};
-pub use names::{ArchivedSegment, PIECE_BYTES};
+pub use names::{ArchiveId, ArchivedSegment, BACKUP_NAME_BYTES_MAX, BackupName, PIECE_BYTES, StoredCheckpoint};
 pub use objects::memory::MemoryObjects;
 pub use objects::{Answer, ObjectError, ObjectInfo, Objects};
 pub use reading::{ArchiveReader, ArchivedRead};

@@ -9,6 +9,7 @@
 //! Not here: where the objects are (`crate::names`).
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidelog_engine::replica::{CopiedTimes, SegmentFile};
 use tidelog_engine::segment::digest::Digest as FramesDigest;
@@ -19,7 +20,7 @@ use crate::lengths::wide;
 use crate::names::{ArchivedSegment, PIECE_BYTES};
 
 /// The format that this version writes, and the only one that it reads.
-const FORMAT: u16 = 1;
+pub(crate) const FORMAT: u16 = 1;
 
 /// Longest manifest. That of the largest segment has a third of this length.
 pub(crate) const MANIFEST_BYTES_MAX: u64 = 256 << 10;
@@ -46,6 +47,8 @@ pub struct Manifest {
     pub max_timestamp: TimestampMs,
     /// Digest of its frames, if compaction had removed some of its records.
     pub frames: Option<FramesDigest>,
+    /// Up to where the log was compacted when the segment was copied. 0 if compaction had not reached it.
+    pub compacted_to: Offset,
     /// SHA-256 of each piece of the file, in order. Each piece has [`PIECE_BYTES`], except for the last.
     pub pieces: Vec<Digest>,
 }
@@ -83,6 +86,8 @@ struct Stored {
     max_timestamp: TimestampMs,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     frames: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    compacted_to: Option<Offset>,
     pieces: Vec<Digest>,
     sha256: Option<Digest>,
 }
@@ -98,7 +103,8 @@ impl Manifest {
     pub(crate) fn new(file: &SegmentFile, times: CopiedTimes, pieces: Vec<Digest>) -> Self {
         let appended = AppendTimes { first: times.first_append, last: times.last_append };
         let (segment, frames) = (ArchivedSegment::from(file), file.digest);
-        Self { segment, len: file.len, appended, max_timestamp: times.max_timestamp, frames, pieces }
+        let (max_timestamp, compacted_to) = (times.max_timestamp, Offset::ZERO);
+        Self { segment, len: file.len, appended, max_timestamp, frames, compacted_to, pieces }
     }
 
     /// The file as the engine describes it.
@@ -137,6 +143,7 @@ impl Manifest {
             last_append_time: self.appended.last,
             max_timestamp: self.max_timestamp,
             frames: self.frames.map(|digest| format!("{:016x}", digest.0)),
+            compacted_to: Some(self.compacted_to).filter(|to| *to > Offset::ZERO),
             pieces: self.pieces.clone(),
             sha256: None,
         };
@@ -146,12 +153,7 @@ impl Manifest {
 
     /// Decodes the manifest of `segment`.
     pub(crate) fn decode(bytes: &[u8], segment: &ArchivedSegment) -> Result<Self, ManifestFault> {
-        let malformed = |error: serde_json::Error| ManifestFault::Malformed { said: error.to_string() };
-        let Head { format } = serde_json::from_slice(bytes).map_err(malformed)?;
-        if format != FORMAT {
-            return Err(ManifestFault::UnknownFormat { found: format });
-        }
-        let stored: Stored = serde_json::from_slice(bytes).map_err(malformed)?;
+        let stored: Stored = parse(bytes)?;
         let chain =
             |digits: &str| u64::from_str_radix(digits, 16).map(Chain).map_err(|_| ManifestFault::Changed);
         let manifest = Self {
@@ -170,6 +172,7 @@ impl Manifest {
                 .map(|digits| chain(&digits))
                 .transpose()?
                 .map(|hash| FramesDigest(hash.get())),
+            compacted_to: stored.compacted_to.unwrap_or_default(),
             pieces: stored.pieces,
         };
         if manifest.encode() != bytes {
@@ -183,7 +186,17 @@ impl Manifest {
     }
 }
 
-fn text(stored: &Stored) -> Vec<u8> {
+/// Reads JSON of the known format.
+pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ManifestFault> {
+    let malformed = |error: serde_json::Error| ManifestFault::Malformed { said: error.to_string() };
+    let Head { format } = serde_json::from_slice(bytes).map_err(malformed)?;
+    if format != FORMAT {
+        return Err(ManifestFault::UnknownFormat { found: format });
+    }
+    serde_json::from_slice(bytes).map_err(malformed)
+}
+
+pub(crate) fn text(stored: &impl Serialize) -> Vec<u8> {
     let Ok(mut text) = serde_json::to_vec_pretty(stored) else {
         unreachable!("numbers, texts and lists always have a JSON form");
     };
@@ -215,6 +228,7 @@ mod tests {
             },
             max_timestamp: TimestampMs(1_790_000_000_400),
             frames: None,
+            compacted_to: Offset::ZERO,
             pieces: vec![Digest::of(b"first"), Digest::of(b"last")],
         }
     }

@@ -2,13 +2,16 @@
 //!
 //! | name | object |
 //! |---|---|
-//! | `clusters/<cluster>` | marks that a cluster has an archive here |
-//! | `<cluster>/logs/<generation>/<partition>/<segment>.json` | manifest of a segment |
-//! | `<cluster>/pieces/<generation>/<partition>/<base>-<chain_end>/<number>-<sha256>` | piece of a segment |
-//! | `<cluster>/groups/<group>/<raft term>-<raft index>-<sha256>.checkpoint` | checkpoint of a raft group |
+//! | `clusters/<id>` | shows that a cluster can use this store |
+//! | `<id>/logs/<generation>/<partition>/<segment>.json` | manifest of a segment |
+//! | `<id>/logs/<generation>/<partition>/<offset>.start` | the records below were removed on purpose |
+//! | `<id>/pieces/<generation>/<partition>/<base>-<chain_end>/<number>-<digest>` | piece of a segment |
+//! | `<id>/groups/<group>/<raft term>-<raft index>-<digest>.checkpoint` | checkpoint of a raft group |
+//! | `<id>/backups/<name>/<group>/<raft term>-<raft index>-<digest>.checkpoint` | checkpoint of a backup |
+//! | `<id>/backups/<name>/manifest.json` | manifest of a backup |
 //!
-//! `<segment>` is `<base>-<end>-<chain_start>-<chain_end>`. Numbers at the beginning of a file name have
-//! a fixed width, so a sorted listing is in the order of the log.
+//! `<id>` is an [`ArchiveId`]. `<segment>` is `<base>-<end>-<chain_start>-<chain_end>`. Offsets have a fixed
+//! width, so a sorted listing is in the order of the log. `<digest>` is the first half of the SHA-256.
 //!
 //! **Pieces belong to one segment, not to one base offset.** After an unsafe recovery, two histories
 //! may have segments with the same base. Removing one of them must not touch the other. Their chains
@@ -19,16 +22,106 @@
 //!
 //! A name is accepted only if the same values produce exactly this name again.
 
-use tidelog_engine::replica::EntryId;
-use tidelog_wire::ids::{Chain, ClusterId, Generation, GroupId, LogId, Offset, Partition, RaftIndex, Term};
+use std::fmt;
+use std::str::FromStr;
 
-use crate::digest::Digest;
+use tidelog_engine::replica::EntryId;
+use tidelog_wire::ids::{
+    Chain, ClusterId, Generation, GroupId, Incarnation, LogId, Offset, Partition, RaftIndex, Term,
+};
+
+use crate::digest::{Digest, HALF_DIGITS};
 
 /// Bytes of a piece. Only the last piece of a segment is shorter.
 pub const PIECE_BYTES: u64 = 8 << 20;
 
 /// Folder of the markers of clusters.
-pub(crate) const CLUSTERS: &str = "clusters/";
+const CLUSTERS: &str = "clusters/";
+
+/// Longest name of a backup.
+pub const BACKUP_NAME_BYTES_MAX: usize = 40;
+
+/// Names the archive of one cluster: `<cluster id>-<origin>`.
+///
+/// The cluster id alone is not enough. It comes from the certificates, so a cluster that is bootstrapped
+/// again has the id of its predecessor, and numbers its channels from 1 again. Its origin is new.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ArchiveId {
+    /// The id in the certificates of the cluster.
+    pub cluster: ClusterId,
+    /// The first incarnation that its catalogue registered.
+    pub origin: Incarnation,
+}
+
+impl fmt::Display for ArchiveId {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{}-{}", self.cluster, self.origin)
+    }
+}
+
+impl FromStr for ArchiveId {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let parse = |(cluster, origin): (&str, &str)| {
+            Some(Self { cluster: cluster.parse().ok()?, origin: origin.parse().ok()? })
+        };
+        let id = text.split_once('-').and_then(parse).filter(|id| id.to_string() == text);
+        id.ok_or("expected the cluster id, `-` and the origin, each with 32 hexadecimal digits")
+    }
+}
+
+/// The name of a backup: 1 to [`BACKUP_NAME_BYTES_MAX`] lower-case letters, digits, `-` and `.`. It begins and
+/// ends with a letter or digit. So every store and file system keeps different names apart.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct BackupName(String);
+
+impl fmt::Display for BackupName {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(out)
+    }
+}
+
+impl FromStr for BackupName {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let is_plain = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit();
+        let is_valid = text.len() <= BACKUP_NAME_BYTES_MAX
+            && text.starts_with(is_plain)
+            && text.ends_with(is_plain)
+            && text.chars().all(|letter| is_plain(letter) || letter == '-' || letter == '.');
+        is_valid.then(|| Self(text.to_owned())).ok_or(
+            "expected 1 to 40 lower-case letters, digits, `-` and `.`, with a letter or digit at both ends",
+        )
+    }
+}
+
+/// A checkpoint in the archive. Those of one group are ordered from the oldest to the newest.
+///
+/// An entry of a higher term is newer. So after an unsafe recovery, which lowers the raft index of a group,
+/// its new checkpoints come last.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StoredCheckpoint {
+    /// The raft group.
+    pub group: GroupId,
+    /// Term of the last entry that it includes.
+    pub term: Term,
+    /// Index of that entry.
+    pub index: RaftIndex,
+    /// The backup that keeps it. `None`: newer checkpoints of the group replace it.
+    pub backup: Option<BackupName>,
+    /// First half of its SHA-256.
+    pub(crate) digest: String,
+}
+
+impl StoredCheckpoint {
+    /// The last entry that it includes.
+    #[must_use]
+    pub const fn at(&self) -> EntryId {
+        EntryId { index: self.index, term: self.term }
+    }
+}
 
 /// A sealed segment in the archive. Equal chains at both ends prove equal records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,17 +149,17 @@ impl ArchivedSegment {
 /// The names of one cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Names {
-    pub(crate) cluster: ClusterId,
+    pub(crate) id: ArchiveId,
 }
 
 impl Names {
     pub(crate) fn marker(self) -> String {
-        format!("{CLUSTERS}{}", self.cluster)
+        format!("{CLUSTERS}{}", self.id)
     }
 
     /// The folder of all manifests.
     pub(crate) fn logs(self) -> String {
-        format!("{}/logs/", self.cluster)
+        format!("{}/logs/", self.id)
     }
 
     /// The folder of the manifests of one log.
@@ -78,9 +171,18 @@ impl Names {
         format!("{}{}.json", self.log(segment.log), segment.key())
     }
 
+    pub(crate) fn start(self, log: LogId, start: Offset) -> String {
+        format!("{}{:020}.start", self.log(log), start.get())
+    }
+
+    /// The folder of all pieces.
+    pub(crate) fn all_pieces(self) -> String {
+        format!("{}/pieces/", self.id)
+    }
+
     /// The folder of the pieces of one log.
     pub(crate) fn log_pieces(self, log: LogId) -> String {
-        format!("{}/pieces/{log}/", self.cluster)
+        format!("{}{log}/", self.all_pieces())
     }
 
     /// The folder of the pieces of one segment.
@@ -90,31 +192,45 @@ impl Names {
     }
 
     pub(crate) fn piece(self, segment: &ArchivedSegment, number: u32, digest: Digest) -> String {
-        format!("{}{number:04}-{digest}", self.pieces(segment))
+        format!("{}{number:04}-{}", self.pieces(segment), digest.half())
     }
 
-    /// The folder of all checkpoints.
+    /// The folder of the checkpoints that belong to no backup.
     pub(crate) fn groups(self) -> String {
-        format!("{}/groups/", self.cluster)
+        format!("{}/groups/", self.id)
     }
 
-    /// The folder of the checkpoints of one group.
+    /// The folder of those of one group.
     pub(crate) fn group(self, group: GroupId) -> String {
         format!("{}{group}/", self.groups())
     }
 
-    pub(crate) fn checkpoint(self, group: GroupId, at: EntryId, digest: Digest) -> String {
-        format!("{}{:020}-{:020}-{digest}.checkpoint", self.group(group), at.term.get(), at.index.get())
+    /// The folder of all backups.
+    pub(crate) fn backups(self) -> String {
+        format!("{}/backups/", self.id)
+    }
+
+    /// The folder of one backup.
+    pub(crate) fn backup(self, name: &BackupName) -> String {
+        format!("{}{name}/", self.backups())
+    }
+
+    pub(crate) fn backup_manifest(self, name: &BackupName) -> String {
+        format!("{}manifest.json", self.backup(name))
+    }
+
+    pub(crate) fn checkpoint(self, checkpoint: &StoredCheckpoint) -> String {
+        let StoredCheckpoint { group, term, index, backup, digest } = checkpoint;
+        let folder = backup.as_ref().map_or_else(|| self.groups(), |name| self.backup(name));
+        format!("{folder}{group}/{}-{}-{digest}.checkpoint", term.get(), index.get())
     }
 
     /// The segment of a manifest's name.
     pub(crate) fn parse_manifest(self, name: &str) -> Option<ArchivedSegment> {
-        let mut folders = name.strip_prefix(&self.logs())?.split('/');
-        let generation = Generation(folders.next()?.parse().ok()?);
-        let partition = Partition(folders.next()?.parse().ok()?);
-        let mut parts = folders.next()?.strip_suffix(".json")?.split('-');
+        let (log, file) = parse_log(name.strip_prefix(&self.logs())?)?;
+        let mut parts = file.strip_suffix(".json")?.split('-');
         let segment = ArchivedSegment {
-            log: LogId { generation, partition },
+            log,
             base: Offset(parts.next()?.parse().ok()?),
             end: Offset(parts.next()?.parse().ok()?),
             chain_start: Chain(u64::from_str_radix(parts.next()?, 16).ok()?),
@@ -123,30 +239,66 @@ impl Names {
         (segment.base < segment.end && self.manifest(&segment) == name).then_some(segment)
     }
 
-    /// Group, last entry and digest of a checkpoint's name.
-    pub(crate) fn parse_checkpoint(self, name: &str) -> Option<(GroupId, EntryId, Digest)> {
-        let (group, file) = name.strip_prefix(&self.groups())?.split_once('/')?;
+    /// Log and offset in the name of a start.
+    pub(crate) fn parse_start(self, name: &str) -> Option<(LogId, Offset)> {
+        let (log, file) = parse_log(name.strip_prefix(&self.logs())?)?;
+        let start = Offset(file.strip_suffix(".start")?.parse().ok()?);
+        (self.start(log, start) == name).then_some((log, start))
+    }
+
+    /// Log, first offset and last chain of the segment that a piece belongs to.
+    pub(crate) fn parse_piece(self, name: &str) -> Option<(LogId, Offset, Chain)> {
+        let (log, rest) = parse_log(name.strip_prefix(&self.all_pieces())?)?;
+        let (base, chain_end) = rest.split_once('/')?.0.split_once('-')?;
+        Some((log, Offset(base.parse().ok()?), Chain(u64::from_str_radix(chain_end, 16).ok()?)))
+    }
+
+    /// The backup in whose folder an object is, and the rest of its name.
+    pub(crate) fn parse_backup(self, name: &str) -> Option<(BackupName, &str)> {
+        let (backup, rest) = name.strip_prefix(&self.backups())?.split_once('/')?;
+        Some((backup.parse().ok()?, rest))
+    }
+
+    pub(crate) fn parse_checkpoint(self, name: &str) -> Option<StoredCheckpoint> {
+        let of_backup = self.parse_backup(name).map(|(backup, rest)| (Some(backup), rest));
+        let (backup, rest) = of_backup.or_else(|| Some((None, name.strip_prefix(&self.groups())?)))?;
+        let (group, file) = rest.split_once('/')?;
         let (term, rest) = file.strip_suffix(".checkpoint")?.split_once('-')?;
-        let (index, digest) = rest.split_once('-')?;
-        let group = GroupId(group.parse().ok()?);
-        let at = EntryId { index: RaftIndex(index.parse().ok()?), term: Term(term.parse().ok()?) };
-        let digest = digest.parse().ok()?;
-        (self.checkpoint(group, at, digest) == name).then_some((group, at, digest))
+        let (index, digest) = rest.split_once('-').filter(|(_, digest)| digest.len() == HALF_DIGITS)?;
+        let checkpoint = StoredCheckpoint {
+            group: GroupId(group.parse().ok()?),
+            term: Term(term.parse().ok()?),
+            index: RaftIndex(index.parse().ok()?),
+            backup,
+            digest: digest.to_owned(),
+        };
+        (self.checkpoint(&checkpoint) == name).then_some(checkpoint)
     }
 }
 
-/// The cluster of a marker's name.
-pub(crate) fn parse_marker(name: &str) -> Option<ClusterId> {
-    let cluster = name.strip_prefix(CLUSTERS)?.parse().ok()?;
-    (Names { cluster }.marker() == name).then_some(cluster)
+/// The log at the beginning of a name, and the rest.
+fn parse_log(name: &str) -> Option<(LogId, &str)> {
+    let (generation, rest) = name.split_once('/')?;
+    let (partition, rest) = rest.split_once('/')?;
+    let (generation, partition) = (Generation(generation.parse().ok()?), Partition(partition.parse().ok()?));
+    Some((LogId { generation, partition }, rest))
+}
+
+/// The archive that an object belongs to.
+pub(crate) fn parse_archive(name: &str) -> Option<ArchiveId> {
+    name.strip_prefix(CLUSTERS).or_else(|| Some(name.split_once('/')?.0))?.parse().ok()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const AT: EntryId = EntryId { index: RaftIndex(9), term: Term(2) };
-    const NAMES: Names = Names { cluster: ClusterId(0xc1) };
+    const NAMES: Names = Names { id: ArchiveId { cluster: ClusterId(0xc1), origin: Incarnation(0xa) } };
+
+    fn checkpoint(backup: Option<&str>) -> StoredCheckpoint {
+        let (backup, digest) = (backup.map(|name| name.parse().unwrap()), Digest::of(b"abc").half());
+        StoredCheckpoint { group: GroupId(5), term: Term(2), index: RaftIndex(9), backup, digest }
+    }
 
     fn segment() -> ArchivedSegment {
         ArchivedSegment {
@@ -160,41 +312,49 @@ mod tests {
 
     #[test]
     fn names_of_format_1_never_change() {
-        let (cluster, digest) = ("000000000000000000000000000000c1", Digest::of(b"abc"));
+        let id = "000000000000000000000000000000c1-0000000000000000000000000000000a";
+        let digest = "ba7816bf8f01cfea414140de5dae2223";
         let key = "00000000000000000100-00000000000000000250-00000000000000ab-ffffffffffffffff";
         let names = [
-            (NAMES.marker(), format!("clusters/{cluster}")),
-            (NAMES.manifest(&segment()), format!("{cluster}/logs/7/3/{key}.json")),
+            (NAMES.marker(), format!("clusters/{id}")),
+            (NAMES.manifest(&segment()), format!("{id}/logs/7/3/{key}.json")),
+            (NAMES.start(segment().log, Offset(100)), format!("{id}/logs/7/3/00000000000000000100.start")),
             (
-                NAMES.piece(&segment(), 12, digest),
-                format!("{cluster}/pieces/7/3/00000000000000000100-ffffffffffffffff/0012-{digest}"),
+                NAMES.piece(&segment(), 12, Digest::of(b"abc")),
+                format!("{id}/pieces/7/3/00000000000000000100-ffffffffffffffff/0012-{digest}"),
             ),
+            (NAMES.checkpoint(&checkpoint(None)), format!("{id}/groups/5/2-9-{digest}.checkpoint")),
             (
-                NAMES.checkpoint(GroupId(5), AT, digest),
-                format!("{cluster}/groups/5/00000000000000000002-00000000000000000009-{digest}.checkpoint"),
+                NAMES.checkpoint(&checkpoint(Some("monday"))),
+                format!("{id}/backups/monday/5/2-9-{digest}.checkpoint"),
             ),
+            (NAMES.backup_manifest(&"monday".parse().unwrap()), format!("{id}/backups/monday/manifest.json")),
         ];
         for (name, expected) in names {
             assert_eq!(name, expected);
             assert!(name.len() < 160);
+            assert_eq!(parse_archive(&name), Some(NAMES.id));
         }
     }
 
     #[test]
     fn only_exact_names_are_accepted() {
-        let (manifest, digest) = (NAMES.manifest(&segment()), Digest::of(b"abc"));
+        let manifest = NAMES.manifest(&segment());
         assert_eq!(NAMES.parse_manifest(&manifest), Some(segment()));
-        assert_eq!(parse_marker(&NAMES.marker()), Some(NAMES.cluster));
-        let checkpoint = NAMES.checkpoint(GroupId(5), AT, digest);
-        assert_eq!(NAMES.parse_checkpoint(&checkpoint), Some((GroupId(5), AT, digest)));
-
+        for stored in [checkpoint(None), checkpoint(Some("monday"))] {
+            let name = NAMES.checkpoint(&stored);
+            assert_eq!(NAMES.parse_checkpoint(&name), Some(stored));
+            assert_eq!(NAMES.parse_checkpoint(&name.replace("/5/", "/+5/")), None);
+        }
         for (one, other) in
             [("/7/", "/07/"), ("00100-", "0100-"), (".json", ".jso"), ("00ab", "00AB"), ("250", "099")]
         {
             assert_eq!(NAMES.parse_manifest(&manifest.replace(one, other)), None, "{other}");
         }
         assert_eq!(NAMES.parse_manifest(&format!("{manifest}/more")), None);
-        assert_eq!(NAMES.parse_checkpoint(&checkpoint.replace("/5/", "/+5/")), None);
-        assert_eq!(parse_marker("clusters/readme"), None);
+        assert_eq!(parse_archive("clusters/readme"), None);
+        for name in ["", "..", "a/b", "Monday", "-a", "a.", &"a".repeat(BACKUP_NAME_BYTES_MAX + 1)] {
+            assert!(name.parse::<BackupName>().is_err(), "{name}");
+        }
     }
 }

@@ -1,14 +1,15 @@
 //! Copies a sealed segment into the archive.
 //!
-//! 1. If the manifest is valid, and its pieces exist with their lengths, the segment is already archived.
-//! 2. Read the file piece by piece. Verify its frames, so that damage on this node's disk does not reach
+//! 1. Read the file piece by piece. Verify its frames, so that damage on this node's disk does not reach
 //!    the archive. Store each piece and read it back. A piece that an earlier upload stored is only read.
-//! 3. Store the manifest and read it back.
-//! 4. List the pieces once more. If some are missing, another process is removing the segment. Then
+//! 2. Store the manifest and read it back.
+//! 3. List the pieces once more. If some are missing, another process is removing the segment. Then
 //!    delete the manifest.
 //!
+//! So an upload also repairs a damaged copy. [`Archive::verify`] shows whether one is needed.
+//!
 //! An upload that ends anywhere leaves pieces without a manifest, and the next one continues with them.
-//! Only a crash between steps 3 and 4 during a removal leaves a manifest without pieces. The owner of the
+//! Only a crash between steps 2 and 3 during a removal leaves a manifest without pieces. The owner of the
 //! log finds that segment in its next listing, and removes it again.
 //!
 //! Not here: which segments to upload, and at which speed (`tidelog-consensus`).
@@ -19,6 +20,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidelog_engine::replica::{CopyCheck, SegmentFile};
+use tidelog_wire::ids::Offset;
 
 use crate::archive::Archive;
 use crate::digest::Digest;
@@ -37,7 +39,7 @@ impl From<&SegmentFile> for ArchivedSegment {
 
 impl Archive {
     /// Copies the sealed segment file `segment` into the archive. On return, its manifest exists, and
-    /// every piece was read back. Returns quickly if the segment is already archived.
+    /// every piece was read back. `compacted_to` goes into the manifest.
     ///
     /// `read(range)` returns these bytes of the local file. Ranges are in order and have at most
     /// [`PIECE_BYTES`], so the caller can limit the speed there. Needs up to about 40 MiB of memory.
@@ -53,29 +55,22 @@ impl Archive {
     pub async fn upload<F>(
         &self,
         segment: &SegmentFile,
+        compacted_to: Offset,
         read: impl FnMut(Range<u64>) -> F + Send,
-    ) -> Result<ArchivedSegment, ArchiveError>
+    ) -> Result<Manifest, ArchiveError>
     where
         F: Future<Output = io::Result<Bytes>> + Send,
     {
-        let archived = ArchivedSegment::from(segment);
-        match self.manifest(&archived).await {
-            Ok(manifest) if self.has_pieces(&manifest).await? => return Ok(archived),
-            // A damaged manifest is replaced, and so is a missing or truncated piece.
-            Ok(_)
-            | Err(ArchiveError::Object(ObjectError::Missing { .. } | ObjectError::TooLong { .. }))
-            | Err(ArchiveError::Manifest { .. }) => {}
-            Err(error) => return Err(error),
-        }
-        self.mark().await?;
-        let manifest = self.upload_pieces(segment, read).await?;
-        let name = self.names.manifest(&archived);
+        let manifest = Manifest { compacted_to, ..self.upload_pieces(segment, read).await? };
+        let name = self.names.manifest(&manifest.segment);
         self.store(&name, &manifest.encode()).await?;
-        if !self.has_pieces(&manifest).await? {
-            self.objects.delete(&name).await?;
-            return Err(ArchiveError::Removed { log: archived.log, base: archived.base });
+        match self.check_lengths(&manifest).await {
+            Err(error) if error.is_loss() => {
+                self.objects.delete(&name).await?;
+                Err(ArchiveError::Removed { log: segment.log, base: segment.base })
+            }
+            checked => checked.map(|()| manifest),
         }
-        Ok(archived)
     }
 
     /// Stores all pieces that are missing, and reads all of them back.
@@ -125,18 +120,5 @@ impl Archive {
             Err(ObjectError::Missing { .. } | ObjectError::TooLong { .. }) => Ok(false),
             Err(error) => Err(error.into()),
         }
-    }
-
-    /// Whether the store lists every piece of a manifest, with its length.
-    async fn has_pieces(&self, manifest: &Manifest) -> Result<bool, ArchiveError> {
-        let stored = self.objects.list(&self.names.pieces(&manifest.segment)).await?;
-        let mut expected = (0..).zip(&manifest.pieces);
-        Ok(expected.all(|(number, digest)| {
-            let name = self.names.piece(&manifest.segment, number, *digest);
-            let place = stored.binary_search_by(|object| object.name.as_str().cmp(&name)).ok();
-            place
-                .and_then(|place| stored.get(place))
-                .is_some_and(|piece| piece.len == manifest.piece_len(number))
-        }))
     }
 }

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use tidelog_wire::ids::{Chain, ChannelUuid, Generation, GroupId, LogId, NodeId, Offset, ProducerId};
 use tidelog_wire::protocol::{
-    Answer, AnswerFrame, ChannelOptions, CreatedChannel, NewChannel, NodeStatus, OffsetSpec, Request,
+    Answer, AnswerFrame, ArchiveInfo, BackupProgress, BackupStep, ChannelOptions, CreatedChannel, NewChannel, NodeStatus, OffsetSpec, Request,
     SettingInfo, VerifiedPart,
 };
 use tokio::time::Instant;
@@ -133,15 +133,26 @@ impl Client {
         }
     }
 
-    /// Has all records of a partition below `end` archived soon. Returns the offset up to which the archive
-    /// has the partition now.
+    /// Returns the name and the URL of the cluster's archive, and the groups that a backup must save.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn archive(&self) -> Result<ArchiveInfo, ClientError> {
+        match self.ask(Target::Any, &Request::Archive, true).await? {
+            (_, Answer::Archive(info)) => Ok(info),
+            (node, _) => Err(unexpected(node, &Request::Archive)),
+        }
+    }
+
+    /// Begins or continues the part of one group in a backup. Repeat the call while the group is working. A
+    /// node gives the step up after a minute without a call.
     ///
     /// # Errors
     /// [`ClientError::Refused`], for example because the nodes have no archive; [`ClientError::Timeout`].
-    pub async fn archive(&self, channel: &str, log: LogId, end: Offset) -> Result<Offset, ClientError> {
-        let request = Request::Archive { log, end };
-        match self.ask(leader_of(channel, log), &request, true).await? {
-            (_, Answer::Offset { offset }) => Ok(offset),
+    pub async fn back_up(&self, step: BackupStep) -> Result<BackupProgress, ClientError> {
+        let request = Request::Backup(step);
+        match self.ask(Target::Any, &request, true).await? {
+            (_, Answer::Backup(progress)) => Ok(progress),
             (node, _) => Err(unexpected(node, &request)),
         }
     }

@@ -1,6 +1,7 @@
 //! Consensus: raft groups on top of the engine, and the transport between nodes.
 
 pub mod apply;
+pub mod archived;
 pub mod core;
 #[cfg(feature = "defects")]
 pub mod defects;

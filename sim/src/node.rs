@@ -160,6 +160,7 @@ pub struct Running {
 /// The nodes archive everything quickly, and have drills.
 fn archive(store: &Arc<Store>) -> ArchiveConfig {
     ArchiveConfig {
+        url: "memory".to_owned(),
         objects: Arc::<Store>::clone(store),
         segment_age: Duration::from_secs(2),
         bytes_per_second: None,

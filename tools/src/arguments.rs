@@ -118,15 +118,17 @@ pub(crate) enum Command {
     /// If a log in a data directory came from Kafka, the import omits the records of aborted
     /// transactions and closes the gaps that compaction left.
     Import(Import),
-    /// Waits until the archive has all records that were acknowledged before.
+    /// Takes a backup: a named point in the archive that a restore can return to.
     ///
-    /// The nodes archive segments all the time, but the newest records wait until their segment ends. This
-    /// command ends the segments now. The nodes need an archive: `archive.url` in their configuration.
+    /// The backup has everything that was acknowledged before: records, channels, settings, users,
+    /// permissions, cursors and offsets of consumer groups. The nodes read it back from the store before
+    /// the command ends. They need an archive: `archive.url` in their configuration.
     Backup(Backup),
-    /// Restores channels from the archive of a lost cluster, and verifies them.
+    /// Restores a backup, or the newest state in an archive, and verifies it.
     ///
     /// Records keep their offsets. The command also restores settings, cursors, offsets of consumer
-    /// groups, users and permissions. You can interrupt and repeat it.
+    /// groups, users and permissions. If something is missing, it restores the rest, lists the gaps,
+    /// and exits with 1. You can interrupt and repeat it.
     Restore(Restore),
     /// Inspects, verifies and repairs segment files without a server.
     ///

@@ -232,7 +232,7 @@ pub(crate) enum CliError {
     #[error("E3275 {url}: cannot restore from this archive: {why}")]
     BadArchive { url: String, why: String },
     #[error(
-        "E3276 the archive has no channel `{channel}`; nothing was restored: omit --channel to restore everything that it has"
+        "E3276 the archive has no channel {channel}; nothing was restored: omit --channel to restore everything that it has"
     )]
     NotArchived { channel: String },
     #[error(
@@ -241,8 +241,8 @@ pub(crate) enum CliError {
     )]
     SeveralArchived { channel: String, generations: String },
     #[error(
-        "E3279 partition {partition} of channel `{channel}` has records beyond --until; nothing more was restored: delete the \
-         channel and repeat the command"
+        "E3279 partition {partition} of channel `{channel}` has records beyond the point to restore; no record was \
+         changed: restore under another name with --as, or delete the channel first"
     )]
     BeyondUntil { channel: String, partition: u32 },
     #[error(
@@ -259,11 +259,21 @@ pub(crate) enum CliError {
          command, and keep clients away until it has ended"
     )]
     OtherPartitions { channel: String, found: usize, expected: usize },
+    #[error("E3277 the backup is not complete: {why}")]
+    NotBackedUp { why: String },
     #[error(
-        "E3277 {partitions} partitions are not completely archived, without progress for {seconds} s: read the logs of the \
-         nodes, and check the archive"
+        "E3283 the restore is not complete: {gaps} ranges of records and {others} other things are missing, as listed; \
+         everything else is restored"
     )]
-    NotBackedUp { partitions: usize, seconds: u64 },
+    PartlyRestored { gaps: usize, others: usize },
+    #[error("E3284 {url}: {why}; nothing was changed: name one with --cluster{clusters}")]
+    WhichCluster { url: String, why: &'static str, clusters: String },
+    #[error("E3285 the archive has no complete backup `{name}`; nothing was changed: see `tidelog backup list`")]
+    NoBackup { name: String },
+    #[error("E3286 this cluster has no archive; nothing was changed: name one with --from, or set `archive.url` on all nodes")]
+    NoArchive,
+    #[error(transparent)]
+    Checkpoint(#[from] tidelog_consensus::archived::UnknownCheckpoint),
     #[error(transparent)]
     Archive(#[from] tidelog_archive::ArchiveError),
     #[error(transparent)]

@@ -6,6 +6,7 @@
 
 mod arguments;
 mod commands;
+mod concurrently;
 mod error;
 mod files;
 mod local;
@@ -75,7 +76,7 @@ async fn run(arguments: Arguments, output: &Output) -> Result<(), CliError> {
         Command::Import(import) => {
             Box::pin(import::run(import, &online(Patience::Work).await?, output)).await
         }
-        Command::Backup(backup) => backup::run(backup, &online(Patience::Work).await?, output).await,
+        Command::Backup(backup) => Box::pin(backup::run(backup, profile, output)).await,
         Command::Restore(restore) => {
             Box::pin(restore::run(restore, &online(Patience::Work).await?, output)).await
         }

@@ -16,7 +16,8 @@ impl Command {
     /// Whether the command changes a cluster or its data.
     pub(crate) fn has_side_effects(&self) -> bool {
         match self {
-            Self::Produce(_) | Self::Import(_) | Self::Restore(_) | Self::Backup(_) => true,
+            Self::Produce(_) | Self::Import(_) | Self::Restore(_) => true,
+            Self::Backup(backup) => backup.has_side_effects(),
             Self::Channel(channel) => !matches!(channel, Channel::List | Channel::Describe { .. }),
             Self::Cursor(cursor) => !matches!(cursor, Cursor::Get { .. } | Cursor::List { .. }),
             Self::Group(Group::Reset(reset)) => reset.apply,
@@ -62,6 +63,7 @@ impl CliError {
             | Self::Interrupted
             | Self::Archive(_)
             | Self::NotBackedUp { .. }
+            | Self::PartlyRestored { .. }
             | Self::Recover(_)
             | Self::Offline(_)
             | Self::Repair(_)
@@ -109,6 +111,10 @@ impl CliError {
             | Self::NoUser { .. }
             | Self::NoRule { .. }
             | Self::BadArchive { .. }
+            | Self::Checkpoint(_)
+            | Self::WhichCluster { .. }
+            | Self::NoBackup { .. }
+            | Self::NoArchive
             | Self::NotArchived { .. }
             | Self::SeveralArchived { .. }
             | Self::OtherPartitions { .. }

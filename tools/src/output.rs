@@ -9,9 +9,11 @@
 use std::cell::Cell;
 use std::fmt::Display;
 use std::io::{self, Write as _};
+use std::ops::Range;
 
 use serde::Serialize;
 use serde_json::Value;
+use tidelog_wire::ids::Offset;
 use tidelog_client::Outcome;
 
 use crate::error::CliError;
@@ -85,6 +87,31 @@ impl Output {
             line(&to_json(&Failure { error: error.to_string(), outcome }));
         }
         eprintln!("error: {error}");
+    }
+}
+
+/// Ranges of offsets: `3..5, 8..9` or `-` in text, and pairs of start and end in JSON.
+#[derive(Clone, Debug, Default, Serialize)]
+pub(crate) struct Ranges(Vec<[u64; 2]>);
+
+impl Ranges {
+    pub(crate) fn of(ranges: impl IntoIterator<Item = Range<Offset>>) -> Self {
+        Self(ranges.into_iter().map(|range| [range.start.get(), range.end.get()]).collect())
+    }
+
+    pub(crate) const fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl Display for Ranges {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let ranges: Vec<String> = self.0.iter().map(|[start, end]| format!("{start}..{end}")).collect();
+        or_dash(Some(ranges.join(", ")).filter(|text| !text.is_empty())).fmt(out)
     }
 }
 

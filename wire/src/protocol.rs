@@ -20,6 +20,7 @@
 
 mod access;
 mod answer;
+mod backup;
 mod cluster;
 mod codec;
 mod consumers;
@@ -37,6 +38,7 @@ pub use answer::{
     GroupInfo, LogInfo, MetadataInfo, NodeInfo, NodeStatus, PartitionInfo, PeerInfo, RecoveryProgress,
     RemovedInfo, ReplicaRole, SettingInfo, VerifiedPart,
 };
+pub use backup::{ArchiveInfo, BackupProgress, BackupStep};
 pub use cluster::{ClusterInfo, MemberGroup, MemberNode, NodeState, Want, WantedReplica};
 pub use codec::{AnswerFrame, RequestFrame, encode_answer, encode_request};
 pub use consumers::{

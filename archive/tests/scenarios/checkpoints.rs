@@ -8,7 +8,7 @@ use tidelog_engine::replica::EntryId;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 
 use crate::store::{Last, TestStore};
-use crate::world::{CLUSTER, now};
+use crate::world::{ARCHIVE, now};
 
 const GROUP: GroupId = GroupId(4);
 
@@ -17,39 +17,49 @@ fn content(index: u64) -> Bytes {
 }
 
 fn stored(objects: &MemoryObjects) -> Vec<ObjectInfo> {
-    now(objects.list(&format!("{CLUSTER}/groups/"))).unwrap()
+    now(objects.list(&format!("{ARCHIVE}/groups/"))).unwrap()
 }
 
 #[test]
 fn the_newest_three_checkpoints_are_kept() {
     let objects = MemoryObjects::new();
-    let archive = Archive::new(Arc::new(objects.clone()), CLUSTER);
-    assert_eq!(now(archive.newest_checkpoint(GROUP)).unwrap(), None);
+    let archive = Archive::new(Arc::new(objects.clone()), ARCHIVE);
+    assert_eq!(now(archive.newest_checkpoint(GROUP)).unwrap().whole, None);
     // An old leader stores an old one between the others.
     for index in [90, 100, 7, 1_000, 2_000] {
-        now(archive.store_checkpoint(GROUP, at(index), content(index))).unwrap();
+        now(archive.store_checkpoint(None, (GROUP, at(index)), content(index))).unwrap();
     }
     assert_eq!(stored(&objects).len(), 3);
-    assert_eq!(now(archive.newest_checkpoint(GROUP)).unwrap(), Some((at(2_000), content(2_000))));
-    assert_eq!(now(archive.groups()).unwrap(), [GROUP]);
+    assert_eq!(now(archive.newest_checkpoint(GROUP)).unwrap().whole, Some((at(2_000), content(2_000))));
+}
+
+#[test]
+fn a_backup_keeps_its_checkpoint_until_it_is_deleted() {
+    let archive = Archive::new(Arc::new(MemoryObjects::new()), ARCHIVE);
+    let name = "monday".parse().unwrap();
+    now(archive.store_checkpoint(Some(&name), (GROUP, at(1)), content(1))).unwrap();
+    for index in 2..9 {
+        now(archive.store_checkpoint(None, (GROUP, at(index)), content(index))).unwrap();
+    }
+    let indexes = || now(archive.checkpoints()).unwrap().iter().map(|kept| kept.index.get()).collect::<Vec<_>>();
+    assert_eq!(indexes(), [1, 6, 7, 8]);
+    now(archive.remove_backup(&name)).unwrap();
+    assert_eq!(indexes(), [6, 7, 8]);
 }
 
 #[test]
 fn a_damaged_checkpoint_is_replaced_by_the_one_before_it() {
     let objects = MemoryObjects::new();
-    let archive = Archive::new(Arc::new(objects.clone()), CLUSTER);
+    let archive = Archive::new(Arc::new(objects.clone()), ARCHIVE);
     for index in [1, 2, 3] {
-        now(archive.store_checkpoint(GROUP, at(index), content(index))).unwrap();
+        now(archive.store_checkpoint(None, (GROUP, at(index)), content(index))).unwrap();
     }
     for expected in [Some(2), Some(1), None] {
         let newest = stored(&objects).into_iter().rev().find(|object| object.len > 1).unwrap();
         now(objects.put(&newest.name, Bytes::from_static(b"x"))).unwrap();
-        let found = now(archive.newest_checkpoint(GROUP));
-        match expected {
-            Some(index) => assert_eq!(found.unwrap(), Some((at(index), content(index)))),
-            // Not `None`: the group has an archive, so a restore must not start it empty.
-            None => assert!(matches!(found, Err(ArchiveError::Damaged { .. }))),
-        }
+        let found = now(archive.newest_checkpoint(GROUP)).unwrap();
+        assert_eq!(found.whole, expected.map(|index| (at(index), content(index))));
+        assert!(matches!(found.loss, Some(ArchiveError::Damaged { .. })), "a restore must report it");
     }
 }
 
@@ -58,13 +68,13 @@ fn a_death_at_any_operation_leaves_a_usable_checkpoint() {
     for last in [Last::Refused, Last::Unanswered] {
         for operations in 1.. {
             let objects = MemoryObjects::new();
-            let archive = Archive::new(Arc::new(objects.clone()), CLUSTER);
+            let archive = Archive::new(Arc::new(objects.clone()), ARCHIVE);
             for index in [1, 2, 3] {
-                now(archive.store_checkpoint(GROUP, at(index), content(index))).unwrap();
+                now(archive.store_checkpoint(None, (GROUP, at(index)), content(index))).unwrap();
             }
-            let dying = Archive::new(Arc::new(TestStore::dying(&objects, operations, last)), CLUSTER);
-            let died = now(dying.store_checkpoint(GROUP, at(4), content(4)));
-            let (index, bytes) = now(archive.newest_checkpoint(GROUP)).unwrap().unwrap();
+            let dying = Archive::new(Arc::new(TestStore::dying(&objects, operations, last)), ARCHIVE);
+            let died = now(dying.store_checkpoint(None, (GROUP, at(4)), content(4)));
+            let (index, bytes) = now(archive.newest_checkpoint(GROUP)).unwrap().whole.unwrap();
             assert!(index >= at(3) && bytes == content(index.index.get()));
             if died.is_ok() {
                 assert_eq!(index, at(4));
@@ -81,11 +91,11 @@ fn at(index: u64) -> EntryId {
 /// An unsafe recovery restarts a group from an old checkpoint, in a higher term.
 #[test]
 fn the_checkpoints_after_an_unsafe_recovery_are_the_newest() {
-    let archive = Archive::new(Arc::new(MemoryObjects::new()), CLUSTER);
+    let archive = Archive::new(Arc::new(MemoryObjects::new()), ARCHIVE);
     for index in [7, 8, 9] {
-        now(archive.store_checkpoint(GROUP, at(index), content(index))).unwrap();
+        now(archive.store_checkpoint(None, (GROUP, at(index)), content(index))).unwrap();
     }
     let recovered = EntryId { index: RaftIndex(3), term: Term(2) };
-    now(archive.store_checkpoint(GROUP, recovered, content(3))).unwrap();
-    assert_eq!(now(archive.newest_checkpoint(GROUP)).unwrap(), Some((recovered, content(3))));
+    now(archive.store_checkpoint(None, (GROUP, recovered), content(3))).unwrap();
+    assert_eq!(now(archive.newest_checkpoint(GROUP)).unwrap().whole, Some((recovered, content(3))));
 }

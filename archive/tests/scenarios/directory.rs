@@ -6,13 +6,13 @@ use tidelog_archive::{Archive, ArchiveError, ObjectError, download, remote};
 use tidelog_engine::storage::read_whole;
 use tidelog_engine::storage::sim_disk::SimDisk;
 
-use crate::world::{CLUSTER, LARGE, LOG, Node};
+use crate::world::{ARCHIVE, LARGE, LOG, Node};
 
 #[tokio::test]
 async fn a_directory_keeps_an_archive() {
     let root = tempfile::tempdir().unwrap();
     let url = format!("file://{}", root.path().display());
-    let archive = Archive::new(remote::open(&url).unwrap(), CLUSTER);
+    let archive = Archive::new(remote::open(&url).unwrap(), ARCHIVE);
     archive.check().await.unwrap();
     let node = Node::new(LARGE);
     let file = node.sealed()[0];
@@ -20,8 +20,8 @@ async fn a_directory_keeps_an_archive() {
 
     // Another process opens the same directory.
     let objects = remote::open(&url).unwrap();
-    assert_eq!(Archive::clusters(objects.as_ref()).await.unwrap(), [CLUSTER]);
-    let archive = Archive::new(Arc::clone(&objects), CLUSTER);
+    assert_eq!(Archive::all_in(objects.as_ref()).await.unwrap(), [ARCHIVE].into());
+    let archive = Archive::new(Arc::clone(&objects), ARCHIVE);
     let segments = archive.segments(LOG).await.unwrap();
     let manifest = archive.manifest(&segments[0]).await.unwrap();
     let (disk, path) = (SimDisk::new(1), std::path::Path::new("/copy.seg"));
@@ -30,7 +30,7 @@ async fn a_directory_keeps_an_archive() {
 
     archive.remove(&segments[0]).await.unwrap();
     assert!(archive.logs().await.unwrap().is_empty());
-    assert!(!root.path().join(CLUSTER.to_string()).exists(), "empty directories are removed");
+    assert!(!root.path().join(ARCHIVE.to_string()).exists(), "empty directories are removed");
 }
 
 /// Otherwise a missing mount would silently become an empty archive.
@@ -38,7 +38,7 @@ async fn a_directory_keeps_an_archive() {
 async fn a_missing_directory_is_not_created() {
     let root = tempfile::tempdir().unwrap();
     let url = format!("file://{}/missing", root.path().display());
-    let archive = Archive::new(remote::open(&url).unwrap(), CLUSTER);
+    let archive = Archive::new(remote::open(&url).unwrap(), ARCHIVE);
     let error = archive.check().await.unwrap_err();
     assert!(matches!(error, ArchiveError::Object(ObjectError::NoBucket { .. })), "{error}");
     let error = archive.segments(LOG).await.unwrap_err();

@@ -15,7 +15,7 @@ use tidelog_archive::{Answer, Archive, ArchiveError, MemoryObjects, ObjectError,
 use tidelog_engine::replica::EntryId;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 
-use crate::world::{CLUSTER, LOG, Node, SMALL, downloaded, now};
+use crate::world::{ARCHIVE, LOG, Node, SMALL, downloaded, now};
 
 const GROUP: GroupId = GroupId(3);
 
@@ -162,10 +162,10 @@ fn work(archive: &Archive, node: &Node) -> BTreeSet<&'static str> {
         let at = EntryId { term: Term(1), index: RaftIndex(index) };
         note(
             "the checkpoint is not stored",
-            now(archive.store_checkpoint(GROUP, at, checkpoint(index))).err(),
+            now(archive.store_checkpoint(None, (GROUP, at), checkpoint(index))).err(),
         );
     }
-    match now(archive.newest_checkpoint(GROUP)) {
+    match now(archive.newest_checkpoint(GROUP)).map(|found| found.whole) {
         Ok(Some((at, bytes))) => {
             assert_eq!(bytes, checkpoint(at.index.get()));
             if at.index != RaftIndex(5) {
@@ -204,8 +204,8 @@ fn checkpoint(index: u64) -> Bytes {
 fn strike(node: &Node, fails: Option<(usize, Fault)>) -> (BTreeSet<&'static str>, Vec<Site>) {
     let objects = MemoryObjects::new();
     let store = Arc::new(FaultyStore { objects: objects.clone(), fails, done: Mutex::default() });
-    let failed = work(&Archive::new(store.clone(), CLUSTER), node);
-    let healthy = Archive::new(Arc::new(objects), CLUSTER);
+    let failed = work(&Archive::new(store.clone(), ARCHIVE), node);
+    let healthy = Archive::new(Arc::new(objects), ARCHIVE);
     assert_eq!(work(&healthy, node), BTreeSet::new(), "{fails:?}: the archive did not recover");
     let left = now(healthy.segments(LOG)).unwrap();
     assert_eq!(left.len() + 1, node.sealed().len(), "{fails:?}");

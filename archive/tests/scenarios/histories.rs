@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use tidelog_archive::{Archive, ArchivedSegment, MemoryObjects, Objects as _, history_up_to};
+use tidelog_archive::{Archive, ArchivedSegment, MemoryObjects, Objects as _, history_up_to, history_with_gaps};
 
-use crate::world::{CLUSTER, LOG, Node, SMALL, downloaded, now};
+use crate::world::{ARCHIVE, LOG, Node, SMALL, downloaded, now};
 
 fn upload_all(node: &Node, archive: &Archive) -> Vec<ArchivedSegment> {
     let files = node.sealed();
@@ -16,7 +16,7 @@ fn upload_all(node: &Node, archive: &Archive) -> Vec<ArchivedSegment> {
 #[test]
 fn the_history_with_the_latest_record_is_returned() {
     let objects = MemoryObjects::new();
-    let archive = Archive::new(Arc::new(objects.clone()), CLUSTER);
+    let archive = Archive::new(Arc::new(objects.clone()), ARCHIVE);
     let (mut old, mut new) = (Node::empty(SMALL), Node::empty(SMALL));
     old.append(0..90, SMALL, 0);
     new.append(0..30, SMALL, 0);
@@ -47,22 +47,22 @@ fn the_history_with_the_latest_record_is_returned() {
     }
 
     now(archive.remove_log(LOG)).unwrap();
-    assert!(now(objects.list(&format!("{CLUSTER}/"))).unwrap().is_empty());
+    assert!(now(objects.list(&format!("{ARCHIVE}/"))).unwrap().is_empty());
 }
 
 /// Without a segment in the middle, only the newer part is one history without gaps.
 #[test]
 fn segments_before_a_gap_are_left_out() {
-    let archive = Archive::new(Arc::new(MemoryObjects::new()), CLUSTER);
+    let archive = Archive::new(Arc::new(MemoryObjects::new()), ARCHIVE);
     let mut node = Node::empty(SMALL);
     node.append(0..90, SMALL, 0);
     let segments = upload_all(&node, &archive);
     assert!(segments.len() >= 4);
     now(archive.remove(&segments[1])).unwrap();
     assert_eq!(now(archive.segments(LOG)).unwrap(), segments[2..]);
-    let until = |end| now(archive.segments_since(LOG, move |first| first.segment.base < end)).unwrap();
-    assert_eq!(until(segments[2].base), segments[..1], "a restore can ask for them");
-    assert_eq!(until(segments[2].end), segments[2..]);
+    let (all, last) = (now(archive.all_segments(LOG)).unwrap(), segments.last().unwrap());
+    let restored = history_with_gaps(all, (last.end, last.chain_end));
+    assert_eq!(restored, [&segments[..1], &segments[2..]].concat(), "a restore gets both parts");
     // The next upload closes the gap.
     assert_eq!(upload_all(&node, &archive), segments);
     assert_eq!(now(archive.segments(LOG)).unwrap(), segments);

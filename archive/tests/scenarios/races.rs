@@ -9,7 +9,7 @@ use std::task::{Context, Poll, Waker};
 use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, MemoryObjects};
 
 use crate::store::TestStore;
-use crate::world::{CLUSTER, LARGE, LOG, Load, Node, SMALL, downloaded, now};
+use crate::world::{ARCHIVE, LARGE, LOG, Load, Node, SMALL, downloaded, now};
 
 pub(crate) type Task<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
@@ -29,7 +29,7 @@ pub(crate) fn interleaved<T>(mut seed: u64, tasks: Vec<Task<'_, T>>) -> Vec<T> {
 }
 
 fn access(objects: &MemoryObjects) -> Archive {
-    Archive::new(Arc::new(TestStore::yielding(objects)), CLUSTER)
+    Archive::new(Arc::new(TestStore::yielding(objects)), ARCHIVE)
 }
 
 /// An old leader does not know yet that it was replaced, and uploads the same segment as the new one.
@@ -46,7 +46,7 @@ fn two_leaders_upload_the_same_segment_at_once() {
                 tasks.push(Box::pin(node.upload(archive, &file)));
             }
             for uploaded in interleaved(seed, tasks) {
-                let archive = Archive::new(Arc::new(objects.clone()), CLUSTER);
+                let archive = Archive::new(Arc::new(objects.clone()), ARCHIVE);
                 assert_eq!(downloaded(&archive, &uploaded.unwrap()).unwrap(), nodes[0].bytes(&file));
             }
         }
@@ -65,7 +65,7 @@ fn a_removal_during_an_upload_leaves_no_incomplete_segment() {
     let (mut complete, mut gone) = (0, 0);
     for seed in 0..3_000 {
         let objects = MemoryObjects::new();
-        let plain = Archive::new(Arc::new(objects.clone()), CLUSTER);
+        let plain = Archive::new(Arc::new(objects.clone()), ARCHIVE);
         if seed % 2 == 0 {
             now(node.upload(&plain, &file)).unwrap();
         }

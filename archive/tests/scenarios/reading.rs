@@ -12,7 +12,7 @@ use tidelog_wire::ids::{Offset, TimestampMs};
 
 use crate::races::{Task, interleaved};
 use crate::store::TestStore;
-use crate::world::{CLUSTER, LARGE, LOG, Load, Node, SMALL, now};
+use crate::world::{ARCHIVE, LARGE, LOG, Load, Node, SMALL, now};
 
 /// Three sealed segments with two pieces each.
 const LONG: Load = Load { batches: 30, ..LARGE };
@@ -37,11 +37,11 @@ impl World {
 
     fn with(load: Load, cached_pieces: u64, objects: MemoryObjects, store: Arc<TestStore>) -> Self {
         let node = Node::new(load);
-        let plain = Archive::new(Arc::new(objects.clone()), CLUSTER);
+        let plain = Archive::new(Arc::new(objects.clone()), ARCHIVE);
         for file in node.sealed() {
             now(node.upload(&plain, &file)).unwrap();
         }
-        let archive = Archive::new(store.clone(), CLUSTER);
+        let archive = Archive::new(store.clone(), ARCHIVE);
         let disk = SimDisk::new(3);
         let reader = reader(&archive, &disk, cached_pieces);
         let end = node.sealed().last().unwrap().end;
@@ -233,7 +233,7 @@ fn the_start_follows_retention_and_new_uploads() {
     // Another node archives a further segment, and this node removes its own copy.
     let later = Node::new(Load { batches: LONG.batches + 20, ..LONG });
     let file = later.sealed().into_iter().find(|file| file.base == end).unwrap();
-    let plain = Archive::new(Arc::new(world.objects.clone()), CLUSTER);
+    let plain = Archive::new(Arc::new(world.objects.clone()), ARCHIVE);
     now(later.upload(&plain, &file)).unwrap();
     assert_eq!(now(reader.start(LOG, file.end)).unwrap(), Some(expected));
     assert_eq!(
@@ -245,7 +245,7 @@ fn the_start_follows_retention_and_new_uploads() {
 #[test]
 fn a_damaged_object_is_never_returned() {
     let world = World::new(SMALL, 4);
-    for object in now(world.objects.list(&format!("{CLUSTER}/pieces/"))).unwrap() {
+    for object in now(world.objects.list(&format!("{ARCHIVE}/pieces/"))).unwrap() {
         now(world.objects.put(&object.name, Bytes::from_static(b"damaged"))).unwrap();
     }
     let error = now(world.reader.read(LOG, Offset(2), 1)).unwrap_err();

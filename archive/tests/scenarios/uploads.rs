@@ -7,19 +7,19 @@ use tidelog_archive::{Archive, ArchiveError, MemoryObjects, Objects as _};
 use tidelog_engine::storage::{OpenMode, Position, Storage as _};
 
 use crate::store::{Last, TestStore};
-use crate::world::{CLUSTER, LARGE, LOG, Node, SMALL, downloaded, now};
+use crate::world::{ARCHIVE, LARGE, LOG, Node, SMALL, downloaded, now};
 
 #[test]
 fn an_uploaded_segment_comes_back_byte_for_byte() {
     let (node, objects) = (Node::new(LARGE), MemoryObjects::new());
-    let archive = Archive::new(Arc::new(objects.clone()), CLUSTER);
+    let archive = Archive::new(Arc::new(objects.clone()), ARCHIVE);
     let file = node.sealed()[0];
     assert!(now(archive.segments(LOG)).unwrap().is_empty());
 
     let segment = now(node.upload(&archive, &file)).unwrap();
     assert_eq!(now(archive.segments(LOG)).unwrap(), [segment]);
-    assert_eq!(now(archive.logs()).unwrap(), [LOG]);
-    assert_eq!(now(Archive::clusters(&objects)).unwrap(), [CLUSTER]);
+    assert!(now(archive.stored_logs()).unwrap().into_keys().eq([LOG]));
+    assert_eq!(now(Archive::all_in(&objects)).unwrap(), [ARCHIVE].into());
     assert_eq!(downloaded(&archive, &segment).unwrap(), node.bytes(&file));
 
     // A second upload does not even read the file.
@@ -31,7 +31,7 @@ fn an_uploaded_segment_comes_back_byte_for_byte() {
     now(archive.remove(&segment)).unwrap();
     now(archive.remove(&segment)).unwrap();
     assert!(now(archive.segments(LOG)).unwrap().is_empty());
-    assert!(now(objects.list(&format!("{CLUSTER}/"))).unwrap().is_empty(), "no piece is left");
+    assert!(now(objects.list(&format!("{ARCHIVE}/"))).unwrap().is_empty(), "no piece is left");
 }
 
 /// Regression: a segment counted as archived if only its manifest existed. The node then removed the only whole
@@ -39,10 +39,10 @@ fn an_uploaded_segment_comes_back_byte_for_byte() {
 #[test]
 fn a_truncated_or_missing_piece_is_stored_again() {
     let (node, objects) = (Node::new(LARGE), MemoryObjects::new());
-    let archive = Archive::new(Arc::new(objects.clone()), CLUSTER);
+    let archive = Archive::new(Arc::new(objects.clone()), ARCHIVE);
     let file = node.sealed()[0];
     let segment = now(node.upload(&archive, &file)).unwrap();
-    let piece = now(objects.list(&format!("{CLUSTER}/pieces/"))).unwrap().remove(0);
+    let piece = now(objects.list(&format!("{ARCHIVE}/pieces/"))).unwrap().remove(0);
     for is_missing in [false, true] {
         let shorter = now(objects.get(&piece.name, piece.len)).unwrap().slice(..100);
         now(if is_missing { objects.delete(&piece.name) } else { objects.put(&piece.name, shorter) })
@@ -65,10 +65,10 @@ fn another_uploader_continues_after_a_death_at_any_operation() {
         loop {
             let objects = MemoryObjects::new();
             let dying = Arc::new(TestStore::dying(&objects, deaths + 1, last));
-            let died = now(first.upload(&Archive::new(dying.clone(), CLUSTER), &file));
+            let died = now(first.upload(&Archive::new(dying.clone(), ARCHIVE), &file));
 
             let healthy = Arc::new(TestStore::healthy(&objects));
-            let archive = Archive::new(healthy.clone(), CLUSTER);
+            let archive = Archive::new(healthy.clone(), ARCHIVE);
             for segment in now(archive.segments(LOG)).unwrap() {
                 assert_eq!(downloaded(&archive, &segment).unwrap(), first.bytes(&file));
             }
@@ -94,7 +94,7 @@ fn another_uploader_continues_after_a_death_at_any_operation() {
 fn a_damaged_file_is_not_archived() {
     let (damaged, intact) = (Node::new(SMALL), Node::new(SMALL));
     let file = damaged.sealed()[0];
-    let archive = Archive::new(Arc::new(MemoryObjects::new()), CLUSTER);
+    let archive = Archive::new(Arc::new(MemoryObjects::new()), ARCHIVE);
     for position in (0..file.len).step_by(7).chain(file.len - 64..file.len) {
         let flip = || damaged.disk.flip_bit(&damaged.path(&file), Position(position), 3).unwrap();
         flip();
@@ -111,7 +111,7 @@ fn a_damaged_file_is_not_archived() {
 fn a_truncated_or_unreadable_file_is_not_archived() {
     let node = Node::new(SMALL);
     let file = node.sealed()[0];
-    let archive = Archive::new(Arc::new(MemoryObjects::new()), CLUSTER);
+    let archive = Archive::new(Arc::new(MemoryObjects::new()), ARCHIVE);
     node.disk.open(&node.path(&file), OpenMode::ReadWrite).unwrap().truncate(file.len - 1).unwrap();
     let refused = now(node.upload(&archive, &file));
     assert!(matches!(refused, Err(ArchiveError::Unreadable { .. })), "{refused:?}");

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
-use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, download};
+use tidelog_archive::{Archive, ArchiveError, ArchiveId, ArchivedSegment, Check, download};
 use tidelog_engine::directory::{NewIdentity, Options};
 use tidelog_engine::log::{AppendStamp, LogReader, LogWriter};
 use tidelog_engine::replica::{Engine, LogConfig, SegmentFile};
@@ -17,11 +17,12 @@ use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_engine::storage::{File, OpenMode, Position, Storage as _, read_whole};
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{
-    ClusterId, Generation, Incarnation, LeaderEpoch, LogId, NodeId, Partition, RaftIndex, TimestampMs,
+    ClusterId, Generation, Incarnation, LeaderEpoch, LogId, NodeId, Offset, Partition, RaftIndex, TimestampMs,
 };
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
-pub(crate) const CLUSTER: ClusterId = ClusterId(0xc1);
+const CLUSTER: ClusterId = ClusterId(0xc1);
+pub(crate) const ARCHIVE: ArchiveId = ArchiveId { cluster: CLUSTER, origin: Incarnation(2) };
 pub(crate) const LOG: LogId = LogId { generation: Generation(7), partition: Partition(3) };
 
 /// Runs a future that never waits: the archive itself spawns nothing and does not sleep.
@@ -110,13 +111,20 @@ impl Node {
         read_whole(&self.disk, &self.path(file), 1 << 30).unwrap()
     }
 
+    /// Uploads a segment as a node does: unless the archive has it.
     pub(crate) async fn upload(
         &self,
         archive: &Archive,
         segment: &SegmentFile,
     ) -> Result<ArchivedSegment, ArchiveError> {
         let file = self.disk.open(&self.path(segment), OpenMode::Read).unwrap();
-        archive.upload(segment, |range| self.read(Arc::clone(&file), range)).await
+        let copy = match archive.verify(&segment.into(), Check::Lengths).await {
+            Err(error) if error.is_loss() => {
+                archive.upload(segment, Offset::ZERO, |range| self.read(Arc::clone(&file), range)).await
+            }
+            verified => verified,
+        };
+        Ok(copy?.segment)
     }
 
     async fn read(&self, file: Arc<dyn File>, range: Range<u64>) -> io::Result<Bytes> {

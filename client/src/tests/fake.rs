@@ -313,7 +313,8 @@ impl Node {
             | Request::CreateChannelsWith { .. }
             | Request::RestoreChannel { .. }
             | Request::Copy { .. }
-            | Request::Archive { .. }
+            | Request::Archive
+            | Request::Backup(_)
             | Request::Settings { .. }
             | Request::ConfigureChannel { .. }
             | Request::DrainNode { .. }

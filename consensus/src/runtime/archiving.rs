@@ -1,101 +1,102 @@
 //! Archiving: copies sealed segments and checkpoints to an object store, so that a cluster can be
 //! restored after the loss of all of its nodes.
 //!
-//! The leader of each group copies the segments of its logs, in each pass:
-//! 1. It lists what the archive has, once for each log.
-//! 2. It copies the sealed segments that are missing, the oldest first ([`uploading`]).
-//! 3. It copies the newest checkpoint of the group. A restore takes settings, cursors and offsets of
-//!    consumer groups from it.
-//! 4. It removes archived segments below the log start. If only the archive has the oldest records, it raises
+//! The leader of each group does this for its logs, in each pass:
+//! 1. It lists what the archive has: once in each term, and then a few logs in turn, to find lost objects.
+//! 2. It removes archived segments below the log start. If only the archive has the oldest records, it raises
 //!    the log start, within the settings of the channel ([`expiry`]).
+//! 3. It copies the sealed segments that are missing, the oldest first ([`uploading`]).
+//! 4. It reads back the segments that the local limits no longer keep, and removes them from the nodes
+//!    ([`removal`]).
+//! 5. It copies the newest checkpoint of the group. A restore takes settings, cursors and offsets of
+//!    consumer groups from it.
 //!
-//! At regular intervals it also restores a segment, to prove that this works ([`drill`]).
+//! At regular intervals it also restores a segment, to prove that this works ([`drill`]). On request, it takes
+//! part in a backup ([`backups`]).
 //!
 //! Every step can be repeated, and two leaders at the same time write the same objects. So the task keeps
-//! no state that a new leader would need.
+//! no state that a new leader would need. Its memory ([`ArchivedLogs`]) only says what to do next: neither a
+//! removal nor a backup relies on it.
 //!
-//! If the store is unavailable, the archive falls behind, and nothing else happens. The nodes keep their
-//! segments until they are archived ([`ArchivedLogs`]). If their disks become full, [`WhenDiskFull`] decides.
-//!
-//! A damaged segment or object delays only its own log or group. A damaged segment of this node is archived
-//! after its repair.
+//! If the store is unavailable, the archive falls behind, and nothing else happens. If the disks of the nodes
+//! become full, [`WhenDiskFull`] decides. Any other failure delays only its own step of one log ([`failures`]).
 //!
 //! Not here: the objects (`tidelog-archive`), the age at which a segment ends, and the lag
 //! (`super::cluster::retention`).
 
 mod archived_logs;
+mod backups;
+mod config;
 mod drill;
 mod expiry;
 mod failures;
+mod removal;
+mod saving;
 mod uploading;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tidelog_archive::{Archive, ArchiveError, ArchiveReader, ArchivedSegment, Objects, history_up_to};
-use tidelog_engine::log::{LogReader, OldSegments, Verified};
-use tidelog_engine::replica::{EntryId, LogConfig};
+use tidelog_archive::{Archive, ArchiveError, ArchiveId, ArchiveReader, ArchivedSegment, Check, history_up_to};
+use tidelog_engine::log::{LogReader, OldSegments};
+use tidelog_engine::replica::EntryId;
+use tidelog_engine::storage::Storage;
 use tidelog_wire::ids::{GroupId, LogId, Offset, Term};
 
 use super::handle::NodeHandle;
 use super::replicas::error::ReplicaError;
 use super::snapshots::SnapshotManager;
-use super::threads::apply_thread::ApplyInput;
 use crate::apply::catalogue::channel::{Channel, ChannelState};
-use crate::core::{ProposeError, Role};
-use crate::entry::Command;
+use crate::core::Role;
 pub(super) use archived_logs::ArchivedLogs;
+use backups::Backups;
+pub use config::{ArchiveConfig, WhenDiskFull};
 use expiry::Details;
-use failures::Failures;
+use failures::{Failures, PAUSE_MAX, Part};
+use uploading::{Turns, UPLOADS_MAX, Uploader};
 
 /// Minimum time between two checkpoints of a group in the archive.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(30);
-/// Longest pause after a failure.
-const PAUSE_MAX: Duration = Duration::from_secs(60);
-/// Segments that one node copies at the same time. Each needs about 32 MiB of memory.
-const UPLOADS_MAX: usize = 3;
+/// Minimum time until a node checks again that the store still has a checkpoint or the segments of a log.
+const CHECK_EVERY: Duration = Duration::from_secs(60);
+/// Logs that one pass lists again. Each costs two requests.
+const LISTINGS_MAX: usize = 2;
 /// Segments that one pass copies at most. Then it looks again at all logs.
 const SEGMENTS_MAX: usize = 48;
+/// Segments of one log among them.
+const SEGMENTS_OF_LOG_MAX: usize = 12;
 
-/// Where and how to archive.
-#[derive(Clone, Debug)]
-pub struct ArchiveConfig {
-    /// The store.
-    pub objects: Arc<dyn Objects>,
-    /// A segment ends at this age, so that its records get into the archive.
-    pub segment_age: Duration,
-    /// Limit of this node in bytes per second. `None`: there is none.
-    pub bytes_per_second: Option<u64>,
-    /// Time between two passes.
-    pub pause: Duration,
-    /// Limit of the disk space for pieces of segments that clients read from the archive.
-    pub cache_bytes: u64,
-    /// Time between two restore drills. `None`: there are none.
-    pub drill_every: Option<Duration>,
-    /// What happens if records that are not archived fill the disks.
-    pub when_disk_full: WhenDiskFull,
+/// What the tasks of a node with an archive share.
+#[derive(Debug)]
+pub(super) struct NodeArchive {
+    config: ArchiveConfig,
+    logs: Arc<ArchivedLogs>,
+    /// Set once the node knows the origin of its cluster.
+    reader: OnceLock<ArchiveReader>,
+    turns: Turns,
+    backups: Backups,
 }
 
-/// What a leader does if the disks of its group are full, and the local limits of a log wait for the archive.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum WhenDiskFull {
-    /// It refuses appends until the archive has the records. Nothing is lost.
-    Refuse,
-    /// It removes the records beyond the local limits, and reports the gap in the archive. They are lost.
-    Remove,
+impl NodeArchive {
+    pub(super) fn new(config: ArchiveConfig) -> Arc<Self> {
+        let (turns, backups) = (Turns::default(), Backups::default());
+        Arc::new(Self { config, logs: Arc::default(), reader: OnceLock::new(), turns, backups })
+    }
 }
 
 /// The task and its memory.
 pub(super) struct Archiving {
     node: NodeHandle,
-    snapshots: Arc<SnapshotManager>,
+    uploader: Uploader,
     archive: Archive,
     archived: Arc<ArchivedLogs>,
     config: ArchiveConfig,
+    failures: Failures,
     /// The segment files of the logs that this node leads.
     segments: BTreeMap<LogId, OldSegments>,
-    /// The newest archived checkpoint of each group, and when it was copied.
+    /// The newest archived checkpoint of each group, and when the store had it.
     checkpoints: BTreeMap<GroupId, (EntryId, Duration)>,
     /// Sizes and times of archived segments.
     details: BTreeMap<ArchivedSegment, Details>,
@@ -103,6 +104,8 @@ pub(super) struct Archiving {
     drill_at: Option<Duration>,
     /// The last log of the previous pass. The next pass begins after it.
     served: Option<LogId>,
+    /// Whether the store has worked since the start, and since the last failed pass.
+    is_checked: bool,
 }
 
 /// A log that this node leads.
@@ -114,114 +117,169 @@ struct Led {
 }
 
 impl Archiving {
-    pub(super) fn new(
+    /// Works until the node stops. Begins when the node knows the origin of its cluster, because that names the
+    /// archive. `cache` is the directory for pieces that clients read.
+    pub(super) async fn keep(
         node: NodeHandle,
         snapshots: Arc<SnapshotManager>,
-        config: ArchiveConfig,
-        archived: Arc<ArchivedLogs>,
-    ) -> Self {
-        let archive = Archive::new(Arc::clone(&config.objects), node.identity().cluster);
-        let (segments, checkpoints) = (BTreeMap::new(), BTreeMap::new());
-        Self {
-            node,
-            snapshots,
-            archive,
-            archived,
-            config,
-            segments,
-            checkpoints,
-            details: BTreeMap::new(),
-            drill_at: None,
-            served: None,
+        shared: Arc<NodeArchive>,
+        cache: (Arc<dyn Storage>, PathBuf),
+    ) {
+        let (mut stopping, mut catalogue) = (node.watch_stopping(), node.watch_catalogue());
+        let work = async {
+            drop(catalogue.wait_for(|catalogue| catalogue.origin().is_some()).await);
+            let Some(uploader) = Uploader::new(node, snapshots, shared) else { return };
+            uploader.open_reader(cache).await;
+            Self::new(uploader).run_passes().await;
+        };
+        tokio::select! {
+            biased;
+            _ = stopping.wait_for(|stopping| *stopping) => {}
+            () = Box::pin(work) => {}
         }
     }
 
-    /// Works until the node stops.
-    pub(super) async fn keep(mut self) {
-        let mut stopping = self.node.watch_stopping();
+    fn new(uploader: Uploader) -> Self {
+        Self {
+            node: uploader.node.clone(),
+            archive: uploader.archive.clone(),
+            archived: Arc::clone(&uploader.shared.logs),
+            config: uploader.shared.config.clone(),
+            failures: Failures::new(uploader.shared.config.pause),
+            uploader,
+            segments: BTreeMap::new(),
+            checkpoints: BTreeMap::new(),
+            details: BTreeMap::new(),
+            drill_at: None,
+            served: None,
+            is_checked: false,
+        }
+    }
+
+    async fn run_passes(mut self) {
         let executor = Arc::clone(&self.node.shared.executor);
         let mut pause = self.config.pause;
         loop {
-            let passed = tokio::select! {
-                biased;
-                _ = stopping.wait_for(|stopping| *stopping) => return,
-                passed = Box::pin(self.run_pass()) => passed,
-            };
-            pause = match passed {
-                Ok(()) => self.config.pause,
-                Err(error) => {
-                    self.node.shared.metrics.archive_failures.add(1);
-                    tracing::warn!(%error, ?pause, "cannot archive now; retrying after a pause");
-                    pause.saturating_mul(2).min(PAUSE_MAX)
+            self.uploader.shared.backups.forget_abandoned(self.node.clock().now());
+            match Box::pin(self.run_pass()).await {
+                Ok(()) => {
+                    pause = self.config.pause;
+                    tokio::select! {
+                        biased;
+                        () = self.archived.asked() => {}
+                        () = executor.sleep(pause) => {}
+                    }
                 }
-            };
-            tokio::select! {
-                biased;
-                _ = stopping.wait_for(|stopping| *stopping) => return,
-                () = self.archived.asked() => {}
-                () = executor.sleep(pause) => {}
+                Err(error) => {
+                    self.is_checked = false;
+                    self.node.shared.metrics.archive_failures.add(1);
+                    pause = pause.saturating_mul(2).min(PAUSE_MAX);
+                    tracing::warn!(%error, ?pause, "cannot archive now; retrying after a pause");
+                    executor.sleep(pause).await;
+                }
             }
         }
     }
 
-    /// Copies what is missing. A failure that concerns the whole store ends the pass.
+    /// Copies what is missing. Only a failure of the whole store ends the pass.
     async fn run_pass(&mut self) -> Result<(), ReplicaError> {
         let led = self.led_logs();
         let logs: BTreeSet<LogId> = led.iter().map(|led| led.log).collect();
         self.segments.retain(|log, _| logs.contains(log));
         self.details.retain(|segment, _| logs.contains(&segment.log));
         self.archived.retain(&logs);
-        let mut failures = Failures::default();
+        self.failures.forget_old(self.node.clock().now());
+        if !self.is_checked {
+            self.archive.check().await?;
+            self.is_checked = true;
+        }
+        self.list_again().await?;
         let mut due = Vec::new();
         for led in &led {
             self.served = Some(led.log);
-            match self.look_at(*led).await {
-                Ok(missing) => due.extend(missing.into_iter().map(|base| (led.log, base))),
-                Err(error) => {
-                    // An unavailable store still has the verified copies, so the local limits continue.
-                    if !matches!(&error, ReplicaError::Archive(error) if error.is_worth_a_retry()) {
-                        self.archived.forget_log(led.log);
-                    }
-                    failures.note(&led.log, error)?;
-                }
-            }
+            due.extend(self.look_at(*led).await?.into_iter().map(|base| (led.log, base)));
             if due.len() >= SEGMENTS_MAX {
-                due.truncate(SEGMENTS_MAX);
                 break;
             }
         }
-        for some in due.chunks(UPLOADS_MAX) {
-            let copies = some.iter().map(|(log, base)| self.upload(*log, *base));
-            let copies: Vec<_> = copies.map(|copy| self.node.shared.executor.start(copy)).collect();
-            // All of them end before a failure ends the pass, so that the next pass keeps the limit.
-            let mut ended = Vec::new();
-            for copy in copies {
-                ended.push(copy.await.unwrap_or(Err(ReplicaError::Stopping)));
-            }
-            for (copied, (log, _)) in ended.into_iter().zip(some) {
-                copied.or_else(|error| failures.note(log, error))?;
+        self.upload(&due).await?;
+        for led in &led {
+            if self.may_try(Part::Removal(led.log)) {
+                let removed = self.remove_from_nodes(*led).await;
+                self.note(Part::Removal(led.log), removed).await?;
             }
         }
         let groups = self.node.group_status();
         for status in groups.iter().filter(|status| status.role == Role::Leader && status.serves) {
-            let copied = self.copy_checkpoint(status.group).await;
-            copied.or_else(|error| failures.note(&status.group, error))?;
+            if self.may_try(Part::Checkpoint(status.group)) {
+                let copied = self.copy_checkpoint(status.group).await;
+                self.note(Part::Checkpoint(status.group), copied).await?;
+            }
         }
-        self.node.shared.metrics.archive_failures.add(failures.count());
-        self.drill_if_due(&led).await
+        if self.may_try(Part::Drill) {
+            let drilled = self.drill_if_due(&led).await;
+            self.note(Part::Drill, drilled).await?;
+        }
+        Ok(())
     }
 
-    /// Removes what has expired. Returns the segments that are missing in the archive.
+    fn may_try(&self, part: Part) -> bool {
+        self.failures.may_try(part, self.node.clock().now())
+    }
+
+    /// Notes the result of a step. After a failure, the step rests.
+    ///
+    /// # Errors
+    /// The failure ends the pass: the whole store does not work, or the node is stopping.
+    async fn note<T>(&mut self, part: Part, result: Result<T, ReplicaError>) -> Result<Option<T>, ReplicaError> {
+        let error = match result {
+            Ok(value) => return Ok(Some(value)),
+            Err(ReplicaError::Stopping) => return Err(ReplicaError::Stopping),
+            Err(error) => error,
+        };
+        if let ReplicaError::Archive(ArchiveError::Object(_)) = &error {
+            self.archive.check().await?;
+        }
+        let pause = self.failures.rest(part, self.node.clock().now());
+        self.node.shared.metrics.archive_failures.add(1);
+        tracing::warn!(?part, %error, ?pause, "cannot archive this part now; the others continue");
+        Ok(None)
+    }
+
+    /// Removes what has expired. Returns the next segments that are missing in the archive.
     async fn look_at(&mut self, led: Led) -> Result<Vec<Offset>, ReplicaError> {
-        self.expire(led).await?;
-        self.missing(led).await
+        let mut missing = None;
+        if self.may_try(Part::Upload(led.log)) {
+            let found = self.missing(led).await;
+            missing = self.note(Part::Upload(led.log), found).await?;
+        }
+        if self.may_try(Part::Expiry(led.log)) {
+            let expired = self.expire(led).await;
+            self.note(Part::Expiry(led.log), expired).await?;
+        }
+        Ok(missing.unwrap_or_default())
     }
 
     /// Asks the archive for the segments of a log, once in each term.
     async fn learn(&self, Led { term, log, .. }: Led) -> Result<(), ReplicaError> {
         if !self.archived.knows(log, term) {
-            let found = self.archive.all_segments(log).await?;
-            self.archived.learn(log, term, found);
+            let found = self.archive.stored_log(log).await?;
+            self.archived.learn(log, (term, self.node.clock().now()), found);
+        }
+        Ok(())
+    }
+
+    /// Lists the logs with the oldest listings again. So lost objects are copied again.
+    async fn list_again(&mut self) -> Result<(), ReplicaError> {
+        let now = self.node.clock().now();
+        for log in self.archived.next_to_list(now, CHECK_EVERY, LISTINGS_MAX) {
+            let listed = async {
+                let (stored, pieces) = (self.archive.stored_log(log).await?, self.archive.piece_bytes(Some(log)).await?);
+                self.archived.compare(log, stored, &pieces);
+                Ok(())
+            };
+            let listed = listed.await;
+            self.note(Part::Upload(log), listed).await?;
         }
         Ok(())
     }
@@ -249,125 +307,86 @@ impl Archiving {
         led
     }
 
-    /// The sealed segments of a log that are not archived, without damaged ones. Also removes what is below
-    /// the log start.
+    /// The oldest sealed segments of a log that are not archived. Leaves out those that must wait for their
+    /// repair, or for a compaction, so that they do not delay the others.
     async fn missing(&mut self, led: Led) -> Result<Vec<Offset>, ReplicaError> {
-        let Led { term, log, .. } = led;
+        let log = led.log;
         let Some(reader) = self.node.reader(log) else { return Ok(Vec::new()) };
-        let segments = self.segments.entry(log).or_default();
-        let sealed = segments.sealed(&reader, Offset::ZERO);
-        if sealed.is_empty() && !self.archived.knows(log, term) {
+        let sealed = self.segments.entry(log).or_default().sealed(&reader, Offset::ZERO);
+        if sealed.is_empty() {
             return Ok(Vec::new());
         }
         self.learn(led).await?;
-        let archived = &self.archived;
-        // A closed log has no start here. The one of `reader` may be above records that only the archive has.
-        let Some(start) = self.node.shared.readers.archive_start(log) else { return Ok(Vec::new()) };
-        for old in archived.below(log, start) {
-            self.archive.remove(&old).await?;
-            archived.forget(&old);
-        }
         let damage = reader.damage();
         let ends = sealed.iter().skip(1).copied().chain([Offset(u64::MAX)]);
-        let is_damaged = |base, end| damage.iter().any(|bad| bad.start < end && bad.end > base);
-        // While a replica is being compacted, it has records that others may have no more. The archive must not
-        // mix them.
-        let goal = self.node.compaction_goal(log).unwrap_or_default();
-        let from = if reader.compacted().keys >= goal.keys { Offset::ZERO } else { goal.keys };
-        let missing =
-            sealed.iter().zip(ends).filter(|(base, end)| **base >= from && !is_damaged(**base, *end));
-        Ok(missing.map(|(base, _)| *base).filter(|base| !archived.has(log, *base)).collect())
+        let from = self.uploader.first_stable(&reader);
+        let can_copy = |base, end| base >= from && !damage.iter().any(|bad| bad.start < end && bad.end > base);
+        let due = sealed.iter().copied().zip(ends).filter(|(base, end)| {
+            !self.archived.has(log, *base) && (can_copy(*base, *end) || self.archived.lists(log, *base))
+        });
+        Ok(due.map(|(base, _)| base).take(SEGMENTS_OF_LOG_MAX).collect())
     }
 
-    fn upload(
-        &self,
-        log: LogId,
-        base: Offset,
-    ) -> impl Future<Output = Result<(), ReplicaError>> + Send + 'static {
-        let (node, snapshots) = (self.node.clone(), Arc::clone(&self.snapshots));
-        let (archive, archived) = (self.archive.clone(), Arc::clone(&self.archived));
-        let share = u64::try_from(UPLOADS_MAX).unwrap_or(1);
-        let bytes_per_second = self.config.bytes_per_second.and_then(|all| all.checked_div(share));
-        async move {
-            let (stopping, to) = (node.watch_stopping(), (archive, Arc::clone(&archived)));
-            let copied = snapshots.archive_segment(to, (log, base), bytes_per_second, stopping).await;
-            if let Err(ReplicaError::Archive(ArchiveError::Unfit { .. } | ArchiveError::Unreadable { .. })) =
-                &copied
-            {
-                mark_damage(&node, log, base).await;
+    /// Copies segments, some at a time. If it has copied one, the next pass begins at once.
+    async fn upload(&mut self, due: &[(LogId, Offset)]) -> Result<(), ReplicaError> {
+        for some in due.chunks(UPLOADS_MAX) {
+            let some: Vec<_> = some.iter().copied().filter(|(log, _)| self.may_try(Part::Upload(*log))).collect();
+            let copies = self.uploader.secure_all(&some, Check::Lengths).await;
+            for (copied, (log, _)) in copies.into_iter().zip(some) {
+                if self.note(Part::Upload(log), copied).await?.flatten().is_some() {
+                    self.failures.clear(Part::Upload(log));
+                    self.archived.ask();
+                }
             }
-            let copied = copied?;
-            if let Some((segment, bytes)) = copied {
-                node.shared.metrics.archived_bytes.add(bytes);
-                archived.add(segment);
-                tracing::debug!(%log, %base, bytes, "archived a segment");
-            }
-            Ok(())
         }
+        Ok(())
     }
 
-    /// Copies the newest checkpoint of the group, if it is new and the last copy is old enough.
+    /// Copies the newest checkpoint of the group, if the store lacks it and the last copy is old enough.
     async fn copy_checkpoint(&mut self, group: GroupId) -> Result<(), ReplicaError> {
         let now = self.node.clock().now();
-        let last = self.checkpoints.get(&group).copied();
-        if last.is_some_and(|(_, at)| now.saturating_sub(at) < CHECKPOINT_EVERY) {
+        let last = self.checkpoints.get(&group).map(|(at, since)| (*at, now.saturating_sub(*since)));
+        if last.is_some_and(|(_, age)| age < CHECKPOINT_EVERY) {
             return Ok(());
         }
-        let archive = self.archive.clone();
-        let newer_than = last.map(|(index, _)| index);
-        let copied = self.snapshots.archive_checkpoint(archive, group, newer_than).await?;
-        if let Some(index) = copied.or(newer_than) {
-            self.checkpoints.insert(group, (index, now));
+        let Some(checkpoint) = self.uploader.newest_checkpoint(group).await? else { return Ok(()) };
+        let (at, archive) = (checkpoint.applied, self.archive.clone());
+        let was_stored = last.is_some_and(|(last, _)| last == at);
+        if was_stored && last.is_some_and(|(_, age)| age < CHECK_EVERY) {
+            return Ok(());
         }
+        let copy = async move {
+            if was_stored && archive.newest_checkpoint(group).await?.whole.is_some_and(|(found, _)| found == at) {
+                return Ok(());
+            }
+            Ok(archive.store_checkpoint(None, (group, at), checkpoint.encode()).await?)
+        };
+        self.uploader.blocking(copy).await?;
+        self.checkpoints.insert(group, (at, now));
         Ok(())
     }
 }
 
-/// Reads a segment, so that its damage is marked and repaired.
-async fn mark_damage(node: &NodeHandle, log: LogId, base: Offset) {
-    let Some(reader) = node.reader(log) else { return };
-    let bytes = LogConfig::SEGMENT_BYTES_MAX;
-    let verified = node.shared.executor.start_blocking(async move { reader.verify(base, bytes) });
-    if let Ok(Ok(Verified { bad, .. })) = verified.await {
-        tracing::warn!(%log, %base, ?bad, "a damaged segment is archived after its repair");
-    }
-}
-
 impl NodeHandle {
-    /// Reads records that only the archive has. `None` without an archive.
+    /// The name of this cluster in an archive. `None` until the node knows the origin of its cluster.
+    #[must_use]
+    pub fn archive_id(&self) -> Option<ArchiveId> {
+        Some(ArchiveId { cluster: self.identity().cluster, origin: self.catalogue().origin()? })
+    }
+
+    /// The store that this node archives to. `None` without an archive.
+    #[must_use]
+    pub fn archive_url(&self) -> Option<&str> {
+        self.shared.archive.as_ref().map(|archive| archive.config.url.as_str())
+    }
+
+    /// Reads records that only the archive has. `None` without an archive, and for a moment after the start.
     #[must_use]
     pub fn archive_reader(&self) -> Option<&ArchiveReader> {
-        self.shared.archive_reader.as_ref()
+        self.shared.archive.as_ref()?.reader.get()
     }
 
-    /// Has the records of a log below `end` archived soon, if this node leads the log. For that, it ends their
-    /// segment. Returns the offset up to which the archive has the log now. `None` if the node has no
-    /// archive.
-    ///
-    /// # Errors
-    /// [`ProposeError`]: repeat the call.
-    pub async fn archive_soon(
-        &self,
-        group: GroupId,
-        (log, end): (LogId, Offset),
-        within: Duration,
-    ) -> Result<Option<Offset>, ProposeError> {
-        let Some(archived) = &self.shared.archived else { return Ok(None) };
-        let reader = self.reader(log).ok_or(ProposeError::NotReady { group })?;
-        let until = archived.safe_until(log, reader.start());
-        if until >= end {
-            return Ok(Some(until));
-        }
-        let active = self
-            .shared
-            .executor
-            .start_blocking(async move { OldSegments::default().active(&reader).map(|(base, _)| base) });
-        if let Some(base) = active.await.ok().flatten().filter(|base| *base < end) {
-            self.submit(group, Command::EndSegment { log, base }, within).await?;
-        }
-        // A segment is sealed once a checkpoint has synced it.
-        self.shared.apply.push(ApplyInput::CheckpointSoon(vec![group]));
-        archived.ask();
-        Ok(Some(until))
+    pub(super) fn archived_logs(&self) -> Option<Arc<ArchivedLogs>> {
+        self.shared.archive.as_ref().map(|archive| Arc::clone(&archive.logs))
     }
 }

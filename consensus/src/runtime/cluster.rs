@@ -20,6 +20,7 @@
 pub(super) mod cluster_time;
 mod echo;
 mod full_groups;
+pub(super) mod limits;
 pub(super) mod membership;
 pub(super) mod meta_requests;
 pub(super) mod peers;

@@ -16,14 +16,13 @@ use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
-use tidelog_archive::ArchiveReader;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, RaftIndex, TimestampMs};
 use tokio::sync::{oneshot, watch};
 
-use super::archiving::ArchivedLogs;
+use super::archiving::NodeArchive;
 use super::clock::Clock;
 use super::cluster::cluster_time::ClusterTime;
 use super::cluster::meta_requests::{self, ForwardOutcome};
@@ -73,8 +72,7 @@ pub(super) struct Shared {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) time: ClusterTime,
     pub(super) uses: Uses,
-    pub(super) archived: Option<Arc<ArchivedLogs>>,
-    pub(super) archive_reader: Option<ArchiveReader>,
+    pub(super) archive: Option<Arc<NodeArchive>>,
     pub(super) executor: Arc<dyn Executor>,
     pub(super) transport: Option<Arc<dyn Network>>,
     pub(super) notes: Vec<String>,

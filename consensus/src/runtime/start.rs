@@ -19,14 +19,13 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
-use tidelog_archive::{Archive, ArchiveReader};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::replica::Engine;
 use tidelog_wire::ids::{ClusterId, GroupId, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
-use super::archiving::Archiving;
+use super::archiving::{Archiving, NodeArchive};
 use super::cluster::cluster_time::ClusterTime;
 use super::cluster::membership::{Membership, State, directory};
 use super::cluster::meta_requests::Answers;
@@ -163,7 +162,6 @@ fn run(config: NodeConfig, recovered: Recovered) -> Result<NodeHandle, StartErro
     let work = Work { engine, raft_log, votes, machines, core };
     let threads = start_threads(&config, work, &wiring, reports, &snapshots, transport.clone())?;
     let record = record(identity, &config);
-    let archive_reader = archive_reader(&config, identity.cluster);
     let shared = Shared {
         identity,
         board: wiring.board,
@@ -176,8 +174,7 @@ fn run(config: NodeConfig, recovered: Recovered) -> Result<NodeHandle, StartErro
         metrics: config.metrics,
         time: ClusterTime::new(Arc::clone(&config.clock)),
         uses: Uses::default(),
-        archive_reader,
-        archived: config.archive.as_ref().map(|_| Arc::default()),
+        archive: config.archive.clone().map(NodeArchive::new),
         clock: config.clock,
         executor: config.executor,
         transport: transport.clone(),
@@ -206,27 +203,13 @@ fn run(config: NodeConfig, recovered: Recovered) -> Result<NodeHandle, StartErro
         executor.start(scrubs.keep()),
         executor.start(compaction.keep()),
     ];
-    if let (Some(archive), Some(archived)) = (config.archive, node.shared.archived.clone()) {
-        let archiving = Archiving::new(node.clone(), Arc::clone(&snapshots), archive, archived);
-        tasks.push(executor.start(archiving.keep()));
+    if let Some(archive) = node.shared.archive.clone() {
+        let cache = (config.storage, config.data_dir.join(ARCHIVE_CACHE));
+        tasks.push(executor.start(Archiving::keep(node.clone(), Arc::clone(&snapshots), archive, cache)));
     }
     let running = Running { threads, ending: wiring.ending.0, tasks, snapshots };
     *node.shared.running.lock().unwrap_or_else(PoisonError::into_inner) = Some(running);
     Ok(node)
-}
-
-/// Reads old records for clients. Without its cache the node still serves all others.
-fn archive_reader(config: &NodeConfig, cluster: ClusterId) -> Option<ArchiveReader> {
-    let archive = config.archive.as_ref()?;
-    let reader = Archive::new(Arc::clone(&archive.objects), cluster);
-    let (storage, cache) = (Arc::clone(&config.storage), config.data_dir.join(ARCHIVE_CACHE));
-    match ArchiveReader::new(reader, storage, cache, archive.cache_bytes) {
-        Ok(reader) => Some(reader),
-        Err(error) => {
-            tracing::error!(%error, "this node cannot read records from the archive until its next start");
-            None
-        }
-    }
 }
 
 impl Wiring {

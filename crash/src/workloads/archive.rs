@@ -10,13 +10,13 @@ use std::path::Path;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use tidelog_archive::{Archive, ArchivedSegment, download, remote};
+use tidelog_archive::{Archive, ArchiveId, ArchivedSegment, Check, download, remote};
 use tidelog_engine::directory::Options;
 use tidelog_engine::log::AppendStamp;
 use tidelog_engine::replica::{Engine, EntryId, LogConfig, SegmentFile};
 use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_engine::storage::{Storage, read_whole};
-use tidelog_wire::ids::{ClusterId, GroupId, LeaderEpoch, LogId, RaftIndex, Term, TimestampMs};
+use tidelog_wire::ids::{ClusterId, GroupId, Incarnation, LeaderEpoch, LogId, Offset, RaftIndex, Term, TimestampMs};
 use tokio::runtime::Runtime;
 
 use super::embedded::log;
@@ -24,6 +24,7 @@ use super::records::batch;
 use crate::scenario::{Broken, Result, Scenario, data, formatted, holds};
 
 const CLUSTER: ClusterId = ClusterId(1);
+const ARCHIVE: ArchiveId = ArchiveId { cluster: CLUSTER, origin: Incarnation(1) };
 const GROUP: GroupId = GroupId(3);
 const LOG: LogId = log(7, 0);
 /// Batches of the log. They fill a few segments.
@@ -105,7 +106,7 @@ fn write_log() -> Result<Vec<Sealed>> {
 impl Running {
     fn new(storage: &Arc<dyn Storage>) -> Result<Self> {
         let runtime = tokio::runtime::Builder::new_current_thread().build();
-        let archive = Archive::new(remote::in_directory(Arc::clone(storage), data().to_path_buf()), CLUSTER);
+        let archive = Archive::new(remote::in_directory(Arc::clone(storage), data().to_path_buf()), ARCHIVE);
         Ok(Self { archive, runtime: runtime.map_err(Broken::by("start a runtime"))? })
     }
 
@@ -115,13 +116,16 @@ impl Running {
             let read = bytes.slice(start..end);
             async move { Ok(read) }
         };
-        let uploaded = self.runtime.block_on(self.archive.upload(file, read));
+        let uploaded = match self.runtime.block_on(self.archive.verify(&file.into(), Check::Lengths)) {
+            Err(error) if error.is_loss() => self.runtime.block_on(self.archive.upload(file, Offset::ZERO, read)),
+            verified => verified,
+        };
         uploaded.map(|_| ()).map_err(Broken::by("upload a segment"))
     }
 
     fn store_checkpoint(&self, index: u64) -> Result<()> {
         let at = EntryId { term: Term(1), index: RaftIndex(index) };
-        let stored = self.archive.store_checkpoint(GROUP, at, checkpoint(index));
+        let stored = self.archive.store_checkpoint(None, (GROUP, at), checkpoint(index));
         self.runtime.block_on(stored).map_err(Broken::by("store a checkpoint"))
     }
 
@@ -158,6 +162,8 @@ impl Running {
         holds(lost.is_none(), || format!("the archive lost a segment: {lost:?}"))?;
         let newest = self.runtime.block_on(self.archive.newest_checkpoint(GROUP));
         let newest = newest.map_err(Broken::by("read the checkpoints"))?;
+        holds(newest.loss.is_none(), || format!("a checkpoint is damaged: {:?}", newest.loss))?;
+        let newest = newest.whole;
         let index = newest.as_ref().map_or(0, |(at, _)| at.index.get());
         holds((known.checkpoint..=known.asked).contains(&index), || {
             format!("the newest checkpoint is {index}, expected {} to {}", known.checkpoint, known.asked)

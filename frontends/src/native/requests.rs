@@ -106,9 +106,8 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
             let restored = broker.restore_channel(channel, &settings, begins).await;
             restored.map(|CreatedChannel { generation, uuid }| Answer::ChannelCreated { generation, uuid })
         }
-        Request::Archive { log, end } => {
-            broker.archive(log, end).await.map(|offset| Answer::Offset { offset })
-        }
+        Request::Archive => broker.archive().await.map(Answer::Archive),
+        Request::Backup(step) => broker.back_up(step).await.map(Answer::Backup),
         Request::Settings { channel } => settings(broker, &channel).await.map(Answer::Settings),
         Request::ConfigureChannel { channel, partitions, set, reset } => {
             configure(broker, &channel, partitions, (set, reset)).await.map(done)

@@ -1,79 +1,225 @@
-//! `tidelog backup`: waits until the archive has every record that was acknowledged before.
+//! `tidelog backup`: takes, lists and deletes backups.
 //!
-//! The nodes archive segments when they end. This command ends the newest segment of each partition, and asks
-//! the leaders until the archive has it.
+//! The nodes do the work of a backup, so this command needs no access to the store for it:
+//! 1. It asks which data groups there are.
+//! 2. It asks the leader of each to save its group, again and again until that is done.
+//! 3. It gives their results to the leader of the meta group, which completes the backup.
+//!
+//! Listing and deleting use the store directly, so they also work after the cluster is lost.
+//!
+//! Not here: what the nodes check (`tidelog_consensus::runtime`).
 
-use std::collections::BTreeMap;
+mod list;
+mod place;
 
-use clap::Args;
+use std::path::Path;
+use std::sync::{Arc, Mutex, PoisonError};
+
+use clap::{Args, Subcommand};
+use indicatif::ProgressBar;
+use serde::Serialize;
 use serde_json::json;
-use tidelog_client::{ChannelState, Client};
-use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::OffsetSpec;
+use tidelog_archive::{ArchiveId, BackupName};
+use tidelog_client::{BackupProgress, BackupStep, Client, ClientError};
+use tidelog_wire::ids::{GroupId, LogId, Offset, Partition};
 use tokio::time::{Duration, Instant};
 
+use crate::concurrently::each;
 use crate::error::{CliError, Result};
-use crate::output::{Output, row, table};
-use crate::progress;
+use crate::online::{self, Patience};
+use crate::output::{Answer, Output, row, table};
 use crate::values::channel_name;
+use crate::{progress, times};
+pub(super) use place::Place;
 
-/// Time between two questions about a partition.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+/// Groups that are saved at the same time.
+const GROUPS_AT_ONCE: usize = 64;
+/// Pause after a request without an answer.
+const PAUSE: Duration = Duration::from_millis(250);
 
 /// The flags of `tidelog backup`.
 #[derive(Debug, Args)]
+#[command(args_conflicts_with_subcommands = true)]
 pub(crate) struct Backup {
-    /// Only this channel. Can be repeated. Default: all.
+    #[command(subcommand)]
+    action: Option<Action>,
+    #[command(flatten)]
+    take: Take,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Lists the backups, and which of their records the archive no longer has.
+    List(Place),
+    /// Deletes a backup. Its records stay in the archive until retention removes them.
+    Delete {
+        /// Name of the backup.
+        name: BackupName,
+        #[command(flatten)]
+        place: Place,
+    },
+}
+
+#[derive(Debug, Args)]
+struct Take {
+    /// Name of the backup: up to 40 lower-case letters, digits, `-` and `.`. Default: the time in UTC.
+    #[arg(long, value_name = "NAME")]
+    name: Option<BackupName>,
+    /// Only this channel, with its cursors and offsets. Can be repeated. Default: the whole cluster.
     #[arg(long = "channel", value_name = "NAME", value_parser = channel_name)]
     channels: Vec<String>,
+    /// Checks only the manifests and lengths of segments that were archived before. That finds lost
+    /// objects, but not changed bytes.
+    #[arg(long)]
+    quick: bool,
     /// Longest time without progress.
     #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     wait_seconds: u64,
 }
 
-pub(crate) async fn run(backup: Backup, client: &Client, output: &Output) -> Result<()> {
-    let Backup { channels, wait_seconds } = backup;
-    let wanted = Some(channels).filter(|channels| !channels.is_empty());
-    let found = client.metadata(wanted).await?.channels;
-    let mut ends: BTreeMap<(String, LogId), Offset> = BTreeMap::new();
-    for channel in found.into_iter().filter(|channel| channel.state == ChannelState::Active) {
-        for partition in channel.partitions {
-            let end = client.offset_at(&channel.name, partition.log, OffsetSpec::Latest).await?;
-            ends.insert((channel.name.clone(), partition.log), end);
+impl Backup {
+    pub(crate) const fn has_side_effects(&self) -> bool {
+        !matches!(self.action, Some(Action::List(_)))
+    }
+}
+
+#[derive(Debug, Serialize)]
+struct Taken {
+    name: String,
+    /// Name of the cluster in the store.
+    cluster: String,
+    read_back: bool,
+    partitions: Vec<SavedPartition>,
+}
+
+#[derive(Debug, Serialize)]
+struct SavedPartition {
+    channel: String,
+    partition: Partition,
+    log: String,
+    /// The end of the partition in the backup.
+    archived: Offset,
+}
+
+impl Answer for Taken {
+    fn text(&self) -> String {
+        let rows = self.partitions.iter().map(|saved| row(&[&saved.channel, &saved.partition, &saved.archived]));
+        let checked = if self.read_back { "read back from the store" } else { "the store lists all its objects" };
+        let (table, Self { name, cluster, .. }) = (table(&["channel", "partition", "end"], rows), self);
+        format!("{table}\ncluster {cluster}\nbackup {name} is complete, and {checked}")
+    }
+}
+
+pub(crate) async fn run(backup: Backup, profile: Option<&Path>, output: &Output) -> Result<()> {
+    match backup.action {
+        None => output.print(&take(backup.take, &online::reach(profile, Patience::Work).await?).await?),
+        Some(Action::List(place)) => output.print(&list::list(&place.open_alone(profile).await?).await?),
+        Some(Action::Delete { name, place }) => {
+            let archive = place.open_alone(profile).await?;
+            if !archive.backups().await?.contains(&name) {
+                return Err(CliError::NoBackup { name: name.to_string() });
+            }
+            archive.remove_backup(&name).await?;
+            output.show(&format!("deleted backup {name}"), &json!({ "deleted": name.to_string() }));
         }
     }
-    let bar = progress::steps(ends.len(), "archiving partitions");
-    let mut left = ends.clone();
-    let mut last_progress = Instant::now();
-    let mut known: BTreeMap<LogId, Offset> = BTreeMap::new();
-    while !left.is_empty() {
-        let asked: Vec<_> = left.iter().map(|((channel, log), end)| (channel.clone(), *log, *end)).collect();
-        for (channel, log, end) in asked {
-            let until = client.archive(&channel, log, end).await?;
-            if known.insert(log, until) != Some(until) {
-                last_progress = Instant::now();
-            }
-            if until >= end {
-                left.remove(&(channel, log));
-                bar.inc(1);
-            }
-        }
-        if last_progress.elapsed() > Duration::from_secs(wait_seconds) {
-            return Err(CliError::NotBackedUp { partitions: left.len(), seconds: wait_seconds });
-        }
-        if !left.is_empty() {
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    }
-    bar.finish_and_clear();
-    let line = |((channel, log), end): (&(String, LogId), &Offset)| row(&[channel, &log.partition, end]);
-    let text = format!(
-        "{}\nthe archive has all records below these offsets; settings, users, cursors and new channels follow within two minutes",
-        table(&["channel", "partition", "archived up to"], ends.iter().map(line))
-    );
-    let each = ends.iter().map(|((channel, log), end)| {
-        json!({ "channel": channel, "partition": log.partition, "log": log.to_string(), "archived": end })
-    });
-    output.show(&text, &json!({ "partitions": each.collect::<Vec<_>>() }));
     Ok(())
+}
+
+async fn take(Take { name, channels, quick, wait_seconds }: Take, client: &Client) -> Result<Taken> {
+    let info = client.archive().await?;
+    for channel in &channels {
+        client.channel(channel).await?;
+    }
+    let token = fastrand::u64(..);
+    let name = name.map_or_else(|| default_name(token), |name| name.to_string());
+    let step = BackupStep { name, token, channels, reads_back: !quick, group: GroupId::META, saved: Vec::new() };
+    let bar = progress::steps(info.groups.len() + 1, "saving groups");
+    let (limit, progressed) = (Duration::from_secs(wait_seconds), Mutex::new(Instant::now()));
+    let asking = Arc::new(Asking { client: client.clone(), limit, progressed, bar });
+    let save = |group| {
+        let (asking, step) = (Arc::clone(&asking), BackupStep { group, ..step.clone() });
+        async move {
+            let BackupProgress::Saved { term, index } = asking.until_done(step).await? else {
+                return Err(unexpected(group));
+            };
+            Ok((group, term, index))
+        }
+    };
+    let saved = each(info.groups, GROUPS_AT_ONCE, save).await?;
+    let name = step.name.clone();
+    let BackupProgress::Complete { channels } = asking.until_done(BackupStep { saved, ..step }).await? else {
+        return Err(unexpected(GroupId::META));
+    };
+    asking.bar.finish_and_clear();
+    let mut partitions = Vec::new();
+    for (channel, generation, ends) in channels {
+        partitions.extend((0..).map(Partition).zip(ends).map(|(partition, archived)| SavedPartition {
+            channel: channel.clone(),
+            partition,
+            log: LogId { generation, partition }.to_string(),
+            archived,
+        }));
+    }
+    let cluster = ArchiveId { cluster: info.cluster, origin: info.origin }.to_string();
+    Ok(Taken { name, cluster, read_back: !quick, partitions })
+}
+
+/// For example `20261226-013000-9f3a`. The random end keeps two backups in one second apart.
+fn default_name(token: u64) -> String {
+    let digits: String = times::rfc3339(times::now()).chars().filter(char::is_ascii_digit).take(14).collect();
+    let (day, time) = digits.split_at_checked(8).unwrap_or_default();
+    format!("{day}-{time}-{:04x}", token & 0xffff)
+}
+
+fn unexpected(group: GroupId) -> CliError {
+    CliError::NotBackedUp { why: format!("the leader of group {group} gave an answer for another step") }
+}
+
+/// Asks leaders for their steps.
+struct Asking {
+    client: Client,
+    /// Longest time without progress in any group. The groups of one node share its uploads.
+    limit: Duration,
+    progressed: Mutex<Instant>,
+    bar: ProgressBar,
+}
+
+impl Asking {
+    /// Repeats a step until it has ended well.
+    async fn until_done(&self, step: BackupStep) -> Result<BackupProgress> {
+        let (mut verified, mut cause) = (0, "no leader has answered".to_owned());
+        loop {
+            let left = self.limit.saturating_sub(self.progressed().elapsed());
+            if left.is_zero() {
+                let (group, seconds) = (step.group, self.limit.as_secs());
+                let why = format!("group {group} has made no progress for {seconds} s: {cause}");
+                return Err(CliError::NotBackedUp { why });
+            }
+            match tokio::time::timeout(left, self.client.back_up(step.clone())).await {
+                Ok(Ok(BackupProgress::Working { segments, waits_for })) => {
+                    if std::mem::replace(&mut verified, segments) < segments {
+                        *self.progressed() = Instant::now();
+                    }
+                    cause = waits_for.unwrap_or_else(|| "the store is slow".to_owned());
+                }
+                Ok(Ok(BackupProgress::Failed { reason })) => return Err(CliError::NotBackedUp { why: reason }),
+                Ok(Ok(done @ (BackupProgress::Saved { .. } | BackupProgress::Complete { .. }))) => {
+                    *self.progressed() = Instant::now();
+                    self.bar.inc(1);
+                    return Ok(done);
+                }
+                Ok(Err(error @ (ClientError::Timeout { .. } | ClientError::Unreachable { .. }))) => {
+                    cause = error.to_string();
+                    tokio::time::sleep(PAUSE).await;
+                }
+                Ok(Err(error)) => return Err(error.into()),
+                Err(_) => {}
+            }
+        }
+    }
+
+    fn progressed(&self) -> std::sync::MutexGuard<'_, Instant> {
+        self.progressed.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }

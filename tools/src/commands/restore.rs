@@ -1,182 +1,166 @@
-//! `tidelog restore`: copies channels from the archive of a cluster into a running one.
+//! `tidelog restore`: copies a backup, or the newest state in an archive, into a running cluster.
 //!
-//! 1. It reads the newest checkpoints in the archive: channels, settings, cursors, offsets of consumer
-//!    groups, users and permissions ([`source`]).
-//! 2. It creates all channels with the first offsets and chains of its archived logs.
-//! 3. It downloads and verifies one segment after the other ([`archived`]), and appends the batches unchanged
-//!    ([`copying`]). So records keep their offsets, and each log has the chains of the source.
-//! 4. It compares the chain at the end with all replicas.
-//! 5. It sets cursors, offsets of consumer groups, and what belongs to the whole cluster.
+//! 1. It reads one checkpoint of each group: channels, settings, cursors, offsets of consumer groups, users
+//!    and permissions ([`source`]). Then it chooses the channels and their segments ([`plan`]).
+//! 2. It creates all channels with the first offsets and chains of their archived logs.
+//! 3. It downloads and verifies one segment after the other, and appends the batches unchanged ([`archived`]).
+//!    So records keep their offsets, and each log has the chains of the source.
+//! 4. It compares the chain at the end with the replicas.
+//! 5. It sets cursors and offsets of consumer groups.
 //!
-//! You can interrupt and repeat the command: it continues where a log ends, if the chain there is that of
-//! the archive. Records that were not archived yet are lost. The result names them.
+//! A lost object or a channel that is in the way costs only its own part. The command restores the rest, lists
+//! what is missing, and fails. If the store or the cluster does not answer, nothing is known to be lost, so the
+//! command stops. You can repeat it: it continues where a log ends, if the chain there is that of the archive.
 //!
 //! Not here: what the archive contains (`tidelog-archive`).
 
 mod archived;
+mod plan;
+mod reading;
+mod report;
 mod source;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 
-use clap::{Args, ValueHint};
-use serde::Serialize;
+use clap::{ArgGroup, Args, ValueHint};
+use tidelog_archive::BackupName;
 use tidelog_client::Client;
-use tidelog_wire::ids::{ClusterId, Generation, NodeId};
+use tidelog_consensus::apply::Catalogue;
+use tidelog_wire::ids::Generation;
 
-use crate::commands::copying::{self, Positioned};
+use crate::commands::backup::Place;
+use crate::commands::copying;
+use crate::concurrently::each;
 use crate::error::{CliError, Result};
-use crate::output::{Answer, Output, row, table};
+use crate::output::Output;
+use crate::progress;
 use crate::values::{Until, channel_name, until};
-use archived::CopiedLog;
+use archived::{Copier, Partition};
+use plan::{SavedChannel, Wanted};
+use report::Restored;
 use source::Source;
+
+/// Partitions that are copied at the same time. Each needs the scratch space of one segment.
+const AT_ONCE: usize = 4;
 
 /// The flags of `tidelog restore`.
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("chosen").args(["channels", "generation"]).multiple(true))]
 pub(crate) struct Restore {
-    /// The archive: the `archive.url` of the lost nodes. Credentials come from the environment, as for the
-    /// nodes.
-    #[arg(long, value_name = "URL")]
-    from: String,
-    /// Id of the lost cluster. Required if the archive has several.
-    #[arg(long, value_name = "ID")]
-    cluster: Option<ClusterId>,
+    #[command(flatten)]
+    place: Place,
+    /// Restores this backup. Default: the newest state in the archive.
+    #[arg(long, value_name = "NAME")]
+    backup: Option<BackupName>,
     /// Restores only this channel, also if it was deleted. Can be repeated. Default: everything that the
     /// cluster had.
     #[arg(long = "channel", value_name = "NAME", value_parser = channel_name)]
     channels: Vec<String>,
-    /// Which of several channels with the same name to restore. A channel that was created again has a
-    /// higher generation.
-    #[arg(long, value_name = "G", requires = "channels")]
+    /// Restores only the channel with this generation. A channel that was created again has a higher one.
+    #[arg(long, value_name = "G")]
     generation: Option<u64>,
-    /// Restores the one channel of --channel under this name, for example beside the original.
-    #[arg(long = "as", value_name = "NAME", value_parser = channel_name, requires = "channels")]
+    /// Restores the one channel of --channel or --generation under this name, for example beside the original.
+    #[arg(long = "as", value_name = "NAME", value_parser = channel_name, requires = "chosen")]
     new_name: Option<String>,
     /// Restores only records that were appended before a time, or that are below an offset: an offset, an
     /// age (90s, 15m, 6h, 7d), or a date with or without a time.
     #[arg(long, value_name = "TIME|OFFSET", value_parser = until)]
     until: Option<Until>,
-    /// Directory for one segment at a time. Default: the directory for temporary files.
+    /// Directory for four segments at a time. Default: the directory for temporary files.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     scratch: Option<PathBuf>,
 }
 
-/// A restored partition.
-#[derive(Debug, Serialize)]
-struct RestoredLog {
-    channel: String,
-    partition: u32,
-    /// Its log in the archive, and here.
-    from: String,
-    log: String,
-    /// First offset and end.
-    offsets: [u64; 2],
-    /// Chain at the end, in the archive and on all compared nodes.
-    chain: String,
-    compared: Vec<NodeId>,
-    /// Ranges of offsets that the lost nodes had in their newest archived checkpoint, but not the archive.
-    lost: Vec<[u64; 2]>,
-}
-
-#[derive(Debug, Default, Serialize)]
-struct Restored {
-    partitions: Vec<RestoredLog>,
-    #[serde(flatten)]
-    positions: Positioned,
-    users: usize,
-    rules: usize,
-}
-
-impl Answer for Restored {
-    fn text(&self) -> String {
-        let rows = self.partitions.iter().map(|log| {
-            let [start, end] = log.offsets;
-            let lost: Vec<String> = log.lost.iter().map(|[from, to]| format!("{from}..{to}")).collect();
-            let lost = if lost.is_empty() { "-".to_owned() } else { lost.join(", ") };
-            row(&[&log.channel, &log.partition, &start, &end, &log.chain, &lost])
-        });
-        let head = ["channel", "partition", "start", "end", "chain", "not archived"];
-        let Self { positions, users, rules, .. } = self;
-        let (Positioned { cursors, consumer_groups, .. }, failed) = (positions, positions.failures());
-        format!(
-            "{}\nrestored, and verified by chain on all replicas; also {cursors} cursors, {consumer_groups} consumer \
-             groups, {users} users and {rules} permissions{failed}",
-            table(&head, rows)
-        )
-    }
-}
-
 pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> Result<()> {
-    if restore.new_name.is_some() && restore.channels.len() > 1 {
-        return Err(CliError::OneNewName { channels: restore.channels.len() });
+    let Restore { place, backup, channels, generation, new_name, until, scratch } = restore;
+    if new_name.is_some() && channels.len() > 1 {
+        return Err(CliError::OneNewName { channels: channels.len() });
     }
-    let source = Source::open(&restore.from, restore.cluster, restore.until).await?;
-    let mut saved = source.channels(&restore.channels, restore.generation.map(Generation)).await?;
-    if let (Some(name), [channel]) = (restore.new_name, saved.as_mut_slice()) {
-        channel.template.name = name;
+    let wanted = Wanted { channels, generation: generation.map(Generation), new_name };
+    let archive = place.open(client).await?;
+    let mut restored = Restored::new(archive.id(), backup.as_ref());
+    let source = Source::open(archive, backup.as_ref(), &mut restored).await?;
+    let saved = source.plan(&wanted, until, &mut restored).await?;
+    let is_partial = source.backup.as_ref().is_some_and(|backup| backup.is_partial);
+    if let Some(catalogue) = source.state.catalogue.as_ref().filter(|_| wanted.is_all() && !is_partial) {
+        set_cluster(client, catalogue, &mut restored).await?;
     }
-    let scratch = restore.scratch.unwrap_or_else(std::env::temp_dir);
-    let mut restored = Restored::default();
-    let mut logs = BTreeMap::new();
-    if restore.channels.is_empty() {
-        set_cluster(client, &source, &mut restored).await?;
-    }
-    // All of them first, so that no client creates an empty one.
-    for channel in &saved {
-        let begins = channel.logs.iter().map(|log| log.begin).collect();
-        copying::create(client, &channel.template, begins).await?;
-    }
-    for channel in &saved {
-        for log in &channel.logs {
-            let name = &channel.template.name;
-            archived::check_start(client, name, log).await?;
-            let copied = archived::copy_log(client, &source, (name, log), restore.until, &scratch);
-            let copied = Box::pin(copied).await?;
-            let CopiedLog { log: here, start, end, chain, compared } = copied;
-            let (first, last) = log.known;
-            let lost = [[first.get(), log.begin.0.min(last).get()], [end.max(first).get(), last.get()]];
-            let is_lost = |[from, to]: &[u64; 2]| from < to && restore.until.is_none();
-            let lost = lost.into_iter().filter(is_lost).collect();
-            logs.insert(log.log, (name.clone(), here, end));
-            restored.partitions.push(RestoredLog {
-                channel: name.clone(),
-                partition: log.log.partition.get(),
-                from: log.log.to_string(),
-                log: here.to_string(),
-                offsets: [start.get(), end.get()],
-                chain: crate::commands::status::view::shown(chain),
-                compared,
-                lost,
-            });
-        }
-    }
-    restored.positions = copying::set_positions(client, &source.positions, &logs).await?;
+    let segments = saved.iter().flat_map(|channel| &channel.logs).map(|log| log.segments.len()).sum();
+    let copier = Arc::new(Copier {
+        client: client.clone(),
+        archive: source.archive.clone(),
+        until,
+        scratch: scratch.unwrap_or_else(std::env::temp_dir),
+        bar: progress::steps(segments, "restoring segments"),
+    });
+    copy_channels(&copier, saved, &mut restored).await?;
+    copier.bar.finish_and_clear();
+    let logs: BTreeMap<_, _> = restored.partitions.iter().map(report::RestoredLog::position).collect();
+    let (catalogue, positions) = (source.state.catalogue.as_ref(), &source.state.positions);
+    restored.set_positions(copying::set_positions(client, catalogue, positions, &logs).await?);
+    let result = restored.finish();
     output.print(&restored);
-    Ok(())
+    result
 }
 
 /// Restores what belongs to no channel: default settings, users and permissions.
-async fn set_cluster(client: &Client, source: &Source, restored: &mut Restored) -> Result<()> {
-    for (beginning, settings) in source.catalogue.defaults() {
+async fn set_cluster(client: &Client, catalogue: &Catalogue, restored: &mut Restored) -> Result<()> {
+    for (beginning, settings) in catalogue.defaults() {
         let set = copying::as_text(settings);
         client.configure_channel(&format!("{beginning}*"), None, set, Vec::new()).await?;
     }
-    let known = client.users().await?;
-    for (name, keys) in
-        source.catalogue.user_keys().filter(|(name, _)| !known.iter().any(|user| user == name))
-    {
-        client.set_user(name, keys.clone()).await?;
-        restored.users += 1;
+    restored.set_access(copying::restore_access(client, catalogue).await?);
+    Ok(())
+}
+
+/// Creates and fills the channels. Leaves out those whose names belong to other records here.
+async fn copy_channels(copier: &Arc<Copier>, saved: Vec<SavedChannel>, restored: &mut Restored) -> Result<()> {
+    // All of them first, so that no client creates an empty one.
+    let create = |channel: SavedChannel| {
+        let copier = Arc::clone(copier);
+        async move { Ok((channel.template.name.clone(), in_the_way(copier.create(channel).await)?)) }
+    };
+    let mut partitions = Vec::new();
+    for (name, created) in each(saved, AT_ONCE, create).await? {
+        match created {
+            Ok((created, differences)) => {
+                partitions.extend(created);
+                restored.missing.extend(differences);
+            }
+            Err(conflict) => restored.missing.push(format!("channel `{name}`: {conflict}")),
+        }
     }
-    for acl in source.catalogue.rules() {
-        client.allow(acl).await?;
-        restored.rules += 1;
+    // Partitions with records first. They show whether an earlier restore has created their channel.
+    let (used, empty): (Vec<_>, Vec<_>) = partitions.into_iter().partition(Partition::has_records);
+    let mut refused = BTreeSet::new();
+    for mut some in [used, empty] {
+        some.retain(|partition| !refused.contains(&partition.target.channel));
+        let copy = |partition: Partition| {
+            let copier = Arc::clone(copier);
+            async move { Ok((partition.target.channel.clone(), in_the_way(copier.copy(&partition).await)?)) }
+        };
+        for (name, copied) in each(some, AT_ONCE, copy).await? {
+            match copied {
+                Ok((log, missing)) => restored.add(log, missing),
+                Err(conflict) if refused.insert(name.clone()) => restored.missing.push(format!("channel `{name}`: {conflict}")),
+                Err(_) => {}
+            }
+        }
     }
     Ok(())
 }
 
-impl From<tidelog_archive::ObjectError> for CliError {
-    fn from(error: tidelog_archive::ObjectError) -> Self {
-        Self::Archive(error.into())
+/// Separates an error that concerns only one channel, which is not the copy of its source, from all others.
+fn in_the_way<T>(result: Result<T>) -> Result<Result<T>> {
+    match result {
+        Err(
+            conflict @ (CliError::OtherPartitions { .. }
+            | CliError::OlderRecords { .. }
+            | CliError::SourceMismatch { .. }
+            | CliError::BeyondUntil { .. }),
+        ) => Ok(Err(conflict)),
+        result => result.map(Ok),
     }
 }

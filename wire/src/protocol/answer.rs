@@ -3,6 +3,7 @@
 use bincode::{Decode, Encode};
 use serde::Serialize;
 
+use super::backup::{ArchiveInfo, BackupProgress};
 use super::cluster::ClusterInfo;
 use super::consumers::{ConsumerGroupInfo, ConsumerGroupSummary};
 use super::failure::ErrorReply;
@@ -87,6 +88,10 @@ pub enum Answer {
     Users(Vec<String>),
     /// To `AccessRequest::Acls`: all rules.
     Acls(Vec<Acl>),
+    /// To `Archive`.
+    Archive(ArchiveInfo),
+    /// To `Backup`.
+    Backup(BackupProgress),
 }
 
 impl Answer {

@@ -3,6 +3,7 @@
 use bincode::{Decode, Encode};
 
 use super::access::AccessRequest;
+use super::backup::BackupStep;
 use super::consumers::ConsumerRequest;
 use crate::ids::{Chain, Generation, GroupId, LogId, NodeId, Offset, TimestampMs};
 
@@ -94,9 +95,11 @@ pub enum Request {
     /// `Produce`. If compaction has removed records of the batch in the source, `after` is the chain behind
     /// it there.
     Copy { log: LogId, base: Offset, chain: Chain, after: Option<Chain> },
-    /// Has all records of a log below `end` archived soon. For that, it ends their segment. Returns how far
-    /// the archive has the log. The leader answers.
-    Archive { log: LogId, end: Offset },
+    /// Returns the name and the URL of the cluster's archive. Any node answers.
+    Archive,
+    /// Begins or continues the part of one group in a backup, and returns how far it is. The leader of the
+    /// group answers.
+    Backup(BackupStep),
 }
 
 /// Most channels in one request.
@@ -191,7 +194,8 @@ impl Request {
             Self::Access(request) => request.name(),
             Self::RestoreChannel { .. } => "RestoreChannel",
             Self::Copy { .. } => "Copy",
-            Self::Archive { .. } => "Archive",
+            Self::Archive => "Archive",
+            Self::Backup(_) => "Backup",
         }
     }
 
@@ -215,7 +219,7 @@ impl Request {
             | Self::SetCursor { .. }
             | Self::RestoreChannel { .. }
             | Self::Copy { .. }
-            | Self::Archive { .. } => true,
+            | Self::Backup(_) => true,
             Self::Rebalance { dry_run } => !*dry_run,
             Self::Consumers(request) => request.has_side_effects(),
             Self::Access(request) => request.has_side_effects(),
@@ -229,6 +233,7 @@ impl Request {
             | Self::Verify { .. }
             | Self::Settings { .. }
             | Self::Cluster
+            | Self::Archive
             | Self::Cursors { .. }
             | Self::Echo { .. } => false,
         }

@@ -1,19 +1,22 @@
-//! Which segments the archive has, for the logs that this node leads.
+//! Which segments the archive had at the last look, for the logs that this node leads.
 //!
-//! A segment is removed from the nodes, while its records stay in the log, only after its copy was verified.
-//! A valid manifest with all its pieces proves that, and it must have the chains of the local segment. So
-//! after an unsafe recovery, the copy of another history does not count.
+//! A copy counts if it has a valid manifest, all its pieces, and the chains of the local segment. So after an
+//! unsafe recovery, the copy of another history does not count.
 //!
-//! Another leader may remove segments from the archive. So the knowledge about a log ends with the term in
-//! which this node leads it.
+//! A store may lose objects at any time. So this memory only says what to do next. Removals from the nodes and
+//! backups ask the store again. Another leader may remove segments, too. So the knowledge about a log ends with
+//! the term in which this node leads it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
-use tidelog_archive::ArchivedSegment;
+use tidelog_archive::{ArchivedSegment, PieceBytes, StoredLog};
 use tidelog_engine::log::{LogReader, OldSegments};
 use tidelog_wire::ids::{LogId, Offset, Term, TimestampMs};
 use tokio::sync::Notify;
+
+use crate::runtime::cluster::limits::{Limits, Removal};
 
 /// The archived segments of each log. Shared by the task that archives and the one that removes old
 /// records.
@@ -23,14 +26,27 @@ pub(in crate::runtime) struct ArchivedLogs {
     asked: Notify,
 }
 
+/// A verified copy of a segment of this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Copied {
+    pub(super) segment: ArchivedSegment,
+    pub(super) bytes: u64,
+    /// It has no record that a compaction up to this offset removes.
+    pub(super) compacted_to: Offset,
+}
+
 #[derive(Debug, Default)]
 struct Known {
-    /// The term in which the archive was asked. `None`: not yet.
-    term: Option<Term>,
-    /// By first offset: verified to be copies of this node's segments.
-    copied: BTreeMap<Offset, ArchivedSegment>,
+    /// The term in which the archive was listed, and the time of the last listing. `None`: not yet.
+    listed: Option<(Term, Duration)>,
+    /// By first offset.
+    copied: BTreeMap<Offset, Copied>,
     /// Found in the archive, and not compared yet.
-    found: Vec<ArchivedSegment>,
+    found: BTreeSet<ArchivedSegment>,
+    /// The log starts that the archive has recorded.
+    starts: Vec<Offset>,
+    /// What these local limits no longer keep.
+    removal: Option<(Limits, Removal)>,
 }
 
 impl ArchivedLogs {
@@ -39,7 +55,7 @@ impl ArchivedLogs {
     }
 
     /// Makes the next pass begin now.
-    pub(in crate::runtime) fn ask(&self) {
+    pub(super) fn ask(&self) {
         self.asked.notify_one();
     }
 
@@ -48,14 +64,49 @@ impl ArchivedLogs {
         self.asked.notified().await;
     }
 
-    /// Whether the archive was asked for this log in this term.
-    pub(super) fn knows(&self, log: LogId, term: Term) -> bool {
-        self.logs().get(&log).is_some_and(|known| known.term == Some(term))
+    /// Has records removed from the nodes soon, after their copies were read back.
+    pub(in crate::runtime) fn ask_removal(&self, log: LogId, limits: Limits, removal: Removal) {
+        if self.logs().entry(log).or_default().removal.replace((limits, removal)).is_none() {
+            self.ask();
+        }
     }
 
-    /// Records what the archive lists for a log in this term, and forgets everything older.
-    pub(super) fn learn(&self, log: LogId, term: Term, found: Vec<ArchivedSegment>) {
-        self.logs().insert(log, Known { term: Some(term), copied: BTreeMap::new(), found });
+    pub(super) fn take_removal(&self, log: LogId) -> Option<(Limits, Removal)> {
+        self.logs().get_mut(&log)?.removal.take()
+    }
+
+    /// Whether the archive was asked for this log in this term.
+    pub(super) fn knows(&self, log: LogId, term: Term) -> bool {
+        self.logs().get(&log).and_then(|known| known.listed).is_some_and(|(listed, _)| listed == term)
+    }
+
+    /// Records what the archive lists for a log in a term and at a time, and forgets everything older.
+    pub(super) fn learn(&self, log: LogId, listed: (Term, Duration), StoredLog { segments, starts }: StoredLog) {
+        let found = segments.into_iter().collect();
+        self.logs().insert(log, Known { listed: Some(listed), found, starts, ..Known::default() });
+    }
+
+    /// Up to `count` logs whose listings are the oldest, and at least `age` old. They count as listed `now`.
+    pub(super) fn next_to_list(&self, now: Duration, age: Duration, count: usize) -> Vec<LogId> {
+        let mut logs = self.logs();
+        let listed = logs.iter_mut().filter_map(|(log, known)| Some((&mut known.listed.as_mut()?.1, *log)));
+        let mut due: Vec<_> = listed.filter(|(at, _)| now.saturating_sub(**at) >= age).collect();
+        due.sort_unstable();
+        let take = |(at, log): (&mut Duration, LogId)| {
+            *at = now;
+            log
+        };
+        due.into_iter().take(count).map(take).collect()
+    }
+
+    /// Takes a new listing. A copy that it does not show with all its bytes no longer counts as verified.
+    pub(super) fn compare(&self, log: LogId, StoredLog { segments, starts }: StoredLog, pieces: &PieceBytes) {
+        let mut logs = self.logs();
+        let Some(known) = logs.get_mut(&log) else { return };
+        (known.found, known.starts) = (segments.into_iter().collect(), starts);
+        known.copied.retain(|base, Copied { segment, bytes, .. }| {
+            pieces.get(&(log, *base, segment.chain_end)) == Some(bytes) && known.found.remove(segment)
+        });
     }
 
     /// Forgets all other logs.
@@ -63,49 +114,62 @@ impl ArchivedLogs {
         self.logs().retain(|log, _| led.contains(log));
     }
 
-    /// Has the archive asked again for this log.
-    pub(super) fn forget_log(&self, log: LogId) {
-        self.logs().remove(&log);
-    }
-
-    /// Records a segment that is the verified copy of a local one.
-    pub(super) fn add(&self, segment: ArchivedSegment) {
+    pub(super) fn add(&self, copied: Copied) {
         let mut logs = self.logs();
-        let known = logs.entry(segment.log).or_default();
-        known.found.retain(|found| *found != segment);
-        known.copied.insert(segment.base, segment);
+        let known = logs.entry(copied.segment.log).or_default();
+        known.found.remove(&copied.segment);
+        known.copied.insert(copied.segment.base, copied);
     }
 
-    pub(super) fn forget(&self, segment: &ArchivedSegment) {
-        if let Some(known) = self.logs().get_mut(&segment.log) {
-            known.found.retain(|found| found != segment);
-            known.copied.retain(|_, copied| copied != segment);
-        }
+    /// Forgets a segment. Returns whether it was known.
+    pub(super) fn discard(&self, segment: &ArchivedSegment) -> bool {
+        let mut logs = self.logs();
+        let Some(known) = logs.get_mut(&segment.log) else { return false };
+        let is_copied = known.copied.get(&segment.base).is_some_and(|copied| copied.segment == *segment);
+        known.found.remove(segment) || is_copied && known.copied.remove(&segment.base).is_some()
+    }
+
+    /// The verified copy of the segment `base`.
+    pub(super) fn copy(&self, log: LogId, base: Offset) -> Option<Copied> {
+        self.logs().get(&log)?.copied.get(&base).copied()
     }
 
     /// Whether the archive has a verified copy of the segment `base`.
     pub(super) fn has(&self, log: LogId, base: Offset) -> bool {
-        self.logs().get(&log).is_some_and(|known| known.copied.contains_key(&base))
+        self.copy(log, base).is_some()
+    }
+
+    /// Whether the archive lists a segment `base` that is not compared yet.
+    pub(super) fn lists(&self, log: LogId, base: Offset) -> bool {
+        self.logs().get(&log).is_some_and(|known| known.found.iter().any(|found| found.base == base))
+    }
+
+    /// The recorded starts, unless they are just `start`.
+    pub(super) fn other_starts(&self, log: LogId, start: Offset) -> Option<Vec<Offset>> {
+        let starts = self.logs().get(&log)?.starts.clone();
+        (!starts.iter().copied().eq(Some(start).filter(|start| *start > Offset::ZERO))).then_some(starts)
+    }
+
+    pub(super) fn set_start(&self, log: LogId, start: Offset) {
+        if let Some(known) = self.logs().get_mut(&log) {
+            known.starts = Some(start).filter(|start| *start > Offset::ZERO).into_iter().collect();
+        }
     }
 
     /// The verified copies of the segments that have records at or above `start`.
     pub(super) fn above(&self, log: LogId, start: Offset) -> Vec<ArchivedSegment> {
         let logs = self.logs();
         let copied = logs.get(&log).into_iter().flat_map(|known| known.copied.values());
-        copied.filter(|segment| segment.end > start).copied().collect()
-    }
-
-    /// Whether the archive lists this segment, with the same chains.
-    pub(super) fn lists(&self, segment: &ArchivedSegment) -> bool {
-        self.logs().get(&segment.log).is_some_and(|known| known.found.contains(segment))
+        copied.map(|copied| copied.segment).filter(|segment| segment.end > start).collect()
     }
 
     /// The archived segments that have no record at or above `start`, in order.
     pub(super) fn below(&self, log: LogId, start: Offset) -> Vec<ArchivedSegment> {
         let logs = self.logs();
-        let all = logs.get(&log).into_iter().flat_map(|known| known.copied.values().chain(&known.found));
+        let Some(known) = logs.get(&log) else { return Vec::new() };
+        let all = known.copied.values().map(|copied| &copied.segment).chain(&known.found);
         let mut below: Vec<_> = all.filter(|segment| segment.end <= start).copied().collect();
-        below.sort_unstable_by_key(|segment| (segment.base, segment.end));
+        below.sort_unstable();
         below.dedup();
         below
     }
@@ -119,18 +183,15 @@ impl ArchivedLogs {
         segments.appended_at(reader, self.safe_until(reader.log(), reader.start()))
     }
 
-    /// The offset up to which the archive has all records of a log from `start` on. The nodes may remove
-    /// them.
+    /// The offset up to which the archive had all records of a log from `start` on.
     pub(in crate::runtime) fn safe_until(&self, log: LogId, start: Offset) -> Offset {
         let logs = self.logs();
         let Some(known) = logs.get(&log) else { return start };
         let first = known.copied.range(..=start).next_back().map_or(start, |(base, _)| *base);
-        known.copied.range(first..).fold(
-            start,
-            |until, (base, segment)| {
-                if *base <= until { until.max(segment.end) } else { until }
-            },
-        )
+        let reach = |until: Offset, (base, copied): (&Offset, &Copied)| {
+            if *base <= until { until.max(copied.segment.end) } else { until }
+        };
+        known.copied.range(first..).fold(start, reach)
     }
 }
 
@@ -147,18 +208,40 @@ mod tests {
         ArchivedSegment { log: LOG, base, end, chain_start: Chain(base.get()), chain_end: Chain(end.get()) }
     }
 
+    fn copied(base: u64, end: u64) -> Copied {
+        Copied { segment: segment(base, end), bytes: 100, compacted_to: Offset::ZERO }
+    }
+
+    fn stored(segments: Vec<ArchivedSegment>) -> StoredLog {
+        StoredLog { segments, starts: Vec::new() }
+    }
+
+    #[test]
+    fn a_later_listing_shows_lost_manifests_and_pieces() {
+        let (archived, at) = (ArchivedLogs::default(), Duration::from_secs);
+        archived.learn(LOG, (Term(1), at(0)), stored(Vec::new()));
+        for base in [0, 10, 20] {
+            archived.add(copied(base, base + 10));
+        }
+        assert_eq!(archived.next_to_list(at(59), at(60), 2), []);
+        assert_eq!(archived.next_to_list(at(60), at(60), 2), [LOG]);
+        let pieces = [(0, 100), (10, 100), (20, 99)].map(|(base, bytes)| ((LOG, Offset(base), Chain(base + 10)), bytes));
+        archived.compare(LOG, stored(vec![segment(0, 10), segment(20, 30)]), &pieces.into());
+        assert_eq!([0, 10, 20].map(|base| archived.has(LOG, Offset(base))), [true, false, false]);
+    }
+
     #[test]
     fn records_are_safe_only_up_to_the_first_segment_that_is_missing() {
         let archived = ArchivedLogs::default();
         let until = |start| archived.safe_until(LOG, Offset(start)).get();
         assert_eq!(until(3), 3, "nothing is archived");
-        archived.add(segment(0, 10));
-        archived.add(segment(20, 30));
+        archived.add(copied(0, 10));
+        archived.add(copied(20, 30));
         assert_eq!((until(0), until(3), until(10)), (10, 10, 10));
-        archived.add(segment(10, 20));
+        archived.add(copied(10, 20));
         assert_eq!((until(3), until(25), until(30)), (30, 30, 30));
         // Another leader may have removed segments, and the archive may have another history of these offsets.
-        archived.learn(LOG, Term(1), vec![segment(30, 40)]);
+        archived.learn(LOG, (Term(1), Duration::ZERO), stored(vec![segment(30, 40)]));
         assert_eq!(until(30), 30, "found, but not compared with the local segment");
         assert_eq!(until(3), 3, "not compared in this term");
         assert!(archived.knows(LOG, Term(1)) && !archived.knows(LOG, Term(2)));
@@ -167,11 +250,11 @@ mod tests {
     #[test]
     fn segments_below_the_log_start_are_removed_wherever_they_come_from() {
         let archived = ArchivedLogs::default();
-        archived.learn(LOG, Term(1), vec![segment(0, 10), segment(10, 20)]);
-        archived.add(segment(10, 20));
+        archived.learn(LOG, (Term(1), Duration::ZERO), stored(vec![segment(0, 10), segment(10, 20)]));
+        archived.add(copied(10, 20));
         assert_eq!(archived.below(LOG, Offset(19)), [segment(0, 10)]);
         assert_eq!(archived.below(LOG, Offset(20)), [segment(0, 10), segment(10, 20)]);
-        archived.forget(&segment(0, 10));
+        archived.discard(&segment(0, 10));
         assert_eq!(archived.below(LOG, Offset(20)), [segment(10, 20)]);
     }
 }

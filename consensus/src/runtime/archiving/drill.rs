@@ -8,15 +8,15 @@
 //!
 //! A drill also fails if the archived segments do not reach back to the log start.
 //!
-//! A failed drill is an error in the log and a metric for an alert. If the store is only unavailable, the
-//! drill is repeated.
+//! A failed drill is an error in the log and a metric for an alert. If the node still has the segment, it
+//! copies it again. If the store is only unavailable, the drill is repeated.
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_archive::{ArchiveError, ArchivedSegment, download};
+use tidelog_archive::{ArchiveError, ArchivedSegment, Check, download};
 use tidelog_engine::log::LogError;
 use tidelog_wire::ids::{Chain, LogId};
 
@@ -75,6 +75,8 @@ impl Archiving {
             Err(error) => {
                 metrics.drills_failed.add(1);
                 tracing::error!(log = %segment.log, base = %segment.base, %error, "a restore drill has failed: the archive cannot restore this segment");
+                self.drill_at = Some(now.saturating_add(every));
+                self.uploader.secure(segment.log, segment.base, Check::Contents).await?;
             }
         }
         self.drill_at = Some(now.saturating_add(every));
@@ -120,7 +122,7 @@ impl Archiving {
                 Some(_) | None => Ok(manifest.len),
             }
         };
-        self.snapshots.run(work).await
+        self.uploader.snapshots.run(work).await
     }
 }
 

@@ -2,37 +2,52 @@
 //!
 //! As long as all records of a log are on the nodes, retention decides by their segments
 //! (`crate::runtime::cluster::retention`). Here the same limits count for the archived segments below them,
-//! the oldest first. The proposal names an offset, so the log start rises on all replicas, and the next pass
-//! removes the objects.
+//! the oldest first. The proposal names an offset, so the log start rises on all replicas.
+//!
+//! Whatever has raised the log start, the leader records it in the archive, and then removes the objects below it.
 //!
 //! After an unsafe recovery, the archive may have two histories of a log. Only the segments that lead to the
 //! records on the nodes count, and those that the archive keeps before a gap.
 
-use std::time::Duration;
-
 use tidelog_archive::ArchivedSegment;
 use tidelog_wire::ids::{Offset, TimestampMs};
 
+use super::removal::ANSWER_MAX;
 use super::{Archiving, Led};
 use crate::entry::{Command, Setting};
 use crate::outcome::Outcome;
-use crate::runtime::cluster::retention::{Limits, Removal};
+use crate::runtime::cluster::limits::{Limits, Removal};
 use crate::runtime::replicas::error::ReplicaError;
-
-/// How long the task waits for the outcome of a proposal.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// What a manifest says of an archived segment.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Details {
     bytes: u64,
-    /// Append time of the last record.
-    appended: TimestampMs,
+    /// Append time of the last record. `None` if the manifest is lost: then the segment expires with the next.
+    appended: Option<TimestampMs>,
 }
 
 impl Archiving {
-    /// Raises the start of a log whose oldest archived records have expired.
+    /// Removes the expired records of a log from the archive.
     pub(super) async fn expire(&mut self, led: Led) -> Result<(), ReplicaError> {
+        self.raise_start(led).await?;
+        let Led { log, term, .. } = led;
+        // A closed log has no start here. The one of its reader may be above records that only the archive has.
+        let start = self.node.shared.readers.archive_start(log);
+        let Some(start) = start.filter(|_| self.archived.knows(log, term)) else { return Ok(()) };
+        if let Some(replaced) = self.archived.other_starts(log, start) {
+            self.archive.record_start(log, start, &replaced).await?;
+            self.archived.set_start(log, start);
+        }
+        for old in self.archived.below(log, start) {
+            self.archive.remove(&old).await?;
+            self.archived.discard(&old);
+        }
+        Ok(())
+    }
+
+    /// Raises the start of a log whose oldest archived records have expired.
+    async fn raise_start(&mut self, led: Led) -> Result<(), ReplicaError> {
         let Led { group, log, .. } = led;
         let (start, first) = (self.node.log_start(log), self.node.shared.readers.archive_start(log));
         let (Some(reader), Some(start), Some(first)) = (self.node.reader(log), start, first) else {
@@ -92,10 +107,11 @@ impl Archiving {
         if let (Some(age_ms), Some(now)) = (limits.age_ms, self.node.shared.time.now()) {
             let since = now.get().saturating_sub(i64::try_from(age_ms).unwrap_or(i64::MAX));
             for segment in old {
-                if self.details(segment).await?.appended.get() >= since {
-                    break;
+                match self.details(segment).await?.appended {
+                    Some(appended) if appended.get() >= since => break,
+                    Some(_) => kept = kept.max(Some((segment.end, Setting::RetentionMs))),
+                    None => {}
                 }
-                kept = kept.max(Some((segment.end, Setting::RetentionMs)));
             }
         }
         if let Some(bytes) = limits.bytes {
@@ -115,8 +131,11 @@ impl Archiving {
         if let Some(known) = self.details.get(segment) {
             return Ok(*known);
         }
-        let manifest = self.archive.manifest(segment).await?;
-        let details = Details { bytes: manifest.len, appended: manifest.appended.last };
+        let details = match self.archive.manifest(segment).await {
+            Ok(manifest) => Details { bytes: manifest.len, appended: Some(manifest.appended.last) },
+            Err(error) if error.is_loss() => Details { bytes: 0, appended: None },
+            Err(error) => return Err(error.into()),
+        };
         self.details.insert(*segment, details);
         Ok(details)
     }

@@ -1,57 +1,80 @@
-//! Failures of one pass that concern a single log or group. The pass continues with the others.
+//! Failures that concern one step of one log or group. That step rests, longer after each failure, and all
+//! others continue.
+//!
+//! No error says whether it concerns one object or the whole store: stores answer in too many ways. So the pass
+//! asks the store, and ends only if that fails, too.
 
-use std::fmt::Display;
+use std::collections::BTreeMap;
+use std::time::Duration;
 
-use crate::runtime::replicas::error::ReplicaError;
+use tidelog_wire::ids::{GroupId, LogId};
 
-/// So many failures concern more than single logs.
-const FAILURES_MAX: u64 = 16;
+/// Longest pause after a failure.
+pub(super) const PAUSE_MAX: Duration = Duration::from_secs(60);
 
-#[derive(Debug, Default)]
+/// A step that can fail alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Part {
+    Upload(LogId),
+    /// From the nodes.
+    Removal(LogId),
+    /// From the archive.
+    Expiry(LogId),
+    Checkpoint(GroupId),
+    Drill,
+}
+
+#[derive(Debug)]
 pub(super) struct Failures {
-    count: u64,
+    first_pause: Duration,
+    /// The end and the length of the last pause of each step.
+    resting: BTreeMap<Part, (Duration, Duration)>,
 }
 
 impl Failures {
-    /// Notes a failure of `part`.
-    ///
-    /// # Errors
-    /// The same failure, if it ends the pass: the store is unavailable, the node is stopping, or there were
-    /// too many failures.
-    pub(super) fn note(&mut self, part: &impl Display, error: ReplicaError) -> Result<(), ReplicaError> {
-        let is_general = matches!(&error, ReplicaError::Stopping)
-            || matches!(&error, ReplicaError::Archive(error) if error.is_worth_a_retry());
-        if is_general || self.count >= FAILURES_MAX {
-            return Err(error);
-        }
-        self.count = self.count.saturating_add(1);
-        tracing::warn!(%part, %error, "cannot archive this part now; the pass continues with the others");
-        Ok(())
+    pub(super) const fn new(first_pause: Duration) -> Self {
+        Self { first_pause, resting: BTreeMap::new() }
     }
 
-    pub(super) const fn count(&self) -> u64 {
-        self.count
+    pub(super) fn may_try(&self, part: Part, now: Duration) -> bool {
+        self.resting.get(&part).is_none_or(|(until, _)| now >= *until)
+    }
+
+    /// Notes a failure. Returns for how long the step rests.
+    pub(super) fn rest(&mut self, part: Part, now: Duration) -> Duration {
+        let pause = match self.resting.get(&part) {
+            // Several uploads of one log fail together.
+            Some((until, pause)) if now < *until => return *pause,
+            Some((_, pause)) => pause.saturating_mul(2).min(PAUSE_MAX),
+            None => self.first_pause,
+        };
+        self.resting.insert(part, (now.saturating_add(pause), pause));
+        pause
+    }
+
+    /// Notes that the step has made progress.
+    pub(super) fn clear(&mut self, part: Part) {
+        self.resting.remove(&part);
+    }
+
+    /// Forgets the steps that have not failed again for twice as long as they rested.
+    pub(super) fn forget_old(&mut self, now: Duration) {
+        self.resting.retain(|_, (until, pause)| now < until.saturating_add(pause.saturating_mul(2)));
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use tidelog_archive::{ArchiveError, ObjectError};
-
     use super::*;
 
     #[test]
-    fn only_a_failure_of_the_store_ends_a_pass_at_once() {
-        let mut failures = Failures::default();
-        let missing = || ReplicaError::Archive(ObjectError::Missing { object: "piece".to_owned() }.into());
-        for _ in 0..FAILURES_MAX {
-            failures.note(&"log", missing()).unwrap();
-        }
-        assert!(failures.note(&"log", missing()).is_err(), "too many");
-        let error = ArchiveError::from(ObjectError::Unavailable {
-            object: "piece".to_owned(),
-            said: "timeout".to_owned(),
-        });
-        assert!(Failures::default().note(&"log", error.into()).is_err());
+    fn a_step_rests_longer_after_each_failure_and_delays_no_other() {
+        let (mut failures, at) = (Failures::new(Duration::from_secs(5)), Duration::from_secs);
+        let (failing, other) = (Part::Checkpoint(GroupId(1)), Part::Checkpoint(GroupId(2)));
+        assert_eq!(failures.rest(failing, at(0)), at(5));
+        assert!(!failures.may_try(failing, at(4)) && failures.may_try(other, at(4)));
+        assert_eq!(failures.rest(failing, at(5)), at(10));
+        failures.forget_old(at(35));
+        assert_eq!(failures.rest(failing, at(35)), at(5));
     }
 }

@@ -1,96 +1,268 @@
-//! Copies one segment or checkpoint of this node into the archive.
+//! Makes sure that the archive has a segment of this node: checks its copy, and uploads it if that is lost.
 //!
 //! The segment is pinned while it is read, so that no trim deletes it. The bytes are verified while they are
 //! read, so damage of this disk does not reach the archive (`tidelog_archive::Archive::upload`).
+//!
+//! **A compacted segment may lack tombstones.** If an older segment in the archive still had their keys, a
+//! restore would bring these back. So the older copies are replaced by their compacted form first. That happens
+//! only if a copy was lost, or the archive was switched off for a while: usually a segment is copied before
+//! its compaction.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_archive::{Archive, ArchivedSegment};
-use tidelog_engine::replica::EntryId;
-use tidelog_engine::storage::{File, Position};
+use tidelog_archive::{Archive, ArchiveError, ArchiveReader, ArchivedSegment, Check, Manifest};
+use tidelog_engine::log::{LogReader, OldSegments, Verified};
+use tidelog_engine::replica::{Checkpoint, LogConfig, SegmentFile};
+use tidelog_engine::storage::{File, Position, Storage};
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tokio::sync::watch;
 
-use super::ArchivedLogs;
+use super::NodeArchive;
+use super::archived_logs::Copied;
+use crate::runtime::handle::NodeHandle;
 use crate::runtime::replicas::error::ReplicaError;
 use crate::runtime::snapshots::SnapshotManager;
 
-impl SnapshotManager {
-    /// Copies a sealed segment into the archive, at most at this speed, unless the archive has it. Returns
-    /// it with the number of new bytes, or `None` if it was removed meanwhile or has no valid index and
-    /// footer.
-    pub(super) async fn archive_segment(
-        self: &Arc<Self>,
-        (archive, archived): (Archive, Arc<ArchivedLogs>),
-        (log, base): (LogId, Offset),
-        bytes_per_second: Option<u64>,
-        mut stopping: watch::Receiver<bool>,
-    ) -> Result<Option<(ArchivedSegment, u64)>, ReplicaError> {
-        self.run(move |snapshots| async move {
-            let engine = snapshots.engine()?;
-            let Some(_pin) = engine.pin_existing(vec![(log, base)]) else { return Ok(None) };
+/// Segments that one node copies or reads back at the same time. Each needs about 32 MiB of memory.
+pub(super) const UPLOADS_MAX: usize = 3;
+
+/// The segments that this node works on. Limits their number, and keeps a backup and a pass from doing the
+/// same work.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Turns(watch::Sender<BTreeSet<(LogId, Offset)>>);
+
+struct Turn(Turns, (LogId, Offset));
+
+impl Turns {
+    async fn wait(&self, segment: (LogId, Offset)) -> Turn {
+        let mut changes = self.0.subscribe();
+        while !self.0.send_if_modified(|busy| busy.len() < UPLOADS_MAX && busy.insert(segment)) {
+            // The sender is in `self`, so this does not fail.
+            drop(changes.changed().await);
+        }
+        Turn(self.clone(), segment)
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        let Self(Turns(busy), segment) = self;
+        busy.send_if_modified(|busy| busy.remove(segment));
+    }
+}
+
+/// The result of one look at a segment.
+enum Looked {
+    Archived(Copied),
+    /// The node has no such sealed segment, or is compacting it.
+    NotNow,
+    /// The older copies must be compacted up to this offset first.
+    OlderFirst(Offset),
+}
+
+/// Works on the archive for a pass or a backup.
+#[derive(Clone)]
+pub(super) struct Uploader {
+    pub(super) node: NodeHandle,
+    pub(super) snapshots: Arc<SnapshotManager>,
+    pub(super) shared: Arc<NodeArchive>,
+    pub(super) archive: Archive,
+}
+
+impl Uploader {
+    /// `None` until the node knows the origin of its cluster.
+    pub(super) fn new(node: NodeHandle, snapshots: Arc<SnapshotManager>, shared: Arc<NodeArchive>) -> Option<Self> {
+        let archive = Archive::new(Arc::clone(&shared.config.objects), node.archive_id()?);
+        Some(Self { node, snapshots, shared, archive })
+    }
+
+    /// Runs `work` where it may block its thread, until the node stops.
+    pub(super) async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, ReplicaError>> + Send + 'static,
+    ) -> Result<T, ReplicaError> {
+        let (mut stopping, work) = (self.node.watch_stopping(), Box::pin(work));
+        let until_stop = move |_| async move {
+            tokio::select! {
+                biased;
+                _ = stopping.wait_for(|stopping| *stopping) => Err(ReplicaError::Stopping),
+                done = work => done,
+            }
+        };
+        self.snapshots.run(until_stop).await
+    }
+
+    /// Lets clients read from the archive. Without its cache the node still serves all other records.
+    pub(super) async fn open_reader(&self, (storage, cache): (Arc<dyn Storage>, PathBuf)) {
+        let (archive, bytes) = (self.archive.clone(), self.shared.config.cache_bytes);
+        match self.blocking(async move { Ok(ArchiveReader::new(archive, storage, cache, bytes)?) }).await {
+            Ok(reader) => drop(self.shared.reader.set(reader)),
+            Err(ReplicaError::Stopping) => {}
+            Err(error) => {
+                tracing::error!(%error, "this node cannot read records from the archive until its next start");
+            }
+        }
+    }
+
+    pub(super) async fn newest_checkpoint(&self, group: GroupId) -> Result<Option<Checkpoint>, ReplicaError> {
+        let snapshots = Arc::clone(&self.snapshots);
+        self.blocking(async move { Ok(snapshots.engine()?.load_checkpoint(group)?.map(|loaded| loaded.newest)) }).await
+    }
+
+    /// The first offsets of the sealed segments of a log.
+    pub(super) async fn sealed(&self, log: LogId) -> Result<Vec<Offset>, ReplicaError> {
+        let Some(reader) = self.node.reader(log) else { return Ok(Vec::new()) };
+        self.blocking(async move { Ok(OldSegments::default().sealed(&reader, Offset::ZERO)) }).await
+    }
+
+    /// The first offset from which segments may be copied. While a replica is being compacted, it has records
+    /// that others may have no more. The archive must not mix them.
+    pub(super) fn first_stable(&self, reader: &LogReader) -> Offset {
+        let goal = self.node.compaction_goal(reader.log()).unwrap_or_default();
+        if reader.compacted().keys >= goal.keys { Offset::ZERO } else { goal.keys }
+    }
+
+    /// Checks a segment that only the archive has.
+    pub(super) async fn verify(&self, segment: ArchivedSegment, check: Check) -> Result<Manifest, ReplicaError> {
+        let (turn, archive) = (self.shared.turns.wait((segment.log, segment.base)).await, self.archive.clone());
+        self.blocking(async move {
+            let _turn = turn;
+            Ok(archive.verify(&segment, check).await?)
+        })
+        .await
+    }
+
+    /// As [`Uploader::secure`], for several segments at the same time.
+    pub(super) async fn secure_all(
+        &self,
+        segments: &[(LogId, Offset)],
+        check: Check,
+    ) -> Vec<Result<Option<Copied>, ReplicaError>> {
+        let start = |(log, base): (LogId, Offset)| {
+            let this = self.clone();
+            self.node.shared.executor.start(async move { this.secure(log, base, check).await })
+        };
+        let mut ended = Vec::new();
+        for copy in segments.iter().copied().map(start).collect::<Vec<_>>() {
+            ended.push(copy.await.unwrap_or(Err(ReplicaError::Stopping)));
+        }
+        ended
+    }
+
+    /// Checks the copy of a sealed segment against the store, and uploads the segment if the copy is missing or
+    /// damaged. Returns `None` if the node no longer has the segment, or must finish a compaction first.
+    pub(super) async fn secure(&self, log: LogId, base: Offset, check: Check) -> Result<Option<Copied>, ReplicaError> {
+        let compacted_to = match self.look((log, base), check, Offset::ZERO).await? {
+            Looked::Archived(copied) => return Ok(Some(copied)),
+            Looked::NotNow => return Ok(None),
+            Looked::OlderFirst(compacted_to) => compacted_to,
+        };
+        for older in self.sealed(log).await?.into_iter().filter(|older| *older < base) {
+            let is_compacted = self.shared.logs.copy(log, older).is_some_and(|copy| copy.compacted_to >= compacted_to);
+            if !is_compacted && !matches!(self.look((log, older), check, compacted_to).await?, Looked::Archived(_)) {
+                return Ok(None);
+            }
+        }
+        Ok(match self.look((log, base), check, compacted_to).await? {
+            Looked::Archived(copied) => Some(copied),
+            Looked::NotNow | Looked::OlderFirst(_) => None,
+        })
+    }
+
+    /// Makes sure that the archive has the segment, compacted at least up to `compacted_to`, as all older ones are.
+    async fn look(&self, (log, base): (LogId, Offset), check: Check, compacted_to: Offset) -> Result<Looked, ReplicaError> {
+        let (turn, this) = (self.shared.turns.wait((log, base)).await, self.clone());
+        let looked = self.blocking(async move {
+            let (_turn, engine) = (turn, this.snapshots.engine()?);
+            let Some(_pin) = engine.pin_existing(vec![(log, base)]) else { return Ok(Looked::NotNow) };
             let sealed = match engine.sealed_segment(log, base)? {
                 // Recovery can write a damaged index or footer again.
                 None if engine.look_again(log, base) => engine.sealed_segment(log, base)?,
                 sealed => sealed,
             };
             drop(engine);
-            let Some((segment, file)) = sealed else { return Ok(None) };
-            // A listed copy may be damaged, so the upload checks it, too.
-            let bytes = if archived.lists(&ArchivedSegment::from(&segment)) { 0 } else { segment.len };
-            let read = |range| read(Arc::clone(&snapshots), Arc::clone(&file), range, bytes_per_second);
-            let copied = tokio::select! {
-                biased;
-                _ = stopping.wait_for(|stopping| *stopping) => return Err(ReplicaError::Stopping),
-                copied = Box::pin(archive.upload(&segment, read)) => copied?,
-            };
-            Ok(Some((copied, bytes)))
-        })
-        .await
+            let Some(sealed) = sealed else { return Ok(Looked::NotNow) };
+            this.check_or_upload(sealed, check, compacted_to).await
+        });
+        let looked = looked.await;
+        match &looked {
+            Ok(Looked::Archived(copied)) => self.shared.logs.add(*copied),
+            Err(ReplicaError::Archive(ArchiveError::Unfit { .. } | ArchiveError::Unreadable { .. })) => {
+                self.mark_damage(log, base).await;
+            }
+            Ok(Looked::NotNow | Looked::OlderFirst(_)) | Err(_) => {}
+        }
+        looked
     }
 
-    /// Copies the newest checkpoint of a group into the archive, if its last entry is not `last`. Returns its
-    /// last entry.
-    pub(super) async fn archive_checkpoint(
-        self: &Arc<Self>,
-        archive: Archive,
-        group: GroupId,
-        last: Option<EntryId>,
-    ) -> Result<Option<EntryId>, ReplicaError> {
-        let load = move |snapshots: Arc<Self>| async move {
-            let loaded = snapshots.engine()?.load_checkpoint(group)?;
-            Ok(loaded.map(|loaded| (loaded.newest.applied, loaded.newest.encode())))
+    async fn check_or_upload(
+        &self,
+        (file, bytes): (SegmentFile, Arc<dyn File>),
+        check: Check,
+        needed: Offset,
+    ) -> Result<Looked, ReplicaError> {
+        let (segment, SegmentFile { log, base, .. }) = (ArchivedSegment::from(&file), file);
+        let (Some(reader), Some(goal)) = (self.node.reader(log), self.node.compaction_goal(log)) else {
+            return Ok(Looked::NotNow);
         };
-        match self.run(load).await? {
-            Some((at, bytes)) if last != Some(at) => {
-                archive.store_checkpoint(group, at, bytes).await?;
-                Ok(Some(at))
+        let is_stable = base >= self.first_stable(&reader);
+        let here = if is_stable && base < goal.keys { goal.keys } else { Offset::ZERO };
+        match self.archive.verify(&segment, check).await {
+            Ok(found) => {
+                let like_here = if found.frames == file.digest { here } else { Offset::ZERO };
+                let compacted_to = found.compacted_to.max(like_here);
+                if compacted_to >= needed {
+                    return Ok(Looked::Archived(Copied { segment, bytes: found.len, compacted_to }));
+                }
             }
-            Some(_) | None => Ok(None),
+            Err(loss) if loss.is_loss() => {
+                if self.shared.logs.discard(&segment) {
+                    tracing::warn!(%log, %base, %loss, "the archive has lost a segment; copying it again");
+                }
+            }
+            Err(error) => return Err(error.into()),
+        }
+        if !is_stable {
+            return Ok(Looked::NotNow);
+        }
+        if file.digest.is_some() && base < goal.tombstones && needed < goal.tombstones {
+            return Ok(Looked::OlderFirst(goal.tombstones));
+        }
+        let read = |range| self.read(Arc::clone(&bytes), range);
+        Box::pin(self.archive.upload(&file, here, read)).await?;
+        self.node.shared.metrics.archived_bytes.add(file.len);
+        tracing::debug!(%log, %base, bytes = file.len, "archived a segment");
+        Ok(Looked::Archived(Copied { segment, bytes: file.len, compacted_to: here }))
+    }
+
+    /// Reads a part of a segment file, and takes at least the time that the limit of bandwidth demands.
+    async fn read(&self, file: Arc<dyn File>, range: Range<u64>) -> io::Result<Bytes> {
+        // After the node has ended, no file may be accessed.
+        if self.snapshots.is_closed() {
+            return Err(io::Error::other("the node is stopping"));
+        }
+        let bytes = range.end.saturating_sub(range.start);
+        let len = usize::try_from(bytes).map_err(|_| io::ErrorKind::FileTooLarge)?;
+        let read = file.read(Position(range.start), len)?;
+        let share = u64::try_from(UPLOADS_MAX).unwrap_or(1);
+        let limit = self.shared.config.bytes_per_second.and_then(|all| all.checked_div(share));
+        let time = limit.and_then(|limit| bytes.saturating_mul(1_000_000).checked_div(limit));
+        self.node.shared.executor.sleep(Duration::from_micros(time.unwrap_or(0))).await;
+        Ok(read.into())
+    }
+
+    /// Reads a segment, so that its damage is marked and repaired.
+    async fn mark_damage(&self, log: LogId, base: Offset) {
+        let Some(reader) = self.node.reader(log) else { return };
+        let verified = self.blocking(async move { Ok(reader.verify(base, LogConfig::SEGMENT_BYTES_MAX)) });
+        if let Ok(Ok(Verified { bad, .. })) = verified.await {
+            tracing::warn!(%log, %base, ?bad, "a damaged segment is archived after its repair");
         }
     }
-}
-
-/// Reads a part of a segment file, and takes at least the time that the limit demands.
-async fn read(
-    snapshots: Arc<SnapshotManager>,
-    file: Arc<dyn File>,
-    range: Range<u64>,
-    bytes_per_second: Option<u64>,
-) -> io::Result<Bytes> {
-    // After the node has ended, no file may be accessed.
-    if snapshots.is_closed() {
-        return Err(io::Error::other("the node is stopping"));
-    }
-    let bytes = range.end.saturating_sub(range.start);
-    let len = usize::try_from(bytes).map_err(|_| io::ErrorKind::FileTooLarge)?;
-    let read = file.read(Position(range.start), len)?;
-    drop(file);
-    let time = bytes_per_second.and_then(|limit| bytes.saturating_mul(1_000_000).checked_div(limit));
-    snapshots.executor.sleep(Duration::from_micros(time.unwrap_or(0))).await;
-    Ok(read.into())
 }

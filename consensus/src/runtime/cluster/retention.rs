@@ -22,24 +22,24 @@
 //! Before it proposes anything, it reads the settings again. So a limit that was removed removes no more
 //! records a moment later.
 //!
-//! With an archive, every segment ends at some age, and the local limits remove a segment only after its copy
-//! is verified (`crate::runtime::archiving`, which also removes old records that only the archive has).
+//! With an archive, every segment ends at some age. This task only finds what the local limits no longer keep.
+//! `crate::runtime::archiving` reads those copies back and proposes the removal, because that waits for the store.
 //! The exception is [`WhenDiskFull::Remove`], after full disks have stopped the group for three passes. This task
-//! also measures the lag of the archive, because the one that archives may wait for the store for hours.
+//! also measures the lag of the archive.
 //!
-//! Not here: which segments a limit keeps ([`OldSegments`]), and whose clock counts
+//! Not here: which segments a limit keeps (`super::limits`), and whose clock counts
 //! (`super::cluster_time`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_engine::log::{Limit, LogReader, OldSegments};
-use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, Partition, TimestampMs};
+use tidelog_engine::log::OldSegments;
+use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Partition, TimestampMs};
 use tokio::sync::oneshot;
 
 use super::full_groups::FullGroups;
+use super::limits::{Due, Limits, Removal};
 use super::meta_requests::Question;
 use super::unused::Leading;
 use crate::apply::catalogue::channel::{Channel, ChannelState};
@@ -48,8 +48,7 @@ use crate::apply::{Catalogue, LogReaders};
 use crate::core::{ProposeError, Role};
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
-use crate::entry::settings::{COMPACT, DELETE};
-use crate::entry::{Command, Setting};
+use crate::entry::Command;
 use crate::outcome::Outcome;
 use crate::runtime::archiving::{ArchiveConfig, ArchivedLogs, WhenDiskFull};
 use crate::runtime::handle::NodeHandle;
@@ -61,8 +60,6 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 const TIME_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum number of proposals in one pass. The next pass makes the others.
 const PROPOSALS_MAX: usize = 256;
-/// A segment ends after this part of the time, or of the records, that the log keeps.
-const SEGMENTS_KEPT: u64 = 8;
 
 const FIRST_LOG: LogId = LogId { generation: Generation(0), partition: Partition(0) };
 
@@ -83,18 +80,6 @@ pub(in crate::runtime) struct Retention {
     pub(super) leading: Option<Leading>,
 }
 
-/// The limits of one channel. `None`: there is none.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::runtime) struct Limits {
-    pub(in crate::runtime) age_ms: Option<u64>,
-    pub(in crate::runtime) bytes: Option<u64>,
-    pub(in crate::runtime) records: Option<u64>,
-    segment_ms: Option<u64>,
-    /// For the records on the nodes.
-    local_age_ms: Option<u64>,
-    local_bytes: Option<u64>,
-}
-
 /// A log with limits.
 struct Limited {
     group: GroupId,
@@ -106,29 +91,6 @@ struct Limited {
 
 /// A proposal, and its outcome.
 type Proposed = (LogId, Due, oneshot::Receiver<Result<Outcome, ProposeError>>);
-
-/// The records `from..to`, which `setting` no longer keeps.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::runtime) struct Removal {
-    pub(in crate::runtime) from: Offset,
-    pub(in crate::runtime) to: Offset,
-    pub(in crate::runtime) setting: Setting,
-    /// Bytes of their segments.
-    pub(in crate::runtime) bytes: u64,
-}
-
-/// What a log needs now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Due {
-    /// A higher start.
-    Start(Removal),
-    /// A higher start on the nodes. The archive keeps the records.
-    LocalStart(Removal),
-    /// A higher start, although the archive lacks the records `from..to`.
-    Gap { from: Offset, to: Offset },
-    /// The end of its active segment.
-    SegmentEnd { base: Offset },
-}
 
 impl Retention {
     pub(in crate::runtime) fn new(
@@ -190,7 +152,7 @@ impl Retention {
         #[cfg(feature = "defects")]
         let now = if plays(Defect::ExpireByOwnClock) { Some(self.node.clock().wall()) } else { now };
         let (known, readers) = (std::mem::take(&mut self.segments), self.node.shared.readers.clone());
-        let archived = self.node.shared.archived.clone();
+        let archived = self.node.archived_logs();
         let looked = self
             .node
             .shared
@@ -301,9 +263,7 @@ impl Retention {
 
     /// The limits of a channel. With an archive, every segment ends at some age.
     fn limits(&self, catalogue: &Catalogue, channel: &Channel) -> Limits {
-        let limits = Limits::of(catalogue, channel);
-        let ages = limits.segment_ms.into_iter().chain(self.archive_ms);
-        Limits { segment_ms: ages.min(), ..limits }
+        Limits::of(catalogue, channel).with_segment_age(self.archive_ms)
     }
 
     fn propose(&self, (limited, due): (Limited, Due)) -> Proposed {
@@ -344,118 +304,6 @@ impl NodeHandle {
     }
 }
 
-impl Due {
-    const fn command(&self, log: LogId) -> Command {
-        match *self {
-            Self::Start(Removal { to, .. }) => Command::SetLogStart { log, start: to },
-            Self::LocalStart(Removal { to, .. }) => Command::SetLocalStart { log, start: to },
-            Self::Gap { to, .. } => Command::SkipArchive { log, start: to },
-            Self::SegmentEnd { base } => Command::EndSegment { log, base },
-        }
-    }
-}
-
-impl Limits {
-    pub(in crate::runtime) fn of(catalogue: &Catalogue, channel: &Channel) -> Self {
-        let settings = catalogue.settings(channel);
-        // A negative value is no limit.
-        let value = |setting| u64::try_from(*settings.get(&setting)?).ok();
-        let policy = settings.get(&Setting::CleanupPolicy).copied().unwrap_or(DELETE);
-        // The newest segment is never compacted, so it has to end in time.
-        let lag_ms = value(Setting::MaxCompactionLagMs).filter(|_| policy & COMPACT != 0);
-        let segment_ms = value(Setting::SegmentMs).into_iter().chain(lag_ms).min();
-        if policy & DELETE == 0 {
-            return Self { segment_ms, ..Self::default() };
-        }
-        let (local_age_ms, local_bytes) =
-            (value(Setting::LocalRetentionMs), value(Setting::LocalRetentionBytes));
-        Self {
-            age_ms: value(Setting::RetentionMs),
-            bytes: value(Setting::RetentionBytes),
-            // After a compaction, a log has fewer records than offsets.
-            records: value(Setting::RetentionRecords).filter(|_| policy & COMPACT == 0),
-            segment_ms,
-            local_age_ms,
-            local_bytes,
-        }
-    }
-
-    /// What the log needs at the time `now`. Without a time, no record is too old. `archived`: the records on
-    /// this node may begin there, or anywhere with `skips_archive`.
-    fn due(
-        &self,
-        reader: &LogReader,
-        segments: &mut OldSegments,
-        now: Option<TimestampMs>,
-        (archived, skips_archive): (Option<Range<Offset>>, bool),
-    ) -> Option<Due> {
-        let before = |ms: u64| Some(TimestampMs(now?.get().saturating_sub(i64::try_from(ms).ok()?)));
-        let limits = [
-            (Setting::RetentionMs, self.age_ms.and_then(before).map(Limit::AppendedSince)),
-            (Setting::RetentionBytes, self.bytes.map(Limit::Bytes)),
-            (Setting::RetentionRecords, self.records.map(Limit::Records)),
-        ];
-        let from = reader.start();
-        let starts = limits.into_iter().filter_map(|(setting, limit)| {
-            let to = segments.first_kept(reader, limit?);
-            #[cfg(feature = "defects")]
-            let to = if plays(Defect::RemoveYoungSegment) { Some(reader.end()) } else { to };
-            to.filter(|to| *to > from).map(|to| (to, setting))
-        });
-        if let Some((to, setting)) = starts.max() {
-            let bytes = segments.bytes_below(reader, to);
-            return Some(Due::Start(Removal { from, to, setting, bytes }));
-        }
-        let local = |archived| self.local_due(reader, segments, before, (archived, skips_archive));
-        if let Some(due) = archived.and_then(local) {
-            return Some(due);
-        }
-        let (base, begun) = segments.active(reader)?;
-        let records = reader.end().get().saturating_sub(base.get());
-        let part = |age: Option<u64>| age.map(|ms| ms / SEGMENTS_KEPT);
-        let ages = [part(self.age_ms), part(self.local_age_ms), self.segment_ms];
-        let is_old = ages.into_iter().flatten().filter_map(before).any(|time| begun < time);
-        let is_long = self.records.is_some_and(|kept| records > kept / SEGMENTS_KEPT);
-        (is_old || is_long).then_some(Due::SegmentEnd { base })
-    }
-}
-
-impl Limits {
-    /// What the limits for the records on the nodes make due.
-    fn local_due(
-        &self,
-        reader: &LogReader,
-        segments: &mut OldSegments,
-        before: impl Fn(u64) -> Option<TimestampMs>,
-        (archived, skips_archive): (Range<Offset>, bool),
-    ) -> Option<Due> {
-        let from = reader.start();
-        #[cfg(feature = "defects")]
-        let archived = if plays(Defect::RemoveUnarchived) { archived.start..reader.end() } else { archived };
-        let limits = [
-            (Setting::LocalRetentionMs, self.local_age_ms.and_then(before).map(Limit::AppendedSince)),
-            (Setting::LocalRetentionBytes, self.local_bytes.map(Limit::Bytes)),
-        ];
-        let start = |(setting, limit): (Setting, Option<Limit>)| {
-            Some((segments.first_kept(reader, limit?)?, setting))
-        };
-        let (wanted, setting) = limits.into_iter().filter_map(start).max()?;
-        let to = wanted.min(archived.end);
-        // Otherwise clients would read a deleted key from the archive, although its tombstone is gone.
-        if to > from && to >= archived.start {
-            return Some(Due::LocalStart(Removal {
-                from,
-                to,
-                setting,
-                bytes: segments.bytes_below(reader, to),
-            }));
-        }
-        // No archive could have the active segment yet.
-        let wanted = segments.active(reader).map_or(wanted, |(base, _)| base.min(wanted));
-        (skips_archive && wanted > archived.end).then_some(Due::Gap { from: archived.end, to: wanted })
-    }
-}
-
 /// What the segment files of the logs show.
 #[derive(Default)]
 struct Looked {
@@ -478,10 +326,20 @@ fn look(
         let mut segments = known.remove(&limited.log).unwrap_or_default();
         let since = archived.as_ref().and_then(|known| known.waits_since(&reader, &mut segments));
         looked.unarchived_since = looked.unarchived_since.into_iter().chain(since).min();
-        let archived = archived.as_ref().map(|known| known.safe_until(limited.log, reader.start()));
+        let until = archived.as_ref().map(|known| known.safe_until(limited.log, reader.start()));
         let tombstones = readers.compaction_goal(limited.log).unwrap_or_default().tombstones;
-        let archived = archived.map(|until| tombstones..until);
-        let due = limited.limits.due(&reader, &mut segments, now, (archived, limited.skips_archive));
+        let (limits, kept) = (limited.limits, (until.map(|until| tombstones..until), limited.skips_archive));
+        let reads_back = !limited.skips_archive;
+        #[cfg(feature = "defects")]
+        let reads_back = reads_back && !plays(Defect::RemoveUnarchived);
+        let due = match (limits.removal(&reader, &mut segments, now, kept), &archived) {
+            (Some(Due::LocalStart(removal)), Some(archived)) if reads_back => {
+                archived.ask_removal(limited.log, limits, removal);
+                None
+            }
+            (due, _) => due,
+        };
+        let due = due.or_else(|| limits.segment_end(&reader, &mut segments, now));
         looked.segments.insert(limited.log, segments);
         looked.due.extend(due.map(|due| (limited, due)));
     }

@@ -214,7 +214,7 @@ impl CompactionTask {
             return;
         }
         let (known, readers) = (std::mem::take(&mut self.segments), self.node.shared.readers.clone());
-        let archived = self.node.shared.archived.clone();
+        let archived = self.node.archived_logs();
         let looked = self
             .node
             .shared

@@ -146,7 +146,7 @@ impl Broker {
 
     /// The settings that can change, of a channel with this name and its `own` values.
     fn describe_changeable(&self, catalogue: &Catalogue, name: &str, own: &Settings) -> Vec<SettingInfo> {
-        let has_archive = self.attached().is_ok_and(|handle| handle.archive_reader().is_some());
+        let has_archive = self.attached().is_ok_and(|handle| handle.archive_url().is_some());
         let describe = |setting: Setting| {
             let value = own.get(&setting).copied();
             let shown = value.unwrap_or_else(|| self.default_of(catalogue, name, setting));

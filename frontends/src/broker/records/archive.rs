@@ -1,28 +1,38 @@
-//! The archive, as clients see it: they read old records that the nodes no longer have, and operators can have
-//! all records archived now.
+//! The archive, as clients see it: they read old records that the nodes no longer have, and operators take
+//! backups.
 //!
 //! A log starts at the first record that the nodes or the archive have. So clients notice only that old
 //! records take longer.
 
-use tidelog_archive::{ArchiveError, ArchiveReader, ArchivedRead};
+use tidelog_archive::{ArchiveError, ArchiveId, ArchiveReader, ArchivedRead};
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{LogId, Offset, TimestampMs};
+use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
+use tidelog_wire::protocol::{ArchiveInfo, BackupProgress, BackupStep};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::fetch::Gathering;
-use crate::broker::{Broker, BrokerError};
+use crate::broker::{Broker, BrokerError, read_barrier};
 
 impl Broker {
-    /// Has the records below `end` archived soon, in a log that this node leads. Returns the offset up to
-    /// which the archive has the log now.
-    pub(crate) async fn archive(&self, log: LogId, end: Offset) -> Result<Offset, BrokerError> {
+    /// The archive of the cluster, and the data groups that existed at the call.
+    pub(crate) async fn archive(&self) -> Result<ArchiveInfo, BrokerError> {
+        self.check_cluster(Operation::Describe)?;
+        let handle = self.open()?;
+        read_barrier(handle, GroupId::META, self.shared.limits.request).await?;
+        let not_ready = || BrokerError::NotReady { what: "the catalogue".to_owned() };
+        let ArchiveId { cluster, origin } = handle.archive_id().ok_or_else(not_ready)?;
+        let (url, groups) = (handle.archive_url().map(str::to_owned), handle.catalogue().data_groups().collect());
+        Ok(ArchiveInfo { cluster, origin, url, groups })
+    }
+
+    /// Begins or continues the part of a group that this node leads in a backup.
+    pub(crate) async fn back_up(&self, step: BackupStep) -> Result<BackupProgress, BrokerError> {
         self.check_cluster(Operation::Alter)?;
         let handle = self.open()?;
-        let group = self.led_group(handle, log)?;
-        let archived = handle.archive_soon(group, (log, end), self.shared.limits.request).await?;
-        archived.ok_or_else(|| BrokerError::InvalidRequest {
+        self.check_leads(handle, step.group)?;
+        handle.back_up(step).await.ok_or_else(|| BrokerError::InvalidRequest {
             reason: "this node has no archive: set `archive.url` in the configuration of every node"
                 .to_owned(),
         })

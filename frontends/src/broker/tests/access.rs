@@ -6,7 +6,7 @@ use tidelog_consensus::entry::ConsumerCommand;
 use tidelog_tls::scram::{self, ScramHash};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{Chain, ChannelUuid, LeaderEpoch, Term};
-use tidelog_wire::protocol::{AccessRequest, Answer, ConsumerRequest};
+use tidelog_wire::protocol::{AccessRequest, BackupStep, Answer, ConsumerRequest};
 
 use super::*;
 use crate::test_node::{CLUSTER as CLUSTER_ID, acl, change_access};
@@ -93,6 +93,7 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         denied("cursors", SEE, &broker.cursors(log, None).await),
         denied("settings", (Operation::DescribeConfigs, CHANNEL), &broker.settings("orders")),
         denied("find_log", READ, &broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read)),
+        denied("archive", SEE_CLUSTER, &broker.archive().await),
         denied("members", SEE_CLUSTER, &broker.members().await),
         denied("node_status", SEE_CLUSTER, &broker.node_status(true).await),
         denied("log_sizes", SEE_CLUSTER, &broker.log_sizes(|_, _| true).await),
@@ -109,6 +110,11 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         ("leader_epoch", SEE, broker.leader_epoch(log).is_none()),
         ("cluster", SEE_CLUSTER, broker.cluster().is_none()),
     ]
+}
+
+fn backup_step() -> BackupStep {
+    let (name, channels, saved) = ("monday".to_owned(), Vec::new(), Vec::new());
+    BackupStep { name, token: 1, channels, reads_back: false, group: GROUP, saved }
 }
 
 /// Calls that change something, the deletion last.
@@ -148,7 +154,7 @@ async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
             &broker.access(AccessRequest::RemoveUser { name: "nobody".to_owned() }).await,
         ),
         denied("change_consumers", CHANGE_CLUSTER, &broker.change_consumers(home, commands).await),
-        denied("archive", CHANGE_CLUSTER, &broker.archive(log, Offset(0)).await),
+        denied("back_up", CHANGE_CLUSTER, &broker.back_up(backup_step()).await),
         denied("trim", DELETE, &broker.trim(log, Offset(0)).await),
         denied(
             "delete_channels",

@@ -5,6 +5,7 @@ use tidelog_wire::ids::{Chain, LogId, NodeId, Offset};
 use tidelog_wire::protocol::OffsetSpec;
 use tokio::time::{Duration, Instant};
 
+use super::History;
 use crate::commands::status::view::shown;
 use crate::error::{CliError, Result};
 
@@ -66,6 +67,21 @@ impl Target {
                 return Err(CliError::NotCaughtUp { seconds: PATIENCE.as_secs(), records: end.get() });
             }
             tokio::time::sleep(LOOK_EVERY).await;
+        }
+    }
+
+    /// Checks that the leader, which has more records, has the same ones up to the end of `history`.
+    pub(in crate::commands) async fn check_prefix(&self, History { end, chain }: History) -> Result<()> {
+        let info = self.client.channel(&self.channel).await?;
+        let leader = info.partitions.iter().find(|partition| partition.log == self.log).and_then(|found| found.leader);
+        let Some(node) = leader else { return self.prove(end, chain, Of::Leader).await.map(drop) };
+        match self.client.chain_at(node, self.log, end).await {
+            Ok(found) if found == chain => Ok(()),
+            Ok(found) => Err(self.other(end, chain, found, node)),
+            Err(error @ ClientError::Refused { .. }) => {
+                Err(CliError::SourceMismatch { log: self.log, offset: end, why: error.to_string() })
+            }
+            Err(error) => Err(error.into()),
         }
     }
 

@@ -1,147 +1,168 @@
-//! Copies one log from the archive into a partition, segment by segment.
+//! Copies logs from the archive into partitions, segment by segment.
+//!
+//! A partition that has records already must be a copy of the same log. Its chain proves that before anything
+//! is appended.
 
-use std::ops::ControlFlow;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
-use tidelog_archive::{ArchivedSegment, download};
+use indicatif::ProgressBar;
+use tidelog_archive::{Absent, Archive, Manifest, salvage};
 use tidelog_client::Client;
-use tidelog_engine::offline::{self, Dumped};
 use tidelog_engine::storage::Storage as _;
 use tidelog_engine::storage::os::OsStorage;
-use tidelog_wire::batch::{AnyBatch, BatchLimits};
-use tidelog_wire::ids::{Chain, LogId, NodeId, Offset};
+use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::OffsetSpec;
 use tokio::sync::mpsc;
 
-use super::source::{SavedLog, Source};
-use crate::commands::copying::{History, Of, Step, Target, WINDOW, copy_batches};
+use super::plan::{SavedChannel, SavedLog};
+use super::reading::Reading;
+use super::report::RestoredLog;
+use crate::commands::copying::{self, Created, History, Of, Target, WINDOW, copy_batches};
+use crate::commands::status::view::shown;
 use crate::error::{CliError, Result};
-use crate::progress;
+use crate::output::Ranges;
 use crate::values::Until;
 
-/// A restored log.
-pub(super) struct CopiedLog {
-    pub(super) log: LogId,
-    pub(super) start: Offset,
-    pub(super) end: Offset,
-    pub(super) chain: Chain,
-    /// The nodes whose replicas have this chain.
-    pub(super) compared: Vec<NodeId>,
+/// What all partitions of a restore share.
+pub(super) struct Copier {
+    pub(super) client: Client,
+    pub(super) archive: Archive,
+    pub(super) until: Option<Until>,
+    pub(super) scratch: PathBuf,
+    pub(super) bar: ProgressBar,
 }
 
-/// Refuses a partition with records below the archived ones. The restore would trim them, and they may be the
-/// only copy.
-pub(super) async fn check_start(client: &Client, channel: &str, saved: &SavedLog) -> Result<()> {
-    let (partition, (expected, _)) = (saved.log.partition.get(), saved.begin);
-    let found =
-        client.offset_at(channel, client.log(channel, partition).await?, OffsetSpec::Earliest).await?;
+/// A partition, and the log that it gets.
+pub(super) struct Partition {
+    pub(super) target: Target,
+    saved: SavedLog,
+    /// Its end before this command.
+    resumed_at: Offset,
+}
+
+/// One pass over the segments of a log.
+struct Pass {
+    reading: Reading,
+    /// Why objects are lost.
+    losses: Vec<String>,
+    /// Records of the segments have given way to those below this offset.
+    compacted_to: Offset,
+}
+
+impl Partition {
+    pub(super) fn has_records(&self) -> bool {
+        self.resumed_at != self.saved.begin().0
+    }
+}
+
+impl Copier {
+    /// Creates a channel, unless it exists. Returns its partitions, and the settings in which it differs from its
+    /// source. An empty channel gets those of the source: a client may have created it.
+    pub(super) async fn create(&self, channel: SavedChannel) -> Result<(Vec<Partition>, Vec<String>)> {
+        let (SavedChannel { template, logs }, client) = (channel, &self.client);
+        let Created { generation, is_new } = copying::create(client, &template, logs.iter().map(SavedLog::begin).collect()).await?;
+        let mut partitions = Vec::new();
+        for saved in logs {
+            let log = LogId { generation, partition: saved.log.partition };
+            let target = Target { client: client.clone(), channel: template.name.clone(), log };
+            let resumed_at = if is_new { saved.begin().0 } else { existing_end(&target, &saved).await? };
+            partitions.push(Partition { target, saved, resumed_at });
+        }
+        let is_empty = !partitions.iter().any(Partition::has_records);
+        let differences = if is_new { Vec::new() } else { template.compare(client, is_empty).await? };
+        Ok((partitions, differences))
+    }
+
+    /// Copies the archived records after those that the partition has already. Also returns what is missing.
+    pub(super) async fn copy(&self, partition: &Partition) -> Result<(RestoredLog, Vec<String>)> {
+        let Partition { target, saved, resumed_at } = partition;
+        let pass = match Box::pin(self.pass(partition, true)).await {
+            // Behind a lost object, the partition has other chains than the archive.
+            Err(CliError::SourceMismatch { .. }) => Box::pin(self.pass(partition, false)).await?,
+            pass => pass?,
+        };
+        let Pass { reading, losses: mut missing, compacted_to } = pass;
+        let (History { end, chain }, channel, number) = (reading.history, target.channel.clone(), target.log.partition.get());
+        if *resumed_at > end && (self.until.is_some() || saved.ends_at_known) {
+            return Err(CliError::BeyondUntil { channel, partition: number });
+        }
+        let compared = target.prove(end, chain, Of::All).await?;
+        let first = saved.start.max(saved.begin().0).min(end);
+        let start = self.client.trim(&channel, target.log, first).await?.min(end);
+        let Absent { mut removed, lost } = saved.stored.absent(saved.start..reading.wanted_end(saved), reading.present.clone());
+        if lost.is_empty() {
+            missing.clear();
+        }
+        if start > first && *resumed_at >= end {
+            missing.push(format!("the records {first}..{start}, which this channel has removed: restore them with --as"));
+        } else if start > first {
+            removed.push(first..start);
+        }
+        if compacted_to > end {
+            missing.push(format!("values that newer ones have replaced: the archive has segments that are compacted up to {compacted_to}"));
+        }
+        if reading.is_other_history {
+            missing.push("the records after an unsafe recovery: the archived segments have another history than the checkpoint".to_owned());
+        }
+        let (from, log, offsets, chain) = (saved.log, target.log, [start, end], shown(chain));
+        let (lost, removed) = (Ranges::of(lost), Ranges::of(removed));
+        Ok((RestoredLog { channel, partition: number, from, log, offsets, chain, compared, lost, removed }, missing))
+    }
+
+    /// Copies all segments. With `skips`, it does not download those that the partition has already.
+    async fn pass(&self, partition: &Partition, skips: bool) -> Result<Pass> {
+        let Partition { target, saved, resumed_at } = partition;
+        let mut pass = Pass { reading: Reading::new(saved, self.until), losses: Vec::new(), compacted_to: Offset::ZERO };
+        for segment in &saved.segments {
+            self.bar.inc(u64::from(skips));
+            if pass.reading.stopped_at.is_some() {
+                continue;
+            }
+            let manifest = match self.archive.manifest(segment).await {
+                Err(loss) if loss.is_loss() => {
+                    pass.losses.push(loss.to_string());
+                    continue;
+                }
+                manifest => manifest?,
+            };
+            if manifest.frames.is_some() {
+                pass.compacted_to = pass.compacted_to.max(manifest.compacted_to);
+            }
+            if !(skips && segment.end < *resumed_at && pass.reading.skip(&manifest)) {
+                pass = self.copy_segment(partition, manifest, pass).await?;
+            }
+        }
+        if *resumed_at > pass.reading.history.end {
+            target.check_prefix(pass.reading.history).await?;
+        }
+        Ok(pass)
+    }
+
+    async fn copy_segment(&self, partition: &Partition, manifest: Manifest, mut pass: Pass) -> Result<Pass> {
+        // Other restores may use the same directory.
+        let path = self.scratch.join(format!("tidelog-restore-{:016x}.seg", fastrand::u64(..)));
+        let lost = salvage(&self.archive, &manifest, &OsStorage, &path).await?;
+        pass.losses.extend(lost.iter().map(ToString::to_string));
+        let ((steps, read), cluster) = (mpsc::channel(WINDOW), self.archive.cluster());
+        let reading = tokio::task::spawn_blocking(move || {
+            let read = pass.reading.read((cluster, &manifest), &path, &steps);
+            OsStorage.remove(&path).map_err(|source| CliError::File { path, action: "remove", source })?;
+            read.map(|()| pass)
+        });
+        let copied = copy_batches(&partition.target, read, partition.resumed_at, |_| {}).await;
+        let pass = reading.await.map_err(|error| CliError::Runtime { source: std::io::Error::other(error) })?;
+        copied.and(pass)
+    }
+}
+
+/// The end of a partition that exists. Refuses one that starts below the archived records: the restore would trim
+/// it, and it may have the only copy.
+async fn existing_end(target: &Target, saved: &SavedLog) -> Result<Offset> {
+    let found = target.client.offset_at(&target.channel, target.log, OffsetSpec::Earliest).await?;
+    let (expected, _) = saved.begin();
     if found < expected {
-        return Err(CliError::OlderRecords { channel: channel.to_owned(), partition, found, expected });
+        let (channel, partition) = (target.channel.clone(), target.log.partition.get());
+        return Err(CliError::OlderRecords { channel, partition, found, expected });
     }
-    Ok(())
-}
-
-/// Copies the archived records of a log, up to `until`, after those that the partition has already.
-pub(super) async fn copy_log(
-    client: &Client,
-    source: &Source,
-    (channel, saved): (&str, &SavedLog),
-    until: Option<Until>,
-    scratch: &Path,
-) -> Result<CopiedLog> {
-    let log = client.log(channel, saved.log.partition.get()).await?;
-    let target = Target { client: client.clone(), channel: channel.to_owned(), log };
-    let resumed_at = target.end().await?;
-    let bar = progress::steps(saved.segments.len(), "restoring segments");
-    let (end, chain) = saved.begin;
-    let mut copied = History { end, chain };
-    for segment in &saved.segments {
-        let path = scratch.join(format!("tidelog-restore-{}-{}.seg", log.generation, log.partition));
-        let manifest = source.archive.manifest(segment).await?;
-        let is_complete = segment.end <= resumed_at && until.is_none();
-        if is_complete {
-            copied = History { end: segment.end, chain: segment.chain_end };
-            bar.inc(1);
-            continue;
-        }
-        download(&source.archive, &manifest, &OsStorage, &path).await?;
-        let last = copy_segment(&target, *segment, path.clone(), (resumed_at, until)).await;
-        let removed = OsStorage.remove(&path);
-        removed.map_err(|source| CliError::File { path, action: "remove", source })?;
-        copied = last?.unwrap_or(copied);
-        bar.inc(1);
-        if copied.end < segment.end {
-            break;
-        }
-    }
-    let History { end, chain } = copied;
-    if until.is_some() && resumed_at > end {
-        let (channel, partition) = (channel.to_owned(), log.partition.get());
-        return Err(CliError::BeyondUntil { channel, partition });
-    }
-    let compared = target.prove(end, chain, Of::All).await?;
-    bar.finish_and_clear();
-    let start = saved.start.min(end);
-    client.trim(channel, log, start).await?;
-    Ok(CopiedLog { log, start, end, chain, compared })
-}
-
-/// Copies the batches of a downloaded segment. Returns the end and the chain after the last one.
-async fn copy_segment(
-    target: &Target,
-    segment: ArchivedSegment,
-    path: PathBuf,
-    (resumed_at, until): (Offset, Option<Until>),
-) -> Result<Option<History>> {
-    let (steps, read) = mpsc::channel(WINDOW);
-    let reading = tokio::task::spawn_blocking(move || read_batches(&path, segment, until, &steps));
-    let last = copy_batches(target, read, resumed_at, |_| {}).await?;
-    reading.await.map_err(|error| CliError::Runtime { source: std::io::Error::other(error) })??;
-    Ok(last)
-}
-
-/// Reads the batches of a segment in order.
-fn read_batches(
-    path: &Path,
-    segment: ArchivedSegment,
-    until: Option<Until>,
-    steps: &mpsc::Sender<Step>,
-) -> Result<()> {
-    let (mut history, mut failed) = (History { end: segment.base, chain: segment.chain_start }, None);
-    let mut take = |dumped: Dumped<'_>| {
-        let next = match dumped {
-            Dumped::Batch { appended, bytes, chain, .. } => AnyBatch::parse(bytes, BatchLimits::CAP)
-                .map(|batch| (Some(appended), history.batch(&batch, Some(chain))))
-                .map_err(|error| error.to_string()),
-            Dumped::Removed { offsets, chain } => {
-                history.gap(offsets.end, Some(chain)).map(|step| (None, step))
-            }
-            Dumped::Damage(finding) => Err(finding.why.to_string()),
-        };
-        let (appended, step) = match next {
-            Ok(next) => next,
-            Err(why) => {
-                failed = Some(why);
-                return ControlFlow::Break(());
-            }
-        };
-        let is_late = match until {
-            Some(Until::Time(time)) => appended.is_some_and(|appended| appended >= time),
-            Some(Until::Offset(offset)) => step.end > offset,
-            None => false,
-        };
-        // The receiver ends after a failure, which it reports.
-        if is_late || steps.blocking_send(step).is_err() {
-            ControlFlow::Break(())
-        } else {
-            ControlFlow::Continue(())
-        }
-    };
-    for files in offline::find(&OsStorage, path)?.logs {
-        offline::dump(&OsStorage, &files, &(Offset::ZERO..Offset(u64::MAX)), &mut |_| {}, &mut take)?;
-    }
-    match failed {
-        Some(why) => Err(CliError::BadSource { path: path.to_path_buf(), why }),
-        None => Ok(()),
-    }
+    target.end().await
 }

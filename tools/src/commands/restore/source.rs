@@ -1,161 +1,124 @@
-//! The archive of a cluster, as a source: its channels, as the newest checkpoints describe them, and the
-//! archived segments of their logs.
+//! The archive of a cluster, as a source: the state in one checkpoint of each group, and the stored logs.
+//!
+//! If a checkpoint is lost, an older one of its group takes its place, and the result says so. A newer one would
+//! have cursors and offsets beyond the point of the backup, so its consumers would skip records.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_archive::{Archive, ArchivedSegment, remote};
-use tidelog_consensus::apply::catalogue::channel::{Channel, ChannelState};
-use tidelog_consensus::apply::{Catalogue, Positions};
-use tidelog_engine::replica::{Checkpoint, LogState};
-use tidelog_wire::ids::{Chain, ClusterId, Generation, GroupId, LogId, Offset, Partition};
+use tidelog_archive::{Archive, Backup, BackupName, StoredCheckpoint, StoredLog};
+use tidelog_consensus::archived::ArchivedState;
+use tidelog_wire::ids::{GroupId, LogId, RaftIndex, Term};
 
-use crate::commands::copying::Template;
+use super::report::Restored;
 use crate::error::{CliError, Result};
-use crate::values::Until;
+use crate::times;
+
+/// For each group, the last entry of a checkpoint.
+type Points = BTreeMap<GroupId, (Term, RaftIndex)>;
 
 /// The archive of one cluster.
 pub(super) struct Source {
     pub(super) archive: Archive,
-    pub(super) catalogue: Catalogue,
-    /// Cursors and consumer groups, of each data group.
-    pub(super) positions: Vec<Positions>,
-    /// The logs in the newest checkpoints.
-    states: BTreeMap<LogId, LogState>,
-    /// Where the restore ends.
-    until: Option<Until>,
-}
-
-/// A channel in the archive.
-pub(super) struct SavedChannel {
-    pub(super) template: Template,
-    /// By partition.
-    pub(super) logs: Vec<SavedLog>,
-}
-
-/// A log in the archive.
-pub(super) struct SavedLog {
-    pub(super) log: LogId,
-    pub(super) segments: Vec<ArchivedSegment>,
-    /// First offset of the archived segments, and the chain before it.
-    pub(super) begin: (Offset, Chain),
-    /// The log start.
-    pub(super) start: Offset,
-    /// The first offset that the archive should keep, and the log end, in the newest checkpoint.
-    pub(super) known: (Offset, Offset),
+    pub(super) state: ArchivedState,
+    pub(super) stored: BTreeMap<LogId, StoredLog>,
+    /// `None` for the newest state.
+    pub(super) backup: Option<Backup>,
 }
 
 impl Source {
-    pub(super) async fn open(url: &str, wanted: Option<ClusterId>, until: Option<Until>) -> Result<Self> {
-        let objects = remote::open(url)?;
-        let clusters = Archive::clusters(objects.as_ref()).await?;
-        let refused = |why: String| CliError::BadArchive { url: url.to_owned(), why };
-        let names: Vec<String> = clusters.iter().map(ToString::to_string).collect();
-        let cluster = match (wanted, clusters.as_slice()) {
-            (Some(wanted), found) if found.contains(&wanted) => wanted,
-            (Some(wanted), _) => {
-                return Err(refused(format!("it has no cluster {wanted}; it has: {}", names.join(", "))));
-            }
-            (None, [only]) => *only,
-            (None, []) => return Err(refused("it is empty".to_owned())),
-            (None, _) => {
-                let names = names.join(", ");
-                return Err(refused(format!("it has several clusters, name one with --cluster: {names}")));
-            }
-        };
-        let archive = Archive::new(objects, cluster);
-        let (mut catalogue, mut positions, mut states) = (None, Vec::new(), BTreeMap::new());
-        for group in archive.groups().await? {
-            let Some((_, bytes)) = archive.newest_checkpoint(group).await? else { continue };
-            let unread = |why: String| refused(format!("the checkpoint of group {group}: {why}"));
-            let checkpoint = Checkpoint::decode(&bytes).map_err(|fault| unread(fault.to_string()))?;
-            if group == GroupId::META {
-                let decoded = Catalogue::decode(&checkpoint.state);
-                catalogue = Some(decoded.map_err(|fault| unread(fault.to_string()))?);
-            } else {
-                let decoded = Positions::decode(&checkpoint.state);
-                positions.push(decoded.map_err(|fault| unread(fault.to_string()))?);
-                states.extend(checkpoint.logs.into_iter().map(|log| (log.log, log.state)));
-            }
+    /// Reads the state of a backup, or the newest one. Notes in `restored` what is lost.
+    pub(super) async fn open(archive: Archive, backup: Option<&BackupName>, restored: &mut Restored) -> Result<Self> {
+        let checkpoints = archive.checkpoints().await?;
+        let stored = archive.stored_logs().await?;
+        let mut source = Self { archive, state: ArchivedState::default(), stored, backup: None };
+        match backup {
+            Some(name) => source.read_backup(name, &checkpoints, restored).await?,
+            None => source.read_newest(&checkpoints, restored).await?,
         }
-        let catalogue =
-            catalogue.ok_or_else(|| refused("it has no checkpoint of the meta group".to_owned()))?;
-        Ok(Self { archive, catalogue, positions, states, until })
+        Ok(source)
     }
 
-    /// The channels with these names, or all that existed. `generation` chooses between several that had
-    /// the same name.
-    pub(super) async fn channels(
-        &self,
-        wanted: &[String],
-        generation: Option<Generation>,
-    ) -> Result<Vec<SavedChannel>> {
-        let active = |channel: &&Channel| channel.state == ChannelState::Active;
-        let mut found: BTreeMap<Generation, (String, u32)> = BTreeMap::new();
-        if wanted.is_empty() {
-            found.extend(self.catalogue.channels().filter(active).map(described));
+    async fn read_newest(&mut self, checkpoints: &[StoredCheckpoint], restored: &mut Restored) -> Result<()> {
+        let mut points = points_of(checkpoints);
+        // The manifest of a backup also proves that a checkpoint has existed.
+        for name in self.archive.backups().await? {
+            let known = match self.archive.backup(&name).await {
+                Err(error) if error.is_loss() => None,
+                known => known?,
+            };
+            for (group, term, index) in known.into_iter().flat_map(|backup| backup.checkpoints) {
+                let point = points.entry(group).or_default();
+                *point = (*point).max((term, index));
+            }
         }
-        let archived: BTreeSet<LogId> = match wanted {
-            [] => BTreeSet::new(),
-            _ => self.archive.logs().await?.into_iter().collect(),
+        points.entry(GroupId::META).or_default();
+        self.read(&points, checkpoints, restored).await?;
+        self.note_unknown_groups(&points, restored);
+        Ok(())
+    }
+
+    async fn read_backup(&mut self, name: &BackupName, checkpoints: &[StoredCheckpoint], restored: &mut Restored) -> Result<()> {
+        let why = match self.archive.backup(name).await {
+            Ok(Some(backup)) => {
+                let points = backup.checkpoints.iter().map(|(group, term, index)| (*group, (*term, *index))).collect();
+                self.backup = Some(backup);
+                return self.read(&points, checkpoints, restored).await;
+            }
+            Ok(None) => "its manifest is lost, or was never written".to_owned(),
+            Err(error) if error.is_loss() => error.to_string(),
+            Err(error) => return Err(error.into()),
         };
-        for name in wanted {
-            // A deleted channel is known by its archived logs only.
-            let of_name = |log: &&LogId| self.catalogue.name_of(log.generation) == Some(name.as_str());
-            let mut named: BTreeMap<Generation, (String, u32)> = BTreeMap::new();
-            for log in archived.iter().filter(of_name) {
-                // The logs are in order, so the last partition remains.
-                named.insert(log.generation, (name.clone(), log.partition.get().saturating_add(1)));
-            }
-            named.extend(self.catalogue.channel(name).filter(active).map(described));
-            if let Some(generation) = generation {
-                named.retain(|known, _| *known == generation);
-            }
-            match named.len() {
-                0 => return Err(CliError::NotArchived { channel: name.clone() }),
-                1 => found.extend(named),
-                _ => {
-                    let known: Vec<String> = named.keys().map(ToString::to_string).collect();
-                    let (channel, generations) = (name.clone(), known.join(", "));
-                    return Err(CliError::SeveralArchived { channel, generations });
+        // A backup gets the checkpoint of the meta group right before its manifest.
+        let points = points_of(checkpoints.iter().filter(|stored| stored.backup.as_ref() == Some(name)));
+        if !points.contains_key(&GroupId::META) {
+            return Err(CliError::NoBackup { name: name.to_string() });
+        }
+        restored.missing.push(format!("the proof that backup {name} is complete: {why}"));
+        self.read(&points, checkpoints, restored).await?;
+        self.note_unknown_groups(&points, restored);
+        let logs = self.state.backup_logs((&self.archive, &self.stored), &[]).await?;
+        self.backup = Some(Backup { created: times::now(), token: 0, is_partial: false, checkpoints: Vec::new(), logs });
+        Ok(())
+    }
+
+    /// Reads the checkpoint of each group at its point, or else the newest one before.
+    async fn read(&mut self, points: &Points, checkpoints: &[StoredCheckpoint], restored: &mut Restored) -> Result<()> {
+        for (group, point) in points {
+            let candidates = checkpoints.iter().filter(|stored| stored.group == *group && (stored.term, stored.index) <= *point);
+            let found = self.archive.newest_whole(&candidates.cloned().collect::<Vec<_>>()).await?;
+            let why = found.loss.map_or("the archive lacks its checkpoint".to_owned(), |loss| loss.to_string());
+            let what = contents_of(*group);
+            match found.whole {
+                Some((at, bytes)) => {
+                    self.state.add(*group, &bytes)?;
+                    if (at.term, at.index) < *point {
+                        restored.missing.push(format!("the last changes of {what}, so an older state is restored: {why}"));
+                    }
                 }
+                None => restored.missing.push(format!("{what}: {why}")),
             }
         }
-        let mut channels = Vec::new();
-        for (generation, (name, partitions)) in found {
-            channels.push(self.channel(generation, name, partitions).await?);
-        }
-        Ok(channels)
+        Ok(())
     }
 
-    async fn channel(&self, generation: Generation, name: String, partitions: u32) -> Result<SavedChannel> {
-        let mut logs = Vec::new();
-        for partition in (0..partitions).map(Partition) {
-            logs.push(self.log(LogId { generation, partition }).await?);
+    /// Notes the groups of the catalogue of which the archive has no trace.
+    fn note_unknown_groups(&self, points: &Points, restored: &mut Restored) {
+        let groups: BTreeSet<GroupId> = self.state.catalogue.iter().flat_map(|catalogue| catalogue.data_groups()).collect();
+        for group in groups.into_iter().filter(|group| !points.contains_key(group)) {
+            restored.missing.push(format!("{}: the archive has no checkpoint of it", contents_of(group)));
         }
-        Ok(SavedChannel { template: Template::new(name, Some(&self.catalogue), generation), logs })
-    }
-
-    async fn log(&self, log: LogId) -> Result<SavedLog> {
-        let segments = match self.until {
-            Some(Until::Offset(offset)) => {
-                self.archive.segments_since(log, |first| first.segment.base < offset).await?
-            }
-            Some(Until::Time(time)) => {
-                self.archive.segments_since(log, |first| first.appended.first < time).await?
-            }
-            None => self.archive.segments(log).await?,
-        };
-        let state = self.states.get(&log).cloned().unwrap_or_default();
-        // Without a segment, nothing can be restored, and the log continues at its end.
-        let begin =
-            segments.first().map_or((state.end, state.chain), |first| (first.base, first.chain_start));
-        let kept_from = |of: &Positions| of.before_gap.get(&log).or(of.archived_from.get(&log)).copied();
-        let start = self.positions.iter().find_map(kept_from).unwrap_or(state.start);
-        Ok(SavedLog { log, segments, begin, start: start.max(begin.0), known: (start, state.end) })
     }
 }
 
-fn described(channel: &Channel) -> (Generation, (String, u32)) {
-    let partitions = u32::try_from(channel.groups.len()).unwrap_or(u32::MAX);
-    (channel.generation, (channel.name.clone(), partitions))
+/// The newest of the checkpoints of each group. They are sorted.
+fn points_of<'a>(checkpoints: impl IntoIterator<Item = &'a StoredCheckpoint>) -> Points {
+    checkpoints.into_iter().map(|stored| (stored.group, (stored.term, stored.index))).collect()
+}
+
+fn contents_of(group: GroupId) -> String {
+    if group == GroupId::META {
+        "the list of channels, their settings, users and permissions".to_owned()
+    } else {
+        format!("the cursors, consumer groups and ends of partitions in group {group}")
+    }
 }

@@ -83,7 +83,15 @@ fn channel_requests() -> [Request; 6] {
             begins: vec![(Offset(7), Chain(9))],
         },
         Request::Copy { log: LOG, base: Offset(7), chain: Chain(9), after: Some(Chain(5)) },
-        Request::Archive { log: LOG, end: Offset(7) },
+        Request::Archive,
+        Request::Backup(BackupStep {
+            name: "monday".to_owned(),
+            token: 7,
+            channels: vec!["orders".to_owned()],
+            reads_back: true,
+            group: GroupId(0),
+            saved: vec![(GroupId(1), Term(2), RaftIndex(9))],
+        }),
     ]
 }
 
@@ -218,6 +226,18 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         ])),
         Ok(cluster()),
         Ok(Answer::Done),
+        Ok(Answer::Archive(ArchiveInfo {
+            cluster: ClusterId(5),
+            origin: Incarnation(6),
+            url: Some("s3://bucket".to_owned()),
+            groups: vec![GroupId(1)],
+        })),
+        Ok(Answer::Backup(BackupProgress::Working { segments: 3, waits_for: Some("E1605".to_owned()) })),
+        Ok(Answer::Backup(BackupProgress::Saved { term: Term(2), index: RaftIndex(9) })),
+        Ok(Answer::Backup(BackupProgress::Complete {
+            channels: vec![("orders".to_owned(), Generation(3), vec![Offset(7)])],
+        })),
+        Ok(Answer::Backup(BackupProgress::Failed { reason: "E1255".to_owned() })),
         Ok(Answer::Balance {
             replicas: vec!["group 2: a voter on node 3".to_owned()],
             leaders: vec!["group 1: leader from node 0 to node 1".to_owned()],

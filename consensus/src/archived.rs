@@ -1,0 +1,126 @@
+//! The state of a cluster, as the checkpoints in its archive describe it. A backup and a restore read it in the
+//! same way.
+//!
+//! The groups take their checkpoints at different moments. So a checkpoint of a data group may have logs that
+//! the catalogue does not know yet, and the catalogue may have logs that no checkpoint has.
+//!
+//! Not here: writing the checkpoints (`crate::runtime`), and the objects (`tidelog-archive`).
+
+use std::collections::BTreeMap;
+
+use tidelog_archive::{Archive, ArchiveError, BackupLog, StoredLog};
+use tidelog_engine::replica::{Checkpoint, LogState};
+use tidelog_wire::ids::{Chain, GroupId, LogId, Offset};
+
+use crate::apply::catalogue::channel::{Channel, ChannelState};
+use crate::apply::{Catalogue, Positions};
+
+/// A checkpoint has its digest, but this version cannot read it.
+#[derive(Clone, Debug, thiserror::Error)]
+#[error(
+    "E1258 the archived checkpoint of group {group} cannot be read: {why}; nothing was changed: use the release \
+     that wrote it"
+)]
+pub struct UnknownCheckpoint {
+    group: GroupId,
+    why: String,
+}
+
+/// The contents of one checkpoint of each group.
+#[derive(Debug, Default)]
+pub struct ArchivedState {
+    /// `None` without a checkpoint of the meta group.
+    pub catalogue: Option<Catalogue>,
+    /// Cursors and consumer groups, of each data group.
+    pub positions: Vec<Positions>,
+    /// The logs in the checkpoints of the data groups.
+    pub logs: BTreeMap<LogId, Extent>,
+}
+
+/// The offsets of a log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Extent {
+    /// The first offset that neither retention nor a trim has removed.
+    pub start: Offset,
+    /// The log start. It is above `start` if full disks have left a gap in the archive.
+    pub log_start: Offset,
+    /// Next offset after the last record.
+    pub end: Offset,
+    /// Chain at `end`.
+    pub chain: Chain,
+}
+
+impl Extent {
+    fn of(log: LogId, state: &LogState, positions: Option<&Positions>) -> Self {
+        let log_start = positions.and_then(|of| of.archived_from.get(&log).copied()).unwrap_or(state.start);
+        let start = positions.and_then(|of| of.before_gap.get(&log).copied()).unwrap_or(log_start);
+        Self { start, log_start, end: state.end, chain: state.chain }
+    }
+}
+
+impl ArchivedState {
+    /// Adds the checkpoint of a group.
+    ///
+    /// # Errors
+    /// [`UnknownCheckpoint`]: nothing was added.
+    pub fn add(&mut self, group: GroupId, checkpoint: &[u8]) -> Result<(), UnknownCheckpoint> {
+        let unknown = |why: String| UnknownCheckpoint { group, why };
+        let Checkpoint { logs, state, .. } =
+            Checkpoint::decode(checkpoint).map_err(|fault| unknown(fault.to_string()))?;
+        if group == GroupId::META {
+            self.catalogue = Some(Catalogue::decode(&state).map_err(|fault| unknown(fault.to_string()))?);
+            return Ok(());
+        }
+        let positions = Positions::decode(&state).map_err(|fault| unknown(fault.to_string()))?;
+        self.logs.extend(logs.iter().map(|log| (log.log, Extent::of(log.log, &log.state, Some(&positions)))));
+        self.positions.push(positions);
+        Ok(())
+    }
+
+    /// The channels that nobody has deleted.
+    pub fn channels(&self) -> impl Iterator<Item = &Channel> {
+        self.catalogue.iter().flat_map(Catalogue::channels).filter(|channel| is_live(channel))
+    }
+
+    /// The offsets of a log. If only the catalogue knows it, it has no records yet.
+    #[must_use]
+    pub fn extent(&self, log: LogId) -> Option<Extent> {
+        let channel = self.catalogue.as_ref().and_then(|catalogue| catalogue.channel_of(log.generation));
+        let begin = || Some(Extent::of(log, &channel?.begin(log.partition), None));
+        self.logs.get(&log).copied().or_else(begin)
+    }
+
+    /// The logs of a backup of this state, with the channels `wanted`, or with all if that is empty.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Object`].
+    pub async fn backup_logs(
+        &self,
+        (archive, stored): (&Archive, &BTreeMap<LogId, StoredLog>),
+        wanted: &[String],
+    ) -> Result<Vec<BackupLog>, ArchiveError> {
+        let channels: Vec<&Channel> = self.channels().filter(|channel| is_wanted(channel, wanted)).collect();
+        let mut logs = Vec::new();
+        for channel in channels {
+            for log in channel.logs().map(|(log, _)| log).collect::<Vec<_>>() {
+                let Extent { start, end, chain, .. } = self.extent(log).unwrap_or_default();
+                let mut last = stored.get(&log).map(|stored| stored.segments.clone()).unwrap_or_default();
+                last.retain(|segment| segment.base < end && segment.end >= end);
+                last.retain(|segment| segment.end > end || segment.chain_end == chain);
+                let segment_end = archive.newest_end(&last).await?.unwrap_or((end, chain));
+                logs.push(BackupLog { channel: channel.name.clone(), log, start, end, chain, segment_end });
+            }
+        }
+        Ok(logs)
+    }
+}
+
+/// Whether nobody has deleted the channel.
+pub(crate) fn is_live(channel: &Channel) -> bool {
+    matches!(channel.state, ChannelState::Creating | ChannelState::Active)
+}
+
+/// Whether a backup of the channels `wanted` has this one.
+pub(crate) fn is_wanted(channel: &Channel, wanted: &[String]) -> bool {
+    wanted.is_empty() || wanted.contains(&channel.name)
+}

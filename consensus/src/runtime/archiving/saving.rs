@@ -1,0 +1,349 @@
+//! One step of a backup, on the leader of a group.
+//!
+//! A data group:
+//! 1. takes a checkpoint with every entry that was committed before the step began,
+//! 2. ends the segments that are active in it,
+//! 3. checks each segment from the log start to the end in the checkpoint against the store, and uploads those
+//!    that are missing or damaged,
+//! 4. stores the checkpoint in the backup.
+//!
+//! The meta group comes last. So a channel that is deleted meanwhile is not in the backup, and one that is
+//! created meanwhile has no record that was acknowledged before. It:
+//! 1. takes its checkpoint in the same way,
+//! 2. reads the checkpoints of the data groups from the store, and checks that the store lists their segments,
+//! 3. stores its checkpoint, and then the manifest. Only now the backup exists.
+//!
+//! The step repeats whatever may succeed later, for as long as its tool asks (`super::backups`).
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::ops::Range;
+use std::sync::{Mutex, PoisonError};
+use std::time::Duration;
+
+use tidelog_archive::{
+    Archive, ArchiveError, Backup, BackupLog, BackupName, Check, ObjectError, history_with_gaps,
+};
+use tidelog_engine::log::LogReader;
+use tidelog_engine::replica::{Checkpoint, EntryId, LogCheckpoint};
+use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
+use tidelog_wire::protocol::{BackupProgress, BackupStep};
+use tokio::sync::watch;
+
+use super::removal::ANSWER_MAX;
+use super::uploading::Uploader;
+use crate::archived::{ArchivedState, UnknownCheckpoint, is_live, is_wanted};
+use crate::entry::Command;
+use crate::runtime::replicas::error::ReplicaError;
+use crate::runtime::threads::apply_thread::ApplyInput;
+
+/// Pause before the second attempt. It doubles up to [`PAUSE_MAX`].
+const PAUSE: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// Segments that the step proposes to end at once.
+const PROPOSALS_MAX: usize = 256;
+
+/// Why a step did not get further.
+#[derive(Debug, thiserror::Error)]
+enum Setback {
+    /// The only one that a later attempt may overcome.
+    #[error("{0}")]
+    Waiting(String),
+    #[error("E1255 the name `{name}` cannot be used for a backup: {why}; choose another one")]
+    Name { name: String, why: &'static str },
+    #[error(
+        "E1256 channel `{channel}`, partition {}: the records {}..{} were only in the archive, which has lost them \
+         ({why}): copy the objects back, or accept the loss with `tidelog channel trim`",
+        log.partition, lost.start, lost.end
+    )]
+    Lost { channel: String, log: LogId, lost: Range<Offset>, why: String },
+    #[error("E1257 the store has lost {what} during the backup: find out what deletes objects, and repeat the backup")]
+    Vanished { what: String },
+    #[error(transparent)]
+    Checkpoint(#[from] UnknownCheckpoint),
+    #[error(transparent)]
+    Store(ObjectError),
+}
+
+impl Setback {
+    fn waiting(reason: impl Display) -> Self {
+        Self::Waiting(reason.to_string())
+    }
+}
+
+impl From<ArchiveError> for Setback {
+    fn from(error: ArchiveError) -> Self {
+        match &error {
+            ArchiveError::Object(refusal) if !error.is_loss() && !error.is_worth_a_retry() => Self::Store(refusal.clone()),
+            _ => Self::waiting(error),
+        }
+    }
+}
+
+impl From<ReplicaError> for Setback {
+    fn from(error: ReplicaError) -> Self {
+        if let ReplicaError::Archive(error) = error { error.into() } else { Self::waiting(error) }
+    }
+}
+
+/// A running step.
+pub(super) struct Saving {
+    uploader: Uploader,
+    step: BackupStep,
+    name: BackupName,
+    shown: watch::Sender<BackupProgress>,
+}
+
+impl Saving {
+    /// Carries out a step, and shows its progress and its result in `shown`.
+    pub(super) async fn run(uploader: Uploader, step: BackupStep, shown: watch::Sender<BackupProgress>) {
+        let ended = match step.name.parse() {
+            Ok(name) => Self { uploader, step, name, shown: shown.clone() }.save().await,
+            Err(why) => Err(Setback::Name { name: step.name, why }),
+        };
+        shown.send_replace(ended.unwrap_or_else(|error| BackupProgress::Failed { reason: error.to_string() }));
+    }
+
+    async fn save(&self) -> Result<BackupProgress, Setback> {
+        let (node, group) = (&self.uploader.node, self.step.group);
+        self.retry(|| own_backup(&self.uploader.archive, &self.name, self.step.token)).await?;
+        let index = self.retry(|| async { node.read_index(group, ANSWER_MAX).await.map_err(Setback::waiting) }).await?;
+        let checkpoint = self
+            .retry(|| async {
+                node.wait_applied(group, index, ANSWER_MAX).await.map_err(Setback::waiting)?;
+                let newest = self.uploader.newest_checkpoint(group).await?;
+                newest.filter(|newest| newest.applied.index >= index).ok_or_else(|| self.needs_checkpoint())
+            })
+            .await?;
+        if group == GroupId::META { self.complete(&checkpoint).await } else { self.save_group(&checkpoint).await }
+    }
+
+    /// Repeats `attempt` until it succeeds, or until that is hopeless.
+    async fn retry<T, F>(&self, attempt: impl Fn() -> F) -> Result<T, Setback>
+    where
+        F: Future<Output = Result<T, Setback>>,
+    {
+        let mut pause = PAUSE;
+        loop {
+            match Box::pin(attempt()).await {
+                Err(Setback::Waiting(reason)) => self.show(0, Some(reason)),
+                ended => return ended,
+            }
+            self.uploader.node.shared.executor.sleep(pause).await;
+            pause = pause.saturating_mul(2).min(PAUSE_MAX);
+        }
+    }
+
+    fn show(&self, verified: u64, reason: Option<String>) {
+        self.shown.send_modify(|progress| {
+            if let BackupProgress::Working { segments, waits_for } = progress {
+                (*segments, *waits_for) = (segments.saturating_add(verified), reason);
+            }
+        });
+    }
+
+    fn request_checkpoint(&self) {
+        self.uploader.node.shared.apply.push(ApplyInput::CheckpointSoon(vec![self.step.group]));
+    }
+
+    fn needs_checkpoint(&self) -> Setback {
+        self.request_checkpoint();
+        Setback::waiting(format_args!("group {} is writing a checkpoint", self.step.group))
+    }
+
+    async fn save_group(&self, checkpoint: &Checkpoint) -> Result<BackupProgress, Setback> {
+        let (node, at) = (&self.uploader.node, checkpoint.applied);
+        // The catalogue must know every log of the checkpoint.
+        let no_catalogue = || Setback::waiting("the meta group does not answer");
+        self.retry(|| async { node.knows_settings().await.then_some(()).ok_or_else(no_catalogue) }).await?;
+        let logs: Vec<&LogCheckpoint> = checkpoint.logs.iter().filter(|log| self.name_of(log.log).is_some()).collect();
+        let active: Vec<_> = logs.iter().copied().filter(|log| log.state.sealed_end() < log.state.end).collect();
+        for some in active.chunks(PROPOSALS_MAX) {
+            self.retry(|| self.end_segments(some)).await?;
+        }
+        let left = Mutex::new(logs.iter());
+        let next = || left.lock().unwrap_or_else(PoisonError::into_inner).next().map(|log| (log.log, log.state.end));
+        let work = || async {
+            while let Some((log, end)) = next() {
+                let at = watch::Sender::new(Offset::ZERO);
+                self.retry(|| self.save_log(log, &at, end)).await?;
+            }
+            Ok::<(), Setback>(())
+        };
+        tokio::try_join!(work(), work(), work())?;
+        self.retry(|| async {
+            let (archive, name, checkpoint) = (self.uploader.archive.clone(), self.name.clone(), checkpoint.clone());
+            let store = async move { Ok(store_twice(&archive, &name, &checkpoint).await?) };
+            Ok(self.uploader.blocking(store).await?)
+        })
+        .await?;
+        Ok(BackupProgress::Saved { term: at.term, index: at.index })
+    }
+
+    /// The name of a log's channel. `None` if the backup leaves it out, or it is deleted.
+    fn name_of(&self, log: LogId) -> Option<String> {
+        let catalogue = self.uploader.node.catalogue();
+        let channel = catalogue.channel_of(log.generation)?;
+        (is_live(channel) && is_wanted(channel, &self.step.channels)).then(|| channel.name.clone())
+    }
+
+    async fn end_segments(&self, logs: &[&LogCheckpoint]) -> Result<(), Setback> {
+        let (node, group) = (&self.uploader.node, self.step.group);
+        if node.shared.full_disks.refuses(node.status(group).as_deref()) {
+            return Err(Setback::waiting(format_args!("the disks of group {group} are too full to end a segment")));
+        }
+        let end = |log: &&LogCheckpoint| Command::EndSegment { log: log.log, base: log.state.active_base };
+        let proposed: Vec<_> = logs.iter().map(|log| node.submit(group, end(log), ANSWER_MAX)).collect();
+        for outcome in proposed {
+            outcome.await.map_err(Setback::waiting)?;
+        }
+        Ok(())
+    }
+
+    /// Makes sure that the store has the records of a log from `at` to `end`. Moves `at` on with each segment.
+    async fn save_log(&self, log: LogId, at: &watch::Sender<Offset>, end: Offset) -> Result<(), Setback> {
+        let (node, check) = (&self.uploader.node, self.check());
+        let Some(channel) = self.name_of(log) else { return Ok(()) };
+        let waiting = |what| Setback::waiting(format_args!("channel `{channel}`, partition {}: {what}", log.partition));
+        let (Some(reader), Some(start)) = (node.reader(log), node.log_start(log)) else {
+            return Err(waiting("the log is not open"));
+        };
+        let reached = || start.max(*at.borrow());
+        self.check_archived(&reader, (reached(), at), end).await?;
+        let sealed = if reached() < end { self.uploader.sealed(log).await? } else { Vec::new() };
+        let first = sealed.partition_point(|base| *base <= reached()).saturating_sub(1);
+        for base in sealed.into_iter().skip(first).take_while(|base| *base < end) {
+            let copied = self.uploader.secure(log, base, check).await?.filter(|_| base <= reached());
+            let Some(copied) = copied else {
+                self.request_checkpoint();
+                return Err(waiting("a segment is being sealed, compacted or removed"));
+            };
+            if copied.segment.end > reached() {
+                at.send_replace(copied.segment.end);
+                self.show(1, None);
+            }
+        }
+        if reached() < end {
+            // A segment is sealed once a checkpoint has synced it.
+            return Err(self.needs_checkpoint());
+        }
+        // Retention may have removed records since the checkpoint, and a restore must not take them for lost.
+        let start = node.shared.readers.archive_start(log).unwrap_or_default();
+        Ok(self.uploader.archive.record_start(log, start, &[]).await?)
+    }
+
+    /// Checks the records between `from` and `end` that only the archive has. Moves `at` on with each segment.
+    async fn check_archived(
+        &self,
+        reader: &LogReader,
+        (mut from, at): (Offset, &watch::Sender<Offset>),
+        end: Offset,
+    ) -> Result<(), Setback> {
+        let (log, local) = (reader.log(), reader.start());
+        if from >= local.min(end) {
+            return Ok(());
+        }
+        let chain = reader.chain_at(local).map_err(Setback::waiting)?;
+        let history = history_with_gaps(self.uploader.archive.all_segments(log).await?, (local, chain));
+        let first = history.partition_point(|segment| segment.end <= from);
+        let mut segments = history.into_iter().skip(first);
+        while from < local.min(end) {
+            let next = segments.next();
+            let Some(segment) = next.filter(|segment| segment.base <= from) else {
+                return Err(self.lost(log, from..next.map_or(local, |next| next.base), "no manifest"));
+            };
+            match self.uploader.verify(segment, self.check()).await {
+                Err(ReplicaError::Archive(loss)) if loss.is_loss() => return Err(self.lost(log, from..segment.end, loss)),
+                verified => drop(verified?),
+            }
+            from = segment.end;
+            at.send_replace(from);
+            self.show(1, None);
+        }
+        Ok(())
+    }
+
+    fn lost(&self, log: LogId, lost: Range<Offset>, why: impl Display) -> Setback {
+        let start = self.uploader.node.log_start(log);
+        match self.name_of(log).filter(|_| start.is_some_and(|start| start <= lost.start)) {
+            Some(channel) => Setback::Lost { channel, log, lost, why: why.to_string() },
+            None => Setback::waiting(format_args!("retention is removing records of log {log}")),
+        }
+    }
+
+    const fn check(&self) -> Check {
+        if self.step.reads_back { Check::Contents } else { Check::Lengths }
+    }
+
+    async fn complete(&self, catalogue: &Checkpoint) -> Result<BackupProgress, Setback> {
+        let _only = self.uploader.shared.backups.completing.lock().await;
+        let backup = self
+            .retry(|| async {
+                let (archive, name, step) = (self.uploader.archive.clone(), self.name.clone(), self.step.clone());
+                let (catalogue, now) = (catalogue.clone(), self.uploader.node.append_time());
+                self.uploader.blocking(async move { Ok(complete(&archive, (&name, &step), &catalogue, now).await) }).await?
+            })
+            .await?;
+        let mut channels = BTreeMap::new();
+        for BackupLog { channel, log, end, .. } in backup.logs {
+            channels.entry((channel, log.generation)).or_insert_with(Vec::new).push(end);
+        }
+        let channels = channels.into_iter().map(|((name, generation), ends)| (name, generation, ends)).collect();
+        Ok(BackupProgress::Complete { channels })
+    }
+}
+
+/// Stores a checkpoint in the backup, and as the newest one of its group. So the newest state in the archive
+/// stays at least as new, if somebody deletes the backup.
+async fn store_twice(archive: &Archive, name: &BackupName, checkpoint: &Checkpoint) -> Result<(), ArchiveError> {
+    let (of, bytes) = ((checkpoint.group, checkpoint.applied), checkpoint.encode());
+    archive.store_checkpoint(None, of, bytes.clone()).await?;
+    archive.store_checkpoint(Some(name), of, bytes).await
+}
+
+/// The manifest, if an earlier request with this token has completed the backup.
+async fn own_backup(archive: &Archive, name: &BackupName, token: u64) -> Result<Option<Backup>, Setback> {
+    let taken = || Setback::Name { name: name.to_string(), why: "there is one with this name" };
+    match archive.backup(name).await {
+        Ok(Some(other)) if other.token != token => Err(taken()),
+        Err(error) if error.is_loss() => Err(taken()),
+        found => Ok(found?),
+    }
+}
+
+/// Checks the parts of all groups against the store, and stores the catalogue and the manifest.
+async fn complete(
+    archive: &Archive,
+    (name, step): (&BackupName, &BackupStep),
+    catalogue: &Checkpoint,
+    created: TimestampMs,
+) -> Result<Backup, Setback> {
+    if let Some(backup) = own_backup(archive, name, step.token).await? {
+        return Ok(backup);
+    }
+    let (mut state, at) = (ArchivedState::default(), catalogue.applied);
+    state.add(GroupId::META, &catalogue.encode())?;
+    let listed = archive.checkpoints_of(name).await?;
+    for (group, term, index) in step.saved.iter().copied() {
+        let saved = listed.iter().filter(|stored| (stored.group, stored.at()) == (group, EntryId { index, term }));
+        let found = archive.newest_whole(&saved.cloned().collect::<Vec<_>>()).await?.whole;
+        let (_, bytes) = found.ok_or_else(|| Setback::Vanished { what: format!("the checkpoint of group {group}") })?;
+        state.add(group, &bytes)?;
+    }
+    let mut stored = archive.stored_logs().await?;
+    let logs = state.backup_logs((archive, &stored), &step.channels).await?;
+    for BackupLog { channel, log, end, segment_end, .. } in &logs {
+        let (stored, start) = (stored.remove(log).unwrap_or_default(), state.extent(*log).unwrap_or_default().log_start);
+        let present = history_with_gaps(stored.segments.clone(), *segment_end);
+        let absent = stored.absent(start..*end, present.iter().map(|segment| segment.base..segment.end));
+        if let Some(Range { start, end }) = absent.lost.first() {
+            let what = format!("the records {start}..{end} of channel `{channel}`, partition {}", log.partition);
+            return Err(Setback::Vanished { what });
+        }
+    }
+    let checkpoints = std::iter::once((GroupId::META, at.term, at.index)).chain(step.saved.iter().copied()).collect();
+    let backup = Backup { created, token: step.token, is_partial: !step.channels.is_empty(), checkpoints, logs };
+    store_twice(archive, name, catalogue).await?;
+    archive.store_backup(name, &backup).await?;
+    Ok(backup)
+}

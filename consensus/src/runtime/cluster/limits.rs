@@ -1,0 +1,180 @@
+//! The retention limits of a channel, and what they make due in one of its logs.
+//!
+//! Not here: proposing it (`super::retention`, `crate::runtime::archiving`).
+
+use std::ops::Range;
+
+use tidelog_engine::log::{Limit, LogReader, OldSegments};
+use tidelog_wire::ids::{LogId, Offset, TimestampMs};
+
+use crate::apply::Catalogue;
+use crate::apply::catalogue::channel::Channel;
+#[cfg(feature = "defects")]
+use crate::defects::{Defect, plays};
+use crate::entry::settings::{COMPACT, DELETE};
+use crate::entry::{Command, Setting};
+
+/// A segment ends after this part of the time, or of the records, that the log keeps.
+const SEGMENTS_KEPT: u64 = 8;
+
+/// The limits of one channel. `None`: there is none.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::runtime) struct Limits {
+    pub(in crate::runtime) age_ms: Option<u64>,
+    pub(in crate::runtime) bytes: Option<u64>,
+    pub(in crate::runtime) records: Option<u64>,
+    segment_ms: Option<u64>,
+    /// For the records on the nodes.
+    local_age_ms: Option<u64>,
+    local_bytes: Option<u64>,
+}
+
+/// The records `from..to`, which `setting` no longer keeps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::runtime) struct Removal {
+    pub(in crate::runtime) from: Offset,
+    pub(in crate::runtime) to: Offset,
+    pub(in crate::runtime) setting: Setting,
+    /// Bytes of their segments.
+    pub(in crate::runtime) bytes: u64,
+}
+
+/// What a log needs now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Due {
+    /// A higher start.
+    Start(Removal),
+    /// A higher start on the nodes. The archive keeps the records.
+    LocalStart(Removal),
+    /// A higher start, although the archive lacks the records `from..to`.
+    Gap { from: Offset, to: Offset },
+    /// The end of its active segment.
+    SegmentEnd { base: Offset },
+}
+
+impl Due {
+    pub(super) const fn command(&self, log: LogId) -> Command {
+        match *self {
+            Self::Start(Removal { to, .. }) => Command::SetLogStart { log, start: to },
+            Self::LocalStart(Removal { to, .. }) => Command::SetLocalStart { log, start: to },
+            Self::Gap { to, .. } => Command::SkipArchive { log, start: to },
+            Self::SegmentEnd { base } => Command::EndSegment { log, base },
+        }
+    }
+}
+
+impl Limits {
+    pub(in crate::runtime) fn of(catalogue: &Catalogue, channel: &Channel) -> Self {
+        let settings = catalogue.settings(channel);
+        // A negative value is no limit.
+        let value = |setting| u64::try_from(*settings.get(&setting)?).ok();
+        let policy = settings.get(&Setting::CleanupPolicy).copied().unwrap_or(DELETE);
+        // The newest segment is never compacted, so it has to end in time.
+        let lag_ms = value(Setting::MaxCompactionLagMs).filter(|_| policy & COMPACT != 0);
+        let segment_ms = value(Setting::SegmentMs).into_iter().chain(lag_ms).min();
+        if policy & DELETE == 0 {
+            return Self { segment_ms, ..Self::default() };
+        }
+        let (local_age_ms, local_bytes) =
+            (value(Setting::LocalRetentionMs), value(Setting::LocalRetentionBytes));
+        Self {
+            age_ms: value(Setting::RetentionMs),
+            bytes: value(Setting::RetentionBytes),
+            // After a compaction, a log has fewer records than offsets.
+            records: value(Setting::RetentionRecords).filter(|_| policy & COMPACT == 0),
+            segment_ms,
+            local_age_ms,
+            local_bytes,
+        }
+    }
+
+    /// The same limits, but a segment ends after `ms` at the latest.
+    pub(super) fn with_segment_age(self, ms: Option<u64>) -> Self {
+        Self { segment_ms: self.segment_ms.into_iter().chain(ms).min(), ..self }
+    }
+
+    /// Whether both keep the same records on the nodes.
+    pub(in crate::runtime) fn is_locally_like(&self, other: &Self) -> bool {
+        (self.local_age_ms, self.local_bytes) == (other.local_age_ms, other.local_bytes)
+    }
+
+    /// The removal that the log needs at the time `now`. Without a time, no record is too old. `archived`: the
+    /// records on this node may begin there, or anywhere with `skips_archive`.
+    pub(super) fn removal(
+        &self,
+        reader: &LogReader,
+        segments: &mut OldSegments,
+        now: Option<TimestampMs>,
+        (archived, skips_archive): (Option<Range<Offset>>, bool),
+    ) -> Option<Due> {
+        let before = |ms| earlier(now, ms);
+        let limits = [
+            (Setting::RetentionMs, self.age_ms.and_then(before).map(Limit::AppendedSince)),
+            (Setting::RetentionBytes, self.bytes.map(Limit::Bytes)),
+            (Setting::RetentionRecords, self.records.map(Limit::Records)),
+        ];
+        let from = reader.start();
+        let starts = limits.into_iter().filter_map(|(setting, limit)| {
+            let to = segments.first_kept(reader, limit?);
+            #[cfg(feature = "defects")]
+            let to = if plays(Defect::RemoveYoungSegment) { Some(reader.end()) } else { to };
+            to.filter(|to| *to > from).map(|to| (to, setting))
+        });
+        if let Some((to, setting)) = starts.max() {
+            let bytes = segments.bytes_below(reader, to);
+            return Some(Due::Start(Removal { from, to, setting, bytes }));
+        }
+        self.local_due(reader, segments, before, (archived?, skips_archive))
+    }
+
+    /// The end of the active segment, if it is due at the time `now`.
+    pub(super) fn segment_end(&self, reader: &LogReader, segments: &mut OldSegments, now: Option<TimestampMs>) -> Option<Due> {
+        let before = |ms| earlier(now, ms);
+        let (base, begun) = segments.active(reader)?;
+        let records = reader.end().get().saturating_sub(base.get());
+        let part = |age: Option<u64>| age.map(|ms| ms / SEGMENTS_KEPT);
+        let ages = [part(self.age_ms), part(self.local_age_ms), self.segment_ms];
+        let is_old = ages.into_iter().flatten().filter_map(before).any(|time| begun < time);
+        let is_long = self.records.is_some_and(|kept| records > kept / SEGMENTS_KEPT);
+        (is_old || is_long).then_some(Due::SegmentEnd { base })
+    }
+
+    /// What the limits for the records on the nodes make due.
+    fn local_due(
+        &self,
+        reader: &LogReader,
+        segments: &mut OldSegments,
+        before: impl Fn(u64) -> Option<TimestampMs>,
+        (archived, skips_archive): (Range<Offset>, bool),
+    ) -> Option<Due> {
+        let from = reader.start();
+        #[cfg(feature = "defects")]
+        let archived = if plays(Defect::RemoveUnarchived) { archived.start..reader.end() } else { archived };
+        let limits = [
+            (Setting::LocalRetentionMs, self.local_age_ms.and_then(before).map(Limit::AppendedSince)),
+            (Setting::LocalRetentionBytes, self.local_bytes.map(Limit::Bytes)),
+        ];
+        let start = |(setting, limit): (Setting, Option<Limit>)| {
+            Some((segments.first_kept(reader, limit?)?, setting))
+        };
+        let (wanted, setting) = limits.into_iter().filter_map(start).max()?;
+        let to = wanted.min(archived.end);
+        // Otherwise clients would read a deleted key from the archive, although its tombstone is gone.
+        if to > from && to >= archived.start {
+            return Some(Due::LocalStart(Removal {
+                from,
+                to,
+                setting,
+                bytes: segments.bytes_below(reader, to),
+            }));
+        }
+        // No archive could have the active segment yet.
+        let wanted = segments.active(reader).map_or(wanted, |(base, _)| base.min(wanted));
+        (skips_archive && wanted > archived.end).then_some(Due::Gap { from: archived.end, to: wanted })
+    }
+}
+
+/// The time `ms` before `now`.
+fn earlier(now: Option<TimestampMs>, ms: u64) -> Option<TimestampMs> {
+    Some(TimestampMs(now?.get().saturating_sub(i64::try_from(ms).ok()?)))
+}

@@ -1,0 +1,204 @@
+//! Chooses the channels of a restore, and the segments of each log.
+//!
+//! A backup lists its logs. For the newest state, the catalogue may be older than the segments and the other
+//! checkpoints. So every log in the archive is restored or named: one that the catalogue does not know is
+//! missing, and a deleted one is left out.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_archive::{ArchivedSegment, BackupLog, PieceBytes, StoredLog, history_with_gaps};
+use tidelog_consensus::archived::Extent;
+use tidelog_wire::ids::{Chain, Generation, LogId, Offset, Partition};
+
+use super::report::Restored;
+use super::source::Source;
+use crate::commands::copying::Template;
+use crate::error::{CliError, Result};
+use crate::values::Until;
+
+/// The channels that the operator wants.
+pub(super) struct Wanted {
+    pub(super) channels: Vec<String>,
+    pub(super) generation: Option<Generation>,
+    pub(super) new_name: Option<String>,
+}
+
+/// A channel in the archive.
+pub(super) struct SavedChannel {
+    pub(super) template: Template,
+    /// By partition.
+    pub(super) logs: Vec<SavedLog>,
+}
+
+/// A log in the archive.
+pub(super) struct SavedLog {
+    pub(super) log: LogId,
+    /// One history, in order. It may have gaps.
+    pub(super) segments: Vec<ArchivedSegment>,
+    /// The first offset to restore.
+    pub(super) start: Offset,
+    /// The end and its chain in the backup, or in the newest checkpoint.
+    pub(super) known: Option<(Offset, Chain)>,
+    /// Whether the records behind `known` are left out, because they are newer than the backup.
+    pub(super) ends_at_known: bool,
+    pub(super) stored: StoredLog,
+}
+
+/// A channel that the archive has a trace of.
+#[derive(Default)]
+struct Found {
+    name: Option<String>,
+    partitions: u32,
+    is_live: bool,
+    has_segments: bool,
+}
+
+impl Wanted {
+    pub(super) const fn is_all(&self) -> bool {
+        self.channels.is_empty() && self.generation.is_none()
+    }
+}
+
+impl SavedLog {
+    /// The first offset of the copy, and the chain before it. Without a segment, the log continues at its end.
+    pub(super) fn begin(&self) -> (Offset, Chain) {
+        let first = self.segments.first().map(|first| (first.base, first.chain_start));
+        first.or(self.known).unwrap_or((self.start, Chain::ZERO))
+    }
+
+    /// The offset after the last record that is known to belong to the log.
+    pub(super) fn end(&self) -> Offset {
+        let last = self.segments.last().filter(|_| !self.ends_at_known).map(|last| last.end);
+        last.max(self.known.map(|(end, _)| end)).unwrap_or(self.start)
+    }
+}
+
+impl Source {
+    /// The channels to restore. Notes in `restored` which archived records are not among them.
+    pub(super) async fn plan(&self, wanted: &Wanted, until: Option<Until>, restored: &mut Restored) -> Result<Vec<SavedChannel>> {
+        let pieces = if self.backup.is_some() { PieceBytes::new() } else { self.archive.piece_bytes(None).await? };
+        let found = self.found(&pieces);
+        let in_backup: BTreeMap<LogId, &BackupLog> = self.backup.iter().flat_map(|backup| &backup.logs).map(|log| (log.log, log)).collect();
+        let chosen = choose(&found, wanted)?;
+        let mut channels = Vec::new();
+        for (generation, channel) in &found {
+            let name = wanted.new_name.as_ref().or(channel.name.as_ref()).filter(|_| chosen.contains(generation));
+            let Some(name) = name else {
+                self.note_other((*generation, channel), wanted, restored);
+                continue;
+            };
+            let mut logs = Vec::new();
+            for partition in (0..channel.partitions).map(Partition) {
+                let log = LogId { generation: *generation, partition };
+                let saved = match in_backup.get(&log) {
+                    Some(in_backup) => self.of_backup(in_backup),
+                    None => self.newest(log).await?,
+                };
+                if self.backup.is_none() && until.is_none() {
+                    note_unused(name, &saved, &pieces, restored);
+                }
+                logs.push(saved);
+            }
+            let template = Template::new(name.clone(), self.state.catalogue.as_ref(), *generation);
+            channels.push(SavedChannel { template, logs });
+        }
+        Ok(channels)
+    }
+
+    /// The channels of the backup, or all that a checkpoint or an object shows.
+    fn found(&self, pieces: &PieceBytes) -> BTreeMap<Generation, Found> {
+        let mut found: BTreeMap<Generation, Found> = BTreeMap::new();
+        let mut add = |log: LogId, name: Option<&str>, is_live: bool| {
+            let channel = found.entry(log.generation).or_default();
+            channel.partitions = channel.partitions.max(log.partition.get().saturating_add(1));
+            channel.name = channel.name.take().or_else(|| name.map(str::to_owned));
+            channel.is_live |= is_live;
+            channel.has_segments |= self.stored.get(&log).is_some_and(|stored| !stored.segments.is_empty());
+        };
+        if let Some(backup) = &self.backup {
+            backup.logs.iter().for_each(|log| add(log.log, Some(&log.channel), true));
+            return found;
+        }
+        for channel in self.state.channels() {
+            channel.logs().for_each(|(log, _)| add(log, Some(&channel.name), true));
+        }
+        let logs = self.stored.keys().chain(self.state.logs.keys()).chain(pieces.keys().map(|(log, ..)| log));
+        for log in logs {
+            add(*log, self.state.catalogue.as_ref().and_then(|catalogue| catalogue.name_of(log.generation)), false);
+        }
+        found
+    }
+
+    /// Names a channel that is not restored, unless the operator has left it out.
+    fn note_other(&self, (generation, channel): (Generation, &Found), wanted: &Wanted, restored: &mut Restored) {
+        let is_known = self.backup.is_some() || self.state.catalogue.as_ref().is_some_and(|catalogue| catalogue.was_minted(generation));
+        let how = format!("--generation {generation} --as NAME restores its archived records");
+        // It may be the successor of a wanted channel.
+        if !is_known && wanted.generation.is_none() {
+            restored.missing.push(format!("a channel that is newer than the archived list of channels: {how}"));
+        } else if wanted.is_all() && channel.has_segments {
+            let name = channel.name.as_deref().unwrap_or("?");
+            restored.left_out.push(format!("the deleted channel `{name}`: {how}"));
+        }
+    }
+
+    fn of_backup(&self, saved: &BackupLog) -> SavedLog {
+        let BackupLog { log, start, end, chain, segment_end, .. } = *saved;
+        let stored = self.stored.get(&log).cloned().unwrap_or_default();
+        let mut segments = history_with_gaps(stored.segments.clone(), segment_end);
+        segments.retain(|segment| segment.end > start && segment.base < end && start < end);
+        SavedLog { log, segments, start, known: Some((end, chain)), ends_at_known: true, stored }
+    }
+
+    async fn newest(&self, log: LogId) -> Result<SavedLog> {
+        let (stored, extent) = (self.stored.get(&log).cloned().unwrap_or_default(), self.state.extent(log));
+        let start = extent.map_or(Offset::ZERO, |extent| extent.start).max(stored.start());
+        let known = extent.map(|Extent { end, chain, .. }| (end, chain)).filter(|(end, _)| *end >= start);
+        let end = self.archive.newest_end(&stored.segments).await?;
+        let mut segments = end.map(|end| history_with_gaps(stored.segments.clone(), end)).unwrap_or_default();
+        segments.retain(|segment| segment.end > start);
+        Ok(SavedLog { log, segments, start, known, ends_at_known: false, stored })
+    }
+}
+
+/// The generations that the operator wants.
+fn choose(found: &BTreeMap<Generation, Found>, wanted: &Wanted) -> Result<BTreeSet<Generation>> {
+    if wanted.is_all() {
+        return Ok(found.iter().filter(|(_, channel)| channel.is_live).map(|(generation, _)| *generation).collect());
+    }
+    if let Some(generation) = wanted.generation.filter(|_| wanted.channels.is_empty()) {
+        let has_name = found.get(&generation).is_some_and(|channel| channel.name.is_some() || wanted.new_name.is_some());
+        let unknown = || CliError::NotArchived { channel: format!("of generation {generation}") };
+        return has_name.then(|| [generation].into()).ok_or_else(unknown);
+    }
+    let one = |name: &String| {
+        let named = found.iter().filter(|(generation, channel)| {
+            channel.name.as_ref() == Some(name)
+                && (channel.is_live || channel.has_segments)
+                && wanted.generation.is_none_or(|wanted| wanted == **generation)
+        });
+        match named.map(|(generation, _)| *generation).collect::<Vec<_>>().as_slice() {
+            [] => Err(CliError::NotArchived { channel: format!("`{name}`") }),
+            [only] => Ok(*only),
+            several => {
+                let generations: Vec<String> = several.iter().map(ToString::to_string).collect();
+                Err(CliError::SeveralArchived { channel: name.clone(), generations: generations.join(", ") })
+            }
+        }
+    };
+    wanted.channels.iter().map(one).collect()
+}
+
+/// Names the archived records of a log that are not in its chosen history.
+fn note_unused(channel: &str, saved: &SavedLog, pieces: &PieceBytes, restored: &mut Restored) {
+    let (log, place) = (saved.log, format!("channel `{channel}`, partition {}", saved.log.partition));
+    let others = saved.stored.segments.iter().filter(|other| other.end > saved.start && saved.segments.binary_search(other).is_err());
+    restored.left_out.extend(others.map(|ArchivedSegment { base, end, .. }| {
+        format!("{place}: a segment {base}..{end} of a history that an unsafe recovery has ended")
+    }));
+    let has_manifest = |base, chain| saved.stored.segments.iter().any(|segment| (segment.base, segment.chain_end) == (base, chain));
+    let mut newer = pieces.range((log, saved.end(), Chain::ZERO)..).take_while(|((of, ..), _)| *of == log);
+    if let Some(((_, base, _), _)) = newer.find(|((_, base, chain), _)| !has_manifest(*base, *chain)) {
+        restored.missing.push(format!("{place}: the records from {base} on; their segment has pieces, but no manifest"));
+    }
+}

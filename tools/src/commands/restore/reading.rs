@@ -1,0 +1,163 @@
+//! Turns the downloaded segments of one log into the steps of its copy.
+//!
+//! Lost records become offsets without records, as after a compaction, so all later ones keep their offsets.
+//! Behind such a gap, the copy has other chains than the source. So nobody takes it for a whole copy, not even a
+//! repeated restore. A loss at the end leaves no gap: the log just ends earlier.
+
+use std::ops::{ControlFlow, Range};
+use std::path::Path;
+
+use tidelog_archive::Manifest;
+use tidelog_engine::offline::{self, Dumped, Known, LogFiles, SegmentPath};
+use tidelog_engine::storage::os::OsStorage;
+use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::ids::{Chain, ClusterId, Offset};
+use tokio::sync::mpsc;
+
+use super::plan::SavedLog;
+use crate::commands::copying::{History, Step};
+use crate::error::{CliError, Result};
+use crate::values::Until;
+
+/// Most offsets in one gap frame.
+const GAP_MAX: u64 = 1 << 30;
+
+/// How far a log is read.
+#[derive(Debug)]
+pub(super) struct Reading {
+    /// The end of the copy.
+    pub(super) history: History,
+    /// The offsets that the archive has delivered, in order.
+    pub(super) present: Vec<Range<Offset>>,
+    /// The copy has all that it should have below this offset. `None` until it reaches such a point.
+    pub(super) stopped_at: Option<Offset>,
+    /// Whether the segments contradict the backup or the newest checkpoint.
+    pub(super) is_other_history: bool,
+    /// Whether records before the next batch are lost.
+    is_broken: bool,
+    known: Option<(Offset, Chain)>,
+    ends_at_known: bool,
+    until: Option<Until>,
+}
+
+type Flow = Result<ControlFlow<()>, String>;
+
+impl Reading {
+    pub(super) fn new(saved: &SavedLog, until: Option<Until>) -> Self {
+        let ((end, chain), SavedLog { known, ends_at_known, .. }) = (saved.begin(), *saved);
+        let (history, present) = (History { end, chain }, Vec::new());
+        let is_other_history = known.is_some_and(|known| known.0 == end && known.1 != chain);
+        Self { history, present, stopped_at: None, is_other_history, is_broken: false, known, ends_at_known, until }
+    }
+
+    /// Passes over the next segment, which the copy has already. Returns `false` if it must be read.
+    pub(super) fn skip(&mut self, manifest: &Manifest) -> bool {
+        let segment = manifest.segment;
+        let has_known = self.known.is_some_and(|(end, _)| segment.base < end && end <= segment.end);
+        if self.is_broken || self.until.is_some() || has_known || segment.base != self.history.end {
+            return false;
+        }
+        self.history = History { end: segment.end, chain: segment.chain_end };
+        self.note_present(segment.base..segment.end);
+        true
+    }
+
+    /// Sends the valid batches of the next segment, which is in the file `path`. Blocks its thread.
+    pub(super) fn read(&mut self, (cluster, manifest): (ClusterId, &Manifest), path: &Path, steps: &mpsc::Sender<Step>) -> Result<()> {
+        let file = SegmentPath { base: manifest.segment.base, path: path.to_path_buf(), len: manifest.len, is_misplaced: false };
+        let files = LogFiles {
+            dir: path.parent().unwrap_or(path).to_path_buf(),
+            log: Some(manifest.segment.log),
+            cluster: Some(cluster),
+            is_identified: true,
+            known: Known::Nothing,
+            consensus: true,
+            segments: vec![file],
+            foreign: Vec::new(),
+            only: None,
+        };
+        let mut failed = None;
+        let mut take = |dumped: Dumped<'_>| {
+            self.take(dumped, steps).unwrap_or_else(|why| {
+                failed = Some(why);
+                ControlFlow::Break(())
+            })
+        };
+        offline::dump(&OsStorage, &files, &(Offset::ZERO..Offset(u64::MAX)), &mut |_| {}, &mut take)?;
+        failed.map_or(Ok(()), |why| Err(CliError::BadSource { path: path.to_path_buf(), why }))
+    }
+
+    fn take(&mut self, dumped: Dumped<'_>, steps: &mpsc::Sender<Step>) -> Flow {
+        match dumped {
+            Dumped::Batch { appended, bytes, chain, .. } => {
+                let batch = AnyBatch::parse(bytes, BatchLimits::CAP).map_err(|error| error.to_string())?;
+                let offsets = batch.base_offset().zip(batch.last_offset()).map(|(base, last)| base..last.plus(1));
+                let offsets = offsets.ok_or("a batch has a negative offset")?;
+                self.is_other_history |= self.known.is_some_and(|(end, _)| offsets.start < end && end < offsets.end);
+                let is_late = matches!(self.until, Some(Until::Time(time)) if appended >= time);
+                if is_late || self.limit().is_some_and(|limit| offsets.end > limit) {
+                    return Ok(self.stop(offsets.start));
+                }
+                self.send(offsets, chain, steps, |history, chain| Ok(history.batch(&batch, chain)))
+            }
+            Dumped::Removed { offsets, chain } => {
+                // Compaction joins its gaps, also across the end of a backup.
+                let end = self.known.filter(|(end, _)| self.ends_at_known && offsets.start < *end && *end < offsets.end);
+                let (end, chain) = end.unwrap_or((offsets.end, chain));
+                if self.limit().is_some_and(|limit| end > limit) {
+                    return Ok(self.stop(offsets.start));
+                }
+                self.send(offsets.start..end, chain, steps, |history, chain| history.gap(end, chain))
+            }
+            // The next batch shows which offsets are lost.
+            Dumped::Damage(_) => Ok(ControlFlow::Continue(())),
+        }
+    }
+
+    /// The offset at which the copy ends at the latest.
+    fn limit(&self) -> Option<Offset> {
+        let until = if let Some(Until::Offset(offset)) = self.until { Some(offset) } else { None };
+        until.into_iter().chain(self.known.filter(|_| self.ends_at_known).map(|(end, _)| end)).min()
+    }
+
+    fn stop(&mut self, before: Offset) -> ControlFlow<()> {
+        self.stopped_at = Some(self.limit().map_or(before, |limit| limit.min(before)));
+        ControlFlow::Break(())
+    }
+
+    /// Sends the step for `offsets`, behind which the source has `chain`. Fills the gap before them first.
+    fn send(
+        &mut self,
+        offsets: Range<Offset>,
+        chain: Chain,
+        steps: &mpsc::Sender<Step>,
+        step: impl FnOnce(&mut History, Option<Chain>) -> Result<Step, String>,
+    ) -> Flow {
+        if offsets.start < self.history.end {
+            return Err(format!("a batch begins at offset {}, and the one before ends at {}", offsets.start, self.history.end));
+        }
+        let mut due = Vec::new();
+        while self.history.end < offsets.start {
+            self.is_broken = true;
+            due.push(self.history.gap(offsets.start.min(self.history.end.plus(GAP_MAX)), None)?);
+        }
+        self.is_other_history |= self.known.is_some_and(|known| known.0 == offsets.end && known.1 != chain);
+        due.push(step(&mut self.history, Some(chain).filter(|_| !self.is_broken))?);
+        self.note_present(offsets);
+        // The receiver ends after a failure, which it reports.
+        let is_sent = due.into_iter().all(|step| steps.blocking_send(step).is_ok());
+        Ok(if is_sent { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })
+    }
+
+    fn note_present(&mut self, offsets: Range<Offset>) {
+        match self.present.last_mut() {
+            Some(last) if last.end == offsets.start => last.end = offsets.end,
+            Some(_) | None => self.present.push(offsets),
+        }
+    }
+
+    /// The offset below which the copy should have all records of `saved`.
+    pub(super) fn wanted_end(&self, saved: &SavedLog) -> Offset {
+        self.stopped_at.into_iter().chain(self.limit()).fold(saved.end(), Offset::min)
+    }
+}

@@ -1,0 +1,109 @@
+//! The result of a restore. It is complete only if nothing is known to be missing.
+
+use serde::Serialize;
+use tidelog_archive::{ArchiveId, BackupName};
+use tidelog_wire::ids::{LogId, NodeId, Offset};
+
+use crate::commands::copying::{Positioned, RestoredAccess};
+use crate::error::{CliError, Result};
+use crate::output::{Answer, Ranges, row, table};
+
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Restored {
+    cluster: String,
+    backup: Option<String>,
+    complete: bool,
+    pub(super) partitions: Vec<RestoredLog>,
+    /// What is missing besides the lost offsets of the partitions, and why those are lost.
+    pub(super) missing: Vec<String>,
+    /// Archived records that do not belong to the restored state.
+    pub(super) left_out: Vec<String>,
+    #[serde(flatten)]
+    positions: Positioned,
+    #[serde(flatten)]
+    access: RestoredAccess,
+}
+
+/// A restored partition.
+#[derive(Debug, Serialize)]
+pub(super) struct RestoredLog {
+    pub(super) channel: String,
+    pub(super) partition: u32,
+    /// Its log in the archive.
+    #[serde(serialize_with = "as_text")]
+    pub(super) from: LogId,
+    /// Its log here.
+    #[serde(serialize_with = "as_text")]
+    pub(super) log: LogId,
+    /// First offset and end.
+    pub(super) offsets: [Offset; 2],
+    /// Chain at the end, on all compared nodes. It is that of the archive, unless records before it are lost.
+    pub(super) chain: String,
+    pub(super) compared: Vec<NodeId>,
+    /// Offsets that the cluster had, and the archive cannot deliver.
+    pub(super) lost: Ranges,
+    /// Offsets that retention or a trim has removed since.
+    pub(super) removed: Ranges,
+}
+
+fn as_text<S: serde::Serializer>(log: &LogId, out: S) -> Result<S::Ok, S::Error> {
+    out.collect_str(log)
+}
+
+impl RestoredLog {
+    /// Where the cursors and commits of its source go.
+    pub(super) fn position(&self) -> (LogId, (String, LogId, Offset)) {
+        let [_, end] = self.offsets;
+        (self.from, (self.channel.clone(), self.log, end))
+    }
+}
+
+impl Restored {
+    pub(super) fn new(cluster: ArchiveId, backup: Option<&BackupName>) -> Self {
+        Self { cluster: cluster.to_string(), backup: backup.map(ToString::to_string), ..Self::default() }
+    }
+
+    pub(super) fn add(&mut self, log: RestoredLog, missing: Vec<String>) {
+        let place = format!("channel `{}`, partition {}", log.channel, log.partition);
+        self.missing.extend(missing.into_iter().map(|what| format!("{place}: {what}")));
+        self.partitions.push(log);
+    }
+
+    pub(super) fn set_positions(&mut self, positions: Positioned) {
+        self.missing.extend(positions.failed_groups.iter().cloned());
+        self.positions = positions;
+    }
+
+    pub(super) fn set_access(&mut self, access: RestoredAccess) {
+        self.missing.extend(access.failed_access.iter().cloned());
+        self.access = access;
+    }
+
+    /// Decides whether the restore is complete.
+    pub(super) fn finish(&mut self) -> Result<()> {
+        self.partitions.sort_by_key(|log| log.from);
+        let (gaps, others) = (self.partitions.iter().map(|log| log.lost.len()).sum(), self.missing.len());
+        self.complete = gaps == 0 && others == 0;
+        if self.complete { Ok(()) } else { Err(CliError::PartlyRestored { gaps, others }) }
+    }
+}
+
+impl Answer for Restored {
+    fn text(&self) -> String {
+        let rows = self.partitions.iter().map(|log| {
+            let ([start, end], compared) = (log.offsets, log.compared.len());
+            row(&[&log.channel, &log.partition, &start, &end, &log.chain, &compared, &log.removed, &log.lost])
+        });
+        let head = ["channel", "partition", "start", "end", "chain", "replicas", "removed by retention", "lost"];
+        let point = self.backup.as_ref().map_or("the newest state".to_owned(), |name| format!("backup {name}"));
+        let mut lines = vec![format!("{point} of cluster {}", self.cluster), table(&head, rows)];
+        lines.extend(self.left_out.iter().map(|what| format!("left out: {what}")));
+        lines.extend(self.missing.iter().map(|what| format!("missing: {what}")));
+        let (Positioned { cursors, consumer_groups, .. }, RestoredAccess { users, rules, .. }) = (&self.positions, &self.access);
+        let verdict = if self.complete { "restored, and verified by chain" } else { "NOT COMPLETE; restored the rest" };
+        lines.push(format!(
+            "{verdict}; also {cursors} cursors, {consumer_groups} consumer groups, {users} users and {rules} permissions"
+        ));
+        lines.join("\n")
+    }
+}

@@ -1,0 +1,54 @@
+//! Backups as tools see them.
+//!
+//! A backup may take hours, so no request waits for its end. A tool sends one [`BackupStep`] to the leader of
+//! each data group, and repeats it until the group is saved. Then it does the same with the meta group, whose
+//! leader completes the backup. A new leader begins its step again.
+
+use bincode::{Decode, Encode};
+
+use crate::ids::{ClusterId, Generation, GroupId, Incarnation, Offset, RaftIndex, Term};
+
+/// The archive of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct ArchiveInfo {
+    /// Id of the cluster.
+    pub cluster: ClusterId,
+    /// Its origin. Both together name its archive.
+    pub origin: Incarnation,
+    /// The store of the answering node. `None` if it has none.
+    pub url: Option<String>,
+    /// The data groups, with every one that was created before the request.
+    pub groups: Vec<GroupId>,
+}
+
+/// The part of one raft group in a backup.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct BackupStep {
+    /// Name of the backup.
+    pub name: String,
+    /// A random number, the same in all steps of one backup.
+    pub token: u64,
+    /// The channels to save. Empty for the whole cluster.
+    pub channels: Vec<String>,
+    /// Whether to read all archived bytes. Otherwise only manifests and lengths are checked.
+    pub reads_back: bool,
+    /// The group.
+    pub group: GroupId,
+    /// For the meta group: the results of all data groups, sorted.
+    pub saved: Vec<(GroupId, Term, RaftIndex)>,
+}
+
+/// How far a [`BackupStep`] is.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[expect(missing_docs, reason = "the comments of the states explain the fields")]
+pub enum BackupProgress {
+    /// The node has verified this many segments, and continues while the request is repeated. `waits_for` is
+    /// what delays it now.
+    Working { segments: u64, waits_for: Option<String> },
+    /// The store has the data group up to this entry.
+    Saved { term: Term, index: RaftIndex },
+    /// The backup is complete. It has these channels, with the end of each partition.
+    Complete { channels: Vec<(String, Generation, Vec<Offset>)> },
+    /// A repetition does not help. There is no new backup.
+    Failed { reason: String },
+}
