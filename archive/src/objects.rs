@@ -85,6 +85,12 @@ pub enum ObjectError {
         "E1607 {object}: the object store rejected the request: {said}; correct the cause that it states"
     )]
     Rejected { object: String, said: String },
+    /// The TLS certificate of the store is not accepted. Nothing was sent.
+    #[error(
+        "E1608 {object}: the certificate of the object store is not trusted: {said}; nothing was sent: check the endpoint, and \
+         name the certificate of its authority in SSL_CERT_FILE"
+    )]
+    Untrusted { object: String, said: String },
 }
 
 impl ObjectError {

@@ -8,6 +8,7 @@
 //! | `gs://BUCKET/FOLDER` | `GOOGLE_APPLICATION_CREDENTIALS` |
 //! | `file:///PATH` | none; the directory must exist. All nodes must see the same one |
 //!
+//! `SSL_CERT_FILE` and `SSL_CERT_DIR` replace the certificate authorities of the system.
 //! The crate `object_store` accepts many more settings, and also the roles of cloud machines. The URL
 //! never contains credentials.
 //!
@@ -21,9 +22,11 @@ mod failure;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
 
+use crate::lengths::wide;
 use crate::objects::{ObjectError, Objects};
 use address::{Address, Place};
 use cloud::Cloud;
@@ -42,6 +45,34 @@ pub fn open(url: &str) -> Result<Arc<dyn Objects>, ObjectError> {
         Place::Azure { container } => Arc::new(Cloud::azure(&[], &container, folder)?),
         Place::Google { bucket } => Arc::new(Cloud::google(&[], &bucket, folder)?),
     })
+}
+
+/// Folder of the objects of [`probe`]. It belongs to no cluster.
+const PROBES: &str = "probes/";
+
+/// Checks that this process can store, read, list and delete objects at `url`. `random` keeps the object of this call
+/// apart from those of other processes. On success the store is as before.
+///
+/// # Errors
+/// The first operation that failed. If the store refuses the deletion, the object stays in `probes/`.
+pub async fn probe(url: &str, random: u64) -> Result<(), ObjectError> {
+    let (objects, name) = (open(url)?, format!("{PROBES}{random:016x}"));
+    let content = Bytes::from_static(b"tidelog tests this store. You can delete this object.\n");
+    let wrong = |said: &str| ObjectError::Rejected {
+        object: format!("{}/{name}", url.trim_end_matches('/')),
+        said: said.to_owned(),
+    };
+    let is_listed =
+        async || Ok::<_, ObjectError>(objects.list(PROBES).await?.iter().any(|object| object.name == name));
+    objects.put(&name, content.clone()).await?;
+    let read = async {
+        if objects.get(&name, wide(content.len())).await? != content {
+            return Err(wrong("it returns other bytes than it got"));
+        }
+        if is_listed().await? { Ok(()) } else { Err(wrong("it does not list an object that it has stored")) }
+    };
+    read.await.and(objects.delete(&name).await)?;
+    if is_listed().await? { Err(wrong("it lists an object that it has deleted")) } else { Ok(()) }
 }
 
 /// The objects below the directory `root` on any storage. The directory must exist.

@@ -4,6 +4,7 @@
 //! moments.
 
 use tidelog_wire::access::{Acl, UserKeys};
+use tidelog_wire::ids::ClusterId;
 use tidelog_wire::protocol::{AccessRequest, Answer, Request};
 
 use crate::admin::unexpected;
@@ -23,8 +24,30 @@ impl Client {
         }
     }
 
+    /// Returns the cluster for which the keys of a new password must be derived. After a restore of
+    /// users, it is not the one that answers.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn salt_cluster(&self) -> Result<ClusterId, ClientError> {
+        let request = Request::Access(AccessRequest::SaltCluster);
+        match self.ask(Target::Any, &request, true).await? {
+            (_, Answer::SaltCluster(cluster)) => Ok(cluster),
+            (node, _) => Err(unexpected(node, &request)),
+        }
+    }
+
+    /// Adds a user with the keys from a backup. Succeeds if the user has these keys already.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] if the user has other keys, or if the salts of the existing users belong to
+    /// another cluster; [`ClientError::Timeout`].
+    pub async fn add_user(&self, name: &str, keys: UserKeys) -> Result<(), ClientError> {
+        self.change_access(AccessRequest::AddUser { name: name.to_owned(), keys: Box::new(keys) }).await
+    }
+
     /// Adds a user, or changes the password of an existing one. `tidelog_tls::scram::user_keys`
-    /// computes the keys of a password, which itself never leaves the caller.
+    /// computes the keys of a password for [`Client::salt_cluster`]. The password never leaves the caller.
     ///
     /// # Errors
     /// [`ClientError::Refused`], for example for a name that is not allowed; [`ClientError::Timeout`].

@@ -5,12 +5,18 @@
 
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tidelog_wire::protocol::{
-    Answer, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerRequest, OFFSETS_PER_REQUEST_MAX, Request,
+    Answer, Commit, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerRequest, OFFSETS_PER_REQUEST_MAX,
+    Request,
 };
 
 use crate::admin::unexpected;
 use crate::client::{Client, Target};
 use crate::error::ClientError;
+
+/// Most bytes of commits in one request. A node accepts 64 KiB with the name of the consumer group.
+const COMMITS_BYTES_MAX: usize = 48 << 10;
+/// Upper limit for the bytes of a commit without its metadata.
+const COMMIT_BYTES: usize = 48;
 
 impl Client {
     /// Returns all consumer groups, ordered by name.
@@ -57,6 +63,30 @@ impl Client {
         for offsets in offsets.chunks(OFFSETS_PER_REQUEST_MAX) {
             let (name, offsets) = (name.to_owned(), offsets.to_vec());
             let request = Request::Consumers(ConsumerRequest::SetOffsets { name, offsets });
+            self.done(Target::Any, &request).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives a consumer group commits from a backup, for those logs for which it has none. On return it has
+    /// a durable commit for each of the logs. Creates the consumer group if it does not exist.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] if a member reads a log that would get a commit; [`ClientError::Timeout`].
+    /// Some commits may have been added before the error, and a repeated call adds the others.
+    pub async fn add_commits(&self, name: &str, commits: &[Commit]) -> Result<(), ClientError> {
+        let mut left = commits.iter().peekable();
+        while let Some(first) = left.next() {
+            let bytes_of = |commit: &Commit| commit.metadata.len().saturating_add(COMMIT_BYTES);
+            let (mut commits, mut bytes) = (vec![first.clone()], bytes_of(first));
+            while commits.len() < OFFSETS_PER_REQUEST_MAX
+                && let Some(next) =
+                    left.next_if(|next| bytes.saturating_add(bytes_of(next)) <= COMMITS_BYTES_MAX)
+            {
+                bytes = bytes.saturating_add(bytes_of(next));
+                commits.push(next.clone());
+            }
+            let request = Request::Consumers(ConsumerRequest::AddCommits { name: name.to_owned(), commits });
             self.done(Target::Any, &request).await?;
         }
         Ok(())

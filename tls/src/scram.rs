@@ -8,9 +8,12 @@
 //! ```
 //! A thief of the stored keys can only guess passwords, and each guess costs all iterations.
 //!
-//! The salt is a hash of cluster and user ([`salt`]) instead of a random number. Every node tells it to
-//! anyone who begins a login, so it is no secret in any case. But a node that can compute it for names
-//! without a user gives the same answer for them, and does not reveal which users exist.
+//! The salt follows from a cluster id and the user ([`salt`]) instead of a random number. Every node tells
+//! it to anyone who begins a login, so it is no secret in any case. But a node that can compute it for
+//! names without a user gives the same answer for them, and does not reveal which users exist.
+//!
+//! Nobody can change the salt without the password. So a restored cluster uses the id in the salts of its
+//! users for all names ([`UserKeys::salt_cluster`]), and its own id only while it has no users.
 //!
 //! The bytes of the password are its UTF-8 text. The standard asks for a normalization first, which
 //! Kafka's clients leave out, too.
@@ -25,8 +28,8 @@ use subtle::ConstantTimeEq as _;
 use tidelog_wire::access::{PasswordKeys, UserKeys};
 use tidelog_wire::ids::ClusterId;
 
-/// Bytes of a salt.
-const SALT_BYTES: usize = 16;
+/// Bytes of a salt that depend on the user.
+const USER_BYTES: usize = 16;
 /// Iterations for new passwords. A login takes a few milliseconds, also in clients that are written in
 /// a slow language. A change would reveal the users who keep their passwords.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(8192).unwrap();
@@ -165,9 +168,9 @@ impl From<ScramKeys> for PasswordKeys {
 /// different keys.
 #[must_use]
 pub fn salt(cluster: ClusterId, user: &str) -> Vec<u8> {
-    let mut salt = ScramHash::Sha256.digest(&[&cluster.0.to_be_bytes(), user.as_bytes()].concat());
-    salt.truncate(SALT_BYTES);
-    salt
+    let mut of_user = ScramHash::Sha256.digest(user.as_bytes());
+    of_user.truncate(USER_BYTES);
+    [cluster.0.to_be_bytes().as_slice(), &of_user].concat()
 }
 
 /// Computes the keys of a user's new password.
@@ -233,6 +236,7 @@ mod tests {
         let (cluster, user) = (ClusterId(7), "alice");
         let stored = user_keys(cluster, user, "open sesame");
         assert!(stored.is_valid() && has_usual_salt(&stored, cluster, user));
+        assert_eq!(stored.salt_cluster(), Some(cluster));
         assert!(!has_usual_salt(&stored, cluster, "bob") && !has_usual_salt(&stored, ClusterId(8), user));
         for keys in HASHES.map(|hash| ScramKeys::of_user(&stored, hash).unwrap()) {
             assert!(keys.matches_password("open sesame"));

@@ -30,6 +30,8 @@ pub(crate) enum CliError {
     Layout { path: PathBuf, what: String },
     #[error("E3204 {}: no tidelogd found: build it (`cargo build --bins`), or name it with --tidelogd FILE", path.display())]
     NoServer { path: PathBuf },
+    #[error("E3310 the store of --archive does not work, so no cluster was created: {source}")]
+    StoreUnusable { source: tidelog_archive::ObjectError },
     #[error(
         "E3205 node {node} exited before it was ready; last lines of {}: {last_lines}; fix that, then repeat this command",
         log.display()

@@ -68,6 +68,7 @@ impl CliError {
             | Self::Tls(_) => Outcome::Unknown,
             Self::NoProfile
             | Self::NoServer { .. }
+            | Self::StoreUnusable { .. }
             | Self::ShapeMismatch { .. }
             | Self::NoPorts { .. }
             | Self::PortsTaken { .. }

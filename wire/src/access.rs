@@ -21,6 +21,7 @@ use std::str::FromStr;
 use bincode::{Decode, Encode};
 
 use crate::fields::{Field, FieldReader, FieldWriter, MalformedField};
+use crate::ids::ClusterId;
 use crate::{encode_enum, encode_struct};
 
 /// Longest name of a principal, in bytes.
@@ -349,7 +350,7 @@ pub struct Acl {
 /// can log in with them, and the password cannot be read from them.
 #[derive(Clone, PartialEq, Eq, Encode, Decode)]
 pub struct PasswordKeys {
-    /// Random bytes. So equal passwords have different keys.
+    /// Differs between users and between clusters. So equal passwords have different keys.
     pub salt: Vec<u8>,
     /// Rounds of hashing.
     pub iterations: u32,
@@ -375,6 +376,14 @@ pub struct UserKeys {
 }
 
 impl UserKeys {
+    /// The cluster for which these keys were derived. The salt of a password begins with its id, followed by 16
+    /// bytes for the user. `None` if the salt has another length.
+    #[must_use]
+    pub fn salt_cluster(&self) -> Option<ClusterId> {
+        let (cluster, user) = self.sha256.salt.split_first_chunk()?;
+        (user.len() == cluster.len()).then(|| ClusterId(u128::from_be_bytes(*cluster)))
+    }
+
     /// Whether all sizes are those that the hash functions produce, and within the limits.
     #[must_use]
     pub fn is_valid(&self) -> bool {

@@ -40,8 +40,8 @@ pub use answer::{
 pub use cluster::{ClusterInfo, MemberGroup, MemberNode, NodeState, Want, WantedReplica};
 pub use codec::{AnswerFrame, RequestFrame, encode_answer, encode_request};
 pub use consumers::{
-    ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo, ConsumerPartitionInfo, ConsumerRequest,
-    OFFSETS_PER_REQUEST_MAX,
+    Commit, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo, ConsumerPartitionInfo,
+    ConsumerRequest, OFFSETS_PER_REQUEST_MAX,
 };
 pub use error::ProtocolError;
 pub use failure::{ErrorCode, ErrorReply, Retry};

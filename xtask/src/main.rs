@@ -13,6 +13,7 @@ mod gate;
 mod kafka_clients;
 mod programs;
 mod steps;
+mod stores;
 mod tidy;
 mod tree;
 
@@ -21,7 +22,7 @@ use std::process::ExitCode;
 use crate::programs::{Failure, Result, Workspace};
 
 /// Every task with its options and its purpose, as `--help` prints them.
-const TASKS: [(&str, &str); 19] = [
+const TASKS: [(&str, &str); 20] = [
     ("demo [ARGS]", "build the programs, then kill the leader of a cluster while a client writes to it"),
     ("test", "build the programs, then run every test of the workspace"),
     (
@@ -58,6 +59,7 @@ const TASKS: [(&str, &str); 19] = [
         "run librdkafka's own tests from its built source tree DIR; see docs/kafka-librdkafka.md",
     ),
     ("catch-up [ARGS]", "measure how a node catches up with 1 GiB: --mib N, --channels N, --json"),
+    ("stores [NAME...]", "archive and restore with real object stores: azure, azure-tls, s3, s3-tls"),
     ("after-kill [ARGS]", "measure how a killed node with 10 GiB restarts: --mib N, --rounds N, --json"),
 ];
 
@@ -105,6 +107,7 @@ fn run(name: &str, mut options: pico_args::Arguments) -> Result<()> {
             let source = options.value_from_os_str("--librdkafka", |source| std::path::absolute(source))?;
             kafka_clients::suite(&workspace, &source, &options.finish())
         }
+        "stores" => stores::run(&workspace, &options.finish()),
         "interleavings" => steps::interleavings(&workspace, &options.finish()),
         "soak-engine" => steps::soak_engine(&workspace, &options.finish()),
         "catch-up" | "after-kill" => steps::measure_restart(&workspace, name, &options.finish()),

@@ -2,6 +2,12 @@
 //!
 //! A manifest contains the largest timestamp of its segment. So only the segment with the result is read.
 //! The manifests of a log are read once, several at a time.
+//!
+//! That timestamp is only an upper limit: its record may lie before the log start, and the header of a batch
+//! may state a time that no record has. So each result comes from the records, as on a node.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
 
 use futures_util::future::try_join_all;
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
@@ -15,86 +21,89 @@ use crate::objects::ObjectError;
 /// Manifests that are read at the same time.
 const MANIFESTS_AT_ONCE: usize = 16;
 
+/// Offset and timestamp of a record, if there is one.
+type Found = Result<Option<(Offset, TimestampMs)>, ArchiveError>;
+
 impl ArchiveReader {
-    /// Offset and time of the first archived record of a log at or after `time`. `None` if all archived
-    /// records are older. If timestamps are out of order, later records may be older again.
+    /// Offset and time of the first record in `offsets` that is at or after `time`. `None` if all of them are
+    /// older. If timestamps are out of order, later records may be older again. `offsets` begins at the log start,
+    /// and ends with a segment.
     ///
     /// The first call for a log reads all its manifests.
     ///
     /// # Errors
-    /// As [`ArchiveReader::read`].
-    pub async fn offset_at_time(
-        &self,
-        log: LogId,
-        time: TimestampMs,
-    ) -> Result<Option<(Offset, TimestampMs)>, ArchiveError> {
-        match self.shared.offset_at_time((log, self.before), time).await {
-            // Retention removed a segment since the last listing.
+    /// As [`ArchiveReader::read`]. [`ArchiveError::NotArchived`] if the archive lacks some of `offsets`, because
+    /// one of them may be the result.
+    pub async fn offset_at_time(&self, log: LogId, offsets: Range<Offset>, time: TimestampMs) -> Found {
+        self.search(log, offsets, Some(time)).await
+    }
+
+    /// Offset and time of the first record in `offsets` with the largest time. `None` if they have no record.
+    ///
+    /// # Errors
+    /// As [`ArchiveReader::offset_at_time`].
+    pub async fn newest_record(&self, log: LogId, offsets: Range<Offset>) -> Found {
+        self.search(log, offsets, None).await
+    }
+
+    /// Without a `time`, searches for the largest one.
+    async fn search(&self, log: LogId, offsets: Range<Offset>, time: Option<TimestampMs>) -> Found {
+        match self.shared.search((log, self.before), offsets.clone(), time).await {
+            // A segment was removed or replaced since the listing.
             Err(ArchiveError::Object(ObjectError::Missing { .. })) => {
                 self.shared.listings.forget(log, Offset::ZERO);
-                self.shared.offset_at_time((log, self.before), time).await
+                self.shared.search((log, self.before), offsets, time).await
             }
             found => found,
         }
     }
+}
 
-    /// Returns offset and timestamp of the first record with the largest timestamp, or `None` if the archive has
-    /// no record that this reader may read. Ignores segments that begin before `start`: their largest timestamp may be
-    /// that of a removed record.
-    ///
-    /// # Errors
-    /// As [`ArchiveReader::read`].
-    pub async fn newest_record(
+/// The archived records of one log from its start on.
+struct Search<'a> {
+    shared: &'a Shared,
+    listing: &'a Listing,
+    segments: &'a [ArchivedSegment],
+    start: Offset,
+}
+
+impl Shared {
+    async fn search(
         &self,
-        log: LogId,
-        start: Offset,
-    ) -> Result<Option<(Offset, TimestampMs)>, ArchiveError> {
-        let largest = match self.shared.largest_time((log, self.before), start).await {
-            Err(ArchiveError::Object(ObjectError::Missing { .. })) => {
-                self.shared.listings.forget(log, Offset::ZERO);
-                self.shared.largest_time((log, self.before), start).await?
-            }
-            found => found?,
-        };
-        match largest {
-            Some(largest) => self.offset_at_time(log, largest).await,
-            None => Ok(None),
+        (log, before): (LogId, Before),
+        offsets: Range<Offset>,
+        time: Option<TimestampMs>,
+    ) -> Found {
+        let listing = self.listings.get_new(&self.archive, (log, before), Offset::ZERO).await?;
+        let (start, end) = (listing.start(), listing.end());
+        if start > offsets.start || end < offsets.end {
+            let asked = if start > offsets.start { offsets.start } else { end.max(offsets.start) };
+            return Err(ArchiveError::NotArchived { log, asked, start, end });
+        }
+        let first = listing.segments.partition_point(|segment| segment.end <= offsets.start);
+        let behind = listing.segments.partition_point(|segment| segment.base < offsets.end);
+        let segments = listing.segments.get(first..behind).unwrap_or_default();
+        let search = Search { shared: self, listing: &listing, segments, start: offsets.start };
+        match time {
+            Some(time) => search.at(time).await,
+            None => search.newest().await,
         }
     }
 }
 
-impl Shared {
-    async fn largest_time(
-        &self,
-        log: (LogId, Before),
-        start: Offset,
-    ) -> Result<Option<TimestampMs>, ArchiveError> {
-        let listing = self.listings.get_new(&self.archive, log, Offset::ZERO).await?;
-        let mut largest = None;
-        let whole = listing.segments.partition_point(|segment| segment.base < start);
-        for segments in listing.segments.get(whole..).unwrap_or_default().chunks(MANIFESTS_AT_ONCE) {
-            let newest = try_join_all(segments.iter().map(|segment| self.newest(&listing, segment))).await?;
-            largest = largest.max(newest.into_iter().max());
-        }
-        Ok(largest)
-    }
-
-    async fn offset_at_time(
-        &self,
-        log: (LogId, Before),
-        time: TimestampMs,
-    ) -> Result<Option<(Offset, TimestampMs)>, ArchiveError> {
-        let listing = self.listings.get_new(&self.archive, log, Offset::ZERO).await?;
-        for segments in listing.segments.chunks(MANIFESTS_AT_ONCE) {
-            let newest = try_join_all(segments.iter().map(|segment| self.newest(&listing, segment))).await?;
-            for (segment, newest) in segments.iter().zip(newest) {
-                if newest < time {
+impl Search<'_> {
+    /// The first record at or after `time`.
+    async fn at(&self, time: TimestampMs) -> Found {
+        for segments in self.segments.chunks(MANIFESTS_AT_ONCE) {
+            for (segment, limit) in segments.iter().zip(self.limits(segments).await?) {
+                if limit < time {
                     continue;
                 }
-                let mut opened = self.open(segment).await?;
-                let index = self.index(&mut opened).await?;
-                let search =
-                    self.complete(&mut opened, |reader, file| reader.offset_at_time(file, &index, time));
+                let mut opened = self.shared.open(segment).await?;
+                let index = self.shared.index(&mut opened).await?;
+                let search = self.shared.complete(&mut opened, |reader, file| {
+                    reader.offset_at_time(file, &index, self.start, time)
+                });
                 if let Some(found) = search.await? {
                     return Ok(Some(found));
                 }
@@ -103,18 +112,48 @@ impl Shared {
         Ok(None)
     }
 
-    /// Largest record timestamp of a segment.
-    async fn newest(
-        &self,
-        listing: &Listing,
-        segment: &ArchivedSegment,
-    ) -> Result<TimestampMs, ArchiveError> {
-        let known = listing.newest().get(segment).copied();
-        if let Some(newest) = known {
-            return Ok(newest);
+    /// The first record with the largest time. Usually it has the largest limit of all segments. Otherwise its
+    /// time lies between two limits, and a binary search finds it.
+    async fn newest(&self) -> Found {
+        let mut limits = BTreeSet::from([TimestampMs(i64::MIN)]);
+        for segments in self.segments.chunks(MANIFESTS_AT_ONCE) {
+            limits.extend(self.limits(segments).await?);
         }
-        let newest = self.archive.manifest(segment).await?.max_timestamp;
-        listing.newest().insert(*segment, newest);
-        Ok(newest)
+        let mut too_late = None;
+        while let Some(limit) = limits.pop_last() {
+            match (self.at(limit).await?, too_late) {
+                (None, _) => too_late = Some(limit),
+                (Some(found), None) => return Ok(Some(found)),
+                (Some(found), Some(too_late)) => return self.newest_between(found, too_late).await,
+            }
+        }
+        Ok(None)
+    }
+
+    /// The first record with the largest time, which is at least that of `found`, and below `too_late`.
+    async fn newest_between(&self, mut found: (Offset, TimestampMs), mut too_late: TimestampMs) -> Found {
+        while found.1.get() < too_late.get().saturating_sub(1) {
+            let middle = TimestampMs(found.1.get().midpoint(too_late.get()));
+            match self.at(middle).await? {
+                Some(later) => found = later,
+                None => too_late = middle,
+            }
+        }
+        Ok(Some(found))
+    }
+
+    /// The largest timestamp in the manifest of each segment.
+    async fn limits(&self, segments: &[ArchivedSegment]) -> Result<Vec<TimestampMs>, ArchiveError> {
+        try_join_all(segments.iter().map(|segment| self.limit(segment))).await
+    }
+
+    async fn limit(&self, segment: &ArchivedSegment) -> Result<TimestampMs, ArchiveError> {
+        let known = self.listing.newest().get(segment).copied();
+        if let Some(limit) = known {
+            return Ok(limit);
+        }
+        let limit = self.shared.archive.manifest(segment).await?.max_timestamp;
+        self.listing.newest().insert(*segment, limit);
+        Ok(limit)
     }
 }

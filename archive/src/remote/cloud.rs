@@ -5,7 +5,8 @@
 //! does neither here:
 //! 1. An upload may take 30 s, plus the time that its bytes need at 64 KiB/s.
 //! 2. Everything else fails if nothing arrives for 30 s.
-//! 3. After a failure that may pass, the operation is repeated for about half a minute.
+//! 3. After a failure that may pass, the operation is repeated for about half a minute. So it is not repeated
+//!    after a timeout.
 //!
 //! Each operation runs as a task of its own. So a read continues while its caller does something else.
 //!
@@ -25,9 +26,9 @@ use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::path::Path;
 use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, ObjectStoreExt as _, RetryConfig};
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
-use super::failure::explain;
+use super::failure::{Needs, explain, unusable};
 use crate::lengths::{narrow, wide};
 use crate::objects::{Answer, ObjectError, ObjectInfo, Objects};
 
@@ -77,6 +78,8 @@ impl Cloud {
         }
         let builder = builder
             .with_bucket_name(bucket)
+            // Not every server deletes in batches, and the answer to a batch has no status for its objects.
+            .with_disable_bulk_delete(true)
             .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), REQUEST_LIMIT)
             .with_retry(no_retries());
         Self::new(url, folder, || Ok(Arc::new(builder.build()?)))
@@ -136,8 +139,8 @@ impl Cloud {
         format!("{}/{}{name}", self.bucket, self.folder)
     }
 
-    fn explained(&self, name: &str, error: &object_store::Error) -> ObjectError {
-        explain(error, self.url(name), &self.bucket)
+    fn explained(&self, name: &str, needs: Needs, error: &object_store::Error) -> ObjectError {
+        explain(error, needs, self.url(name), &self.bucket)
     }
 
     /// Runs an operation as a task, and repeats it after failures that may pass. Dropping the answer
@@ -155,9 +158,10 @@ impl Cloud {
         let url = self.url(&name);
         let mut task = JoinSet::new();
         task.spawn(async move {
+            let began = Instant::now();
             for pause in PAUSES_MS {
                 match attempt(cloud.clone(), name.clone()).await {
-                    Err(error) if error.is_worth_a_retry() => {
+                    Err(error) if error.is_worth_a_retry() && began.elapsed() < ANSWER_WITHIN => {
                         tracing::debug!(%error, pause_ms = pause, "an operation on the archive is repeated");
                         tokio::time::sleep(Duration::from_millis(pause)).await;
                     }
@@ -184,21 +188,21 @@ impl Cloud {
         let path = self.path(&name);
         let stored = timeout(limit, self.store.put(&path, content.into())).await;
         let stored = stored.map_err(|_| silent(self.url(&name)))?;
-        stored.map(drop).map_err(|error| self.explained(&name, &error))
+        stored.map(drop).map_err(|error| self.explained(&name, Needs::Bucket, &error))
     }
 
     async fn get_once(self, name: String, bytes_max: u64) -> Result<Bytes, ObjectError> {
         let path = self.path(&name);
         let found = timeout(ANSWER_WITHIN, self.store.get(&path)).await;
         let found = found.map_err(|_| silent(self.url(&name)))?;
-        let found = found.map_err(|error| self.explained(&name, &error))?;
+        let found = found.map_err(|error| self.explained(&name, Needs::Object, &error))?;
         let len = found.meta.size;
         if len > bytes_max {
             return Err(ObjectError::TooLong { object: self.url(&name), len, bytes_max });
         }
         let mut content = BytesMut::with_capacity(narrow(len));
         let mut parts = found.into_stream();
-        while let Some(part) = self.next(&name, &mut parts).await? {
+        while let Some(part) = self.next(&name, Needs::Object, &mut parts).await? {
             content.extend_from_slice(&part);
             if wide(content.len()) > len {
                 break;
@@ -215,7 +219,7 @@ impl Cloud {
         let folder = self.path(&prefix);
         let mut listed = Vec::new();
         let mut objects = self.store.list(Some(&folder).filter(|folder| !folder.as_ref().is_empty()));
-        while let Some(object) = self.next(&prefix, &mut objects).await? {
+        while let Some(object) = self.next(&prefix, Needs::Bucket, &mut objects).await? {
             if listed.len() >= LISTED_MAX {
                 let said = format!("it lists more than {LISTED_MAX} objects");
                 return Err(ObjectError::Rejected { object: self.url(&prefix), said });
@@ -232,15 +236,20 @@ impl Cloud {
         let path = self.path(&name);
         let deleted = timeout(ANSWER_WITHIN, self.store.delete(&path)).await;
         let deleted = deleted.map_err(|_| silent(self.url(&name)))?;
-        let deleted = deleted.map_err(|error| self.explained(&name, &error));
+        let deleted = deleted.map_err(|error| self.explained(&name, Needs::Object, &error));
         if matches!(deleted, Err(ObjectError::Missing { .. })) { Ok(()) } else { deleted }
     }
 
     /// The next part of an answer, or `None` at its end.
-    async fn next<T>(&self, name: &str, parts: &mut Parts<T>) -> Result<Option<T>, ObjectError> {
+    async fn next<T>(
+        &self,
+        name: &str,
+        needs: Needs,
+        parts: &mut Parts<T>,
+    ) -> Result<Option<T>, ObjectError> {
         let next = timeout(ANSWER_WITHIN, poll_fn(|context| parts.as_mut().poll_next(context))).await;
         let next = next.map_err(|_| silent(self.url(name)))?;
-        next.transpose().map_err(|error| self.explained(name, &error))
+        next.transpose().map_err(|error| self.explained(name, needs, &error))
     }
 }
 
@@ -271,10 +280,6 @@ fn no_retries() -> RetryConfig {
 
 fn silent(object: String) -> ObjectError {
     ObjectError::Unavailable { object, said: "no answer in time".to_owned() }
-}
-
-fn unusable(url: &str, error: &object_store::Error) -> ObjectError {
-    ObjectError::Url { url: url.to_owned(), problem: error.to_string() }
 }
 
 #[cfg(test)]

@@ -8,18 +8,24 @@
 //! Every directory on the way is synced, also after a removal. **And after a read or a listing:** a writer may
 //! have died before it synced the name of an object. A node removes its own copy of a segment that it finds here.
 //!
+//! A network file system may hang, and no call can be cancelled. So an operation fails after a time limit, and the
+//! calls that hang can hold only some of the threads that the node also needs for its own disk.
+//!
 //! Not here: `object_store` has such a store, too. It leaves files after a crash, does not sync removals,
 //! and syncs only the directories that it creates itself.
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_engine::storage::{
     EntryKind, OpenMode, Position, Storage, create_dir_durably, is_gone, parent, read_whole,
 };
+use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
+use tokio::time::timeout;
 
 use crate::lengths::wide;
 use crate::objects::{Answer, ObjectError, ObjectInfo, Objects};
@@ -30,16 +36,23 @@ const UNFINISHED: &str = ".tmp";
 /// Attempts to store an object while another process removes it or its directory.
 const TRIES: usize = 5;
 
+/// Operations that run at the same time.
+const RUNNING_MAX: usize = 32;
+
+/// Time limit for an operation. It allows a piece at 64 KiB/s, as for other stores.
+const DONE_WITHIN: Duration = Duration::from_secs(160);
+
 /// A directory with objects.
 #[derive(Clone, Debug)]
 pub(super) struct Directory {
     storage: Arc<dyn Storage>,
     root: PathBuf,
+    running: Arc<Semaphore>,
 }
 
 impl Directory {
     pub(super) fn new(storage: Arc<dyn Storage>, root: PathBuf) -> Self {
-        Self { storage, root }
+        Self { storage, root, running: Arc::new(Semaphore::new(RUNNING_MAX)) }
     }
 
     fn store(&self, name: &str, content: &[u8]) -> io::Result<()> {
@@ -85,9 +98,12 @@ impl Directory {
         Ok(())
     }
 
+    /// Fails unless the root is a directory.
+    fn check_root(&self) -> io::Result<()> {
+        self.storage.list(&self.root).map(drop)
+    }
+
     fn files(&self, prefix: &str) -> io::Result<Vec<ObjectInfo>> {
-        // A missing folder is empty, but a missing root is an error.
-        self.storage.facts(&self.root)?;
         let mut found = Vec::new();
         let mut folders = vec![prefix.to_owned()];
         while let Some(folder) = folders.pop() {
@@ -110,12 +126,14 @@ impl Directory {
             }
             self.settle(&self.root.join(&folder))?;
         }
+        // A missing folder is empty, but a missing root is an error, also if it vanished during the listing.
+        self.check_root()?;
         found.sort();
         Ok(found)
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.storage.facts(&self.root)?;
+        self.check_root()?;
         let path = self.root.join(name);
         for path in [&path, &self.root.join(format!("{name}{UNFINISHED}"))] {
             match self.storage.remove(path) {
@@ -146,21 +164,29 @@ impl Directory {
         let (directory, name) = (self.clone(), name.to_owned());
         Box::pin(async move {
             let object = format!("file://{}", directory.root.join(&name).display());
-            let work = spawn_blocking(move || {
-                operation(&directory, &name).map_err(|error| directory.explain(object, &error))
-            });
-            // The runtime ends, or there was a panic.
-            let unfinished = |error: tokio::task::JoinError| ObjectError::Unavailable {
-                object: "file://".to_owned(),
-                said: error.to_string(),
+            let unavailable = |said: String| ObjectError::Unavailable { object: object.clone(), said };
+            let work = async {
+                // The semaphore is never closed. The thread holds the permit, because it outlives the time limit.
+                let permit = Arc::clone(&directory.running).acquire_owned().await;
+                let object = object.clone();
+                spawn_blocking(move || {
+                    let done =
+                        operation(&directory, &name).map_err(|error| directory.explain(object, &error));
+                    drop(permit);
+                    done
+                })
+                .await
             };
-            work.await.map_err(unfinished)?
+            let ended =
+                timeout(DONE_WITHIN, work).await.map_err(|_| unavailable("no answer in time".to_owned()))?;
+            // The runtime ends, or there was a panic.
+            ended.map_err(|error| unavailable(error.to_string()))?
         })
     }
 
     fn explain(&self, object: String, error: &io::Error) -> ObjectError {
         let said = error.to_string();
-        if let Err(missing) = self.storage.facts(&self.root)
+        if let Err(missing) = self.check_root()
             && is_gone(&missing)
         {
             return ObjectError::NoBucket { object: format!("file://{}", self.root.display()), said };
@@ -168,7 +194,7 @@ impl Directory {
         if is_gone(error) || error.kind() == ErrorKind::IsADirectory {
             return ObjectError::Missing { object };
         }
-        if error.kind() == ErrorKind::PermissionDenied {
+        if matches!(error.kind(), ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem) {
             return ObjectError::Denied { object, said };
         }
         ObjectError::Unavailable { object, said }

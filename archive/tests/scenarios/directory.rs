@@ -3,8 +3,9 @@
 use std::sync::Arc;
 
 use tidelog_archive::{Archive, ArchiveError, ObjectError, download, remote};
-use tidelog_engine::storage::read_whole;
+use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::sim_disk::SimDisk;
+use tidelog_engine::storage::{Storage as _, read_whole};
 
 use crate::world::{CLUSTER, LARGE, LOG, Node};
 
@@ -43,4 +44,11 @@ async fn a_missing_directory_is_not_created() {
     assert!(matches!(error, ArchiveError::Object(ObjectError::NoBucket { .. })), "{error}");
     let error = archive.segments(LOG).await.unwrap_err();
     assert!(matches!(error, ArchiveError::Object(ObjectError::NoBucket { .. })), "{error}");
+}
+
+#[tokio::test]
+async fn a_probe_leaves_nothing_in_the_store() {
+    let root = tempfile::tempdir().unwrap();
+    remote::probe(&format!("file://{}", root.path().display()), 7).await.unwrap();
+    assert_eq!(OsStorage.list(root.path()).unwrap().len(), 0);
 }

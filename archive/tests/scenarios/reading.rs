@@ -36,7 +36,10 @@ impl World {
     }
 
     fn with(load: Load, cached_pieces: u64, objects: MemoryObjects, store: Arc<TestStore>) -> Self {
-        let node = Node::new(load);
+        Self::of(Node::new(load), cached_pieces, objects, store)
+    }
+
+    fn of(node: Node, cached_pieces: u64, objects: MemoryObjects, store: Arc<TestStore>) -> Self {
         let plain = Archive::new(Arc::new(objects.clone()), CLUSTER);
         for file in node.sealed() {
             now(node.upload(&plain, &file)).unwrap();
@@ -111,15 +114,57 @@ fn any_offset_and_any_time_give_the_same_as_on_the_disk() {
     }
     for time in (-5..4_100).step_by(5).map(TimestampMs) {
         let expected = local.offset_at_time(time).unwrap();
-        let found = now(world.reader.offset_at_time(LOG, time)).unwrap();
+        let found = now(world.reader.offset_at_time(LOG, Offset::ZERO..world.end, time)).unwrap();
         assert_eq!(found, expected.filter(|(offset, _)| *offset < world.end), "{time}");
     }
-    let at_time = |time| now(world.reader.offset_at_time(LOG, TimestampMs(time))).unwrap();
+    let at_time =
+        |time| now(world.reader.offset_at_time(LOG, Offset::ZERO..world.end, TimestampMs(time))).unwrap();
     let newest = (0..4_100).rev().find_map(at_time);
     assert_eq!(
-        (now(world.reader.newest_record(LOG, Offset::ZERO)).unwrap(), newest.is_some()),
+        (now(world.reader.newest_record(LOG, Offset::ZERO..world.end)).unwrap(), newest.is_some()),
         (newest, true)
     );
+}
+
+/// Story: after a trim, a lookup in the archive found a deleted record, and answered with the log start and the
+/// time of that record. The search for the largest time ignored the rest of the trimmed segment.
+#[test]
+fn after_any_trim_a_lookup_by_time_finds_the_first_record_that_is_left() {
+    // Times rise and fall within batches and segments, some repeat, and the largest ones come early.
+    let times: Vec<i64> = (0..150).map(|offset| (offset * 37 % 23) * 100 - offset / 4 * 45).collect();
+    let mut node = Node::empty(Load { segment_bytes: 24 << 10, ..SMALL });
+    for (number, times) in (1..).zip(times.chunks(3)) {
+        node.append_at(number, times);
+    }
+    let objects = MemoryObjects::new();
+    let mut world = World::of(node, 100, objects.clone(), Arc::new(TestStore::healthy(&objects)));
+    assert!(world.node.sealed().len() > 2);
+    let records: Vec<_> =
+        (0..world.end.get()).map(Offset).zip(times.iter().copied().map(TimestampMs)).collect();
+    for (trimmed, start) in (0..world.end.get()).map(Offset).enumerate() {
+        world.node.trim(start);
+        let first_at = |time| records[trimmed..].iter().copied().find(|(_, own)| *own >= time);
+        for time in (-1_800..2_400).step_by(300).map(TimestampMs) {
+            let archived = now(world.reader.offset_at_time(LOG, start..world.end, time)).unwrap();
+            let local =
+                world.node.reader().offset_at_time(time).unwrap().filter(|(offset, _)| *offset < world.end);
+            assert_eq!((archived, local), (first_at(time), first_at(time)), "{time} from {start}");
+        }
+        let largest = records[trimmed..].iter().map(|(_, time)| *time).max().unwrap();
+        let newest = now(world.reader.newest_record(LOG, start..world.end)).unwrap();
+        assert_eq!(newest, first_at(largest), "from {start}");
+    }
+}
+
+/// Story: the store had lost the oldest segment. A lookup answered with a later record, as if none were missing.
+#[test]
+fn a_lookup_by_time_fails_if_the_archive_lacks_records_of_the_log() {
+    let world = World::new(SMALL, 100);
+    let oldest = now(world.archive.segments(LOG)).unwrap()[0];
+    now(world.archive.remove(&oldest)).unwrap();
+    let first = |start| now(world.reader.offset_at_time(LOG, start..world.end, TimestampMs(0)));
+    assert!(matches!(first(Offset::ZERO), Err(ArchiveError::NotArchived { .. })));
+    assert_eq!(first(oldest.end).unwrap().unwrap().0, oldest.end);
 }
 
 /// Many consumers begin at the same old offset. Some of them give up.

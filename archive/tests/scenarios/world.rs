@@ -17,7 +17,7 @@ use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_engine::storage::{File, OpenMode, Position, Storage as _, read_whole};
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{
-    ClusterId, Generation, Incarnation, LeaderEpoch, LogId, NodeId, Partition, RaftIndex, TimestampMs,
+    ClusterId, Generation, Incarnation, LeaderEpoch, LogId, NodeId, Offset, Partition, RaftIndex, TimestampMs,
 };
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
@@ -91,6 +91,22 @@ impl Node {
             self.writer.append(&builder.build(None).unwrap(), stamp).unwrap();
         }
         self.writer.sync_target().run().unwrap();
+    }
+
+    /// Appends a batch with one record for each of `times`.
+    pub(crate) fn append_at(&mut self, raft_index: u64, times: &[i64]) {
+        let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+        for time in times {
+            assert_eq!(builder.push(TimestampMs(*time), None, Some(&[b'x'; 700]), &[]), Ok(Pushed::Taken));
+        }
+        let (raft_index, append_time) = (RaftIndex(raft_index), TimestampMs(5_000));
+        let stamp = AppendStamp { raft_index, append_time, leader_epoch: LeaderEpoch(1), chain: None };
+        self.writer.append(&builder.build(None).unwrap(), stamp).unwrap();
+        self.writer.sync_target().run().unwrap();
+    }
+
+    pub(crate) fn trim(&mut self, to: Offset) {
+        self.writer.set_log_start(to).unwrap();
     }
 
     pub(crate) fn sealed(&self) -> Vec<SegmentFile> {

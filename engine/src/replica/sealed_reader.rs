@@ -129,20 +129,22 @@ impl SealedReader {
         })
     }
 
-    /// The first record at or after `time`, like
+    /// The first record from offset `from` on that is at or after `time`, like
     /// [`LogReader::offset_at_time`](crate::log::LogReader::offset_at_time). `None` if all records are older.
     pub fn offset_at_time(
         &self,
         file: &dyn File,
         index: &SealedIndex,
+        from: Offset,
         time: TimestampMs,
     ) -> Sealed<Option<(Offset, TimestampMs)>> {
-        let mut entry = entry_for_time(&index.entries, time);
+        let entries = [entry_for_time(&index.entries, time), entry_for_offset(&index.entries, from)];
+        let mut entry = entries.into_iter().flatten().max_by_key(|entry| entry.position);
         loop {
             let newest = Cell::new(time);
             let is_newer = |walked: &Walked| {
                 newest.set(walked.batch.map_or(time, |batch| batch.max_timestamp));
-                walked.batch.is_some() && newest.get() >= time
+                walked.batch.is_some() && walked.ends() > from && newest.get() >= time
             };
             let place = match self.search(file, index, entry, is_newer)? {
                 Ok(Some(place)) => place,
@@ -154,11 +156,12 @@ impl SealedReader {
                 Err(fault) => return Ok(Err(fault)),
             };
             let batch = read.batches.into_iter().next();
-            let found = batch.and_then(|batch| first_at_time(batch, place.offset, time, newest.get()));
+            let found =
+                batch.and_then(|batch| first_at_time(batch, place.offset.max(from), time, newest.get()));
             if found.is_some() {
                 return Ok(Ok(found));
             }
-            // The header of the batch states a later time than any of its records has.
+            // The time in the header is that of a record before `from`, or of none at all.
             let FramePlace { offset, position } = read.next;
             entry = Some(IndexEntry { offset, position, max_before: time });
         }

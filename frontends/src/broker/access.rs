@@ -33,7 +33,7 @@ use std::sync::{Arc, PoisonError};
 use tidelog_consensus::apply::Catalogue;
 use tidelog_tls::scram::{ScramHash, ScramKeys};
 use tidelog_wire::access::{Operation, Resource, ResourceKind};
-use tidelog_wire::ids::LogId;
+use tidelog_wire::ids::{ClusterId, LogId};
 
 use super::{Broker, BrokerError, Later, Principal};
 use rules::Caller;
@@ -66,6 +66,12 @@ impl Broker {
     pub(crate) fn scram_keys(&self, user: &str, hash: ScramHash) -> Option<ScramKeys> {
         let catalogue = self.access_catalogue().ok()?;
         keys_of(&catalogue, user, hash)
+    }
+
+    /// The cluster to which the salts of all users belong, if there are any. Needs no permission, because a
+    /// login shows it.
+    pub(crate) fn salt_cluster(&self) -> Option<ClusterId> {
+        self.access_catalogue().ok()?.salt_cluster()
     }
 
     /// Completes once `keys` are no longer those of the user: the user was removed, or has another

@@ -18,11 +18,11 @@ use std::sync::{Arc, Weak};
 use tidelog_consensus::apply::versions;
 use tidelog_consensus::apply::{Catalogue, ConsumerState};
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::{Command, ConsumerCommand};
+use tidelog_consensus::entry::{Command, ConsumerCommand, METADATA_BYTES_MAX};
 use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{GroupId, NodeId, Term};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, Term};
 use tidelog_wire::protocol::{Answer, ConsumerRequest, OFFSETS_PER_REQUEST_MAX};
 
 use super::{Broker, BrokerError, Later, place, read_barrier};
@@ -69,13 +69,15 @@ impl Broker {
                 self.led_home(handle, *stored_by)?
             }
             ConsumerRequest::SetOffsets { name, offsets } => {
-                if offsets.len() > OFFSETS_PER_REQUEST_MAX {
-                    let reason =
-                        format!("{} offsets, at most {OFFSETS_PER_REQUEST_MAX} are allowed", offsets.len());
+                self.check_logs_exist(offsets.iter().map(|(log, _)| *log))?;
+                self.home_of(name)?
+            }
+            ConsumerRequest::AddCommits { name, commits } => {
+                if commits.iter().any(|commit| commit.metadata.len() > METADATA_BYTES_MAX) {
+                    let reason = format!("the metadata of a commit has more than {METADATA_BYTES_MAX} bytes");
                     return Err(BrokerError::InvalidRequest { reason });
                 }
-                let catalogue = self.open()?.catalogue();
-                offsets.iter().try_for_each(|(log, _)| place::group_of(&catalogue, *log).map(drop))?;
+                self.check_logs_exist(commits.iter().map(|commit| commit.log))?;
                 self.home_of(name)?
             }
             ConsumerRequest::Describe { name } | ConsumerRequest::Delete { name } => self.home_of(name)?,
@@ -94,6 +96,16 @@ impl Broker {
         Ok(answer)
     }
 
+    /// Checks the logs for which a request has offsets, and their number.
+    fn check_logs_exist(&self, mut logs: impl ExactSizeIterator<Item = LogId>) -> Result<(), BrokerError> {
+        if logs.len() > OFFSETS_PER_REQUEST_MAX {
+            let reason = format!("{} offsets, at most {OFFSETS_PER_REQUEST_MAX} are allowed", logs.len());
+            return Err(BrokerError::InvalidRequest { reason });
+        }
+        let catalogue = self.open()?.catalogue();
+        logs.try_for_each(|log| place::group_of(&catalogue, log).map(drop))
+    }
+
     fn check_request(&self, request: &ConsumerRequest) -> Result<(), BrokerError> {
         let check = |operation, name: &str| self.check(operation, ResourceKind::ConsumerGroup, name);
         match request {
@@ -104,6 +116,10 @@ impl Broker {
             ConsumerRequest::SetOffsets { name, offsets } => {
                 check(Operation::Read, name)?;
                 offsets.iter().try_for_each(|(log, _)| self.check_log(Operation::Read, *log))
+            }
+            ConsumerRequest::AddCommits { name, commits } => {
+                check(Operation::Read, name)?;
+                commits.iter().try_for_each(|commit| self.check_log(Operation::Read, commit.log))
             }
         }
     }

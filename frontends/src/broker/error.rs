@@ -10,7 +10,7 @@ use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_engine::log::ReadError;
 use tidelog_wire::access::{Operation, Principal, ResourceKind};
-use tidelog_wire::ids::{Generation, LogId, NodeId, Offset, ProducerId};
+use tidelog_wire::ids::{ClusterId, Generation, LogId, NodeId, Offset, ProducerId};
 use tidelog_wire::protocol::{ErrorCode, ErrorReply, Retry};
 
 /// Pauses that clients are asked to make, in milliseconds.
@@ -110,6 +110,17 @@ pub(crate) enum BrokerError {
     )]
     ConsumersActive { name: String },
     #[error(
+        "E2170 user `{name}` exists with another password; nothing was changed: to get the restored one, remove the user \
+         and repeat the restore"
+    )]
+    UserExists { name: String },
+    #[error(
+        "E2171 the password of user `{name}` was set in cluster {found}, and those of the users here in cluster {expected}, so \
+         a login would reveal that the user exists; nothing was changed: set a new password, or remove all users here and \
+         repeat the restore"
+    )]
+    OtherSalt { name: String, found: ClusterId, expected: ClusterId },
+    #[error(
         "E2270 {principal} has no permission to {} {resource}; nothing was done: an administrator can give it with `tidelog acl add`",
         operation.name()
     )]
@@ -161,6 +172,7 @@ impl BrokerError {
                 (ErrorCode::DamagedRange { start: *start, end: *end }, Retry::Never)
             }
             Self::ChannelExists { .. } => (ErrorCode::ChannelExists, Retry::Never),
+            Self::UserExists { .. } | Self::OtherSalt { .. } => (ErrorCode::InvalidRequest, Retry::Never),
             Self::InvalidRequest { .. } | Self::Unsafe { .. } | Self::ConsumersActive { .. } => {
                 (ErrorCode::InvalidRequest, Retry::Never)
             }

@@ -10,6 +10,7 @@
 //! the copying asks for the end of the log and continues there. It continues in the same way if the command is
 //! repeated.
 
+mod access;
 mod channel;
 mod target;
 
@@ -26,6 +27,7 @@ use tidelog_wire::ids::{Chain, Offset};
 use tokio::sync::mpsc;
 
 use crate::error::{CliError, Result};
+pub(super) use access::{RestoredAccess, restore_access};
 pub(super) use channel::{Positioned, Template, as_text, create, set_positions};
 pub(super) use target::{Of, Target};
 

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
+use tidelog_archive::remote;
 use tidelog_client::ClientError;
 use tidelog_wire::ids::NodeId;
 
@@ -23,6 +24,13 @@ pub(crate) const TWO_NODES: &str = "only one of two nodes votes: if its disk is 
 
 pub(crate) async fn up(up: Up, output: &Output) -> Result<()> {
     let server = server_program(&up.local.server, Some(&up.local.dir))?;
+    // An existing cluster starts without its store, because an outage of the store must not stop it.
+    if let Some(url) = &up.archive
+        && Layout::load(&up.local.dir)?.is_none()
+    {
+        let probed = progress::during("testing the archive", remote::probe(url, fastrand::u64(..))).await;
+        probed.map_err(|source| CliError::StoreUnusable { source })?;
+    }
     let Up { nodes, base_port, groups, kafka_tls, archive, .. } = up;
     let shape = Shape { nodes, base_port, groups, kafka_tls, archive, ..Shape::default() };
     let starting = local::start(&up.local.dir, shape, &server, up.local.server.wait_seconds);

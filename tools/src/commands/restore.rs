@@ -24,7 +24,7 @@ use serde::Serialize;
 use tidelog_client::Client;
 use tidelog_wire::ids::{ClusterId, Generation, NodeId};
 
-use crate::commands::copying::{self, Positioned};
+use crate::commands::copying::{self, Positioned, RestoredAccess};
 use crate::error::{CliError, Result};
 use crate::output::{Answer, Output, row, table};
 use crate::values::{Until, channel_name, until};
@@ -83,8 +83,8 @@ struct Restored {
     partitions: Vec<RestoredLog>,
     #[serde(flatten)]
     positions: Positioned,
-    users: usize,
-    rules: usize,
+    #[serde(flatten)]
+    access: RestoredAccess,
 }
 
 impl Answer for Restored {
@@ -96,8 +96,9 @@ impl Answer for Restored {
             row(&[&log.channel, &log.partition, &start, &end, &log.chain, &lost])
         });
         let head = ["channel", "partition", "start", "end", "chain", "not archived"];
-        let Self { positions, users, rules, .. } = self;
-        let (Positioned { cursors, consumer_groups, .. }, failed) = (positions, positions.failures());
+        let Self { positions, access: access @ RestoredAccess { users, rules, .. }, .. } = self;
+        let (Positioned { cursors, consumer_groups, .. }, failed) =
+            (positions, positions.failures() + &access.failures());
         format!(
             "{}\nrestored, and verified by chain on all replicas; also {cursors} cursors, {consumer_groups} consumer \
              groups, {users} users and {rules} permissions{failed}",
@@ -150,7 +151,8 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
             });
         }
     }
-    restored.positions = copying::set_positions(client, &source.positions, &logs).await?;
+    restored.positions =
+        copying::set_positions(client, Some(&source.catalogue), &source.positions, &logs).await?;
     output.print(&restored);
     Ok(())
 }
@@ -161,17 +163,7 @@ async fn set_cluster(client: &Client, source: &Source, restored: &mut Restored) 
         let set = copying::as_text(settings);
         client.configure_channel(&format!("{beginning}*"), None, set, Vec::new()).await?;
     }
-    let known = client.users().await?;
-    for (name, keys) in
-        source.catalogue.user_keys().filter(|(name, _)| !known.iter().any(|user| user == name))
-    {
-        client.set_user(name, keys.clone()).await?;
-        restored.users += 1;
-    }
-    for acl in source.catalogue.rules() {
-        client.allow(acl).await?;
-        restored.rules += 1;
-    }
+    restored.access = copying::restore_access(client, &source.catalogue).await?;
     Ok(())
 }
 

@@ -52,7 +52,7 @@ pub(crate) async fn run(user: User, client: &Client, output: &Output) -> Result<
                 Some(path) => from_file(&path)?,
                 None => from_terminal(&name)?,
             };
-            let cluster = client.cluster().await?.cluster;
+            let cluster = client.salt_cluster().await?;
             client.set_user(&name, scram::user_keys(cluster, &name, &password)).await?;
             output.show(&format!("set the password of user {name}"), &json!({ "user": name }));
         }

@@ -7,7 +7,7 @@
 //! The record does not show whether the node runs: someone may have started it in another container
 //! or by hand. The lock of the data directory does, because a node holds it as long as it runs.
 
-use std::ffi::OsStr;
+use std::ffi::OsString;
 use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::process::CommandExt as _;
@@ -52,10 +52,34 @@ pub(crate) struct NodeProcess {
     folder: PathBuf,
 }
 
-/// Whether a variable belongs to the client of an object store.
-fn is_of_store(name: &OsStr) -> bool {
-    let prefixes = ["AWS_", "AZURE_", "GOOGLE_"];
-    name.to_str().is_some_and(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)))
+/// Beginnings of the environment variables that the client of an object store reads, in upper case.
+const OF_STORES: [&str; 10] = [
+    "AWS_",
+    "AZURE_",
+    "GOOGLE_",
+    "SSL_CERT_",
+    "HTTP_PROXY",
+    "HTTPS_PROXY",
+    "ALL_PROXY",
+    "NO_PROXY",
+    "IDENTITY_",
+    "SERVICE_ACCOUNT",
+];
+
+/// Ends of those that name files.
+const OF_FILES: [&str; 5] = ["_FILE", "_DIR", "_PATH", "GOOGLE_APPLICATION_CREDENTIALS", "SERVICE_ACCOUNT"];
+
+/// The variable as a node gets it, if it belongs to the client of an object store. So the node reaches the store
+/// that this command has tested. It runs in its own folder, where a relative path would be wrong.
+fn for_node((name, value): (OsString, OsString)) -> Option<(OsString, OsString)> {
+    let known = name.to_str()?.to_ascii_uppercase();
+    // Google's tools keep credentials below the home directory.
+    if known != "HOME" && !OF_STORES.iter().any(|beginning| known.starts_with(beginning)) {
+        return None;
+    }
+    let is_path = OF_FILES.iter().any(|end| known.ends_with(end));
+    let absolute = is_path.then(|| std::path::absolute(&value).ok()).flatten();
+    Some((name, absolute.map_or(value, PathBuf::into_os_string)))
 }
 
 impl NodeProcess {
@@ -101,8 +125,8 @@ impl NodeProcess {
 
     /// Starts `program` for this node, detached from this command and its terminal, and records it.
     ///
-    /// Only for a node that is down. Its environment has only the credentials of object stores: all settings
-    /// are in the node's configuration.
+    /// Only for a node that is down. Its environment has only the variables for object stores: all other
+    /// settings are in the node's configuration.
     ///
     /// # Errors
     /// [`CliError::UnrecordedProcess`] if the node runs anyway; others if the program cannot be
@@ -114,7 +138,7 @@ impl NodeProcess {
         let child = Command::new(program)
             .args(arguments)
             .env_clear()
-            .envs(std::env::vars_os().filter(|(name, _)| is_of_store(name)))
+            .envs(std::env::vars_os().filter_map(for_node))
             .current_dir(&self.folder)
             .process_group(0)
             .stdin(Stdio::null())

@@ -15,7 +15,9 @@ mod kafka_log;
 mod members;
 mod recovery;
 mod recreated;
+mod restored_clients;
 mod settings;
+mod stores;
 mod upgrade;
 
 use serde_json::Value;

@@ -22,6 +22,11 @@ pub enum AccessRequest {
     Allow(Acl),
     /// Takes operations away from a rule. A missing rule is not an error.
     Withdraw(Acl),
+    /// Asks for which cluster the keys of a new password must be derived. After a restore of users, this
+    /// is the cluster that had them first. Any node answers.
+    SaltCluster,
+    /// As `SetUser`, but never changes a password: fails if the user exists with other keys.
+    AddUser { name: String, keys: Box<UserKeys> },
 }
 
 impl AccessRequest {
@@ -35,6 +40,8 @@ impl AccessRequest {
             Self::Acls => "Acls",
             Self::Allow(_) => "Allow",
             Self::Withdraw(_) => "Withdraw",
+            Self::SaltCluster => "SaltCluster",
+            Self::AddUser { .. } => "AddUser",
         }
     }
 
@@ -42,8 +49,12 @@ impl AccessRequest {
     #[must_use]
     pub const fn has_side_effects(&self) -> bool {
         match self {
-            Self::Users | Self::Acls => false,
-            Self::SetUser { .. } | Self::RemoveUser { .. } | Self::Allow(_) | Self::Withdraw(_) => true,
+            Self::Users | Self::Acls | Self::SaltCluster => false,
+            Self::SetUser { .. }
+            | Self::AddUser { .. }
+            | Self::RemoveUser { .. }
+            | Self::Allow(_)
+            | Self::Withdraw(_) => true,
         }
     }
 }
@@ -53,6 +64,7 @@ impl AccessRequest {
 pub(super) mod samples {
     use super::*;
     use crate::access::{Operation, PasswordKeys};
+    use crate::ids::ClusterId;
     use crate::protocol::Answer;
 
     fn acl() -> Acl {
@@ -63,7 +75,7 @@ pub(super) mod samples {
         }
     }
 
-    pub(in crate::protocol) fn requests() -> [AccessRequest; 6] {
+    pub(in crate::protocol) fn requests() -> [AccessRequest; 8] {
         let name = || "alice".to_owned();
         let keys = |bytes| PasswordKeys {
             salt: b"eight or more".to_vec(),
@@ -74,15 +86,21 @@ pub(super) mod samples {
         let keys = Box::new(UserKeys { sha256: keys(32), sha512: keys(64) });
         [
             AccessRequest::Users,
-            AccessRequest::SetUser { name: name(), keys },
+            AccessRequest::SetUser { name: name(), keys: keys.clone() },
             AccessRequest::RemoveUser { name: name() },
             AccessRequest::Acls,
             AccessRequest::Allow(acl()),
             AccessRequest::Withdraw(acl()),
+            AccessRequest::SaltCluster,
+            AccessRequest::AddUser { name: name(), keys },
         ]
     }
 
-    pub(in crate::protocol) fn answers() -> [Answer; 2] {
-        [Answer::Users(vec!["alice".to_owned()]), Answer::Acls(vec![acl()])]
+    pub(in crate::protocol) fn answers() -> [Answer; 3] {
+        [
+            Answer::Users(vec!["alice".to_owned()]),
+            Answer::Acls(vec![acl()]),
+            Answer::SaltCluster(ClusterId(5)),
+        ]
     }
 }

@@ -87,6 +87,8 @@ pub enum Answer {
     Users(Vec<String>),
     /// To `AccessRequest::Acls`: all rules.
     Acls(Vec<Acl>),
+    /// To `AccessRequest::SaltCluster`.
+    SaltCluster(ClusterId),
 }
 
 impl Answer {

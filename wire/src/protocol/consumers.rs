@@ -22,6 +22,22 @@ pub enum ConsumerRequest {
     /// Deletes a consumer group with its offsets. Fails while it has members. A missing one is not
     /// an error.
     Delete { name: String },
+    /// Adds at most [`OFFSETS_PER_REQUEST_MAX`] commits from a backup, for those logs for which the consumer
+    /// group has none. So a repetition changes nothing. Creates the consumer group if it does not exist.
+    /// Fails if a member reads a log that would get a commit.
+    AddCommits { name: String, commits: Vec<Commit> },
+}
+
+/// A commit of a consumer group, as it moves to another log. It has no leader epoch, because that log counts
+/// its own: a client that knows a higher epoch than the leader's would never fetch.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Commit {
+    /// Log of the partition.
+    pub log: LogId,
+    /// The number that the client has committed: usually the next offset that the consumer group reads.
+    pub offset: i64,
+    /// Text of the client.
+    pub metadata: String,
 }
 
 /// Most offsets in one request.
@@ -84,6 +100,7 @@ impl ConsumerRequest {
             Self::Describe { .. } => "DescribeConsumerGroup",
             Self::SetOffsets { .. } => "SetConsumerOffsets",
             Self::Delete { .. } => "DeleteConsumerGroup",
+            Self::AddCommits { .. } => "AddCommits",
         }
     }
 
@@ -92,7 +109,7 @@ impl ConsumerRequest {
     pub const fn has_side_effects(&self) -> bool {
         match self {
             Self::List { .. } | Self::Describe { .. } => false,
-            Self::SetOffsets { .. } | Self::Delete { .. } => true,
+            Self::SetOffsets { .. } | Self::Delete { .. } | Self::AddCommits { .. } => true,
         }
     }
 }
@@ -106,13 +123,17 @@ pub(super) mod samples {
 
     const LOG: LogId = LogId { generation: Generation(3), partition: Partition(1) };
 
-    pub(in crate::protocol) fn requests() -> [ConsumerRequest; 4] {
+    pub(in crate::protocol) fn requests() -> [ConsumerRequest; 5] {
         let name = || "billing".to_owned();
         [
             ConsumerRequest::List { stored_by: GroupId(2) },
             ConsumerRequest::Describe { name: name() },
             ConsumerRequest::SetOffsets { name: name(), offsets: vec![(LOG, Offset(7))] },
             ConsumerRequest::Delete { name: name() },
+            ConsumerRequest::AddCommits {
+                name: name(),
+                commits: vec![Commit { log: LOG, offset: 7, metadata: "note".to_owned() }],
+            },
         ]
     }
 

@@ -24,7 +24,7 @@ const RANGES: [(&str, &[&str]); 8] = [
     ("archive", &["E16"]),
     ("frontends", &["E21", "E22"]),
     ("client", &["E31"]),
-    ("tools", &["E32"]),
+    ("tools", &["E32", "E33"]),
 ];
 
 pub(super) fn check(tree: &Tree, report: &mut Report) {

@@ -7,8 +7,8 @@ use super::*;
 
 const SECRET: &str = "do-not-print-this";
 
-/// Starts a server that gives one answer per connection. Returns a bucket on it.
-async fn bucket(answers: Vec<String>) -> Cloud {
+/// Starts a server that gives one answer per connection. Returns its URL.
+async fn server(answers: Vec<String>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = format!("http://{}", listener.local_addr().unwrap());
     tokio::spawn(async move {
@@ -21,8 +21,16 @@ async fn bucket(answers: Vec<String>) -> Cloud {
             connection.write_all(answer.as_bytes()).await.unwrap();
         }
     });
+    endpoint
+}
+
+async fn bucket(answers: Vec<String>) -> Cloud {
+    bucket_at(&server(answers).await)
+}
+
+fn bucket_at(endpoint: &str) -> Cloud {
     let settings = [
-        ("aws_endpoint", endpoint.as_str()),
+        ("aws_endpoint", endpoint),
         ("aws_allow_http", "true"),
         ("aws_access_key_id", "somebody"),
         ("aws_secret_access_key", SECRET),
@@ -100,8 +108,85 @@ async fn a_long_object_is_refused_before_it_is_read() {
 
 #[tokio::test]
 async fn removing_a_missing_object_succeeds() {
-    let deleted = answer("200 OK", "<DeleteResult><Deleted><Key>prod/x</Key></Deleted></DeleteResult>");
-    let cloud = bucket(vec![deleted, refusal("404 Not Found", "NoSuchKey")]).await;
-    cloud.delete("x").await.unwrap();
-    cloud.delete("x").await.unwrap();
+    let answers = || {
+        vec![
+            answer("204 No Content", ""),
+            refusal("404 Not Found", "NoSuchKey"),
+            refusal("404 Not Found", "NoSuchBucket"),
+        ]
+    };
+    let endpoint = server(answers()).await;
+    let settings = [
+        ("google_base_url", endpoint.as_str()),
+        ("google_allow_http", "true"),
+        ("google_bearer_token", SECRET),
+    ];
+    for cloud in [bucket(answers()).await, Cloud::google(&settings, "logs", String::new()).unwrap()] {
+        cloud.delete("x").await.unwrap();
+        cloud.delete("x").await.unwrap();
+        assert!(matches!(cloud.delete("x").await, Err(ObjectError::NoBucket { .. })), "{cloud:?}");
+    }
+}
+
+/// Story: Azure reports a missing object within a batch that succeeds. The node took that for an outage, repeated
+/// the deletion for ever, and archived nothing more.
+#[tokio::test]
+async fn a_deletion_in_azure_has_the_status_of_its_part_of_the_batch() {
+    let batch = |status: &str| {
+        let part = format!(
+            "Content-Type: application/http\r\nContent-ID: 0\r\n\r\nHTTP/1.1 {status}\r\nx-ms-version: 1\r\n\r\n"
+        );
+        answer(
+            "202 Accepted\r\ncontent-type: multipart/mixed; boundary=part",
+            &format!("--part\r\n{part}--part--\r\n"),
+        )
+    };
+    let statuses = [
+        "503 The server is busy.",
+        "404 The specified blob does not exist.",
+        "404 The specified container does not exist.",
+        "403 This request is not authorized.",
+        "409 The blob is immutable.",
+    ];
+    let endpoint = server(statuses.map(batch).to_vec()).await;
+    let settings = [
+        ("azure_endpoint", endpoint.as_str()),
+        ("azure_allow_http", "true"),
+        ("account_name", "test"),
+        ("access_key", "a2V5"),
+    ];
+    let cloud = Cloud::azure(&settings, "logs", String::new()).unwrap();
+    assert_eq!(cloud.delete("x").await, Ok(()));
+    assert!(matches!(cloud.delete("x").await, Err(ObjectError::NoBucket { .. })));
+    assert!(matches!(cloud.delete("x").await, Err(ObjectError::Denied { .. })));
+    assert!(matches!(cloud.delete("x").await, Err(ObjectError::Rejected { .. })));
+}
+
+/// Story: behind a wrong endpoint, an upload failed with "the object does not exist".
+#[tokio::test]
+async fn an_upload_or_a_listing_never_misses_an_object() {
+    let cloud = bucket(vec![answer("404 Not Found", "page not found"); 2]).await;
+    assert!(matches!(cloud.put("x", Bytes::new()).await, Err(ObjectError::NoBucket { .. })));
+    assert!(matches!(cloud.list("").await, Err(ObjectError::NoBucket { .. })));
+}
+
+/// S3 answers with the status 400 if an upload stalls.
+#[tokio::test]
+async fn the_code_decides_whether_a_refused_upload_is_repeated() {
+    let answers =
+        vec![refusal("400 Bad Request", "RequestTimeout"), refusal("501 Not Implemented", "NotImplemented")];
+    let error = bucket(answers).await.put("x", Bytes::new()).await.unwrap_err();
+    assert!(
+        matches!(&error, ObjectError::Rejected { said, .. } if said.starts_with("NotImplemented")),
+        "{error}"
+    );
+}
+
+/// Story: each of 11 attempts waited for a server that hung, so the first error came after 6 minutes.
+#[tokio::test(start_paused = true)]
+async fn a_server_that_hangs_causes_an_error_within_a_minute() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (cloud, began) = (bucket_at(&format!("http://{}", listener.local_addr().unwrap())), Instant::now());
+    assert!(cloud.get("x", 4).await.unwrap_err().is_worth_a_retry());
+    assert!(began.elapsed() <= Duration::from_secs(66), "{:?}", began.elapsed());
 }

@@ -95,3 +95,14 @@ fn a_listing_is_sorted_and_limited_to_its_folder() {
     assert_eq!(names("a/"), ["a/x/1"]);
     assert_eq!(names("missing/"), [""; 0]);
 }
+
+/// Story: a network file system hung, and each read of old records took one more of the node's threads for ever.
+#[tokio::test(start_paused = true)]
+async fn an_operation_fails_while_too_many_others_hang() {
+    let disk = formatted(1);
+    let directory = directory(&disk);
+    let hanging = directory.running.acquire_many(RUNNING_MAX.try_into().unwrap()).await.unwrap();
+    assert!(directory.put(NAME, Bytes::from_static(CONTENT)).await.unwrap_err().is_worth_a_retry());
+    drop(hanging);
+    assert_eq!(directory.list("").await, Ok(Vec::new()));
+}

@@ -3,12 +3,16 @@
 //! A rule belongs to a principal and a resource, and has all operations that the principal may do
 //! there. So rules for the same pair are merged, and a repeated change has no effect.
 //!
+//! The salts of all users belong to one cluster. A login shows the salt, and a name without a user gets one
+//! of the same cluster. So users with salts of a second cluster would be recognizable.
+//!
 //! Not here: the decision about a request, which the front-ends share.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidelog_wire::access::{Acl, Operations, Principal, Resource, UserKeys};
+use tidelog_wire::ids::ClusterId;
 
 use super::{Catalogue, count};
 use crate::entry::AccessChange;
@@ -32,6 +36,13 @@ impl Catalogue {
     /// What the cluster stores of the passwords of all users, by name.
     pub fn user_keys(&self) -> impl Iterator<Item = (&str, &UserKeys)> {
         self.users.iter().map(|(name, keys)| (name.as_str(), keys))
+    }
+
+    /// The cluster to which the salts of all users belong. After a restore it is not this one. `None` while
+    /// there are no users.
+    #[must_use]
+    pub fn salt_cluster(&self) -> Option<ClusterId> {
+        self.users.values().next()?.salt_cluster()
     }
 
     /// All rules.
@@ -58,6 +69,11 @@ impl Catalogue {
         match change {
             AccessChange::SetUser { name, keys } => {
                 check_user(&name, &keys)?;
+                if !self.users.is_empty() && keys.salt_cluster() != self.salt_cluster() {
+                    return Err(Refusal::InvalidAccess {
+                        problem: "the salt belongs to another cluster than those of the other users",
+                    });
+                }
                 if count(self.users.len()) >= USERS_MAX && !self.users.contains_key(&name) {
                     return Err(Refusal::TooMuchAccess { what: "users", max: USERS_MAX });
                 }

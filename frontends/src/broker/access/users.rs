@@ -3,10 +3,13 @@
 //! Each change is one entry in the meta group. Other nodes apply it within moments. Open connections
 //! have the new permissions from then on. Those of a removed user, or with an old password, end.
 
+use std::sync::Arc;
+
+use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::entry::{AccessChange, MetaCommand};
 use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_tls::scram;
-use tidelog_wire::access::{Acl, InvalidAccess, Operation, Principal};
+use tidelog_wire::access::{Acl, InvalidAccess, Operation, Principal, UserKeys};
 use tidelog_wire::protocol::{AccessRequest, Answer};
 
 use crate::broker::{Broker, BrokerError};
@@ -38,14 +41,22 @@ impl Broker {
                 });
                 return Ok(Answer::Acls(acls.collect()));
             }
+            AccessRequest::SaltCluster => {
+                let catalogue = self.newest_users().await?;
+                let own = self.attached()?.identity().cluster;
+                return Ok(Answer::SaltCluster(catalogue.salt_cluster().unwrap_or(own)));
+            }
             AccessRequest::SetUser { name, keys } => {
-                let (name, cluster) = (named(name)?, self.attached()?.identity().cluster);
-                if !scram::has_usual_salt(&keys, cluster, &name) {
-                    let reason = "the keys of the password have another salt or other iterations than this node \
-                                  expects: use a client of the same version";
-                    return Err(BrokerError::InvalidRequest { reason: reason.to_owned() });
+                self.check_keys(&name, &keys).await?;
+                AccessChange::SetUser { name: named(name)?, keys: *keys }
+            }
+            AccessRequest::AddUser { name, keys } => {
+                self.check_keys(&name, &keys).await?;
+                match self.open()?.catalogue().user(&name) {
+                    Some(known) if *known == *keys => return Ok(Answer::Done),
+                    Some(_) => return Err(BrokerError::UserExists { name }),
+                    None => AccessChange::SetUser { name: named(name)?, keys: *keys },
                 }
-                AccessChange::SetUser { name, keys: *keys }
             }
             AccessRequest::RemoveUser { name } => AccessChange::RemoveUser { name: named(name)? },
             AccessRequest::Allow(acl) => AccessChange::Allow(checked(acl)?),
@@ -60,6 +71,34 @@ impl Broker {
             }
             Outcome::Refused(refusal) => Err((&refusal).into()),
             outcome => Err(BrokerError::unexpected(&outcome)),
+        }
+    }
+
+    /// The catalogue with all users that were acknowledged before the call, for a client that may change
+    /// them.
+    async fn newest_users(&self) -> Result<Arc<Catalogue>, BrokerError> {
+        self.check_cluster(Operation::Alter)?;
+        if !self.catch_up_catalogue().await {
+            return Err(BrokerError::NotReady { what: "the meta group".to_owned() });
+        }
+        Ok(self.open()?.catalogue())
+    }
+
+    /// Refuses keys by which a login would show that the user exists. The first user may have the salt of
+    /// any cluster, because all other names then follow it.
+    async fn check_keys(&self, name: &str, keys: &UserKeys) -> Result<(), BrokerError> {
+        let catalogue = self.newest_users().await?;
+        let Some(found) = keys.salt_cluster().filter(|found| scram::has_usual_salt(keys, *found, name))
+        else {
+            let reason = "the keys of the password have another salt or other iterations than this node \
+                          expects: use a client of the same version";
+            return Err(BrokerError::InvalidRequest { reason: reason.to_owned() });
+        };
+        match catalogue.salt_cluster() {
+            Some(expected) if expected != found => {
+                Err(BrokerError::OtherSalt { name: name.to_owned(), found, expected })
+            }
+            Some(_) | None => Ok(()),
         }
     }
 }

@@ -4,6 +4,8 @@
 //! A log starts at the first record that the nodes or the archive have. So clients notice only that old
 //! records take longer.
 
+use std::ops::Range;
+
 use tidelog_archive::{ArchiveError, ArchiveReader, ArchivedRead};
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_wire::access::Operation;
@@ -34,23 +36,33 @@ impl Broker {
         start.map_or(reader.start(), |start| start.min(reader.start()))
     }
 
-    /// Asks the archive for a record that this node does not have: for its offset and its time.
-    pub(super) async fn find_archived<F>(
+    /// The offsets of a log that only the archive has.
+    pub(super) fn only_archived(&self, reader: &LogReader) -> Range<Offset> {
+        self.start_of(reader)..reader.start()
+    }
+
+    /// Asks the archive for offset and time of the first record in `offsets` at or after `time`. Without a `time`,
+    /// for the first one with the largest time.
+    pub(super) async fn find_archived(
         &self,
-        log: LogId,
-        any_replica: bool,
-        question: impl FnOnce(ArchiveReader) -> F + Send + 'static,
-    ) -> Result<Option<(Offset, TimestampMs)>, BrokerError>
-    where
-        F: Future<Output = Result<Option<(Offset, TimestampMs)>, ArchiveError>>,
-    {
-        self.check_log(Operation::Describe, log)?;
-        let (reader, _) = self.reader(log, any_replica).await?;
-        let (start, local) = (self.start_of(&reader), reader.start());
-        let Some(archive) = self.open()?.archive_reader().filter(|_| start < local) else { return Ok(None) };
-        let until = Instant::now() + self.shared.limits.request;
-        let found = ask(archive.clone(), reader, until, question).await?;
-        Ok(found.filter(|(offset, _)| *offset < local).map(|(offset, time)| (offset.max(start), time)))
+        reader: &LogReader,
+        offsets: Range<Offset>,
+        time: Option<TimestampMs>,
+    ) -> Result<Option<(Offset, TimestampMs)>, BrokerError> {
+        let log = reader.log();
+        if offsets.is_empty() {
+            return Ok(None);
+        }
+        let Some(archive) = self.open()?.archive_reader() else {
+            return Err(BrokerError::NotReady { what: format!("the archive of log {log}") });
+        };
+        let question = move |archive: ArchiveReader| async move {
+            match time {
+                Some(time) => archive.offset_at_time(log, offsets, time).await,
+                None => archive.newest_record(log, offsets).await,
+            }
+        };
+        ask(archive.clone(), reader.clone(), Instant::now() + self.shared.limits.request, question).await
     }
 
     /// Reads records that only the archive has, after those on this node. A slow store delays nothing else:

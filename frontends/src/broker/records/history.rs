@@ -5,15 +5,16 @@
 
 use std::sync::Arc;
 
-use tidelog_archive::ArchiveReader;
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, TimestampMs};
-use tidelog_wire::protocol::OffsetSpec;
 
 use super::offsets::blocking;
 use crate::broker::{Broker, BrokerError};
+
+/// Attempts of a search by time while records leave this node.
+const SEARCHES_MAX: usize = 4;
 
 impl Broker {
     /// Returns offset and time of the first record at or after `time`, or `None` if every record is
@@ -24,11 +25,7 @@ impl Broker {
         any_replica: bool,
         time: TimestampMs,
     ) -> Result<Option<(Offset, TimestampMs)>, BrokerError> {
-        let question = move |archive: ArchiveReader| async move { archive.offset_at_time(log, time).await };
-        if let Some(found) = self.find_archived(log, any_replica, question).await? {
-            return Ok(Some(found));
-        }
-        self.look_up(log, any_replica, move |reader| reader.offset_at_time(time)).await
+        self.find_record(log, any_replica, Some(time)).await
     }
 
     /// Returns offset and time of the first record with the largest time, or `None` if the log is
@@ -37,12 +34,39 @@ impl Broker {
         &self,
         log: LogId,
     ) -> Result<Option<(Offset, TimestampMs)>, BrokerError> {
-        let start = self.offset_at(log, OffsetSpec::Earliest, true).await?;
-        let question = move |archive: ArchiveReader| async move { archive.newest_record(log, start).await };
-        let archived = self.find_archived(log, true, question).await?;
-        let here = self.look_up(log, true, |reader| newest(|time| reader.offset_at_time(time))).await?;
-        let is_here = archived.zip(here).is_none_or(|((_, archived), (_, here))| here > archived);
-        Ok(if is_here { here.or(archived) } else { archived })
+        self.find_record(log, true, None).await
+    }
+
+    /// Searches the archived records and those on this node, for `time` or else for the largest time.
+    async fn find_record(
+        &self,
+        log: LogId,
+        any_replica: bool,
+        time: Option<TimestampMs>,
+    ) -> Result<Option<(Offset, TimestampMs)>, BrokerError> {
+        self.check_log(Operation::Describe, log)?;
+        for _ in 0..SEARCHES_MAX {
+            let (reader, _) = self.reader(log, any_replica).await?;
+            let offsets = self.only_archived(&reader);
+            let archived = match self.find_archived(&reader, offsets.clone(), time).await {
+                // Retention or a trim has removed what the search needed.
+                Err(_) if self.only_archived(&reader) != offsets => continue,
+                Ok(Some(found)) if time.is_some() => return Ok(Some(found)),
+                archived => archived?,
+            };
+            let search = move |reader: &LogReader| match time {
+                Some(time) => reader.offset_at_time(time),
+                None => newest(|time| reader.offset_at_time(time)),
+            };
+            let here = self.look_up(log, any_replica, search).await?;
+            // Neither search has seen records that left this node between them.
+            let now = self.only_archived(&reader);
+            if now.is_empty() || now.end == offsets.end {
+                let is_here = archived.zip(here).is_none_or(|((_, archived), (_, here))| here > archived);
+                return Ok(if is_here { here.or(archived) } else { archived });
+            }
+        }
+        Err(BrokerError::NotReady { what: format!("the start of log {log}, which moves,") })
     }
 
     /// Below this offset, records may be missing.

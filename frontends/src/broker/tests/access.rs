@@ -2,17 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_consensus::entry::ConsumerCommand;
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::entry::{AccessChange, ConsumerCommand, MetaCommand};
+use tidelog_consensus::outcome::Outcome;
 use tidelog_tls::scram::{self, ScramHash};
 use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{Chain, ChannelUuid, LeaderEpoch, Term};
+use tidelog_wire::ids::{Chain, ChannelUuid, ClusterId, LeaderEpoch, Term};
 use tidelog_wire::protocol::{AccessRequest, Answer, ConsumerRequest};
 
 use super::*;
 use crate::test_node::{CLUSTER as CLUSTER_ID, acl, change_access};
 
 /// Methods for front-ends that need no permission.
-const FREE: [(&str, &str); 36] = [
+const FREE: [(&str, &str); 37] = [
     ("compacted_to", "says nothing about the records"),
     ("new", "creates the node's own broker"),
     ("attach", "part of the start"),
@@ -24,6 +26,7 @@ const FREE: [(&str, &str); 36] = [
     ("limited_client", "says who calls"),
     ("knows_users", "state of this node"),
     ("login_ended", "ends the connection"),
+    ("salt_cluster", "a login shows it before a client has any permission"),
     ("scram_keys", "needed before a client has any permission; never sent to one"),
     ("check", "is the check"),
     ("check_creation", "is the check"),
@@ -319,6 +322,34 @@ async fn a_login_ends_with_its_password() {
         let error = broker.access(request).await.unwrap_err();
         assert!(matches!(error, BrokerError::InvalidRequest { .. }), "{error}");
     }
+}
+
+/// Story: a restore failed at the first user, because the new cluster accepted only salts with its own id.
+#[tokio::test]
+async fn the_first_user_decides_to_which_cluster_all_salts_belong() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let lost = ClusterId(CLUSTER_ID.0 + 1);
+    let add = |cluster, user: &str, password| AccessRequest::AddUser {
+        name: user.to_owned(),
+        keys: Box::new(scram::user_keys(cluster, user, password)),
+    };
+    let salt_cluster = async || broker.access(AccessRequest::SaltCluster).await.unwrap();
+    assert_eq!(salt_cluster().await, Answer::SaltCluster(CLUSTER_ID));
+    change_access(&broker, add(lost, "alice", "sesame")).await;
+    assert_eq!((salt_cluster().await, broker.salt_cluster()), (Answer::SaltCluster(lost), Some(lost)));
+
+    assert_eq!(broker.access(add(lost, "alice", "sesame")).await, Ok(Answer::Done), "a repeated restore");
+    let exists = BrokerError::UserExists { name: "alice".to_owned() };
+    assert_eq!(broker.access(add(lost, "alice", "another")).await, Err(exists));
+    assert!(broker.scram_keys("alice", ScramHash::Sha256).unwrap().matches_password("sesame"));
+    let other = BrokerError::OtherSalt { name: "bob".to_owned(), found: CLUSTER_ID, expected: lost };
+    assert_eq!(broker.access(add(CLUSTER_ID, "bob", "x")).await, Err(other));
+    // Two requests at the same time both pass the check of the broker.
+    let keys = scram::user_keys(CLUSTER_ID, "bob", "x");
+    let raced = MetaCommand::ChangeAccess(AccessChange::SetUser { name: "bob".to_owned(), keys });
+    let outcome = Catalogue::clone(&node.handle().catalogue()).apply(raced);
+    assert!(matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
 }
 
 /// Story: a node was down while a permission was withdrawn and a password changed. After its start it

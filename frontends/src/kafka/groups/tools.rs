@@ -3,22 +3,24 @@
 //! They come from the native protocol, through the broker. Its errors name the next step, so each
 //! [`ErrorCode`] becomes a [`BrokerError`] here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use tidelog_consensus::apply::{Catalogue, ConsumerGroup, ConsumerState};
 use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::entry::{ConsumerCommand, ConsumerOffset, TEXT_BYTES_MAX};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
 use tidelog_wire::kafka::{DescribedGroupMember, ErrorCode};
 use tidelog_wire::protocol::{
-    Answer, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo, ConsumerPartitionInfo,
+    Answer, Commit, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo, ConsumerPartitionInfo,
     ConsumerRequest,
 };
 
 use super::access::check_group;
 use super::administration::members;
 use super::coordinator::GroupCoordinator;
+use super::group::Group;
 use super::offsets::changes;
 use super::state::GroupState;
 use super::{consumer_protocol, positions};
@@ -39,6 +41,9 @@ impl ConsumerCoordinator for GroupCoordinator {
                 ConsumerRequest::SetOffsets { name, offsets } => {
                     let set = self.set_offsets(home, &name, offsets).await;
                     set.map(|()| Answer::Done).map_err(|error| of_group(error, home, name))
+                }
+                ConsumerRequest::AddCommits { name, commits } => {
+                    self.add_commits(home, name, commits).await.map(|()| Answer::Done)
                 }
                 ConsumerRequest::Delete { name } => {
                     let deleted = match check_group(&self.broker, Operation::Delete, &name) {
@@ -80,10 +85,7 @@ impl GroupCoordinator {
         let none = || (GroupState::Empty.name(), String::new(), Vec::new());
         let (state, assignor, members) = active.unwrap_or_else(none);
         for (place, member) in (0..).zip(&members) {
-            let assigned = consumer_protocol::partitions(&member.member_assignment);
-            for (topic, partition) in assigned.into_iter().flatten() {
-                let partition = i32::try_from(partition).unwrap_or(-1);
-                let Some(log) = positions::log_of(&catalogue, topic, partition) else { continue };
+            for log in assigned(&catalogue, member) {
                 let unread = ConsumerPartitionInfo { log, committed: None, member: None };
                 partitions.entry(log).or_insert(unread).member = Some(place);
             }
@@ -114,6 +116,56 @@ impl GroupCoordinator {
         };
         self.propose(home, name, |group, _| group.check_empty(), command).await
     }
+
+    /// Adds the commits for logs that have none. A commit for an earlier generation of the channel does not
+    /// count, because it only means "from the first record".
+    async fn add_commits(
+        &self,
+        home: ConsumerHome,
+        name: String,
+        mut commits: Vec<Commit>,
+    ) -> Result<(), BrokerError> {
+        let is_missing = |stored: Option<&ConsumerGroup>, log: LogId| {
+            stored.is_none_or(|stored| !stored.offsets.contains_key(&log))
+        };
+        let keep_missing =
+            |state: &ConsumerState| commits.retain(|commit| is_missing(state.group(&name), commit.log));
+        self.broker.read_consumers(home, keep_missing).await?;
+        if commits.is_empty() {
+            return Ok(());
+        }
+        let catalogue = self.broker.consumer_catalogue()?;
+        let logs: BTreeSet<LogId> = commits.iter().map(|commit| commit.log).collect();
+        // A member that reads such a log has chosen another position, and would overwrite the commit.
+        let check = |group: &mut Group, _| {
+            let is_read = members(&catalogue, group)
+                .iter()
+                .flat_map(|member| assigned(&catalogue, member))
+                .any(|log| logs.contains(&log));
+            if is_read { Err(ErrorCode::NON_EMPTY_GROUP) } else { Ok(()) }
+        };
+        let command = |(), stored: Option<&ConsumerGroup>, is_settled| {
+            let missing = commits.into_iter().filter(|commit| is_missing(stored, commit.log));
+            let set = missing.map(|Commit { log, offset, metadata }| {
+                let offset = Offset(u64::try_from(offset).unwrap_or(0));
+                (log, ConsumerOffset { offset, leader_epoch: LeaderEpoch(-1), metadata })
+            });
+            let (set, remove) = changes(&catalogue, stored, set.collect(), is_settled)?;
+            Some(ConsumerCommand::Commit { name: name.clone(), group_epoch: -1, set, remove })
+        };
+        let added = match check_group(&self.broker, Operation::Read, &name) {
+            Ok(()) => self.propose(home, &name, check, command).await,
+            Err(error) => Err(error),
+        };
+        added.map_err(|error| of_group(error, home, name))
+    }
+}
+
+/// The logs that a member reads.
+fn assigned(catalogue: &Catalogue, member: &DescribedGroupMember) -> Vec<LogId> {
+    let partitions = consumer_protocol::partitions(&member.member_assignment).into_iter().flatten();
+    let log_of = |(topic, partition)| positions::log_of(catalogue, topic, i32::try_from(partition).ok()?);
+    partitions.filter_map(log_of).collect()
 }
 
 fn info(member: DescribedGroupMember) -> ConsumerMemberInfo {

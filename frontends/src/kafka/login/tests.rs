@@ -12,7 +12,7 @@ const CLUSTER: ClusterId = ClusterId(7);
 fn users(hashing: &Hashing) -> Users<'_> {
     let stored = user_keys(CLUSTER, "alice", "sesame");
     let keys = move |user: &str, hash| (user == "alice").then(|| ScramKeys::of_user(&stored, hash)).flatten();
-    Users { keys: Box::new(keys), cluster: CLUSTER, hashing }
+    Users { keys: Box::new(keys), cluster: Box::new(|| CLUSTER), hashing }
 }
 
 /// What a client sends as proof that it knows `password`. Some clients write something `before` the

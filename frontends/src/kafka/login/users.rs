@@ -1,7 +1,7 @@
 //! The keys that a login needs: those of the user, or keys that nobody can have if there is no such user.
 //!
-//! The salt of a user is a hash of cluster and name, whether the user exists or not. So a login does not
-//! reveal which users exist.
+//! The salt of a user follows from one cluster id and the name, whether the user exists or not. So a login
+//! does not reveal which users exist.
 
 use tidelog_tls::scram::{ScramHash, ScramKeys};
 use tidelog_wire::ids::ClusterId;
@@ -28,7 +28,8 @@ type FindKeys<'a> = dyn Fn(&str, ScramHash) -> Option<ScramKeys> + Send + Sync +
 
 pub(super) struct Users<'a> {
     pub(super) keys: Box<FindKeys<'a>>,
-    pub(super) cluster: ClusterId,
+    /// The cluster to which the salts belong. A restore may change it while a connection is open.
+    pub(super) cluster: Box<dyn Fn() -> ClusterId + Send + Sync + 'a>,
     pub(super) hashing: &'a Hashing,
 }
 
@@ -50,7 +51,8 @@ pub(super) struct Found {
 impl<'a> Users<'a> {
     /// `None` while the node has not found its cluster.
     pub(super) fn of(broker: &'a Broker, hashing: &'a Hashing) -> Option<Self> {
-        let cluster = broker.identity()?.cluster;
+        let own = broker.identity()?.cluster;
+        let cluster = Box::new(move || broker.salt_cluster().unwrap_or(own));
         Some(Self { keys: Box::new(move |user: &str, hash| broker.scram_keys(user, hash)), cluster, hashing })
     }
 
@@ -58,7 +60,7 @@ impl<'a> Users<'a> {
     pub(super) fn find(&self, user: &str, hash: ScramHash) -> Found {
         match (self.keys)(user, hash) {
             Some(keys) => Found { keys, is_known: true },
-            None => Found { keys: ScramKeys::of_nobody(self.cluster, user, hash), is_known: false },
+            None => Found { keys: ScramKeys::of_nobody((self.cluster)(), user, hash), is_known: false },
         }
     }
 

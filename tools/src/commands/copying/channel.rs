@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use tidelog_client::{ChannelState, Client, NewChannel};
-use tidelog_consensus::apply::{Catalogue, Positions};
+use tidelog_consensus::apply::catalogue::CommittedLog;
+use tidelog_consensus::apply::{Catalogue, ConsumerGroup, Positions};
 use tidelog_consensus::entry::{Replication, Settings};
 use tidelog_engine::replica::LogConfig;
 use tidelog_wire::ids::{Chain, Generation, LogId, Offset};
+use tidelog_wire::protocol::Commit;
 
 use crate::error::{CliError, Result};
 
@@ -79,6 +81,7 @@ pub(in crate::commands) async fn create(
 #[derive(Debug, Default, Serialize)]
 pub(in crate::commands) struct Positioned {
     pub(in crate::commands) cursors: usize,
+    /// Consumer groups that have a commit now for each copied log for which the source had one.
     pub(in crate::commands) consumer_groups: usize,
     /// Consumer groups whose offsets could not be set, with the reason.
     pub(in crate::commands) failed_groups: Vec<String>,
@@ -91,11 +94,12 @@ impl Positioned {
     }
 }
 
-/// Sets the cursors and the offsets of consumer groups of all copied logs, at most to their ends. Leaves those
-/// alone that exist already, because clients may have moved them. `logs` has the channel, the new log and its end
-/// for each log of the source.
+/// Sets the cursors and the commits of consumer groups of all copied logs, at most to their ends. Leaves each one
+/// alone that exists already, because clients may have moved it. So a repeated call sets those that are missing.
+/// `catalogue` is that of the source. `logs` has the channel, the new log and its end for each log of the source.
 pub(in crate::commands) async fn set_positions(
     client: &Client,
+    catalogue: Option<&Catalogue>,
     positions: &[Positions],
     logs: &BTreeMap<LogId, (String, LogId, Offset)>,
 ) -> Result<Positioned> {
@@ -112,23 +116,39 @@ pub(in crate::commands) async fn set_positions(
             }
         }
         for (name, group) in positions.consumers.groups() {
-            let offsets: Vec<(LogId, Offset)> = group
-                .offsets
-                .iter()
-                .filter_map(|(log, at)| logs.get(log).map(|(_, here, end)| (*here, at.offset.min(*end))))
-                .collect();
-            if offsets.is_empty() {
+            let commits = commits_of(group, catalogue, logs);
+            if commits.is_empty() {
                 continue;
             }
-            match client.consumer_group(name).await {
-                Ok(Some(_)) => {}
-                Ok(None) => match client.set_consumer_offsets(name, &offsets).await {
-                    Ok(()) => set.consumer_groups += 1,
-                    Err(error) => set.failed_groups.push(format!("consumer group {name}: {error}")),
-                },
+            match client.add_commits(name, &commits).await {
+                Ok(()) => set.consumer_groups += 1,
                 Err(error) => set.failed_groups.push(format!("consumer group {name}: {error}")),
             }
         }
     }
     Ok(set)
+}
+
+/// The commits of a consumer group for the copies of its logs.
+fn commits_of(
+    group: &ConsumerGroup,
+    catalogue: Option<&Catalogue>,
+    logs: &BTreeMap<LogId, (String, LogId, Offset)>,
+) -> Vec<Commit> {
+    let mut commits = BTreeMap::new();
+    // The offsets are ordered by generation, so the newest one of a partition wins.
+    for (log, committed) in &group.offsets {
+        // The group has read an earlier channel of this name, so it continues with the first record of this one.
+        let continued = catalogue.and_then(|catalogue| match catalogue.committed_log(*log) {
+            CommittedLog::Continued(log) => Some((log, catalogue.first_offset(log)?)),
+            CommittedLog::Current | CommittedLog::Deleted | CommittedLog::Forgotten => None,
+        });
+        for (log, offset) in continued.into_iter().chain([(*log, committed.offset)]) {
+            let Some((_, here, end)) = logs.get(&log) else { continue };
+            let offset = i64::try_from(offset.min(*end).get()).unwrap_or(i64::MAX);
+            let metadata = committed.metadata.clone();
+            commits.insert(*here, Commit { log: *here, offset, metadata });
+        }
+    }
+    commits.into_values().collect()
 }

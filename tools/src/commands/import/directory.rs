@@ -116,7 +116,8 @@ pub(super) async fn import(
         });
     }
     bar.finish_and_clear();
-    let positions = copying::set_positions(client, &source.positions, &logs).await?;
+    let positions =
+        copying::set_positions(client, source.catalogue.as_ref(), &source.positions, &logs).await?;
     let Contents { skipped, aborted } = all;
     Ok(ImportedChannel { channel, partitions, positions, skipped, aborted })
 }

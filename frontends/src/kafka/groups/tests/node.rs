@@ -15,7 +15,7 @@ use tidelog_wire::kafka::{
     OffsetFetchRequestGroup, OffsetFetchRequestTopic, SyncGroupRequest, SyncGroupRequestAssignment,
 };
 use tidelog_wire::protocol::{
-    Answer, ConsumerGroupSummary, ConsumerPartitionInfo, ConsumerRequest, NewChannel,
+    Answer, Commit, ConsumerGroupSummary, ConsumerPartitionInfo, ConsumerRequest, NewChannel,
 };
 
 use crate::broker::{Broker, BrokerError, ChannelRef};
@@ -317,6 +317,38 @@ async fn an_operator_changes_only_groups_without_members() {
     assert_eq!(broker.consumers(list).await, Ok(Answer::ConsumerGroups(vec![summary])));
     assert_eq!(broker.consumers(ConsumerRequest::Delete { name: name() }).await, Ok(Answer::Done));
     assert_eq!(describe().await, None);
+}
+
+/// Story: a restore gave no offsets to a group that existed, also if the group had never read the restored
+/// channel. It must still neither overwrite a commit, nor add one that a member would ignore.
+#[tokio::test]
+async fn a_restore_adds_only_commits_that_are_missing_and_that_no_member_reads() {
+    let (_node, broker, coordinator) = start().await;
+    let weak = Arc::downgrade(&coordinator);
+    broker.attach_coordinator(weak);
+    create(&broker, "restored").await;
+    assert_eq!(commit(&coordinator, NO_MEMBER, "orders", 5).await, ErrorCode::NONE);
+    sync(&coordinator, &join(&coordinator, "").await).await;
+    let name = || "billing".to_owned();
+    let add = async |partitions: &[(&str, i32)]| {
+        let commits = partitions.iter().map(|(topic, partition)| {
+            let log = broker.find_log(ChannelRef::Name(topic), *partition, Operation::Read).unwrap();
+            Commit { log, offset: 3, metadata: "restored".to_owned() }
+        });
+        broker.consumers(ConsumerRequest::AddCommits { name: name(), commits: commits.collect() }).await
+    };
+    assert_eq!(add(&[("orders", 1)]).await, Err(BrokerError::ConsumersActive { name: name() }));
+    assert_eq!(add(&[("orders", 0), ("restored", 1)]).await, Ok(Answer::Done));
+
+    let request = OffsetFetchRequest { group_id: name(), topics: None, ..OffsetFetchRequest::default() };
+    let fetched = coordinator.fetch_offsets(&broker, request, 7).await;
+    let partitions = fetched.topics.iter().flat_map(|topic| &topic.partitions);
+    let found: Vec<_> = partitions
+        .map(|at| {
+            (at.partition_index, at.committed_offset, at.committed_leader_epoch, at.metadata.as_deref())
+        })
+        .collect();
+    assert_eq!(found, [(0, 5, 3, Some("note")), (1, 3, -1, Some("restored"))]);
 }
 
 #[tokio::test]

@@ -1,0 +1,64 @@
+//! Users and permissions in a restore.
+//!
+//! Users get the keys that they had, so their passwords work. A user that exists keeps the password, because
+//! somebody may have changed it since the backup. Rules only allow, so they add to the existing ones.
+//!
+//! Not here: why all salts of a cluster must belong together (`tidelog_tls::scram`).
+
+use serde::Serialize;
+use tidelog_client::{Client, ClientError};
+use tidelog_consensus::apply::Catalogue;
+
+use crate::error::Result;
+
+/// The result of [`restore_access`].
+#[derive(Debug, Default, Serialize)]
+pub(in crate::commands) struct RestoredAccess {
+    /// Users that have their archived password now.
+    pub(in crate::commands) users: usize,
+    /// Archived rules that are in effect now.
+    pub(in crate::commands) rules: usize,
+    /// Each user and rule that the cluster refused, with the reason.
+    pub(in crate::commands) failed_access: Vec<String>,
+}
+
+impl RestoredAccess {
+    /// One line for each user and rule that was not restored.
+    pub(in crate::commands) fn failures(&self) -> String {
+        self.failed_access.iter().map(|failed| format!("\nnot restored: {failed}")).collect()
+    }
+}
+
+/// Restores the users and permissions of `catalogue`. A repeated call changes nothing, and returns the same.
+///
+/// # Errors
+/// The cluster does not answer. A refusal is not an error: the result names it.
+pub(in crate::commands) async fn restore_access(
+    client: &Client,
+    catalogue: &Catalogue,
+) -> Result<RestoredAccess> {
+    let mut restored = RestoredAccess::default();
+    for (name, keys) in catalogue.user_keys() {
+        match refusal(client.add_user(name, keys.clone()).await)? {
+            None => restored.users += 1,
+            Some(reason) => restored.failed_access.push(format!("user {name}: {reason}")),
+        }
+    }
+    for acl in catalogue.rules() {
+        let rule = format!("permissions of {} for {}", acl.principal, acl.resource);
+        match refusal(client.allow(acl).await)? {
+            None => restored.rules += 1,
+            Some(reason) => restored.failed_access.push(format!("{rule}: {reason}")),
+        }
+    }
+    Ok(restored)
+}
+
+/// The reason of the node, if it refused a change.
+fn refusal(changed: Result<(), ClientError>) -> Result<Option<String>> {
+    match changed {
+        Ok(()) => Ok(None),
+        Err(ClientError::Refused { reply, .. }) => Ok(Some(reply.message)),
+        Err(error) => Err(error.into()),
+    }
+}

@@ -1,0 +1,236 @@
+//! docs/operations/archive.md: Kafka clients of a restored cluster log in and continue as before.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::Path;
+
+use serde_json::{Value, json};
+use tidelog_wire::kafka::{
+    ErrorCode, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+    OffsetFetchRequest, Request, Response, SaslAuthenticateRequest, SaslHandshakeRequest, Secret,
+    decode_response, encode_request,
+};
+
+use crate::cluster::{Cluster, output};
+
+/// A connection to the only node of a cluster.
+struct Kafka(TcpStream);
+
+impl Kafka {
+    fn connect(cluster: &Cluster) -> Self {
+        let properties = std::fs::read_to_string(cluster.dir().join("kafka.properties")).unwrap();
+        let server = properties.lines().find_map(|line| line.strip_prefix("bootstrap.servers="));
+        Self(TcpStream::connect(server.unwrap()).unwrap())
+    }
+
+    fn ask(&mut self, version: i16, request: &Request) -> Response {
+        self.0.write_all(&encode_request(version, 1, None, request)).unwrap();
+        let mut length = [0; 4];
+        self.0.read_exact(&mut length).unwrap();
+        let mut frame = vec![0; usize::try_from(u32::from_be_bytes(length)).unwrap()];
+        self.0.read_exact(&mut frame).unwrap();
+        decode_response(request.api(), version, frame.into()).unwrap().1
+    }
+}
+
+/// Sends the first message of a login. Returns the answer, unless the node refuses the login.
+fn begin_login(cluster: &Cluster, mechanism: &str, message: String) -> Option<String> {
+    let mut kafka = Kafka::connect(cluster);
+    kafka.ask(1, &Request::SaslHandshake(SaslHandshakeRequest { mechanism: mechanism.to_owned() }));
+    let request = Request::SaslAuthenticate(SaslAuthenticateRequest { auth_bytes: Secret(message.into()) });
+    let Response::SaslAuthenticate(answer) = kafka.ask(2, &request) else { panic!("another response") };
+    (answer.error_code == ErrorCode::NONE).then(|| String::from_utf8(answer.auth_bytes.to_vec()).unwrap())
+}
+
+fn logs_in(cluster: &Cluster, user: &str, password: &str) -> bool {
+    begin_login(cluster, "PLAIN", format!("\0{user}\0{password}")).is_some()
+}
+
+/// Salt and iterations for a user of the first cluster, one of the second, and a name that no user ever has.
+fn challenges(cluster: &Cluster) -> [String; 3] {
+    ["shop", "later", "nobody"].map(|user| {
+        let challenge = begin_login(cluster, "SCRAM-SHA-512", format!("n,,n={user},r=client")).unwrap();
+        challenge.split_once(",s=").unwrap().1.to_owned()
+    })
+}
+
+fn set_password(cluster: &Cluster, user: &str, password: &str) {
+    let file = cluster.dir().join("password");
+    std::fs::write(&file, password).unwrap();
+    cluster.json(&["user", "set", user, "--password-file", file.to_str().unwrap()]);
+}
+
+/// Restarts the only node, which then asks Kafka clients for a password.
+fn require_logins(cluster: &Cluster) {
+    cluster.down();
+    let path = cluster.dir().join("node-0/config.toml");
+    let section = "[kafka]\nsecurity = \"sasl_plaintext\"\nallow_plaintext = true\n";
+    std::fs::write(&path, std::fs::read_to_string(&path).unwrap().replace("[kafka]\n", section)).unwrap();
+    cluster.up();
+}
+
+/// Whether an object below `folder` contains `text`.
+fn has_object_with(folder: &Path, text: &str) -> bool {
+    // The node may remove a file or a folder at this moment.
+    std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).any(|path| {
+        let has_text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).contains(text);
+        has_object_with(&path, text)
+            || path.extension().is_none_or(|end| end != "tmp") && std::fs::read(&path).is_ok_and(has_text)
+    })
+}
+
+/// A cluster of one node, its archive, and the URL of the archive.
+fn archived_cluster() -> (Cluster, tempfile::TempDir, String) {
+    let store = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", store.path().display());
+    (Cluster::with(1, &["--archive", &url]), store, url)
+}
+
+fn back_up(cluster: &Cluster, store: &Path, texts: &[&str]) {
+    cluster.json(&["backup"]);
+    cluster.wait_for(&["status"], "the archive has the checkpoints", |_| {
+        texts.iter().all(|text| has_object_with(store, text))
+    });
+}
+
+/// What a restore prints that cannot restore everything.
+fn incomplete_restore(cluster: &Cluster, url: &str) -> String {
+    let restore = output(&mut cluster.command(&["restore", "--from", url]));
+    String::from_utf8([restore.stdout, restore.stderr].concat()).unwrap()
+}
+
+/// Story: the salt of a password belonged to the lost cluster, so the new one refused every user. Accepting such
+/// salts is not enough: a login would show them for restored users only.
+#[test]
+fn old_passwords_work_after_two_restores_and_no_challenge_changes() {
+    let (first, first_store, first_url) = archived_cluster();
+    set_password(&first, "shop", "of the shop");
+    first.json(&["acl", "add", "user:shop", "read", "channel:orders"]);
+    require_logins(&first);
+    back_up(&first, first_store.path(), &["orders"]);
+    let (before, rules) = (challenges(&first), first.json(&["acl", "list"]));
+    drop(first);
+
+    let (second, second_store, second_url) = archived_cluster();
+    second.json(&["restore", "--from", &first_url]);
+    set_password(&second, "later", "of a later user");
+    require_logins(&second);
+    assert_eq!(challenges(&second), before);
+    back_up(&second, second_store.path(), &["later"]);
+    drop(second);
+
+    let third = Cluster::of(1);
+    require_logins(&third);
+    set_password(&third, "own", "of its own user");
+    let own = challenges(&third);
+    assert!(own.iter().zip(&before).all(|(own, before)| own != before), "unrelated clusters share no salt");
+    let refused = incomplete_restore(&third, &second_url);
+    assert!(refused.contains("user shop: E2171") && refused.contains("user later: E2171"), "{refused}");
+    assert_eq!(challenges(&third), own);
+
+    third.json(&["user", "remove", "own"]);
+    for _ in 0..2 {
+        let restored = third.json(&["restore", "--from", &second_url]);
+        assert_eq!(
+            (&restored["users"], &restored["failed_access"]),
+            (&Value::from(2), &json!([])),
+            "{restored}"
+        );
+    }
+    assert_eq!((challenges(&third), third.json(&["acl", "list"])), (before, rules));
+    assert!(logs_in(&third, "shop", "of the shop") && logs_in(&third, "later", "of a later user"));
+    assert!(!logs_in(&third, "shop", "of a later user"));
+
+    set_password(&third, "shop", "a new one");
+    let refused = incomplete_restore(&third, &second_url);
+    assert!(refused.contains("user shop: E2170") && !refused.contains("user later"), "{refused}");
+    assert!(logs_in(&third, "shop", "a new one"));
+}
+
+/// Topic, partition, offset and metadata.
+type Commit = (String, i32, i64, String);
+
+fn commit(cluster: &Cluster, commits: &[Commit]) {
+    let topic = |(name, partition_index, committed_offset, metadata): Commit| {
+        let committed_metadata = Some(metadata);
+        let partition = OffsetCommitRequestPartition {
+            partition_index,
+            committed_offset,
+            committed_leader_epoch: 7,
+            committed_metadata,
+        };
+        OffsetCommitRequestTopic { name, partitions: vec![partition] }
+    };
+    let request = Request::OffsetCommit(OffsetCommitRequest {
+        group_id: "billing".to_owned(),
+        generation_id_or_member_epoch: -1,
+        topics: commits.iter().cloned().map(topic).collect(),
+        ..OffsetCommitRequest::default()
+    });
+    cluster.wait_for(&["status"], "the coordinator accepts the commit", |_| {
+        let Response::OffsetCommit(answer) = Kafka::connect(cluster).ask(7, &request) else { return false };
+        answer.topics.iter().flat_map(|topic| &topic.partitions).all(|at| at.error_code == ErrorCode::NONE)
+    });
+}
+
+fn committed(cluster: &Cluster) -> Vec<Commit> {
+    let request =
+        OffsetFetchRequest { group_id: "billing".to_owned(), topics: None, ..OffsetFetchRequest::default() };
+    let Response::OffsetFetch(answer) = Kafka::connect(cluster).ask(7, &Request::OffsetFetch(request)) else {
+        panic!("another response")
+    };
+    let commits = answer.topics.into_iter().flat_map(|topic| {
+        let partitions = topic.partitions.into_iter();
+        partitions.map(move |at| {
+            (topic.name.clone(), at.partition_index, at.committed_offset, at.metadata.unwrap())
+        })
+    });
+    commits.collect()
+}
+
+/// Story: a restore dropped the metadata of commits. The second of two restores or imports set no offsets at all,
+/// because the group existed. And a group that had read an earlier channel of the same name lost its place.
+#[test]
+fn a_group_gets_its_commits_channel_by_channel() {
+    let at = |topic: &str, partition, offset, metadata: &str| {
+        (topic.to_owned(), partition, offset, metadata.to_owned())
+    };
+    let (old, store, url) = archived_cluster();
+    old.create("again", &[]);
+    old.create("orders", &[]);
+    old.create("wide", &["--partitions", "20"]);
+    let line = b"a,b,c,d,e,f,g,h,i,key\n";
+    for channel in ["again", "orders", "orders"] {
+        old.send(channel, line);
+    }
+    // More metadata than one request can have.
+    let wide: Vec<Commit> =
+        (0..20).map(|partition| at("wide", partition, 0, &format!("{partition:4096}"))).collect();
+    commit(
+        &old,
+        &[&[at("again", 0, 1, "earlier"), at("orders", 0, 2, "done-beyond=93")], wide.as_slice()].concat(),
+    );
+    old.delete("again");
+    old.create("again", &[]);
+    old.send("again", line);
+    let again = committed(&old).remove(0);
+    assert_eq!(again.0, "again");
+    old.down();
+    old.up();
+    back_up(&old, store.path(), &["wide", "done-beyond=93"]);
+    old.down();
+
+    let new = Cluster::of(1);
+    new.json(&["restore", "--from", &url, "--channel", "orders", "--until", "1"]);
+    assert_eq!(committed(&new), [at("orders", 0, 1, "done-beyond=93")], "at most at the end of the log");
+    let data = old.dir().join("node-0/data");
+    new.json(&["import", "again", "--data-dir", data.to_str().unwrap()]);
+    // As after an interruption: the channel exists, and the group has a commit for only one partition.
+    new.create("wide", &["--partitions", "20"]);
+    commit(&new, &[at("wide", 0, 0, "newer")]);
+    let restored = new.json(&["restore", "--from", &url, "--channel", "wide"]);
+    assert_eq!(restored["failed_groups"], json!([]));
+    let expected =
+        [&[again, at("orders", 0, 1, "done-beyond=93"), at("wide", 0, 0, "newer")], &wide[1..]].concat();
+    assert!(committed(&new) == expected, "{restored}");
+}

@@ -1,0 +1,68 @@
+//! docs/operations/archive.md: a new cluster needs a store that works, and an existing one does not.
+//! `cargo xtask stores` tests the same with real object stores.
+
+use std::net::TcpListener;
+
+use crate::cluster::{Cluster, flights, output, tidelog};
+
+/// Story: `tidelog up` said "ready" although the URL had a typing error, and nothing was ever archived.
+#[test]
+fn no_cluster_is_created_with_a_store_that_cannot_work() {
+    let folder = tempfile::tempdir().unwrap();
+    let (dir, file) = (folder.path().join("cluster"), folder.path().join("file"));
+    std::fs::write(&file, "not a directory").unwrap();
+    let missing = format!("file://{}/missing", folder.path().display());
+    for (url, code) in [
+        (missing, "E1602"),
+        (format!("file://{}", file.display()), "E1602"),
+        ("s3:/logs".to_owned(), "E1606"),
+    ] {
+        // If the store is accepted, no process stays.
+        let up = ["up", "--nodes", "1", "--tidelogd", "/bin/false", "--archive", &url, "--dir"];
+        let up = output(tidelog().args(up).arg(&dir));
+        let errors = String::from_utf8_lossy(&up.stderr);
+        assert!(
+            up.status.code() == Some(1) && errors.contains("E3310") && errors.contains(code),
+            "{url}: {errors}"
+        );
+        assert_eq!(std::fs::read_dir(folder.path()).unwrap().count(), 1, "{url}: nothing was created");
+    }
+}
+
+#[test]
+fn a_cluster_restarts_while_its_store_is_missing_or_hangs() {
+    let folder = tempfile::tempdir().unwrap();
+    let (store, away) = (folder.path().join("store"), folder.path().join("away"));
+    std::fs::create_dir(&store).unwrap();
+    let url = format!("file://{}", store.display());
+    let cluster = Cluster::with(1, &["--archive", &url]);
+    cluster.create("flights", &[]);
+    cluster.down();
+
+    std::fs::rename(&store, &away).unwrap();
+    cluster.json(&["up", "--dir", cluster.text(), "--archive", &url]);
+    cluster.send("flights", &flights());
+    cluster.json(&["restart-node", "--dir", cluster.text(), "--node", "0", "--force"]);
+    assert!(!store.exists(), "a missing mount does not become an empty archive");
+    std::fs::rename(&away, &store).unwrap();
+    cluster.json(&["backup"]);
+    cluster.down();
+
+    // The kernel accepts connections for this server, and nobody answers.
+    let silent = TcpListener::bind("127.0.0.1:0").unwrap();
+    let config = cluster.dir().join("node-0/config.toml");
+    std::fs::write(&config, std::fs::read_to_string(&config).unwrap().replace(&url, "s3://logs")).unwrap();
+    let endpoint = format!("http://{}", silent.local_addr().unwrap());
+    let settings =
+        [("AWS_ENDPOINT", endpoint.as_str()), ("AWS_ALLOW_HTTP", "true"), ("AWS_SKIP_SIGNATURE", "true")];
+    let up = output(cluster.command(&["up", "--dir", cluster.text()]).envs(settings));
+    assert!(up.status.success(), "{}", String::from_utf8_lossy(&up.stderr));
+    silent.set_nonblocking(true).unwrap();
+    let waiting = std::cell::RefCell::new(Vec::new());
+    cluster.wait_until("the node waits for the store", |_| {
+        silent.accept().map(|request| waiting.borrow_mut().push(request)).is_ok()
+    });
+    cluster.send("flights", &flights());
+    assert!(cluster.consume(&["flights", "--until-end"]) == flights().repeat(2));
+    assert_eq!(cluster.down()["nodes"][0]["outcome"], "stopped");
+}
