@@ -1,7 +1,9 @@
 //! A node whose archive is slow, unavailable or damaged.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+mod losses;
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -11,6 +13,7 @@ use tidelog_consensus::entry::{ChannelChange, Command, MetaCommand, NewChannel, 
 use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::runtime::{ArchiveConfig, Clock as _, WhenDiskFull};
 use tidelog_wire::ids::{ChannelUuid, GroupId, LogId, Offset, Partition};
+use tidelog_wire::protocol::{BackupProgress, BackupStep};
 use tokio::time::timeout;
 
 use super::disks::FaultyDisk;
@@ -23,27 +26,42 @@ const SEGMENT_BYTES: u16 = 4096;
 struct Store {
     objects: MemoryObjects,
     refuses: AtomicBool,
+    /// Every operation on a name with this part fails, as if the store were unavailable.
+    failing: Mutex<Option<String>>,
+}
+
+impl Store {
+    fn unless_failing<'a, T: Send + 'a>(&self, name: &str, answer: impl FnOnce() -> Answer<'a, T>) -> Answer<'a, T> {
+        if self.failing.lock().unwrap().as_ref().is_some_and(|part| name.contains(part)) {
+            return unavailable(name);
+        }
+        answer()
+    }
+}
+
+fn unavailable<'a, T: Send + 'a>(name: &str) -> Answer<'a, T> {
+    let error = ObjectError::Unavailable { object: name.to_owned(), said: "a test".to_owned() };
+    Box::pin(std::future::ready(Err(error)))
 }
 
 impl Objects for Store {
     fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Answer<'a, ()> {
         if self.refuses.load(Ordering::Relaxed) {
-            let error = ObjectError::Unavailable { object: name.to_owned(), said: "a test".to_owned() };
-            return Box::pin(std::future::ready(Err(error)));
+            return unavailable(name);
         }
-        self.objects.put(name, content)
+        self.unless_failing(name, || self.objects.put(name, content))
     }
 
     fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Answer<'a, Bytes> {
-        self.objects.get(name, bytes_max)
+        self.unless_failing(name, || self.objects.get(name, bytes_max))
     }
 
     fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<ObjectInfo>> {
-        self.objects.list(prefix)
+        self.unless_failing(prefix, || self.objects.list(prefix))
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
-        self.objects.delete(name)
+        self.unless_failing(name, || self.objects.delete(name))
     }
 }
 
@@ -53,6 +71,7 @@ struct Archived {
     store: Arc<Store>,
     disk: Arc<FaultyDisk>,
     log: LogId,
+    backups: AtomicU64,
 }
 
 impl Archived {
@@ -63,6 +82,7 @@ impl Archived {
             config.tuning.checkpoints.bytes = 2_000;
             config.tuning.retention_pause = Duration::from_millis(20);
             config.archive = Some(ArchiveConfig {
+                url: "memory".to_owned(),
                 objects: Arc::<Store>::clone(&store),
                 segment_age: Duration::MAX,
                 bytes_per_second: None,
@@ -77,7 +97,7 @@ impl Archived {
         let (name, uuid, segment_bytes) = ("flights".to_owned(), ChannelUuid(1), SEGMENT_BYTES.into());
         let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes };
         let log = LogId { generation: cluster.create(new).await, partition: Partition(0) };
-        let this = Self { cluster, store, disk, log };
+        let this = Self { cluster, store, disk, log, backups: AtomicU64::new(0) };
         this.configure(log, Setting::LocalRetentionBytes, SEGMENT_BYTES.into()).await;
         this
     }
@@ -98,7 +118,7 @@ impl Archived {
     /// Archives records `0..20`. Then the store refuses `20..40`, and the disk becomes full.
     async fn fill_the_disk(&self) {
         self.append(self.log).await;
-        self.back_up(Offset(20)).await;
+        self.back_up().await;
         self.store.refuses.store(true, Ordering::Relaxed);
         self.append(self.log).await;
         self.disk.full.store(true, Ordering::Relaxed);
@@ -106,15 +126,26 @@ impl Archived {
         self.cluster.appends_until(self.log, is_refused).await;
     }
 
-    /// Waits until the archive has the records on the node below `end`.
-    async fn back_up(&self, end: Offset) {
+    /// Does the step of a backup for the group of the log.
+    async fn try_backup(&self) -> Result<(), String> {
         let (node, group) = (self.cluster.node(0), self.cluster.group_of(self.log));
-        let archived = async {
-            while node.archive_soon(group, (self.log, end), PATIENCE).await.unwrap() < Some(end) {
-                self.cluster.something_changes().await;
+        let token = self.backups.fetch_add(1, Ordering::Relaxed);
+        let (name, channels, saved) = (token.to_string(), vec!["flights".to_owned()], Vec::new());
+        let step = BackupStep { name, token, channels, reads_back: true, group, saved };
+        let ended = async {
+            loop {
+                match node.back_up(step.clone()).await.unwrap() {
+                    BackupProgress::Working { .. } => {}
+                    BackupProgress::Failed { reason } => return Err(reason),
+                    BackupProgress::Saved { .. } | BackupProgress::Complete { .. } => return Ok(()),
+                }
             }
         };
-        timeout(PATIENCE, archived).await.expect("the archive gets the records");
+        timeout(PATIENCE, ended).await.expect("the backup ends")
+    }
+
+    async fn back_up(&self) {
+        self.try_backup().await.unwrap();
     }
 
     /// The first offset of the oldest archived segment.
@@ -123,7 +154,7 @@ impl Archived {
     }
 
     fn archive(&self) -> Archive {
-        Archive::new(Arc::<Store>::clone(&self.store), self.cluster.node(0).identity().cluster)
+        Archive::new(Arc::<Store>::clone(&self.store), self.cluster.node(0).archive_id().unwrap())
     }
 
     fn start_and_end(&self, log: LogId) -> (Offset, Offset) {
@@ -187,7 +218,7 @@ async fn a_reported_gap_leaves_the_older_records_in_the_archive_until_they_expir
     archived.disk.full.store(false, Ordering::Relaxed);
     cluster.appends_until(log, Result::is_ok).await;
     let (_, end) = archived.start_and_end(log);
-    archived.back_up(end).await;
+    archived.back_up().await;
     assert_eq!(archived.oldest_archived().await, Some(Offset(0)));
 
     // This keeps the records from 15 on, so only some of those before the gap expire.
@@ -219,7 +250,7 @@ async fn the_lag_grows_while_the_store_is_unavailable() {
     cluster.until("the lag grows", || metrics.archive_lag_s.value() > lag).await;
 
     archived.store.refuses.store(false, Ordering::Relaxed);
-    archived.back_up(Offset(20)).await;
+    archived.back_up().await;
     cluster.until("the lag is gone", || metrics.archive_lag_s.value() == 0).await;
 }
 
@@ -230,7 +261,7 @@ async fn a_damaged_manifest_is_replaced_before_the_node_removes_its_segment() {
     let log = archived.log;
     archived.configure(log, Setting::LocalRetentionBytes, -1).await;
     archived.append(log).await;
-    archived.back_up(Offset(20)).await;
+    archived.back_up().await;
     archived.cluster.stop(0).await;
     archived.damage(".json").await;
     archived.cluster.start(0).await;
@@ -252,7 +283,7 @@ async fn drills_succeed_until_an_object_is_modified() {
     let mut archived = Archived::start(|archive| archive.drill_every = Some(Duration::from_millis(10))).await;
     let log = archived.log;
     archived.append(log).await;
-    archived.back_up(Offset(20)).await;
+    archived.back_up().await;
     let (cluster, metrics) = (&archived.cluster, archived.metrics());
     cluster
         .until("only the archive has some", || cluster.node(0).reader(log).unwrap().start() > Offset(0))
@@ -272,7 +303,7 @@ async fn a_drill_fails_if_the_archive_has_lost_a_segment() {
     let mut archived = Archived::start(|archive| archive.drill_every = Some(Duration::from_millis(10))).await;
     let log = archived.log;
     archived.append(log).await;
-    archived.back_up(Offset(20)).await;
+    archived.back_up().await;
     let cluster = &archived.cluster;
     cluster
         .until("only the archive has some", || cluster.node(0).reader(log).unwrap().start() > Offset(0))
@@ -302,7 +333,7 @@ async fn uploads_keep_to_their_bandwidth() {
     let archived = Archived::start(|archive| archive.bytes_per_second = Some(20_000)).await;
     let begun = archived.cluster.clock.now();
     archived.append(archived.log).await;
-    archived.back_up(Offset(20)).await;
+    archived.back_up().await;
     assert!(archived.metrics().archived_bytes.value() > 20_000);
     assert!(archived.cluster.clock.now() - begun > Duration::from_secs(1));
 }

@@ -88,6 +88,8 @@ pub enum Answer {
     Users(Vec<String>),
     /// To `AccessRequest::Acls`: all rules.
     Acls(Vec<Acl>),
+    /// To `AccessRequest::SaltCluster`.
+    SaltCluster(ClusterId),
     /// To `Archive`.
     Archive(ArchiveInfo),
     /// To `Backup`.

@@ -1,0 +1,136 @@
+//! The store loses objects that the node had verified, or fails for one channel.
+
+use tidelog_archive::Check;
+use tidelog_consensus::entry::settings::COMPACT;
+use tidelog_wire::batch::Codec;
+use tidelog_wire::ids::TimestampMs;
+use tidelog_wire::records::{BatchBuilder, BuilderLimits};
+
+use super::*;
+
+impl Archived {
+    /// A node that keeps all of its records, which are archived, too.
+    async fn with_two_copies() -> Self {
+        let archived = Self::start(|_| {}).await;
+        archived.configure(archived.log, Setting::LocalRetentionBytes, -1).await;
+        archived.append(archived.log).await;
+        archived.back_up().await;
+        archived
+    }
+
+    /// Deletes each object whose name has this part.
+    async fn lose(&self, part: &str) {
+        for object in self.store.objects.list("").await.unwrap().iter().filter(|object| object.name.contains(part)) {
+            self.store.objects.delete(&object.name).await.unwrap();
+        }
+    }
+
+    /// Reads all archived segments back. Returns the offset up to which they are whole, without a gap.
+    async fn whole_until(&self, log: LogId) -> Offset {
+        let (archive, mut end) = (self.archive(), Offset(0));
+        for segment in archive.all_segments(log).await.unwrap() {
+            if segment.base == end && archive.verify(&segment, Check::Contents).await.is_ok() {
+                end = segment.end;
+            }
+        }
+        end
+    }
+
+    async fn until_removed(&self, end: Offset) {
+        let start = || self.cluster.node(0).reader(self.log).unwrap().start();
+        self.cluster.until("the node removes its copies", || start() >= end).await;
+    }
+}
+
+/// Regression: the node remembered its uploads. A backup succeeded although a lifecycle rule had deleted them.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_uploads_what_the_store_has_lost_or_changed() {
+    let archived = Archived::with_two_copies().await;
+    archived.lose("/logs/").await;
+    archived.back_up().await;
+    assert_eq!(archived.whole_until(archived.log).await, Offset(20));
+    archived.damage("/pieces/").await;
+    archived.back_up().await;
+    assert_eq!(archived.whole_until(archived.log).await, Offset(20));
+}
+
+/// Regression: the local limits trusted an upload of long ago, and removed the only whole copy.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_node_reads_the_archived_copy_back_before_it_removes_its_own() {
+    let archived = Archived::with_two_copies().await;
+    archived.damage("/pieces/").await;
+    archived.configure(archived.log, Setting::LocalRetentionBytes, SEGMENT_BYTES.into()).await;
+    archived.until_removed(Offset(10)).await;
+    let start = archived.cluster.node(0).reader(archived.log).unwrap().start();
+    assert!(archived.whole_until(archived.log).await >= start);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_names_records_that_only_the_archive_had_until_an_operator_accepts_the_loss() {
+    let archived = Archived::start(|_| {}).await;
+    let log = archived.log;
+    archived.append(log).await;
+    archived.back_up().await;
+    archived.until_removed(Offset(10)).await;
+    let first = archived.archive().all_segments(log).await.unwrap()[0];
+    archived.damage(&format!("/pieces/{log}/{:020}-", 0)).await;
+    let refused = archived.try_backup().await.unwrap_err();
+    assert!(refused.contains("E1256") && refused.contains(&format!("records 0..{}", first.end)), "{refused}");
+
+    let group = archived.cluster.group_of(log);
+    archived.cluster.propose(group, || Command::SetLogStart { log, start: first.end }).await;
+    archived.back_up().await;
+}
+
+/// Regression: an error that looked like an outage ended each pass at the same log. Azure answered so to the
+/// removal of one segment, and the node archived nothing of any channel again.
+#[tokio::test(flavor = "multi_thread")]
+async fn one_failing_channel_does_not_stop_the_archiving_of_others() {
+    let archived = Archived::start(|_| {}).await;
+    *archived.store.failing.lock().unwrap() = Some(format!("/logs/{}/", archived.log));
+    archived.append(archived.log).await;
+    archived.cluster.until("its uploads fail", || archived.metrics().archive_failures.value() > 0).await;
+
+    let (name, uuid, segment_bytes) = ("clock".to_owned(), ChannelUuid(2), SEGMENT_BYTES.into());
+    let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes };
+    let other = LogId { generation: archived.cluster.create(new).await, partition: Partition(0) };
+    archived.append(other).await;
+    let copied = async {
+        while archived.whole_until(other).await < Offset(10) {
+            archived.cluster.something_changes().await;
+        }
+    };
+    timeout(PATIENCE, copied).await.expect("the other channel is archived");
+}
+
+/// The archive has a key, and loses the segment with its tombstone. The node has only the compacted form of that
+/// segment, without the tombstone. With this one alone, a restore would bring the key back.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_compacted_segment_is_uploaded_only_after_the_older_ones_are_compacted_too() {
+    let archived = Archived::start(|_| {}).await;
+    let (cluster, log, archive) = (&archived.cluster, archived.log, archived.archive());
+    archived.configure(log, Setting::LocalRetentionBytes, -1).await;
+    for value in [Some(&b"secret"[..]), None] {
+        let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+        builder.push(TimestampMs(1), Some(b"key"), value, &[]).unwrap();
+        let (batch, append_time) = (builder.build(None).unwrap().bytes().clone(), cluster.node(0).append_time());
+        cluster.propose(cluster.group_of(log), || Command::Append { log, append_time, batch: batch.clone() }).await;
+        archived.back_up().await;
+    }
+    let [with_key, with_tombstone] = archive.all_segments(log).await.unwrap()[..] else { panic!("two segments") };
+    archived.configure(log, Setting::DeleteRetentionMs, 0).await;
+    archived.configure(log, Setting::CleanupPolicy, COMPACT).await;
+    let compacted = async {
+        while cluster.node(0).reader(log).unwrap().compacted().tombstones < Offset(2) {
+            cluster.propose(cluster.group_of(log), || Command::Checkpoint).await;
+        }
+    };
+    timeout(PATIENCE, compacted).await.expect("compaction removes the key and its tombstone");
+    assert_eq!(archive.manifest(&with_key).await.unwrap().frames, None, "the archive has the original");
+
+    archive.remove(&with_tombstone).await.unwrap();
+    archived.back_up().await;
+    for segment in [with_key, with_tombstone] {
+        assert_eq!(archive.manifest(&segment).await.unwrap().compacted_to, Offset(2));
+    }
+}
