@@ -92,7 +92,9 @@ impl Archive {
     pub async fn backup(&self, name: &BackupName) -> Result<Option<Backup>, ArchiveError> {
         let object = self.names.backup_manifest(name);
         match self.objects.get(&object, BACKUP_BYTES_MAX).await {
-            Ok(bytes) => Backup::decode(&bytes).map(Some).map_err(|fault| ArchiveError::Backup { object, fault }),
+            Ok(bytes) => {
+                Backup::decode(&bytes).map(Some).map_err(|fault| ArchiveError::Backup { object, fault })
+            }
             Err(ObjectError::Missing { .. }) => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -134,7 +136,13 @@ mod tests {
             segment_end: (Offset(250), Chain(u64::MAX)),
         };
         let checkpoints = vec![(GroupId(0), Term(1), RaftIndex(12)), (GroupId(1), Term(2), RaftIndex(9))];
-        Backup { created: TimestampMs(1_790_000_000_000), token: 5, is_partial: false, checkpoints, logs: vec![log] }
+        Backup {
+            created: TimestampMs(1_790_000_000_000),
+            token: 5,
+            is_partial: false,
+            checkpoints,
+            logs: vec![log],
+        }
     }
 
     #[test]

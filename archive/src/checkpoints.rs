@@ -42,7 +42,8 @@ impl Archive {
         bytes: Bytes,
     ) -> Result<(), ArchiveError> {
         let (EntryId { index, term }, digest) = (at, Digest::of(&bytes).half());
-        let name = self.names.checkpoint(&StoredCheckpoint { group, term, index, backup: backup.cloned(), digest });
+        let name =
+            self.names.checkpoint(&StoredCheckpoint { group, term, index, backup: backup.cloned(), digest });
         let len = wide(bytes.len());
         if len > CHECKPOINT_BYTES_MAX {
             return Err(ObjectError::TooLong { object: name, len, bytes_max: CHECKPOINT_BYTES_MAX }.into());
@@ -69,7 +70,10 @@ impl Archive {
     ///
     /// # Errors
     /// [`ArchiveError::Object`]: the store did not say whether a checkpoint is whole.
-    pub async fn newest_whole(&self, candidates: &[StoredCheckpoint]) -> Result<FoundCheckpoint, ArchiveError> {
+    pub async fn newest_whole(
+        &self,
+        candidates: &[StoredCheckpoint],
+    ) -> Result<FoundCheckpoint, ArchiveError> {
         let mut lost = None;
         for candidate in candidates.iter().rev() {
             match self.checkpoint(candidate).await {
@@ -112,7 +116,8 @@ impl Archive {
 
     async fn checkpoints_in(&self, folder: &str) -> Result<Vec<StoredCheckpoint>, ArchiveError> {
         let objects = self.objects.list(folder).await?;
-        let mut found: Vec<_> = objects.iter().filter_map(|object| self.names.parse_checkpoint(&object.name)).collect();
+        let mut found: Vec<_> =
+            objects.iter().filter_map(|object| self.names.parse_checkpoint(&object.name)).collect();
         found.sort();
         Ok(found)
     }

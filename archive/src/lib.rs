@@ -49,7 +49,9 @@ pub use error::ArchiveError;
 pub use history::{history_up_to, history_with_gaps};
 pub use inventory::{Absent, PieceBytes, StoredLog};
 pub use manifest::{AppendTimes, Manifest, ManifestFault};
-pub use names::{ArchiveId, ArchivedSegment, BACKUP_NAME_BYTES_MAX, BackupName, PIECE_BYTES, StoredCheckpoint};
+pub use names::{
+    ArchiveId, ArchivedSegment, BACKUP_NAME_BYTES_MAX, BackupName, PIECE_BYTES, StoredCheckpoint,
+};
 pub use objects::memory::MemoryObjects;
 pub use objects::{Answer, ObjectError, ObjectInfo, Objects};
 pub use reading::{ArchiveReader, ArchivedRead};

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use tidelog_wire::ids::{Chain, ChannelUuid, Generation, GroupId, LogId, NodeId, Offset, ProducerId};
 use tidelog_wire::protocol::{
-    Answer, AnswerFrame, ArchiveInfo, BackupProgress, BackupStep, ChannelOptions, CreatedChannel, NewChannel, NodeStatus, OffsetSpec, Request,
-    SettingInfo, VerifiedPart,
+    Answer, AnswerFrame, ArchiveInfo, BackupProgress, BackupStep, ChannelOptions, CreatedChannel, NewChannel,
+    NodeStatus, OffsetSpec, Request, SettingInfo, VerifiedPart,
 };
 use tokio::time::Instant;
 

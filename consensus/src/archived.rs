@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 
+use bytes::Bytes;
 use tidelog_archive::{Archive, ArchiveError, BackupLog, StoredLog};
 use tidelog_engine::replica::{Checkpoint, LogState};
 use tidelog_wire::ids::{Chain, GroupId, LogId, Offset};
@@ -63,7 +64,7 @@ impl ArchivedState {
     ///
     /// # Errors
     /// [`UnknownCheckpoint`]: nothing was added.
-    pub fn add(&mut self, group: GroupId, checkpoint: &[u8]) -> Result<(), UnknownCheckpoint> {
+    pub fn add(&mut self, group: GroupId, checkpoint: &Bytes) -> Result<(), UnknownCheckpoint> {
         let unknown = |why: String| UnknownCheckpoint { group, why };
         let Checkpoint { logs, state, .. } =
             Checkpoint::decode(checkpoint).map_err(|fault| unknown(fault.to_string()))?;

@@ -17,14 +17,16 @@ where
     T: Send + 'static,
     F: Future<Output = Result<T>> + Send + 'static,
 {
-    let (mut waiting, mut running, mut results) = (items.into_iter().enumerate(), JoinSet::new(), BTreeMap::new());
+    let (mut waiting, mut running, mut results) =
+        (items.into_iter().enumerate(), JoinSet::new(), BTreeMap::new());
     loop {
         for (place, item) in waiting.by_ref().take(width.saturating_sub(running.len())) {
             let result = Box::pin(work(item));
             running.spawn(async move { (place, result.await) });
         }
         let Some(ended) = running.join_next().await else { return Ok(results.into_values().collect()) };
-        let (place, result) = ended.map_err(|error| CliError::Runtime { source: std::io::Error::other(error) })?;
+        let (place, result) =
+            ended.map_err(|error| CliError::Runtime { source: std::io::Error::other(error) })?;
         results.insert(place, result?);
     }
 }

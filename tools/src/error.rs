@@ -270,9 +270,13 @@ pub(crate) enum CliError {
     PartlyRestored { gaps: usize, others: usize },
     #[error("E3284 {url}: {why}; nothing was changed: name one with --cluster{clusters}")]
     WhichCluster { url: String, why: &'static str, clusters: String },
-    #[error("E3285 the archive has no complete backup `{name}`; nothing was changed: see `tidelog backup list`")]
+    #[error(
+        "E3285 the archive has no complete backup `{name}`; nothing was changed: see `tidelog backup list`"
+    )]
     NoBackup { name: String },
-    #[error("E3286 this cluster has no archive; nothing was changed: name one with --from, or set `archive.url` on all nodes")]
+    #[error(
+        "E3286 this cluster has no archive; nothing was changed: name one with --from, or set `archive.url` on all nodes"
+    )]
     NoArchive,
     #[error(transparent)]
     Checkpoint(#[from] tidelog_consensus::archived::UnknownCheckpoint),

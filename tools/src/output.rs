@@ -13,8 +13,8 @@ use std::ops::Range;
 
 use serde::Serialize;
 use serde_json::Value;
-use tidelog_wire::ids::Offset;
 use tidelog_client::Outcome;
+use tidelog_wire::ids::Offset;
 
 use crate::error::CliError;
 

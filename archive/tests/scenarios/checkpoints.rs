@@ -41,7 +41,8 @@ fn a_backup_keeps_its_checkpoint_until_it_is_deleted() {
     for index in 2..9 {
         now(archive.store_checkpoint(None, (GROUP, at(index)), content(index))).unwrap();
     }
-    let indexes = || now(archive.checkpoints()).unwrap().iter().map(|kept| kept.index.get()).collect::<Vec<_>>();
+    let indexes =
+        || now(archive.checkpoints()).unwrap().iter().map(|kept| kept.index.get()).collect::<Vec<_>>();
     assert_eq!(indexes(), [1, 6, 7, 8]);
     now(archive.remove_backup(&name)).unwrap();
     assert_eq!(indexes(), [6, 7, 8]);

@@ -2,7 +2,9 @@
 
 use std::sync::Arc;
 
-use tidelog_archive::{Archive, ArchivedSegment, MemoryObjects, Objects as _, history_up_to, history_with_gaps};
+use tidelog_archive::{
+    Archive, ArchivedSegment, MemoryObjects, Objects as _, history_up_to, history_with_gaps,
+};
 
 use crate::world::{ARCHIVE, LOG, Node, SMALL, downloaded, now};
 

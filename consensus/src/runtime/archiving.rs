@@ -39,7 +39,9 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tidelog_archive::{Archive, ArchiveError, ArchiveId, ArchiveReader, ArchivedSegment, Check, history_up_to};
+use tidelog_archive::{
+    Archive, ArchiveError, ArchiveId, ArchiveReader, ArchivedSegment, Check, history_up_to,
+};
 use tidelog_engine::log::{LogReader, OldSegments};
 use tidelog_engine::replica::EntryId;
 use tidelog_engine::storage::Storage;
@@ -231,7 +233,11 @@ impl Archiving {
     ///
     /// # Errors
     /// The failure ends the pass: the whole store does not work, or the node is stopping.
-    async fn note<T>(&mut self, part: Part, result: Result<T, ReplicaError>) -> Result<Option<T>, ReplicaError> {
+    async fn note<T>(
+        &mut self,
+        part: Part,
+        result: Result<T, ReplicaError>,
+    ) -> Result<Option<T>, ReplicaError> {
         let error = match result {
             Ok(value) => return Ok(Some(value)),
             Err(ReplicaError::Stopping) => return Err(ReplicaError::Stopping),
@@ -274,7 +280,8 @@ impl Archiving {
         let now = self.node.clock().now();
         for log in self.archived.next_to_list(now, CHECK_EVERY, LISTINGS_MAX) {
             let listed = async {
-                let (stored, pieces) = (self.archive.stored_log(log).await?, self.archive.piece_bytes(Some(log)).await?);
+                let (stored, pieces) =
+                    (self.archive.stored_log(log).await?, self.archive.piece_bytes(Some(log)).await?);
                 self.archived.compare(log, stored, &pieces);
                 Ok(())
             };
@@ -320,7 +327,8 @@ impl Archiving {
         let damage = reader.damage();
         let ends = sealed.iter().skip(1).copied().chain([Offset(u64::MAX)]);
         let from = self.uploader.first_stable(&reader);
-        let can_copy = |base, end| base >= from && !damage.iter().any(|bad| bad.start < end && bad.end > base);
+        let can_copy =
+            |base, end| base >= from && !damage.iter().any(|bad| bad.start < end && bad.end > base);
         let due = sealed.iter().copied().zip(ends).filter(|(base, end)| {
             !self.archived.has(log, *base) && (can_copy(*base, *end) || self.archived.lists(log, *base))
         });
@@ -330,7 +338,8 @@ impl Archiving {
     /// Copies segments, some at a time. If it has copied one, the next pass begins at once.
     async fn upload(&mut self, due: &[(LogId, Offset)]) -> Result<(), ReplicaError> {
         for some in due.chunks(UPLOADS_MAX) {
-            let some: Vec<_> = some.iter().copied().filter(|(log, _)| self.may_try(Part::Upload(*log))).collect();
+            let some: Vec<_> =
+                some.iter().copied().filter(|(log, _)| self.may_try(Part::Upload(*log))).collect();
             let copies = self.uploader.secure_all(&some, Check::Lengths).await;
             for (copied, (log, _)) in copies.into_iter().zip(some) {
                 if self.note(Part::Upload(log), copied).await?.flatten().is_some() {
@@ -356,7 +365,9 @@ impl Archiving {
             return Ok(());
         }
         let copy = async move {
-            if was_stored && archive.newest_checkpoint(group).await?.whole.is_some_and(|(found, _)| found == at) {
+            if was_stored
+                && archive.newest_checkpoint(group).await?.whole.is_some_and(|(found, _)| found == at)
+            {
                 return Ok(());
             }
             Ok(archive.store_checkpoint(None, (group, at), checkpoint.encode()).await?)

@@ -21,7 +21,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::replica::Engine;
-use tidelog_wire::ids::{ClusterId, GroupId, NodeId};
+use tidelog_wire::ids::{GroupId, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 

@@ -31,7 +31,11 @@ struct Store {
 }
 
 impl Store {
-    fn unless_failing<'a, T: Send + 'a>(&self, name: &str, answer: impl FnOnce() -> Answer<'a, T>) -> Answer<'a, T> {
+    fn unless_failing<'a, T: Send + 'a>(
+        &self,
+        name: &str,
+        answer: impl FnOnce() -> Answer<'a, T>,
+    ) -> Answer<'a, T> {
         if self.failing.lock().unwrap().as_ref().is_some_and(|part| name.contains(part)) {
             return unavailable(name);
         }

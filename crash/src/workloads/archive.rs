@@ -16,7 +16,9 @@ use tidelog_engine::log::AppendStamp;
 use tidelog_engine::replica::{Engine, EntryId, LogConfig, SegmentFile};
 use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_engine::storage::{Storage, read_whole};
-use tidelog_wire::ids::{ClusterId, GroupId, Incarnation, LeaderEpoch, LogId, Offset, RaftIndex, Term, TimestampMs};
+use tidelog_wire::ids::{
+    ClusterId, GroupId, Incarnation, LeaderEpoch, LogId, Offset, RaftIndex, Term, TimestampMs,
+};
 use tokio::runtime::Runtime;
 
 use super::embedded::log;
@@ -117,7 +119,9 @@ impl Running {
             async move { Ok(read) }
         };
         let uploaded = match self.runtime.block_on(self.archive.verify(&file.into(), Check::Lengths)) {
-            Err(error) if error.is_loss() => self.runtime.block_on(self.archive.upload(file, Offset::ZERO, read)),
+            Err(error) if error.is_loss() => {
+                self.runtime.block_on(self.archive.upload(file, Offset::ZERO, read))
+            }
             verified => verified,
         };
         uploaded.map(|_| ()).map_err(Broken::by("upload a segment"))

@@ -103,8 +103,10 @@ struct SavedPartition {
 
 impl Answer for Taken {
     fn text(&self) -> String {
-        let rows = self.partitions.iter().map(|saved| row(&[&saved.channel, &saved.partition, &saved.archived]));
-        let checked = if self.read_back { "read back from the store" } else { "the store lists all its objects" };
+        let rows =
+            self.partitions.iter().map(|saved| row(&[&saved.channel, &saved.partition, &saved.archived]));
+        let checked =
+            if self.read_back { "read back from the store" } else { "the store lists all its objects" };
         let (table, Self { name, cluster, .. }) = (table(&["channel", "partition", "end"], rows), self);
         format!("{table}\ncluster {cluster}\nbackup {name} is complete, and {checked}")
     }
@@ -133,7 +135,8 @@ async fn take(Take { name, channels, quick, wait_seconds }: Take, client: &Clien
     }
     let token = fastrand::u64(..);
     let name = name.map_or_else(|| default_name(token), |name| name.to_string());
-    let step = BackupStep { name, token, channels, reads_back: !quick, group: GroupId::META, saved: Vec::new() };
+    let step =
+        BackupStep { name, token, channels, reads_back: !quick, group: GroupId::META, saved: Vec::new() };
     let bar = progress::steps(info.groups.len() + 1, "saving groups");
     let (limit, progressed) = (Duration::from_secs(wait_seconds), Mutex::new(Instant::now()));
     let asking = Arc::new(Asking { client: client.clone(), limit, progressed, bar });
@@ -203,7 +206,9 @@ impl Asking {
                     }
                     cause = waits_for.unwrap_or_else(|| "the store is slow".to_owned());
                 }
-                Ok(Ok(BackupProgress::Failed { reason })) => return Err(CliError::NotBackedUp { why: reason }),
+                Ok(Ok(BackupProgress::Failed { reason })) => {
+                    return Err(CliError::NotBackedUp { why: reason });
+                }
                 Ok(Ok(done @ (BackupProgress::Saved { .. } | BackupProgress::Complete { .. }))) => {
                     *self.progressed() = Instant::now();
                     self.bar.inc(1);

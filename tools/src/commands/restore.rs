@@ -116,7 +116,11 @@ async fn set_cluster(client: &Client, catalogue: &Catalogue, restored: &mut Rest
 }
 
 /// Creates and fills the channels. Leaves out those whose names belong to other records here.
-async fn copy_channels(copier: &Arc<Copier>, saved: Vec<SavedChannel>, restored: &mut Restored) -> Result<()> {
+async fn copy_channels(
+    copier: &Arc<Copier>,
+    saved: Vec<SavedChannel>,
+    restored: &mut Restored,
+) -> Result<()> {
     // All of them first, so that no client creates an empty one.
     let create = |channel: SavedChannel| {
         let copier = Arc::clone(copier);
@@ -144,7 +148,9 @@ async fn copy_channels(copier: &Arc<Copier>, saved: Vec<SavedChannel>, restored:
         for (name, copied) in each(some, AT_ONCE, copy).await? {
             match copied {
                 Ok((log, missing)) => restored.add(log, missing),
-                Err(conflict) if refused.insert(name.clone()) => restored.missing.push(format!("channel `{name}`: {conflict}")),
+                Err(conflict) if refused.insert(name.clone()) => {
+                    restored.missing.push(format!("channel `{name}`: {conflict}"))
+                }
                 Err(_) => {}
             }
         }

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use crate::cluster::{Cluster, flights, number};
+use crate::cluster::{Cluster, flights, number, output};
 
 /// Whether a checkpoint in the store contains `text`.
 fn has_checkpoint_with(folder: &Path, text: &[u8]) -> bool {
@@ -37,12 +37,8 @@ fn a_cluster_is_restored_after_the_loss_of_all_nodes() {
     });
     assert!(cluster.consume(&["flights", "--until-end"]) == records, "other records than before");
 
-    let is_archived = |name: &[u8]| has_checkpoint_with(store.path(), name);
-    cluster.wait_for(&["status"], "the archive lists the channel", |_| is_archived(b"flights"));
-    cluster.wait_for(&["status"], "the archive has the cursor", |_| is_archived(b"billing"));
-
     // The state before a mistake, beside the original.
-    let earlier = ["restore", "--from", &url, "--channel", "flights", "--as", "earlier", "--until", "2000"];
+    let earlier = ["restore", "--channel", "flights", "--as", "earlier", "--until", "2000"];
     let mistake = b"a mistake,,,,,,,,,key\n";
     cluster.send("flights", mistake);
     cluster.json(&["backup"]);
@@ -79,7 +75,10 @@ fn a_restore_leaves_a_channel_alone_that_has_older_records_than_the_archive() {
         is_archived(b"flights") && is_archived(b"billing")
     });
 
-    let refused = cluster.refused(1, &["restore", "--from", &url, "--channel", "flights"]);
-    assert!(refused.contains("E3282"), "{refused}");
+    let refused = output(&mut cluster.command(&["restore", "--channel", "flights"]));
+    assert!(
+        refused.status.code() == Some(1) && String::from_utf8_lossy(&refused.stdout).contains("E3282"),
+        "{refused:?}"
+    );
     assert!(cluster.consume(&["flights", "--until-end"]) == records);
 }

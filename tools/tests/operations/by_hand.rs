@@ -10,14 +10,14 @@ use super::members::{is_stable, state};
 use crate::cluster::{Ports, Profile, output, pid_in, tidelog};
 
 /// The server next to the program under test.
-fn tidelogd() -> Command {
+pub(super) fn tidelogd() -> Command {
     let mut command = Command::new(Path::new(env!("CARGO_BIN_EXE_tidelog")).with_file_name("tidelogd"));
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
     command
 }
 
 /// A process that is killed when its test ends.
-struct Stopped(Child);
+pub(super) struct Stopped(pub(super) Child);
 
 impl Stopped {
     fn start(arguments: &[&str]) -> Self {

@@ -6,6 +6,7 @@
 mod access;
 mod addresses;
 mod archive;
+mod backups;
 mod by_hand;
 mod certificates;
 mod compaction;

@@ -2,7 +2,6 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
-use std::path::Path;
 
 use serde_json::{Value, json};
 use tidelog_wire::kafka::{
@@ -69,28 +68,11 @@ fn require_logins(cluster: &Cluster) {
     cluster.up();
 }
 
-/// Whether an object below `folder` contains `text`.
-fn has_object_with(folder: &Path, text: &str) -> bool {
-    // The node may remove a file or a folder at this moment.
-    std::fs::read_dir(folder).into_iter().flatten().flatten().map(|entry| entry.path()).any(|path| {
-        let has_text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).contains(text);
-        has_object_with(&path, text)
-            || path.extension().is_none_or(|end| end != "tmp") && std::fs::read(&path).is_ok_and(has_text)
-    })
-}
-
 /// A cluster of one node, its archive, and the URL of the archive.
-fn archived_cluster() -> (Cluster, tempfile::TempDir, String) {
+pub(super) fn archived_cluster() -> (Cluster, tempfile::TempDir, String) {
     let store = tempfile::tempdir().unwrap();
     let url = format!("file://{}", store.path().display());
     (Cluster::with(1, &["--archive", &url]), store, url)
-}
-
-fn back_up(cluster: &Cluster, store: &Path, texts: &[&str]) {
-    cluster.json(&["backup"]);
-    cluster.wait_for(&["status"], "the archive has the checkpoints", |_| {
-        texts.iter().all(|text| has_object_with(store, text))
-    });
 }
 
 /// What a restore prints that cannot restore everything.
@@ -103,20 +85,20 @@ fn incomplete_restore(cluster: &Cluster, url: &str) -> String {
 /// salts is not enough: a login would show them for restored users only.
 #[test]
 fn old_passwords_work_after_two_restores_and_no_challenge_changes() {
-    let (first, first_store, first_url) = archived_cluster();
+    let (first, _first_store, first_url) = archived_cluster();
     set_password(&first, "shop", "of the shop");
     first.json(&["acl", "add", "user:shop", "read", "channel:orders"]);
     require_logins(&first);
-    back_up(&first, first_store.path(), &["orders"]);
+    first.json(&["backup"]);
     let (before, rules) = (challenges(&first), first.json(&["acl", "list"]));
     drop(first);
 
-    let (second, second_store, second_url) = archived_cluster();
+    let (second, _second_store, second_url) = archived_cluster();
     second.json(&["restore", "--from", &first_url]);
     set_password(&second, "later", "of a later user");
     require_logins(&second);
     assert_eq!(challenges(&second), before);
-    back_up(&second, second_store.path(), &["later"]);
+    second.json(&["backup"]);
     drop(second);
 
     let third = Cluster::of(1);
@@ -195,7 +177,7 @@ fn a_group_gets_its_commits_channel_by_channel() {
     let at = |topic: &str, partition, offset, metadata: &str| {
         (topic.to_owned(), partition, offset, metadata.to_owned())
     };
-    let (old, store, url) = archived_cluster();
+    let (old, _store, url) = archived_cluster();
     old.create("again", &[]);
     old.create("orders", &[]);
     old.create("wide", &["--partitions", "20"]);
@@ -217,7 +199,7 @@ fn a_group_gets_its_commits_channel_by_channel() {
     assert_eq!(again.0, "again");
     old.down();
     old.up();
-    back_up(&old, store.path(), &["wide", "done-beyond=93"]);
+    old.json(&["backup"]);
     old.down();
 
     let new = Cluster::of(1);

@@ -81,7 +81,12 @@ impl ArchivedLogs {
     }
 
     /// Records what the archive lists for a log in a term and at a time, and forgets everything older.
-    pub(super) fn learn(&self, log: LogId, listed: (Term, Duration), StoredLog { segments, starts }: StoredLog) {
+    pub(super) fn learn(
+        &self,
+        log: LogId,
+        listed: (Term, Duration),
+        StoredLog { segments, starts }: StoredLog,
+    ) {
         let found = segments.into_iter().collect();
         self.logs().insert(log, Known { listed: Some(listed), found, starts, ..Known::default() });
     }
@@ -225,7 +230,8 @@ mod tests {
         }
         assert_eq!(archived.next_to_list(at(59), at(60), 2), []);
         assert_eq!(archived.next_to_list(at(60), at(60), 2), [LOG]);
-        let pieces = [(0, 100), (10, 100), (20, 99)].map(|(base, bytes)| ((LOG, Offset(base), Chain(base + 10)), bytes));
+        let pieces = [(0, 100), (10, 100), (20, 99)]
+            .map(|(base, bytes)| ((LOG, Offset(base), Chain(base + 10)), bytes));
         archived.compare(LOG, stored(vec![segment(0, 10), segment(20, 30)]), &pieces.into());
         assert_eq!([0, 10, 20].map(|base| archived.has(LOG, Offset(base))), [true, false, false]);
     }

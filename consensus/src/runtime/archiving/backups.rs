@@ -85,7 +85,8 @@ impl NodeHandle {
             let running = self.shared.running.lock().unwrap_or_else(PoisonError::into_inner);
             running.as_ref().map(|running| Arc::clone(&running.snapshots))
         };
-        let uploader = snapshots.and_then(|snapshots| Uploader::new(self.clone(), snapshots, Arc::clone(shared)));
+        let uploader =
+            snapshots.and_then(|snapshots| Uploader::new(self.clone(), snapshots, Arc::clone(shared)));
         let Some(mut progress) = uploader.and_then(|uploader| shared.backups.watch(uploader, step)) else {
             self.shared.executor.sleep(ANSWER_AFTER).await;
             let waits_for = Some("the node is starting, stopping, or busy with other backups".to_owned());

@@ -30,7 +30,8 @@ impl Archiving {
         // Below this offset, clients would read a deleted key from the archive, although its tombstone is gone.
         let least = || self.node.compaction_goal(log).unwrap_or_default().tombstones;
         let sealed = self.uploader.sealed(log).await?;
-        let due: Vec<_> = sealed.into_iter().filter(|base| *base < wanted.to).map(|base| (log, base)).collect();
+        let due: Vec<_> =
+            sealed.into_iter().filter(|base| *base < wanted.to).map(|base| (log, base)).collect();
         let mut removal = Removal { from, to: from, bytes: 0, ..wanted };
         'segments: for (done, some) in (0..).step_by(UPLOADS_MAX).zip(due.chunks(UPLOADS_MAX)) {
             if done >= SEGMENTS_OF_LOG_MAX && removal.to >= least() {
@@ -38,7 +39,9 @@ impl Archiving {
                 break;
             }
             for copied in self.uploader.secure_all(some, Check::Contents).await {
-                let Some(copy) = copied?.filter(|copy| copy.segment.base <= removal.to) else { break 'segments };
+                let Some(copy) = copied?.filter(|copy| copy.segment.base <= removal.to) else {
+                    break 'segments;
+                };
                 removal.to = removal.to.max(copy.segment.end);
                 removal.bytes = removal.bytes.saturating_add(copy.bytes);
             }

@@ -57,7 +57,9 @@ enum Setback {
         log.partition, lost.start, lost.end
     )]
     Lost { channel: String, log: LogId, lost: Range<Offset>, why: String },
-    #[error("E1257 the store has lost {what} during the backup: find out what deletes objects, and repeat the backup")]
+    #[error(
+        "E1257 the store has lost {what} during the backup: find out what deletes objects, and repeat the backup"
+    )]
     Vanished { what: String },
     #[error(transparent)]
     Checkpoint(#[from] UnknownCheckpoint),
@@ -74,7 +76,9 @@ impl Setback {
 impl From<ArchiveError> for Setback {
     fn from(error: ArchiveError) -> Self {
         match &error {
-            ArchiveError::Object(refusal) if !error.is_loss() && !error.is_worth_a_retry() => Self::Store(refusal.clone()),
+            ArchiveError::Object(refusal) if !error.is_loss() && !error.is_worth_a_retry() => {
+                Self::Store(refusal.clone())
+            }
             _ => Self::waiting(error),
         }
     }
@@ -101,13 +105,16 @@ impl Saving {
             Ok(name) => Self { uploader, step, name, shown: shown.clone() }.save().await,
             Err(why) => Err(Setback::Name { name: step.name, why }),
         };
-        shown.send_replace(ended.unwrap_or_else(|error| BackupProgress::Failed { reason: error.to_string() }));
+        shown
+            .send_replace(ended.unwrap_or_else(|error| BackupProgress::Failed { reason: error.to_string() }));
     }
 
     async fn save(&self) -> Result<BackupProgress, Setback> {
         let (node, group) = (&self.uploader.node, self.step.group);
         self.retry(|| own_backup(&self.uploader.archive, &self.name, self.step.token)).await?;
-        let index = self.retry(|| async { node.read_index(group, ANSWER_MAX).await.map_err(Setback::waiting) }).await?;
+        let index = self
+            .retry(|| async { node.read_index(group, ANSWER_MAX).await.map_err(Setback::waiting) })
+            .await?;
         let checkpoint = self
             .retry(|| async {
                 node.wait_applied(group, index, ANSWER_MAX).await.map_err(Setback::waiting)?;
@@ -115,7 +122,11 @@ impl Saving {
                 newest.filter(|newest| newest.applied.index >= index).ok_or_else(|| self.needs_checkpoint())
             })
             .await?;
-        if group == GroupId::META { self.complete(&checkpoint).await } else { self.save_group(&checkpoint).await }
+        if group == GroupId::META {
+            self.complete(&checkpoint).await
+        } else {
+            self.save_group(&checkpoint).await
+        }
     }
 
     /// Repeats `attempt` until it succeeds, or until that is hopeless.
@@ -156,13 +167,16 @@ impl Saving {
         // The catalogue must know every log of the checkpoint.
         let no_catalogue = || Setback::waiting("the meta group does not answer");
         self.retry(|| async { node.knows_settings().await.then_some(()).ok_or_else(no_catalogue) }).await?;
-        let logs: Vec<&LogCheckpoint> = checkpoint.logs.iter().filter(|log| self.name_of(log.log).is_some()).collect();
-        let active: Vec<_> = logs.iter().copied().filter(|log| log.state.sealed_end() < log.state.end).collect();
+        let logs: Vec<&LogCheckpoint> =
+            checkpoint.logs.iter().filter(|log| self.name_of(log.log).is_some()).collect();
+        let active: Vec<_> =
+            logs.iter().copied().filter(|log| log.state.sealed_end() < log.state.end).collect();
         for some in active.chunks(PROPOSALS_MAX) {
             self.retry(|| self.end_segments(some)).await?;
         }
         let left = Mutex::new(logs.iter());
-        let next = || left.lock().unwrap_or_else(PoisonError::into_inner).next().map(|log| (log.log, log.state.end));
+        let next =
+            || left.lock().unwrap_or_else(PoisonError::into_inner).next().map(|log| (log.log, log.state.end));
         let work = || async {
             while let Some((log, end)) = next() {
                 let at = watch::Sender::new(Offset::ZERO);
@@ -172,7 +186,8 @@ impl Saving {
         };
         tokio::try_join!(work(), work(), work())?;
         self.retry(|| async {
-            let (archive, name, checkpoint) = (self.uploader.archive.clone(), self.name.clone(), checkpoint.clone());
+            let (archive, name, checkpoint) =
+                (self.uploader.archive.clone(), self.name.clone(), checkpoint.clone());
             let store = async move { Ok(store_twice(&archive, &name, &checkpoint).await?) };
             Ok(self.uploader.blocking(store).await?)
         })
@@ -190,7 +205,9 @@ impl Saving {
     async fn end_segments(&self, logs: &[&LogCheckpoint]) -> Result<(), Setback> {
         let (node, group) = (&self.uploader.node, self.step.group);
         if node.shared.full_disks.refuses(node.status(group).as_deref()) {
-            return Err(Setback::waiting(format_args!("the disks of group {group} are too full to end a segment")));
+            return Err(Setback::waiting(format_args!(
+                "the disks of group {group} are too full to end a segment"
+            )));
         }
         let end = |log: &&LogCheckpoint| Command::EndSegment { log: log.log, base: log.state.active_base };
         let proposed: Vec<_> = logs.iter().map(|log| node.submit(group, end(log), ANSWER_MAX)).collect();
@@ -204,7 +221,8 @@ impl Saving {
     async fn save_log(&self, log: LogId, at: &watch::Sender<Offset>, end: Offset) -> Result<(), Setback> {
         let (node, check) = (&self.uploader.node, self.check());
         let Some(channel) = self.name_of(log) else { return Ok(()) };
-        let waiting = |what| Setback::waiting(format_args!("channel `{channel}`, partition {}: {what}", log.partition));
+        let waiting =
+            |what| Setback::waiting(format_args!("channel `{channel}`, partition {}: {what}", log.partition));
         let (Some(reader), Some(start)) = (node.reader(log), node.log_start(log)) else {
             return Err(waiting("the log is not open"));
         };
@@ -253,7 +271,9 @@ impl Saving {
                 return Err(self.lost(log, from..next.map_or(local, |next| next.base), "no manifest"));
             };
             match self.uploader.verify(segment, self.check()).await {
-                Err(ReplicaError::Archive(loss)) if loss.is_loss() => return Err(self.lost(log, from..segment.end, loss)),
+                Err(ReplicaError::Archive(loss)) if loss.is_loss() => {
+                    return Err(self.lost(log, from..segment.end, loss));
+                }
                 verified => drop(verified?),
             }
             from = segment.end;
@@ -279,23 +299,31 @@ impl Saving {
         let _only = self.uploader.shared.backups.completing.lock().await;
         let backup = self
             .retry(|| async {
-                let (archive, name, step) = (self.uploader.archive.clone(), self.name.clone(), self.step.clone());
+                let (archive, name, step) =
+                    (self.uploader.archive.clone(), self.name.clone(), self.step.clone());
                 let (catalogue, now) = (catalogue.clone(), self.uploader.node.append_time());
-                self.uploader.blocking(async move { Ok(complete(&archive, (&name, &step), &catalogue, now).await) }).await?
+                self.uploader
+                    .blocking(async move { Ok(complete(&archive, (&name, &step), &catalogue, now).await) })
+                    .await?
             })
             .await?;
         let mut channels = BTreeMap::new();
         for BackupLog { channel, log, end, .. } in backup.logs {
             channels.entry((channel, log.generation)).or_insert_with(Vec::new).push(end);
         }
-        let channels = channels.into_iter().map(|((name, generation), ends)| (name, generation, ends)).collect();
+        let channels =
+            channels.into_iter().map(|((name, generation), ends)| (name, generation, ends)).collect();
         Ok(BackupProgress::Complete { channels })
     }
 }
 
 /// Stores a checkpoint in the backup, and as the newest one of its group. So the newest state in the archive
 /// stays at least as new, if somebody deletes the backup.
-async fn store_twice(archive: &Archive, name: &BackupName, checkpoint: &Checkpoint) -> Result<(), ArchiveError> {
+async fn store_twice(
+    archive: &Archive,
+    name: &BackupName,
+    checkpoint: &Checkpoint,
+) -> Result<(), ArchiveError> {
     let (of, bytes) = ((checkpoint.group, checkpoint.applied), checkpoint.encode());
     archive.store_checkpoint(None, of, bytes.clone()).await?;
     archive.store_checkpoint(Some(name), of, bytes).await
@@ -325,24 +353,30 @@ async fn complete(
     state.add(GroupId::META, &catalogue.encode())?;
     let listed = archive.checkpoints_of(name).await?;
     for (group, term, index) in step.saved.iter().copied() {
-        let saved = listed.iter().filter(|stored| (stored.group, stored.at()) == (group, EntryId { index, term }));
+        let saved =
+            listed.iter().filter(|stored| (stored.group, stored.at()) == (group, EntryId { index, term }));
         let found = archive.newest_whole(&saved.cloned().collect::<Vec<_>>()).await?.whole;
-        let (_, bytes) = found.ok_or_else(|| Setback::Vanished { what: format!("the checkpoint of group {group}") })?;
+        let (_, bytes) =
+            found.ok_or_else(|| Setback::Vanished { what: format!("the checkpoint of group {group}") })?;
         state.add(group, &bytes)?;
     }
     let mut stored = archive.stored_logs().await?;
     let logs = state.backup_logs((archive, &stored), &step.channels).await?;
     for BackupLog { channel, log, end, segment_end, .. } in &logs {
-        let (stored, start) = (stored.remove(log).unwrap_or_default(), state.extent(*log).unwrap_or_default().log_start);
+        let (stored, start) =
+            (stored.remove(log).unwrap_or_default(), state.extent(*log).unwrap_or_default().log_start);
         let present = history_with_gaps(stored.segments.clone(), *segment_end);
         let absent = stored.absent(start..*end, present.iter().map(|segment| segment.base..segment.end));
         if let Some(Range { start, end }) = absent.lost.first() {
-            let what = format!("the records {start}..{end} of channel `{channel}`, partition {}", log.partition);
+            let what =
+                format!("the records {start}..{end} of channel `{channel}`, partition {}", log.partition);
             return Err(Setback::Vanished { what });
         }
     }
-    let checkpoints = std::iter::once((GroupId::META, at.term, at.index)).chain(step.saved.iter().copied()).collect();
-    let backup = Backup { created, token: step.token, is_partial: !step.channels.is_empty(), checkpoints, logs };
+    let checkpoints =
+        std::iter::once((GroupId::META, at.term, at.index)).chain(step.saved.iter().copied()).collect();
+    let backup =
+        Backup { created, token: step.token, is_partial: !step.channels.is_empty(), checkpoints, logs };
     store_twice(archive, name, catalogue).await?;
     archive.store_backup(name, &backup).await?;
     Ok(backup)

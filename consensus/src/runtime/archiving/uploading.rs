@@ -77,7 +77,11 @@ pub(super) struct Uploader {
 
 impl Uploader {
     /// `None` until the node knows the origin of its cluster.
-    pub(super) fn new(node: NodeHandle, snapshots: Arc<SnapshotManager>, shared: Arc<NodeArchive>) -> Option<Self> {
+    pub(super) fn new(
+        node: NodeHandle,
+        snapshots: Arc<SnapshotManager>,
+        shared: Arc<NodeArchive>,
+    ) -> Option<Self> {
         let archive = Archive::new(Arc::clone(&shared.config.objects), node.archive_id()?);
         Some(Self { node, snapshots, shared, archive })
     }
@@ -112,7 +116,10 @@ impl Uploader {
 
     pub(super) async fn newest_checkpoint(&self, group: GroupId) -> Result<Option<Checkpoint>, ReplicaError> {
         let snapshots = Arc::clone(&self.snapshots);
-        self.blocking(async move { Ok(snapshots.engine()?.load_checkpoint(group)?.map(|loaded| loaded.newest)) }).await
+        self.blocking(
+            async move { Ok(snapshots.engine()?.load_checkpoint(group)?.map(|loaded| loaded.newest)) },
+        )
+        .await
     }
 
     /// The first offsets of the sealed segments of a log.
@@ -129,8 +136,13 @@ impl Uploader {
     }
 
     /// Checks a segment that only the archive has.
-    pub(super) async fn verify(&self, segment: ArchivedSegment, check: Check) -> Result<Manifest, ReplicaError> {
-        let (turn, archive) = (self.shared.turns.wait((segment.log, segment.base)).await, self.archive.clone());
+    pub(super) async fn verify(
+        &self,
+        segment: ArchivedSegment,
+        check: Check,
+    ) -> Result<Manifest, ReplicaError> {
+        let (turn, archive) =
+            (self.shared.turns.wait((segment.log, segment.base)).await, self.archive.clone());
         self.blocking(async move {
             let _turn = turn;
             Ok(archive.verify(&segment, check).await?)
@@ -157,15 +169,23 @@ impl Uploader {
 
     /// Checks the copy of a sealed segment against the store, and uploads the segment if the copy is missing or
     /// damaged. Returns `None` if the node no longer has the segment, or must finish a compaction first.
-    pub(super) async fn secure(&self, log: LogId, base: Offset, check: Check) -> Result<Option<Copied>, ReplicaError> {
+    pub(super) async fn secure(
+        &self,
+        log: LogId,
+        base: Offset,
+        check: Check,
+    ) -> Result<Option<Copied>, ReplicaError> {
         let compacted_to = match self.look((log, base), check, Offset::ZERO).await? {
             Looked::Archived(copied) => return Ok(Some(copied)),
             Looked::NotNow => return Ok(None),
             Looked::OlderFirst(compacted_to) => compacted_to,
         };
         for older in self.sealed(log).await?.into_iter().filter(|older| *older < base) {
-            let is_compacted = self.shared.logs.copy(log, older).is_some_and(|copy| copy.compacted_to >= compacted_to);
-            if !is_compacted && !matches!(self.look((log, older), check, compacted_to).await?, Looked::Archived(_)) {
+            let is_compacted =
+                self.shared.logs.copy(log, older).is_some_and(|copy| copy.compacted_to >= compacted_to);
+            if !is_compacted
+                && !matches!(self.look((log, older), check, compacted_to).await?, Looked::Archived(_))
+            {
                 return Ok(None);
             }
         }
@@ -176,7 +196,12 @@ impl Uploader {
     }
 
     /// Makes sure that the archive has the segment, compacted at least up to `compacted_to`, as all older ones are.
-    async fn look(&self, (log, base): (LogId, Offset), check: Check, compacted_to: Offset) -> Result<Looked, ReplicaError> {
+    async fn look(
+        &self,
+        (log, base): (LogId, Offset),
+        check: Check,
+        compacted_to: Offset,
+    ) -> Result<Looked, ReplicaError> {
         let (turn, this) = (self.shared.turns.wait((log, base)).await, self.clone());
         let looked = self.blocking(async move {
             let (_turn, engine) = (turn, this.snapshots.engine()?);

@@ -128,7 +128,12 @@ impl Limits {
     }
 
     /// The end of the active segment, if it is due at the time `now`.
-    pub(super) fn segment_end(&self, reader: &LogReader, segments: &mut OldSegments, now: Option<TimestampMs>) -> Option<Due> {
+    pub(super) fn segment_end(
+        &self,
+        reader: &LogReader,
+        segments: &mut OldSegments,
+        now: Option<TimestampMs>,
+    ) -> Option<Due> {
         let before = |ms| earlier(now, ms);
         let (base, begun) = segments.active(reader)?;
         let records = reader.end().get().saturating_sub(base.get());

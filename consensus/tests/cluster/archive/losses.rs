@@ -20,7 +20,9 @@ impl Archived {
 
     /// Deletes each object whose name has this part.
     async fn lose(&self, part: &str) {
-        for object in self.store.objects.list("").await.unwrap().iter().filter(|object| object.name.contains(part)) {
+        for object in
+            self.store.objects.list("").await.unwrap().iter().filter(|object| object.name.contains(part))
+        {
             self.store.objects.delete(&object.name).await.unwrap();
         }
     }
@@ -113,11 +115,16 @@ async fn a_compacted_segment_is_uploaded_only_after_the_older_ones_are_compacted
     for value in [Some(&b"secret"[..]), None] {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
         builder.push(TimestampMs(1), Some(b"key"), value, &[]).unwrap();
-        let (batch, append_time) = (builder.build(None).unwrap().bytes().clone(), cluster.node(0).append_time());
-        cluster.propose(cluster.group_of(log), || Command::Append { log, append_time, batch: batch.clone() }).await;
+        let (batch, append_time) =
+            (builder.build(None).unwrap().bytes().clone(), cluster.node(0).append_time());
+        cluster
+            .propose(cluster.group_of(log), || Command::Append { log, append_time, batch: batch.clone() })
+            .await;
         archived.back_up().await;
     }
-    let [with_key, with_tombstone] = archive.all_segments(log).await.unwrap()[..] else { panic!("two segments") };
+    let [with_key, with_tombstone] = archive.all_segments(log).await.unwrap()[..] else {
+        panic!("two segments")
+    };
     archived.configure(log, Setting::DeleteRetentionMs, 0).await;
     archived.configure(log, Setting::CleanupPolicy, COMPACT).await;
     let compacted = async {

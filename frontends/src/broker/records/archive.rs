@@ -25,7 +25,8 @@ impl Broker {
         read_barrier(handle, GroupId::META, self.shared.limits.request).await?;
         let not_ready = || BrokerError::NotReady { what: "the catalogue".to_owned() };
         let ArchiveId { cluster, origin } = handle.archive_id().ok_or_else(not_ready)?;
-        let (url, groups) = (handle.archive_url().map(str::to_owned), handle.catalogue().data_groups().collect());
+        let (url, groups) =
+            (handle.archive_url().map(str::to_owned), handle.catalogue().data_groups().collect());
         Ok(ArchiveInfo { cluster, origin, url, groups })
     }
 

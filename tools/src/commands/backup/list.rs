@@ -46,21 +46,33 @@ struct ListedPartition {
 impl Answer for Listed {
     fn text(&self) -> String {
         let backups = self.backups.iter().map(|backup| {
-            let offsets: u64 = backup.partitions.iter().map(|ListedPartition { offsets: [start, end], .. }| end.saturating_sub(*start)).sum();
+            let offsets: u64 = backup
+                .partitions
+                .iter()
+                .map(|ListedPartition { offsets: [start, end], .. }| end.saturating_sub(*start))
+                .sum();
             let of = if backup.partial { "some channels" } else { "the cluster" };
             row(&[&backup.name, &backup.created, &of, &backup.partitions.len(), &offsets, &backup.state()])
         });
         let others = [(&self.unfinished, "unfinished"), (&self.damaged, "damaged manifest")].into_iter();
-        let others = others.flat_map(|(names, state)| names.iter().map(move |name| row(&[name, &"-", &"-", &"-", &"-", &state])));
+        let others = others.flat_map(|(names, state)| {
+            names.iter().map(move |name| row(&[name, &"-", &"-", &"-", &"-", &state]))
+        });
         let head = ["backup", "created", "of", "partitions", "offsets", "state"];
         let mut text = format!("cluster {}\n{}", self.cluster, table(&head, backups.chain(others)));
         let mut gaps = Vec::new();
         for ListedBackup { name, partitions, .. } in &self.backups {
-            let with_gaps = partitions.iter().filter(|log| !log.removed.is_empty() || !log.missing.is_empty());
-            gaps.extend(with_gaps.map(|log| row(&[name, &log.channel, &log.partition, &log.removed, &log.missing])));
+            let with_gaps =
+                partitions.iter().filter(|log| !log.removed.is_empty() || !log.missing.is_empty());
+            gaps.extend(
+                with_gaps.map(|log| row(&[name, &log.channel, &log.partition, &log.removed, &log.missing])),
+            );
         }
         if !gaps.is_empty() {
-            text += &format!("\n\n{}", table(&["backup", "channel", "partition", "removed by retention", "missing"], gaps));
+            text += &format!(
+                "\n\n{}",
+                table(&["backup", "channel", "partition", "removed by retention", "missing"], gaps)
+            );
         }
         text
     }
@@ -96,12 +108,20 @@ pub(super) async fn list(archive: &Archive) -> Result<Listed> {
         let stored = stored.get(&log).cloned().unwrap_or_default();
         let segments = history_with_gaps(stored.segments.clone(), segment_end).into_iter();
         let present = segments.filter(|segment| pieces.contains_key(&(log, segment.base, segment.chain_end)));
-        let Absent { removed, lost } = stored.absent(start..end, present.map(|segment| segment.base..segment.end));
+        let Absent { removed, lost } =
+            stored.absent(start..end, present.map(|segment| segment.base..segment.end));
         let (partition, offsets) = (log.partition, [start.get(), end.get()]);
-        ListedPartition { channel, partition, offsets, removed: Ranges::of(removed), missing: Ranges::of(lost) }
+        ListedPartition {
+            channel,
+            partition,
+            offsets,
+            removed: Ranges::of(removed),
+            missing: Ranges::of(lost),
+        }
     };
     let listed = |(name, Backup { created, is_partial, checkpoints: wanted, logs, .. })| {
-        let is_listed = |wanted| checkpoints.binary_search_by_key(wanted, |of| (of.group, of.term, of.index)).is_ok();
+        let is_listed =
+            |wanted| checkpoints.binary_search_by_key(wanted, |of| (of.group, of.term, of.index)).is_ok();
         ListedBackup {
             name: ToString::to_string(&name),
             created: times::rfc3339(created),

@@ -66,26 +66,36 @@ impl Place {
             (None, []) => "the store has only the archive of the cluster that you restore into",
             (None, _) => "the store has the archives of several clusters",
         };
-        Err(CliError::WhichCluster { url: url.to_owned(), why, clusters: describe(&objects, &all, own).await? })
+        Err(CliError::WhichCluster {
+            url: url.to_owned(),
+            why,
+            clusters: describe(&objects, &all, own).await?,
+        })
     }
 }
 
 /// One line for each archive, with what helps to recognize it.
-async fn describe(objects: &Arc<dyn Objects>, all: &BTreeSet<ArchiveId>, own: Option<ArchiveId>) -> Result<String> {
+async fn describe(
+    objects: &Arc<dyn Objects>,
+    all: &BTreeSet<ArchiveId>,
+    own: Option<ArchiveId>,
+) -> Result<String> {
     let mut lines = String::new();
     for id in all {
         let (archive, mut state) = (Archive::new(Arc::clone(objects), *id), ArchivedState::default());
         if let Some((_, bytes)) = archive.newest_checkpoint(GroupId::META).await?.whole {
             state.add(GroupId::META, &bytes)?;
         }
-        let names: Vec<&str> = state.channels().map(|channel| channel.name.as_str()).take(CHANNELS_SHOWN).collect();
+        let names: Vec<&str> =
+            state.channels().map(|channel| channel.name.as_str()).take(CHANNELS_SHOWN).collect();
         let channels = match (&state.catalogue, state.channels().count()) {
             (None, _) => "no list of channels".to_owned(),
             (Some(_), 0) => "no channels".to_owned(),
             (Some(_), count) => format!("{count} channels ({})", names.join(", ")),
         };
         let segments: usize = archive.stored_logs().await?.values().map(|log| log.segments.len()).sum();
-        let (backups, note) = (archive.backups().await?.len(), if Some(*id) == own { "; the running cluster" } else { "" });
+        let (backups, note) =
+            (archive.backups().await?.len(), if Some(*id) == own { "; the running cluster" } else { "" });
         lines += &format!("\n  {id}: {channels}, {segments} segments, {backups} backups{note}");
     }
     Ok(lines)

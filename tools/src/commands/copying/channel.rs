@@ -47,10 +47,17 @@ impl Template {
     /// differ. With `corrects`, it changes those that can change.
     pub(in crate::commands) async fn compare(&self, client: &Client, corrects: bool) -> Result<Vec<String>> {
         let (name, mut differences) = (&self.name, Vec::new());
-        let own = client.settings(name).await?.into_iter().filter(|setting| setting.is_set && setting.can_change);
+        let own =
+            client.settings(name).await?.into_iter().filter(|setting| setting.is_set && setting.can_change);
         let own: BTreeMap<String, String> = own.map(|setting| (setting.name, setting.value)).collect();
-        let set: Vec<_> = self.settings.iter().filter(|(setting, value)| own.get(setting) != Some(value)).cloned().collect();
-        let reset: Vec<_> = own.into_keys().filter(|own| !self.settings.iter().any(|(setting, _)| setting == own)).collect();
+        let set: Vec<_> = self
+            .settings
+            .iter()
+            .filter(|(setting, value)| own.get(setting) != Some(value))
+            .cloned()
+            .collect();
+        let reset: Vec<_> =
+            own.into_keys().filter(|own| !self.settings.iter().any(|(setting, _)| setting == own)).collect();
         if !corrects {
             differences.extend(set.iter().map(|(setting, value)| format!("{setting}={value}")));
             differences.extend(reset.iter().map(|setting| format!("the default of {setting}")));
@@ -60,7 +67,8 @@ impl Template {
         if client.channel(name).await?.segment_bytes != self.segment_bytes {
             differences.push(format!("segment.bytes={}", self.segment_bytes));
         }
-        let line = |setting| format!("channel `{name}` existed, and keeps its own setting instead of {setting}");
+        let line =
+            |setting| format!("channel `{name}` existed, and keeps its own setting instead of {setting}");
         Ok(differences.into_iter().map(line).collect())
     }
 }

@@ -73,7 +73,8 @@ impl Target {
     /// Checks that the leader, which has more records, has the same ones up to the end of `history`.
     pub(in crate::commands) async fn check_prefix(&self, History { end, chain }: History) -> Result<()> {
         let info = self.client.channel(&self.channel).await?;
-        let leader = info.partitions.iter().find(|partition| partition.log == self.log).and_then(|found| found.leader);
+        let leader =
+            info.partitions.iter().find(|partition| partition.log == self.log).and_then(|found| found.leader);
         let Some(node) = leader else { return self.prove(end, chain, Of::Leader).await.map(drop) };
         match self.client.chain_at(node, self.log, end).await {
             Ok(found) if found == chain => Ok(()),

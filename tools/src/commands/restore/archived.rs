@@ -60,7 +60,8 @@ impl Copier {
     /// source. An empty channel gets those of the source: a client may have created it.
     pub(super) async fn create(&self, channel: SavedChannel) -> Result<(Vec<Partition>, Vec<String>)> {
         let (SavedChannel { template, logs }, client) = (channel, &self.client);
-        let Created { generation, is_new } = copying::create(client, &template, logs.iter().map(SavedLog::begin).collect()).await?;
+        let Created { generation, is_new } =
+            copying::create(client, &template, logs.iter().map(SavedLog::begin).collect()).await?;
         let mut partitions = Vec::new();
         for saved in logs {
             let log = LogId { generation, partition: saved.log.partition };
@@ -82,19 +83,23 @@ impl Copier {
             pass => pass?,
         };
         let Pass { reading, losses: mut missing, compacted_to } = pass;
-        let (History { end, chain }, channel, number) = (reading.history, target.channel.clone(), target.log.partition.get());
+        let (History { end, chain }, channel, number) =
+            (reading.history, target.channel.clone(), target.log.partition.get());
         if *resumed_at > end && (self.until.is_some() || saved.ends_at_known) {
             return Err(CliError::BeyondUntil { channel, partition: number });
         }
         let compared = target.prove(end, chain, Of::All).await?;
         let first = saved.start.max(saved.begin().0).min(end);
         let start = self.client.trim(&channel, target.log, first).await?.min(end);
-        let Absent { mut removed, lost } = saved.stored.absent(saved.start..reading.wanted_end(saved), reading.present.clone());
+        let Absent { mut removed, lost } =
+            saved.stored.absent(saved.start..reading.wanted_end(saved), reading.present.clone());
         if lost.is_empty() {
             missing.clear();
         }
         if start > first && *resumed_at >= end {
-            missing.push(format!("the records {first}..{start}, which this channel has removed: restore them with --as"));
+            missing.push(format!(
+                "the records {first}..{start}, which this channel has removed: restore them with --as"
+            ));
         } else if start > first {
             removed.push(first..start);
         }
@@ -106,13 +111,17 @@ impl Copier {
         }
         let (from, log, offsets, chain) = (saved.log, target.log, [start, end], shown(chain));
         let (lost, removed) = (Ranges::of(lost), Ranges::of(removed));
-        Ok((RestoredLog { channel, partition: number, from, log, offsets, chain, compared, lost, removed }, missing))
+        Ok((
+            RestoredLog { channel, partition: number, from, log, offsets, chain, compared, lost, removed },
+            missing,
+        ))
     }
 
     /// Copies all segments. With `skips`, it does not download those that the partition has already.
     async fn pass(&self, partition: &Partition, skips: bool) -> Result<Pass> {
         let Partition { target, saved, resumed_at } = partition;
-        let mut pass = Pass { reading: Reading::new(saved, self.until), losses: Vec::new(), compacted_to: Offset::ZERO };
+        let mut pass =
+            Pass { reading: Reading::new(saved, self.until), losses: Vec::new(), compacted_to: Offset::ZERO };
         for segment in &saved.segments {
             self.bar.inc(u64::from(skips));
             if pass.reading.stopped_at.is_some() {
@@ -150,7 +159,8 @@ impl Copier {
             read.map(|()| pass)
         });
         let copied = copy_batches(&partition.target, read, partition.resumed_at, |_| {}).await;
-        let pass = reading.await.map_err(|error| CliError::Runtime { source: std::io::Error::other(error) })?;
+        let pass =
+            reading.await.map_err(|error| CliError::Runtime { source: std::io::Error::other(error) })?;
         copied.and(pass)
     }
 }

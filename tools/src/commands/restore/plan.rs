@@ -75,14 +75,22 @@ impl SavedLog {
 
 impl Source {
     /// The channels to restore. Notes in `restored` which archived records are not among them.
-    pub(super) async fn plan(&self, wanted: &Wanted, until: Option<Until>, restored: &mut Restored) -> Result<Vec<SavedChannel>> {
-        let pieces = if self.backup.is_some() { PieceBytes::new() } else { self.archive.piece_bytes(None).await? };
+    pub(super) async fn plan(
+        &self,
+        wanted: &Wanted,
+        until: Option<Until>,
+        restored: &mut Restored,
+    ) -> Result<Vec<SavedChannel>> {
+        let pieces =
+            if self.backup.is_some() { PieceBytes::new() } else { self.archive.piece_bytes(None).await? };
         let found = self.found(&pieces);
-        let in_backup: BTreeMap<LogId, &BackupLog> = self.backup.iter().flat_map(|backup| &backup.logs).map(|log| (log.log, log)).collect();
+        let in_backup: BTreeMap<LogId, &BackupLog> =
+            self.backup.iter().flat_map(|backup| &backup.logs).map(|log| (log.log, log)).collect();
         let chosen = choose(&found, wanted)?;
         let mut channels = Vec::new();
         for (generation, channel) in &found {
-            let name = wanted.new_name.as_ref().or(channel.name.as_ref()).filter(|_| chosen.contains(generation));
+            let name =
+                wanted.new_name.as_ref().or(channel.name.as_ref()).filter(|_| chosen.contains(generation));
             let Some(name) = name else {
                 self.note_other((*generation, channel), wanted, restored);
                 continue;
@@ -124,18 +132,30 @@ impl Source {
         }
         let logs = self.stored.keys().chain(self.state.logs.keys()).chain(pieces.keys().map(|(log, ..)| log));
         for log in logs {
-            add(*log, self.state.catalogue.as_ref().and_then(|catalogue| catalogue.name_of(log.generation)), false);
+            add(
+                *log,
+                self.state.catalogue.as_ref().and_then(|catalogue| catalogue.name_of(log.generation)),
+                false,
+            );
         }
         found
     }
 
     /// Names a channel that is not restored, unless the operator has left it out.
-    fn note_other(&self, (generation, channel): (Generation, &Found), wanted: &Wanted, restored: &mut Restored) {
-        let is_known = self.backup.is_some() || self.state.catalogue.as_ref().is_some_and(|catalogue| catalogue.was_minted(generation));
+    fn note_other(
+        &self,
+        (generation, channel): (Generation, &Found),
+        wanted: &Wanted,
+        restored: &mut Restored,
+    ) {
+        let is_known = self.backup.is_some()
+            || self.state.catalogue.as_ref().is_some_and(|catalogue| catalogue.was_minted(generation));
         let how = format!("--generation {generation} --as NAME restores its archived records");
         // It may be the successor of a wanted channel.
         if !is_known && wanted.generation.is_none() {
-            restored.missing.push(format!("a channel that is newer than the archived list of channels: {how}"));
+            restored
+                .missing
+                .push(format!("a channel that is newer than the archived list of channels: {how}"));
         } else if wanted.is_all() && channel.has_segments {
             let name = channel.name.as_deref().unwrap_or("?");
             restored.left_out.push(format!("the deleted channel `{name}`: {how}"));
@@ -164,10 +184,15 @@ impl Source {
 /// The generations that the operator wants.
 fn choose(found: &BTreeMap<Generation, Found>, wanted: &Wanted) -> Result<BTreeSet<Generation>> {
     if wanted.is_all() {
-        return Ok(found.iter().filter(|(_, channel)| channel.is_live).map(|(generation, _)| *generation).collect());
+        return Ok(found
+            .iter()
+            .filter(|(_, channel)| channel.is_live)
+            .map(|(generation, _)| *generation)
+            .collect());
     }
     if let Some(generation) = wanted.generation.filter(|_| wanted.channels.is_empty()) {
-        let has_name = found.get(&generation).is_some_and(|channel| channel.name.is_some() || wanted.new_name.is_some());
+        let has_name =
+            found.get(&generation).is_some_and(|channel| channel.name.is_some() || wanted.new_name.is_some());
         let unknown = || CliError::NotArchived { channel: format!("of generation {generation}") };
         return has_name.then(|| [generation].into()).ok_or_else(unknown);
     }
@@ -192,13 +217,21 @@ fn choose(found: &BTreeMap<Generation, Found>, wanted: &Wanted) -> Result<BTreeS
 /// Names the archived records of a log that are not in its chosen history.
 fn note_unused(channel: &str, saved: &SavedLog, pieces: &PieceBytes, restored: &mut Restored) {
     let (log, place) = (saved.log, format!("channel `{channel}`, partition {}", saved.log.partition));
-    let others = saved.stored.segments.iter().filter(|other| other.end > saved.start && saved.segments.binary_search(other).is_err());
+    let others = saved
+        .stored
+        .segments
+        .iter()
+        .filter(|other| other.end > saved.start && saved.segments.binary_search(other).is_err());
     restored.left_out.extend(others.map(|ArchivedSegment { base, end, .. }| {
         format!("{place}: a segment {base}..{end} of a history that an unsafe recovery has ended")
     }));
-    let has_manifest = |base, chain| saved.stored.segments.iter().any(|segment| (segment.base, segment.chain_end) == (base, chain));
+    let has_manifest = |base, chain| {
+        saved.stored.segments.iter().any(|segment| (segment.base, segment.chain_end) == (base, chain))
+    };
     let mut newer = pieces.range((log, saved.end(), Chain::ZERO)..).take_while(|((of, ..), _)| *of == log);
     if let Some(((_, base, _), _)) = newer.find(|((_, base, chain), _)| !has_manifest(*base, *chain)) {
-        restored.missing.push(format!("{place}: the records from {base} on; their segment has pieces, but no manifest"));
+        restored
+            .missing
+            .push(format!("{place}: the records from {base} on; their segment has pieces, but no manifest"));
     }
 }

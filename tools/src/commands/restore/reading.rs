@@ -47,7 +47,16 @@ impl Reading {
         let ((end, chain), SavedLog { known, ends_at_known, .. }) = (saved.begin(), *saved);
         let (history, present) = (History { end, chain }, Vec::new());
         let is_other_history = known.is_some_and(|known| known.0 == end && known.1 != chain);
-        Self { history, present, stopped_at: None, is_other_history, is_broken: false, known, ends_at_known, until }
+        Self {
+            history,
+            present,
+            stopped_at: None,
+            is_other_history,
+            is_broken: false,
+            known,
+            ends_at_known,
+            until,
+        }
     }
 
     /// Passes over the next segment, which the copy has already. Returns `false` if it must be read.
@@ -63,8 +72,18 @@ impl Reading {
     }
 
     /// Sends the valid batches of the next segment, which is in the file `path`. Blocks its thread.
-    pub(super) fn read(&mut self, (cluster, manifest): (ClusterId, &Manifest), path: &Path, steps: &mpsc::Sender<Step>) -> Result<()> {
-        let file = SegmentPath { base: manifest.segment.base, path: path.to_path_buf(), len: manifest.len, is_misplaced: false };
+    pub(super) fn read(
+        &mut self,
+        (cluster, manifest): (ClusterId, &Manifest),
+        path: &Path,
+        steps: &mpsc::Sender<Step>,
+    ) -> Result<()> {
+        let file = SegmentPath {
+            base: manifest.segment.base,
+            path: path.to_path_buf(),
+            len: manifest.len,
+            is_misplaced: false,
+        };
         let files = LogFiles {
             dir: path.parent().unwrap_or(path).to_path_buf(),
             log: Some(manifest.segment.log),
@@ -91,9 +110,11 @@ impl Reading {
         match dumped {
             Dumped::Batch { appended, bytes, chain, .. } => {
                 let batch = AnyBatch::parse(bytes, BatchLimits::CAP).map_err(|error| error.to_string())?;
-                let offsets = batch.base_offset().zip(batch.last_offset()).map(|(base, last)| base..last.plus(1));
+                let offsets =
+                    batch.base_offset().zip(batch.last_offset()).map(|(base, last)| base..last.plus(1));
                 let offsets = offsets.ok_or("a batch has a negative offset")?;
-                self.is_other_history |= self.known.is_some_and(|(end, _)| offsets.start < end && end < offsets.end);
+                self.is_other_history |=
+                    self.known.is_some_and(|(end, _)| offsets.start < end && end < offsets.end);
                 let is_late = matches!(self.until, Some(Until::Time(time)) if appended >= time);
                 if is_late || self.limit().is_some_and(|limit| offsets.end > limit) {
                     return Ok(self.stop(offsets.start));
@@ -102,7 +123,9 @@ impl Reading {
             }
             Dumped::Removed { offsets, chain } => {
                 // Compaction joins its gaps, also across the end of a backup.
-                let end = self.known.filter(|(end, _)| self.ends_at_known && offsets.start < *end && *end < offsets.end);
+                let end = self
+                    .known
+                    .filter(|(end, _)| self.ends_at_known && offsets.start < *end && *end < offsets.end);
                 let (end, chain) = end.unwrap_or((offsets.end, chain));
                 if self.limit().is_some_and(|limit| end > limit) {
                     return Ok(self.stop(offsets.start));
@@ -134,7 +157,10 @@ impl Reading {
         step: impl FnOnce(&mut History, Option<Chain>) -> Result<Step, String>,
     ) -> Flow {
         if offsets.start < self.history.end {
-            return Err(format!("a batch begins at offset {}, and the one before ends at {}", offsets.start, self.history.end));
+            return Err(format!(
+                "a batch begins at offset {}, and the one before ends at {}",
+                offsets.start, self.history.end
+            ));
         }
         let mut due = Vec::new();
         while self.history.end < offsets.start {

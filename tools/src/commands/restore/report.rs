@@ -94,13 +94,17 @@ impl Answer for Restored {
             let ([start, end], compared) = (log.offsets, log.compared.len());
             row(&[&log.channel, &log.partition, &start, &end, &log.chain, &compared, &log.removed, &log.lost])
         });
-        let head = ["channel", "partition", "start", "end", "chain", "replicas", "removed by retention", "lost"];
-        let point = self.backup.as_ref().map_or("the newest state".to_owned(), |name| format!("backup {name}"));
+        let head =
+            ["channel", "partition", "start", "end", "chain", "replicas", "removed by retention", "lost"];
+        let point =
+            self.backup.as_ref().map_or("the newest state".to_owned(), |name| format!("backup {name}"));
         let mut lines = vec![format!("{point} of cluster {}", self.cluster), table(&head, rows)];
         lines.extend(self.left_out.iter().map(|what| format!("left out: {what}")));
         lines.extend(self.missing.iter().map(|what| format!("missing: {what}")));
-        let (Positioned { cursors, consumer_groups, .. }, RestoredAccess { users, rules, .. }) = (&self.positions, &self.access);
-        let verdict = if self.complete { "restored, and verified by chain" } else { "NOT COMPLETE; restored the rest" };
+        let (Positioned { cursors, consumer_groups, .. }, RestoredAccess { users, rules, .. }) =
+            (&self.positions, &self.access);
+        let verdict =
+            if self.complete { "restored, and verified by chain" } else { "NOT COMPLETE; restored the rest" };
         lines.push(format!(
             "{verdict}; also {cursors} cursors, {consumer_groups} consumer groups, {users} users and {rules} permissions"
         ));

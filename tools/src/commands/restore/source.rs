@@ -27,7 +27,11 @@ pub(super) struct Source {
 
 impl Source {
     /// Reads the state of a backup, or the newest one. Notes in `restored` what is lost.
-    pub(super) async fn open(archive: Archive, backup: Option<&BackupName>, restored: &mut Restored) -> Result<Self> {
+    pub(super) async fn open(
+        archive: Archive,
+        backup: Option<&BackupName>,
+        restored: &mut Restored,
+    ) -> Result<Self> {
         let checkpoints = archive.checkpoints().await?;
         let stored = archive.stored_logs().await?;
         let mut source = Self { archive, state: ArchivedState::default(), stored, backup: None };
@@ -57,10 +61,16 @@ impl Source {
         Ok(())
     }
 
-    async fn read_backup(&mut self, name: &BackupName, checkpoints: &[StoredCheckpoint], restored: &mut Restored) -> Result<()> {
+    async fn read_backup(
+        &mut self,
+        name: &BackupName,
+        checkpoints: &[StoredCheckpoint],
+        restored: &mut Restored,
+    ) -> Result<()> {
         let why = match self.archive.backup(name).await {
             Ok(Some(backup)) => {
-                let points = backup.checkpoints.iter().map(|(group, term, index)| (*group, (*term, *index))).collect();
+                let points =
+                    backup.checkpoints.iter().map(|(group, term, index)| (*group, (*term, *index))).collect();
                 self.backup = Some(backup);
                 return self.read(&points, checkpoints, restored).await;
             }
@@ -77,22 +87,38 @@ impl Source {
         self.read(&points, checkpoints, restored).await?;
         self.note_unknown_groups(&points, restored);
         let logs = self.state.backup_logs((&self.archive, &self.stored), &[]).await?;
-        self.backup = Some(Backup { created: times::now(), token: 0, is_partial: false, checkpoints: Vec::new(), logs });
+        self.backup = Some(Backup {
+            created: times::now(),
+            token: 0,
+            is_partial: false,
+            checkpoints: Vec::new(),
+            logs,
+        });
         Ok(())
     }
 
     /// Reads the checkpoint of each group at its point, or else the newest one before.
-    async fn read(&mut self, points: &Points, checkpoints: &[StoredCheckpoint], restored: &mut Restored) -> Result<()> {
+    async fn read(
+        &mut self,
+        points: &Points,
+        checkpoints: &[StoredCheckpoint],
+        restored: &mut Restored,
+    ) -> Result<()> {
         for (group, point) in points {
-            let candidates = checkpoints.iter().filter(|stored| stored.group == *group && (stored.term, stored.index) <= *point);
+            let candidates = checkpoints
+                .iter()
+                .filter(|stored| stored.group == *group && (stored.term, stored.index) <= *point);
             let found = self.archive.newest_whole(&candidates.cloned().collect::<Vec<_>>()).await?;
-            let why = found.loss.map_or("the archive lacks its checkpoint".to_owned(), |loss| loss.to_string());
+            let why =
+                found.loss.map_or("the archive lacks its checkpoint".to_owned(), |loss| loss.to_string());
             let what = contents_of(*group);
             match found.whole {
                 Some((at, bytes)) => {
                     self.state.add(*group, &bytes)?;
                     if (at.term, at.index) < *point {
-                        restored.missing.push(format!("the last changes of {what}, so an older state is restored: {why}"));
+                        restored.missing.push(format!(
+                            "the last changes of {what}, so an older state is restored: {why}"
+                        ));
                     }
                 }
                 None => restored.missing.push(format!("{what}: {why}")),
@@ -103,7 +129,8 @@ impl Source {
 
     /// Notes the groups of the catalogue of which the archive has no trace.
     fn note_unknown_groups(&self, points: &Points, restored: &mut Restored) {
-        let groups: BTreeSet<GroupId> = self.state.catalogue.iter().flat_map(|catalogue| catalogue.data_groups()).collect();
+        let groups: BTreeSet<GroupId> =
+            self.state.catalogue.iter().flat_map(|catalogue| catalogue.data_groups()).collect();
         for group in groups.into_iter().filter(|group| !points.contains_key(group)) {
             restored.missing.push(format!("{}: the archive has no checkpoint of it", contents_of(group)));
         }

@@ -1,0 +1,259 @@
+//! docs/operations/archive.md: a backup is a point to return to, and a restore says what it lacks.
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use serde_json::{Value, json};
+
+use super::by_hand::{Stopped, tidelogd};
+use super::restored_clients::archived_cluster;
+use crate::cluster::{Cluster, number, output};
+
+/// Records with these numbers, as `send` takes them.
+fn records(numbers: Range<u32>) -> Vec<u8> {
+    numbers.flat_map(|number| format!("{number},,,,,,,,,key\n").into_bytes()).collect()
+}
+
+/// The objects below `folder` whose names have this part, sorted.
+fn objects(folder: &Path, part: &str) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for path in std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
+        if path.is_dir() {
+            found.extend(objects(&path, part));
+        } else if path.to_str().unwrap().contains(part) {
+            found.push(path);
+        }
+    }
+    found.sort();
+    found
+}
+
+/// The result of a restore that must exit with 1.
+#[track_caller]
+fn incomplete(cluster: &Cluster, arguments: &[&str]) -> Value {
+    let restore = output(cluster.command(&[&["restore"], arguments].concat()).arg("--json"));
+    let result: Value = serde_json::from_slice(&restore.stdout).unwrap();
+    assert_eq!((restore.status.code(), &result["complete"]), (Some(1), &json!(false)), "{result}");
+    result
+}
+
+/// What a user sees of the channels of a cluster, of a cursor and a consumer group, and of the permissions.
+fn state(cluster: &Cluster) -> Vec<String> {
+    let text =
+        |arguments: &[&str]| String::from_utf8(output(&mut cluster.command(arguments)).stdout).unwrap();
+    let of_channel = |channel| {
+        let settings = text(&["channel", "describe", channel]);
+        let retention = settings.lines().find(|line| line.starts_with("retention.ms")).unwrap_or_default();
+        let of_partition =
+            ["0", "1"].map(|partition| text(&["consume", channel, "--until-end", "--partition", partition]));
+        format!("{retention} {of_partition:?}")
+    };
+    let committed = cluster
+        .json(&["group", "describe", "billing"])
+        .pointer("/partitions/0/committed")
+        .unwrap()
+        .to_string();
+    vec![
+        of_channel("orders"),
+        of_channel("payments"),
+        text(&["cursor", "get", "orders", "reader"]),
+        text(&["acl", "list"]),
+        committed,
+    ]
+}
+
+/// Regression: `backup` waited for the records only. The restore lacked the new channel and the new partition, had
+/// the old setting, cursor, offset and permission, and printed "verified".
+#[test]
+fn each_backup_returns_the_whole_state_of_its_moment() {
+    let (old, _store, url) = archived_cluster();
+    let move_readers = |to| {
+        old.json(&["cursor", "set", "orders", "reader", to]);
+        old.json(&[
+            "group",
+            "reset",
+            "billing",
+            "--channel",
+            "orders",
+            "--partition",
+            "0",
+            "--to",
+            to,
+            "--apply",
+        ]);
+    };
+    old.create("orders", &[]);
+    old.send("orders", &records(0..100));
+    old.json(&["acl", "add", "client:former", "read", "channel:orders"]);
+    move_readers("10");
+    old.json(&["backup", "--name", "monday"]);
+    let monday = state(&old);
+
+    old.create("payments", &[]);
+    old.send("payments", &records(0..50));
+    old.json(&["channel", "configure", "orders", "--partitions", "2", "--retention-age", "7d"]);
+    old.send("orders", &records(100..200));
+    old.json(&["acl", "remove", "client:former", "all", "channel:orders"]);
+    move_readers("90");
+    assert!(old.refused(1, &["backup", "--name", "monday"]).contains("E1255"));
+    let name = old.json(&["backup"])["name"].as_str().unwrap().to_owned();
+    let newest = state(&old);
+    assert!(monday.iter().zip(&newest).all(|(then, now)| then != now), "{monday:?}");
+    old.json(&["backup", "delete", &name]);
+    assert_eq!(old.json(&["backup", "list"])["backups"].as_array().unwrap().len(), 1);
+    drop(old);
+
+    for (point, expected) in [(&["--backup", "monday"][..], monday), (&[], newest)] {
+        let new = Cluster::of(1);
+        new.json(&[&["restore", "--from", &url], point].concat());
+        assert_eq!(state(&new), expected, "{point:?}");
+    }
+}
+
+#[test]
+fn the_list_and_a_restore_tell_removed_records_from_lost_ones() {
+    let (cluster, store, _) = archived_cluster();
+    cluster.create("orders", &[]);
+    for (name, numbers) in [("a", 0..100), ("b", 100..200), ("c", 200..300)] {
+        cluster.send("orders", &records(numbers));
+        cluster.json(&["backup", "--name", name]);
+    }
+    cluster.json(&["channel", "trim", "orders", "--to", "100"]);
+    let removed =
+        |listed: &Value| listed.pointer("/backups/2/partitions/0/removed") == Some(&json!([[0, 100]]));
+    cluster.wait_for(&["backup", "list"], "the trim reaches the archive", removed);
+    let restored = cluster.json(&["restore", "--backup", "b", "--channel", "orders", "--as", "copy"]);
+    assert_eq!(restored["partitions"][0]["removed"], json!([[0, 100]]), "{restored}");
+    assert!(cluster.consume(&["copy", "--until-end"]) == records(100..200));
+    let refused = incomplete(&cluster, &["--backup", "b", "--channel", "orders"]);
+    assert!(refused["missing"][0].as_str().unwrap().contains("E3279"), "the original has more: {refused}");
+
+    cluster.down();
+    std::fs::remove_file(&objects(store.path(), "/logs/1/0/00000000000000000200-")[0]).unwrap();
+    let listed = cluster.json(&["backup", "list", "--from", &format!("file://{}", store.path().display())]);
+    let missing = |backup: usize| &listed["backups"][backup]["partitions"][0]["missing"];
+    assert_eq!((missing(1), missing(2)), (&json!([]), &json!([[200, 300]])), "{listed}");
+}
+
+/// Regression: one damaged object ended the restore. A missing one cost all older records, and the command succeeded.
+#[test]
+fn a_lost_object_costs_only_its_own_records() {
+    let (old, store, url) = archived_cluster();
+    old.create("orders", &[]);
+    for (name, start) in [("a", 0), ("b", 100), ("c", 200), ("d", 300), ("e", 400)] {
+        old.send("orders", &records(start..start + 100));
+        old.json(&["cursor", "set", "orders", "reader", &(start + 100).to_string()]);
+        old.json(&["backup", "--name", name]);
+    }
+    drop(old);
+    let (pieces, manifests) = (objects(store.path(), "/pieces/"), objects(store.path(), "/logs/"));
+    let whole = std::fs::read(&pieces[1]).unwrap();
+    std::fs::write(&pieces[1], vec![b'!'; whole.len()]).unwrap();
+    std::fs::remove_file(&manifests[2]).unwrap();
+    std::fs::write(&manifests[4], "{}").unwrap();
+    std::fs::write(&objects(store.path(), "/backups/a/manifest")[0], "{}").unwrap();
+
+    let new = Cluster::of(1);
+    for attempt in ["first", "repeated"] {
+        let restored = incomplete(&new, &["--from", &url]);
+        assert_eq!(
+            restored["partitions"][0]["lost"],
+            json!([[100, 300], [400, 500]]),
+            "{attempt}: {restored}"
+        );
+        assert!(new.consume(&["orders", "--until-end"]) == [records(0..100), records(300..400)].concat());
+    }
+    assert_eq!(
+        number(&new.json(&["cursor", "get", "orders", "reader"]), "/offset"),
+        400,
+        "not beyond the end"
+    );
+    std::fs::write(&pieces[1], whole).unwrap();
+    let repaired = incomplete(&new, &["--from", &url, "--backup", "d"]);
+    assert!(
+        repaired["missing"][0].as_str().unwrap().contains("E3230"),
+        "the copy still has its gap: {repaired}"
+    );
+
+    incomplete(&new, &["--from", &url, "--backup", "a", "--channel", "orders", "--as", "unproven"]);
+    assert!(new.consume(&["unproven", "--until-end"]) == records(0..100));
+}
+
+#[test]
+fn a_lost_piece_costs_only_its_part_of_a_segment() {
+    let (old, store, url) = archived_cluster();
+    old.create("large", &[]);
+    let lines: Vec<u8> =
+        (0..2_600).flat_map(|number| format!("{number:07000},,,,,,,,,key\n").into_bytes()).collect();
+    old.send("large", &lines);
+    old.json(&["backup"]);
+    drop(old);
+    let pieces = objects(store.path(), "/pieces/");
+    assert_eq!(pieces.len(), 3);
+    let lines: Vec<&[u8]> = lines.split_inclusive(|byte| *byte == b'\n').collect();
+
+    let new = Cluster::of(1);
+    for (name, piece) in ["first", "middle"].into_iter().zip(pieces) {
+        let whole = std::fs::read(&piece).unwrap();
+        std::fs::remove_file(&piece).unwrap();
+        let restored = incomplete(&new, &["--from", &url, "--channel", "large", "--as", name]);
+        let [from, to] = [0, 1]
+            .map(|end| usize::try_from(number(&restored, &format!("/partitions/0/lost/0/{end}"))).unwrap());
+        assert!(to - from < 1_500, "a piece has 1,200 records: {restored}");
+        assert!(new.consume(&[name, "--until-end"]) == [&lines[..from], &lines[to..]].concat().concat());
+        std::fs::write(&piece, whole).unwrap();
+    }
+}
+
+/// Regression: a cluster that was bootstrapped again had the id and the generations of its predecessor. It took the
+/// old archive for its own, and a restore filled `payments` with the records of `debug`.
+#[test]
+fn a_cluster_that_is_bootstrapped_again_leaves_the_archive_of_its_predecessor_alone() {
+    let (cluster, _store, url) = archived_cluster();
+    cluster.create("payments", &[]);
+    cluster.send("payments", &records(0..100));
+    let first = cluster.json(&["backup"])["cluster"].as_str().unwrap().to_owned();
+    assert!(cluster.refused(1, &["restore", "--from", &url]).contains("E3284"), "its own is no predecessor");
+    cluster.down();
+    let node = cluster.dir().join("node-0");
+    std::fs::remove_dir_all(node.join("data")).unwrap();
+    std::fs::remove_file(cluster.dir().join("cluster.toml")).unwrap();
+    let _reborn = Stopped(
+        tidelogd().current_dir(node).args(["--config", "config.toml", "--bootstrap"]).spawn().unwrap(),
+    );
+
+    cluster.create("debug", &[]);
+    cluster.send("debug", &records(500..800));
+    cluster.json(&["channel", "trim", "debug", "--to", "200"]);
+    let second = cluster.json(&["backup"])["cluster"].as_str().unwrap().to_owned();
+    cluster.json(&["restore", "--from", &url]);
+    assert!(cluster.consume(&["payments", "--until-end"]) == records(0..100));
+
+    let third = Cluster::of(1);
+    let refused = third.refused(1, &["restore", "--from", &url]);
+    assert!(
+        refused.contains(&format!("{first}: 1 channels (payments)")) && refused.contains(&second),
+        "{refused}"
+    );
+    third.json(&["restore", "--from", &url, "--cluster", &first]);
+    assert!(third.consume(&["payments", "--until-end"]) == records(0..100));
+}
+
+/// The groups archive their checkpoints independently, so the list of channels may be older than a channel.
+#[test]
+fn archived_records_of_an_unknown_channel_are_named_and_can_be_restored() {
+    let (old, store, url) = archived_cluster();
+    old.json(&["backup", "--name", "early"]);
+    old.create("late", &[]);
+    old.send("late", &records(0..100));
+    old.json(&["backup", "--name", "late"]);
+    drop(old);
+    let newer = ["/groups/0/", "/backups/late/"].into_iter().flat_map(|part| objects(store.path(), part));
+    newer.for_each(|object| std::fs::remove_file(object).unwrap());
+
+    let new = Cluster::of(1);
+    let restored = incomplete(&new, &["--from", &url]);
+    assert!(restored["missing"][0].as_str().unwrap().contains("--generation 1 --as NAME"), "{restored}");
+    new.json(&["restore", "--from", &url, "--generation", "1", "--as", "found"]);
+    assert!(new.consume(&["found", "--until-end"]) == records(0..100));
+}
