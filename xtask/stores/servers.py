@@ -146,6 +146,7 @@ class Server:
 
 class Azurite(Server):
     SCHEME = "az"
+    NO_BUCKET_ERROR = "E1602"
     SECRET_VARIABLE = "AZURE_STORAGE_ACCOUNT_KEY"
 
     @staticmethod
@@ -189,6 +190,8 @@ class Azurite(Server):
 
 class SeaweedFS(Server):
     SCHEME = "s3"
+    # It takes an upload into a missing bucket for a request to create the bucket, and denies that.
+    NO_BUCKET_ERROR = "E1601"
     SECRET_VARIABLE = "AWS_SECRET_ACCESS_KEY"
     REGION = "us-east-1"
 
@@ -200,9 +203,13 @@ class SeaweedFS(Server):
         return there / "bin/weed"
 
     def command(self, program):
-        credentials = [{"accessKey": ACCOUNT, "secretKey": self.secret}]
-        identity = {"name": ACCOUNT, "credentials": credentials, "actions": ["Admin", "Read", "List", "Write"]}
-        (self.folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
+        # The upload of an administrator would create a missing bucket.
+        rights = {"admin": ["Admin"], ACCOUNT: ["Read", "List", "Write"]}
+        identities = [
+            {"name": name, "credentials": [{"accessKey": name, "secretKey": self.secret}], "actions": actions}
+            for name, actions in rights.items()
+        ]
+        (self.folder / "s3.json").write_text(json.dumps({"identities": identities}))
         listeners = [f"{part}.port{kind}" for part in ("s3", "master", "volume", "filer") for kind in ("", ".grpc")]
         ports = [f"-{listener}={port}" for port, listener in enumerate(listeners, self.port)]
         line = [program, "server", "-dir=.", f"-ip={HOST}", f"-ip.bind={HOST}", "-s3", "-s3.config=s3.json", "-s3.port.iceberg=0"]
@@ -225,7 +232,7 @@ class SeaweedFS(Server):
         signature = f"AWS4{self.secret}".encode()
         for part in [*scope, "\n".join(text)]:
             signature = hmac.digest(signature, part.encode(), "sha256")
-        proof = f"Credential={ACCOUNT}/{'/'.join(scope)}, SignedHeaders={';'.join(headers)}, Signature={signature.hex()}"
+        proof = f"Credential=admin/{'/'.join(scope)}, SignedHeaders={';'.join(headers)}, Signature={signature.hex()}"
         return self.send(method, f"/{BUCKET}?{query}", headers | {"authorization": f"AWS4-HMAC-SHA256 {proof}"})
 
     def create_bucket(self):

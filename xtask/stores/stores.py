@@ -65,7 +65,8 @@ class Run:
 
     def refuse(self):
         """No cluster is created with a store that cannot work."""
-        cases = [("E1601", self.url, {self.server.SECRET_VARIABLE: "d3Jvbmc="}), ("E1602", self.url.replace(BUCKET, "other"), {})]
+        cases = [("E1601", self.url, {self.server.SECRET_VARIABLE: "d3Jvbmc="})]
+        cases += [(self.server.NO_BUCKET_ERROR, self.url.replace(BUCKET, "other"), {})]
         if self.server.has_tls:
             # That file has the certificate of the server, but not its authority.
             cases += [("E1608", self.url, {"SSL_CERT_FILE": "server.pem"})]
