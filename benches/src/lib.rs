@@ -5,6 +5,7 @@
 //!   bytes.
 //! - [`kafka`]: Kafka clients of one node, beside native clients, the disk and the network: batches,
 //!   reads, single records, and many connections.
+//! - [`codecs`]: the verification of records before an append, for each codec.
 //! - [`embedded`]: durable appends of 100 bytes to a `Log`, by 1 and by 16 threads, beside other
 //!   embedded stores.
 //! - `micro`: single operations of an embedded log, measured by criterion.
@@ -22,6 +23,7 @@
 
 mod baseline;
 mod clock;
+mod codecs;
 mod embedded;
 mod engine;
 mod error;
@@ -79,6 +81,7 @@ fn try_run(bench: Bench, folder: &Path) -> Result<Option<String>> {
     match bench {
         Bench::Engine => shown(&engine::run(&options, folder)?, &options),
         Bench::Kafka => shown(&kafka::run(&options, folder)?, &options),
+        Bench::Codecs => shown(&codecs::run(&options)?, &options),
         Bench::Embedded => shown(&embedded::run(&options, folder)?, &options),
         // criterion drives it: see `benches/micro.rs`.
         Bench::Micro => Ok(None),

@@ -17,6 +17,8 @@ pub enum Bench {
     Engine,
     /// Kafka clients of one node, beside native clients and the hardware baselines.
     Kafka,
+    /// The verification of records for each codec, beside that of the checksum.
+    Codecs,
     /// Durable appends to an embedded log, beside the disk baseline and other stores.
     Embedded,
     /// Single operations of an embedded log, measured by criterion.

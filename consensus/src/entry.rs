@@ -33,7 +33,7 @@ use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, RaftIndex, Te
 
 pub use access::AccessChange;
 pub use change::ChannelChange;
-pub use consumers::{ConsumerCommand, ConsumerOffset, METADATA_BYTES_MAX};
+pub use consumers::{CommittedOffset, ConsumerCommand, ConsumerOffset, METADATA_BYTES_MAX};
 pub(crate) use ends::weight;
 pub use ends::{Beginning, CURSORS_CONTINUED_MAX, ClosedLogs, ContinuedLog, Ends, LogEnd, RestoredLog};
 pub use error::EntryError;

@@ -63,6 +63,7 @@ pub(crate) use cluster::views::ClusterView;
 pub(crate) use consumers::ConsumerCoordinator;
 pub(crate) use consumers::ConsumerHome;
 pub(crate) use error::BrokerError;
+pub(crate) use records::batches::Checked;
 #[cfg(test)]
 pub(crate) use records::batches::batch_of;
 pub(crate) use records::fetch::{FetchLimits, Fetched, LogFetch, ResponseBudget};
@@ -109,6 +110,7 @@ struct Shared {
     credentials: OnceLock<(Credentials, Option<HostCredentials>)>,
     coordinator: OnceLock<Weak<dyn ConsumerCoordinator>>,
     time_lookups: Arc<Semaphore>,
+    batch_checks: Arc<Semaphore>,
     verifying: Arc<Semaphore>,
     stopping: watch::Sender<bool>,
 }
@@ -143,6 +145,7 @@ impl Broker {
             credentials: OnceLock::new(),
             coordinator: OnceLock::new(),
             time_lookups: Arc::new(Semaphore::new(TIME_LOOKUPS_MAX)),
+            batch_checks: Arc::new(Semaphore::new(records::batches::threads())),
             verifying: Arc::new(Semaphore::new(1)),
             stopping: watch::Sender::new(false),
         };

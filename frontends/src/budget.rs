@@ -4,10 +4,16 @@
 //! Half of the total is reserved for the *first* response of each connection, which needs nothing
 //! else. The other half is for further responses of the same connection. So a client that reads
 //! many responses slowly does not stop other clients.
+//!
+//! The memory for requests is in `requests`.
+
+mod requests;
 
 use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+pub(crate) use requests::{ConnectionRequests, RequestBudget, RequestShare, Stalled};
 
 use crate::broker;
 

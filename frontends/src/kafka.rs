@@ -59,7 +59,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::broker::Broker;
-use crate::budget::TotalBudget;
+use crate::budget::{RequestBudget, TotalBudget};
 use crate::clock;
 use crate::listeners::{ListenerName, Security};
 use crate::native::NativeLimits;
@@ -110,6 +110,8 @@ struct Shared {
     finishing: watch::Sender<bool>,
     /// Memory for responses.
     budget: Arc<TotalBudget>,
+    /// Memory for requests.
+    request_budget: Arc<RequestBudget>,
     /// Places for connections.
     slots: Arc<Semaphore>,
     /// Places for clients that have to log in first. Half of all places, so that they cannot keep clients
@@ -126,13 +128,18 @@ struct Shared {
 pub(crate) struct KafkaFrontEnd {
     sockets: Vec<KafkaSocket>,
     settings: KafkaSettings,
+    request_budget: Arc<RequestBudget>,
     running: Option<(Arc<Shared>, JoinSet<()>)>,
 }
 
 impl KafkaFrontEnd {
     /// Creates a front-end that serves on `sockets`.
-    pub(crate) fn new(sockets: Vec<KafkaSocket>, settings: KafkaSettings) -> Self {
-        Self { sockets, settings, running: None }
+    pub(crate) fn new(
+        sockets: Vec<KafkaSocket>,
+        settings: KafkaSettings,
+        request_budget: Arc<RequestBudget>,
+    ) -> Self {
+        Self { sockets, settings, request_budget, running: None }
     }
 }
 
@@ -170,6 +177,7 @@ impl FrontEnd for KafkaFrontEnd {
             settings: self.settings,
             finishing: watch::Sender::new(false),
             budget: TotalBudget::new(self.settings.limits.all_answer_bytes),
+            request_budget: Arc::clone(&self.request_budget),
             slots: Arc::new(Semaphore::new(connections)),
             entrance: Entrance::new(connections.div_ceil(2)),
             hashing: Hashing::default(),

@@ -58,8 +58,9 @@
 //!   client may do.
 //! - Bound everything that a client can make a node hold: connections, requests, and bytes of
 //!   responses. [`Broker::fetch`] takes a [`ResponseBudget`](broker::ResponseBudget) for that.
-//! - Call [`Broker::produce`] in the order in which the batches arrive. The call proposes the
-//!   batch. The future only waits.
+//! - Call [`Broker::produce`] in the order in which the batches arrive, each after
+//!   [`Broker::check_batches`]. The call proposes the batch. The future only waits.
+//! - Take the memory of each request from the node's [`RequestBudget`](budget::RequestBudget).
 //! - Answer everything that is under way when [`FrontEnd::stop`] is called.
 //!
 //! [`server`] starts and stops the whole node.

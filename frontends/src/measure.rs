@@ -49,7 +49,7 @@ front_end_counts! {
     connections_closed "tidelog_native_connections_closed_total"
     /// Rejected native connections: too many, or without a valid certificate.
     connections_refused "tidelog_native_connections_refused_total"
-    /// Native connections closed because the client violated the protocol.
+    /// Native connections closed because the client violated the protocol, or stalled within a request.
     connections_broken "tidelog_native_connections_broken_total"
     /// Received native requests.
     requests "tidelog_native_requests_total"

@@ -8,7 +8,7 @@
 //!    them in any order. It proposes the batches of one stream in the order in which they arrive.
 //! 4. The unanswered requests of a connection are bounded in number and bytes. At the limit the
 //!    node stops reading, and the flow control of QUIC slows the client down. Other clients do not
-//!    notice.
+//!    notice. It also stops while a large request waits for the node's memory for requests.
 //!
 //! A connection without traffic is closed after 2 s. Keep-alives every 500 ms prevent that while
 //! both ends run.
@@ -36,13 +36,12 @@ use std::time::Duration;
 use quinn::{Endpoint, IdleTimeout, TransportConfig, VarInt};
 use tidelog_tls::{Credentials, Protocol};
 use tidelog_wire::ids::ClusterId;
-use tidelog_wire::limits::STREAM_WINDOW_BYTES;
 use tidelog_wire::protocol::FrameLimits;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 
 use crate::broker::Broker;
-use crate::budget::TotalBudget;
+use crate::budget::{RequestBudget, TotalBudget};
 use crate::{FrontEnd, StartError, Stopping};
 
 /// Longest time without traffic before a connection is closed.
@@ -53,6 +52,13 @@ const KEEP_ALIVE: Duration = Duration::from_millis(500);
 const FAREWELL: Duration = Duration::from_millis(200);
 /// Most open streams of a connection.
 const STREAMS_MAX: u32 = 16;
+/// Most bytes that QUIC buffers for a stream that the node does not read. They are outside of the memory
+/// for requests, like the buffers of TCP.
+const STREAM_WINDOW_BYTES: u32 = 2 << 20;
+/// The same for a connection. So a stream of batches that waits leaves space for the other streams.
+const WRITER_WINDOW_BYTES: u32 = 2 * STREAM_WINDOW_BYTES;
+/// The same for a connection whose client may not write.
+const READER_WINDOW_BYTES: u32 = 256 << 10;
 /// Largest frame from a client.
 const FRAME_BYTES_MAX: usize =
     8 + FrameLimits::REQUESTS.header_bytes_max + FrameLimits::REQUESTS.payload_bytes_max;
@@ -66,7 +72,7 @@ pub(crate) enum CloseCode {
     Stopping,
     /// No hello arrived in time, or the node is not ready yet.
     NotGreeted,
-    /// The client did not read its responses.
+    /// The client did not read its responses, or held memory for a request without progress.
     Stalled,
 }
 
@@ -126,6 +132,8 @@ struct Shared {
     finishing: watch::Sender<bool>,
     /// Memory for responses.
     budget: Arc<TotalBudget>,
+    /// Memory for requests.
+    request_budget: Arc<RequestBudget>,
 }
 
 /// The native front-end.
@@ -133,6 +141,7 @@ pub(crate) struct NativeFrontEnd {
     socket: Option<UdpSocket>,
     credentials: Credentials,
     limits: NativeLimits,
+    request_budget: Arc<RequestBudget>,
     running: Option<Running>,
 }
 
@@ -144,23 +153,26 @@ struct Running {
 
 impl NativeFrontEnd {
     /// Creates a front-end that serves on `socket` with the certificate in `credentials`.
-    pub(crate) fn new(socket: UdpSocket, credentials: Credentials, limits: NativeLimits) -> Self {
-        Self { socket: Some(socket), credentials, limits, running: None }
+    pub(crate) fn new(
+        socket: UdpSocket,
+        credentials: Credentials,
+        limits: NativeLimits,
+        request_budget: Arc<RequestBudget>,
+    ) -> Self {
+        Self { socket: Some(socket), credentials, limits, request_budget, running: None }
     }
 
     fn open(&mut self) -> io::Result<Endpoint> {
         let socket = self.socket.take().ok_or(io::ErrorKind::NotConnected)?;
         let mut config =
             tidelog_tls::server_config(&self.credentials, Protocol::Native).map_err(io::Error::other)?;
-        config.transport_config(Arc::new(transport(self.limits)));
+        config.transport_config(Arc::new(transport()));
         let endpoint = tidelog_tls::endpoint_config(&self.credentials);
         Endpoint::new(endpoint, Some(config), socket, Arc::new(quinn::TokioRuntime))
     }
 }
 
-fn transport(limits: NativeLimits) -> TransportConfig {
-    let window =
-        |bytes: usize| VarInt::from_u64(u64::try_from(bytes).unwrap_or(u64::MAX)).unwrap_or(VarInt::MAX);
+fn transport() -> TransportConfig {
     let mut transport = tidelog_tls::transport_config();
     transport
         .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(IDLE_MS))))
@@ -168,8 +180,8 @@ fn transport(limits: NativeLimits) -> TransportConfig {
         .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX))
         .max_concurrent_uni_streams(VarInt::from_u32(0))
         .datagram_receive_buffer_size(None)
-        .stream_receive_window(window(STREAM_WINDOW_BYTES))
-        .receive_window(window(limits.bytes.max(STREAM_WINDOW_BYTES)));
+        .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
+        .receive_window(VarInt::from_u32(READER_WINDOW_BYTES));
     transport
 }
 
@@ -186,6 +198,7 @@ impl FrontEnd for NativeFrontEnd {
             streams: watch::Sender::new(0),
             finishing: watch::Sender::new(false),
             budget: TotalBudget::new(self.limits.all_answer_bytes),
+            request_budget: Arc::clone(&self.request_budget),
         });
         let accepting = tokio::spawn(accept(endpoint.clone(), Arc::clone(&shared)));
         self.running = Some(Running { endpoint, shared, accepting });

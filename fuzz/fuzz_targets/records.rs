@@ -49,6 +49,10 @@ fuzz_target!(|case: Case| {
     let crc = crc32c::crc32c(&bytes[21..]).to_be_bytes();
     bytes[17..21].copy_from_slice(&crc);
     let Ok(batch) = Batch::parse(Bytes::from(bytes), BatchLimits::default()) else { return };
+    if tidelog_wire::records::verify(&batch, UNPACKED_MAX).is_ok() {
+        let mut records = Records::of_at_most(&batch, UNPACKED_MAX).expect("a verified batch decompresses");
+        assert!(records.all(|record| record.is_ok()), "a verified batch has an unreadable record");
+    }
     if let Ok(records) = Records::of_at_most(&batch, UNPACKED_MAX) {
         assert!(records.take_while(Result::is_ok).count() <= UNPACKED_MAX);
     }

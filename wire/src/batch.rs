@@ -17,8 +17,7 @@
 //! checksum; a known codec; and the rules for attributes, records and producer, which differ
 //! between producers and readers. The table is in `batch/rules.rs`.
 //!
-//! Not here: the records inside, see [`crate::records`]. Nodes append and serve batches without
-//! parsing their records.
+//! Not here: the records inside, see [`crate::records`].
 
 use bytes::{Buf, BufMut as _, Bytes, BytesMut};
 

@@ -1,8 +1,7 @@
 //! The records inside a batch: varints, headers and compression.
 //!
 //! Producers build batches with [`BatchBuilder`], consumers read records with [`Records`]. Nodes
-//! append and serve batches without parsing their records, except for their times
-//! ([`latest_timestamp`]).
+//! [`verify()`] the records before the append, and serve batches without parsing them.
 //!
 //! 1. [`Records::of`] decompresses the body. It stops at [`limits::DECOMPRESSED_BYTES_MAX`],
 //!    whatever size the body declares. It does not copy an uncompressed body.
@@ -25,18 +24,18 @@ use crate::limits;
 mod builder;
 mod compress;
 mod error;
-mod latest;
 mod retain;
 #[cfg(test)]
 mod tests;
 mod transaction;
 mod varint;
+mod verify;
 
 pub use builder::{BatchBuilder, BuilderLimits, Pushed};
 pub use error::{BuildError, CodecMissing, RecordsError, RetainError};
-pub use latest::latest_timestamp;
 pub use retain::retain;
 pub use transaction::{TransactionEnd, transaction_end};
+pub use verify::{Summary, verify};
 
 /// Attribute bit: all records have the batch's largest timestamp.
 const LOG_APPEND_TIME: u16 = 0b1000;

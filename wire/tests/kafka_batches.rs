@@ -10,7 +10,7 @@
 
 use bytes::Bytes;
 use tidelog_wire::batch::{AnyBatch, Batch, BatchError, BatchLimits, HEADER_BYTES, PREFIX_BYTES};
-use tidelog_wire::records::{Record, Records, RecordsError, TransactionEnd, transaction_end};
+use tidelog_wire::records::{Record, Records, RecordsError, TransactionEnd, transaction_end, verify};
 
 /// Offset, timestamp, key, value and headers.
 type Expected = (u64, i64, Option<String>, Option<String>, Vec<Header>);
@@ -321,6 +321,18 @@ fn a_truncated_batch_is_an_error_even_with_a_valid_length_and_checksum() {
             if let Ok(records) = read(&batch) {
                 assert_eq!(records, expected, "{name}: {len} bytes");
             }
+        }
+    }
+}
+
+/// A node verifies more than its own reader needs. That must refuse no batch of a real client.
+#[test]
+fn the_records_of_every_client_pass_the_verification() {
+    for ((name, bytes), expected) in all() {
+        let summary = verify(any(bytes).unwrap(), 1 << 20);
+        assert!(summary.is_ok(), "{name}: {summary:?}");
+        if let Some(latest) = expected.iter().map(|record| record.1).max() {
+            assert_eq!(summary.unwrap().latest.unwrap().get(), latest, "{name}");
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Commands that change the offsets of consumer groups.
 
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
-use tidelog_wire::{encode_enum, encode_struct};
+use tidelog_wire::{encode_enum, encode_newtype, encode_struct};
 
 use super::{LOGS_PER_ENTRY_MAX, TEXT_BYTES_MAX};
 
@@ -26,11 +26,31 @@ pub enum ConsumerCommand {
     Age { hour: u64, hours_kept: u32, active: Vec<String> },
 }
 
+/// The number that a client has committed. A negative one is no position in the log, and only clients
+/// give it a meaning: kafkajs commits -2 for "earliest" and -1 for "latest".
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CommittedOffset(pub i64);
+
+impl CommittedOffset {
+    /// The position in the log, unless the number is negative.
+    #[must_use]
+    pub fn position(self) -> Option<Offset> {
+        u64::try_from(self.0).ok().map(Offset)
+    }
+}
+
+impl From<Offset> for CommittedOffset {
+    /// No log reaches the largest number.
+    fn from(offset: Offset) -> Self {
+        Self(i64::try_from(offset.get()).unwrap_or(i64::MAX))
+    }
+}
+
 /// A committed offset of a consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConsumerOffset {
     /// The next offset that the consumer group reads.
-    pub offset: Offset,
+    pub offset: CommittedOffset,
     /// The leader epoch of the last consumed record; -1 if the client did not send one.
     pub leader_epoch: LeaderEpoch,
     /// Text of the client, at most [`METADATA_BYTES_MAX`] bytes.
@@ -47,4 +67,5 @@ encode_enum!(ConsumerCommand {
     11 = Delete { names: list LOGS_PER_ENTRY_MAX },
     12 = Age { hour, hours_kept, active: list LOGS_PER_ENTRY_MAX },
 });
+encode_newtype!(CommittedOffset);
 encode_struct!(ConsumerOffset { offset, leader_epoch, metadata: text METADATA_BYTES_MAX });

@@ -175,7 +175,7 @@ fn golden_of_copies() -> Vec<Golden> {
 
 fn golden_of_consumers() -> Vec<Golden> {
     let (name, metadata) = ("billing".to_owned(), "note".to_owned());
-    let offset = ConsumerOffset { offset: Offset(12), leader_epoch: LeaderEpoch(-1), metadata };
+    let offset = ConsumerOffset { offset: Offset(12).into(), leader_epoch: LeaderEpoch(-1), metadata };
     let other = LogId { generation: Generation(41), partition: Partition(0) };
     let commit = ConsumerCommand::Commit {
         name: name.clone(),

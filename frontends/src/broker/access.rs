@@ -132,12 +132,21 @@ impl Broker {
         })
     }
 
-    /// Checks the permission to create a channel. As in Kafka, a rule for the cluster is enough.
+    /// Checks the permission to create a channel. As in Kafka, a rule for the cluster is enough. Nobody
+    /// may create a channel with a reserved name.
     pub(crate) fn check_creation(&self, name: &str) -> Result<(), BrokerError> {
+        if Self::is_reserved_name(name) {
+            return Err(BrokerError::ReservedName { name: name.to_owned() });
+        }
         if self.may(Operation::Create, ResourceKind::Cluster, "") {
             return Ok(());
         }
         self.check_channel(Operation::Create, name)
+    }
+
+    /// Whether the client may write to any channel. If not, it has no use for large buffers or threads.
+    pub(crate) fn may_write(&self) -> bool {
+        self.allows(Operation::Write, ResourceKind::Channel, None).unwrap_or(false)
     }
 
     /// Checks the permission to write to any channel. A producer id is of no use without it.

@@ -96,6 +96,11 @@ pub(crate) enum BrokerError {
     },
     #[error("E2116 channel `{name}` exists already; nothing was done: use it, or delete it first")]
     ChannelExists { name: String },
+    #[error(
+        "E2160 the name `{name}` is reserved for an internal topic of Kafka, which tidelog does not have; nothing was \
+         created: choose another name, and read committed offsets with OffsetFetch or `tidelog group describe`"
+    )]
+    ReservedName { name: String },
     #[error("E2119 the request cannot be carried out: {reason}; nothing was done")]
     InvalidRequest { reason: String },
     #[error("E2123 node {node} cannot be removed: {reason}; nothing was changed")]
@@ -161,9 +166,10 @@ impl BrokerError {
                 (ErrorCode::DamagedRange { start: *start, end: *end }, Retry::Never)
             }
             Self::ChannelExists { .. } => (ErrorCode::ChannelExists, Retry::Never),
-            Self::InvalidRequest { .. } | Self::Unsafe { .. } | Self::ConsumersActive { .. } => {
-                (ErrorCode::InvalidRequest, Retry::Never)
-            }
+            Self::InvalidRequest { .. }
+            | Self::ReservedName { .. }
+            | Self::Unsafe { .. }
+            | Self::ConsumersActive { .. } => (ErrorCode::InvalidRequest, Retry::Never),
             Self::Denied { .. } => (ErrorCode::Unauthorized, Retry::Never),
             Self::ReadFailed { .. } => (ErrorCode::Internal, Retry::Never),
             // Something was done, but not what was asked for.

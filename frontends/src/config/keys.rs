@@ -202,7 +202,7 @@ settings! {
     connections: u64 = "limits.connections", "1024", Number { min: 1, max: 100_000 };
     #[doc = "Most unanswered requests of one connection. The node reads no further request until one is answered."]
     in_flight: u64 = "limits.in_flight", "256", Number { min: 1, max: 10_000 };
-    #[doc = "Most bytes of unanswered batches of one connection. The node reads no further request until one is answered."]
+    #[doc = "Most bytes of unanswered batches of one connection. The node reads no further request until one is answered. The requests of all connections together may have 8 times as many bytes, and those of one principal 4 times."]
     in_flight_bytes: u64 = "limits.in_flight_bytes", "32MiB", Bytes { min: 16 << 20, max: 1 << 30 };
     #[doc = "Most bytes of batches in the response to a fetch. A single larger batch is still served."]
     fetch_bytes: u64 = "limits.fetch_bytes", "8MiB", Bytes { min: 1 << 10, max: 16 << 20 };

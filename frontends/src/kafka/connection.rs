@@ -15,6 +15,8 @@
 //! | sends other bytes than requests, or a frame above the limit | closes the connection, and counts it as broken |
 //! | stops within a request, or reads its answers too slowly | closes the connection, and counts it as broken |
 //! | has as many unanswered requests or bytes as allowed | reads no further request until one is answered |
+//! | sends a large request while the node's memory for requests is full | reads it when there is space |
+//! | holds a part of that memory without progress | closes the connection, and counts it as broken |
 
 use std::future::{pending, ready};
 use std::io;
@@ -28,7 +30,7 @@ use tidelog_tls::{ClientCertificate, HandshakeError, HostCredentials};
 use tidelog_wire::kafka::DecodeError;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::entrance::Place;
@@ -36,7 +38,7 @@ use super::frames::{FrameReader, Outbox};
 use super::login::{Denied, User, login};
 use super::{Listener, Shared, requests};
 use crate::broker::{Broker, Later, Principal};
-use crate::budget::{ConnectionBudget, ResponseBudget};
+use crate::budget::{ConnectionBudget, ConnectionRequests, RequestShare, ResponseBudget, Stalled};
 use crate::listeners::Security;
 
 /// Longest time between two requests. Kafka's limit is the same.
@@ -80,6 +82,8 @@ pub(super) enum Broken {
     StoppedWithin(Duration),
     #[error("the client read no byte of an answer for too long, or reads too slowly")]
     Stalled,
+    #[error(transparent)]
+    Holding(Stalled),
     #[error("a batch without acknowledgement failed: {0}")]
     Unacknowledged(String),
     #[error("{0}; check that the client uses TLS and trusts the authority of the certificate")]
@@ -120,10 +124,10 @@ impl From<Broken> for End {
     }
 }
 
-/// An unanswered request. Holds its part of the connection's limit of bytes.
+/// An unanswered request. Holds its part of the memory for requests.
 struct Pending {
     reply: Later<Reply>,
-    _share: OwnedSemaphorePermit,
+    _share: RequestShare,
 }
 
 /// A new connection.
@@ -220,6 +224,7 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     };
     let Arrival { from, listener, shared, entering, login_until: _ } = arrival;
     drop(entering);
+    let memory = ConnectionRequests::new(&shared.request_budget, principal.clone(), limits.bytes);
     let client = Arc::new(Client {
         broker: shared.broker.serve_as(principal),
         listener,
@@ -229,15 +234,19 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         shared,
     });
     let (queue, unanswered) = mpsc::channel(limits.requests);
-    let reading = read_requests(&client, read, queue);
+    let reading = read_requests(&client, &memory, read, queue);
     let mut writing = std::pin::pin!(write_answers(out, unanswered));
     tokio::select! {
         read = reading => match read {
             // Everything that arrived is answered.
-            Ok(()) => writing.await,
+            Ok(()) => tokio::select! {
+                written = writing => written,
+                stalled = memory.stalled(limits.stall) => Err(Broken::Holding(stalled).into()),
+            },
             Err(end) => Err(end),
         },
         written = &mut writing => written,
+        stalled = memory.stalled(limits.stall) => Err(Broken::Holding(stalled).into()),
         () = login_ended => Err(Broken::LoginEnded.into()),
     }
 }
@@ -245,11 +254,11 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
 /// Reads requests and starts them, until the client closes its side or the node stops.
 async fn read_requests<R: AsyncRead + Unpin>(
     client: &Arc<Client>,
+    memory: &ConnectionRequests,
     mut read: FrameReader<R>,
     queue: mpsc::Sender<Pending>,
 ) -> Result<(), End> {
     let limits = client.shared.settings.limits;
-    let unanswered = Arc::new(Semaphore::new(limits.bytes));
     let mut finishing = client.shared.finishing.subscribe();
     loop {
         // Fails if the answers have ended, which reports the reason.
@@ -264,12 +273,14 @@ async fn read_requests<R: AsyncRead + Unpin>(
             Ok(Err(_)) | Err(_) => return Err(End::Gone),
         }
         let bytes = read.size(limits.bytes).await?;
-        let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
-        // The semaphore is never closed.
-        let share = Arc::clone(&unanswered).acquire_many_owned(permits).await.map_err(|_| End::Gone)?;
-        let frame = read.body(bytes).await?;
+        let share = tokio::select! {
+            biased;
+            share = memory.take(bytes) => share,
+            _ = finishing.wait_for(|finishing| *finishing) => return Ok(()),
+        };
+        let frame = read.body(bytes, Some(&share)).await?;
         client.broker.counts().kafka_requests.add(1);
-        slot.send(Pending { reply: requests::begin(client, frame)?, _share: share });
+        slot.send(Pending { reply: requests::begin(client, frame).await?, _share: share });
     }
 }
 

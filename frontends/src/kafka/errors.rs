@@ -94,6 +94,7 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         | BrokerError::UnreadableRange { .. }
         | BrokerError::ReadFailed { .. } => ErrorCode::KAFKA_STORAGE_ERROR,
         BrokerError::ChannelExists { .. } => ErrorCode::TOPIC_ALREADY_EXISTS,
+        BrokerError::ReservedName { .. } => ErrorCode::INVALID_TOPIC_EXCEPTION,
         BrokerError::ConsumersActive { .. } => ErrorCode::NON_EMPTY_GROUP,
         BrokerError::Denied { kind, .. } => match kind {
             ResourceKind::Channel => ErrorCode::TOPIC_AUTHORIZATION_FAILED,

@@ -27,6 +27,10 @@ const TOPIC_IDS_FROM: i16 = 13;
 /// First version whose clients know [`ErrorCode::OFFSET_NOT_AVAILABLE`].
 const NOT_AVAILABLE_FROM: i16 = 11;
 
+/// With these session epochs, a request names all of its partitions, whatever its session id: -1 wants
+/// no session, and 0 asks for a new one (KIP-227).
+const FULL_FETCH_EPOCHS: [i32; 2] = [-1, 0];
+
 /// What the node knows of a partition before it reads.
 enum Asked {
     /// Read from here.
@@ -41,7 +45,7 @@ pub(super) async fn fetch(
     version: i16,
     request: FetchRequest,
 ) -> (FetchResponse, Option<ResponseBudget>) {
-    if request.session_id != 0 {
+    if !FULL_FETCH_EPOCHS.contains(&request.session_epoch) {
         // The client then begins a new session, and learns that there are none.
         let error_code = ErrorCode::FETCH_SESSION_ID_NOT_FOUND;
         return (FetchResponse { error_code, ..FetchResponse::default() }, None);

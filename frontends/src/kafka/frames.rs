@@ -14,6 +14,7 @@ use tokio::io::{
 use tokio::time::timeout;
 
 use super::connection::{Broken, End};
+use crate::budget::RequestShare;
 use crate::native::NativeLimits;
 
 /// Size of the read buffer. Larger parts of a frame are read directly into the frame.
@@ -46,8 +47,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(frame_bytes(prefix, bytes_max).map_err(Broken::from)?)
     }
 
-    /// Reads a frame of this size, without the size itself.
-    pub(super) async fn body(&mut self, bytes: usize) -> Result<Bytes, End> {
+    /// Reads a frame of this size, without the size itself. Reports the progress to its `share` of the
+    /// memory for requests.
+    pub(super) async fn body(&mut self, bytes: usize, share: Option<&RequestShare>) -> Result<Bytes, End> {
         // The system provides the memory as bytes arrive, so an announced size alone costs nothing.
         let mut frame = BytesMut::with_capacity(bytes);
         while frame.len() < bytes {
@@ -56,6 +58,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             let read = timeout(self.stall, rest.read_buf(&mut frame)).await;
             if read.map_err(|_| Broken::StoppedWithin(self.stall))?? == 0 {
                 return Err(End::Gone);
+            }
+            if let Some(share) = share {
+                share.note_missing(bytes - frame.len());
             }
         }
         Ok(frame.freeze())

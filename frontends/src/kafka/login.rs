@@ -163,7 +163,7 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
             return Err(End::Gone);
         }
         let bytes = read.size(KAFKA_FRAME_BYTES_BEFORE_LOGIN).await?;
-        let frame = read.body(bytes).await?;
+        let frame = read.body(bytes, None).await?;
         shared.broker.counts().kafka_requests.add(1);
         let header = decode_header(&frame).map_err(Broken::from)?;
         match allowed(&header, frame)? {

@@ -51,8 +51,8 @@ pub(super) async fn metadata(client: &Client, version: i16, request: MetadataReq
         });
         names.collect()
     });
-    let creates = request.allow_auto_topic_creation && client.shared.settings.auto_create;
-    let (mut found, failed) = match look(broker, names.as_deref(), creates).await {
+    let (wants, creates) = (request.allow_auto_topic_creation, client.shared.settings.auto_create);
+    let (mut found, failed) = match look(broker, names.as_deref(), wants, creates).await {
         Ok(found) => found,
         // Clients retry if there are no brokers in the answer.
         Err(_) => return MetadataResponse::default(),
@@ -146,10 +146,12 @@ fn by_name(found: &MetadataInfo) -> BTreeMap<&str, &ChannelInfo> {
 /// Names with the reason why there is no such topic.
 type Failed = Vec<(String, ErrorCode)>;
 
-/// Finds the topics, after creating the missing ones if `creates`.
+/// Finds the topics, after creating the missing ones if the client `wants` that and the node `creates`
+/// topics.
 async fn look(
     broker: &Arc<Broker>,
     names: Option<&[String]>,
+    wants: bool,
     creates: bool,
 ) -> Result<(MetadataInfo, Failed), BrokerError> {
     let mut found = broker.metadata(names)?;
@@ -166,9 +168,11 @@ async fn look(
     let missing: Vec<&String> = names.unwrap_or_default().iter().filter(is_missing).collect();
     let mut failed = Vec::new();
     for name in &missing {
-        let code = if !Broker::is_channel_name(name) {
+        // After "unknown", a client that expects a creation would wait for it forever. Tools that only
+        // look expect "unknown" for an internal topic, as from a new Kafka cluster.
+        let code = if !Broker::is_channel_name(name) || wants && Broker::is_reserved_name(name) {
             ErrorCode::INVALID_TOPIC_EXCEPTION
-        } else if creates {
+        } else if wants && creates {
             let name = (*name).clone();
             let new =
                 NewChannel { name, partitions: PARTITIONS_DEFAULT, replicas: None, segment_bytes: None };

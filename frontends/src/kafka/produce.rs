@@ -17,7 +17,7 @@ use super::connection::Client;
 use super::errors;
 use super::metadata::{endpoints, leader_hint};
 use super::requests::topic_ref;
-use crate::broker::{Acknowledged, Broker, BrokerError, Later};
+use crate::broker::{Acknowledged, Broker, BrokerError, Checked, Later};
 
 /// `acks` of a client that wants no answer.
 pub(super) const ACKS_NONE: i16 = 0;
@@ -38,8 +38,12 @@ struct Batch {
     acknowledged: Later<Result<Acknowledged, BrokerError>>,
 }
 
-/// Proposes all batches before it returns. The future waits until they are persisted.
-pub(super) fn begin(client: &Arc<Client>, version: i16, request: ProduceRequest) -> Later<ProduceResponse> {
+/// Verifies and proposes all batches. The returned future waits until they are persisted.
+pub(super) async fn begin(
+    client: &Arc<Client>,
+    version: i16,
+    request: ProduceRequest,
+) -> Later<ProduceResponse> {
     let (client, broker) = (Arc::clone(client), Arc::clone(&client.broker));
     let ProduceRequest { acks, timeout_ms, topic_data, .. } = request;
     if !(-1..=1).contains(&acks) {
@@ -49,8 +53,12 @@ pub(super) fn begin(client: &Arc<Client>, version: i16, request: ProduceRequest)
     let within = u64::try_from(timeout_ms).ok().filter(|_| acks == -1).map(Duration::from_millis);
     let within = within.filter(|within| *within < broker.limits().request);
     let deadline = within.map(|within| tokio::time::Instant::now() + within);
+    let batches = topic_data.iter().flat_map(|topic| &topic.partition_data);
+    let batches = batches.map(|data| data.records.clone().unwrap_or_default()).collect();
+    let mut checked = broker.check_batches(batches).await.into_iter();
     let mut seen = BTreeSet::new();
-    let topics = topic_data.into_iter().map(|topic| propose(&broker, version, topic, &mut seen));
+    let topics =
+        topic_data.into_iter().map(|topic| propose(&broker, version, topic, &mut checked, &mut seen));
     let topics: Vec<_> = topics.collect();
     Box::pin(async move {
         let mut responses = Vec::with_capacity(topics.len());
@@ -71,12 +79,14 @@ fn propose(
     broker: &Arc<Broker>,
     version: i16,
     topic: TopicProduceData,
+    checked: &mut impl Iterator<Item = Checked>,
     seen: &mut BTreeSet<LogId>,
 ) -> (TopicProduceResponse, Vec<Batch>) {
     let TopicProduceData { name, topic_id, partition_data } = topic;
     let channel = topic_ref(&name, topic_id, version >= TOPIC_IDS_FROM);
     let batches = partition_data.into_iter().map(|data| {
         let records = data.records.unwrap_or_default();
+        let batch = checked.next().unwrap_or_else(Checked::skipped);
         let (log, acknowledged) = match broker.find_log(channel, data.index, Operation::Write) {
             Ok(log) if !seen.insert(log) => {
                 let reason = "a partition appears twice in the request".to_owned();
@@ -86,7 +96,7 @@ fn propose(
                 let reason = "zstd needs version 7 of produce requests".to_owned();
                 (Some(log), not_proposed(BrokerError::InvalidBatch { reason }))
             }
-            Ok(log) => (Some(log), broker.produce(log, records.clone())),
+            Ok(log) => (Some(log), broker.produce(log, batch)),
             Err(error) => (None, not_proposed(error)),
         };
         Batch { log, index: data.index, records, acknowledged }

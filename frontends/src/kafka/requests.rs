@@ -43,13 +43,13 @@ const SERVED: &[ApiKey] = &[
 pub(super) const BEFORE_LOGIN: [ApiKey; 3] =
     [ApiKey::ApiVersions, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
 
-/// Decodes a request and starts it. Batches are proposed before this function returns. Everything
-/// else happens in the future.
+/// Decodes a request and starts it. Batches are verified and proposed before this function
+/// completes. Everything else happens in the returned future.
 ///
 /// # Errors
 /// The bytes are no request of a served API. The client cannot match an answer, so the connection
 /// must be closed.
-pub(super) fn begin(client: &Arc<Client>, frame: Bytes) -> Result<Later<Reply>, Broken> {
+pub(super) async fn begin(client: &Arc<Client>, frame: Bytes) -> Result<Later<Reply>, Broken> {
     let header = decode_header(&frame)?;
     let (api, version) = (header.api, header.version);
     if !is_served(api) {
@@ -58,7 +58,7 @@ pub(super) fn begin(client: &Arc<Client>, frame: Bytes) -> Result<Later<Reply>, 
     let request = decode_request(frame)?;
     if let Request::Produce(request) = request {
         let is_silent = request.acks == produce::ACKS_NONE;
-        let answer = produce::begin(client, version, request);
+        let answer = produce::begin(client, version, request).await;
         return Ok(Box::pin(async move {
             let response = answer.await;
             if !is_silent {

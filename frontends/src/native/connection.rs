@@ -7,8 +7,10 @@
 //! | other bytes than a hello | closes with [`CloseCode::Protocol`] and the error as text |
 //! | a hello without a common version | answers with its own versions, then closes with [`CloseCode::Protocol`] |
 //! | a frame with impossible lengths | closes with [`CloseCode::Protocol`] and the error as text |
+//! | a request that holds memory without progress | closes with [`CloseCode::Stalled`] |
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -22,9 +24,9 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::stream::{self, FrameReader, StreamEnd};
-use super::{CloseCode, FRAME_BYTES_MAX, Shared};
+use super::{CloseCode, FRAME_BYTES_MAX, Shared, WRITER_WINDOW_BYTES};
 use crate::broker::{Broker, Principal};
-use crate::budget::ConnectionBudget;
+use crate::budget::{ConnectionBudget, ConnectionRequests};
 
 /// Longest TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
@@ -42,8 +44,10 @@ pub(super) struct Peer {
     pub(super) broker: Arc<Broker>,
     /// Unanswered requests.
     pub(super) requests: Arc<Semaphore>,
-    /// Bytes of unanswered requests.
-    pub(super) bytes: Arc<Semaphore>,
+    /// Memory for unanswered requests.
+    pub(super) memory: ConnectionRequests,
+    /// Whether the connection has the receive window of a writer.
+    is_writer: AtomicBool,
     /// Memory for responses that are read and sent.
     pub(super) budget: Arc<ConnectionBudget>,
 }
@@ -53,12 +57,21 @@ impl Peer {
         let bytes = shared.limits.bytes.max(FRAME_BYTES_MAX);
         let requests = Arc::new(Semaphore::new(shared.limits.requests));
         let budget = ConnectionBudget::new(bytes, &shared.budget);
-        let broker = match holder {
-            Holder::Client(name) => shared.broker.serve_as(Principal::Client(name.clone())),
+        let (broker, client) = match holder {
+            Holder::Client(name) => (shared.broker.serve_as(Principal::Client(name.clone())), name.clone()),
             // Nodes are part of the cluster.
-            Holder::Node(_) | Holder::Authority => Arc::clone(&shared.broker),
+            Holder::Node(_) | Holder::Authority => (Arc::clone(&shared.broker), holder.to_string()),
         };
-        Self { connection, shared, broker, requests, bytes: Arc::new(Semaphore::new(bytes)), budget }
+        let memory = ConnectionRequests::new(&shared.request_budget, Principal::Client(client), bytes);
+        Self { connection, shared, broker, requests, memory, is_writer: AtomicBool::new(false), budget }
+    }
+
+    /// Widens the receive window once the client may write.
+    pub(super) fn widen_window(&self) {
+        if !self.is_writer.load(Ordering::Relaxed) && self.broker.may_write() {
+            self.is_writer.store(true, Ordering::Relaxed);
+            self.connection.set_receive_window(VarInt::from_u32(WRITER_WINDOW_BYTES));
+        }
     }
 }
 
@@ -84,10 +97,17 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
     counts.connections_opened.add(1);
     tracing::debug!(%from, %holder, "a native connection is open");
     let peer = Arc::new(Peer::new(connection.clone(), &holder, Arc::clone(&shared)));
-    if let Err(error) = converse(&peer).await {
-        counts.connections_broken.add(1);
-        tracing::info!(%from, %holder, %error, "a native connection violated the protocol and is closed");
-        close(&connection, CloseCode::Protocol, &error.to_string());
+    tokio::select! {
+        ended = converse(&peer) => if let Err(error) = ended {
+            counts.connections_broken.add(1);
+            tracing::info!(%from, %holder, %error, "a native connection violated the protocol and is closed");
+            close(&connection, CloseCode::Protocol, &error.to_string());
+        },
+        error = peer.memory.stalled(shared.limits.stall) => {
+            counts.connections_broken.add(1);
+            tracing::info!(%from, %holder, %error, "a native connection is stalled and is closed");
+            close(&connection, CloseCode::Stalled, &error.to_string());
+        }
     }
     counts.connections_closed.add(1);
 }
@@ -117,7 +137,7 @@ async fn converse(peer: &Arc<Peer>) -> Result<(), ProtocolError> {
 async fn greet(peer: &Peer) -> Result<Option<(SendStream, FrameReader<RecvStream>)>, ProtocolError> {
     let Ok((send, receive)) = peer.connection.accept_bi().await else { return Ok(None) };
     let mut reader = FrameReader::new(receive, HELLO_LIMITS);
-    let frame = match reader.next(None).await {
+    let frame = match reader.next(async |_| Ok(None)).await {
         Ok(Some((frame, _))) => frame,
         Ok(None) | Err(StreamEnd::Gone) => return Ok(None),
         Err(StreamEnd::Broken(error)) => return Err(error),

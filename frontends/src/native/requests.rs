@@ -16,7 +16,9 @@ use tidelog_wire::protocol::{
 };
 
 use super::connection::Peer;
-use crate::broker::{Acknowledged, Balance, Broker, BrokerError, Fetched, NewSettings, SettingChange};
+use crate::broker::{
+    Acknowledged, Balance, Broker, BrokerError, Checked, Fetched, NewSettings, SettingChange,
+};
 use crate::budget::ResponseBudget;
 
 /// An answer, and the payload behind it.
@@ -54,16 +56,18 @@ impl From<Result<Answer, BrokerError>> for Reply {
 /// sent.
 pub(super) type LaterReply = Pin<Box<dyn Future<Output = (Reply, Option<ResponseBudget>)> + Send>>;
 
-/// Starts a request. A batch is proposed before this function returns. Everything else happens in
-/// the future.
-pub(super) fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) -> LaterReply {
+/// Starts a request. A batch is verified and proposed before this function completes. Everything else
+/// happens in the returned future.
+pub(super) async fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) -> LaterReply {
     let broker = Arc::clone(&peer.broker);
     if let Request::Produce { log } = request {
-        let acknowledged = broker.produce(log, payload);
+        let batch = broker.check_batches(vec![payload]).await.pop().unwrap_or_else(Checked::skipped);
+        let acknowledged = broker.produce(log, batch);
         return Box::pin(async move { (acknowledged.await.map(produced).into(), None) });
     }
     if let Request::Copy { log, base, chain, after } = request {
-        let acknowledged = broker.copy(log, (base, chain), (payload, after));
+        let batch = broker.check_copy(payload, after.is_some()).await;
+        let acknowledged = broker.copy(log, (base, chain), (batch, after));
         return Box::pin(async move { (acknowledged.await.map(produced).into(), None) });
     }
     let peer = Arc::clone(peer);

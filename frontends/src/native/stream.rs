@@ -3,7 +3,7 @@
 //! The stream reads frames in order. It proposes a batch before it reads the next frame, so batches
 //! keep their order. Each response has its own task, so a slow one does not block the others.
 //!
-//! The stream reads the body of a frame only if its bytes fit into the limit of the connection, and
+//! The stream reads the body of a frame only if its bytes fit into the memory for requests, and
 //! starts a request only if there is a free slot. Until then it reads nothing.
 //!
 //! A stream ends when the client finishes it or when the node stops. In both cases the last
@@ -21,17 +21,15 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use quinn::{Connection, RecvStream, SendStream};
 use tidelog_wire::protocol::{Frame, FrameLimits, LENGTHS_BYTES, ProtocolError, RequestFrame, encode_answer};
-use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, watch};
 use tokio::time::error::Elapsed;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::CloseCode;
 use super::connection::{Peer, close};
 use super::requests::{self, Reply};
-use crate::budget::ResponseBudget;
+use crate::budget::{RequestShare, ResponseBudget};
 
-/// Most bytes that are allocated before they arrive.
-const RESERVE_BYTES_MAX: usize = 256 << 10;
 /// Size of one read, unless a frame needs more. A large packet has several small requests, and each
 /// read takes the lock of the connection.
 const READ_BYTES: usize = 8 << 10;
@@ -88,49 +86,73 @@ impl<S: Source> FrameReader<S> {
         self.limits = limits;
     }
 
-    /// Returns the next frame with its permits from `allowance`, or `None` at the end of the
-    /// stream. Waits for the permits before it reads more than [`READ_BYTES`] of the body.
-    pub(super) async fn next(
+    /// Returns the next frame with its share of the memory for requests, or `None` at the end of the
+    /// stream. Waits for `admit` with the size of the frame before it reads more than [`READ_BYTES`]
+    /// of the body.
+    pub(super) async fn next<F: Future<Output = Result<Option<RequestShare>, StreamEnd>>>(
         &mut self,
-        allowance: Option<&Arc<Semaphore>>,
-    ) -> Result<Option<(Frame, Option<OwnedSemaphorePermit>)>, StreamEnd> {
-        let mut share = None;
-        loop {
-            if let Some(frame) = Frame::take(&mut self.received, self.limits)? {
-                if let (Some(allowance), None) = (allowance, &share) {
-                    share = Some(acquire(allowance, frame_bytes(&frame)).await?);
-                }
-                return Ok(Some((frame, share)));
+        admit: impl FnOnce(usize) -> F,
+    ) -> Result<Option<(Frame, Option<RequestShare>)>, StreamEnd> {
+        let mut missing = Frame::missing_bytes(&self.received, self.limits)?;
+        while self.received.len() < LENGTHS_BYTES {
+            if !self.read(READ_BYTES).await? {
+                return Ok(None);
             }
-            let missing = Frame::missing_bytes(&self.received, self.limits)?;
-            let lengths_known = self.received.len() >= LENGTHS_BYTES;
-            if let (Some(allowance), None, true) = (allowance, &share, lengths_known) {
-                share = Some(acquire(allowance, self.received.len() + missing).await?);
+            missing = Frame::missing_bytes(&self.received, self.limits)?;
+        }
+        let (frame, share) = match Frame::take(&mut self.received, self.limits)? {
+            Some(frame) => {
+                let share = admit(frame_bytes(&frame)).await?;
+                (Some(frame), share)
             }
-            self.received.reserve(missing.min(RESERVE_BYTES_MAX));
-            match self.source.chunk(missing.max(READ_BYTES)).await? {
-                Some(bytes) => self.received.extend_from_slice(&bytes),
-                None => {
-                    Frame::check_end(&self.received)?;
-                    return Ok(None);
-                }
+            None => {
+                let share = admit(self.received.len() + missing).await?;
+                (self.read_rest(missing, share.as_ref()).await?, share)
+            }
+        };
+        if let Some(share) = &share {
+            share.note_missing(0);
+        }
+        Ok(frame.map(|frame| (frame, share)))
+    }
+
+    /// Reads the `missing` bytes of a frame.
+    async fn read_rest(
+        &mut self,
+        mut missing: usize,
+        share: Option<&RequestShare>,
+    ) -> Result<Option<Frame>, StreamEnd> {
+        // A large frame gets a buffer of its own. Otherwise the stream would keep it after the answer.
+        let is_large = self.received.len() + missing > 2 * READ_BYTES;
+        // The system provides the memory as bytes arrive.
+        self.received.reserve(missing);
+        while missing > 0 && self.read(if is_large { missing } else { missing.max(READ_BYTES) }).await? {
+            missing = Frame::missing_bytes(&self.received, self.limits)?;
+            if let Some(share) = share {
+                share.note_missing(missing);
             }
         }
+        let frame = Frame::take(&mut self.received, self.limits)?;
+        if is_large {
+            self.received = BytesMut::new();
+        }
+        Ok(frame)
+    }
+
+    /// Reads up to `max` bytes. Returns `false` at the end of the stream, and fails if that is within a
+    /// frame.
+    async fn read(&mut self, max: usize) -> Result<bool, StreamEnd> {
+        let Some(bytes) = self.source.chunk(max).await? else {
+            Frame::check_end(&self.received)?;
+            return Ok(false);
+        };
+        self.received.extend_from_slice(&bytes);
+        Ok(true)
     }
 }
 
 const fn frame_bytes(frame: &Frame) -> usize {
     LENGTHS_BYTES + frame.header.len() + frame.payload.len()
-}
-
-/// Acquires `amount` permits. The semaphore must have at least as many in total.
-pub(super) async fn acquire(
-    semaphore: &Arc<Semaphore>,
-    amount: usize,
-) -> Result<OwnedSemaphorePermit, StreamEnd> {
-    let amount = u32::try_from(amount).unwrap_or(u32::MAX);
-    // The semaphore is closed only with the connection.
-    Arc::clone(semaphore).acquire_many_owned(amount).await.map_err(|_| StreamEnd::Gone)
 }
 
 /// The sending half of a stream, shared by the tasks of its responses.
@@ -245,11 +267,11 @@ fn encoded(correlation: u64, reply: Reply) -> Option<Vec<Bytes>> {
 struct UnderWay {
     peer: Arc<Peer>,
     _slot: OwnedSemaphorePermit,
-    _share: Option<OwnedSemaphorePermit>,
+    _share: Option<RequestShare>,
 }
 
 impl UnderWay {
-    fn new(peer: &Arc<Peer>, slot: OwnedSemaphorePermit, share: Option<OwnedSemaphorePermit>) -> Self {
+    fn new(peer: &Arc<Peer>, slot: OwnedSemaphorePermit, share: Option<RequestShare>) -> Self {
         peer.count_under_way(|requests| requests + 1);
         Self { peer: Arc::clone(peer), _slot: slot, _share: share }
     }
@@ -311,7 +333,8 @@ pub(super) async fn serve(peer: Arc<Peer>, send: SendStream, mut reader: FrameRe
             // If the client closes the stream within a frame, only that request is lost.
             Ok(false) | Err(StreamEnd::Gone | StreamEnd::Broken(ProtocolError::CutShort { .. })) => {
                 // The last response drops the sending half, which finishes the stream.
-                drop(answers);
+                // An incomplete request must not stay in memory meanwhile.
+                drop((answers, reader));
                 let is_gone = async {
                     drop(finishing.wait_for(|finishing| *finishing).await);
                     silence(&peer.connection).await;
@@ -353,13 +376,22 @@ async fn take(
     if *finishing.borrow() {
         return Ok(false);
     }
+    peer.widen_window();
+    let admit = |bytes| async move {
+        tokio::select! {
+            biased;
+            share = peer.memory.take(bytes) => Ok(Some(share)),
+            _ = peer.connection.closed() => Err(StreamEnd::Gone),
+        }
+    };
     let next = tokio::select! {
         biased;
-        next = reader.next(Some(&peer.bytes)) => next?,
+        next = reader.next(admit) => next?,
         _ = finishing.wait_for(|finishing| *finishing) => None,
     };
     let Some((frame, share)) = next else { return Ok(false) };
-    let slot = acquire(&peer.requests, 1).await?;
+    // The semaphore is never closed.
+    let slot = Arc::clone(&peer.requests).acquire_owned().await.map_err(|_| StreamEnd::Gone)?;
     let under_way = UnderWay::new(peer, slot, share);
     let counts = peer.shared.broker.counts();
     counts.requests.add(1);
@@ -373,8 +405,8 @@ async fn take(
             return Ok(true);
         }
     };
-    // Proposes a batch at once, before the next frame is read.
-    let answer = requests::begin(peer, request, payload);
+    // Verifies and proposes a batch before the next frame is read.
+    let answer = requests::begin(peer, request, payload).await;
     let answers = Arc::clone(answers);
     tokio::spawn(async move {
         tokio::select! {

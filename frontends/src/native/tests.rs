@@ -59,7 +59,8 @@ async fn serve_with(limits: NativeLimits) -> Served {
     let broker = node.broker(broker_limits);
     let authority = Authority::create(CLUSTER).unwrap();
     let own = credentials(&authority, &authority.issue_node(NodeId(0)).unwrap());
-    let mut front_end = NativeFrontEnd::new(UdpSocket::bind("127.0.0.1:0").unwrap(), own, limits);
+    let (socket, budget) = (UdpSocket::bind("127.0.0.1:0").unwrap(), RequestBudget::new(limits.bytes));
+    let mut front_end = NativeFrontEnd::new(socket, own, limits, budget);
     let address = front_end.start(Arc::clone(&broker)).unwrap();
     Served { front_end, address, authority, broker, _node: node }
 }

@@ -2,6 +2,7 @@
 
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_engine::storage::Storage;
@@ -11,6 +12,7 @@ use tidelog_wire::ids::TimestampMs;
 
 use super::credentials::read_text;
 use super::error::ServerError;
+use crate::budget::RequestBudget;
 use crate::config::{Configuration, Endpoints, Settings};
 use crate::kafka::{GroupSettings, KafkaFrontEnd, KafkaSettings, KafkaSocket};
 use crate::listeners::ByListener;
@@ -85,6 +87,7 @@ pub(super) fn front_end(
     sockets: ByListener<TcpListener>,
     credentials: Option<&HostCredentials>,
     limits: NativeLimits,
+    requests: Arc<RequestBudget>,
 ) -> Option<KafkaFrontEnd> {
     let sockets = sockets.into_iter().map(|(name, socket)| KafkaSocket {
         security: configuration.kafka_security(&name),
@@ -93,7 +96,8 @@ pub(super) fn front_end(
         socket,
     });
     let sockets: Vec<_> = sockets.collect();
-    (!sockets.is_empty()).then(|| KafkaFrontEnd::new(sockets, settings(&configuration.settings, limits)))
+    (!sockets.is_empty())
+        .then(|| KafkaFrontEnd::new(sockets, settings(&configuration.settings, limits), requests))
 }
 
 fn settings(settings: &Settings, limits: NativeLimits) -> KafkaSettings {

@@ -1,13 +1,17 @@
 //! The limits of requests and connections, from the configuration.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use crate::broker::Limits;
+use crate::budget::RequestBudget;
 use crate::config::Settings;
 use crate::native::NativeLimits;
 
 /// Most bytes of responses that are read and sent at a time, for all clients together.
 const ALL_ANSWER_BYTES_MAX: usize = 1 << 30;
+/// The requests of all clients together may have as many bytes as those of this many connections.
+const FULL_CONNECTIONS_MAX: usize = 8;
 /// The node disconnects a client that sends no hello for this long. On a busy machine the hello may
 /// come seconds after the handshake.
 const HELLO_MAX: Duration = Duration::from_secs(10);
@@ -38,6 +42,11 @@ pub(super) fn of_connections(settings: &Settings) -> NativeLimits {
         hello: HELLO_MAX,
         answer_bytes_per_second_min: ANSWER_BYTES_PER_SECOND_MIN,
     }
+}
+
+/// The memory for the requests of all listeners.
+pub(super) fn request_budget(settings: &Settings) -> Arc<RequestBudget> {
+    RequestBudget::new(size(settings.in_flight_bytes).saturating_mul(FULL_CONNECTIONS_MAX))
 }
 
 fn size(number: u64) -> usize {

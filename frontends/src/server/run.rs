@@ -299,14 +299,11 @@ async fn start(
     }
     broker.attach(handle.clone());
     let credentials = prepared.credentials.clone();
-    let mut native = NativeFrontEnd::new(native, credentials, limits::of_connections(settings));
+    let (limits, requests) = (limits::of_connections(settings), limits::request_budget(settings));
+    let mut native = NativeFrontEnd::new(native, credentials, limits, Arc::clone(&requests));
     native.start(Arc::clone(&broker))?;
-    let mut kafka = kafka::front_end(
-        configuration,
-        kafka,
-        prepared.host_credentials.as_ref(),
-        limits::of_connections(settings),
-    );
+    let mut kafka =
+        kafka::front_end(configuration, kafka, prepared.host_credentials.as_ref(), limits, requests);
     if let Some(kafka) = &mut kafka {
         kafka.start(Arc::clone(&broker))?;
     }

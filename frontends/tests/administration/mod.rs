@@ -4,7 +4,7 @@ use super::*;
 
 const TOPIC_RESOURCE: i8 = 2;
 
-fn topic(name: &str, partitions: i32, configs: &[(&str, &str)]) -> CreatableTopic {
+pub(super) fn topic(name: &str, partitions: i32, configs: &[(&str, &str)]) -> CreatableTopic {
     let configs = configs.iter().map(|(name, value)| CreatableTopicConfig {
         name: (*name).to_owned(),
         value: Some((*value).to_owned()),
@@ -18,7 +18,10 @@ fn topic(name: &str, partitions: i32, configs: &[(&str, &str)]) -> CreatableTopi
     }
 }
 
-async fn create(addresses: &[SocketAddr], topics: Vec<CreatableTopic>) -> Vec<CreatableTopicResult> {
+pub(super) async fn create(
+    addresses: &[SocketAddr],
+    topics: Vec<CreatableTopic>,
+) -> Vec<CreatableTopicResult> {
     // Right after the start of a cluster, its nodes are still agreeing on their rules.
     until("topics", || async {
         let mut client = Client::connect(addresses[controller(addresses).await]).await;
@@ -49,7 +52,12 @@ fn texts(settings: &[(&str, &str)]) -> Vec<(String, String)> {
     settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
 }
 
-async fn alter(from: SocketAddr, name: &str, operation: i8, value: &str) -> AlterConfigsResourceResponse {
+pub(super) async fn alter(
+    from: SocketAddr,
+    name: &str,
+    operation: i8,
+    value: &str,
+) -> AlterConfigsResourceResponse {
     let mut client = Client::connect(from).await;
     let config = IncrementalAlterableConfig {
         name: name.to_owned(),

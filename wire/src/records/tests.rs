@@ -204,16 +204,53 @@ fn a_malformed_record_is_reported_and_ends_the_iteration() {
     assert_eq!(last, Err(RecordsError::Trailing { count: 1, extra: 1 }));
 }
 
-/// Story: a batch of 2 KB could cost a node 64 MiB of decompression for the time in its header.
 #[test]
-fn the_largest_time_of_a_large_compressed_batch_is_not_searched() {
+fn verification_decompresses_no_more_than_its_limit() {
     let record = |time| (time, None, Some(vec![0; 4_000]), Headers::new());
     let records: Vec<Plain> = (0..10).map(record).collect();
-    for codec in [Codec::Gzip, Codec::Snappy, Codec::Lz4, Codec::Zstd] {
+    for codec in Codec::ALL {
         let batch = build(codec, &records);
-        assert_eq!(latest_timestamp(&batch, 50_000), Some(TimestampMs(9)));
-        assert_eq!(latest_timestamp(&batch, 30_000), None);
+        assert_eq!(verify(&batch, 50_000).unwrap().latest, Some(TimestampMs(9)));
+        assert_eq!(verify(&batch, 30_000), Err(RecordsError::TooLarge { codec, max: 30_000 }));
     }
+}
+
+/// One record without a key, whose value is `x`.
+const RECORD: [u8; 8] = [14, 0, 0, 0, 1, 2, b'x', 0];
+
+/// Our own reader accepts all of these, so it alone would be too weak a check.
+#[test]
+fn verification_refuses_what_only_other_clients_cannot_read() {
+    use lz4_flex::frame::{BlockMode, FrameEncoder, FrameInfo};
+
+    let frame = compress::compress(Codec::Lz4, &RECORD).unwrap();
+    let without_end = &frame[..frame.len() - 4];
+    let mut linked =
+        FrameEncoder::with_frame_info(FrameInfo::new().block_mode(BlockMode::Linked), Vec::new());
+    std::io::Write::write_all(&mut linked, &RECORD).unwrap();
+    let hidden = [without_end, &[0, 0, 0, 0x80], &frame[7..]].concat();
+    let long_length = [&[0x8e, 0x80, 0x80, 0x80, 0x80, 0], &RECORD[1..]].concat();
+    assert!(verify(around(Codec::Lz4, 1, &frame), 100).is_ok());
+    for (what, codec, body) in [
+        ("no end", Codec::Lz4, without_end.to_vec()),
+        ("bytes after the end", Codec::Lz4, [&frame[..], b"junk"].concat()),
+        ("a record after an empty block", Codec::Lz4, hidden),
+        ("linked blocks", Codec::Lz4, linked.finish().unwrap()),
+        ("a length of 6 bytes", Codec::None, long_length),
+    ] {
+        let batch = around(codec, 1, &body);
+        assert_eq!(read(&batch).map(|records| records.len()), Ok(1), "{what}");
+        assert!(verify(&batch, 100).is_err(), "{what}");
+    }
+}
+
+/// A producer that compresses a stream at the highest level declares a window of 128 MiB.
+#[test]
+fn the_largest_window_of_zstd_is_readable() {
+    let mut encoder = zstd::stream::Encoder::new(Vec::new(), 1).unwrap();
+    encoder.window_log(27).unwrap();
+    std::io::Write::write_all(&mut encoder, &RECORD).unwrap();
+    assert_eq!(verify(around(Codec::Zstd, 1, &encoder.finish().unwrap()), 100).unwrap().keyless, [0]);
 }
 
 proptest! {
@@ -222,6 +259,27 @@ proptest! {
     #[test]
     fn built_batches_are_readable(codec in codec(), records in proptest::collection::vec(plain(), 1..40)) {
         prop_assert_eq!(read(&build(codec, &records)), Ok(records));
+    }
+
+    /// A node must accept no batch that a consumer cannot read, and must summarize it correctly.
+    #[test]
+    fn verification_agrees_with_the_reader(
+        records in proptest::collection::vec(plain(), 1..4), byte in any::<u8>(), miscount in -1..=1_i32,
+    ) {
+        let good = build(Codec::None, &records);
+        prop_assert!(verify(&good, 1 << 20).is_ok());
+        let count = (good.count().cast_signed() + miscount).max(1);
+        for at in 0..good.body().len() {
+            let mut body = good.body().to_vec();
+            body[at] = byte;
+            let batch = around(Codec::Snappy, count, &compress::raw_snappy(&body));
+            let expected = read(&batch).ok().map(|read| Summary {
+                latest: read.iter().map(|record| TimestampMs(record.0)).max(),
+                keyless: (0..).zip(&read).filter(|(_, record)| record.1.is_none()).map(|(at, _)| at).collect(),
+                bytes: body.len(),
+            });
+            prop_assert_eq!(verify(&batch, 1 << 20).ok(), expected, "byte {}", at);
+        }
     }
 
     #[test]

@@ -1,18 +1,15 @@
 //! Zigzag varints: encode small signed numbers in few bytes, low seven bits first.
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, BytesMut};
 
 /// Longest encoding of a 64-bit varint in bytes.
 const BYTES_MAX: u32 = 10;
 
 /// Removes a varint from `bytes`. Returns `None` if it is incomplete or exceeds 64 bits.
-pub(super) fn take(bytes: &mut Bytes) -> Option<i64> {
+pub(super) fn take(bytes: &mut impl Buf) -> Option<i64> {
     let mut value = 0_u64;
     for number in 0..BYTES_MAX {
-        if bytes.is_empty() {
-            return None;
-        }
-        let byte = bytes.get_u8();
+        let byte = bytes.try_get_u8().ok()?;
         let low = u64::from(byte & 0x7f);
         let shift = 7 * number;
         if (low << shift) >> shift != low {
@@ -56,6 +53,7 @@ const fn zigzag(value: i64) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use bytes::Bytes;
     use proptest::prelude::*;
 
     use super::*;

@@ -250,7 +250,7 @@ mod tests {
         let set = |logs: &[(u64, &str)]| -> Vec<(LogId, ConsumerOffset)> {
             let offset = |metadata: &str| {
                 let (offset, leader_epoch) = (Offset(7), LeaderEpoch(-1));
-                ConsumerOffset { offset, leader_epoch, metadata: metadata.to_owned() }
+                ConsumerOffset { offset: offset.into(), leader_epoch, metadata: metadata.to_owned() }
             };
             logs.iter().map(|(generation, metadata)| (log(*generation), offset(metadata))).collect()
         };

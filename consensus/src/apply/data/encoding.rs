@@ -105,7 +105,7 @@ impl DataState {
     /// | `cursors`         | list | log: generation (8), partition (4); text name, offset (8); ascending by log and name |
     /// | `ends`            | list | since version 2: order (8), generation (8), list of: partition (4), end as in entries; ascending by order |
     /// | `hour`            |    8 | since version 3: number of hours that leaders have counted |
-    /// | `consumers`       | list | since version 3: text name, group epoch (4), hour of the last activity (8), list of: log, offset (8), leader epoch (4), text metadata; ascending by name and log |
+    /// | `consumers`       | list | since version 3: text name, group epoch (4), hour of the last activity (8), list of: log, signed offset (8), leader epoch (4), text metadata; ascending by name and log |
     /// | `archived_from`   | list | since version 4: log, offset (8); ascending                |
     /// | `goals`           | list | since version 5, of compacted logs: log, keys (8), tombstones (8); ascending |
     /// | `before_gap`      | list | since version 6: log, offset (8); ascending                |
@@ -224,7 +224,7 @@ mod tests {
         consumers.apply(ConsumerCommand::Age { hour: 5, hours_kept: 168, active: Vec::new() });
         let log = LogId { generation: Generation(4), partition: Partition(1) };
         let (offset, leader_epoch) = (Offset(77), LeaderEpoch(3));
-        let offset = ConsumerOffset { offset, leader_epoch, metadata: "note".to_owned() };
+        let offset = ConsumerOffset { offset: offset.into(), leader_epoch, metadata: "note".to_owned() };
         let name = "billing".to_owned();
         consumers.apply(ConsumerCommand::Commit {
             name,

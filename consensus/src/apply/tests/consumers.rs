@@ -15,7 +15,7 @@ pub(super) fn commit(name: &str, group_epoch: i32, offsets: &[(u64, u64)]) -> Co
 
 fn offset(at: u64, metadata: &str) -> ConsumerOffset {
     let metadata = metadata.to_owned();
-    ConsumerOffset { offset: Offset(at), leader_epoch: LeaderEpoch(-1), metadata }
+    ConsumerOffset { offset: Offset(at).into(), leader_epoch: LeaderEpoch(-1), metadata }
 }
 
 fn age(hour: u64, active: &[&str]) -> Command {
@@ -27,7 +27,11 @@ fn age(hour: u64, active: &[&str]) -> Command {
 fn offsets(world: &World, name: &str) -> Option<Vec<(u64, u64)>> {
     let groups = world.machines.readers().consumer_groups(DATA_GROUP).unwrap();
     let of = |group: &ConsumerGroup| {
-        group.offsets.iter().map(|(log, offset)| (log.generation.get(), offset.offset.get())).collect()
+        group
+            .offsets
+            .iter()
+            .map(|(log, offset)| (log.generation.get(), offset.offset.position().unwrap().get()))
+            .collect()
     };
     groups.read(|state| state.group(name).map(of))
 }

@@ -23,6 +23,11 @@ use crate::broker::{Broker, BrokerError, place};
 /// Pause before a change is sent again, because the meta group has no leader.
 pub(super) const CHANGE_PAUSE: Duration = Duration::from_millis(50);
 
+/// The topics in which Kafka keeps its own state. Tools read them, and would take an empty channel of
+/// such a name for a cluster without commits or transactions.
+const RESERVED_NAMES: [&str; 4] =
+    ["__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata"];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChannelRef<'a> {
     /// The current channel of this name.
@@ -73,6 +78,11 @@ impl Broker {
 
     pub(crate) fn is_channel_name(name: &str) -> bool {
         channel::check_name(name).is_ok()
+    }
+
+    /// Whether no channel may have this name, although it has only allowed characters.
+    pub(crate) fn is_reserved_name(name: &str) -> bool {
+        RESERVED_NAMES.contains(&name)
     }
 
     /// Returns the name of the channel with this UUID, if this node knows it and the client may see it.

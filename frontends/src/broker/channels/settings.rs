@@ -312,6 +312,18 @@ impl Broker {
         replicas.map_or(default, |asked| asked | 1)
     }
 
+    /// Whether the `cleanup.policy` of `log` lacks `delete`, so that the last record of each key must stay.
+    pub(crate) fn keeps_every_key(&self, log: LogId) -> Result<bool, BrokerError> {
+        self.check_log(Operation::Describe, log)?;
+        let catalogue = self.attached()?.catalogue();
+        Ok(catalogue.channel_of(log.generation).is_some_and(|channel| {
+            catalogue
+                .settings(channel)
+                .get(&Setting::CleanupPolicy)
+                .is_some_and(|policy| policy & DELETE == 0)
+        }))
+    }
+
     /// Whether the records of `log` get the time of their append.
     pub(crate) fn stamps_append_time(&self, log: LogId) -> bool {
         let Ok(handle) = self.attached() else { return false };

@@ -1,79 +1,172 @@
-//! Validation of record batches by the rules of their format and of their channel. A batch that
-//! passes is stored byte for byte, and no other code checks it again. Only its largest time may be
-//! corrected.
+//! Validation of record batches, in two steps.
+//!
+//! 1. [`Broker::check_batches`] verifies the format: checksum, header, and every record. That may take
+//!    long, so it runs beside the network threads. A front-end waits for it before it reads the next
+//!    request of a connection. So batches keep their order.
+//! 2. [`validated`] applies the settings of the channel, right before the proposal.
+//!
+//! A batch that passes is stored byte for byte. Only its largest time may be corrected.
+//!
+//! Only a few threads verify at a time, each one batch after the other. That bounds the memory.
+//! Requests take turns, so a large one does not keep a thread for itself.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use tidelog_consensus::entry::settings::{COMPACT, LOG_APPEND_TIME};
 use tidelog_consensus::entry::{Setting, Settings};
-use tidelog_wire::batch::{AnyBatch, Batch, BatchError, BatchLimits, Codec};
+use tidelog_wire::batch::{AnyBatch, Batch, BatchError, BatchHeader, BatchLimits, Codec};
 use tidelog_wire::ids::TimestampMs;
-use tidelog_wire::records::{Records, latest_timestamp};
+use tidelog_wire::limits::{DECOMPRESSED_BYTES_MAX, MIB};
+use tidelog_wire::records::{Summary, verify};
 
-use crate::broker::BrokerError;
+use crate::broker::{Broker, BrokerError};
 
-/// Most records without a key that an error lists.
-const RECORDS_LISTED_MAX: usize = 1_000;
-/// Age up to which the largest time in the header of a compressed batch is not checked.
-const RECENT_MS: i64 = 60_000;
-/// A compressed batch above this size keeps the time in its header, because decompression delays the
-/// other clients. The producers with this fault send small batches.
-const DECOMPRESSED_BYTES_MAX: usize = 1 << 20;
+/// A network thread verifies uncompressed batches up to this size together. It has just received
+/// these bytes, which took about as long.
+const INLINE_BYTES_MAX: usize = MIB;
+/// After so many bytes of records, a request passes its thread on to the next one.
+const TURN_BYTES: usize = 4 * MIB;
 
-/// Checks that `bytes` are exactly one batch that a channel with `settings` may store. Returns the
-/// batch and its number of records.
+/// Number of threads that verify batches at a time. Each needs up to twice [`DECOMPRESSED_BYTES_MAX`]
+/// of memory.
+pub(in crate::broker) fn threads() -> usize {
+    std::thread::available_parallelism().map_or(1, |processors| processors.get() / 2).clamp(2, 8)
+}
+
+/// A batch whose format was verified, or the reason to refuse it.
+#[derive(Debug)]
+pub(crate) struct Checked(Result<Box<(Batch, Summary)>, BrokerError>);
+
+/// The rules for the header of a batch.
+#[derive(Clone, Copy, Debug)]
+enum Rules {
+    Producer(BatchLimits),
+    Compacted,
+}
+
+impl Checked {
+    fn of(bytes: Bytes, rules: Rules) -> Self {
+        let batch = match rules {
+            Rules::Producer(limits) => Batch::parse(bytes, limits),
+            Rules::Compacted => AnyBatch::parse(bytes, BatchLimits::CAP).map(Batch::copied),
+        };
+        Self(batch.map_err(refusal).and_then(|batch| match verify(&batch, DECOMPRESSED_BYTES_MAX) {
+            Ok(summary) => Ok(Box::new((batch, summary))),
+            Err(error) => Err(BrokerError::InvalidBatch { reason: error.to_string() }),
+        }))
+    }
+
+    /// A batch that nobody has verified. Its client may send it again.
+    pub(crate) fn skipped() -> Self {
+        Self(Err(BrokerError::NotReady { what: "the verification of batches".to_owned() }))
+    }
+
+    /// Size of the batch, or 0 if it is refused.
+    pub(super) fn len(&self) -> usize {
+        self.0.as_ref().map_or(0, |found| found.0.bytes().len())
+    }
+}
+
+/// Lets tests pass bytes where a front-end passes the result of [`Broker::check_batches`].
+#[cfg(test)]
+impl From<Bytes> for Checked {
+    fn from(bytes: Bytes) -> Self {
+        Self::of(bytes, Rules::Producer(BatchLimits::CAP))
+    }
+}
+
+impl Broker {
+    /// Verifies the batches of one request for [`Broker::produce`]. Returns a result for each, in order.
+    pub(crate) async fn check_batches(&self, batches: Vec<Bytes>) -> Vec<Checked> {
+        let limits = BatchLimits { batch_bytes_max: self.shared.limits.batch_bytes };
+        self.check_all(batches, Rules::Producer(limits)).await
+    }
+
+    /// Verifies a batch for [`Broker::copy`]. In a compacted log, it may lack records.
+    pub(crate) async fn check_copy(&self, batch: Bytes, is_compacted: bool) -> Checked {
+        let rules = if is_compacted { Rules::Compacted } else { Rules::Producer(BatchLimits::CAP) };
+        self.check_all(vec![batch], rules).await.pop().unwrap_or_else(Checked::skipped)
+    }
+
+    async fn check_all(&self, batches: Vec<Bytes>, rules: Rules) -> Vec<Checked> {
+        if is_cheap(&batches) {
+            return batches.into_iter().map(|bytes| Checked::of(bytes, rules)).collect();
+        }
+        let count = batches.len();
+        let (mut checked, mut rest) = (Vec::with_capacity(count), batches.into_iter());
+        // A client without permission gets no thread. The append tells it the reason.
+        while checked.len() < count && self.may_write() {
+            let Ok(thread) = Arc::clone(&self.shared.batch_checks).acquire_owned().await else { break };
+            let turn = tokio::task::spawn_blocking(move || {
+                let done = take_turn(&mut rest, rules);
+                drop(thread);
+                (done, rest)
+            });
+            let Ok((done, left)) = turn.await else { break };
+            checked.extend(done);
+            rest = left;
+        }
+        checked.resize_with(count, Checked::skipped);
+        checked
+    }
+}
+
+fn is_cheap(batches: &[Bytes]) -> bool {
+    let is_compressed = |bytes: &Bytes| {
+        BatchHeader::parse(bytes).and_then(|header| header.codec()).is_ok_and(|codec| codec != Codec::None)
+    };
+    batches.iter().map(Bytes::len).sum::<usize>() <= INLINE_BYTES_MAX && !batches.iter().any(is_compressed)
+}
+
+/// Verifies batches until they had [`TURN_BYTES`], or until one is refused: its cost is unknown.
+fn take_turn(batches: &mut impl Iterator<Item = Bytes>, rules: Rules) -> Vec<Checked> {
+    let (mut done, mut left) = (Vec::new(), TURN_BYTES);
+    while left > 0
+        && let Some(bytes) = batches.next()
+    {
+        let checked = Checked::of(bytes, rules);
+        left = checked.0.as_ref().map_or(0, |found| left.saturating_sub(found.1.bytes));
+        done.push(checked);
+    }
+    done
+}
+
+/// Checks that a channel with `settings` may store the batch. Returns the batch and its number of
+/// records.
 ///
 /// The records get the time `append_time` if the channel asks for that. This changes the batch.
 pub(super) fn validated(
-    bytes: Bytes,
+    checked: Checked,
     bytes_max: usize,
     settings: &Settings,
     append_time: TimestampMs,
 ) -> Result<(Bytes, u64), BrokerError> {
+    let (mut batch, Summary { latest, keyless, .. }) = *checked.0?;
     let own_max = settings.get(&Setting::MaxMessageBytes).and_then(|max| usize::try_from(*max).ok());
     let batch_bytes_max = own_max.map_or(bytes_max, |own| own.min(bytes_max));
-    let mut batch = Batch::parse(bytes, BatchLimits { batch_bytes_max }).map_err(refusal)?;
-    if settings.get(&Setting::CleanupPolicy).is_some_and(|policy| policy & COMPACT != 0) {
-        check_keys(&batch)?;
+    batch.header().total_bytes(BatchLimits { batch_bytes_max }).map_err(refusal)?;
+    // Compaction keeps the last record of each key, so each record needs one.
+    if !keyless.is_empty()
+        && settings.get(&Setting::CleanupPolicy).is_some_and(|policy| policy & COMPACT != 0)
+    {
+        return Err(BrokerError::KeyMissing { records: keyless });
     }
     if settings.get(&Setting::TimestampType) == Some(&LOG_APPEND_TIME) {
         batch = batch.with_append_time(append_time);
-    } else if let Some(latest) = later_than_header(&batch, append_time) {
+    } else if let Some(latest) = latest.filter(|latest| *latest > batch.max_timestamp()) {
+        // Lookups by time skip batches by their headers.
         batch = batch.with_max_timestamp(latest);
     }
     let records = u64::from(batch.count());
     Ok((batch.into_bytes(), records))
 }
 
-/// Checks that `bytes` are exactly one batch of a compacted log. Returns it with its number of records.
-pub(super) fn compacted(bytes: Bytes) -> Result<(Bytes, u64), BrokerError> {
-    let batch = AnyBatch::parse(bytes, BatchLimits::CAP).map_err(refusal)?;
-    Ok((batch.bytes().clone(), u64::from(batch.count())))
-}
-
-/// The largest time of a record, if it is later than the header says. Lookups by time would not find
-/// such a record.
-///
-/// A compressed batch is decompressed only if its header is older than [`RECENT_MS`]. Otherwise, the
-/// difference is small.
-fn later_than_header(batch: &Batch, append_time: TimestampMs) -> Option<TimestampMs> {
-    let is_recent = append_time.get().saturating_sub(batch.max_timestamp().get()) <= RECENT_MS;
-    if batch.codec() != Codec::None && is_recent {
-        return None;
-    }
-    latest_timestamp(batch, DECOMPRESSED_BYTES_MAX).filter(|latest| *latest > batch.max_timestamp())
-}
-
-/// Compaction keeps the last record of each key, so each record needs one.
-fn check_keys(batch: &Batch) -> Result<(), BrokerError> {
-    let invalid = |reason: String| BrokerError::InvalidBatch { reason };
-    let mut without = Vec::new();
-    for (number, record) in (0_u32..).zip(Records::of(batch).map_err(|error| invalid(error.to_string()))?) {
-        let record = record.map_err(|error| invalid(error.to_string()))?;
-        if record.key.is_none() && without.len() < RECORDS_LISTED_MAX {
-            without.push(number);
-        }
-    }
-    if without.is_empty() { Ok(()) } else { Err(BrokerError::KeyMissing { records: without }) }
+/// Returns a batch of a compacted log, unchanged, with its number of records.
+pub(super) fn compacted(checked: Checked) -> Result<(Bytes, u64), BrokerError> {
+    let (batch, _) = *checked.0?;
+    let records = u64::from(batch.count());
+    Ok((batch.into_bytes(), records))
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "every other fault names the rule that it breaks")]
@@ -99,4 +192,50 @@ pub(crate) fn batch_of(values: &[&str]) -> Bytes {
         assert_eq!(pushed, Pushed::Taken);
     }
     builder.build(None).unwrap().into_bytes()
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+
+    use super::*;
+    use crate::broker::Principal;
+    use crate::test_node::{LIMITS, TestNode};
+
+    /// A small batch that decompresses to 3 MiB.
+    fn inflating() -> Bytes {
+        let limits = BuilderLimits { batch_bytes_max: 4 * MIB, ..BuilderLimits::default() };
+        let mut builder = BatchBuilder::new(Codec::Lz4, limits);
+        assert_eq!(builder.push(TimestampMs(0), None, Some(&vec![0; 3 * MIB]), &[]), Ok(Pushed::Taken));
+        builder.build(None).unwrap().into_bytes()
+    }
+
+    /// A request of some megabytes can hold terabytes of records.
+    #[test]
+    fn a_turn_ends_after_some_megabytes_and_after_a_refusal() {
+        let (large, junk) = (inflating(), Bytes::from_static(b"junk"));
+        let mut batches = [large.clone(), large.clone(), junk, large].into_iter();
+        let turns = [(); 4].map(|()| take_turn(&mut batches, Rules::Producer(BatchLimits::CAP)).len());
+        assert_eq!(turns, [2, 1, 1, 0]);
+    }
+
+    #[tokio::test]
+    async fn only_compressed_batches_of_writers_wait_for_a_thread() {
+        let node = TestNode::start().await;
+        let broker = node.broker(LIMITS);
+        let all = broker.shared.batch_checks.acquire_many(threads().try_into().unwrap()).await.unwrap();
+        let (large, small) = (inflating(), batch_of(&["x"]));
+        let sizes = |checked: Vec<Checked>| checked.iter().map(Checked::len).collect::<Vec<_>>();
+        let request = vec![large.clone(), large.clone(), small.clone(), large.clone()];
+        let mut waiting = Box::pin(broker.check_batches(request.clone()));
+        let eve = broker.serve_as(Principal::User("eve".to_owned()));
+        tokio::select! {
+            biased;
+            _ = &mut waiting => panic!("the network thread has decompressed a batch"),
+            checked = broker.check_batches(vec![small.clone()]) => assert_eq!(sizes(checked), [small.len()]),
+        }
+        assert_eq!(sizes(eve.check_batches(vec![large]).await), [0]);
+        drop(all);
+        assert_eq!(sizes(waiting.await), request.iter().map(Bytes::len).collect::<Vec<_>>());
+    }
 }

@@ -5,7 +5,6 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tidelog_consensus::core::{GroupStatus, ProposeError};
 use tidelog_consensus::entry::{Command, Settings};
 use tidelog_consensus::outcome::Outcome;
@@ -14,7 +13,7 @@ use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tokio::sync::watch;
 
-use super::batches::{compacted, validated};
+use super::batches::{Checked, compacted, validated};
 use crate::broker::{Broker, BrokerError, Later};
 use crate::clock;
 use crate::measure::FrontEndCounts;
@@ -38,7 +37,7 @@ pub(crate) struct Acknowledged {
 }
 
 impl Broker {
-    /// Appends one record batch to `log`.
+    /// Appends one record batch to `log`. It comes from [`Broker::check_batches`].
     ///
     /// The batch is proposed **before this function returns**, so that batches are appended in the
     /// order of the calls. The future completes within the request limit.
@@ -48,8 +47,9 @@ impl Broker {
     pub(crate) fn produce(
         self: &Arc<Self>,
         log: LogId,
-        batch: Bytes,
+        batch: impl Into<Checked>,
     ) -> Later<Result<Acknowledged, BrokerError>> {
+        let batch: Checked = batch.into();
         let (bytes, submitted) = (batch.len(), self.submit_batch(log, batch));
         self.acknowledge(log, bytes, submitted)
     }
@@ -60,8 +60,9 @@ impl Broker {
         self: &Arc<Self>,
         log: LogId,
         end: (Offset, Chain),
-        (batch, after): (Bytes, Option<Chain>),
+        (batch, after): (impl Into<Checked>, Option<Chain>),
     ) -> Later<Result<Acknowledged, BrokerError>> {
+        let batch: Checked = batch.into();
         let (bytes, submitted) = (batch.len(), self.submit_copy(log, end, (batch, after)));
         self.acknowledge(log, bytes, submitted)
     }
@@ -102,7 +103,7 @@ impl Broker {
         leader.map_or(error, |leader| ProposeError::NotLeader { group, leader }.into())
     }
 
-    fn submit_batch(&self, log: LogId, batch: Bytes) -> Result<Submitted, BrokerError> {
+    fn submit_batch(&self, log: LogId, batch: Checked) -> Result<Submitted, BrokerError> {
         let handle = self.attached()?;
         self.check_log(Operation::Write, log)?;
         // A stopping node has handed over its leadership and still names the new leader.
@@ -124,7 +125,7 @@ impl Broker {
         &self,
         log: LogId,
         (base, chain): (Offset, Chain),
-        (batch, after): (Bytes, Option<Chain>),
+        (batch, after): (Checked, Option<Chain>),
     ) -> Result<Submitted, BrokerError> {
         let handle = self.attached()?;
         self.check_log(Operation::Write, log)?;

@@ -12,7 +12,7 @@ use super::*;
 use crate::test_node::{CLUSTER as CLUSTER_ID, acl, change_access};
 
 /// Methods for front-ends that need no permission.
-const FREE: [(&str, &str); 36] = [
+const FREE: &[(&str, &str)] = &[
     ("compacted_to", "says nothing about the records"),
     ("new", "creates the node's own broker"),
     ("attach", "part of the start"),
@@ -44,6 +44,10 @@ const FREE: [(&str, &str); 36] = [
     ("meta_leader", "clients must find it"),
     ("echo", "returns what the client sent"),
     ("is_channel_name", "a rule"),
+    ("is_reserved_name", "a rule"),
+    ("may_write", "is the check"),
+    ("check_batches", "reads only what the client sent"),
+    ("check_copy", "reads only what the client sent"),
     ("copies", "a rule"),
     ("new_settings", "a rule"),
     ("settings_of_new", "a rule"),
@@ -84,6 +88,7 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         denied("fetch", READ, &broker.fetch(&fetch(log, 0), &mut Counted::default()).await),
         denied("fetch_many", READ, &fetched),
         denied("offset_at", SEE, &earliest),
+        denied("keeps_every_key", SEE, &broker.keeps_every_key(log)),
         denied("catch_up", SEE, &broker.catch_up(log).await),
         denied("chain_at", READ, &broker.chain_at(log, Offset(0)).await),
         denied("record_at_time", SEE, &broker.record_at_time(log, true, TimestampMs(0)).await),
@@ -198,7 +203,7 @@ async fn every_method_that_touches_data_needs_a_permission() {
     assert!(allowed.is_empty(), "{allowed:?}");
     assert_eq!(own.metadata(None).unwrap().channels.len(), 1, "nothing was created or deleted");
 
-    let known = tried.iter().map(|(name, _, _)| *name).chain(FREE.map(|(name, _)| name));
+    let known = tried.iter().map(|(name, _, _)| *name).chain(FREE.iter().map(|(name, _)| *name));
     let known: BTreeSet<String> = known.map(str::to_owned).collect();
     assert_eq!(methods(), known, "a new method belongs into this test, or into the list of free ones");
 }

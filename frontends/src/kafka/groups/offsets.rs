@@ -6,10 +6,12 @@ use std::time::Duration;
 
 use tidelog_consensus::apply::{Catalogue, ConsumerGroup};
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::{ConsumerCommand, ConsumerOffset, LOGS_PER_ENTRY_MAX, METADATA_BYTES_MAX};
+use tidelog_consensus::entry::{
+    CommittedOffset, ConsumerCommand, ConsumerOffset, LOGS_PER_ENTRY_MAX, METADATA_BYTES_MAX,
+};
 use tidelog_consensus::outcome::Refusal;
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
+use tidelog_wire::ids::{LeaderEpoch, LogId};
 use tidelog_wire::kafka::{
     ErrorCode, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse,
     OffsetCommitResponsePartition, OffsetCommitResponseTopic, OffsetFetchRequest, OffsetFetchRequestGroup,
@@ -263,9 +265,9 @@ fn check_offset(
     if metadata.len() > METADATA_BYTES_MAX {
         return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
     }
-    let offset = u64::try_from(partition.committed_offset).map_err(|_| ErrorCode::INVALID_REQUEST)?;
+    let offset = CommittedOffset(partition.committed_offset);
     let leader_epoch = LeaderEpoch(partition.committed_leader_epoch);
-    Ok((log, ConsumerOffset { offset: Offset(offset), leader_epoch, metadata }))
+    Ok((log, ConsumerOffset { offset, leader_epoch, metadata }))
 }
 
 /// The offsets that a commit sets and removes, or `None` if it changes nothing.
@@ -306,7 +308,7 @@ fn answer<'a>(
         };
         match find(partition_index) {
             Ok(Some(found)) => OffsetFetchResponsePartition {
-                committed_offset: i64::try_from(found.offset.get()).unwrap_or(i64::MAX),
+                committed_offset: found.offset.0,
                 committed_leader_epoch: found.leader_epoch.get(),
                 metadata: Some(found.metadata.clone()),
                 ..none

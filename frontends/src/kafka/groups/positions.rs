@@ -46,8 +46,9 @@ pub(super) fn current(catalogue: &Catalogue, group: &ConsumerGroup) -> BTreeMap<
             CommittedLog::Current => drop(current.insert(*log, offset.clone())),
             CommittedLog::Continued(log) => {
                 let first = catalogue.first_offset(log).unwrap_or(Offset::ZERO);
-                let offset = ConsumerOffset { offset: first, ..offset.clone() };
-                current.insert(log, offset);
+                // A negative number is no position in the old log, so it holds for the new one, too.
+                let continued = offset.offset.position().map_or(offset.offset, |_| first.into());
+                current.insert(log, ConsumerOffset { offset: continued, ..offset.clone() });
             }
             CommittedLog::Deleted | CommittedLog::Forgotten => {}
         }
@@ -138,8 +139,11 @@ mod tests {
             let new = NewChannel { name, uuid, partitions, replicas: None, segment_bytes: 1 << 20 };
             catalogue.apply(MetaCommand::CreateChannels(vec![new]));
             let log = |partition| LogId { generation: Generation(number), partition: Partition(partition) };
-            let offset =
-                ConsumerOffset { offset: Offset(7), leader_epoch: LeaderEpoch(1), metadata: String::new() };
+            let offset = ConsumerOffset {
+                offset: Offset(7).into(),
+                leader_epoch: LeaderEpoch(1),
+                metadata: String::new(),
+            };
             offsets.extend((0..partitions).map(|partition| (log(partition), offset.clone())));
         }
         let group = ConsumerGroup { group_epoch: 1, active: 0, offsets };

@@ -74,7 +74,7 @@ impl GroupCoordinator {
         }
         let committed = stored.map(|stored| positions::current(&catalogue, &stored)).unwrap_or_default();
         let committed = committed.into_iter().map(|(log, offset)| {
-            (log, ConsumerPartitionInfo { log, committed: Some(offset.offset), member: None })
+            (log, ConsumerPartitionInfo { log, committed: offset.offset.position(), member: None })
         });
         let mut partitions: BTreeMap<LogId, ConsumerPartitionInfo> = committed.collect();
         let none = || (GroupState::Empty.name(), String::new(), Vec::new());
@@ -105,8 +105,11 @@ impl GroupCoordinator {
         check_group(&self.broker, Operation::Read, name)?;
         let catalogue = self.catalogue()?;
         // No client has read a record there, so the leader epoch is unknown.
-        let offset =
-            |offset| ConsumerOffset { offset, leader_epoch: LeaderEpoch(-1), metadata: String::new() };
+        let offset = |at: Offset| ConsumerOffset {
+            offset: at.into(),
+            leader_epoch: LeaderEpoch(-1),
+            metadata: String::new(),
+        };
         let set = offsets.into_iter().map(|(log, at)| (log, offset(at))).collect();
         let command = |(), stored: Option<&_>, is_settled| {
             let (set, remove) = changes(&catalogue, stored, set, is_settled)?;

@@ -33,9 +33,24 @@ fn run<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
 }
 
+/// Story: an idle stream kept the buffer of its largest request.
+#[test]
+fn a_stream_keeps_no_memory_of_a_large_frame() {
+    let mut bytes = BytesMut::new();
+    for payload_bytes in [1 << 20, 1] {
+        Frame::put_head(b"header", payload_bytes, &mut bytes).unwrap();
+        bytes.put_bytes(7, payload_bytes);
+    }
+    let mut reader = FrameReader::new(pieces(bytes.freeze(), &[]), FrameLimits::REQUESTS);
+    let mut next = || run(reader.next(async |_| Ok(None))).unwrap().unwrap().0.payload;
+    let (large, small) = (next(), next());
+    assert!(large.is_unique(), "the stream or the next frame shares the buffer");
+    assert_eq!((large.len(), small.len()), (1 << 20, 1));
+}
+
 proptest! {
-    /// The requests are the same however the network splits the stream, and no permits are left
-    /// over.
+    /// The requests are the same however the network splits the stream, and each asks for the memory of
+    /// its frame.
     #[test]
     fn requests_come_out_whole_however_the_stream_is_cut(
         payloads in proptest::collection::vec(proptest::collection::vec(any::<u8>(), 1..300), 0..8),
@@ -50,20 +65,23 @@ proptest! {
             encode_request(number, &Request::Produce { log }, payload.len(), &mut bytes).unwrap();
             bytes.put_slice(payload);
         }
+        let (sent, asked) = (bytes.len(), std::cell::Cell::new(0));
         let mut reader = FrameReader::new(pieces(bytes.freeze(), &sizes), FrameLimits::REQUESTS);
-        let allowance = Arc::new(Semaphore::new(1 << 20));
+        let admit = |bytes| {
+            asked.set(asked.get() + bytes);
+            std::future::ready(Ok(None))
+        };
         let taken = run(async {
             let mut taken = Vec::new();
-            while let Some((frame, share)) = reader.next(Some(&allowance)).await.unwrap() {
+            while let Some((frame, _)) = reader.next(admit).await.unwrap() {
                 let request = RequestFrame::decode(frame).unwrap();
-                assert!(share.is_some_and(|share| share.num_permits() > request.payload.len()));
                 taken.push((request.correlation, request.payload.to_vec()));
             }
             taken
         });
         let expected: Vec<_> = (0..).zip(payloads).collect();
         prop_assert_eq!(taken, expected);
-        prop_assert_eq!(allowance.available_permits(), 1 << 20);
+        prop_assert_eq!(asked.get(), sent);
     }
 
     /// The reader ends for any input: with frames, with an error that has a code, or with the
@@ -74,7 +92,7 @@ proptest! {
         let mut reader = FrameReader::new(pieces(bytes.into(), &sizes), limits);
         run(async {
             loop {
-                match reader.next(None).await {
+                match reader.next(async |_| Ok(None)).await {
                     Ok(Some((frame, _))) => drop(RequestFrame::decode(frame)),
                     Ok(None) => break,
                     Err(StreamEnd::Broken(error)) => {

@@ -88,3 +88,55 @@ async fn fetches_that_wait_for_more_leave_budget_for_others() {
     pipeline.send(40, &fetch(log, 0), &[]).await;
     assert_eq!(pipeline.answer().await.correlation, 40);
 }
+
+/// Story: each connection could keep 32 MiB of unfinished requests in memory without end, and QUIC
+/// buffered as much again.
+#[tokio::test]
+async fn a_large_request_waits_outside_of_the_memory_until_a_stalled_one_is_closed() {
+    let served = serve().await;
+    let (stalled, client) = (Client::connect(&served).await, Client::connect(&served).await);
+    let (mut unfinished, mut small) = (stalled.greet().await, client.greet().await);
+    let log = small.create("orders").await;
+    // The second request is as large as the part of the budget for one principal.
+    let mut heads = BytesMut::new();
+    encode_request(1, &Request::InitProducer, 0, &mut heads).unwrap();
+    encode_request(2, &Request::Produce { log }, 16 << 20, &mut heads).unwrap();
+    unfinished.send.write_all(&heads).await.unwrap();
+    unfinished.answer().await;
+
+    let closed = || served.broker.counts().connections_broken.value();
+    let mut large = client.stream().await;
+    let waits = async {
+        large.send(1, &Request::Produce { log }, &vec![0; 6 << 20]).await;
+        assert_eq!(closed(), 1, "the node has taken the request at once");
+        large.answer().await
+    };
+    let passes = async {
+        small.ask(Request::Produce { log }, &batch_of(&["x"])).await.answer.unwrap();
+        assert_eq!(closed(), 0, "the small request has waited");
+    };
+    tokio::join!(biased; waits, passes);
+    assert_eq!(stalled.closed().await.0, u64::from(CloseCode::Stalled.number()));
+}
+
+/// Story: the node checked only the header and the checksum of a batch. A consumer stopped at one whose
+/// records it could not read.
+#[tokio::test]
+async fn unreadable_records_are_neither_appended_nor_copied() {
+    let served = serve().await;
+    let client = Client::connect(&served).await;
+    let mut pipeline = client.greet().await;
+    let log = pipeline.create("orders").await;
+    let chain = served.broker.chain_at(log, Offset(0)).await.unwrap();
+    let copy = |after| Request::Copy { log, base: Offset(0), chain, after };
+    // The attributes say gzip, and the checksum is correct.
+    let mut bad = batch_of(&["x"]).to_vec();
+    bad[22] = 1;
+    let crc = crc32c::crc32c(&bad[21..]);
+    bad[17..21].copy_from_slice(&crc.to_be_bytes());
+    for request in [Request::Produce { log }, copy(None), copy(Some(chain))] {
+        let refused = pipeline.ask(request, &bad).await;
+        assert_eq!(error_of(&refused), (ErrorCode::InvalidBatch, Retry::Never));
+    }
+    assert_eq!(served.broker.offset_at(log, OffsetSpec::Latest, false).await, Ok(Offset(0)));
+}

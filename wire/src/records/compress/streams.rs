@@ -9,9 +9,10 @@ use bytes::Bytes;
 use crate::batch::Codec;
 use crate::records::error::{BuildError, RecordsError};
 
-/// Largest zstd window, as a power of two. The limit on decompressed bytes makes a larger one pointless.
+/// Largest zstd window, as a power of two. A stream of level 22 declares it, however small it is.
+/// The decoder touches only as much of it as it decompresses.
 #[cfg(feature = "zstd")]
-const ZSTD_WINDOW_LOG_MAX: u32 = 26;
+const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 #[cfg(feature = "zstd")]
 const ZSTD_LEVEL: i32 = 3;
 

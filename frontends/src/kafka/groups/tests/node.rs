@@ -383,3 +383,22 @@ async fn a_producer_learns_at_once_that_there_are_no_transactions() {
         coordinator.find_coordinator(&coordinator.broker, &request, 4, |_| None).coordinators.remove(0);
     assert_eq!(found.error_code, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
 }
+
+/// Story: a kafkajs consumer fell behind the log start, and committed -2 for "earliest". The node
+/// refused that, so the consumer stopped, again after each start.
+#[tokio::test]
+async fn a_negative_commit_is_stored_and_is_no_position() {
+    let (_node, broker, coordinator) = start().await;
+    for offset in [5, -1, i64::MIN, -2] {
+        assert_eq!(commit(&coordinator, NO_MEMBER, "orders", offset).await, ErrorCode::NONE);
+        assert_eq!(committed(&coordinator).await, at(offset));
+    }
+    let weak = Arc::downgrade(&coordinator);
+    broker.attach_coordinator(weak);
+    let described = broker.consumers(ConsumerRequest::Describe { name: "billing".to_owned() }).await;
+    let Ok(Answer::ConsumerGroup(Some(group))) = described else { panic!("{described:?}") };
+    assert_eq!(group.partitions[0].committed, None);
+    broker.delete_channel("orders", None).await.unwrap();
+    create(&broker, "orders").await;
+    assert_eq!(committed(&coordinator).await, at(-2));
+}

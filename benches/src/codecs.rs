@@ -1,0 +1,145 @@
+//! `codecs`: what it costs a leader to verify the records of a batch, for each codec.
+//!
+//! The baseline is the check of header and checksum, which every batch needs anyway. Both run on one
+//! thread and take turns. The last column is the whole time that a connection waits if another thread
+//! does both, as for a compressed batch in a node.
+//!
+//! The records are events in JSON with random fields. The report is a table in Markdown.
+
+use std::fmt;
+use std::hint::black_box;
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+use tidelog_wire::batch::{Batch, BatchLimits, Codec};
+use tidelog_wire::ids::TimestampMs;
+use tidelog_wire::limits::DECOMPRESSED_BYTES_MAX;
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, verify};
+use tokio::runtime::Runtime;
+
+use crate::clock::time_of;
+use crate::error::{Doing as _, Result};
+use crate::options::Options;
+
+/// Records of a batch: a single one, about 16 KiB as in a Java producer, and almost 1 MiB.
+const COUNTS: [u32; 3] = [1, 100, 6_000];
+/// Rounds for each batch.
+const SAMPLES: u64 = 1_000;
+
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct CodecsReport {
+    lines: Vec<Line>,
+}
+
+/// The medians for one batch.
+#[derive(Clone, Debug, Serialize)]
+struct Line {
+    codec: &'static str,
+    records: u32,
+    batch_bytes: usize,
+    decompressed_bytes: u32,
+    checksum_us: f64,
+    verify_us: f64,
+    other_thread_us: f64,
+}
+
+pub(crate) fn run(options: &Options) -> Result<CodecsReport> {
+    measure(options.plan(SAMPLES).samples)
+}
+
+fn measure(samples: u64) -> Result<CodecsReport> {
+    let runtime = tokio::runtime::Builder::new_current_thread().build().doing("start a runtime")?;
+    let cases = Codec::ALL.into_iter().flat_map(|codec| COUNTS.map(|count| (codec, count)));
+    let lines = cases.map(|(codec, count)| line(&runtime, &events(codec, count)?, samples));
+    Ok(CodecsReport { lines: lines.collect::<Result<_>>()? })
+}
+
+fn events(codec: Codec, count: u32) -> Result<Batch> {
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut builder = BatchBuilder::new(codec, BuilderLimits::default());
+    for number in 0..count {
+        let (key, time) = (format!("customer-{}", random.u16(..)), 1_700_000_000_000 + i64::from(number));
+        let (order, cents, item) = (random.u64(..), random.u16(..), random.u8(..));
+        let value = format!(
+            r#"{{"order":"{order:016x}","time":{time},"state":"paid","cents":{cents},"currency":"EUR","item":"article-{item}","source":"web"}}"#
+        );
+        let pushed = builder.push(TimestampMs(time), Some(key.as_bytes()), Some(value.as_bytes()), &[]);
+        if pushed.doing("make a record")? != Pushed::Taken {
+            break;
+        }
+    }
+    builder.build(None).doing("make a batch")
+}
+
+fn parsed(bytes: &Bytes) -> Result<Batch> {
+    Batch::parse(black_box(bytes.clone()), BatchLimits::CAP).doing("check a batch")
+}
+
+/// Returns the decompressed size.
+fn verified(batch: &Batch) -> Result<usize> {
+    Ok(verify(black_box(batch), DECOMPRESSED_BYTES_MAX).doing("verify records")?.bytes)
+}
+
+fn line(runtime: &Runtime, batch: &Batch, samples: u64) -> Result<Line> {
+    let (mut checksum, mut records, mut other_thread) = (Vec::new(), Vec::new(), Vec::new());
+    for _ in 0..samples {
+        checksum.push(time_of(|| parsed(batch.bytes()))?);
+        records.push(time_of(|| verified(batch))?);
+        let bytes = batch.bytes().clone();
+        other_thread.push(time_of(|| {
+            let both = runtime.spawn_blocking(move || verified(&parsed(&bytes)?));
+            runtime.block_on(both).doing("wait for a thread")?
+        })?);
+    }
+    Ok(Line {
+        codec: batch.codec().name(),
+        records: batch.count(),
+        batch_bytes: batch.bytes().len(),
+        decompressed_bytes: u32::try_from(verified(batch)?).doing("count bytes")?,
+        checksum_us: median_us(checksum),
+        verify_us: median_us(records),
+        other_thread_us: median_us(other_thread),
+    })
+}
+
+fn median_us(mut times: Vec<Duration>) -> f64 {
+    times.sort_unstable();
+    times.get(times.len() / 2).map_or(0.0, |median| median.as_secs_f64() * 1e6)
+}
+
+impl fmt::Display for CodecsReport {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(
+            out,
+            "| codec | records | bytes sent | decompressed | checksum, us | records, us | MB/s decompressed | both on another thread, us |"
+        )?;
+        writeln!(out, "|---|---:|---:|---:|---:|---:|---:|---:|")?;
+        self.lines.iter().try_for_each(|line| {
+            let Line { codec, records, batch_bytes, decompressed_bytes, checksum_us, verify_us, .. } = line;
+            writeln!(
+                out,
+                "| {codec} | {records} | {batch_bytes} | {decompressed_bytes} | {checksum_us:.1} | {verify_us:.1} | {:.0} | {:.0} |",
+                f64::from(*decompressed_bytes) / verify_us,
+                line.other_thread_us,
+            )
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_codec_is_measured_with_the_same_records() {
+        let report = measure(1).unwrap();
+        println!("{report}");
+        let of_codecs: Vec<_> = report.lines.chunks(COUNTS.len()).collect();
+        assert_eq!(of_codecs.len(), Codec::ALL.len());
+        for lines in &of_codecs {
+            assert_eq!(lines.iter().map(|line| line.records).collect::<Vec<_>>(), COUNTS);
+            assert_eq!(lines[2].decompressed_bytes, of_codecs[0][2].decompressed_bytes);
+        }
+    }
+}

@@ -1,0 +1,293 @@
+//! The memory for requests, from their first byte to their answer: one budget for all listeners of a
+//! node.
+//!
+//! 1. A request takes its whole size before the node reads its body. So a request that has begun to
+//!    arrive never waits for memory, and there is no deadlock.
+//! 2. Each connection has a reserve for small requests. A small request waits only if its own
+//!    connection has used up that reserve. So heartbeats, commits and fetches go on while the budget is
+//!    full.
+//! 3. One principal gets at most half of the budget, however many connections it opens.
+//! 4. Waiting requests are served by fair queuing: a smaller one may overtake, but none starves.
+//! 5. A connection that holds a part of the budget without progress must be closed
+//!    ([`ConnectionRequests::stalled`]).
+//!
+//! | a request in the budget | is stalled after | if another request waits for its memory |
+//! |---|---|---|
+//! | is incomplete, and receives less than [`STEP_BYTES`] | the stall time | a tenth of it |
+//! | is complete, and has no answer | never | the stall time |
+//!
+//! The budget counts bytes as they were sent. Not here: the memory for responses (`super`).
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+
+use crate::broker::Principal;
+
+/// Largest request that counts as small.
+const SMALL_BYTES_MAX: usize = 64 << 10;
+/// The reserve of each connection for small requests.
+const RESERVE_BYTES: usize = 2 * SMALL_BYTES_MAX;
+/// So many more bytes of a request count as progress.
+const STEP_BYTES: usize = 256 << 10;
+/// The stall time in ticks. A node that is paused counts no ticks, so it does not blame its clients.
+const STALL_TICKS: u32 = 30;
+
+/// The budget of a node.
+#[derive(Debug)]
+pub(crate) struct RequestBudget {
+    bytes: usize,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    used: usize,
+    used_by: BTreeMap<Arc<Principal>, usize>,
+    waiting: BTreeMap<Place, Waiter>,
+    /// The virtual time of fair queuing: the bytes that each waiting request would have got if all
+    /// had been served at once.
+    clock: u64,
+    arrivals: u64,
+    /// Whether a request waits because the node has no memory for it.
+    is_full: bool,
+    /// The principals with a request that waits because they have their half.
+    at_limit: BTreeSet<Arc<Principal>>,
+}
+
+/// The place of a request in the queue: the virtual time of its end, and the number of its arrival.
+type Place = (u64, u64);
+
+#[derive(Debug)]
+struct Waiter {
+    client: Arc<Principal>,
+    bytes: usize,
+    /// Dropping it ends the wait.
+    _granted: oneshot::Sender<()>,
+}
+
+impl RequestBudget {
+    /// Creates a budget of `bytes`. A request above half of it counts as that half.
+    pub(crate) fn new(bytes: usize) -> Arc<Self> {
+        Arc::new(Self { bytes, state: Mutex::default() })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Waits for `bytes` of the budget. A caller that stops waiting holds nothing.
+    async fn claim(self: &Arc<Self>, client: &Arc<Principal>, bytes: usize) -> Claim {
+        let bytes = bytes.min(self.bytes / 2);
+        let (granted, wait) = oneshot::channel();
+        let place = {
+            let mut state = self.state();
+            state.arrivals += 1;
+            let place = (state.clock.saturating_add(count(bytes)), state.arrivals);
+            state.waiting.insert(place, Waiter { client: Arc::clone(client), bytes, _granted: granted });
+            state.grant(self.bytes);
+            place
+        };
+        let claim = Claim { budget: Arc::clone(self), client: Arc::clone(client), bytes, place };
+        drop(wait.await);
+        claim
+    }
+
+    /// Whether a request waits for memory that `client` could release.
+    fn is_wanted_from(&self, client: &Principal) -> bool {
+        let state = self.state();
+        state.is_full || state.at_limit.contains(client)
+    }
+}
+
+impl State {
+    /// Serves waiting requests in order, as far as a budget of `total` bytes allows.
+    fn grant(&mut self, total: usize) {
+        self.is_full = false;
+        self.at_limit.clear();
+        let mut granted = Vec::new();
+        for (place, Waiter { client, bytes, .. }) in &self.waiting {
+            let own = self.used_by.get(client).copied().unwrap_or(0) + bytes;
+            if own > total / 2 || self.at_limit.contains(client) {
+                self.at_limit.insert(Arc::clone(client));
+                continue;
+            }
+            if self.used + bytes > total {
+                self.is_full = true;
+                break;
+            }
+            self.used += bytes;
+            self.used_by.insert(Arc::clone(client), own);
+            self.clock = self.clock.saturating_add(count(bytes.div_ceil(self.waiting.len())));
+            granted.push(*place);
+        }
+        for place in granted {
+            self.waiting.remove(&place);
+        }
+    }
+}
+
+fn count(bytes: usize) -> u64 {
+    u64::try_from(bytes).unwrap_or(u64::MAX)
+}
+
+/// A place in the queue, and then a part of the budget. Dropping it gives up either.
+#[derive(Debug)]
+struct Claim {
+    budget: Arc<RequestBudget>,
+    client: Arc<Principal>,
+    bytes: usize,
+    place: Place,
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        let mut state = self.budget.state();
+        if state.waiting.remove(&self.place).is_none() {
+            state.used -= self.bytes;
+            let own = state.used_by.remove(&self.client).unwrap_or(0).saturating_sub(self.bytes);
+            if own > 0 {
+                state.used_by.insert(Arc::clone(&self.client), own);
+            }
+        }
+        state.grant(self.budget.bytes);
+    }
+}
+
+/// The memory for the requests of one connection.
+#[derive(Debug)]
+pub(crate) struct ConnectionRequests {
+    node: Arc<RequestBudget>,
+    client: Arc<Principal>,
+    /// The limit of the connection, for requests of all sizes.
+    bytes: Arc<Semaphore>,
+    reserve: Arc<Semaphore>,
+    /// Its requests in the budget of the node, and some that were.
+    holders: Mutex<Vec<Weak<Holder>>>,
+    is_holding: Notify,
+}
+
+/// A request in the budget of the node.
+#[derive(Debug)]
+struct Holder {
+    _claim: Claim,
+    /// Its missing bytes at its last progress.
+    missing: AtomicUsize,
+    /// Ticks since then.
+    ticks: AtomicU32,
+}
+
+/// The memory of one request, released when dropped.
+#[derive(Debug)]
+pub(crate) struct RequestShare {
+    _of_connection: Option<OwnedSemaphorePermit>,
+    source: Source,
+}
+
+#[derive(Debug)]
+enum Source {
+    Reserve { _permit: OwnedSemaphorePermit },
+    Node(Arc<Holder>),
+}
+
+/// Why a connection must be closed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Stalled {
+    #[error("a request holds memory of the node, and its rest arrives too slowly")]
+    Incomplete,
+    #[error("a request has held memory of the node for too long, while other requests wait for it")]
+    Unanswered,
+}
+
+impl ConnectionRequests {
+    /// The unanswered requests of this connection of `client` may have `bytes` together.
+    pub(crate) fn new(node: &Arc<RequestBudget>, client: Principal, bytes: usize) -> Self {
+        Self {
+            node: Arc::clone(node),
+            client: Arc::new(client),
+            bytes: Arc::new(Semaphore::new(bytes)),
+            reserve: Arc::new(Semaphore::new(RESERVE_BYTES)),
+            holders: Mutex::default(),
+            is_holding: Notify::new(),
+        }
+    }
+
+    /// Waits for the memory of a request of `bytes`, which must be within the limit of the connection.
+    pub(crate) async fn take(&self, bytes: usize) -> RequestShare {
+        let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
+        // The semaphores are never closed.
+        let of_connection = Arc::clone(&self.bytes).acquire_many_owned(permits).await.ok();
+        let is_small = bytes <= SMALL_BYTES_MAX;
+        let source = tokio::select! {
+            biased;
+            Ok(permit) = Arc::clone(&self.reserve).acquire_many_owned(permits), if is_small => {
+                Source::Reserve { _permit: permit }
+            }
+            claim = self.node.claim(&self.client, bytes) => Source::Node(self.hold(claim, bytes)),
+        };
+        RequestShare { _of_connection: of_connection, source }
+    }
+
+    fn hold(&self, claim: Claim, bytes: usize) -> Arc<Holder> {
+        let holder = Arc::new(Holder { _claim: claim, missing: bytes.into(), ticks: 0.into() });
+        let mut holders = self.holders();
+        if holders.len() == holders.capacity() {
+            holders.retain(|holder| holder.strong_count() > 0);
+        }
+        holders.push(Arc::downgrade(&holder));
+        self.is_holding.notify_one();
+        holder
+    }
+
+    fn holders(&self) -> MutexGuard<'_, Vec<Weak<Holder>>> {
+        self.holders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Completes when a request of this connection is stalled. The caller must then close the
+    /// connection. Runs no timer while the connection has nothing of the node's budget.
+    pub(crate) async fn stalled(&self, stall: Duration) -> Stalled {
+        loop {
+            let is_idle = self.holders().is_empty();
+            if is_idle {
+                self.is_holding.notified().await;
+            }
+            tokio::time::sleep(stall / STALL_TICKS).await;
+            if let Some(stalled) = self.tick() {
+                return stalled;
+            }
+        }
+    }
+
+    fn tick(&self) -> Option<Stalled> {
+        let is_wanted = self.node.is_wanted_from(&self.client);
+        let mut holders = self.holders();
+        holders.retain(|holder| holder.strong_count() > 0);
+        holders.iter().filter_map(Weak::upgrade).find_map(|holder| {
+            // The first tick comes at any time after the progress, so it does not count.
+            let ticks = holder.ticks.fetch_add(1, Ordering::Relaxed);
+            match (holder.missing.load(Ordering::Relaxed), is_wanted) {
+                (0, false) => None,
+                (0, true) => (ticks >= STALL_TICKS).then_some(Stalled::Unanswered),
+                (_, false) => (ticks >= STALL_TICKS).then_some(Stalled::Incomplete),
+                (_, true) => (ticks >= STALL_TICKS / 10).then_some(Stalled::Incomplete),
+            }
+        })
+    }
+}
+
+impl RequestShare {
+    /// Notes how many bytes of the request have not arrived yet. Call it after each read.
+    pub(crate) fn note_missing(&self, missing: usize) {
+        let Source::Node(holder) = &self.source else { return };
+        if missing == 0 || holder.missing.load(Ordering::Relaxed).saturating_sub(missing) >= STEP_BYTES {
+            holder.ticks.store(0, Ordering::Relaxed);
+            holder.missing.store(missing, Ordering::Relaxed);
+        }
+    }
+}

@@ -1,0 +1,123 @@
+use std::pin::Pin;
+
+use tidelog_wire::limits::MIB;
+use tokio::time::{Instant, timeout};
+
+use super::*;
+
+const STALL: Duration = Duration::from_secs(30);
+
+fn connection(node: &Arc<RequestBudget>, user: &str) -> ConnectionRequests {
+    ConnectionRequests::new(node, Principal::User(user.to_owned()), 32 * MIB)
+}
+
+/// The result of `future`, unless it has to wait.
+async fn at_once<T>(future: impl Future<Output = T>) -> Option<T> {
+    timeout(Duration::from_millis(1), future).await.ok()
+}
+
+/// A request that has begun to wait.
+async fn waiting(of: &ConnectionRequests, bytes: usize) -> Pin<Box<impl Future<Output = RequestShare>>> {
+    let mut take = Box::pin(of.take(bytes));
+    assert!(at_once(&mut take).await.is_none(), "{bytes} bytes were granted");
+    take
+}
+
+/// Story: a user without any right sent all but the last byte of a large request on each of its
+/// connections. The node kept 31 MiB for each.
+#[tokio::test(start_paused = true)]
+async fn one_user_gets_half_of_the_budget_and_all_users_get_no_more_than_all() {
+    let node = RequestBudget::new(8 * MIB);
+    let [eve, eve_again, bob, carol] = ["eve", "eve", "bob", "carol"].map(|user| connection(&node, user));
+    let first = eve.take(4 * MIB).await;
+    let second = waiting(&eve_again, MIB).await;
+    let other = at_once(bob.take(4 * MIB)).await.expect("the queue of another user is not in the way");
+    let third = waiting(&carol, MIB).await;
+    drop(waiting(&carol, 2 * MIB).await);
+    drop(first);
+    drop((at_once(second).await.unwrap(), at_once(third).await.unwrap(), other));
+    let state = node.state();
+    assert_eq!((state.used, state.used_by.len(), state.waiting.len()), (0, 0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_requests_wait_only_for_their_own_connection() {
+    let node = RequestBudget::new(8 * MIB);
+    let [large, small, other] = [(); 3].map(|()| connection(&node, "eve"));
+    let all = large.take(4 * MIB).await;
+    let _queued = waiting(&large, MIB).await;
+    let first = at_once(small.take(SMALL_BYTES_MAX)).await.unwrap();
+    let _second = at_once(small.take(SMALL_BYTES_MAX)).await.unwrap();
+    // Otherwise many small requests would be a way around the budget.
+    let third = waiting(&small, SMALL_BYTES_MAX).await;
+    assert!(at_once(other.take(SMALL_BYTES_MAX)).await.is_some());
+    drop(first);
+    let _third = at_once(third).await.unwrap();
+    // A producer with many small requests in flight uses the budget while it has space.
+    drop(all);
+    assert!(at_once(small.take(SMALL_BYTES_MAX)).await.is_some());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_smaller_request_overtakes_but_no_request_starves() {
+    let node = RequestBudget::new(8 * MIB);
+    let [busy, large] = [(); 2].map(|()| connection(&node, "shop"));
+    let mut held = busy.take(MIB).await;
+    let mut queued = waiting(&large, 4 * MIB).await;
+    let mut overtaken = 0;
+    // The busy connection always has a request in the budget.
+    while let Some(next) = at_once(busy.take(MIB)).await {
+        held = next;
+        overtaken += 1;
+        assert!(overtaken < 100, "the large request starves");
+    }
+    drop(held);
+    assert!(overtaken > 0 && at_once(&mut queued).await.is_some());
+}
+
+/// The reason and the seconds after which `holder` is closed, while its request of 4 MiB receives
+/// `rate` bytes each second. `None` if it is still open after 100 s.
+async fn closed(holder: &ConnectionRequests, share: &RequestShare, rate: usize) -> Option<(Stalled, u64)> {
+    let started = Instant::now();
+    let mut stalled = Box::pin(holder.stalled(STALL));
+    for second in 0..100 {
+        share.note_missing((4 * MIB).saturating_sub(rate * second).max(1));
+        if let Ok(stalled) = timeout(Duration::from_secs(1), &mut stalled).await {
+            return Some((stalled, started.elapsed().as_secs()));
+        }
+    }
+    None
+}
+
+/// Story: a byte now and then kept an unfinished request in memory without end.
+#[tokio::test(start_paused = true)]
+async fn a_trickling_holder_is_closed_and_sooner_if_its_memory_is_wanted() {
+    let incomplete = |seconds| Some((Stalled::Incomplete, seconds));
+    for (rate, waiter, expected) in [
+        (1, None, incomplete(31)),
+        (1, Some("eve"), incomplete(4)),
+        (32 << 10, None, None),
+        (32 << 10, Some("eve"), incomplete(4)),
+        // A user who has its half cannot have slow clients of other users closed.
+        (32 << 10, Some("bob"), None),
+    ] {
+        let node = RequestBudget::new(8 * MIB);
+        let [holder, bob] = ["eve", "bob"].map(|user| connection(&node, user));
+        let (share, _half) = (holder.take(4 * MIB).await, bob.take(4 * MIB).await);
+        let other = connection(&node, waiter.unwrap_or_default());
+        let _queued = if waiter.is_some() { Some(waiting(&other, MIB).await) } else { None };
+        assert_eq!(closed(&holder, &share, rate).await, expected, "{rate} bytes/s, {waiter:?} waits");
+    }
+}
+
+/// A complete request stays in memory, too, for example behind many fetches that wait for records.
+#[tokio::test(start_paused = true)]
+async fn a_complete_request_is_given_up_only_if_its_memory_is_wanted() {
+    let node = RequestBudget::new(8 * MIB);
+    let [holder, bob, carol] = ["eve", "bob", "carol"].map(|user| connection(&node, user));
+    let (share, _half) = (holder.take(4 * MIB).await, bob.take(4 * MIB).await);
+    share.note_missing(0);
+    assert!(timeout(10 * STALL, holder.stalled(STALL)).await.is_err());
+    let _queued = waiting(&carol, MIB).await;
+    assert_eq!(timeout(STALL, holder.stalled(STALL)).await, Ok(Stalled::Unanswered));
+}
