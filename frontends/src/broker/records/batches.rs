@@ -35,7 +35,7 @@ pub(in crate::broker) fn threads() -> usize {
 }
 
 /// A batch whose format was verified, or the reason to refuse it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Checked(Result<Box<(Batch, Summary)>, BrokerError>);
 
 /// The rules for the header of a batch.

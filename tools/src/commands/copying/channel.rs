@@ -115,7 +115,10 @@ pub(in crate::commands) async fn set_positions(
             let offsets: Vec<(LogId, Offset)> = group
                 .offsets
                 .iter()
-                .filter_map(|(log, at)| logs.get(log).map(|(_, here, end)| (*here, at.offset.min(*end))))
+                .filter_map(|(log, at)| {
+                    let (_, here, end) = logs.get(log)?;
+                    Some((*here, at.offset.position()?.min(*end)))
+                })
                 .collect();
             if offsets.is_empty() {
                 continue;
