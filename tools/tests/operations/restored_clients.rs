@@ -5,11 +5,13 @@ use std::net::TcpStream;
 use std::path::Path;
 
 use serde_json::{Value, json};
+use tidelog_client::{Client, ClientOptions, Profile};
 use tidelog_wire::kafka::{
     ErrorCode, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetFetchRequest, Request, Response, SaslAuthenticateRequest, SaslHandshakeRequest, Secret,
     decode_response, encode_request,
 };
+use tidelog_wire::protocol;
 
 use crate::cluster::{Cluster, output};
 
@@ -203,9 +205,9 @@ fn a_group_gets_its_commits_channel_by_channel() {
     for channel in ["again", "orders", "orders"] {
         old.send(channel, line);
     }
-    // More metadata than one request can have.
+    // More metadata than one request can have. kafkajs commits -2 for "earliest".
     let wide: Vec<Commit> =
-        (0..20).map(|partition| at("wide", partition, 0, &format!("{partition:4096}"))).collect();
+        (0..20).map(|partition| at("wide", partition, -2, &format!("{partition:4096}"))).collect();
     commit(
         &old,
         &[&[at("again", 0, 1, "earlier"), at("orders", 0, 2, "done-beyond=93")], wide.as_slice()].concat(),
@@ -233,4 +235,22 @@ fn a_group_gets_its_commits_channel_by_channel() {
     let expected =
         [&[again, at("orders", 0, 1, "done-beyond=93"), at("wide", 0, 0, "newer")], &wide[1..]].concat();
     assert!(committed(&new) == expected, "{restored}");
+}
+
+#[tokio::test]
+async fn a_group_gets_commits_for_10_000_partitions() {
+    let cluster = Cluster::of(1);
+    let client = Client::new(Profile::load(&cluster.0).unwrap(), ClientOptions::default()).unwrap();
+    let (mut commits, mut expected) = (Vec::new(), Vec::new());
+    for name in ["a", "b", "c", "d"] {
+        cluster.create(name, &["--partitions", "2500"]);
+        for (number, partition) in (0..).zip(&client.channel(name).await.unwrap().partitions) {
+            // The number of commits limits the first requests, and their size the later ones.
+            let metadata = if name == "a" { String::new() } else { format!("{name}{number:100}") };
+            expected.push((name.to_owned(), number, 0, metadata.clone()));
+            commits.push(protocol::Commit { log: partition.log, offset: 0, metadata });
+        }
+    }
+    client.add_commits("billing", &commits).await.unwrap();
+    assert!(expected.len() == 10_000 && committed(&cluster) == expected);
 }

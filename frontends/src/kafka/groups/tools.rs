@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tidelog_consensus::apply::{Catalogue, ConsumerGroup, ConsumerState};
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::{ConsumerCommand, ConsumerOffset, TEXT_BYTES_MAX};
+use tidelog_consensus::entry::{CommittedOffset, ConsumerCommand, ConsumerOffset, TEXT_BYTES_MAX};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
 use tidelog_wire::kafka::{DescribedGroupMember, ErrorCode};
@@ -79,7 +79,7 @@ impl GroupCoordinator {
         }
         let committed = stored.map(|stored| positions::current(&catalogue, &stored)).unwrap_or_default();
         let committed = committed.into_iter().map(|(log, offset)| {
-            (log, ConsumerPartitionInfo { log, committed: Some(offset.offset), member: None })
+            (log, ConsumerPartitionInfo { log, committed: offset.offset.position(), member: None })
         });
         let mut partitions: BTreeMap<LogId, ConsumerPartitionInfo> = committed.collect();
         let none = || (GroupState::Empty.name(), String::new(), Vec::new());
@@ -107,8 +107,11 @@ impl GroupCoordinator {
         check_group(&self.broker, Operation::Read, name)?;
         let catalogue = self.catalogue()?;
         // No client has read a record there, so the leader epoch is unknown.
-        let offset =
-            |offset| ConsumerOffset { offset, leader_epoch: LeaderEpoch(-1), metadata: String::new() };
+        let offset = |at: Offset| ConsumerOffset {
+            offset: at.into(),
+            leader_epoch: LeaderEpoch(-1),
+            metadata: String::new(),
+        };
         let set = offsets.into_iter().map(|(log, at)| (log, offset(at))).collect();
         let command = |(), stored: Option<&_>, is_settled| {
             let (set, remove) = changes(&catalogue, stored, set, is_settled)?;
@@ -147,7 +150,7 @@ impl GroupCoordinator {
         let command = |(), stored: Option<&ConsumerGroup>, is_settled| {
             let missing = commits.into_iter().filter(|commit| is_missing(stored, commit.log));
             let set = missing.map(|Commit { log, offset, metadata }| {
-                let offset = Offset(u64::try_from(offset).unwrap_or(0));
+                let offset = CommittedOffset(offset);
                 (log, ConsumerOffset { offset, leader_epoch: LeaderEpoch(-1), metadata })
             });
             let (set, remove) = changes(&catalogue, stored, set.collect(), is_settled)?;

@@ -6,7 +6,7 @@ use serde::Serialize;
 use tidelog_client::{ChannelState, Client, NewChannel};
 use tidelog_consensus::apply::catalogue::CommittedLog;
 use tidelog_consensus::apply::{Catalogue, ConsumerGroup, Positions};
-use tidelog_consensus::entry::{Replication, Settings};
+use tidelog_consensus::entry::{CommittedOffset, Replication, Settings};
 use tidelog_engine::replica::LogConfig;
 use tidelog_wire::ids::{Chain, Generation, LogId, Offset};
 use tidelog_wire::protocol::Commit;
@@ -138,14 +138,16 @@ fn commits_of(
     let mut commits = BTreeMap::new();
     // The offsets are ordered by generation, so the newest one of a partition wins.
     for (log, committed) in &group.offsets {
+        let position = committed.offset.position();
         // The group has read an earlier channel of this name, so it continues with the first record of this one.
         let continued = catalogue.and_then(|catalogue| match catalogue.committed_log(*log) {
             CommittedLog::Continued(log) => Some((log, catalogue.first_offset(log)?)),
             CommittedLog::Current | CommittedLog::Deleted | CommittedLog::Forgotten => None,
         });
-        for (log, offset) in continued.into_iter().chain([(*log, committed.offset)]) {
+        for (log, offset) in continued.into_iter().chain([(*log, position.unwrap_or_default())]) {
             let Some((_, here, end)) = logs.get(&log) else { continue };
-            let offset = i64::try_from(offset.min(*end).get()).unwrap_or(i64::MAX);
+            // A negative number is no position in a log, so it stays as it is.
+            let CommittedOffset(offset) = position.map_or(committed.offset, |_| offset.min(*end).into());
             let metadata = committed.metadata.clone();
             commits.insert(*here, Commit { log: *here, offset, metadata });
         }
