@@ -22,8 +22,9 @@ use crate::clock::time_of;
 use crate::error::{Doing as _, Result};
 use crate::options::Options;
 
-/// Records of a batch: a single one, about 16 KiB as in a Java producer, and almost 1 MiB.
-const COUNTS: [u32; 3] = [1, 100, 6_000];
+/// Records of a batch: about 1 KiB, 16 KiB as in a Java producer, and almost 1 MiB. The builder would not
+/// compress a single one.
+const COUNTS: [u32; 3] = [6, 100, 6_000];
 /// Rounds for each batch.
 const SAMPLES: u64 = 1_000;
 
@@ -134,10 +135,10 @@ mod tests {
     #[test]
     fn every_codec_is_measured_with_the_same_records() {
         let report = measure(1).unwrap();
-        println!("{report}");
         let of_codecs: Vec<_> = report.lines.chunks(COUNTS.len()).collect();
         assert_eq!(of_codecs.len(), Codec::ALL.len());
-        for lines in &of_codecs {
+        for (lines, codec) in of_codecs.iter().zip(Codec::ALL) {
+            assert!(lines.iter().all(|line| line.codec == codec.name()), "{report}");
             assert_eq!(lines.iter().map(|line| line.records).collect::<Vec<_>>(), COUNTS);
             assert_eq!(lines[2].decompressed_bytes, of_codecs[0][2].decompressed_bytes);
         }

@@ -10,7 +10,9 @@ fn compressed(codec: Codec, values: &[&[u8]]) -> Bytes {
     for value in values {
         assert_eq!(builder.push(TimestampMs(1), Some(b"key"), Some(value), &[]).unwrap(), Pushed::Taken);
     }
-    builder.build(None).unwrap().into_bytes()
+    let batch = builder.build(None).unwrap();
+    assert_eq!(batch.codec(), codec, "the values do not compress");
+    batch.into_bytes()
 }
 
 /// The records of `batch` with a header that says something else, and with a correct checksum.
@@ -33,7 +35,7 @@ async fn unreadable_records_are_refused_and_the_others_keep_their_order() {
     let slow = vec![7; 900_000];
     let mut sent = Vec::new();
     for codec in Codec::ALL {
-        let two = compressed(codec, &[b"first", b"second"]);
+        let two = compressed(codec, &[&[1; 500], &[2; 500]]);
         let other = if codec == Codec::Gzip { Codec::Zstd } else { Codec::Gzip };
         let bad = [mislabelled(&two, codec, 1), mislabelled(&two, codec, 3), mislabelled(&two, other, 2)];
         sent.extend(bad.map(|batch| (batch, ErrorCode::INVALID_RECORD)));
