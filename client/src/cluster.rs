@@ -392,7 +392,8 @@ impl Cluster {
         };
         let late = |_| not_sent(self.silence(node, "did not answer in time"));
         let mut slot = tokio::time::timeout_at(deadline, slot.lock()).await.map_err(late)?;
-        if let Some(link) = slot.as_ref().filter(|link| link.is_alive()) {
+        // Only a new connection tells the origin of a node that had none.
+        if let Some(link) = slot.as_ref().filter(|link| link.is_alive() && link.welcome.origin.is_some()) {
             return Ok(link.clone());
         }
         *slot = None;

@@ -18,7 +18,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tidelog_tls::{Protocol, Refusal, client_config, expect_node, first_success, node_name, refusal};
-use tidelog_wire::ids::NodeId;
+use tidelog_wire::ids::{Incarnation, NodeId};
 use tidelog_wire::limits;
 use tokio::time::timeout;
 
@@ -48,6 +48,9 @@ type Pending = Arc<tokio::sync::Mutex<Option<Lookup>>>;
 /// Opens connections. Clones share their sockets and lookups.
 #[derive(Clone)]
 pub(crate) struct Dialer {
+    /// The origin in the first welcome that had one. A cluster with another origin uses the same
+    /// generations for other channels, so the client never talks to it.
+    origin: Arc<std::sync::OnceLock<Incarnation>>,
     quic: quinn::ClientConfig,
     endpoint_v4: Arc<Mutex<Option<quinn::Endpoint>>>,
     endpoint_v6: Arc<Mutex<Option<quinn::Endpoint>>>,
@@ -58,7 +61,13 @@ impl Dialer {
     pub(crate) fn new(profile: &Profile, options: &ClientOptions) -> Result<Self, ClientError> {
         let mut quic = client_config(&profile.credentials, Protocol::Native)?;
         quic.transport_config(Arc::new(transport(options)?));
-        Ok(Self { quic, endpoint_v4: Arc::default(), endpoint_v6: Arc::default(), lookups: Arc::default() })
+        Ok(Self {
+            quic,
+            endpoint_v4: Arc::default(),
+            endpoint_v6: Arc::default(),
+            lookups: Arc::default(),
+            origin: Arc::default(),
+        })
     }
 
     /// Connects to `node`. Each of `addresses` is a host name or IP address with a port.
@@ -91,6 +100,12 @@ impl Dialer {
         if link.welcome.cluster != profile.cluster {
             let (expected, found) = (profile.cluster, link.welcome.cluster);
             return Err(fatal(ClientError::WrongCluster { node, expected, found }));
+        }
+        if let Some(found) = link.welcome.origin {
+            let expected = *self.origin.get_or_init(|| found);
+            if found != expected {
+                return Err(fatal(ClientError::ClusterReplaced { node, expected, found }));
+            }
         }
         Ok(link)
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use tidelog_tls::TlsError;
 use tidelog_wire::batch::BatchError;
-use tidelog_wire::ids::{ClusterId, LogId, NodeId, Offset};
+use tidelog_wire::ids::{ClusterId, Incarnation, LogId, NodeId, Offset};
 use tidelog_wire::protocol::{ErrorReply, ProtocolError, Request, Retry};
 use tidelog_wire::records::{BuildError, RecordsError};
 
@@ -105,6 +105,12 @@ pub enum ClientError {
          nothing was done: correct the profile"
     )]
     WrongCluster { node: NodeId, expected: ClusterId, found: ClusterId },
+    /// The node belongs to a new cluster with the same certificates. Nothing was done.
+    #[error(
+        "E3140 node {node} belongs to a cluster with origin {found}, but this client has used one with origin \
+         {expected}; nothing was done: if the cluster was created again, start the client again"
+    )]
+    ClusterReplaced { node: NodeId, expected: Incarnation, found: Incarnation },
     /// The node violates the protocol.
     #[error("E3111 node {node}: {source}")]
     Protocol { node: NodeId, source: ProtocolError },
@@ -181,6 +187,7 @@ impl ClientError {
             | Self::UnknownChannel { .. }
             | Self::UnknownPartition { .. }
             | Self::WrongCluster { .. }
+            | Self::ClusterReplaced { .. }
             | Self::Protocol { .. }
             | Self::BadBatch { .. }
             | Self::BadRecords { .. }
@@ -202,7 +209,9 @@ impl ClientError {
             Self::Refused { node, reply, .. } => format!("node {node}: {}", reply.code.reason()),
             Self::UnexpectedAnswer { node, .. } => format!("node {node} sent an unexpected answer"),
             Self::Protocol { node, source } => format!("node {node}: {source}"),
-            Self::WrongCluster { node, .. } => format!("node {node} belongs to another cluster"),
+            Self::WrongCluster { node, .. } | Self::ClusterReplaced { node, .. } => {
+                format!("node {node} belongs to another cluster")
+            }
             Self::UnknownChannel { channel } | Self::ChannelChanged { channel } => {
                 format!("channel `{channel}` was deleted")
             }

@@ -102,10 +102,33 @@ async fn a_retry_after_a_lost_answer_creates_no_duplicate() {
     assert!(summary.duplicates() >= 1 && summary.retries() >= 2, "{summary:?}");
 }
 
-/// A node accepts any first sequence from an unknown producer. So a second batch in flight could
-/// overtake the first.
 #[tokio::test]
-async fn a_new_producer_sends_one_batch_at_a_time() {
+async fn a_producer_continues_after_the_log_has_forgotten_it() {
+    let cluster = FakeCluster::start().await;
+    let producer = client(&cluster).producer(CHANNEL, small_batches()).await.unwrap();
+    all_delivered(send(&producer, &values(0..10)).await).await;
+    cluster.with(|state| state.producers.clear());
+    let later = outcomes(send(&producer, &values(10..80)).await).await;
+    assert!(later.into_iter().map(Result::unwrap).eq(10..80));
+    assert_eq!(cluster.values(), values(0..80));
+}
+
+/// The log may have stored the batch before it forgot the producer. A new id would store it twice.
+#[tokio::test]
+async fn a_forgotten_producer_does_not_repeat_a_batch_that_may_be_stored() {
+    let cluster = FakeCluster::start().await;
+    let producer = client(&cluster).producer(CHANNEL, small_batches()).await.unwrap();
+    all_delivered(send(&producer, &values(0..10)).await).await;
+    let forgotten = Fault::Refuse(refusal(ErrorCode::UnknownProducer, Retry::Never));
+    cluster.with(|state| state.faults.extend([Fault::DoneButUncertain, forgotten]));
+    let failed = outcomes(send(&producer, &values(10..20)).await).await;
+    assert!(failed.into_iter().all(|outcome| outcome.unwrap_err().may_have_committed()));
+    assert_eq!(cluster.values(), values(0..20));
+}
+
+/// The log refuses the batches behind it, because it does not know their producer yet.
+#[tokio::test]
+async fn a_refused_first_batch_keeps_its_place() {
     let cluster = FakeCluster::start().await;
     let busy = refusal(ErrorCode::Busy { retry_after_ms: 50 }, Retry::Here { after_ms: 50 });
     cluster.with(|state| state.faults.push_back(Fault::Refuse(busy)));

@@ -87,6 +87,8 @@ defects! {
     PanicInApply: Quick,
     /// A batch is appended without a look at its producer.
     AppendUnchecked: Quick,
+    /// A log accepts any first sequence number of a producer that it does not know.
+    AcceptAnyFirstSequence: Quick,
     /// Apply loses the outcome of an append.
     LoseOutcome: Quick,
     /// Retention removes records that it should keep.

@@ -61,6 +61,8 @@ const SKIP_ARCHIVE: u8 = 67;
 const CHECKPOINT: u8 = 68;
 /// Kind of a copied batch, which is not copied in memory.
 const COPY: u8 = 15;
+/// Kind of the batch with which a forgotten producer resumes.
+const RESUME: u8 = 80;
 
 /// A command that a group replicates and then applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,6 +72,11 @@ pub enum Command {
     /// leader's clock at the proposal. Apply checks the generation of the log, and raises the time
     /// to the log's last append time if it is lower. Data groups only.
     Append { log: LogId, append_time: TimestampMs, batch: Bytes },
+    /// As `Append`, for the oldest batch that its producer still waits for. If the log may have forgotten
+    /// the producer, the batch may begin at any sequence. `inherited`: the producer may have written to
+    /// an earlier log of this name, see [`Catalogue::inherits`](crate::apply::Catalogue::inherits). Data
+    /// groups only.
+    Resume { log: LogId, append_time: TimestampMs, inherited: bool, batch: Bytes },
     /// Appends a batch of another log with the same history, if the log ends at `base` with `chain`.
     /// So a repeated or misplaced copy changes nothing. The batch keeps the sequence numbers of its
     /// producer, but this log does not learn them. If compaction has removed records of the batch in the
@@ -140,6 +147,7 @@ impl Command {
             Self::SetCursor { .. } | Self::DeleteCursor { .. } => 2,
             Self::Meta(command) => command.since(),
             Self::Append { .. }
+            | Self::Resume { .. }
             | Self::OpenLogs { .. }
             | Self::CloseLogs { .. }
             | Self::SetLogStart { .. }
@@ -181,7 +189,8 @@ encode_struct!(OpenLog { log, segment_bytes, epoch_base });
 /// | 12 |    4 | `partition`   | of the log                                       |
 /// | 16 |    8 | `append_time` | the leader's, in ms since 1970                   |
 ///
-/// A copy (kinds 15 and 66) has the same fields, and then:
+/// A resumption (kind 80) has the same fields, and then one byte, 1 if the producer is inherited and
+/// otherwise 0. A copy (kinds 15 and 66) has the same fields as an append, and then:
 ///
 /// | at | size | field         | meaning                                          |
 /// |---:|-----:|---------------|--------------------------------------------------|
@@ -262,6 +271,10 @@ pub fn try_encode(command: Command) -> Option<(Vec<u8>, Bytes)> {
         context.put(&log).put(&append_time);
         return Some((context.into_bytes(), batch));
     }
+    if let Command::Resume { log, append_time, inherited, batch } = command {
+        context.put(&log).put(&append_time).put(&inherited);
+        return Some((context.into_bytes(), batch));
+    }
     if let Command::Copy { log, append_time, base, chain, after, batch } = command {
         context.put(&log).put(&append_time).put(&base).put(&chain);
         if let Some(after) = after {
@@ -279,6 +292,7 @@ impl Command {
     const fn number(&self) -> u8 {
         match self {
             Self::Append { .. } => APPEND,
+            Self::Resume { .. } => RESUME,
             Self::OpenLogs { .. } => 2,
             Self::CloseLogs { .. } => 3,
             Self::SetLogStart { .. } => 4,
@@ -303,7 +317,7 @@ impl Command {
     fn write_fields(&self, data: &mut FieldWriter) {
         match self {
             // Their fields are in the context.
-            Self::Append { .. } | Self::Copy { .. } => data,
+            Self::Append { .. } | Self::Resume { .. } | Self::Copy { .. } => data,
             Self::Checkpoint => data,
             Self::OpenLogs { logs } => data.put(logs),
             Self::CloseLogs { generations } => data.put(generations),
@@ -398,6 +412,12 @@ fn read_command(
         let (log, append_time) = (head.get("log")?, head.get("append_time")?);
         head.end()?;
         return Ok(Some(Command::Append { log, append_time, batch: data.clone() }));
+    }
+    if number == RESUME {
+        let (log, append_time) = (head.get("log")?, head.get("append_time")?);
+        let inherited = head.get("inherited")?;
+        head.end()?;
+        return Ok(Some(Command::Resume { log, append_time, inherited, batch: data.clone() }));
     }
     if number == COPY || number == COPY_COMPACTED {
         let (log, append_time) = (head.get("log")?, head.get("append_time")?);

@@ -83,6 +83,10 @@ pub enum Refusal {
     /// to be remembered.
     #[error("producer {producer}: sequence {found}, expected {expected}")]
     OutOfOrderSequence { producer: ProducerId, expected: i32, found: i32 },
+    /// The log does not know the producer, and the sequence number is not 0. Either an earlier batch is
+    /// missing, or the log has forgotten the producer.
+    #[error("producer {producer}: sequence {found}, but the log has no earlier batch of it")]
+    UnknownProducer { producer: ProducerId, found: i32 },
     /// A newer epoch of the same producer has already appended.
     #[error("producer {producer}: epoch {found} is fenced by epoch {current}")]
     ProducerFenced { producer: ProducerId, current: i16, found: i16 },

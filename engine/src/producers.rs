@@ -11,9 +11,12 @@
 //!    with the old offsets. A batch that follows the last one is new. Any other batch is out of
 //!    order.
 //! 3. A lower epoch is fenced. A higher epoch must begin at sequence 0 and clears the kept batches.
-//! 4. An unknown producer (new or expired) may begin at any sequence.
+//! 4. An unknown producer must begin at sequence 0. A later batch may have overtaken one that a node
+//!    refused, and clients take its acknowledgement as proof that all earlier batches are stored.
 //! 5. If the table has [`PRODUCERS_MAX`] producers, the one with the oldest append time is evicted.
 //!    Append times are part of the log, so all replicas evict the same one.
+//! 6. The table keeps the highest id that it has evicted or expired. Ids rise, so it can tell most new
+//!    producers from those that it has forgotten ([`ProducerTable::may_have_forgotten`]).
 //!
 //! Not here: a retry of a batch that is still in flight. See the proposer.
 
@@ -110,6 +113,8 @@ pub enum Verdict {
         /// The next sequence.
         expected: i32,
     },
+    /// The table does not have the producer, and the batch does not begin at sequence 0.
+    Unknown,
     /// The producer has already written with a higher epoch.
     Fenced {
         /// The current epoch.
@@ -138,6 +143,8 @@ impl Producer {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProducerTable {
     producers: Arc<BTreeMap<ProducerId, Producer>>,
+    /// The highest id of a producer that was removed.
+    forgotten_to: Option<ProducerId>,
 }
 
 impl ProducerTable {
@@ -145,6 +152,18 @@ impl ProducerTable {
     #[must_use]
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// An empty table for a log whose table was lost. Any producer may have written to the log.
+    #[must_use]
+    pub fn after_loss() -> Self {
+        Self { forgotten_to: Some(ProducerId(i64::MAX)), ..Self::default() }
+    }
+
+    /// Whether the table may have had this producer and removed it.
+    #[must_use]
+    pub fn may_have_forgotten(&self, id: ProducerId) -> bool {
+        Some(id) <= self.forgotten_to
     }
 
     /// Number of producers.
@@ -162,8 +181,10 @@ impl ProducerTable {
     /// Decides about a batch without changing the table.
     #[must_use]
     pub fn check(&self, stamp: &ProducerStamp) -> Verdict {
-        let Some(producer) = self.producers.get(&stamp.id) else { return Verdict::Append };
-        let Some(last) = producer.last() else { return Verdict::Append };
+        let known = self.producers.get(&stamp.id).and_then(|producer| Some((producer, producer.last()?)));
+        let Some((producer, last)) = known else {
+            return if stamp.first_sequence == 0 { Verdict::Append } else { Verdict::Unknown };
+        };
         if stamp.epoch < producer.epoch {
             return Verdict::Fenced { current: producer.epoch };
         }
@@ -187,7 +208,7 @@ impl ProducerTable {
     }
 
     /// Records a batch that was appended after [`ProducerTable::check`] returned
-    /// [`Verdict::Append`].
+    /// [`Verdict::Append`], or the batch with which a forgotten producer resumes.
     pub fn record(
         &mut self,
         stamp: &ProducerStamp,
@@ -222,6 +243,8 @@ impl ProducerTable {
     /// Removes the producers whose last batch was appended before `before`. Returns their number.
     pub fn expire(&mut self, before: TimestampMs) -> usize {
         let known = self.producers.len();
+        let highest = self.producers.iter().rev().find(|(_, producer)| producer.last_time() < before);
+        self.forgotten_to = self.forgotten_to.max(highest.map(|(id, _)| *id));
         Arc::make_mut(&mut self.producers).retain(|_, producer| producer.last_time() >= before);
         known.saturating_sub(self.producers.len())
     }
@@ -236,6 +259,7 @@ impl ProducerTable {
         let silent = self.producers.iter().map(|(id, producer)| (producer.last_time(), *id)).min();
         if let Some((_, id)) = silent {
             Arc::make_mut(&mut self.producers).remove(&id);
+            self.forgotten_to = self.forgotten_to.max(Some(id));
         }
     }
 }
@@ -243,11 +267,12 @@ impl ProducerTable {
 /// The table as part of a checkpoint: see `docs/formats/checkpoint.md`.
 impl Field for ProducerTable {
     fn write(&self, out: &mut FieldWriter) {
-        out.map(&self.producers, PRODUCERS_MAX);
+        out.map(&self.producers, PRODUCERS_MAX).put(&self.forgotten_to);
     }
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
-        Ok(Self { producers: Arc::new(from.map(field, PRODUCERS_MAX)?) })
+        let producers = Arc::new(from.map(field, PRODUCERS_MAX)?);
+        Ok(Self { producers, forgotten_to: from.get("forgotten_to")? })
     }
 }
 

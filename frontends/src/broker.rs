@@ -50,7 +50,7 @@ use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_tls::{Credentials, HostCredentials};
 pub(crate) use tidelog_wire::access::Principal;
-use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
+use tidelog_wire::ids::{GroupId, Incarnation, LogId, NodeId, TimestampMs};
 use tokio::sync::{Semaphore, watch};
 
 use access::rules::Caller;
@@ -213,6 +213,11 @@ impl Broker {
     /// The identity of this node, or `None` before [`Broker::attach`].
     pub(crate) fn identity(&self) -> Option<Identity> {
         self.shared.handle.get().map(NodeHandle::identity)
+    }
+
+    /// The origin of the cluster, or `None` until this node has joined it.
+    pub(crate) fn origin(&self) -> Option<Incarnation> {
+        self.shared.handle.get()?.catalogue().origin()
     }
 
     /// The running node, for new work.

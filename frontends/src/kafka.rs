@@ -39,6 +39,7 @@ mod metadata;
 mod offsets;
 mod produce;
 mod requests;
+mod retries;
 mod settings;
 mod topics;
 

@@ -8,6 +8,7 @@ mod administration;
 #[expect(dead_code, reason = "the other test programs use the rest")]
 mod cluster;
 mod kafka_client;
+mod producers;
 
 use std::net::SocketAddr;
 use std::ops::Range;

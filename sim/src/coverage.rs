@@ -133,6 +133,7 @@ counted! {
     Duplicate "client.duplicate" "A retry was recognised as a duplicate.",
     GivenUp "client.given_up" "A producer gave up a batch and continued with a new producer id.",
     OutOfOrder "client.out_of_order" "A batch arrived before its predecessor.",
+    Resumed "client.resumed" "A producer continued in a log that did not know it.",
     ClosedRefused "client.log_closed" "A batch for a deleted generation was rejected.",
     Created "channel.created" "A channel was created.",
     Deleted "channel.deleted" "A channel was deleted.",

@@ -471,6 +471,14 @@ impl Batch {
         Self { any: self.any.with_header(header), producer: self.producer }
     }
 
+    /// The same records from the producer in `stamp`, whose numbers are not negative. Copies the batch.
+    #[must_use]
+    pub fn with_producer(&self, stamp: ProducerStamp) -> Self {
+        let ProducerStamp { id, epoch: producer_epoch, first_sequence: base_sequence } = stamp;
+        let header = BatchHeader { producer_id: id.get(), producer_epoch, base_sequence, ..*self.header() };
+        Self { any: self.any.with_header(header), producer: Some(stamp) }
+    }
+
     /// Like [`Batch::stamped`], but in one buffer. Copies the batch, so use it for tests and small
     /// batches.
     ///

@@ -10,13 +10,14 @@ PARTITIONS = 4
 
 
 class Cluster:
-    def __init__(self, tidelog, folder):
+    def __init__(self, tidelog, folder, *options):
+        """`options` are more arguments of `tidelog up`."""
         self.tidelog = tidelog
         self.dir = pathlib.Path(folder) / "cluster"
         if self.dir.exists():
             self.run("down", "--dir", self.dir, "--force", check=False)
             shutil.rmtree(self.dir)
-        self.run("up", "--dir", self.dir, "--nodes", NODES)
+        self.run("up", "--dir", self.dir, "--nodes", NODES, *options)
         properties = (self.dir / "kafka.properties").read_text()
         self.servers = properties.split("bootstrap.servers=")[1].strip()
 

@@ -36,6 +36,15 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
     workspace.run(&scenarios.arguments([&tidelog, &folder]).arguments(arguments))
 }
 
+/// Builds the programs, and changes leaders under real producers.
+pub(crate) fn leader_changes(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
+    steps::build(workspace)?;
+    let folder = workspace.folder(Path::new(FOLDER))?;
+    let run = Program::new(install_python(workspace, &folder)?).arguments(["xtask/kafka/leader_changes.py"]);
+    let tidelog = workspace.target.join("debug/tidelog");
+    workspace.run(&run.arguments([&tidelog, &folder]).arguments(arguments))
+}
+
 /// Builds the programs, and runs librdkafka's own tests. `source` is its source tree, already built.
 /// `numbers` selects tests.
 pub(crate) fn suite(workspace: &Workspace, source: &Path, numbers: &[OsString]) -> Result<()> {

@@ -54,6 +54,10 @@ const TASKS: [(&str, &str); 19] = [
         "run real Kafka clients against a cluster; the names select clients and scenarios, --quick those of the gate",
     ),
     (
+        "kafka-leader-changes [ARGS]",
+        "change leaders under librdkafka and Java producers, then compare reports and logs: --changes N, --seed N",
+    ),
+    (
         "kafka-suite --librdkafka DIR [N...]",
         "run librdkafka's own tests from its built source tree DIR; see docs/kafka-librdkafka.md",
     ),
@@ -101,6 +105,7 @@ fn run(name: &str, mut options: pico_args::Arguments) -> Result<()> {
     match name {
         "demo" => steps::demo(&workspace, &options.finish()),
         "kafka-clients" => kafka_clients::run(&workspace, &options.finish()),
+        "kafka-leader-changes" => kafka_clients::leader_changes(&workspace, &options.finish()),
         "kafka-suite" => {
             let source = options.value_from_os_str("--librdkafka", |source| std::path::absolute(source))?;
             kafka_clients::suite(&workspace, &source, &options.finish())

@@ -8,9 +8,7 @@
 //! - A late answer is not a failure, but another node may lead by now, so the task asks for the
 //!   leader. If the leader is the same, the task keeps waiting: a repeated batch would only arrive
 //!   after the first one.
-//! - A node accepts any first sequence from an unknown producer, even if an earlier batch was lost.
-//!   So until this log has acknowledged a batch, and after a long pause, the task sends one batch
-//!   at a time.
+//! - If the log has forgotten the producer, the batches get a new producer id ([`forgotten`]).
 //! - If the oldest batch fails permanently, all later ones fail too, because the sequence would
 //!   have a gap. The task first waits for outstanding answers: most say that the node rejected the
 //!   batch. The partition then continues with a new producer id.
@@ -35,9 +33,7 @@ use crate::cluster::CallError;
 use crate::error::{ClientError, Outcome};
 use crate::link::{Lane, Link, LinkError};
 
-/// How long after an acknowledgement a node certainly knows the producer. Nodes forget idle
-/// producers much later.
-const KNOWN: Duration = Duration::from_secs(600);
+mod forgotten;
 
 pub(super) struct Task {
     shared: Arc<Shared>,
@@ -161,7 +157,7 @@ impl Task {
     /// Closes the open batch if it is ready and another batch may be in flight. Repeats this with
     /// the next batch.
     async fn close_batches(&mut self) -> Result<(), ClientError> {
-        while self.flights.len() < self.in_flight_max() && self.is_ready() {
+        while self.flights.len() < self.shared.options.in_flight && self.is_ready() {
             let since = Instant::now();
             let deadline = since + self.shared.options.delivery_timeout;
             let (id, epoch) = match self.producer {
@@ -203,11 +199,6 @@ impl Task {
 
     fn update_under_way(&self) {
         self.shared.set_under_way(self.index, self.flights.front().map(|oldest| oldest.since));
-    }
-
-    fn in_flight_max(&self) -> usize {
-        let known = self.acknowledged.is_some_and(|at| at.elapsed() < KNOWN);
-        if known { self.shared.options.in_flight } else { 1 }
     }
 
     fn is_ready(&self) -> bool {
@@ -284,7 +275,7 @@ impl Task {
     /// Waits for the answer to the oldest batch, for a record, or for the next deadline.
     async fn next_event(&mut self) -> Event {
         let linger_until = self.open.as_ref().map(|open| open.since + self.shared.options.linger);
-        let may_close = self.flights.len() < self.in_flight_max();
+        let may_close = self.flights.len() < self.shared.options.in_flight;
         let oldest = self.flights.front_mut();
         let oldest_until =
             oldest.as_ref().and_then(|oldest| Some(oldest.deadline.min(oldest.attempt.as_ref()?.until)));
@@ -354,7 +345,10 @@ impl Task {
             },
             Ok(Ok(AnswerFrame { answer: Err(reply), .. })) => {
                 oldest.uncertain |= matches!(reply.retry, Retry::MayHaveCommitted);
-                self.refused(&link, reply)
+                match self.may_begin_again(&reply) {
+                    true => self.begin_again().await,
+                    false => self.refused(&link, reply),
+                }
             }
             Ok(Err(error)) => {
                 oldest.uncertain = true;

@@ -70,7 +70,7 @@ pub(crate) struct State {
     pub(crate) orphan: bool,
     /// Most requests in progress per connection, or 0 for 256. At the limit the node stops reading.
     pub(crate) requests_max: u32,
-    producers: BTreeMap<ProducerId, VecDeque<(i32, i32, u64)>>,
+    pub(crate) producers: BTreeMap<ProducerId, VecDeque<(i32, i32, u64)>>,
     next_producer: i64,
 }
 
@@ -276,7 +276,15 @@ impl Node {
             requests_max: self.requests_max(),
         };
         let (node, incarnation, boot_epoch) = (NodeId(self.id), Incarnation(1), BootEpoch(1));
-        Welcome { version, cluster: CLUSTER, node, incarnation, boot_epoch, limits }
+        Welcome {
+            version,
+            cluster: CLUSTER,
+            origin: Some(incarnation),
+            node,
+            incarnation,
+            boot_epoch,
+            limits,
+        }
     }
 
     /// Returns `None` to close the connection instead.
@@ -445,6 +453,9 @@ impl State {
         let window = self.producers.entry(stamp.id).or_default();
         if let Some((.., base)) = window.iter().find(|(first, last, _)| (*first, *last) == range) {
             return Ok(produced(*base, batch, true));
+        }
+        if window.is_empty() && range.0 != 0 {
+            return Err(refusal(ErrorCode::UnknownProducer, Retry::Never));
         }
         if window.back().is_some_and(|(_, last, _)| last + 1 != range.0) {
             return Err(refusal(ErrorCode::OutOfOrderSequence, Retry::Never));

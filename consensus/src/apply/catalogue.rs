@@ -20,6 +20,7 @@
 //! | `consumers` | which group stores the offsets of a consumer group |
 //! | `nodes` | joining, registering, draining, removing |
 //! | `groups` | groups, their replicas, and reports about their members |
+//! | `producers` | producer ids, and which of them may be older than a channel |
 //! | `recovery` | id counters, nodes and replicas after a loss |
 //! | `encoding` | the catalogue in a checkpoint |
 //!
@@ -36,6 +37,7 @@ pub mod group_placement;
 mod groups;
 pub mod node_state;
 mod nodes;
+mod producers;
 mod recovery;
 #[cfg(test)]
 mod tests;
@@ -212,12 +214,7 @@ impl Catalogue {
             MetaCommand::DeleteChannels(generations) => Ok(Outcome::ChannelsDeleted(
                 generations.into_iter().map(|generation| self.delete_channel(generation)).collect(),
             )),
-            MetaCommand::MintProducer => {
-                let minted = self.next_producer;
-                let next = minted.get().checked_add(1);
-                self.next_producer = ProducerId(next.ok_or(Refusal::Exhausted { counter: "producer ids" })?);
-                Ok(Outcome::ProducerMinted(minted))
-            }
+            MetaCommand::MintProducer => self.mint_producer(),
         }
     }
 

@@ -240,6 +240,9 @@ impl DataMachine {
                 missing.map_err(|found| found.of(self.group, at.index))?;
                 Ok(outcomes.pop().unwrap_or_else(|| self.not_open(log)))
             }
+            Command::Resume { log, append_time, inherited, batch } => {
+                self.resume(log, inherited, Append { at, append_time, batch })
+            }
             Command::OpenLogs { logs } => {
                 let begin = |open| (ContinuedLog { open, begin: LogEnd::default() }, Chain(0));
                 self.open_logs(version, &logs.into_iter().map(begin).collect::<Vec<_>>())

@@ -8,6 +8,7 @@ mod cursors;
 mod invariants;
 mod log_starts;
 mod many;
+mod producers;
 mod random;
 mod restored;
 mod world;

@@ -149,6 +149,15 @@ fn golden_of_logs() -> Vec<Golden> {
 fn golden_of_copies() -> Vec<Golden> {
     vec![
         case!(
+            "resume",
+            Command::Resume {
+                log: log(),
+                append_time: TimestampMs(1_700_000_000_123),
+                inherited: true,
+                batch: Bytes::from_static(b"a batch as it came"),
+            }
+        ),
+        case!(
             "copy",
             Command::Copy {
                 log: log(),

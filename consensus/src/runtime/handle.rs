@@ -147,7 +147,10 @@ impl NodeHandle {
         within: Duration,
     ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send + 'static {
         let mut append_bytes = None;
-        if let Command::Append { log, batch, .. } | Command::Copy { log, batch, .. } = &command {
+        if let Command::Append { log, batch, .. }
+        | Command::Resume { log, batch, .. }
+        | Command::Copy { log, batch, .. } = &command
+        {
             self.note_use(log.generation);
             append_bytes = u64::try_from(batch.len()).ok();
         }

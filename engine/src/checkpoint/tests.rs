@@ -8,6 +8,8 @@ fn full() -> Checkpoint {
     let mut producers = ProducerTable::new();
     let stamp = ProducerStamp { id: ProducerId(11), epoch: 2, first_sequence: 40, count: 10 };
     producers.record(&stamp, Offset(1_490), Chain(0x1234_5678_9abc_def0), TimestampMs(1_790_000_000_000));
+    producers.record(&ProducerStamp { id: ProducerId(5), ..stamp }, Offset(0), Chain(1), TimestampMs(1));
+    producers.expire(TimestampMs(2));
     let log = |partition, closed| LogCheckpoint {
         log: LogId { generation: Generation(42), partition: Partition(partition) },
         config: LogConfig { segment_bytes: 64 << 20, epoch_base: 3 },

@@ -58,7 +58,7 @@ fn a_gap_is_out_of_order() {
 fn an_old_epoch_is_fenced_and_a_new_one_begins_at_zero() {
     let mut table = ProducerTable::new();
     let mut end = 0;
-    offer(&mut table, stamp(3, 100, 1), &mut end);
+    offer(&mut table, stamp(3, 0, 101), &mut end);
     assert_eq!(offer(&mut table, stamp(2, 101, 1), &mut end), Verdict::Fenced { current: 3 });
     assert_eq!(offer(&mut table, stamp(4, 101, 1), &mut end), Verdict::OutOfOrder { expected: 0 });
     assert_eq!(offer(&mut table, stamp(4, 0, 1), &mut end), Verdict::Append);
@@ -73,18 +73,30 @@ fn an_old_epoch_is_fenced_and_a_new_one_begins_at_zero() {
 fn sequences_go_round() {
     let mut table = ProducerTable::new();
     let mut end = 0;
+    offer(&mut table, stamp(0, 0, (1 << 31) - 2), &mut end);
     assert_eq!(offer(&mut table, stamp(0, i32::MAX - 1, 4), &mut end), Verdict::Append);
     assert_eq!(stamp(0, i32::MAX - 1, 4).last_sequence(), 1);
     assert_eq!(offer(&mut table, stamp(0, 2, 1), &mut end), Verdict::Append);
 }
 
+/// Story: a node refused the first batch of a producer, and the log accepted its second one.
 #[test]
-fn a_silent_producer_expires_and_may_begin_anywhere() {
+fn an_unknown_producer_begins_at_zero() {
+    let (mut table, mut end) = (ProducerTable::new(), 0);
+    assert_eq!(offer(&mut table, stamp(0, 1, 1), &mut end), Verdict::Unknown);
+    assert!(!table.may_have_forgotten(ProducerId(7)));
+    assert_eq!(offer(&mut table, stamp(0, 0, 1), &mut end), Verdict::Append);
+    assert_eq!(offer(&mut table, stamp(0, 1, 1), &mut end), Verdict::Append);
+}
+
+#[test]
+fn a_silent_producer_expires_and_counts_as_forgotten() {
     let mut table = ProducerTable::new();
     table.record(&stamp(0, 0, 1), Offset(0), Chain(1), TimestampMs(10));
     assert_eq!(table.expire(TimestampMs(10)), 0);
     assert_eq!(table.expire(TimestampMs(11)), 1);
-    assert_eq!(table.check(&stamp(0, 55, 1)), Verdict::Append);
+    assert_eq!(table.check(&stamp(0, 55, 1)), Verdict::Unknown);
+    assert!(table.may_have_forgotten(ProducerId(7)) && !table.may_have_forgotten(ProducerId(8)));
 }
 
 #[test]
@@ -97,8 +109,9 @@ fn the_producer_silent_longest_is_evicted() {
     assert_eq!(table.len(), PRODUCERS_MAX);
     assert_eq!(
         table.check(&ProducerStamp { id: ProducerId(6), epoch: 0, first_sequence: 9, count: 1 }),
-        Verdict::Append
+        Verdict::Unknown
     );
+    assert!(table.may_have_forgotten(ProducerId(6)) && !table.may_have_forgotten(ProducerId(7)));
 }
 
 proptest! {
@@ -125,7 +138,7 @@ proptest! {
                 match offer(&mut table, stamp(0, first_sequences[number], counts[number]), &mut end) {
                     Verdict::Duplicate(kept) => prop_assert_eq!(kept.base_offset, answers[number]),
                     Verdict::OutOfOrder { .. } => prop_assert!(answers.len() - number > BATCHES_KEPT),
-                    other @ (Verdict::Append | Verdict::Fenced { .. }) => prop_assert!(false, "{other:?}"),
+                    other @ (Verdict::Append | Verdict::Unknown | Verdict::Fenced { .. }) => prop_assert!(false, "{other:?}"),
                 }
                 prop_assert_eq!(end, before);
             }

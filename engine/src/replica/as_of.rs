@@ -62,7 +62,7 @@ impl Engine {
             }
             from = from.saturating_sub(1);
         }
-        let mut producers = ProducerTable::new();
+        let mut producers = ProducerTable::after_loss();
         for base in bases.iter().skip(from) {
             self.frames_up_to(log, *base, last, |frame| {
                 if let Some(batch) = frame.batch

@@ -140,10 +140,12 @@ impl Broker {
         self.check_channel(Operation::Create, name)
     }
 
-    /// Checks the permission to write to any channel. A producer id is of no use without it.
+    /// Checks the permission to write to any channel. A producer id is of no use without it. Also
+    /// fails until the cluster has its origin, because earlier ids would be the same in every cluster.
     pub(super) fn check_producer(&self) -> Result<(), BrokerError> {
         let allowed = self.allows(Operation::Write, ResourceKind::Channel, None)?;
-        self.deny_unless(allowed, Operation::Write, ResourceKind::Cluster, || "any channel".to_owned())
+        self.deny_unless(allowed, Operation::Write, ResourceKind::Cluster, || "any channel".to_owned())?;
+        self.origin().map(drop).ok_or_else(|| BrokerError::NotReady { what: "the new cluster".to_owned() })
     }
 
     /// Fails for clients with limits if this node may not know all rules yet. Lists would be incomplete.

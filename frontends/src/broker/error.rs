@@ -66,6 +66,11 @@ pub(crate) enum BrokerError {
     )]
     OutOfOrderSequence { producer: ProducerId, found: i32 },
     #[error(
+        "E2150 producer {producer}: the log has no batch of it before sequence {found}; nothing was appended: resend from \
+         the oldest batch without an acknowledgement"
+    )]
+    UnknownProducer { producer: ProducerId, found: i32 },
+    #[error(
         "E2111 producer {producer}: a newer producer has fenced epoch {found}; nothing was appended: stop this producer"
     )]
     ProducerFenced { producer: ProducerId, found: i16 },
@@ -155,6 +160,7 @@ impl BrokerError {
             Self::CorruptBatch { .. } => (ErrorCode::CorruptBatch, Retry::Here { after_ms: 0 }),
             Self::InvalidBatch { .. } | Self::KeyMissing { .. } => (ErrorCode::InvalidBatch, Retry::Never),
             Self::OutOfOrderSequence { .. } => (ErrorCode::OutOfOrderSequence, Retry::Never),
+            Self::UnknownProducer { .. } => (ErrorCode::UnknownProducer, Retry::Never),
             Self::ProducerFenced { .. } => (ErrorCode::ProducerFenced, Retry::Never),
             Self::NotReady { .. } => (ErrorCode::NotReady, Retry::Here { after_ms: NOT_READY_MS }),
             Self::DamagedRange { start, end, .. } | Self::UnreadableRange { start, end, .. } => {
@@ -193,6 +199,9 @@ impl BrokerError {
             Refusal::InvalidBatch { reason } => Self::InvalidBatch { reason: reason.clone() },
             Refusal::OutOfOrderSequence { producer, found, .. } => {
                 Self::OutOfOrderSequence { producer: *producer, found: *found }
+            }
+            Refusal::UnknownProducer { producer, found } => {
+                Self::UnknownProducer { producer: *producer, found: *found }
             }
             Refusal::ProducerFenced { producer, found, .. } => {
                 Self::ProducerFenced { producer: *producer, found: *found }

@@ -34,6 +34,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::entrance::Place;
 use super::frames::{FrameReader, Outbox};
 use super::login::{Denied, User, login};
+use super::retries::Retries;
 use super::{Listener, Shared, requests};
 use crate::broker::{Broker, Later, Principal};
 use crate::budget::{ConnectionBudget, ResponseBudget};
@@ -58,6 +59,8 @@ pub(super) struct Client {
     pub(super) budget: Arc<ConnectionBudget>,
     /// Number of fetches so far.
     pub(super) fetches: AtomicUsize,
+    /// The last refused batch of each of its producers.
+    pub(super) retries: Retries,
 }
 
 /// What the node does after a request.
@@ -226,6 +229,7 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         from,
         budget: ConnectionBudget::new(limits.bytes, &shared.budget),
         fetches: AtomicUsize::new(0),
+        retries: Retries::default(),
         shared,
     });
     let (queue, unanswered) = mpsc::channel(limits.requests);

@@ -89,6 +89,8 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         BrokerError::CorruptBatch { .. } => ErrorCode::CORRUPT_MESSAGE,
         BrokerError::InvalidBatch { .. } | BrokerError::KeyMissing { .. } => ErrorCode::INVALID_RECORD,
         BrokerError::OutOfOrderSequence { .. } => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
+        // Every client sends the batch again. Most of them stop after `UNKNOWN_PRODUCER_ID`.
+        BrokerError::UnknownProducer { .. } => ErrorCode::NOT_ENOUGH_REPLICAS,
         BrokerError::ProducerFenced { .. } => ErrorCode::INVALID_PRODUCER_EPOCH,
         BrokerError::DamagedRange { .. }
         | BrokerError::UnreadableRange { .. }

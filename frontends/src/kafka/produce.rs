@@ -1,4 +1,13 @@
 //! Produce: one batch for each partition.
+//!
+//! If the sequence number of a batch does not fit, the answer depends on the batches before it
+//! ([`super::retries`]):
+//!
+//! | the batch | the log knows its producer | the log does not |
+//! |---|---|---|
+//! | is the oldest one of its producer | `OUT_OF_ORDER_SEQUENCE_NUMBER` | the producer resumes, if the log may have forgotten it |
+//! | comes after a refused one | retry | retry |
+//! | neither is known | `OUT_OF_ORDER_SEQUENCE_NUMBER` | retry |
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,6 +26,7 @@ use super::connection::Client;
 use super::errors;
 use super::metadata::{endpoints, leader_hint};
 use super::requests::topic_ref;
+use super::retries::{Attempt, Order};
 use crate::broker::{Acknowledged, Broker, BrokerError, Later};
 
 /// `acks` of a client that wants no answer.
@@ -35,7 +45,25 @@ struct Batch {
     log: Option<LogId>,
     index: i32,
     records: Bytes,
+    attempt: Option<Attempt>,
+    /// `None` if the time of the request has passed. The batch may still be committed.
+    acknowledged: Later<Option<Result<Acknowledged, BrokerError>>>,
+    /// Whether an earlier batch of its producer was refused.
+    is_behind: bool,
+}
+
+type Deadline = Option<tokio::time::Instant>;
+
+fn until(
+    deadline: Deadline,
     acknowledged: Later<Result<Acknowledged, BrokerError>>,
+) -> Later<Option<Result<Acknowledged, BrokerError>>> {
+    Box::pin(async move {
+        match deadline {
+            None => Some(acknowledged.await),
+            Some(deadline) => tokio::time::timeout_at(deadline, acknowledged).await.ok(),
+        }
+    })
 }
 
 /// Proposes all batches before it returns. The future waits until they are persisted.
@@ -50,13 +78,17 @@ pub(super) fn begin(client: &Arc<Client>, version: i16, request: ProduceRequest)
     let within = within.filter(|within| *within < broker.limits().request);
     let deadline = within.map(|within| tokio::time::Instant::now() + within);
     let mut seen = BTreeSet::new();
-    let topics = topic_data.into_iter().map(|topic| propose(&broker, version, topic, &mut seen));
-    let topics: Vec<_> = topics.collect();
+    let topics = topic_data.into_iter().map(|topic| propose(&broker, version, topic, deadline, &mut seen));
+    let mut topics: Vec<_> = topics.collect();
     Box::pin(async move {
+        // All partitions resume at the same time.
+        for batch in topics.iter_mut().flat_map(|(_, batches)| batches) {
+            settle(&client, batch, deadline).await;
+        }
         let mut responses = Vec::with_capacity(topics.len());
         for (mut response, batches) in topics {
             for batch in batches {
-                let partition = answer(&broker, version, batch, deadline).await;
+                let partition = answer(&client, version, batch).await;
                 response.partition_responses.push(partition);
             }
             responses.push(response);
@@ -71,6 +103,7 @@ fn propose(
     broker: &Arc<Broker>,
     version: i16,
     topic: TopicProduceData,
+    deadline: Deadline,
     seen: &mut BTreeSet<LogId>,
 ) -> (TopicProduceResponse, Vec<Batch>) {
     let TopicProduceData { name, topic_id, partition_data } = topic;
@@ -89,7 +122,9 @@ fn propose(
             Ok(log) => (Some(log), broker.produce(log, records.clone())),
             Err(error) => (None, not_proposed(error)),
         };
-        Batch { log, index: data.index, records, acknowledged }
+        let attempt = Attempt::of((&name, topic_id), data.index, &records);
+        let acknowledged = until(deadline, acknowledged);
+        Batch { log, index: data.index, records, attempt, acknowledged, is_behind: false }
     });
     let batches = batches.collect::<Vec<_>>();
     let partition_responses = Vec::with_capacity(batches.len());
@@ -100,24 +135,31 @@ fn not_proposed(error: BrokerError) -> Later<Result<Acknowledged, BrokerError>> 
     Box::pin(std::future::ready(Err(error)))
 }
 
-async fn answer(
-    broker: &Broker,
-    version: i16,
-    batch: Batch,
-    deadline: Option<tokio::time::Instant>,
-) -> PartitionProduceResponse {
-    let Batch { log, index, records, acknowledged } = batch;
-    let acknowledged = match deadline {
-        None => acknowledged.await,
-        Some(deadline) => match tokio::time::timeout_at(deadline, acknowledged).await {
-            Ok(acknowledged) => acknowledged,
-            // The batch may still be committed.
-            Err(_) => {
-                let error_code = ErrorCode::REQUEST_TIMED_OUT;
-                return PartitionProduceResponse { index, error_code, ..PartitionProduceResponse::default() };
-            }
-        },
+/// Waits for the result of an idempotent producer's batch. Proposes it again if the producer may resume
+/// with it.
+async fn settle(client: &Client, batch: &mut Batch, deadline: Deadline) {
+    let Some(attempt) = batch.attempt else { return };
+    let result = batch.acknowledged.as_mut().await;
+    let is_refused = !matches!(result, Some(Ok(_)));
+    let order = is_refused.then(|| client.retries.refused(attempt, batch.log.is_some()));
+    batch.is_behind = order == Some(Order::Behind);
+    batch.acknowledged = match (result, order, batch.log) {
+        (Some(Err(BrokerError::UnknownProducer { .. })), Some(Order::Oldest), Some(log)) => {
+            until(deadline, client.broker.resume(log, attempt.producer, batch.records.clone()))
+        }
+        (result, _, _) => Box::pin(std::future::ready(result)),
     };
+}
+
+async fn answer(client: &Client, version: i16, batch: Batch) -> PartitionProduceResponse {
+    let (broker, Batch { log, index, records, attempt, acknowledged, is_behind }) = (&client.broker, batch);
+    let Some(acknowledged) = acknowledged.await else {
+        let error_code = ErrorCode::REQUEST_TIMED_OUT;
+        return PartitionProduceResponse { index, error_code, ..PartitionProduceResponse::default() };
+    };
+    if let Some(attempt) = attempt.filter(|_| acknowledged.is_ok()) {
+        client.retries.acknowledged(attempt);
+    }
     match acknowledged {
         Ok(acknowledged) => PartitionProduceResponse {
             index,
@@ -130,7 +172,7 @@ async fn answer(
         },
         Err(error) => PartitionProduceResponse {
             index,
-            error_code: code(&error, version, &records),
+            error_code: code(&error, version, &records, is_behind),
             current_leader: leader_hint(broker, log, &error),
             record_errors: record_errors(&error),
             error_message: Some(error.to_string()),
@@ -153,8 +195,11 @@ fn record_errors(error: &BrokerError) -> Vec<BatchIndexAndErrorMessage> {
 /// The code for a batch that was refused. Clients handle old formats and unknown codecs differently
 /// from other invalid batches.
 #[expect(clippy::wildcard_enum_match_arm, reason = "other errors do not depend on the batch")]
-fn code(error: &BrokerError, version: i16, records: &[u8]) -> ErrorCode {
+fn code(error: &BrokerError, version: i16, records: &[u8], is_behind: bool) -> ErrorCode {
     match error {
+        // After `OUT_OF_ORDER_SEQUENCE_NUMBER`, librdkafka numbers the batches of all partitions anew. A
+        // log then takes the retry of a stored batch for a new one.
+        BrokerError::OutOfOrderSequence { .. } if is_behind => ErrorCode::NOT_ENOUGH_REPLICAS,
         BrokerError::UnknownChannel { .. } if version >= TOPIC_IDS_FROM => ErrorCode::UNKNOWN_TOPIC_ID,
         BrokerError::InvalidBatch { .. } if records.len() >= HEADER_BYTES => {
             let zstd_allowed = version >= ZSTD_FROM;

@@ -14,6 +14,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use quinn::{Connection, Incoming, RecvStream, SendStream, VarInt};
 use tidelog_tls::Holder;
+use tidelog_wire::ids::Incarnation;
 use tidelog_wire::limits::TEXT_BYTES_MAX;
 use tidelog_wire::protocol::{
     FrameLimits, Hello, HelloAnswer, HelloRefusal, ProtocolError, ServerLimits, Welcome,
@@ -46,6 +47,8 @@ pub(super) struct Peer {
     pub(super) bytes: Arc<Semaphore>,
     /// Memory for responses that are read and sent.
     pub(super) budget: Arc<ConnectionBudget>,
+    /// The origin of the cluster, as the welcome tells it.
+    pub(super) origin: Option<Incarnation>,
 }
 
 impl Peer {
@@ -58,7 +61,8 @@ impl Peer {
             // Nodes are part of the cluster.
             Holder::Node(_) | Holder::Authority => Arc::clone(&shared.broker),
         };
-        Self { connection, shared, broker, requests, bytes: Arc::new(Semaphore::new(bytes)), budget }
+        let origin = broker.origin();
+        Self { connection, shared, broker, requests, bytes: Arc::new(Semaphore::new(bytes)), budget, origin }
     }
 }
 
@@ -142,6 +146,7 @@ async fn greet(peer: &Peer) -> Result<Option<(SendStream, FrameReader<RecvStream
     let welcome = Welcome {
         version,
         cluster: identity.cluster,
+        origin: peer.origin,
         node: identity.node,
         incarnation: identity.incarnation,
         boot_epoch: identity.boot_epoch,

@@ -58,6 +58,11 @@ pub(super) type LaterReply = Pin<Box<dyn Future<Output = (Reply, Option<Response
 /// the future.
 pub(super) fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) -> LaterReply {
     let broker = Arc::clone(&peer.broker);
+    // The client could not check the origin, so its generations may be those of another cluster.
+    if peer.origin.is_none() && request.names_generations() && broker.origin().is_some() {
+        let what = "this connection, which is older than the node's membership,".to_owned();
+        return Box::pin(std::future::ready((Err(BrokerError::NotReady { what }).into(), None)));
+    }
     if let Request::Produce { log } = request {
         let acknowledged = broker.produce(log, payload);
         return Box::pin(async move { (acknowledged.await.map(produced).into(), None) });

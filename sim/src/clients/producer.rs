@@ -1,6 +1,7 @@
 //! An idempotent producer. It sends several batches to one log at the same time, and retries each
 //! of them until it knows the outcome. If this takes too long, it gives up all its batches and
-//! continues with a new producer id, as real producers do.
+//! continues with a new producer id, as real producers do. Like a Kafka producer, it keeps its
+//! sequence if the channel is created again.
 
 use std::collections::VecDeque;
 
@@ -38,11 +39,8 @@ pub(super) struct Producer {
     target: Option<(LogId, GroupId)>,
     next_sequence: i32,
     window: VecDeque<Pending>,
-    /// Time of the last acknowledgement from the target. If it is long ago, the producer sends only
-    /// one batch at a time. The reason: a log accepts any first sequence number from an unknown or
-    /// expired producer. If the second of two batches arrived first, the log could never accept the
-    /// first one.
-    acknowledged: Option<Micros>,
+    /// Whether a log has acknowledged a batch since its sequence began.
+    has_written: bool,
     /// Number and deadline of a request without a batch.
     asked: Option<(u64, Micros)>,
     /// The node that it considers the leader.
@@ -64,6 +62,8 @@ struct Pending {
     /// too. The reason: a log remembers only the last five batches of a producer, and rejects a
     /// retry of an older one.
     done: bool,
+    /// It was the oldest batch when the log said that it does not know the producer.
+    resumes: bool,
 }
 
 impl Producer {
@@ -76,7 +76,7 @@ impl Producer {
             target: None,
             next_sequence: 0,
             window: VecDeque::new(),
-            acknowledged: None,
+            has_written: false,
             asked: None,
             leader: None,
             numbers: 0,
@@ -124,8 +124,7 @@ impl Producer {
                     context.coverage.note(Seen::GivenUp);
                     return self.chance.duration(context.settings.pause_micros);
                 }
-                let known = self.acknowledged.is_some_and(|at| at.after(patience) > context.now);
-                let window_max = if known { context.settings.in_flight } else { 1 };
+                let window_max = context.settings.in_flight;
                 let below_max = u64::try_from(self.window.len()).is_ok_and(|len| len < window_max);
                 let done = context.calm && self.acknowledged_in_calm >= PROGRESS;
                 if below_max && !done {
@@ -141,7 +140,7 @@ impl Producer {
     /// new ones.
     fn give_up(&mut self) {
         self.window.clear();
-        (self.producer, self.next_sequence, self.acknowledged) = (None, 0, None);
+        (self.producer, self.next_sequence, self.has_written) = (None, 0, false);
     }
 
     fn ask(&mut self, request: Request, context: &mut Context<'_>) {
@@ -159,7 +158,15 @@ impl Producer {
         let Some(batch) = new(producer, sequence, &mut self.chance) else { return };
         self.next_sequence = sequence.saturating_add(i32::try_from(batch.count()).unwrap_or(1));
         let name = BatchName { producer, sequence };
-        self.window.push_back(Pending { batch, name, made: now, tries: Vec::new(), again: now, done: false });
+        self.window.push_back(Pending {
+            batch,
+            name,
+            made: now,
+            tries: Vec::new(),
+            again: now,
+            done: false,
+            resumes: false,
+        });
     }
 
     fn send_due(&mut self, log: LogId, group: GroupId, context: &mut Context<'_>) {
@@ -184,7 +191,8 @@ impl Producer {
                 pending.again = deadline;
                 context.oracles.generation_isolation.sent(log, xxh3_64(pending.batch.chain_input()));
                 let batch = pending.batch.bytes().clone();
-                context.send(node, number, Request::Produce { log, group, batch });
+                let resuming = Some(pending.name.producer).filter(|_| pending.resumes);
+                context.send(node, number, Request::Produce { log, group, batch, resuming });
                 self.leader = Some(node);
             }
         }
@@ -243,8 +251,9 @@ impl Producer {
                 let partition = Partition(u32::try_from(self.chance.below(count)).unwrap_or(0));
                 let place = usize::try_from(partition.get()).unwrap_or(0);
                 self.target = groups.get(place).map(|group| (LogId { generation, partition }, *group));
-                self.next_sequence = 0;
-                self.acknowledged = None;
+                if !self.has_written {
+                    self.next_sequence = 0;
+                }
             }
             Response::Failed(failure) => self.leader = failure.leader(),
             Response::Channel { .. }
@@ -276,7 +285,8 @@ impl Producer {
                     ),
                 ));
             }
-            self.acknowledged = Some(context.now);
+            context.coverage.add(Seen::Resumed, u64::from(pending.resumes));
+            self.has_written = true;
             while self.window.front().is_some_and(|pending| pending.done) {
                 self.window.pop_front();
             }
@@ -288,13 +298,23 @@ impl Producer {
             let read = Read { first, last, name: Some(name), content, hash: content, is_whole: true };
             return acknowledged(log, name, &read, *chain, context.oracles);
         }
-        if matches!(outcome, Outcome::Refused(Refusal::OutOfOrderSequence { .. })) {
-            // An earlier batch has not arrived yet.
+        if let Outcome::Refused(Refusal::OutOfOrderSequence { expected, found, .. }) = outcome
+            && expected > found
+        {
+            return Err(Violation::of(
+                "a refused batch is never overtaken",
+                format!("log {log}: {outcome:?}"),
+            ));
+        }
+        let is_unknown = matches!(outcome, Outcome::Refused(Refusal::UnknownProducer { .. }));
+        if is_unknown || matches!(outcome, Outcome::Refused(Refusal::OutOfOrderSequence { .. })) {
+            // An earlier batch has not arrived yet, or the log has forgotten the producer.
             context.coverage.note(Seen::OutOfOrder);
             let pause = self.chance.between(1_000, 20_000);
             if let Some(pending) = self.window.get_mut(place) {
                 pending.again = context.now.after(pause);
                 pending.tries.retain(|sent| *sent != number);
+                pending.resumes |= is_unknown && place == 0;
             }
             return Ok(());
         }

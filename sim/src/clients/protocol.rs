@@ -6,7 +6,7 @@ use tidelog_consensus::apply::catalogue::channel::ChannelState;
 use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::entry::MetaCommand;
 use tidelog_consensus::outcome::Outcome;
-use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
+use tidelog_wire::ids::{Generation, GroupId, LogId, Offset, ProducerId};
 
 /// Identifies a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,6 +28,8 @@ pub enum Request {
         group: GroupId,
         /// The batch.
         batch: Bytes,
+        /// Its producer, if the log does not know it and this is its oldest batch.
+        resuming: Option<ProducerId>,
     },
     /// Change the catalogue.
     Change(MetaCommand),

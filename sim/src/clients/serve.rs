@@ -92,7 +92,11 @@ async fn execute(handle: &NodeHandle, request: Request, least: RaftIndex) -> Ans
                 Err(error) => Answer::Response(Response::Failed(error)),
             };
         }
-        Request::Produce { log, group, batch } => {
+        Request::Produce { log, group, batch, resuming: Some(producer) } => {
+            let inherited = handle.catalogue().inherits(log.generation, producer);
+            (group, Command::Resume { log, append_time: handle.append_time(), inherited, batch })
+        }
+        Request::Produce { log, group, batch, resuming: None } => {
             (group, Command::Append { log, append_time: handle.append_time(), batch })
         }
         Request::Change(command) => (GroupId::META, Command::Meta(command)),

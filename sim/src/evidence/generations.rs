@@ -2,7 +2,7 @@
 
 use tidelog_consensus::apply::catalogue::channel::Channel;
 use tidelog_consensus::core::Committed;
-use tidelog_consensus::entry::{Command, MetaCommand, decode, routed_log};
+use tidelog_consensus::entry::{Command, MetaCommand, decode};
 use tidelog_consensus::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 
@@ -33,7 +33,8 @@ impl World {
     /// An entry was applied: records which log it extended, or which logs it closed.
     pub(super) fn record_logs(&mut self, group: GroupId, committed: &Committed, outcome: &Outcome) {
         if let Outcome::Appended { last_offset, append_time, duplicate, .. } = outcome
-            && let Some(log) = routed_log(&committed.entry.context)
+            && let Ok(Some(Command::Append { log, .. } | Command::Resume { log, .. })) =
+                decode(group, &committed.entry)
         {
             self.oracles.continuation.appended(log, last_offset.plus(1));
             if !duplicate {
@@ -67,7 +68,10 @@ impl World {
     /// An entry was applied: records its batch, or up to where a log is compacted.
     pub(super) fn record_compaction(&mut self, command: Option<&Command>, outcome: &Outcome) -> Result<()> {
         match (command, outcome) {
-            (Some(Command::Append { log, batch, .. }), Outcome::Appended { base_offset, duplicate, .. }) => {
+            (
+                Some(Command::Append { log, batch, .. } | Command::Resume { log, batch, .. }),
+                Outcome::Appended { base_offset, duplicate, .. },
+            ) => {
                 if !duplicate {
                     self.oracles.compaction.appended(*log, *base_offset, batch);
                 }

@@ -129,3 +129,37 @@ fn a_channel_with_a_start_offset_of_0_restarts_its_offsets() {
         client.close().await;
     });
 }
+
+/// Story: a cluster was bootstrapped again with the same certificates, and its first channel got the
+/// generation that `orders` had. A running producer then wrote orders to that channel, and a running
+/// consumer returned its records as orders.
+#[test]
+fn running_clients_do_not_take_a_channel_of_a_new_cluster_for_theirs() {
+    let cluster = Cluster::of(1);
+    run(async {
+        let (writing, reading) = (client(&cluster), client(&cluster));
+        create(&writing, None).await;
+        let producer = writing.producer(CHANNEL, ProducerOptions::default()).await.unwrap();
+        let mut consumer = consumer(&reading, Start::Earliest).await;
+        let log = writing.log(CHANNEL, 0).await.unwrap();
+
+        cluster.down();
+        std::fs::remove_dir_all(cluster.dir().join("node-0/data")).unwrap();
+        // `up` bootstraps only a cluster that was never ready.
+        let facts = cluster.dir().join("cluster.toml");
+        let unformed = std::fs::read_to_string(&facts).unwrap().replace("formed = true", "formed = false");
+        std::fs::write(facts, unformed).unwrap();
+        cluster.up();
+        cluster.create("debug", &["--partitions", "1"]);
+        let new = client(&cluster);
+        assert_eq!(new.log("debug", 0).await.unwrap(), log);
+        let debug = new.producer("debug", ProducerOptions::default()).await.unwrap();
+        debug.send(NewRecord::value("noise")).await.unwrap().delivered().await.unwrap();
+
+        let sent = producer.send(NewRecord::value("order")).await.unwrap().delivered().await;
+        assert!(matches!(sent, Err(ClientError::ClusterReplaced { .. })), "{sent:?}");
+        let read = consumer.poll().await;
+        assert!(matches!(read, Err(ClientError::ClusterReplaced { .. })), "{read:?}");
+    });
+    assert_eq!(cluster.consume(&["debug", "--until-end"]), b"noise\n");
+}

@@ -87,6 +87,8 @@ pub enum ErrorCode {
     ShuttingDown,
     /// A bug, or a failure of this node only.
     Internal,
+    /// The log does not know the producer, and the batch does not begin at sequence 0.
+    UnknownProducer,
 }
 
 impl ErrorCode {
@@ -116,6 +118,7 @@ impl ErrorCode {
             Self::DiskFull => "the disks of a majority are full",
             Self::ShuttingDown => "the node is stopping",
             Self::Internal => "the node failed",
+            Self::UnknownProducer => "the log does not know the producer",
         }
     }
 }

@@ -46,6 +46,8 @@ pub struct Welcome {
     pub version: u16,
     /// Id of the cluster.
     pub cluster: ClusterId,
+    /// Distinguishes clusters with the same id. `None` until the node has joined its cluster.
+    pub origin: Option<Incarnation>,
     /// Id of the node.
     pub node: NodeId,
     /// Incarnation of the node's data directory.
@@ -93,6 +95,7 @@ struct WelcomeBody {
     incarnation: Incarnation,
     boot_epoch: BootEpoch,
     limits: ServerLimits,
+    origin: Option<Incarnation>,
 }
 
 impl Hello {
@@ -167,6 +170,7 @@ impl HelloAnswer {
                     incarnation: welcome.incarnation,
                     boot_epoch: welcome.boot_epoch,
                     limits: welcome.limits,
+                    origin: welcome.origin,
                 };
                 codec::put("a welcome", None, &body, &mut header)?;
             }
@@ -206,8 +210,8 @@ impl HelloAnswer {
             });
         }
         let body = codec::decode_all::<WelcomeBody>("a welcome", None, &header)?;
-        let WelcomeBody { cluster, node, incarnation, boot_epoch, limits } = body;
-        Ok(Self::Welcome(Welcome { version, cluster, node, incarnation, boot_epoch, limits }))
+        let WelcomeBody { cluster, node, incarnation, boot_epoch, limits, origin } = body;
+        Ok(Self::Welcome(Welcome { version, cluster, origin, node, incarnation, boot_epoch, limits }))
     }
 }
 

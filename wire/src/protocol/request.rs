@@ -234,6 +234,12 @@ impl Request {
         }
     }
 
+    /// Whether the request or its answer may contain generations, which are valid in one cluster only.
+    #[must_use]
+    pub const fn names_generations(&self) -> bool {
+        !matches!(self, Self::NodeStatus { with_logs: false } | Self::Cluster | Self::Echo { .. })
+    }
+
     /// Whether the request needs a payload. All other requests must have none.
     #[must_use]
     pub const fn takes_payload(&self) -> bool {

@@ -60,6 +60,7 @@ fn welcome() -> Welcome {
     Welcome {
         version: 1,
         cluster: ClusterId(5),
+        origin: Some(Incarnation(7)),
         node: NodeId(1),
         incarnation: Incarnation(6),
         boot_epoch: BootEpoch(2),
@@ -96,6 +97,7 @@ fn all_refusals() -> BytesMut {
         ErrorCode::DiskFull,
         ErrorCode::ShuttingDown,
         ErrorCode::Internal,
+        ErrorCode::UnknownProducer,
     ];
     let retries = [Retry::Never, Retry::Here { after_ms: 20 }, Retry::Leader, Retry::MayHaveCommitted];
     let mut out = BytesMut::new();

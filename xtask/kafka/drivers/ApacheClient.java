@@ -51,6 +51,7 @@ public final class ApacheClient {
     private final Map<String, KafkaProducer<String, String>> producers = new HashMap<>();
     private final Admin admin;
     private Member member;
+    private Stream stream;
 
     private ApacheClient(String[] arguments) throws IOException {
         connection.put("bootstrap.servers", arguments[0]);
@@ -111,6 +112,9 @@ public final class ApacheClient {
             case "groups" -> admin.listGroups().all().get().stream().map(GroupListing::groupId).toList();
             case "delete" -> admin.deleteTopics(List.of(topic)).all().get();
             case "check" -> admin.listTopics(CHECK).names().get();
+            case "stream" -> stream(request);
+            case "delivered" -> stream.delivered.size();
+            case "finish" -> stream.finish();
             default -> throw new IllegalArgumentException(request.toString());
         };
     }
@@ -137,6 +141,70 @@ public final class ApacheClient {
             one.get();
         }
         return null;
+    }
+
+    private Object stream(JsonNode request) {
+        stream = new Stream(with(Map.of()), request);
+        stream.start();
+        return null;
+    }
+
+    /** Sends the records of a plan again and again, each time with a new producer. */
+    private static final class Stream extends Thread {
+        private final Map<String, Object> settings;
+        private final JsonNode request;
+        private final BlockingQueue<String> delivered = new LinkedBlockingQueue<>();
+        private final BlockingQueue<String> errors = new LinkedBlockingQueue<>();
+        private final List<Thread> closing = new ArrayList<>();
+        private volatile boolean isOver;
+
+        private Stream(Map<String, Object> settings, JsonNode request) {
+            this.settings = settings;
+            this.request = request;
+        }
+
+        @Override
+        public void run() {
+            try {
+                for (int number = 0; !isOver; number++) {
+                    var producer = new KafkaProducer<>(settings, new StringSerializer(), new StringSerializer());
+                    follow(producer, number);
+                    // It waits for its reports while the next one sends.
+                    Thread close = new Thread(producer::close);
+                    closing.add(close);
+                    close.start();
+                }
+            } catch (Exception error) {
+                errors.add("the producer has stopped: " + error);
+            }
+        }
+
+        private void follow(KafkaProducer<String, String> producer, int number) throws InterruptedException {
+            String topic = request.get("topic").asText();
+            for (JsonNode step : request.get("plan")) {
+                if (isOver) {
+                    return;
+                }
+                Thread.sleep(request.get("pause_ms").asLong());
+                String value = number + " " + step.get(1).asText();
+                producer.send(new ProducerRecord<>(topic, step.get(0).asInt(), null, value), (place, error) -> {
+                    if (error == null) {
+                        delivered.add(value);
+                    } else {
+                        errors.add(value + ": " + error);
+                    }
+                });
+            }
+        }
+
+        private Object finish() throws InterruptedException {
+            isOver = true;
+            join();
+            for (Thread close : closing) {
+                close.join();
+            }
+            return List.of(delivered, errors);
+        }
     }
 
     private Object read(TopicPartition place) {

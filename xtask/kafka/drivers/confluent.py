@@ -1,10 +1,50 @@
 """Driver for confluent-kafka. `serve` describes the commands."""
 
+import itertools
 import sys
+import threading
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 from serve import CHECK_SECONDS, POLL_MS, SECONDS_MAX, Member, decode, encode, login, serve
+
+
+class Stream(threading.Thread):
+    """Sends the records of a plan again and again, each time with a new producer."""
+
+    def __init__(self, settings, topic, plan, pause_ms):
+        super().__init__(daemon=True)
+        self.settings, self.topic, self.plan, self.pause = settings, topic, plan, pause_ms / 1_000
+        self.is_over = threading.Event()
+        self.producers, self.delivered, self.errors = [], [], []
+
+    def report(self, error, record):
+        if error:
+            self.errors.append(f"{decode(record.value())}: {error}")
+        else:
+            self.delivered.append(decode(record.value()))
+
+    def run(self):
+        try:
+            for number in itertools.count():
+                self.producers = [producer for producer in self.producers if len(producer)]
+                self.producers.append(Producer(self.settings | {"on_delivery": self.report}))
+                for partition, value in self.plan:
+                    if self.is_over.wait(self.pause):
+                        return
+                    self.producers[-1].produce(self.topic, f"{number} {value}", partition=partition)
+                    for producer in self.producers:
+                        producer.poll(0)
+        except Exception as error:
+            self.errors.append(f"the producer has stopped: {error}")
+
+    def finish(self):
+        self.is_over.set()
+        self.join()
+        for producer in self.producers:
+            if left := producer.flush(SECONDS_MAX):
+                self.errors.append(f"{left} records without a report")
+        return [self.delivered, self.errors]
 
 
 class Client:
@@ -42,6 +82,17 @@ class Client:
             producer.poll(0)
         left = producer.flush(SECONDS_MAX)
         assert not failed and not left, (failed[:3], left)
+
+    def stream(self, topic, plan, pause_ms):
+        settings = self.servers | {"enable.idempotence": True, "reconnect.backoff.max.ms": 500}
+        self.streaming = Stream(settings, topic, plan, pause_ms)
+        self.streaming.start()
+
+    def delivered(self):
+        return len(self.streaming.delivered)
+
+    def finish(self):
+        return self.streaming.finish()
 
     def read(self, topic, partition):
         consumer = Consumer(self.servers | {"group.id": "unused", "enable.auto.commit": False})

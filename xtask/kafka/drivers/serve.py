@@ -17,6 +17,14 @@ A driver for another language implements the same commands:
 | `delete` | topic | |
 | `check` | | after the client has connected, or after a few seconds with an error |
 
+The drivers for confluent-kafka and Java have three more commands, for `leader_changes.py`:
+
+| command | arguments | result |
+|---|---|---|
+| `stream` | topic, plan, pause_ms | starts to send. `plan` lists partitions and values. After its last record, a new producer repeats it. Each value gets the number of its producer and a space before it |
+| `delivered` | | the number of records that were reported as delivered |
+| `finish` | | ends the stream and waits for all reports. Returns the delivered values, and the errors |
+
 The `topic` of `join` is a pattern if it begins with `^`. Only clients with `group.protocol=consumer` need
 to know that.
 

@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_engine::replica::LogState;
 use tidelog_wire::encode_enum;
-use tidelog_wire::ids::{Chain, ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, Offset, Partition};
+use tidelog_wire::ids::{
+    Chain, ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, Offset, Partition, ProducerId,
+};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
 use crate::entry::{Ends, Settings};
@@ -85,6 +87,8 @@ pub struct Channel {
     /// Highest leader epoch that its logs are known to have, as reported by the groups that closed
     /// them.
     pub last_epoch: LeaderEpoch,
+    /// Producers with lower ids may have written to an earlier generation of its name. 0 if there was none.
+    pub inherits_below: ProducerId,
     /// The group of each partition's log, by partition.
     pub groups: Vec<GroupId>,
     /// The groups that have not reported yet: during deletion that its logs are closed, otherwise

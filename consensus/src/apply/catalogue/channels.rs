@@ -216,6 +216,7 @@ impl Catalogue {
         let ends = self.begin_at(&new.name, start, new.partitions);
         self.insert(Channel {
             generation,
+            inherits_below: self.producers_before(&new.name),
             name: new.name,
             uuid: new.uuid,
             state: ChannelState::Creating,

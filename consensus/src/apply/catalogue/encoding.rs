@@ -72,7 +72,7 @@ impl Catalogue {
     /// | `retired`         | list | incarnation (16), ascending                                   |
     /// | `nodes`           | list | node (8), state (1), incarnation (16), optional node record as in entries; ascending by node |
     /// | `groups`          | list | group (8), replication (4), first apply version (2), list genesis of: replica (8), node (8); list replicas of: replica (8), node (8), incarnation (16), want (1); optional report: index (8), lists of replica (8): voters, outgoing, learners; all ascending, the meta group first |
-    /// | `channels`        | list | generation (8), text name, uuid (16), state (1), segment bytes (8), epoch base (4), last epoch (4), list of groups (8) by partition, list owing of groups (8) ascending; ascending by generation |
+    /// | `channels`        | list | generation (8), text name, uuid (16), state (1), segment bytes (8), epoch base (4), last epoch (4), end of inherited producer ids (8), list of groups (8) by partition, list owing of groups (8) ascending; ascending by generation |
     /// | `ended`           | list | generation (8), text name, last epoch (4); ascending by generation, no current channel |
     /// | `channel_ends`    | list | since version 2: generation (8), list of: partition (4), end as in entries; ascending by generation |
     /// | `ends`            | list | since version 2: order (8), text name, list of: partition (4), end as in entries; ascending by order |
@@ -311,7 +311,7 @@ impl Field for Channel {
     fn write(&self, out: &mut FieldWriter) {
         let partitions = items(PARTITIONS_PER_CHANNEL_MAX);
         out.put(&self.generation).text(&self.name, CHANNEL_NAME_BYTES_MAX).put(&self.uuid).put(&self.state);
-        out.put(&self.segment_bytes).put(&self.epoch_base).put(&self.last_epoch);
+        out.put(&self.segment_bytes).put(&self.epoch_base).put(&self.last_epoch).put(&self.inherits_below);
         out.list(&self.groups, partitions).set(&self.owing, partitions);
     }
 
@@ -325,6 +325,7 @@ impl Field for Channel {
             segment_bytes: from.get("segment_bytes")?,
             epoch_base: from.get("epoch_base")?,
             last_epoch: from.get("last_epoch")?,
+            inherits_below: from.get("inherits_below")?,
             groups: from.list("groups", partitions)?,
             owing: from.set("owing", partitions)?,
             settings: Settings::new(),

@@ -91,7 +91,7 @@ impl Catalogue {
         let binds = known.incarnation == UNBOUND;
         known.incarnation = found;
         known.record = Some(record);
-        self.origin.get_or_insert(found);
+        self.bind_origin(found);
         if binds {
             for placement in self.groups.values_mut() {
                 for replica in placement.replicas.values_mut().filter(|replica| replica.node == node) {
@@ -138,7 +138,7 @@ impl Catalogue {
         if let Some((before, _)) = known.filter(|(before, _)| *before != UNBOUND) {
             self.retired.insert(before);
         }
-        self.origin.get_or_insert(incarnation);
+        self.bind_origin(incarnation);
         self.nodes.insert(node, Node { state, incarnation, record: Some(record) });
         self.replace_replicas(node, incarnation, state)?;
         Ok(Outcome::NodeRegistered)

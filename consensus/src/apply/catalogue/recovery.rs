@@ -18,7 +18,7 @@ use crate::entry::items;
 
 /// How far the counters are raised: more than is assigned between two checkpoints, and during the
 /// lifetime of most clusters.
-const JUMP: u32 = 1 << 30;
+pub(super) const JUMP: u32 = 1 << 30;
 
 impl Catalogue {
     /// Removes nodes whose disks are lost permanently. Their data directories can never rejoin, so

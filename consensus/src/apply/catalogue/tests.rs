@@ -2,6 +2,7 @@ mod access;
 mod changes;
 mod ends;
 mod lost;
+mod producers;
 mod random;
 
 use tidelog_wire::ids::{BootEpoch, Incarnation, Offset, Partition, RaftIndex};

@@ -43,6 +43,8 @@ struct Candidate {
     batch: Batch,
     stamp: AppendStamp,
     producer: Option<ProducerStamp>,
+    /// Its producer may begin at any sequence.
+    resumes: bool,
 }
 
 /// A batch by itself, without a look at its producer.
@@ -96,6 +98,41 @@ impl DataMachine {
             self.expiring.insert(log);
         }
         Ok(())
+    }
+
+    /// Appends the oldest batch that a producer still waits for. If the log has certainly never had the
+    /// producer, the batch must begin at sequence 0 all the same.
+    pub(super) fn resume(
+        &mut self,
+        log: LogId,
+        inherited: bool,
+        append: Append,
+    ) -> Result<Outcome, ApplyError> {
+        let (group, not_open) = (self.group, self.not_open(log));
+        let Some(opened) = self.logs.get_mut(&log) else { return Ok(not_open) };
+        let next = match judge(append, (group, log), opened.config, None)? {
+            Judged::Valid(next) => Candidate { resumes: true, ..next },
+            Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
+        };
+        match next.producer.and_then(|producer| opened.known(&producer)) {
+            Some(Outcome::Refused(Refusal::UnknownProducer { producer, found })) => {
+                if !inherited && !opened.producers.may_have_forgotten(producer) {
+                    return Ok(Outcome::Refused(Refusal::OutOfOrderSequence {
+                        producer,
+                        expected: 0,
+                        found,
+                    }));
+                }
+            }
+            Some(known) => return Ok(known),
+            None => {}
+        }
+        let mut outcomes = Vec::with_capacity(1);
+        opened.write((group, log), &mut vec![next], &mut self.to_sync, &mut outcomes)?;
+        if opened.expiry.is_due(&opened.producers, opened.append_time) {
+            self.expiring.insert(log);
+        }
+        Ok(outcomes.pop().unwrap_or(not_open))
     }
 
     /// Appends a batch of the log's source, if the log ends at `base` with the chain `before`. Answers a
@@ -178,7 +215,7 @@ fn judge(
         return Ok(Judged::Refused(Refusal::EpochExhausted { log }));
     };
     let stamp = AppendStamp { raft_index: at.index, append_time, leader_epoch, chain: after };
-    Ok(Judged::Valid(Candidate { producer: ProducerStamp::of(&batch), batch, stamp }))
+    Ok(Judged::Valid(Candidate { producer: ProducerStamp::of(&batch), batch, stamp, resumes: false }))
 }
 
 pub(super) fn leader_epoch(config: LogConfig, at: EntryId) -> Option<LeaderEpoch> {
@@ -197,16 +234,31 @@ impl OpenedLog {
         let mut earlier = together.iter().rev().filter_map(|earlier| earlier.producer);
         let is_new = match earlier.find(|earlier| earlier.id == producer.id) {
             Some(before) => producer.follows(&before),
-            None => self.producers.check(&producer) == ProducerVerdict::Append,
+            None => self.verdict(&producer) == ProducerVerdict::Append,
         };
         let removes_none = self.producers.len().saturating_add(together.len()) < PRODUCERS_MAX;
         is_new && removes_none && together.len() < TOGETHER_MAX
     }
 
+    fn verdict(&self, producer: &ProducerStamp) -> ProducerVerdict {
+        let verdict = self.producers.check(producer);
+        #[cfg(feature = "defects")]
+        if verdict == ProducerVerdict::Unknown
+            && crate::defects::plays(crate::defects::Defect::AcceptAnyFirstSequence)
+        {
+            return ProducerVerdict::Append;
+        }
+        verdict
+    }
+
     /// The outcome for a batch that must not be appended: a duplicate, or a refusal.
     fn known(&self, producer: &ProducerStamp) -> Option<Outcome> {
-        match self.producers.check(producer) {
+        match self.verdict(producer) {
             ProducerVerdict::Append => None,
+            ProducerVerdict::Unknown => Some(Outcome::Refused(Refusal::UnknownProducer {
+                producer: producer.id,
+                found: producer.first_sequence,
+            })),
             ProducerVerdict::Duplicate(batch) => Some(Outcome::Appended {
                 base_offset: batch.base_offset,
                 last_offset: batch.last_offset,
@@ -228,10 +280,11 @@ impl OpenedLog {
     }
 
     /// Checks a batch that was appended at `append_time`.
-    fn check(&self, producer: Option<&ProducerStamp>, append_time: TimestampMs) -> Result<(), Contradiction> {
+    fn check(&self, batch: &Candidate, append_time: TimestampMs) -> Result<(), Contradiction> {
         at_most(GroupInvariant::AppendTimesRise, self.append_time.get(), append_time.get())?;
-        let Some(producer) = producer else { return Ok(()) };
-        let (next, is_new) = match self.producers.check(producer) {
+        let Some(producer) = &batch.producer else { return Ok(()) };
+        let (next, is_new) = match self.verdict(producer) {
+            ProducerVerdict::Unknown => (0, batch.resumes),
             ProducerVerdict::Append => (producer.first_sequence, true),
             ProducerVerdict::OutOfOrder { expected } => (expected, false),
             ProducerVerdict::Duplicate(known) => (known.last_sequence, false),
@@ -257,12 +310,12 @@ impl OpenedLog {
             Err(AppendManyError { done, error }) => (done, Some(error)),
         };
         let failed = together.get(appended.len()).map(|next| next.stamp.raft_index);
-        for (Candidate { batch, producer, stamp }, appended) in together.drain(..).zip(appended) {
+        for (next, appended) in together.drain(..).zip(appended) {
             let Appended { base_offset, last_offset, chain, append_time } = appended;
-            self.check(producer.as_ref(), append_time).map_err(|found| found.of(group, stamp.raft_index))?;
+            self.check(&next, append_time).map_err(|found| found.of(group, next.stamp.raft_index))?;
             self.append_time = append_time;
-            self.unsynced.wrote(batch.bytes().len(), log, to_sync);
-            if let Some(producer) = producer {
+            self.unsynced.wrote(next.batch.bytes().len(), log, to_sync);
+            if let Some(producer) = next.producer {
                 self.producers.record(&producer, base_offset, chain, append_time);
             }
             outcomes.push(Outcome::Appended {

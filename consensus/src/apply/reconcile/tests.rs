@@ -33,6 +33,7 @@ impl Done {
                 }
                 Command::Meta(command) => assert_eq!(catalogue.apply(command), Outcome::Noted),
                 Command::Append { .. }
+                | Command::Resume { .. }
                 | Command::Copy { .. }
                 | Command::SetLogStart { .. }
                 | Command::SetLocalStart { .. }

@@ -182,9 +182,9 @@ fn producers_that_were_silent_too_long_are_expired_by_an_entry() {
     assert_eq!(due(&world), proposed, "a restart finds them too");
     assert_eq!(world.apply(expire), Outcome::ProducersExpired);
     assert_eq!(due(&world), []);
-    // The removed producer may start with any sequence number. The other one must continue its
-    // sequence.
-    assert!(matches!(world.apply(append_at(1, 40, 24 * 8)), Outcome::Appended { duplicate: false, .. }));
+    // The removed producer is unknown. The other one must continue its sequence.
+    let unknown = world.apply(append_at(1, 40, 24 * 8));
+    assert!(matches!(unknown, Outcome::Refused(Refusal::UnknownProducer { .. })), "{unknown:?}");
     let jump = world.apply(append_at(2, 40, 24 * 8));
     assert!(matches!(jump, Outcome::Refused(Refusal::OutOfOrderSequence { .. })), "{jump:?}");
 }

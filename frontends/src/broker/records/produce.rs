@@ -10,7 +10,7 @@ use tidelog_consensus::core::{GroupStatus, ProposeError};
 use tidelog_consensus::entry::{Command, Settings};
 use tidelog_consensus::outcome::Outcome;
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, TimestampMs};
+use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tokio::sync::watch;
 
@@ -50,7 +50,19 @@ impl Broker {
         log: LogId,
         batch: Bytes,
     ) -> Later<Result<Acknowledged, BrokerError>> {
-        let (bytes, submitted) = (batch.len(), self.submit_batch(log, batch));
+        let (bytes, submitted) = (batch.len(), self.submit_batch(log, batch, None));
+        self.acknowledge(log, bytes, submitted)
+    }
+
+    /// As [`Broker::produce`], for the oldest batch that `producer` still waits for. If the log may have
+    /// forgotten the producer, it continues with this batch.
+    pub(crate) fn resume(
+        self: &Arc<Self>,
+        log: LogId,
+        producer: ProducerId,
+        batch: Bytes,
+    ) -> Later<Result<Acknowledged, BrokerError>> {
+        let (bytes, submitted) = (batch.len(), self.submit_batch(log, batch, Some(producer)));
         self.acknowledge(log, bytes, submitted)
     }
 
@@ -102,7 +114,12 @@ impl Broker {
         leader.map_or(error, |leader| ProposeError::NotLeader { group, leader }.into())
     }
 
-    fn submit_batch(&self, log: LogId, batch: Bytes) -> Result<Submitted, BrokerError> {
+    fn submit_batch(
+        &self,
+        log: LogId,
+        batch: Bytes,
+        resuming: Option<ProducerId>,
+    ) -> Result<Submitted, BrokerError> {
         let handle = self.attached()?;
         self.check_log(Operation::Write, log)?;
         // A stopping node has handed over its leadership and still names the new leader.
@@ -115,7 +132,10 @@ impl Broker {
             validated(batch, self.shared.limits.batch_bytes, &settings, append_time)?
         };
         let handle = self.open()?;
-        let command = Command::Append { log, append_time, batch };
+        let command = match resuming.map(|producer| handle.catalogue().inherits(log.generation, producer)) {
+            Some(inherited) => Command::Resume { log, append_time, inherited, batch },
+            None => Command::Append { log, append_time, batch },
+        };
         let answer: Later<_> = Box::pin(handle.submit(group, command, self.shared.limits.request));
         Ok((records, answer))
     }

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use tidelog_consensus::entry::ConsumerCommand;
 use tidelog_tls::scram::{self, ScramHash};
 use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{Chain, ChannelUuid, LeaderEpoch, Term};
+use tidelog_wire::ids::{Chain, ChannelUuid, LeaderEpoch, ProducerId, Term};
 use tidelog_wire::protocol::{AccessRequest, Answer, ConsumerRequest};
 
 use super::*;
 use crate::test_node::{CLUSTER as CLUSTER_ID, acl, change_access};
 
 /// Methods for front-ends that need no permission.
-const FREE: [(&str, &str); 36] = [
+const FREE: [(&str, &str); 37] = [
     ("compacted_to", "says nothing about the records"),
     ("new", "creates the node's own broker"),
     ("attach", "part of the start"),
@@ -36,6 +36,7 @@ const FREE: [(&str, &str); 36] = [
     ("counts", "state of this node"),
     ("metrics", "state of this node"),
     ("identity", "state of this node"),
+    ("origin", "state of this node"),
     ("certificate_expires", "state of this node"),
     ("kafka_certificate_expires", "state of this node"),
     ("readiness", "state of this node"),
@@ -124,6 +125,7 @@ async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
         denied("produce", WRITE, &broker.produce(log, batch_of(&["x"])).await),
         denied("copy", WRITE, &broker.copy(log, (Offset(0), Chain(0)), (batch_of(&["x"]), None)).await),
         denied("restore_channel", CREATE, &restored),
+        denied("resume", WRITE, &broker.resume(log, ProducerId(1), batch_of(&["x"])).await),
         denied("init_producer", WRITE, &broker.init_producer().await),
         denied("init_producer_from_any", WRITE, &broker.init_producer_from_any().await),
         denied("set_cursor", READ, &broker.set_cursor(log, "reader".to_owned(), None).await),

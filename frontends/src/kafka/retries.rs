@@ -1,0 +1,128 @@
+//! Finds the oldest batch that an idempotent producer still waits for.
+//!
+//! A log that has forgotten a producer cannot tell its oldest batch from one that has overtaken it. No
+//! request says so, either. But a producer sends in order, and after a refusal it goes back to its
+//! oldest batch. So if a batch does not come after the last refused one, it is the oldest.
+//!
+//! This knowledge never admits a new producer: the log decides that alone. If it is missing, such as on
+//! a new connection, the producer retries once more.
+
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tidelog_wire::batch::BatchHeader;
+use tidelog_wire::ids::{ChannelUuid, ProducerId};
+
+/// Most refused batches that a connection remembers.
+const REFUSED_MAX: usize = 16_384;
+/// Half of all sequence numbers. They wrap around at twice this value.
+const HALF: i32 = 1 << 30;
+
+/// A batch of an idempotent producer.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Attempt {
+    pub(super) producer: ProducerId,
+    /// Hash of the producer and of the partition as the request names it, which may not exist.
+    key: u64,
+    epoch: i16,
+    sequence: i32,
+}
+
+impl Attempt {
+    /// `None` if the batch has no idempotent producer.
+    pub(super) fn of(topic: (&str, ChannelUuid), partition: i32, batch: &[u8]) -> Option<Self> {
+        let header = BatchHeader::parse(batch).ok().filter(|header| header.producer_id >= 0)?;
+        let (producer, mut key) = (ProducerId(header.producer_id), DefaultHasher::new());
+        (topic, partition, producer).hash(&mut key);
+        Some(Self {
+            producer,
+            key: key.finish(),
+            epoch: header.producer_epoch,
+            sequence: header.base_sequence,
+        })
+    }
+}
+
+/// Where a refused batch is among the batches that its producer waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Order {
+    /// The producer has gone back to it.
+    Oldest,
+    /// It comes after a batch that was refused.
+    Behind,
+    /// This connection has not refused an earlier batch. Another one may have.
+    Unknown,
+}
+
+/// The epoch and sequence of the last refused batch of each producer and partition of a connection. Must
+/// be told the results in the order of the requests.
+#[derive(Debug, Default)]
+pub(super) struct Retries(Mutex<BTreeMap<u64, (i16, i32)>>);
+
+impl Retries {
+    /// Records that a batch was not acknowledged, for any reason. Only a client that `may_write` to the
+    /// partition can add an entry.
+    pub(super) fn refused(&self, attempt: Attempt, may_write: bool) -> Order {
+        let mut refused = self.lock();
+        if !refused.contains_key(&attempt.key) {
+            if !may_write {
+                return Order::Unknown;
+            }
+            if refused.len() >= REFUSED_MAX {
+                refused.pop_first();
+            }
+        }
+        match refused.insert(attempt.key, (attempt.epoch, attempt.sequence)) {
+            Some((epoch, last)) if epoch == attempt.epoch => {
+                let went_back = last.wrapping_sub(attempt.sequence) & HALF == 0;
+                if went_back { Order::Oldest } else { Order::Behind }
+            }
+            Some(_) | None => Order::Unknown,
+        }
+    }
+
+    pub(super) fn acknowledged(&self, attempt: Attempt) {
+        self.lock().remove(&attempt.key);
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, (i16, i32)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Order::{Behind, Oldest, Unknown};
+    use super::*;
+
+    fn attempt(key: u64, sequence: i32) -> Attempt {
+        Attempt { producer: ProducerId(7), key, epoch: 0, sequence }
+    }
+
+    #[test]
+    fn only_the_batch_that_a_producer_goes_back_to_is_its_oldest() {
+        for [one, two, three] in [[40, 45, 50], [i32::MAX - 4, 0, 5]] {
+            let retries = Retries::default();
+            let sent = [two, three, one, two, three, one, one];
+            let found = sent.map(|sequence| retries.refused(attempt(1, sequence), true));
+            assert_eq!(found, [Unknown, Behind, Oldest, Behind, Behind, Oldest, Oldest]);
+            assert_eq!(retries.refused(attempt(2, one), true), Unknown, "another partition");
+            assert_eq!(retries.refused(Attempt { epoch: 1, ..attempt(1, one) }, true), Unknown);
+        }
+    }
+
+    #[test]
+    fn a_denied_batch_counts_but_takes_no_memory() {
+        let retries = Retries::default();
+        retries.refused(attempt(1, 40), false);
+        assert!(retries.lock().is_empty());
+        retries.refused(attempt(1, 45), true);
+        retries.refused(attempt(1, 40), false);
+        assert_eq!(retries.refused(attempt(1, 45), true), Behind);
+        for key in 0..20_000 {
+            retries.refused(attempt(key, 0), true);
+        }
+        assert_eq!(retries.lock().len(), REFUSED_MAX);
+    }
+}
