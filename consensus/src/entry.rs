@@ -79,7 +79,7 @@ pub enum Command {
     Resume { log: LogId, append_time: TimestampMs, inherited: bool, batch: Bytes },
     /// Appends a batch of another log with the same history, if the log ends at `base` with `chain`.
     /// So a repeated or misplaced copy changes nothing. The batch keeps the sequence numbers of its
-    /// producer, but this log does not learn them. If compaction has removed records of the batch in the
+    /// producer, but this log does not learn them. It gets leader epoch 0, below that of every new record. If compaction has removed records of the batch in the
     /// other log, `after` is the chain behind it there. Data groups only.
     Copy {
         log: LogId,
@@ -238,7 +238,7 @@ encode_struct!(OpenLog { log, segment_bytes, epoch_base });
 /// |   33 | `ReportAddedLogs` | group (8), list of: generation (8), number of partitions (4)         |
 /// |   34 | `ChangeAccess`    | change (1) and its fields. 1: text user, keys. 2: text user. 3 and 4: rule |
 /// |   35 | `ChangeDefaults`  | text beginning, settings, list reset of: setting (1)                 |
-/// |   36 | `RestoreChannel`  | channel as in `CreateChannels`, settings, list by partition of: offset (8), chain (8) |
+/// |   36 | `RestoreChannel`  | channel as in `CreateChannels`, settings, list by partition of: offset (8), chain (8); epoch base (4) |
 /// |   64 | `SetLocalStart`   | log, start (8)                                                       |
 /// |   65 | `Compact`         | log, keys (8), tombstones (8)                                        |
 /// |   67 | `SkipArchive`     | log, start (8)                                                       |

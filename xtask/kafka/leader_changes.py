@@ -7,7 +7,7 @@ cluster and the output of the clients.
 
 librdkafka and the Java client each send a few batches to a partition, and go on to the next one. After
 the last partition, a new producer takes over. Meanwhile leadership is transferred, and nodes are killed
-and paused. A change counts only if the status shows another node as the leader of a data group, in a
+and paused. A change counts only if the metrics show another node as the leader of a data group, in a
 later term.
 
 The run passes if every record is reported as delivered, and is in its log once and in order.
@@ -19,9 +19,12 @@ import json
 import os
 import pathlib
 import random
+import re
 import signal
 import sys
 import time
+import tomllib
+import urllib.request
 
 import install
 from cluster import NODES, Cluster
@@ -30,15 +33,19 @@ from scenarios import SECONDS_MAX, until
 
 CLIENTS = {"librdkafka": install.python("confluent.py"), "java": install.java()}
 TOPIC = "orders"
-GROUPS = 8
-PARTITIONS = 200
+GROUPS = 12
+PARTITIONS = 120
 # A producer sends as many records to each partition: the batches that it may have in flight.
 RECORDS = 5
 # It takes turns between as many partitions, so each record gets a batch of its own.
 AT_ONCE = 5
-PAUSE_MS = 10
+PAUSE_MS = 15
 # Longer than the longest election timeout.
 STOP_SECONDS = 0.8
+# How often leaders are transferred, killed, paused, and left without followers.
+WEIGHTS = [2, 1, 1, 1]
+# The nodes are on this machine.
+HTTP = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 # Examples that the report shows of each kind of violation.
 SHOWN_MAX = 5
 
@@ -60,27 +67,34 @@ class Faults:
         self.cluster = cluster
         self.random = random.Random(seed)
         self.changes = collections.Counter()
+        nodes = json.loads(cluster.administer("status", "--json"))["nodes"]
+        self.addresses = {node["id"]: node["admin"] for node in nodes}
+        # The term and the leader of each data group.
         self.leaders = {}
-        self.pids = {}
-        until("each group has a leader", self.look)
 
     def look(self):
-        """Reads the status. Returns whether all nodes are ready and all groups have a leader."""
-        status = json.loads(self.cluster.administer("status", "--json", check=False))
-        groups = [group for group in status.get("groups", []) if group["id"] != 0]
-        if len(groups) < GROUPS or any(group["leader"] is None for group in groups):
-            return False
-        self.leaders = {group["id"]: (group["leader"], group["term"]) for group in groups}
-        self.pids = {node["id"]: node["pid"] for node in status["nodes"] if node["ready"]}
-        return len(self.pids) == NODES
+        """Reads the metrics. Returns whether all nodes are ready and all groups have a leader."""
+        leaders = {}
+        for node, address in self.addresses.items():
+            try:
+                HTTP.open(f"http://{address}/readyz").close()
+                metrics = HTTP.open(f"http://{address}/metrics").read().decode()
+            except OSError:
+                return False
+            terms = dict(re.findall(r'^tidelog_raft_term{group="(\d+)"} (\d+)$', metrics, re.MULTILINE))
+            for group in re.findall(r'^tidelog_raft_leader{group="([1-9]\d*)"} 1$', metrics, re.MULTILINE):
+                leaders[group] = max(leaders.get(group, ()), (int(terms[group]), node))
+        self.leaders = leaders
+        return len(leaders) == GROUPS
 
     def next(self):
-        fault = self.random.choice([self.transfer, self.kill, self.pause, self.pause_followers])
+        [fault] = self.random.choices([self.transfer, self.kill, self.pause, self.pause_followers], WEIGHTS)
+        until("each group has a leader", self.look)
         before = self.leaders
-        fault(self.random.choice([leader for leader, _ in before.values()]))
+        fault(self.random.choice([leader for _, leader in before.values()]))
         until("the cluster has recovered", self.look)
-        for group, (leader, term) in self.leaders.items():
-            self.changes[fault.__name__] += leader != before[group][0] and term > before[group][1]
+        for group, (term, leader) in self.leaders.items():
+            self.changes[fault.__name__] += term > before[group][0] and leader != before[group][1]
 
     def transfer(self, node):
         # It fails if an election comes in between.
@@ -94,19 +108,18 @@ class Faults:
 
     def pause_followers(self, node):
         """The node refuses batches for a while, and may then lead again."""
-        self.stop([other for other in self.pids if other != node])
+        self.stop([other for other in range(NODES) if other != node])
 
     def stop(self, nodes):
+        processes = [(self.cluster.dir / f"node-{node}/process.toml").read_text() for node in nodes]
+        pids = [tomllib.loads(process)["pid"] for process in processes]
         try:
-            for node in nodes:
-                os.kill(self.pids[node], signal.SIGSTOP)
+            for pid in pids:
+                os.kill(pid, signal.SIGSTOP)
             time.sleep(STOP_SECONDS)
-            for node in nodes:
-                os.kill(self.pids[node], signal.SIGCONT)
-                time.sleep(STOP_SECONDS / 2 * (node != nodes[-1]))
         finally:
-            for node in nodes:
-                os.kill(self.pids[node], signal.SIGCONT)
+            for pid in pids:
+                os.kill(pid, signal.SIGCONT)
 
 
 def disturb(faults, drivers, changes):

@@ -15,6 +15,7 @@
 //! | `channel`, `node_state`, `group_placement` | the state of one channel, node or group |
 //! | `access` | users and permissions |
 //! | `channels` | generations of channels, and reports about their logs |
+//! | `restored` | channels whose records are copied from elsewhere |
 //! | `changes` | settings and more partitions for a channel |
 //! | `defaults` | settings of all channels whose names begin alike |
 //! | `consumers` | which group stores the offsets of a consumer group |
@@ -39,6 +40,7 @@ pub mod node_state;
 mod nodes;
 mod producers;
 mod recovery;
+mod restored;
 #[cfg(test)]
 mod tests;
 
@@ -203,8 +205,9 @@ impl Catalogue {
             MetaCommand::CreateChannelsWith { start, settings, channels } => {
                 Ok(self.create_channels(channels, start, &settings))
             }
-            MetaCommand::RestoreChannel { channel, settings, begins } => {
-                Ok(Outcome::ChannelsCreated(vec![self.restore_channel(channel, settings, &begins)]))
+            MetaCommand::RestoreChannel { channel, settings, begins, epoch_base } => {
+                let restored = self.restore_channel(channel, settings, &begins, epoch_base);
+                Ok(Outcome::ChannelsCreated(vec![restored]))
             }
             MetaCommand::ChangeChannel { generation, change } => self.change_channel(generation, change),
             MetaCommand::ChangeDefaults { beginning, set, reset } => {

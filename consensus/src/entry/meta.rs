@@ -84,8 +84,9 @@ pub enum MetaCommand {
     /// are removed, unless `set` has them.
     ChangeDefaults { beginning: String, set: Settings, reset: Vec<Setting> },
     /// Creates a channel whose records are copied from elsewhere. Each log begins where its source
-    /// begins, and an earlier generation of the name leaves nothing.
-    RestoreChannel { channel: NewChannel, settings: Settings, begins: Vec<Beginning> },
+    /// begins, and an earlier generation of the name leaves nothing. New records get leader epochs above
+    /// `epoch_base`, which must be above those of the source.
+    RestoreChannel { channel: NewChannel, settings: Settings, begins: Vec<Beginning>, epoch_base: i32 },
 }
 
 // The format of the fields is in [`encode`](super::encode).
@@ -116,7 +117,7 @@ encode_enum!(MetaCommand {
     33 = ReportAddedLogs { group, opened },
     34 = ChangeAccess(change),
     35 = ChangeDefaults { beginning, set, reset: list Setting::ALL.len() },
-    36 = RestoreChannel { channel, settings, begins },
+    36 = RestoreChannel { channel, settings, begins, epoch_base },
 });
 
 /// The settings of a channel to create.

@@ -305,6 +305,7 @@ fn restoration() -> MetaCommand {
         channel: new_channel(),
         settings: [(Setting::DeleteUnusedMs, 2_592_000_000)].into(),
         begins: [(70, 0xfeed), (0, 0), (9, 5)].map(begin).into(),
+        epoch_base: 30_000_000,
     }
 }
 

@@ -17,7 +17,9 @@ use tidelog_consensus::entry::{
 use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_consensus::runtime::ForwardOutcome;
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{Chain, ChannelUuid, Generation, GroupId, LogId, NodeId, Offset, ProducerId};
+use tidelog_wire::ids::{
+    Chain, ChannelUuid, Generation, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs,
+};
 use tidelog_wire::protocol::{CHANNELS_PER_REQUEST_MAX, CreatedChannel, NewChannel};
 use tokio::time::Instant;
 
@@ -95,7 +97,8 @@ impl Broker {
         let named = vec![(channel.name.clone(), channel.uuid)];
         let begins = begins.into_iter().map(|(offset, chain)| Beginning { offset, chain }).collect();
         let settings = settings.stored.clone();
-        let command = self.known(MetaCommand::RestoreChannel { channel, settings, begins })?;
+        let epoch_base = epoch_base_at(self.attached()?.append_time());
+        let command = self.known(MetaCommand::RestoreChannel { channel, settings, begins, epoch_base })?;
         let created = self.until_created(command, named).await?.pop();
         created.unwrap_or_else(|| Err(BrokerError::Unexpected { outcome: "no channel".to_owned() }))
     }
@@ -399,6 +402,16 @@ fn not_created(name: String, refusal: &Refusal) -> BrokerError {
 
 fn being_deleted(name: &str) -> BrokerError {
     BrokerError::NotReady { what: format!("the name `{name}`, whose channel is being deleted,") }
+}
+
+/// The epoch base of a channel that is restored at `now`: the seconds since 2026. Nobody knows the last
+/// leader epoch of a lost cluster, but it has had less than one election a second.
+fn epoch_base_at(now: TimestampMs) -> i32 {
+    const YEAR_2026_MS: i64 = 1_767_225_600_000;
+    /// Leaves space for 2^28 elections.
+    const BASE_MAX: i32 = i32::MAX - (1 << 28);
+    let seconds = now.get().saturating_sub(YEAR_2026_MS).max(0) / 1_000;
+    i32::try_from(seconds).map_or(BASE_MAX, |seconds| seconds.min(BASE_MAX))
 }
 
 fn random_uuid() -> Result<ChannelUuid, BrokerError> {

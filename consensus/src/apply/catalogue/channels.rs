@@ -32,7 +32,7 @@ use crate::apply::catalogue::node_state::NodeState;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
 use crate::entry::items;
-use crate::entry::{Beginning, ClosedLogs, Ends, LogEnd, NewChannel, Replication, Settings};
+use crate::entry::{ClosedLogs, Ends, LogEnd, NewChannel, Replication, Settings};
 use crate::outcome::{Outcome, Refusal};
 
 /// Maximum number of replicas of a partition. A channel has 1, 3 or 5. An even number needs one
@@ -151,32 +151,6 @@ impl Catalogue {
         (!channel.chains.contains_key(&log.partition)).then(|| channel.first_offset(log.partition))
     }
 
-    /// Creates a channel whose logs begin like their sources.
-    pub(super) fn restore_channel(
-        &mut self,
-        new: NewChannel,
-        settings: Settings,
-        begins: &[Beginning],
-    ) -> Result<Generation, Refusal> {
-        let (asked, max) = (count(begins.len()), new.partitions);
-        if asked != max {
-            return Err(Refusal::PartitionsOutOfRange { asked, max });
-        }
-        if let Some(begin) = begins.iter().find(|begin| begin.offset > START_OFFSET_MAX) {
-            return Err(Refusal::StartOffsetOutOfRange { asked: begin.offset, max: START_OFFSET_MAX });
-        }
-        let generation = self.create_channel(new, Some(Offset::ZERO), settings)?;
-        if let Some(channel) = Arc::make_mut(&mut self.channels).get_mut(&generation) {
-            let logs = (0_u32..).map(Partition).zip(begins);
-            let moved = logs.filter(|(_, begin)| begin.offset > Offset::ZERO);
-            for (partition, begin) in moved {
-                channel.ends.insert(partition, LogEnd::at(begin.offset));
-                channel.chains.insert(partition, begin.chain);
-            }
-        }
-        Ok(generation)
-    }
-
     /// Creates channels whose logs begin at `start`, or where the previous generation of each name
     /// ended.
     pub(super) fn create_channels(
@@ -189,7 +163,7 @@ impl Catalogue {
         Outcome::ChannelsCreated(channels.into_iter().map(create).collect())
     }
 
-    fn create_channel(
+    pub(super) fn create_channel(
         &mut self,
         new: NewChannel,
         start: Option<Offset>,

@@ -146,7 +146,10 @@ impl DataMachine {
         let (group, not_open) = (self.group, self.not_open(log));
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(not_open) };
         let next = match judge(append, (group, log), opened.config, after)? {
-            Judged::Valid(next) => Candidate { producer: None, ..next },
+            Judged::Valid(next) => {
+                let stamp = AppendStamp { leader_epoch: LeaderEpoch::ZERO, ..next.stamp };
+                Candidate { producer: None, stamp, ..next }
+            }
             Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
         };
         let state = opened.writer.state();

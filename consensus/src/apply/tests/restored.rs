@@ -41,7 +41,7 @@ fn restore(world: &mut World, first: &Copied) -> LogId {
         segment_bytes: 4096,
     };
     let begins = vec![Beginning { offset: first.base, chain: first.before }];
-    let command = MetaCommand::RestoreChannel { channel, settings: Settings::new(), begins };
+    let command = MetaCommand::RestoreChannel { channel, settings: Settings::new(), begins, epoch_base: 0 };
     let Outcome::ChannelsCreated(created) = world.apply_meta(Command::Meta(command)) else { panic!() };
     world.reconcile();
     log(created[0].as_ref().unwrap().get())

@@ -100,3 +100,19 @@ async fn an_empty_log_keeps_its_first_offset_over_restarts() {
     let broker = node.broker(LIMITS);
     assert_eq!(broker.produce(log, batch_of(&["d"])).await.unwrap().base_offset, Offset(3));
 }
+
+/// Story: a consumer had read a record that the archive lacked. After the restore, a new record had the same
+/// offset and the same leader epoch. So the consumer saw no difference, and skipped it.
+#[tokio::test]
+async fn a_leader_epoch_of_the_source_ends_with_the_restored_records() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let (source, begin) = (channel(&broker, "orders").await, (Offset(0), tidelog_wire::ids::Chain(0)));
+    let of_source = broker.leader_epoch(source).unwrap();
+    let restored = broker.restore_channel(new("restored"), &NewSettings::default(), vec![begin]).await;
+    let log = LogId { generation: restored.unwrap().generation, ..source };
+    broker.copy(log, begin, (batch_of(&["a", "b"]), None)).await.unwrap();
+    broker.produce(log, batch_of(&["new"])).await.unwrap();
+    assert!(broker.leader_epoch(log).unwrap() > of_source);
+    assert_eq!(broker.epoch_end(log, of_source).await.unwrap().1, Offset(2));
+}

@@ -109,6 +109,7 @@ fn format_4_catalogue_bytes_never_change() {
         channel: creation("restored", 2),
         settings: Settings::new(),
         begins: begins.into(),
+        epoch_base: 0,
     };
     assert!(matches!(catalogue.apply(restored), Outcome::ChannelsCreated(created) if created[0].is_ok()));
     assert_eq!(catalogue.encode(), bytes);
