@@ -134,6 +134,18 @@ pub enum Command {
 }
 
 impl Command {
+    /// The batch that this command appends, if any, and its log.
+    #[must_use]
+    pub const fn batch(&self) -> Option<(LogId, &Bytes)> {
+        if let Self::Append { log, batch, .. }
+        | Self::Resume { log, batch, .. }
+        | Self::Copy { log, batch, .. } = self
+        {
+            return Some((*log, batch));
+        }
+        None
+    }
+
     /// The apply version that introduced this command. A release that supports only older versions
     /// cannot read it.
     #[must_use]

@@ -147,10 +147,7 @@ impl NodeHandle {
         within: Duration,
     ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send + 'static {
         let mut append_bytes = None;
-        if let Command::Append { log, batch, .. }
-        | Command::Resume { log, batch, .. }
-        | Command::Copy { log, batch, .. } = &command
-        {
+        if let Some((log, batch)) = command.batch() {
             self.note_use(log.generation);
             append_bytes = u64::try_from(batch.len()).ok();
         }
