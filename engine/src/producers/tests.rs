@@ -171,6 +171,7 @@ fn producers_that_do_not_rise_are_refused() {
         out.each(ids.iter(), ids.len(), |out, id| {
             out.put(id).bytes(&[0, 0, 1, 0]).bytes(&[0; 40]);
         });
+        out.put(&None::<ProducerId>);
         decoded(&out.into_bytes())
     };
     let refused = Err(MalformedField { field: "producers", problem: "not in ascending order" });

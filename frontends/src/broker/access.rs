@@ -31,9 +31,10 @@ mod users;
 use std::sync::{Arc, PoisonError};
 
 use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::core::ProposeError;
 use tidelog_tls::scram::{ScramHash, ScramKeys};
 use tidelog_wire::access::{Operation, Resource, ResourceKind};
-use tidelog_wire::ids::LogId;
+use tidelog_wire::ids::{GroupId, LogId};
 
 use super::{Broker, BrokerError, Later, Principal};
 use rules::Caller;
@@ -145,7 +146,7 @@ impl Broker {
     pub(super) fn check_producer(&self) -> Result<(), BrokerError> {
         let allowed = self.allows(Operation::Write, ResourceKind::Channel, None)?;
         self.deny_unless(allowed, Operation::Write, ResourceKind::Cluster, || "any channel".to_owned())?;
-        self.origin().map(drop).ok_or_else(|| BrokerError::NotReady { what: "the new cluster".to_owned() })
+        self.origin().map(drop).ok_or_else(|| ProposeError::NoLeader { group: GroupId::META }.into())
     }
 
     /// Fails for clients with limits if this node may not know all rules yet. Lists would be incomplete.

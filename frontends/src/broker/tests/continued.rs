@@ -109,7 +109,7 @@ async fn a_leader_epoch_of_the_source_ends_with_the_restored_records() {
     let broker = node.broker(LIMITS);
     let (source, begin) = (channel(&broker, "orders").await, (Offset(0), tidelog_wire::ids::Chain(0)));
     let of_source = broker.leader_epoch(source).unwrap();
-    let restored = broker.restore_channel(new("restored"), &NewSettings::default(), vec![begin]).await;
+    let restored = broker.restore_channel(new("restored"), &NewSettings::default(), vec![begin; 2]).await;
     let log = LogId { generation: restored.unwrap().generation, ..source };
     broker.copy(log, begin, (batch_of(&["a", "b"]), None)).await.unwrap();
     broker.produce(log, batch_of(&["new"])).await.unwrap();
