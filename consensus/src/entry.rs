@@ -61,6 +61,8 @@ const SKIP_ARCHIVE: u8 = 67;
 const CHECKPOINT: u8 = 68;
 /// Kind of a copied batch, which is not copied in memory.
 const COPY: u8 = 15;
+/// Kind of the batch with which a forgotten producer resumes.
+const RESUME: u8 = 80;
 
 /// A command that a group replicates and then applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,9 +72,14 @@ pub enum Command {
     /// leader's clock at the proposal. Apply checks the generation of the log, and raises the time
     /// to the log's last append time if it is lower. Data groups only.
     Append { log: LogId, append_time: TimestampMs, batch: Bytes },
+    /// As `Append`, for the oldest batch that its producer still waits for. If the log may have forgotten
+    /// the producer, the batch may begin at any sequence. `inherited`: the producer may have written to
+    /// an earlier log of this name, see [`Catalogue::inherits`](crate::apply::Catalogue::inherits). Data
+    /// groups only.
+    Resume { log: LogId, append_time: TimestampMs, inherited: bool, batch: Bytes },
     /// Appends a batch of another log with the same history, if the log ends at `base` with `chain`.
     /// So a repeated or misplaced copy changes nothing. The batch keeps the sequence numbers of its
-    /// producer, but this log does not learn them. If compaction has removed records of the batch in the
+    /// producer, but this log does not learn them. It gets leader epoch 0, below that of every new record. If compaction has removed records of the batch in the
     /// other log, `after` is the chain behind it there. Data groups only.
     Copy {
         log: LogId,
@@ -127,6 +134,18 @@ pub enum Command {
 }
 
 impl Command {
+    /// The batch that this command appends, if any, and its log.
+    #[must_use]
+    pub const fn batch(&self) -> Option<(LogId, &Bytes)> {
+        if let Self::Append { log, batch, .. }
+        | Self::Resume { log, batch, .. }
+        | Self::Copy { log, batch, .. } = self
+        {
+            return Some((*log, batch));
+        }
+        None
+    }
+
     /// The apply version that introduced this command. A release that supports only older versions
     /// cannot read it.
     #[must_use]
@@ -140,6 +159,7 @@ impl Command {
             Self::SetCursor { .. } | Self::DeleteCursor { .. } => 2,
             Self::Meta(command) => command.since(),
             Self::Append { .. }
+            | Self::Resume { .. }
             | Self::OpenLogs { .. }
             | Self::CloseLogs { .. }
             | Self::SetLogStart { .. }
@@ -181,7 +201,8 @@ encode_struct!(OpenLog { log, segment_bytes, epoch_base });
 /// | 12 |    4 | `partition`   | of the log                                       |
 /// | 16 |    8 | `append_time` | the leader's, in ms since 1970                   |
 ///
-/// A copy (kinds 15 and 66) has the same fields, and then:
+/// A resumption (kind 80) has the same fields, and then one byte, 1 if the producer is inherited and
+/// otherwise 0. A copy (kinds 15 and 66) has the same fields as an append, and then:
 ///
 /// | at | size | field         | meaning                                          |
 /// |---:|-----:|---------------|--------------------------------------------------|
@@ -229,7 +250,7 @@ encode_struct!(OpenLog { log, segment_bytes, epoch_base });
 /// |   33 | `ReportAddedLogs` | group (8), list of: generation (8), number of partitions (4)         |
 /// |   34 | `ChangeAccess`    | change (1) and its fields. 1: text user, keys. 2: text user. 3 and 4: rule |
 /// |   35 | `ChangeDefaults`  | text beginning, settings, list reset of: setting (1)                 |
-/// |   36 | `RestoreChannel`  | channel as in `CreateChannels`, settings, list by partition of: offset (8), chain (8) |
+/// |   36 | `RestoreChannel`  | channel as in `CreateChannels`, settings, list by partition of: offset (8), chain (8); epoch base (4) |
 /// |   64 | `SetLocalStart`   | log, start (8)                                                       |
 /// |   65 | `Compact`         | log, keys (8), tombstones (8)                                        |
 /// |   67 | `SkipArchive`     | log, start (8)                                                       |
@@ -262,6 +283,10 @@ pub fn try_encode(command: Command) -> Option<(Vec<u8>, Bytes)> {
         context.put(&log).put(&append_time);
         return Some((context.into_bytes(), batch));
     }
+    if let Command::Resume { log, append_time, inherited, batch } = command {
+        context.put(&log).put(&append_time).put(&inherited);
+        return Some((context.into_bytes(), batch));
+    }
     if let Command::Copy { log, append_time, base, chain, after, batch } = command {
         context.put(&log).put(&append_time).put(&base).put(&chain);
         if let Some(after) = after {
@@ -279,6 +304,7 @@ impl Command {
     const fn number(&self) -> u8 {
         match self {
             Self::Append { .. } => APPEND,
+            Self::Resume { .. } => RESUME,
             Self::OpenLogs { .. } => 2,
             Self::CloseLogs { .. } => 3,
             Self::SetLogStart { .. } => 4,
@@ -303,7 +329,7 @@ impl Command {
     fn write_fields(&self, data: &mut FieldWriter) {
         match self {
             // Their fields are in the context.
-            Self::Append { .. } | Self::Copy { .. } => data,
+            Self::Append { .. } | Self::Resume { .. } | Self::Copy { .. } => data,
             Self::Checkpoint => data,
             Self::OpenLogs { logs } => data.put(logs),
             Self::CloseLogs { generations } => data.put(generations),
@@ -398,6 +424,12 @@ fn read_command(
         let (log, append_time) = (head.get("log")?, head.get("append_time")?);
         head.end()?;
         return Ok(Some(Command::Append { log, append_time, batch: data.clone() }));
+    }
+    if number == RESUME {
+        let (log, append_time) = (head.get("log")?, head.get("append_time")?);
+        let inherited = head.get("inherited")?;
+        head.end()?;
+        return Ok(Some(Command::Resume { log, append_time, inherited, batch: data.clone() }));
     }
     if number == COPY || number == COPY_COMPACTED {
         let (log, append_time) = (head.get("log")?, head.get("append_time")?);

@@ -15,11 +15,13 @@
 //! | `channel`, `node_state`, `group_placement` | the state of one channel, node or group |
 //! | `access` | users and permissions |
 //! | `channels` | generations of channels, and reports about their logs |
+//! | `restored` | channels whose records are copied from elsewhere |
 //! | `changes` | settings and more partitions for a channel |
 //! | `defaults` | settings of all channels whose names begin alike |
 //! | `consumers` | which group stores the offsets of a consumer group |
 //! | `nodes` | joining, registering, draining, removing |
 //! | `groups` | groups, their replicas, and reports about their members |
+//! | `producers` | producer ids, and which of them may be older than a channel |
 //! | `recovery` | id counters, nodes and replicas after a loss |
 //! | `encoding` | the catalogue in a checkpoint |
 //!
@@ -36,7 +38,9 @@ pub mod group_placement;
 mod groups;
 pub mod node_state;
 mod nodes;
+mod producers;
 mod recovery;
+mod restored;
 #[cfg(test)]
 mod tests;
 
@@ -201,8 +205,9 @@ impl Catalogue {
             MetaCommand::CreateChannelsWith { start, settings, channels } => {
                 Ok(self.create_channels(channels, start, &settings))
             }
-            MetaCommand::RestoreChannel { channel, settings, begins } => {
-                Ok(Outcome::ChannelsCreated(vec![self.restore_channel(channel, settings, &begins)]))
+            MetaCommand::RestoreChannel { channel, settings, begins, epoch_base } => {
+                let restored = self.restore_channel(channel, settings, &begins, epoch_base);
+                Ok(Outcome::ChannelsCreated(vec![restored]))
             }
             MetaCommand::ChangeChannel { generation, change } => self.change_channel(generation, change),
             MetaCommand::ChangeDefaults { beginning, set, reset } => {
@@ -212,12 +217,7 @@ impl Catalogue {
             MetaCommand::DeleteChannels(generations) => Ok(Outcome::ChannelsDeleted(
                 generations.into_iter().map(|generation| self.delete_channel(generation)).collect(),
             )),
-            MetaCommand::MintProducer => {
-                let minted = self.next_producer;
-                let next = minted.get().checked_add(1);
-                self.next_producer = ProducerId(next.ok_or(Refusal::Exhausted { counter: "producer ids" })?);
-                Ok(Outcome::ProducerMinted(minted))
-            }
+            MetaCommand::MintProducer => self.mint_producer(),
         }
     }
 

@@ -149,6 +149,15 @@ fn golden_of_logs() -> Vec<Golden> {
 fn golden_of_copies() -> Vec<Golden> {
     vec![
         case!(
+            "resume",
+            Command::Resume {
+                log: log(),
+                append_time: TimestampMs(1_700_000_000_123),
+                inherited: true,
+                batch: Bytes::from_static(b"a batch as it came"),
+            }
+        ),
+        case!(
             "copy",
             Command::Copy {
                 log: log(),
@@ -296,6 +305,7 @@ fn restoration() -> MetaCommand {
         channel: new_channel(),
         settings: [(Setting::DeleteUnusedMs, 2_592_000_000)].into(),
         begins: [(70, 0xfeed), (0, 0), (9, 5)].map(begin).into(),
+        epoch_base: 30_000_000,
     }
 }
 

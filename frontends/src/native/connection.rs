@@ -16,6 +16,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use quinn::{Connection, Incoming, RecvStream, SendStream, VarInt};
 use tidelog_tls::Holder;
+use tidelog_wire::ids::Incarnation;
 use tidelog_wire::limits::TEXT_BYTES_MAX;
 use tidelog_wire::protocol::{
     FrameLimits, Hello, HelloAnswer, HelloRefusal, ProtocolError, ServerLimits, Welcome,
@@ -50,6 +51,8 @@ pub(super) struct Peer {
     is_writer: AtomicBool,
     /// Memory for responses that are read and sent.
     pub(super) budget: Arc<ConnectionBudget>,
+    /// The origin of the cluster, as the welcome tells it.
+    pub(super) origin: Option<Incarnation>,
 }
 
 impl Peer {
@@ -63,7 +66,8 @@ impl Peer {
             Holder::Node(_) | Holder::Authority => (Arc::clone(&shared.broker), holder.to_string()),
         };
         let memory = ConnectionRequests::new(&shared.request_budget, Principal::Client(client), bytes);
-        Self { connection, shared, broker, requests, memory, is_writer: AtomicBool::new(false), budget }
+        let (origin, is_writer) = (broker.origin(), AtomicBool::new(false));
+        Self { connection, shared, broker, requests, memory, is_writer, budget, origin }
     }
 
     /// Widens the receive window once the client may write.
@@ -162,6 +166,7 @@ async fn greet(peer: &Peer) -> Result<Option<(SendStream, FrameReader<RecvStream
     let welcome = Welcome {
         version,
         cluster: identity.cluster,
+        origin: peer.origin,
         node: identity.node,
         incarnation: identity.incarnation,
         boot_epoch: identity.boot_epoch,

@@ -60,6 +60,11 @@ pub(super) type LaterReply = Pin<Box<dyn Future<Output = (Reply, Option<Response
 /// happens in the returned future.
 pub(super) async fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) -> LaterReply {
     let broker = Arc::clone(&peer.broker);
+    // The client could not check the origin, so its generations may be those of another cluster.
+    if peer.origin.is_none() && request.names_generations() && broker.origin().is_some() {
+        let what = "this connection, which is older than the node's membership,".to_owned();
+        return Box::pin(std::future::ready((Err(BrokerError::NotReady { what }).into(), None)));
+    }
     if let Request::Produce { log } = request {
         let batch = broker.check_batches(vec![payload]).await.pop().unwrap_or_else(Checked::skipped);
         let acknowledged = broker.produce(log, batch);
