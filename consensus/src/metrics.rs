@@ -129,6 +129,8 @@ pub struct NodeMetrics {
     pub append_bytes: Counter,
     /// Time from the proposal to the outcome.
     pub append_time: Histogram,
+    /// Time since this node last confirmed that its catalogue is current, in seconds.
+    pub catalogue_age_s: Gauge,
     /// Proposals without an outcome.
     pub proposals_failed: Counter,
     /// Duration of raft log syncs.

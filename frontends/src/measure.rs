@@ -67,7 +67,7 @@ front_end_counts! {
     kafka_connections_opened "tidelog_kafka_connections_opened_total"
     /// Closed connections of Kafka clients.
     kafka_connections_closed "tidelog_kafka_connections_closed_total"
-    /// Rejected connections of Kafka clients: too many.
+    /// Rejected connections of Kafka clients: too many, or the node is cut off.
     kafka_connections_refused "tidelog_kafka_connections_refused_total"
     /// Connections of Kafka clients closed because of invalid requests or slow reading.
     kafka_connections_broken "tidelog_kafka_connections_broken_total"

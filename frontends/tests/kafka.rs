@@ -7,6 +7,7 @@
 mod administration;
 #[expect(dead_code, reason = "the other test programs use the rest")]
 mod cluster;
+mod isolation;
 mod kafka_client;
 
 use std::net::SocketAddr;

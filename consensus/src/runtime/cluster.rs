@@ -6,6 +6,8 @@
 //! | `register`, `registration_step` | joins the cluster and keeps the node registered |
 //! | `membership` | brings replicas and members of groups closer to the catalogue's intent |
 //! | `meta_requests` | requests to the leader of the meta group, and its answers |
+//! | `confirmation` | confirms that the catalogue is current, or finds that the node is cut off |
+//! | `peer_views` | which nodes serve clients and which lead, also beyond a dead link |
 //! | `retention` | removes old records, within the settings of their channels |
 //! | `unused` | deletes channels that nobody has used for the time in their settings |
 //! | `cluster_time` | the time that decides how old records are |
@@ -18,10 +20,12 @@
 //! Not here: connections (`crate::transport`), and where replicas belong (`crate::placement`).
 
 pub(super) mod cluster_time;
+pub(super) mod confirmation;
 mod echo;
 mod full_groups;
 pub(super) mod membership;
 pub(super) mod meta_requests;
+pub(super) mod peer_views;
 pub(super) mod peers;
 pub(super) mod readiness;
 pub(super) mod recent_peers;

@@ -9,6 +9,8 @@
 //!
 //! Not here: how a node starts (`super::start`).
 
+mod reads;
+
 use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::future::Future;
@@ -26,7 +28,9 @@ use tokio::sync::{oneshot, watch};
 use super::archiving::ArchivedLogs;
 use super::clock::Clock;
 use super::cluster::cluster_time::ClusterTime;
+use super::cluster::confirmation::Confirmed;
 use super::cluster::meta_requests::{self, ForwardOutcome};
+use super::cluster::peer_views::PeerViews;
 use super::cluster::readiness::{LastReadiness, Replacing};
 use super::cluster::recent_peers::RecentPeers;
 use super::cluster::register::Reformat;
@@ -47,11 +51,6 @@ use crate::entry::{self, Command, MetaCommand};
 use crate::metrics::NodeMetrics;
 use crate::outcome::Outcome;
 use crate::transport::Network;
-
-/// A read-index round without an answer is repeated after this time.
-const READ_ROUND: Duration = Duration::from_millis(150);
-/// Pause before a read is repeated.
-const PAUSE: Duration = Duration::from_millis(10);
 
 /// A running node. Clones refer to the same node.
 #[derive(Clone, Debug)]
@@ -86,6 +85,8 @@ pub(super) struct Shared {
     pub(super) reformat: watch::Sender<Option<Reformat>>,
     pub(super) readiness: LastReadiness,
     pub(super) replacing: Replacing,
+    pub(super) confirmed: Confirmed,
+    pub(super) peer_views: PeerViews,
     /// Threads and tasks. The call that ends the node takes them.
     pub(super) running: Mutex<Option<Running>>,
 }
@@ -199,7 +200,7 @@ impl NodeHandle {
     /// this to create, change and delete channels, and to get producer ids. Makes one attempt of at
     /// most 3 s.
     pub async fn forward_to_meta(&self, command: MetaCommand) -> ForwardOutcome {
-        meta_requests::ask_leader(self, command).await
+        meta_requests::forward(self, command).await
     }
 
     /// Registers a waiter and queues its input for the core.
@@ -231,75 +232,6 @@ impl NodeHandle {
     /// once.
     pub fn request_checkpoints(&self) {
         self.shared.apply.push(ApplyInput::CheckpointSoon(self.groups()));
-    }
-
-    /// The index that this node must have applied before it reads. The read then sees everything
-    /// that was acknowledged before this call.
-    ///
-    /// # Errors
-    /// [`ProposeError`]. A read never changes anything.
-    pub async fn read_index(&self, group: GroupId, within: Duration) -> Result<RaftIndex, ProposeError> {
-        let attempts = async {
-            loop {
-                let waiting = self.enter(group, 0, |token| Input::ReadIndex { group, token })?;
-                match waiting.told(READ_ROUND).await {
-                    Told::ReadIndex(index) => return Ok(index),
-                    // The round may be lost, or the leader may be new: try again.
-                    Told::Failed(
-                        ProposeError::MayHaveCommitted { .. }
-                        | ProposeError::NotReady { .. }
-                        | ProposeError::Busy { .. }
-                        | ProposeError::Superseded { .. }
-                        | ProposeError::NoLeader { .. },
-                    )
-                    | Told::Outcome(_) => self.shared.executor.sleep(PAUSE).await,
-                    Told::Failed(
-                        error @ (ProposeError::NotLeader { .. }
-                        | ProposeError::TooLarge { .. }
-                        | ProposeError::Members { .. }
-                        | ProposeError::DiskFull { .. }
-                        | ProposeError::Stopping),
-                    ) => return Err(error),
-                }
-            }
-        };
-        let read = self.shared.executor.timeout(within, attempts);
-        read.await.unwrap_or(Err(ProposeError::NotReady { group }))
-    }
-
-    /// Returns once this node has applied entry `index` of `group`.
-    ///
-    /// # Errors
-    /// - [`ProposeError::NotReady`]: the entry was not applied within `within`, or this node has no
-    ///   running replica of the group.
-    /// - [`ProposeError::Stopping`]: the node is stopping.
-    pub async fn wait_applied(
-        &self,
-        group: GroupId,
-        index: RaftIndex,
-        within: Duration,
-    ) -> Result<(), ProposeError> {
-        let mut applied = self.shared.board.watch_applied(group).ok_or(ProposeError::NotReady { group })?;
-        let has_applied = async {
-            tokio::select! {
-                biased;
-                reached = applied.wait_for(|applied| *applied >= index) => reached.is_ok(),
-                () = self.halted(group) => false,
-            }
-        };
-        match self.shared.executor.timeout(within, has_applied).await {
-            Ok(true) => Ok(()),
-            Ok(false) if self.shared.board.is_stopping() => Err(ProposeError::Stopping),
-            Ok(false) | Err(_) => Err(ProposeError::NotReady { group }),
-        }
-    }
-
-    /// Returns once this node's replica of `group` is halted. It then applies nothing more.
-    async fn halted(&self, group: GroupId) {
-        let mut statuses = self.watch_statuses();
-        let halted = |status: &Arc<GroupStatus>| status.group == group && status.halted.is_some();
-        // An error means that the node has ended, and all its replicas with it.
-        drop(statuses.wait_for(|shown| shown.iter().any(halted)).await);
     }
 
     /// The catalogue, as applied on this node.

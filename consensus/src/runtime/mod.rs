@@ -40,12 +40,12 @@
 //! of the whole raft log. After an error that leaves the durable state unknown, the process ends
 //! (`fatal`).
 //!
-//! Three tasks of `cluster` run beside the threads. `register` keeps the node registered in the catalogue.
+//! Four tasks of `cluster` run beside the threads. `register` keeps the node registered in the catalogue.
 //! `membership` brings the actual state to the intended one: it starts and stops replicas
 //! (`replicas`), changes the members of groups, and reports them. Requests to the leader of the
 //! meta group go through `meta_requests`. `retention` removes old records. `replicas::compaction` keeps only
 //! the last record of each key, and `replicas::scrubbing` verifies all data once per interval. If an archive
-//! is configured, `archiving` copies segments there.
+//! is configured, `archiving` copies segments there. `confirmation` finds out whether the node is cut off.
 //!
 //! The caller of `Node::start` chooses what runs its tasks and threads (`executor`).
 //!
@@ -78,6 +78,7 @@ mod threads;
 
 pub use archiving::{ArchiveConfig, WhenDiskFull};
 pub use clock::{Clock, SystemClock};
+pub use cluster::confirmation::Confirmation;
 pub use cluster::membership::{directory, succession};
 pub use cluster::meta_requests::ForwardOutcome;
 pub use cluster::readiness::Readiness;

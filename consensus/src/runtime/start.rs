@@ -28,8 +28,10 @@ use tokio::sync::{mpsc, watch};
 
 use super::archiving::Archiving;
 use super::cluster::cluster_time::ClusterTime;
+use super::cluster::confirmation::Confirmed;
 use super::cluster::membership::{Membership, State, directory};
 use super::cluster::meta_requests::Answers;
+use super::cluster::peer_views::PeerViews;
 use super::cluster::peers::{FromPeers, ToPeers};
 use super::cluster::readiness::{LastReadiness, Replacing};
 use super::cluster::recent_peers::RecentPeers;
@@ -187,6 +189,8 @@ fn run(config: NodeConfig, recovered: Recovered) -> Result<NodeHandle, StartErro
         reformat: watch::Sender::new(None),
         readiness: LastReadiness::default(),
         replacing: Replacing::default(),
+        confirmed: Confirmed::default(),
+        peer_views: PeerViews::default(),
         running: Mutex::new(None),
     };
     let node = NodeHandle { shared: Arc::new(shared) };
@@ -202,6 +206,7 @@ fn run(config: NodeConfig, recovered: Recovered) -> Result<NodeHandle, StartErro
     let mut tasks = vec![
         executor.start(registration.keep()),
         executor.start(membership.keep()),
+        executor.start(node.clone().keep_contact()),
         executor.start(retention.keep()),
         executor.start(scrubs.keep()),
         executor.start(compaction.keep()),

@@ -244,6 +244,8 @@ fn archive(page: &mut Page, metrics: &NodeMetrics) {
         "tidelog_archive_drills_failed_total" metrics.drills_failed.value();
     }
     singles! { page, Gauge,
+        /// Time since this node last confirmed its catalogue, in seconds. From 10 on it is cut off.
+        "tidelog_catalogue_age_seconds" metrics.catalogue_age_s.value();
         /// Age of the oldest record that is not archived, of the logs that this node leads, in seconds.
         "tidelog_archive_lag_seconds" metrics.archive_lag_s.value();
         /// Time to restore the logs that this node leads at the speed of the last drill, in seconds.

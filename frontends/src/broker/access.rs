@@ -9,8 +9,9 @@
 //! Every public method that reads or changes data of the cluster begins with a check, so a front-end
 //! cannot forget it. A test compares the list of methods with the source.
 //!
-//! A node that has just started may not know the newest users and rules. It then allows nothing, and asks
-//! the client to retry.
+//! A node that has just started, or that is cut off, may not know the newest users and rules. It then allows
+//! nothing, and asks the client to retry. While its [`Confirmation`] is overdue, it does that instead of each
+//! denial, because clients give up after a denial.
 //!
 //! | needs | on | calls |
 //! |---|---|---|
@@ -31,6 +32,7 @@ mod users;
 use std::sync::{Arc, PoisonError};
 
 use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::runtime::Confirmation;
 use tidelog_tls::scram::{ScramHash, ScramKeys};
 use tidelog_wire::access::{Operation, Resource, ResourceKind};
 use tidelog_wire::ids::LogId;
@@ -54,14 +56,25 @@ impl Broker {
         }
     }
 
-    /// Whether this node knows all removed users and new passwords from before its start. Until then,
-    /// nobody can log in.
-    pub(crate) fn knows_users(&self) -> bool {
-        self.access_catalogue().is_ok()
+    /// Whether this node has not confirmed its catalogue since its start, or for too long. It may then
+    /// know removed users and old passwords, so nobody can log in.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.confirmation() == Confirmation::Missing
+    }
+
+    /// Completes once [`Broker::is_cut_off`].
+    pub(crate) async fn cut_off(&self) {
+        if let Ok(handle) = self.attached() {
+            handle.cut_off().await;
+        }
+    }
+
+    fn confirmation(&self) -> Confirmation {
+        self.attached().map_or(Confirmation::Missing, |handle| handle.confirmation())
     }
 
     /// Returns what the cluster knows of a user's password, for one hash function. `None` if there is no
-    /// such user, or until [`Broker::knows_users`]. Needs no permission, because it is called before a
+    /// such user, or while [`Broker::is_cut_off`]. Needs no permission, because it is called before a
     /// client has any.
     pub(crate) fn scram_keys(&self, user: &str, hash: ScramHash) -> Option<ScramKeys> {
         let catalogue = self.access_catalogue().ok()?;
@@ -178,6 +191,9 @@ impl Broker {
     ) -> Result<(), BrokerError> {
         match &self.caller {
             Caller::Limited { principal, .. } if !allowed => {
+                if self.confirmation() != Confirmation::Recent {
+                    return Err(unconfirmed());
+                }
                 self.shared.counts.denied.add(1);
                 let principal = principal.clone();
                 Err(BrokerError::Denied { principal, operation, kind, resource: resource() })
@@ -186,18 +202,16 @@ impl Broker {
         }
     }
 
-    /// The catalogue, for decisions about access. Fails until this node has applied its own
-    /// registration. After that it has also applied everything that was committed before its start, such
-    /// as the removal of a user or a rule.
+    /// The catalogue, for decisions about access. Fails while this node is cut off.
     fn access_catalogue(&self) -> Result<Arc<Catalogue>, BrokerError> {
         let handle = self.attached()?;
-        let catalogue = handle.catalogue();
-        let registered = catalogue.node(self.shared.node).map(|record| record.boot_epoch);
-        if registered == Some(handle.identity().boot_epoch) {
-            return Ok(catalogue);
-        }
-        Err(BrokerError::NotReady { what: "the list of users and permissions".to_owned() })
+        if self.is_cut_off() { Err(unconfirmed()) } else { Ok(handle.catalogue()) }
     }
+}
+
+fn unconfirmed() -> BrokerError {
+    let what = "the list of users and permissions, which this node cannot confirm with a majority,";
+    BrokerError::NotReady { what: what.to_owned() }
 }
 
 fn keys_of(catalogue: &Catalogue, user: &str, hash: ScramHash) -> Option<ScramKeys> {

@@ -122,7 +122,7 @@ impl Broker {
         let catalogue = handle.catalogue();
         let group = home_of(&catalogue, name)?;
         let leader = match handle.status(group) {
-            Some(status) => status.leader,
+            Some(_) => handle.reported_leader(group),
             // As in `Broker::add_expected_leaders`.
             None => place::expected_leaders(handle).remove(&group),
         };

@@ -38,7 +38,7 @@ pub(super) fn group_of(catalogue: &Catalogue, log: LogId) -> Result<GroupId, Bro
 
 /// The nodes to ask for the leaders of groups without a replica on this node.
 pub(super) fn expected_leaders(handle: &NodeHandle) -> BTreeMap<GroupId, NodeId> {
-    placement::expected_leaders(&handle.catalogue(), &connected(handle))
+    placement::expected_leaders(&handle.catalogue(), &handle.serving_nodes())
 }
 
 /// This node, and the members that are connected to it.

@@ -11,6 +11,7 @@
 //! | does not complete TLS and login in time | closes the connection, and counts it as broken |
 //! | has no valid certificate, or a wrong password | closes the connection, and counts a failed login |
 //! | has a user that is removed or gets another password | closes the connection |
+//! | is connected to a node that is cut off | closes the connection, so that the client asks another node |
 //! | sends no request for [`IDLE_MAX`] | closes the connection |
 //! | sends other bytes than requests, or a frame above the limit | closes the connection, and counts it as broken |
 //! | stops within a request, or reads its answers too slowly | closes the connection, and counts it as broken |
@@ -96,6 +97,8 @@ pub(super) enum Broken {
     BeforeLogin,
     #[error("its user was removed, or has a new password")]
     LoginEnded,
+    #[error("this node cannot confirm its catalogue: it has just started, or is cut off")]
+    CutOff,
 }
 
 /// How a connection ends.
@@ -144,15 +147,25 @@ pub(super) async fn serve(mut stream: TcpStream, arrival: Arrival) {
         return;
     }
     let (from, shared) = (arrival.from, Arc::clone(&arrival.shared));
-    let ended = match arrival.listener.tls.clone() {
-        Some(credentials) => Box::pin(serve_encrypted(stream, &credentials, arrival)).await,
-        None => {
-            let (read, write) = stream.split();
-            converse(read, write, arrival, None).await
+    let served = async {
+        match arrival.listener.tls.clone() {
+            Some(credentials) => Box::pin(serve_encrypted(stream, &credentials, arrival)).await,
+            None => {
+                let (read, write) = stream.split();
+                converse(read, write, arrival, None).await
+            }
         }
+    };
+    // An error in an answer would not help: clients keep asking a node for as long as it answers.
+    let ended = tokio::select! {
+        biased;
+        () = shared.broker.cut_off() => Err(Broken::CutOff.into()),
+        ended = served => ended,
     };
     match ended {
         Ok(()) | Err(End::Gone) => {}
+        // The client has done nothing wrong, and the node logs the cause once.
+        Err(End::Broken(Broken::CutOff)) => shared.broker.counts().kafka_connections_refused.add(1),
         Err(End::Broken(error)) => {
             shared.broker.counts().kafka_connections_broken.add(1);
             if let Some(hidden) = shared.lines.next() {
@@ -230,7 +243,7 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     });
     let (queue, unanswered) = mpsc::channel(limits.requests);
     let reading = read_requests(&client, read, queue);
-    let mut writing = std::pin::pin!(write_answers(out, unanswered));
+    let mut writing = std::pin::pin!(write_answers(&client.broker, out, unanswered));
     tokio::select! {
         read = reading => match read {
             // Everything that arrived is answered.
@@ -275,6 +288,7 @@ async fn read_requests<R: AsyncRead + Unpin>(
 
 /// Writes the answers in the order of the requests.
 async fn write_answers<W: AsyncWrite + Unpin>(
+    broker: &Broker,
     mut out: Outbox<W>,
     mut pending: mpsc::Receiver<Pending>,
 ) -> Result<(), End> {
@@ -296,6 +310,10 @@ async fn write_answers<W: AsyncWrite + Unpin>(
                 next.reply.await
             }
         };
+        // After a pause of the process, a request may be faster than the timer that ends the connection.
+        if broker.is_cut_off() {
+            return Err(Broken::CutOff.into());
+        }
         match reply {
             Reply::Send(answer, budget) => {
                 out.put(answer).await?;

@@ -180,12 +180,13 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
                 if matches!(login, Login::Chosen(_)) {
                     // Another node may have added the user a moment ago.
                     knows_all_users = shared.broker.catch_up_catalogue().await;
-                    // After a start, this node may still know removed users and old passwords.
-                    if !shared.broker.knows_users() {
-                        return Err(Broken::UnknownUsers.into());
-                    }
                 }
-                match login.next(&users, random, &message).await {
+                let next = login.next(&users, random, &message).await;
+                // The node may know removed users and old passwords.
+                if shared.broker.is_cut_off() {
+                    return Err(Broken::CutOff.into());
+                }
+                match next {
                     Ok(Next::Answer { login: next, message }) => {
                         send(out, &header, &accepted(message)).await?;
                         login = next;

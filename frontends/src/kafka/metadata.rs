@@ -1,5 +1,8 @@
 //! Metadata: brokers, topics, and the leader of each partition. Creates topics that a client asks
 //! for, if the configuration allows it.
+//!
+//! The list of brokers leaves out the nodes that are gone, because tools send requests to each broker. A
+//! topic is denied or unknown only if the node has confirmed its catalogue after the request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,7 +20,7 @@ use tidelog_wire::protocol::{ChannelInfo, ChannelState, MetadataInfo, NewChannel
 
 use super::connection::Client;
 use super::errors;
-use crate::broker::{Broker, BrokerError};
+use crate::broker::{Broker, BrokerError, ChannelRef};
 use crate::listeners::{ByListener, ListenerName};
 
 /// Partitions of a topic that is created without a number.
@@ -42,8 +45,14 @@ enum Asked {
 pub(super) async fn metadata(client: &Client, version: i16, request: MetadataRequest) -> MetadataResponse {
     let broker = &client.broker;
     let topics = request.topics.filter(|topics| version > 0 || !topics.is_empty());
+    let topics: Option<Vec<_>> = topics.map(|topics| once_each(topics).collect());
+    let is_shown = |topic: &MetadataRequestTopic| {
+        broker.shows_channel(topic.name.as_deref().map_or(ChannelRef::Uuid(topic.topic_id), ChannelRef::Name))
+    };
+    // A topic or a permission may have been added a moment ago.
+    let is_certain = topics.iter().flatten().all(is_shown) || broker.catch_up_catalogue().await;
     let asked: Option<Vec<Asked>> =
-        topics.map(|topics| once_each(topics).map(|topic| find(broker, topic)).collect());
+        topics.map(|topics| topics.into_iter().map(|topic| find(broker, topic)).collect());
     let names: Option<Vec<String>> = asked.as_ref().map(|asked| {
         let names = asked.iter().filter_map(|asked| match asked {
             Asked::Name(name) => Some(name.clone()),
@@ -58,7 +67,7 @@ pub(super) async fn metadata(client: &Client, version: i16, request: MetadataReq
         Err(_) => return MetadataResponse::default(),
     };
     broker.add_expected_leaders(&mut found);
-    let brokers = reachable(&found.nodes, &client.listener.name);
+    let brokers = serving(client, &found.nodes);
     let connected = broker.connected();
     let failed: BTreeMap<String, ErrorCode> = failed.into_iter().collect();
     let channels: BTreeMap<&str, &ChannelInfo> = by_name(&found);
@@ -80,7 +89,11 @@ pub(super) async fn metadata(client: &Client, version: i16, request: MetadataReq
                     }
                 },
             };
-            asked.into_iter().map(answer).collect()
+            asked
+                .into_iter()
+                .map(answer)
+                .map(|topic| if is_certain { topic } else { retried(topic) })
+                .collect()
         }
     };
     MetadataResponse {
@@ -98,6 +111,15 @@ pub(super) async fn metadata(client: &Client, version: i16, request: MetadataReq
         topics,
         ..MetadataResponse::default()
     }
+}
+
+/// Replaces the errors after which a client gives up, or forgets the topic.
+fn retried(topic: MetadataResponseTopic) -> MetadataResponseTopic {
+    const FINAL: [ErrorCode; 2] =
+        [ErrorCode::TOPIC_AUTHORIZATION_FAILED, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION];
+    let is_final = FINAL.contains(&topic.error_code);
+    let error_code = if is_final { ErrorCode::LEADER_NOT_AVAILABLE } else { topic.error_code };
+    MetadataResponseTopic { error_code, ..topic }
 }
 
 /// Finds the name of a topic that the client may see.
@@ -152,15 +174,7 @@ async fn look(
     names: Option<&[String]>,
     creates: bool,
 ) -> Result<(MetadataInfo, Failed), BrokerError> {
-    let mut found = broker.metadata(names)?;
-    let known = by_name(&found);
-    let is_active =
-        |name: &String| known.get(name.as_str()).is_some_and(|channel| channel.state == ChannelState::Active);
-    if !names.unwrap_or_default().iter().all(is_active) {
-        // The topic may have been created a moment ago. Otherwise, the client asks again.
-        broker.catch_up_catalogue().await;
-        found = broker.metadata(names)?;
-    }
+    let found = broker.metadata(names)?;
     let known = by_name(&found);
     let is_missing = |name: &&String| !known.contains_key(name.as_str());
     let missing: Vec<&String> = names.unwrap_or_default().iter().filter(is_missing).collect();
@@ -208,7 +222,7 @@ pub(super) fn describe_cluster(client: &Client, request: &DescribeClusterRequest
             };
         }
     };
-    let brokers = reachable(&found.nodes, &client.listener.name);
+    let brokers = serving(client, &found.nodes);
     DescribeClusterResponse {
         cluster_id: found.cluster.to_string(),
         controller_id: controller(broker, &brokers),
@@ -223,6 +237,14 @@ pub(super) fn describe_cluster(client: &Client, request: &DescribeClusterRequest
             .collect(),
         ..DescribeClusterResponse::default()
     }
+}
+
+/// The brokers that a client should use.
+fn serving(client: &Client, nodes: &[NodeInfo]) -> Vec<Reachable> {
+    let gone = client.broker.gone_nodes();
+    let mut brokers = reachable(nodes, &client.listener.name);
+    brokers.retain(|broker| !u64::try_from(broker.id).is_ok_and(|id| gone.contains(&NodeId(id))));
+    brokers
 }
 
 /// The nodes that have this listener, with its addresses. Others cannot be reached the same way.

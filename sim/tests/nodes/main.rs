@@ -7,6 +7,7 @@
 #![cfg(feature = "defects")]
 
 mod bugs;
+mod isolation;
 mod retention;
 mod stopping_disks;
 

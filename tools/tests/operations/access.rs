@@ -7,7 +7,7 @@ use std::net::TcpStream;
 use serde_json::{Value, json};
 
 use super::failed_with;
-use crate::cluster::{Cluster, Profile, output, tidelog};
+use crate::cluster::{Cluster, Profile, output, replicas_agree, tidelog};
 
 /// The first byte of a TLS alert.
 const TLS_ALERT: u8 = 21;
@@ -57,6 +57,35 @@ fn a_client_has_the_permissions_that_an_administrator_gives() {
     });
     assert_eq!(cluster.json(&["acl", "list"]), json!({ "acls": [] }));
     assert!(cluster.refused(1, &["acl", "remove", "client:app", "all", "channel:ord*"]).contains("E3272"));
+}
+
+/// Story: a node that had lost the others kept its old permissions for ever, and clients used them.
+#[test]
+fn a_node_that_is_cut_off_serves_only_administrators() {
+    let cluster = Cluster::configured("[access]\nadmins = [\"client:client\"]\n");
+    let app = client(&cluster, "app");
+    cluster.create("flights", &[]);
+    cluster.json(&["acl", "add", "client:app", "read", "channel:flights"]);
+    let line = b"a,b,c,d,e,f,g,h,i,paid\n";
+    cluster.send("flights", line);
+    cluster.wait_until("all replicas have the record", |status| replicas_agree(status, 1));
+    let read = ["consume", "flights", "--until-end", "--node", "0"];
+    assert_eq!(app.consume(&read[1..]), line);
+
+    cluster.kill(1);
+    cluster.kill(2);
+    cluster.wait_until("the node is cut off", |_| cluster.log(0).contains("E1273"));
+    let refused = output(app.command(&read).args(["--timeout", "2s"]));
+    let errors = String::from_utf8_lossy(&refused.stderr);
+    assert!(refused.stdout.is_empty() && errors.contains("cannot confirm"), "no denial: {errors}");
+    assert_eq!(cluster.consume_from(0), line);
+    cluster.wait_until("an administrator sees the record", |status| {
+        let replicas = status.pointer("/channels/0/partitions/0/replicas").and_then(Value::as_array);
+        replicas.into_iter().flatten().any(|replica| replica["offset"] == 1)
+    });
+
+    cluster.up();
+    assert_eq!(app.consume(&read[1..]), line);
 }
 
 /// The password comes from a file, and appears nowhere else.

@@ -19,6 +19,9 @@
 //! | 2 | none; requests the time of the receiver's clock | ms since 1970 (8) |
 //! | 3 | a group and a replica (8 + 8); asks whether this replica runs on the receiver | 1 or 0 (1) |
 //! | 4 | a group and the sender's replica (8 + 8); asks the leader of the group whether it may be replaced | 1 or 0 (1) |
+//! | 5 | none; requests a read index of the meta group | the index (8), or nothing |
+//! | 6 | a set of groups whose leaders the sender does not know | see [`super::peer_views`] |
+//! | 7 | as 0; the receiver sends the command on to the leader, which the sender cannot reach | as below |
 //!
 //! The answer to a command is one byte for its status, then its content. Numbers have 8 bytes,
 //! little-endian:
@@ -33,6 +36,7 @@
 //! | 5 | refused permanently | reason, as text |
 //! | 6 | done | the new producer id |
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -41,6 +45,7 @@ use raft::eraftpb::Entry;
 use tidelog_wire::fields::{FieldReader, FieldWriter};
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ProducerId, ReplicaId};
 
+use super::peer_views::LISTED_MAX;
 use super::readiness;
 use super::register::meta_replica_of;
 use crate::apply::catalogue::group_placement::{LOST_STATE, UNBOUND};
@@ -196,6 +201,12 @@ pub(in crate::runtime) enum Question {
     Runs(GroupId, ReplicaId),
     /// May my damaged replica be replaced, according to the group's leader?
     MayReplace(GroupId, ReplicaId),
+    /// Tell a read index of the meta group.
+    CatalogueIndex,
+    /// Tell which nodes serve clients, and which lead these groups.
+    View(BTreeSet<GroupId>),
+    /// Send this command of a client to the leader of the meta group.
+    Relay(MetaCommand),
 }
 
 /// A question about a replica.
@@ -205,23 +216,34 @@ fn about(kind: u8, group: GroupId, replica: ReplicaId) -> Bytes {
     question.into_bytes().into()
 }
 
+/// A question with a command.
+fn with_command(kind: u8, command: MetaCommand) -> Bytes {
+    let (context, data) = entry::encode(Command::Meta(command));
+    [&[kind][..], &context, &data].concat().into()
+}
+
 impl Question {
     pub(super) fn encode(self) -> Bytes {
         match self {
-            Self::Propose(command) => {
-                let (context, data) = entry::encode(Command::Meta(command));
-                [&[0][..], &context, &data].concat().into()
-            }
+            Self::Propose(command) => with_command(0, command),
             Self::MyReplicas => Bytes::from_static(&[1]),
             Self::Time => Bytes::from_static(&[2]),
             Self::Runs(group, replica) => about(3, group, replica),
             Self::MayReplace(group, replica) => about(4, group, replica),
+            Self::CatalogueIndex => Bytes::from_static(&[5]),
+            Self::View(groups) => {
+                let mut question = FieldWriter::new();
+                question.put(&6_u8).set(&groups, LISTED_MAX);
+                question.into_bytes().into()
+            }
+            Self::Relay(command) => with_command(7, command),
         }
     }
 
     pub(in crate::runtime) fn decode(mut question: Bytes) -> Result<Self, AskRefusal> {
-        match question.split_to(question.len().min(1)).first() {
-            Some(0) if question.len() >= CONTEXT_BYTES => {}
+        let of_command = match question.split_to(question.len().min(1)).first() {
+            Some(0) if question.len() >= CONTEXT_BYTES => Self::Propose,
+            Some(7) if question.len() >= CONTEXT_BYTES => Self::Relay,
             Some(1) if question.is_empty() => return Ok(Self::MyReplicas),
             Some(2) if question.is_empty() => return Ok(Self::Time),
             Some(kind @ (3 | 4)) => {
@@ -235,12 +257,18 @@ impl Question {
                     Self::MayReplace(group, replica)
                 });
             }
+            Some(5) if question.is_empty() => return Ok(Self::CatalogueIndex),
+            Some(6) => {
+                let mut from = FieldReader::new(&question);
+                let groups = from.set("groups", LISTED_MAX).ok().filter(|_| from.end().is_ok());
+                return groups.map(Self::View).ok_or(AskRefusal::UnknownKind);
+            }
             _ => return Err(AskRefusal::UnknownKind),
-        }
+        };
         let context = question.split_to(CONTEXT_BYTES);
         let entry = Entry { context, data: question, ..Entry::default() };
         match entry::decode(GroupId::META, &entry) {
-            Ok(Some(Command::Meta(command))) => Ok(Self::Propose(command)),
+            Ok(Some(Command::Meta(command))) => Ok(of_command(command)),
             Ok(_) => Err(AskRefusal::UnknownKind),
             Err(error) => Err(error.into()),
         }
@@ -251,6 +279,23 @@ impl Question {
 pub(in crate::runtime) async fn ask_leader(node: &NodeHandle, command: MetaCommand) -> ForwardOutcome {
     let within = node.shared.executor.timeout(PATIENCE, attempt(node, command));
     within.await.unwrap_or_else(|_| ForwardOutcome::NotNow("no response in time".to_owned()))
+}
+
+/// As [`ask_leader`], for a command of a client. If the link to the leader is dead, a peer relays the
+/// command. The client may be connected to no other node than this one.
+pub(in crate::runtime) async fn forward(node: &NodeHandle, command: MetaCommand) -> ForwardOutcome {
+    let route = node.shared.peer_views.leader(GroupId::META).filter(|(_, leader)| {
+        node.leader(GroupId::META).is_none() && !node.connected_peers().contains(leader)
+    });
+    let (Some((peer, _)), Some(transport)) = (route, node.transport()) else {
+        return ask_leader(node, command).await;
+    };
+    let asked = transport.ask(peer, Question::Relay(command).encode());
+    match node.shared.executor.timeout(PATIENCE, asked).await {
+        Ok(Ok(answer)) => ForwardOutcome::decode(&answer),
+        Ok(Err(error)) => ForwardOutcome::NotNow(error.to_string()),
+        Err(_) => ForwardOutcome::NotNow("no response in time".to_owned()),
+    }
 }
 
 async fn attempt(node: &NodeHandle, command: MetaCommand) -> ForwardOutcome {
@@ -317,6 +362,16 @@ impl AskSource for Answers {
                 Question::MayReplace(group, replica) => {
                     let may = readiness::lets_replace(&node, peer.hello.node, (group, replica));
                     return Ok(vec![u8::from(may)].into());
+                }
+                // The catalogue of a guest may have another history.
+                Question::CatalogueIndex | Question::View(_) | Question::Relay(_) if !peer.member => {
+                    return Ok(Bytes::new());
+                }
+                Question::CatalogueIndex => return Ok(node.tell_catalogue_index().await),
+                Question::View(groups) => return Ok(node.tell_view(peer.hello.node, groups)),
+                Question::Relay(command) => {
+                    check_sender(&node, &peer, &command)?;
+                    return Ok(ask_leader(&node, command).await.encode());
                 }
             };
             check_sender(&node, &peer, &command)?;
@@ -435,54 +490,4 @@ fn same_cluster(node: &NodeHandle, theirs: Option<Incarnation>) -> Result<(), As
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn answers_survive_encoding_and_invalid_bytes_do_not_panic() {
-        let text = || "why".to_owned();
-        let all = [
-            ForwardOutcome::Done(None),
-            ForwardOutcome::Done(Some(ReplicaId(9))),
-            ForwardOutcome::Producer(ProducerId(8)),
-            ForwardOutcome::Retired(text()),
-            ForwardOutcome::Refused(text()),
-            ForwardOutcome::Stale(text()),
-            ForwardOutcome::NotLeader(None),
-            ForwardOutcome::NotLeader(Some(NodeId(7))),
-            ForwardOutcome::NotNow(text()),
-        ];
-        for asked in all {
-            assert_eq!(ForwardOutcome::decode(&asked.encode()), asked);
-        }
-        for bytes in [&[][..], &[3], &[3, 0], &[9, 9], &[255; 40]] {
-            assert!(matches!(ForwardOutcome::decode(bytes), ForwardOutcome::NotNow(_)), "{bytes:?}");
-        }
-    }
-
-    /// Regression test. A node requested a new replica of the meta group, and was killed before it
-    /// received the id. Its next request was refused permanently, because the cluster had already
-    /// forgotten the lost replica. So the node never got a catalogue.
-    #[test]
-    fn a_repeated_request_for_a_replacement_replica_returns_its_id() {
-        let (group, replica) = (GroupId::META, ReplicaId(3));
-        let forgotten = ForwardOutcome::of(Ok(Outcome::Refused(Refusal::UnknownReplica { group, replica })));
-        assert_eq!(forgotten, ForwardOutcome::Done(None), "`Answers` adds the id of the new replica");
-    }
-
-    #[test]
-    fn invalid_requests_are_refused() {
-        for bytes in [&b""[..], b"\0", b"\0abcdefgh", b"\x01more", b"\x03", b"\x04"] {
-            assert!(Question::decode(Bytes::from_static(bytes)).is_err(), "{bytes:?}");
-        }
-        for question in [
-            Question::Propose(MetaCommand::MintProducer),
-            Question::MyReplicas,
-            Question::Time,
-            Question::Runs(GroupId(7), ReplicaId(9)),
-            Question::MayReplace(GroupId(7), ReplicaId(9)),
-        ] {
-            assert_eq!(Question::decode(question.clone().encode()).unwrap(), question);
-        }
-    }
-}
+mod tests;

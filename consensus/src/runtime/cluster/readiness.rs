@@ -29,6 +29,7 @@ use bytes::Bytes;
 use tidelog_wire::fields::{FieldReader, FieldWriter};
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
+use super::confirmation::Confirmation;
 use super::meta_requests::Question;
 use crate::placement::{LeaderReport, Missing, ReplicaReadiness, replicas_ready, reports};
 use crate::runtime::handle::NodeHandle;
@@ -46,7 +47,8 @@ const NEEDED: u8 = 4;
 /// Whether a node is ready, and what it waits for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Readiness {
-    /// The catalogue lists this start of the node, and each intended replica counts.
+    /// The catalogue lists this start of the node, each intended replica counts, and the node is not cut
+    /// off.
     pub ready: bool,
     /// Whether the catalogue lists this start of the node, so that clients can find it.
     pub registered: bool,
@@ -134,17 +136,18 @@ impl NodeHandle {
         if self.shared.executor.timeout(CATCH_UP_MAX, received).await.is_err() {
             tracing::debug!("replicas on this node are behind their leaders");
         }
-        let (replicas, identity) = (compared(), self.identity());
-        let registered = self.catalogue().node(identity.node).is_some_and(|record| {
-            record.incarnation == identity.incarnation && record.boot_epoch == identity.boot_epoch
-        });
+        let (replicas, registered) = (compared(), self.is_registered(&self.catalogue()));
         let halted = |(group, why): (GroupId, Option<String>)| Some((group, why?));
         let statuses = self.group_status();
         let stopped =
             statuses.iter().map(|status| (status.group, status.halted.as_ref().map(ToString::to_string)));
         let complete = !replicas.is_empty() && replicas.iter().all(|replica| replica.missing.is_none());
+        // A client that connects after this answer must not find a node that is cut off.
+        let serves = async {
+            self.confirmation() != Confirmation::Missing || self.confirm_catalogue(CATCH_UP_MAX).await
+        };
         Readiness {
-            ready: complete && registered && !self.shared.board.is_stopping(),
+            ready: complete && registered && serves.await && !self.shared.board.is_stopping(),
             registered,
             halted: stopped.filter_map(halted).collect(),
             replicas,

@@ -337,10 +337,7 @@ impl NodeHandle {
     /// Completes once this node has applied all settings that were committed before the call. Returns
     /// `false` if that takes too long, for example because the meta group has no leader.
     pub(in crate::runtime) async fn knows_settings(&self) -> bool {
-        match self.read_index(GroupId::META, ANSWER_MAX).await {
-            Ok(index) => self.wait_applied(GroupId::META, index, ANSWER_MAX).await.is_ok(),
-            Err(_) => false,
-        }
+        self.confirm_catalogue(ANSWER_MAX).await
     }
 }
 

@@ -1,7 +1,8 @@
 //! Users and permissions: lists and changes for administrators.
 //!
-//! Each change is one entry in the meta group. Other nodes apply it within moments. Open connections
-//! have the new permissions from then on. Those of a removed user, or with an old password, end.
+//! Each change is one entry in the meta group. Other nodes apply it within moments, or stop to serve within
+//! 10 s. Open connections have the new permissions from then on. Those of a removed user, or with an old
+//! password, end.
 
 use tidelog_consensus::entry::{AccessChange, MetaCommand};
 use tidelog_consensus::outcome::{Outcome, Refusal};

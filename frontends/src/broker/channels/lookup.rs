@@ -47,8 +47,9 @@ impl Broker {
         operation: Operation,
     ) -> Result<LogId, BrokerError> {
         let catalogue = self.open()?.catalogue();
-        if let ChannelRef::Name(name) = channel {
-            self.check_channel(operation, name)?;
+        match channel {
+            ChannelRef::Name(name) => self.check_channel(operation, name)?,
+            ChannelRef::Uuid(_) => self.check_lists()?,
         }
         let found = match channel {
             ChannelRef::Name(name) => catalogue.channel(name),
@@ -69,6 +70,19 @@ impl Broker {
         let partition = Partition(u32::try_from(partition).unwrap_or(u32::MAX));
         let log = LogId { generation: found.generation, partition };
         place::group_of(&catalogue, log).map(|_| log)
+    }
+
+    /// Whether this node knows the channel as active, and the client may see it.
+    pub(crate) fn shows_channel(&self, channel: ChannelRef<'_>) -> bool {
+        let Ok(catalogue) = self.attached().map(|handle| handle.catalogue()) else { return false };
+        let found = match channel {
+            ChannelRef::Name(name) => catalogue.channel(name),
+            ChannelRef::Uuid(uuid) => catalogue.channel_with(uuid),
+        };
+        found.is_some_and(|found| {
+            found.state == ChannelState::Active
+                && self.may(Operation::Describe, ResourceKind::Channel, &found.name)
+        })
     }
 
     pub(crate) fn is_channel_name(name: &str) -> bool {
@@ -100,7 +114,7 @@ impl Broker {
 
     /// Returns the leader of the meta group, if this node knows it. Kafka calls it the controller.
     pub(crate) fn meta_leader(&self) -> Option<NodeId> {
-        self.attached().ok()?.leader(GroupId::META)
+        self.attached().ok()?.reported_leader(GroupId::META)
     }
 
     /// Creates a channel from any node, unless one of the same name exists. Returns once this node

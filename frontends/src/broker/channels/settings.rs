@@ -33,12 +33,12 @@ use tidelog_consensus::entry::settings::{
 };
 use tidelog_consensus::entry::{ChannelChange, MetaCommand, Setting, Settings};
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{GroupId, LogId};
+use tidelog_wire::ids::LogId;
 use tidelog_wire::protocol::SettingInfo;
 use tokio::time::Instant;
 
 use crate::broker::cluster::views::CURRENT_MAX;
-use crate::broker::{Broker, BrokerError, read_barrier};
+use crate::broker::{Broker, BrokerError};
 
 const SEGMENT_BYTES: &str = "segment.bytes";
 /// The limits of the configuration key `segment_bytes`.
@@ -106,9 +106,7 @@ impl Broker {
     /// state is then the best answer.
     pub(crate) async fn catch_up_catalogue(&self) -> bool {
         match self.open() {
-            Ok(handle) => {
-                read_barrier(handle, GroupId::META, CURRENT_MAX.min(self.shared.limits.request)).await.is_ok()
-            }
+            Ok(handle) => handle.confirm_catalogue(CURRENT_MAX.min(self.shared.limits.request)).await,
             Err(_) => false,
         }
     }

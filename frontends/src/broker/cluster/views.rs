@@ -78,14 +78,23 @@ impl Broker {
 
     /// Adds the expected leader of each partition that has no replica on this node. Such a node does not
     /// hear of elections. So it names a connected node that refers clients to the leader, or is it.
+    /// Also adds the leaders that only peers know, because the link to them is dead.
     pub(crate) fn add_expected_leaders(&self, found: &mut MetadataInfo) {
         let Ok(handle) = self.attached() else { return };
         let partitions = found.channels.iter_mut().flat_map(|channel| &mut channel.partitions);
-        let mut distant = partitions.filter(|partition| handle.status(partition.group).is_none()).peekable();
-        if distant.peek().is_some() {
-            let expected = place::expected_leaders(handle);
-            distant.for_each(|partition| partition.leader = expected.get(&partition.group).copied());
+        let mut expected = None;
+        for partition in partitions.filter(|partition| partition.leader.is_none()) {
+            let group = partition.group;
+            partition.leader = match handle.status(group) {
+                Some(_) => handle.reported_leader(group),
+                None => expected.get_or_insert_with(|| place::expected_leaders(handle)).get(&group).copied(),
+            };
         }
+    }
+
+    /// The nodes that clients should not use, because they have been down or cut off for some seconds.
+    pub(crate) fn gone_nodes(&self) -> BTreeSet<NodeId> {
+        self.attached().map(NodeHandle::gone_nodes).unwrap_or_default()
     }
 
     /// This node, and the members that are connected to it.

@@ -12,7 +12,7 @@ use super::*;
 use crate::test_node::{CLUSTER as CLUSTER_ID, acl, change_access};
 
 /// Methods for front-ends that need no permission.
-const FREE: [(&str, &str); 36] = [
+const FREE: [(&str, &str); 39] = [
     ("compacted_to", "says nothing about the records"),
     ("new", "creates the node's own broker"),
     ("attach", "part of the start"),
@@ -22,7 +22,10 @@ const FREE: [(&str, &str); 36] = [
     ("attach_coordinator", "part of the start"),
     ("stopped", "part of the stop"),
     ("limited_client", "says who calls"),
-    ("knows_users", "state of this node"),
+    ("is_cut_off", "state of this node"),
+    ("cut_off", "ends the connection"),
+    ("gone_nodes", "shortens a list that every client may see"),
+    ("shows_channel", "is the check"),
     ("login_ended", "ends the connection"),
     ("scram_keys", "needed before a client has any permission; never sent to one"),
     ("check", "is the check"),
@@ -337,14 +340,14 @@ async fn a_restarted_node_allows_nothing_until_it_knows_the_newest_rules() {
             "orders",
         )
     };
-    assert_eq!((check(&own), own.knows_users()), (Ok(()), true));
+    assert_eq!((check(&own), own.is_cut_off()), (Ok(()), false));
     drop(own);
     node.restart_without_leader().await;
     let own = node.broker(LIMITS);
     let known = node.handle().catalogue();
     assert!(known.user("alice").is_some() && known.acls().len() == 1, "as in the last checkpoint");
     assert!(matches!(check(&own), Err(BrokerError::NotReady { .. })), "{:?}", check(&own));
-    assert!(!own.knows_users());
+    assert!(own.is_cut_off());
     assert_eq!(own.scram_keys("alice", ScramHash::Sha256), None);
 }
 

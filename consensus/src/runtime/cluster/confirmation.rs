@@ -1,0 +1,239 @@
+//! Confirms that the catalogue of this node is current. A node that cannot do that is cut off.
+//!
+//! 1. Twice a second, the node asks for a read index of the meta group. It asks its own replica, and
+//!    all connected peers if that takes too long. So one dead link does not cut a node off.
+//! 2. Once it has applied this index, it knows every change from before the question. The time of the
+//!    question is the time of the confirmation.
+//! 3. The age of the last confirmation decides what the node may do ([`Confirmation`]).
+//!
+//! Each caller compares the age with the clock. So a process that was paused, or whose tasks are
+//! late, never relies on an old confirmation. Only the node's own monotonic clock counts.
+//!
+//! A node confirms nothing before the catalogue lists its current start. The only node of a cluster
+//! needs no confirmation after that, because no other node can change its catalogue.
+//!
+//! Not here: the transfer of leadership (`super::membership`), what nodes know of each other
+//! (`super::peer_views`), and what clients notice (the front-ends).
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_wire::ids::{GroupId, RaftIndex};
+
+use super::meta_requests::Question;
+use crate::apply::Catalogue;
+use crate::apply::catalogue::node_state::NodeState;
+use crate::runtime::handle::NodeHandle;
+
+/// A confirmation is recent for this time.
+pub(super) const RECENT: Duration = Duration::from_secs(2);
+/// A confirmation expires after this time. It is ten times as long as an election may take.
+const VALID: Duration = Duration::from_secs(10);
+/// Time between two confirmations.
+const INTERVAL: Duration = Duration::from_millis(500);
+/// Time limit of one question for the read index.
+const ANSWER_MAX: Duration = Duration::from_secs(3);
+/// Pause before a question is repeated.
+const PAUSE: Duration = Duration::from_millis(50);
+/// How long the node waits for its own replica before it also asks its peers, and between two
+/// questions to them.
+const PEER_PAUSE: Duration = Duration::from_millis(200);
+
+/// How far a node can rely on its catalogue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Confirmation {
+    /// The catalogue was current within the last 2 s.
+    Recent,
+    /// It was current within the last 10 s. The node continues to serve, but denies nothing: it may
+    /// lack a new permission.
+    Overdue,
+    /// The node is cut off, or has just started. It may know users and permissions that were removed
+    /// long ago.
+    Missing,
+}
+
+/// The last confirmation of a node.
+#[derive(Debug, Default)]
+pub(in crate::runtime) struct Confirmed {
+    /// Its time on the node's clock in microseconds, plus one. 0 before the first one.
+    at: AtomicU64,
+    /// Whether the node has run without a confirmation for [`VALID`].
+    gives_up_leadership: AtomicBool,
+}
+
+impl Confirmed {
+    /// The catalogue has all changes from before this time.
+    pub(super) fn at(&self) -> Option<Duration> {
+        self.at.load(Ordering::Acquire).checked_sub(1).map(Duration::from_micros)
+    }
+
+    fn raise(&self, at: Duration) {
+        let micros = u64::try_from(at.as_micros()).unwrap_or(u64::MAX);
+        self.at.fetch_max(micros.saturating_add(1), Ordering::AcqRel);
+    }
+
+    pub(super) fn gives_up_leadership(&self) -> bool {
+        self.gives_up_leadership.load(Ordering::Relaxed)
+    }
+}
+
+impl NodeHandle {
+    /// How far this node can rely on its catalogue now. Call it before [`NodeHandle::catalogue`].
+    #[must_use]
+    pub fn confirmation(&self) -> Confirmation {
+        match self.confirmation_age() {
+            Some(age) if age < RECENT => Confirmation::Recent,
+            _ if self.is_only_node() => Confirmation::Recent,
+            Some(age) if age < VALID => Confirmation::Overdue,
+            Some(_) | None => Confirmation::Missing,
+        }
+    }
+
+    /// Returns once the confirmation is [`Confirmation::Missing`].
+    pub async fn cut_off(&self) {
+        while self.confirmation() != Confirmation::Missing {
+            let left = self.confirmation_age().and_then(|age| VALID.checked_sub(age));
+            self.shared.executor.sleep(left.unwrap_or(VALID).max(PAUSE)).await;
+        }
+    }
+
+    /// Returns `true` once this node has applied all changes of the catalogue that were committed
+    /// before the call. Returns `false` after `within`, for example because the meta group has no
+    /// leader.
+    pub async fn confirm_catalogue(&self, within: Duration) -> bool {
+        let asked = self.shared.clock.now();
+        let applied = async {
+            let index = self.catalogue_index().await;
+            self.wait_applied(GroupId::META, index, within).await
+        };
+        let is_current = self.shared.executor.timeout(within, applied).await == Ok(Ok(()));
+        if is_current {
+            self.note_confirmation(asked);
+        }
+        is_current
+    }
+
+    fn confirmation_age(&self) -> Option<Duration> {
+        let at = self.shared.confirmed.at()?;
+        Some(self.shared.clock.now().saturating_sub(at))
+    }
+
+    fn note_confirmation(&self, at: Duration) {
+        if self.is_registered(&self.catalogue()) {
+            self.restart_absences_after_gap(at);
+            self.shared.confirmed.raise(at);
+        }
+    }
+
+    /// Whether the catalogue lists this start of the node.
+    pub(super) fn is_registered(&self, catalogue: &Catalogue) -> bool {
+        let identity = self.identity();
+        catalogue.node(identity.node).is_some_and(|record| {
+            record.incarnation == identity.incarnation && record.boot_epoch == identity.boot_epoch
+        })
+    }
+
+    fn is_only_node(&self) -> bool {
+        let (catalogue, here) = (self.catalogue(), self.identity().node);
+        self.is_registered(&catalogue)
+            && catalogue.members().all(|(node, member)| node == here || member.state == NodeState::Removed)
+    }
+
+    /// A read index of the meta group, from the first source that has one. The caller limits the time.
+    async fn catalogue_index(&self) -> RaftIndex {
+        let executor = &self.shared.executor;
+        let own = async {
+            loop {
+                if let Some(index) = self.own_catalogue_index().await {
+                    return index;
+                }
+                executor.sleep(PAUSE).await;
+            }
+        };
+        let through_peers = async {
+            if self.leader(GroupId::META).is_some() {
+                executor.sleep(PEER_PAUSE).await;
+            }
+            loop {
+                let decode = |_, answer: &[u8]| answer.try_into().ok().map(u64::from_le_bytes);
+                if let Some(index) = self.ask_peers(Question::CatalogueIndex, decode).await {
+                    return RaftIndex(index);
+                }
+                executor.sleep(PEER_PAUSE).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            index = own => index,
+            index = through_peers => index,
+        }
+    }
+
+    async fn own_catalogue_index(&self) -> Option<RaftIndex> {
+        self.leader(GroupId::META)?;
+        self.read_index(GroupId::META, ANSWER_MAX).await.ok()
+    }
+
+    /// The answer to [`Question::CatalogueIndex`].
+    pub(super) async fn tell_catalogue_index(&self) -> Bytes {
+        let index = self.own_catalogue_index().await;
+        index.map(|index| Bytes::copy_from_slice(&index.get().to_le_bytes())).unwrap_or_default()
+    }
+
+    /// Confirms the catalogue and exchanges views with the peers, until the node stops.
+    pub(in crate::runtime) async fn keep_contact(self) {
+        let mut stopping = self.watch_stopping();
+        tokio::select! {
+            biased;
+            _ = stopping.wait_for(|stopping| *stopping) => {}
+            () = self.keep_confirming() => {}
+            () = self.keep_views() => {}
+        }
+    }
+
+    async fn keep_confirming(&self) {
+        let (executor, clock) = (&self.shared.executor, &self.shared.clock);
+        let started = clock.now();
+        // Indexes that are not applied yet, with the times of their questions. On a busy node, apply
+        // may always be a few questions behind.
+        let mut awaited: VecDeque<(Duration, RaftIndex)> = VecDeque::new();
+        loop {
+            let asked = clock.now();
+            awaited.retain(|(at, _)| asked.saturating_sub(*at) < VALID);
+            if let Ok(index) = executor.timeout(ANSWER_MAX, self.catalogue_index()).await {
+                awaited.push_back((asked, index));
+                self.wait_applied(GroupId::META, index, INTERVAL).await.unwrap_or_default();
+            }
+            let applied = self.applied(GroupId::META);
+            while let Some((at, _)) = awaited.pop_front_if(|(_, index)| *index <= applied) {
+                self.note_confirmation(at);
+            }
+            self.report_confirmation(started);
+            let is_new = self.shared.confirmed.at().is_none() && asked.saturating_sub(started) < VALID;
+            executor.sleep(if is_new { PAUSE } else { INTERVAL }).await;
+        }
+    }
+
+    /// Updates the metric, and decides whether the node gives up its leadership. A node that has just
+    /// started keeps it.
+    fn report_confirmation(&self, started: Duration) {
+        let age = self.confirmation_age().unwrap_or_else(|| self.clock().now().saturating_sub(started));
+        let age = if self.is_only_node() { Duration::ZERO } else { age };
+        self.shared.metrics.catalogue_age_s.set(age.as_secs());
+        let is_cut_off = age >= VALID;
+        match (self.shared.confirmed.gives_up_leadership.swap(is_cut_off, Ordering::Relaxed), is_cut_off) {
+            (false, true) => tracing::warn!(
+                "E1273 this node is cut off: it could not confirm its catalogue for {} s, so it transfers its \
+                 leadership and serves only native administrators: start a majority of the nodes, and check \
+                 the network between them",
+                age.as_secs()
+            ),
+            (true, false) => {
+                tracing::info!("this node has confirmed its catalogue, and serves clients again")
+            }
+            (false, false) | (true, true) => {}
+        }
+    }
+}

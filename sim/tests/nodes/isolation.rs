@@ -1,0 +1,152 @@
+//! Nodes that lose some or all of their links.
+
+use std::collections::BTreeSet;
+
+use tidelog_consensus::entry::AccessChange;
+use tidelog_consensus::runtime::{Confirmation, ForwardOutcome};
+
+use super::*;
+
+/// A node that is cut off must have let go after this time.
+const LIMIT: Duration = Duration::from_secs(15);
+/// Long enough for a confirmation to expire, and for several transfers to a preferred leader.
+const LONG: Duration = Duration::from_secs(30);
+
+impl Cluster {
+    /// Starts the nodes, and waits until node 0 leads the meta group and node 1 the idle data group.
+    async fn begin_settled(&mut self) -> GroupId {
+        let (group, _) = self.begin().await;
+        self.wait("the preferred nodes lead, and the data group hibernates", |cluster| {
+            cluster.handles().iter().all(|node| {
+                (node.leader(GroupId::META), node.leader(group)) == (Some(NodeId(0)), Some(NodeId(1)))
+                    && node.status(group).is_some_and(|status| status.hibernated)
+                    && node.confirmation() == Confirmation::Recent
+            })
+        })
+        .await;
+        group
+    }
+
+    fn cut(&self, one: u64, other: u64) {
+        self.links.cut(NodeId(one), NodeId(other));
+        self.links.cut(NodeId(other), NodeId(one));
+    }
+
+    fn is_cut_off(&self, number: u64) -> bool {
+        self.node(number).confirmation() == Confirmation::Missing
+    }
+
+    /// Lets `time` pass, during which `holds` must always be true.
+    async fn throughout(&self, time: Duration, what: &str, holds: impl Fn(&Self) -> bool) {
+        let end = self.now() + time;
+        while self.now() < end {
+            assert!(holds(self), "not true {:?} before the end: {what}", end - self.now());
+            self.pause(Duration::from_millis(20)).await;
+        }
+    }
+}
+
+/// Story: a node lost all other nodes, and held its clients for as long as that lasted. It must find
+/// that out. It must never conclude that the others are gone, or its clients would forget them.
+#[test]
+fn a_node_without_links_is_cut_off_and_takes_no_other_node_for_gone() {
+    for (seed, alone) in [(1, 0), (2, 1), (3, 2)] {
+        Cluster::new(seed).play(async |cluster| {
+            cluster.begin_settled().await;
+            let others = [(alone + 1) % NODES, (alone + 2) % NODES];
+            for other in others {
+                cluster.cut(alone, other);
+            }
+            let is_right = |cluster: &Cluster| {
+                cluster.node(alone).gone_nodes().is_empty()
+                    && others.iter().all(|other| !cluster.is_cut_off(*other))
+            };
+            cluster.throughout(LIMIT, "only one node is affected", is_right).await;
+            assert!(cluster.is_cut_off(alone));
+            assert_eq!(cluster.node(others[0]).gone_nodes(), BTreeSet::from([NodeId(alone)]));
+
+            // One of the others dies just when the links return.
+            cluster.kill(others[1]);
+            cluster.links.join();
+            cluster
+                .throughout(Duration::from_secs(4), "its old absences prove nothing", |cluster| {
+                    cluster.node(alone).gone_nodes().is_empty()
+                })
+                .await;
+            cluster
+                .wait("it serves again, and finds the dead node", |cluster| {
+                    !cluster.is_cut_off(alone)
+                        && cluster.node(alone).gone_nodes() == [NodeId(others[1])].into()
+                })
+                .await;
+        });
+    }
+}
+
+/// Story: the link between the leader of the meta group and the leader of a data group was dead. The
+/// second one kept its leadership and its old list of users, so a removed user still read and wrote.
+#[test]
+fn a_node_that_misses_a_change_behind_a_dead_link_hands_over_its_leadership() {
+    for seed in 1..=2 {
+        Cluster::new(seed).play(async |cluster| {
+            let group = cluster.begin_settled().await;
+            cluster.cut(0, 1);
+            cluster.pause(Duration::from_secs(5)).await;
+            let removal = MetaCommand::ChangeAccess(AccessChange::RemoveUser { name: "leaver".to_owned() });
+            cluster.done(GroupId::META, Command::Meta(removal), |outcome| *outcome == Outcome::Noted).await;
+            cluster.pause(LIMIT).await;
+            cluster
+                .throughout(LONG, "the preferred leader does not get the group back", |cluster| {
+                    cluster.is_cut_off(1)
+                        && cluster.node(2).leader(group).is_some_and(|node| node != NodeId(1))
+                })
+                .await;
+            assert_eq!(cluster.node(2).gone_nodes(), BTreeSet::from([NodeId(1)]), "although it is connected");
+
+            cluster.links.join();
+            cluster
+                .wait("it serves and leads again", |cluster| {
+                    !cluster.is_cut_off(1) && cluster.node(2).leader(group) == Some(NodeId(1))
+                })
+                .await;
+        });
+    }
+}
+
+/// A node whose catalogue is current loses nothing with one link. A client that is connected to only
+/// one end of the link must still find the leader at the other end, and get a producer id.
+#[test]
+fn one_dead_link_alone_cuts_no_node_off_and_hides_no_leader() {
+    Cluster::new(1).play(async |cluster| {
+        let group = cluster.begin_settled().await;
+        cluster.cut(0, 1);
+        let all_serve = |cluster: &Cluster| {
+            (0..NODES)
+                .all(|number| !cluster.is_cut_off(number) && cluster.node(number).gone_nodes().is_empty())
+        };
+        cluster.throughout(LONG, "all nodes serve", all_serve).await;
+        assert_eq!((cluster.node(0).leader(group), cluster.node(1).leader(GroupId::META)), (None, None));
+        cluster
+            .wait("the third node names the leaders", |cluster| {
+                cluster.node(0).reported_leader(group) == Some(NodeId(1))
+                    && cluster.node(1).reported_leader(GroupId::META) == Some(NodeId(0))
+            })
+            .await;
+        let minted = cluster.node(1).forward_to_meta(MetaCommand::MintProducer).await;
+        assert!(matches!(minted, ForwardOutcome::Producer(_)), "{minted:?}");
+    });
+}
+
+/// A restart must not give a node the time of a new confirmation. After the outage, nobody has to act.
+#[test]
+fn nodes_serve_after_an_outage_of_all_once_a_majority_is_back() {
+    Cluster::new(1).play(async |cluster| {
+        cluster.begin_settled().await;
+        (0..NODES).for_each(|number| cluster.kill(number));
+        cluster.start(0).await;
+        let waits = |cluster: &Cluster| cluster.is_cut_off(0) && cluster.node(0).gone_nodes().is_empty();
+        cluster.throughout(LIMIT, "one of three nodes serves nobody", waits).await;
+        cluster.start(1).await;
+        cluster.wait("two nodes serve", |cluster| !cluster.is_cut_off(0) && !cluster.is_cut_off(1)).await;
+    });
+}
