@@ -75,7 +75,7 @@ fn a_node_that_is_cut_off_serves_only_administrators() {
     cluster.kill(1);
     cluster.kill(2);
     cluster.wait_until("the node is cut off", |_| cluster.log(0).contains("E1273"));
-    let refused = output(app.command(&read).args(["--timeout", "2s"]));
+    let refused = output(&mut app.command(&read));
     let errors = String::from_utf8_lossy(&refused.stderr);
     assert!(refused.stdout.is_empty() && errors.contains("cannot confirm"), "no denial: {errors}");
     assert_eq!(cluster.consume_from(0), line);
