@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use tidelog_consensus::entry::AccessChange;
+use tidelog_consensus::entry::settings::{COMPACT, DELETE};
+use tidelog_consensus::entry::{AccessChange, ChannelChange, Setting};
 use tidelog_consensus::runtime::{Confirmation, ForwardOutcome};
 
 use super::*;
@@ -148,5 +149,33 @@ fn nodes_serve_after_an_outage_of_all_once_a_majority_is_back() {
         cluster.throughout(LIMIT, "one of three nodes serves nobody", waits).await;
         cluster.start(1).await;
         cluster.wait("two nodes serve", |cluster| !cluster.is_cut_off(0) && !cluster.is_cut_off(1)).await;
+    });
+}
+
+/// Story: an operator switched compaction off. The leader of the log was behind a dead link, and still
+/// compacted it.
+#[test]
+fn a_leader_behind_a_dead_link_compacts_nothing_with_its_old_settings() {
+    Cluster::new(1).play(async |cluster| {
+        let group = cluster.begin_settled().await;
+        let (_, log) = cluster.create_channel().await;
+        let set_policy = async |policy| {
+            let set = [(Setting::CleanupPolicy, policy)].into();
+            let change = ChannelChange::Settings { set, reset: Vec::new() };
+            let change = Command::Meta(MetaCommand::ChangeChannel { generation: log.generation, change });
+            cluster.done(GroupId::META, change, |outcome| *outcome == Outcome::Noted).await;
+        };
+        let goal = |cluster: &Cluster| cluster.node(2).compaction_goal(log).unwrap().keys;
+        set_policy(COMPACT).await;
+        cluster.pause(Duration::from_secs(1)).await;
+        cluster.cut(0, 1);
+        set_policy(DELETE).await;
+        let end = Command::EndSegment { log, base: Offset(0) };
+        let ended = cluster.node(1).submit(group, end, PATIENCE).await;
+        assert_eq!(ended, Ok(Outcome::SegmentEnded));
+        cluster.throughout(LIMIT, "nothing is compacted", |cluster| goal(cluster) == Offset(0)).await;
+
+        set_policy(COMPACT).await;
+        cluster.wait("the next leader compacts the log", |cluster| goal(cluster) == Offset(3)).await;
     });
 }

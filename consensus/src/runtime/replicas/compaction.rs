@@ -8,7 +8,7 @@
 //!
 //! In each pass, a task does this:
 //! 1. For the logs that this node leads, it proposes up to where they are compacted. So all replicas have the
-//!    same goal.
+//!    same goal. It first confirms that the settings are current, because a goal cannot be taken back.
 //! 2. It compacts the segments of this node toward the goals, one log after the other
 //!    ([`tidelog_engine::log::compaction`]). Each replica does that at its own pace.
 //!
@@ -95,7 +95,7 @@ pub(in crate::runtime) struct CompactionTask {
 }
 
 /// The settings of one channel.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Rules {
     /// In thousandths.
     dirty_ratio: i64,
@@ -222,8 +222,13 @@ impl CompactionTask {
             .start_blocking(async move { look(&led, known, (&readers, archived.as_deref()), now) });
         let Ok((segments, goals)) = looked.await else { return };
         self.segments = segments;
+        if goals.is_empty() || !self.node.knows_settings().await {
+            return;
+        }
+        let current = self.node.catalogue();
+        let rules = |known: &Catalogue, log: LogId| Rules::of(known, known.channel_of(log.generation)?);
         for (group, log, goal) in goals {
-            if !self.is_due(log, goal) {
+            if rules(&catalogue, log) != rules(&current, log) || !self.is_due(log, goal) {
                 continue;
             }
             let command = Command::Compact { log, goal };

@@ -157,7 +157,8 @@ impl GroupCoordinator {
             (state.hour(), state.groups().map(|(name, _)| name.to_owned()).collect::<Vec<_>>())
         });
         let Ok((hour, mut active)) = stored else { return };
-        if active.is_empty() {
+        // No member can connect to a node that is cut off, so every group would seem unused.
+        if active.is_empty() || self.broker.is_cut_off() {
             return;
         }
         let state = self.lock();
