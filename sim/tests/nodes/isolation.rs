@@ -173,6 +173,9 @@ fn a_leader_behind_a_dead_link_compacts_nothing_with_its_old_settings() {
         let end = Command::EndSegment { log, base: Offset(0) };
         let ended = cluster.node(1).submit(group, end, PATIENCE).await;
         assert_eq!(ended, Ok(Outcome::SegmentEnded));
+        // The newest segment with records is never compacted.
+        let append = Command::Append { log, append_time: TimestampMs(1), batch: batch(3) };
+        cluster.node(1).submit(group, append, PATIENCE).await.unwrap();
         cluster.throughout(LIMIT, "nothing is compacted", |cluster| goal(cluster) == Offset(0)).await;
 
         set_policy(COMPACT).await;
