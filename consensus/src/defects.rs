@@ -160,6 +160,10 @@ defects! {
     KeepCancelledFetch: Long,
     /// A start that finishes one installation deletes the files of another one.
     DeleteFilesOfOtherInstall: Long,
+    /// A replica does not start because of a damaged entry that its checkpoint covers.
+    HaltForCoveredDamage: Quick,
+    /// A replica that has lost state gives itself up although its group has no majority without it.
+    GiveUpWithoutMajority: Quick,
 }
 
 thread_local! {

@@ -3,7 +3,8 @@
 //! 1. A [`GroupWrite`] describes the changes of one group. Several writes become durable with
 //!    **one** sync. An acknowledgement waits for that sync, so all groups share its cost.
 //! 2. [`RaftLog::load`] reads and checks every entry of a group before its replica starts. It
-//!    returns the terms, which then stay in memory.
+//!    returns the terms, which then stay in memory. It reports damaged entries and does not judge
+//!    them, because a checkpoint may cover them.
 //! 3. [`RaftLog::compact`] drops entries that the kept checkpoints no longer need.
 //! 4. [`RaftLog::purge`] deletes old files, and names the groups whose old entries keep files
 //!    alive.
@@ -132,8 +133,10 @@ pub struct InstallMark {
 /// The log of one group, as needed at a start. All entries were read and checked.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct GroupLog {
-    /// First and last entry; `None` if the log holds no entry.
+    /// First and last entry after all damaged ones; `None` if the log holds no such entry.
     pub span: Option<Span>,
+    /// The last entry that does not verify, and the error of reading it.
+    pub damaged: Option<(RaftIndex, String)>,
     /// Runs of equal terms, in order. They cover the span exactly.
     pub terms: Vec<TermRun>,
     /// The last hard state written, or the default one.
@@ -158,7 +161,7 @@ impl GroupLog {
     /// Whether the replica ever had data: the log has entries, or knows that entries are committed.
     #[must_use]
     pub fn had_data(&self) -> bool {
-        self.span.is_some() || self.hard_state.commit > 0
+        self.span.is_some() || self.damaged.is_some() || self.hard_state.commit > 0
     }
 }
 
@@ -200,9 +203,10 @@ pub trait RaftLog: fmt::Debug + Send + Sync + 'static {
     fn write(&self, writes: &[GroupWrite], sync: bool) -> Result<(), RaftLogError>;
 
     /// Reads and checks the log of `group`. A group that was never written is empty, not an error.
+    /// If entries do not verify, the result begins after the last of them ([`GroupLog::damaged`]).
     ///
     /// # Errors
-    /// [`RaftLogError::Damaged`] if an entry or a value does not verify.
+    /// [`RaftLogError::Damaged`] if a value does not verify, or if entries are out of order.
     fn load(&self, group: GroupId) -> Result<GroupLog, RaftLogError>;
 
     /// The replica that owns the log of `group`. Works even if the rest of the group's log is
@@ -243,6 +247,15 @@ pub trait RaftLog: fmt::Debug + Send + Sync + 'static {
     /// [`RaftLogError::Io`], [`RaftLogError::Full`], or [`RaftLogError::Damaged`] if an old file
     /// does not verify. Some old files may remain; the content of the log is unchanged.
     fn purge(&self) -> Result<Vec<GroupId>, RaftLogError>;
+
+    /// Records, without a sync, that all entries so far are synced. A start then takes damage in the
+    /// last of them for damage, and not for a torn tail.
+    ///
+    /// # Errors
+    /// As [`RaftLog::write`].
+    fn confirm_entries(&self) -> Result<(), RaftLogError> {
+        Ok(())
+    }
 
     /// All groups with data in the log, sorted.
     fn groups(&self) -> Vec<GroupId>;

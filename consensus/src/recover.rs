@@ -1,5 +1,5 @@
 //! Recovery of a single node whose raft log is lost, completely or for some groups. The affected
-//! groups continue from their last checkpoints, and later entries are discarded.
+//! groups continue with what their files still have (`remains`), and later entries are discarded.
 //!
 //! An operator decides this, never the node. The raft log was the only record of the discarded
 //! entries, so nothing shows exactly what is lost. Therefore every counter is raised above all
@@ -28,9 +28,6 @@
 //! voter. A node takes a checkpoint as soon as that happens, so this is missed only if the raft log
 //! was lost at that very moment.
 //!
-//! Frames after a checkpoint stay in their segments until other batches replace them. Then the
-//! engine quarantines them.
-//!
 //! Not here: the command and its confirmation (`tidelog cluster recover --accept-loss`).
 
 mod action;
@@ -38,6 +35,7 @@ pub mod evidence;
 mod intact;
 pub mod majority;
 mod rebuild;
+mod remains;
 mod state;
 #[cfg(test)]
 mod tests;
@@ -57,8 +55,9 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
 use crate::apply::ApplyError;
 use crate::raft_log::{AbortOnSyncFailure, EngineLog, EngineLogOptions, RaftLogError};
 use crate::votes::{Votes, VotesError};
-use intact::unless_damaged;
+use intact::{Reach, unless_damaged};
 pub(crate) use rebuild::only_voter;
+pub(crate) use remains::Remains;
 use state::State;
 
 /// The reason in the notes of quarantined files.
@@ -122,16 +121,17 @@ pub enum RecoverError {
     /// Other nodes have voters.
     #[error(
         "E1141 {dir}: group {group} has voters on other nodes, which may have acknowledged records that this node lost: start \
-         this node; it recovers automatically as soon as a majority of the meta group runs; if the disks of the other nodes \
-         are lost permanently, name these nodes with --lost-node"
+         this node; it recovers automatically as soon as its groups have a majority without it; if replicas on other nodes \
+         are halted too, give --profile or --compare-with; if their disks are lost permanently, name them with --lost-node"
     )]
     NotAlone { dir: PathBuf, group: GroupId },
-    /// The raft log of this node is lost or damaged.
+    /// A halted replica on another node may have more, or may run again.
     #[error(
-        "E1145 {dir}: the raft log of this node is lost too, so none of its replicas can continue: nothing was changed; run \
-         this command on another surviving node, or copy the records into a new cluster with `tidelog import`"
+        "E1161 {dir}: the replica of group {group} on node {node} is halted, and does not tell what it has: nothing was \
+         changed; repeat the command in a minute; if that does not help, stop node {node} and name its data directory with \
+         --compare-with"
     )]
-    RaftLogLost { dir: PathBuf },
+    Unexamined { dir: PathBuf, group: GroupId, node: NodeId },
     /// The named nodes are not a majority of any group.
     #[error(
         "E1144 {dir}: without the nodes named by --lost-node, every group of this node still has a majority: nothing was \
@@ -167,7 +167,7 @@ pub fn examine(storage: &Arc<dyn Storage>, dir: &Path, now: TimestampMs) -> Resu
     state.loss(&engine)
 }
 
-/// Continues from the checkpoints and discards all later entries. On return the node can be
+/// Continues with what the files still have, and discards all later entries. On return the node can be
 /// started.
 ///
 /// # Errors
@@ -255,8 +255,11 @@ fn open(
     // Files that no checkpoint names are quarantined later, not deleted.
     engine.hold_unopened(true);
     let (_, found) = Votes::open(storage.as_ref(), dir)?;
-    let state = State::read(&engine, &found.votes)?;
-    let Some(raft_log) = unless_damaged(open_raft_log(storage, &engine))? else { return Ok((engine, state)) };
+    let mut state = State::read(&engine, &found.votes)?;
+    let Some(raft_log) = unless_damaged(open_raft_log(storage, &engine))? else {
+        state.salvage(&engine, (None, Reach::Alone), |_| true)?;
+        return Ok((engine, state));
+    };
     let intact = intact::groups(&engine, &raft_log, &found.votes, &state.checkpoints)?;
     let is_whole = intact.len() == state.checkpoints.len();
     if is_whole && state.unreadable.is_empty() {
@@ -268,6 +271,8 @@ fn open(
         intact::keep(&engine, &raft_log, &intact)?;
         State::read(&engine, &found.votes)?
     };
+    let is_lost = |group| intact.iter().all(|known| known.group != group);
+    state.salvage(&engine, (Some(&raft_log), Reach::Alone), is_lost)?;
     let mut continuing = BTreeSet::new();
     for (group, newest) in &state.unreadable {
         let (vote, node) = (found.votes.get(group).copied(), state.node);

@@ -93,6 +93,8 @@ pub struct Settings {
     pub fault_micros: u64,
     /// The active kinds of faults, each with its relative frequency.
     pub faults: Vec<(FaultKind, u64)>,
+    /// Usual time between two moments at which raft entries are damaged on several nodes. 0 disables that.
+    pub entry_damage_micros: u64,
     /// Usual time between two actions of the operator. 0 disables the operator.
     pub operator_micros: u64,
     /// The actions that the operator may take.
@@ -234,6 +236,11 @@ impl FaultKind {
     }
 }
 
+/// In a quarter of the runs without a focus, raft entries are damaged.
+fn entry_damage_micros(mut chance: Chance) -> u64 {
+    if chance.one_in(4) { chance.between(200_000, 1_500_000) } else { 0 }
+}
+
 impl Settings {
     /// Draws the parameters of `seed`.
     #[must_use]
@@ -285,6 +292,7 @@ impl Settings {
             checkpoint_micros: chance.between(300_000, 4_000_000),
             fault_micros: chance.between(200_000, 2_500_000),
             faults,
+            entry_damage_micros: entry_damage_micros(Chance::new(seed).fork(6)),
             operator_micros: match has_faults {
                 true if chance.one_in(3) => 0,
                 true => chance.between(500_000, 3_000_000),

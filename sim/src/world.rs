@@ -69,6 +69,7 @@ pub(crate) enum Event {
     Fault,
     /// The next trouble of a run with a focus.
     Trouble,
+    DamageEntries,
     FaultEnd(FaultEnd),
     Restart {
         node: NodeId,
@@ -207,6 +208,9 @@ impl World {
         if world.settings.focus.is_some() {
             world.schedule.after(1_000_000, Event::Trouble);
         }
+        if world.settings.entry_damage_micros > 0 {
+            world.schedule.after(world.settings.entry_damage_micros, Event::DamageEntries);
+        }
         if world.settings.operator_micros > 0 && !world.settings.operator.is_empty() {
             world.schedule.after(world.settings.operator_micros, Event::Operate);
         }
@@ -290,6 +294,10 @@ impl World {
                 Ok(())
             }
             Event::Trouble => self.trouble(),
+            Event::DamageEntries => {
+                self.damage_entries();
+                Ok(())
+            }
             Event::FaultEnd(end) => self.fault_ends(end),
             Event::Restart { node } => {
                 self.restart(node);

@@ -220,7 +220,7 @@ pub(crate) enum CliError {
     )]
     LostNodeExists { node: u64 },
     #[error(
-        "E3266 group {group}: the log here ends at entry {last}, and node {node} has a longer one; nothing was changed: \
+        "E3266 group {group}: this node has entries up to {last}, and node {node} has more; nothing was changed: \
          run this command on the data directory of node {node}"
     )]
     LongerLogElsewhere { group: GroupId, node: NodeId, last: RaftIndex },

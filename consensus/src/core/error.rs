@@ -120,7 +120,8 @@ pub enum HaltReason {
     /// The raft log cannot be read.
     #[error(
         "E1226 group {group}: cannot read the raft log from entry {low}: {message}; the replica is \
-         halted, and the cluster replaces it from the other replicas: check the disk"
+         halted: check the disk, and keep the data directory; a majority of the other voters replaces it; if \
+         there is none, see `tidelog cluster recover`"
     )]
     LogUnreadable { group: GroupId, low: RaftIndex, message: String },
     /// The installation of a snapshot was started and must be finished first.

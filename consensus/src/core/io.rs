@@ -56,6 +56,8 @@ pub enum Input {
     /// A checkpoint was written. Its last entry is `newest`. The raft log may drop the entries that
     /// the older of the two kept checkpoints includes: those up to `compact_to`.
     Checkpointed { group: GroupId, newest: EntryId, compact_to: RaftIndex },
+    /// Some entries in the raft log do not verify. The replica does without those that it has applied.
+    LogDamaged { group: GroupId },
     /// The staging of the snapshot requested by [`FetchSnapshot`] ended.
     SnapshotStaged { group: GroupId, snapshot: EntryId, result: Staged },
     /// The installation requested by [`InstallSnapshot`] is finished and durable.

@@ -185,6 +185,7 @@ impl NodeCore {
             Input::Applied { group, .. }
             | Input::LogRead { read: LogRead { group, .. }, .. }
             | Input::Checkpointed { group, .. }
+            | Input::LogDamaged { group }
             | Input::SnapshotStaged { group, .. }
             | Input::SnapshotInstalled { group, .. }
             | Input::SnapshotExported { group, .. }

@@ -13,10 +13,12 @@
 //! | `proposals`, `tokens`, `reads` | proposals for raft; open proposals and reads |
 //! | `ready` | turns raft's output into effects; **decides which message may leave when** |
 //! | `incoming`, `exports` | installation of a snapshot; snapshots for followers |
+//! | `damage` | damaged entries in the raft log |
 //! | `hibernation`, `pace` | idle groups; slow disks and lagging followers |
 //! | `leader_transfer` | planned transfer of leadership |
 
 mod change;
+mod damage;
 mod exports;
 mod hibernation;
 mod incoming;
@@ -42,6 +44,7 @@ use super::members::{ChangeRefusal, MemberChange};
 use super::propose_error::ProposeError;
 use super::start::{Started, entry_id};
 use super::status::{GroupStatus, PeerStatus};
+use damage::Damage;
 use exports::Exports;
 use hibernation::Hibernation;
 use incoming::Incoming;
@@ -78,6 +81,7 @@ pub(super) struct Replica {
     reported_leader: Option<LeaderChange>,
     incoming: Incoming,
     exports: Exports,
+    damage: Damage,
     hibernation: Hibernation,
     pace: Pace,
     leader_transfer: Option<LeaderTransfer>,
@@ -134,6 +138,7 @@ impl Replica {
             reported_leader: None,
             incoming: Incoming::None,
             exports: Exports::default(),
+            damage: Damage::of(start),
             hibernation: Hibernation::AWAKE,
             pace: Pace::default(),
             leader_transfer: None,
@@ -266,8 +271,19 @@ impl Replica {
     pub(super) fn local(&mut self, input: Input, effects: &mut Effects) {
         match input {
             Input::Applied { index, .. } => self.applied(index),
-            Input::LogRead { read, found } => self.raft.log_read(&read, found),
-            Input::Checkpointed { compact_to, .. } => {
+            Input::LogRead { read, found } => {
+                if !self.is_switching() {
+                    self.damage.check_read(&mut self.raft, &read, &found);
+                }
+                self.raft.log_read(&read, found);
+            }
+            Input::LogDamaged { .. } => {
+                if !self.is_switching() {
+                    self.damage.skip_applied(&mut self.raft);
+                }
+            }
+            Input::Checkpointed { newest, compact_to, .. } => {
+                self.damage.checkpointed(newest.index);
                 if !self.is_switching() {
                     self.exports.compact(&mut self.raft, compact_to, effects);
                 }

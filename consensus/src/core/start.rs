@@ -130,8 +130,20 @@ fn join(start: &ReplicaStart, last: EntryId) -> Join {
     if start.is_blank() {
         return Join::Blank;
     }
+    let damaged = start.log.damaged.as_ref().map(|(index, _)| *index);
+    #[cfg(feature = "defects")]
+    if damaged.is_some() && crate::defects::plays(crate::defects::Defect::HaltForCoveredDamage) {
+        return Join::Damaged;
+    }
+    if damaged.is_some_and(|damaged| damaged > applied.index) {
+        return Join::Damaged;
+    }
     let Some(span) = start.log.span else {
-        return if durable > applied { Join::Emptied } else { Join::Empty };
+        return match damaged {
+            Some(last) if last < applied.index => Join::EndsEarly,
+            Some(_) | None if durable > applied => Join::Emptied,
+            Some(_) | None => Join::Empty,
+        };
     };
     if span.first.get() > applied.index.get().saturating_add(1) {
         Join::BeginsLate
@@ -192,7 +204,8 @@ pub(crate) fn vouch(start: &ReplicaStart) -> Result<(), HaltReason> {
 fn check(start: &ReplicaStart, terms: &Terms) -> Result<(), HaltReason> {
     let (group, log) = (start.group, &start.log);
     let CheckpointFacts { applied, last_durable, .. } = start.checkpoint;
-    let span = log.span.unwrap_or(Span { first: RaftIndex::ZERO, last: RaftIndex::ZERO });
+    let (damaged, message) = log.damaged.clone().unwrap_or_default();
+    let span = log.span.unwrap_or(Span { first: damaged, last: damaged });
     let last = terms.last();
     let (join, state) = (join(start, last), state(start, last));
     let row = decide(join, state, voted(start));
@@ -210,6 +223,7 @@ fn check(start: &ReplicaStart, terms: &Terms) -> Result<(), HaltReason> {
             let index = log.install.map_or(RaftIndex::ZERO, |mark| mark.index);
             HaltReason::InstallUnfinished { group, index }
         }
+        Verdict::EntryDamaged => HaltReason::LogUnreadable { group, low: damaged, message },
         Verdict::GapBefore => {
             let after_commit = RaftIndex(log.hard_state.commit.saturating_add(1));
             let first = log.span.map_or(after_commit, |span| span.first);
@@ -226,6 +240,7 @@ fn check(start: &ReplicaStart, terms: &Terms) -> Result<(), HaltReason> {
                 | Join::Others
                 | Join::Marked
                 | Join::Blank
+                | Join::Damaged
                 | Join::Empty
                 | Join::BeginsLate
                 | Join::Whole => (last_durable, format!("ends with entry {last}")),

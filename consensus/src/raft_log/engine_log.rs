@@ -20,6 +20,7 @@
 //! Not here: when to compact and purge (`crate::runtime`).
 
 mod first_files;
+mod opening;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -35,14 +36,14 @@ use raft_engine::{Command, Engine, LogBatch, MessageExt};
 use tidelog_engine::storage::{Storage, bytes_below, create_dir_durably, parent};
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
 
-use super::engine_error::{disk_error, engine_error, opening_panic};
+use super::engine_error::{disk_error, engine_error};
 use super::engine_options::EngineLogOptions;
 use super::left_files::{remove_passed_over, remove_unbegun};
 use super::values::{
     decode_hard_state, decode_index, decode_install_mark, decode_replica, encode_hard_state, encode_index,
-    encode_install_mark, encode_replica, note_entry, span_after,
+    encode_install_mark, encode_replica, load_entries, span_after,
 };
-use super::watched_files::{Opening, WatchedFiles};
+use super::watched_files::WatchedFiles;
 use super::{GroupLog, GroupWrite, InstallChange, InstallMark, RaftLog, RaftLogError, Span, SyncPolicy};
 
 const HARD_STATE: &[u8] = b"hard-state";
@@ -131,31 +132,11 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         // After a killed process, a file's name may exist in the cache only. Make it durable before
         // anything is written to the file and acknowledged.
         policy.run(dir, &mut || storage.sync_dir(dir)).map_err(at("sync the directory"))?;
-        let opening = Arc::new(Opening::of(storage.as_ref(), dir).map_err(at("list the directory"))?);
-        let files = WatchedFiles::new(files, Arc::clone(&storage), policy, Arc::clone(&opening))
-            .map_err(at("start a thread"))?;
-        let config = options.config(dir)?;
-        let opened = catch_unwind(AssertUnwindSafe(|| {
-            let engine = Engine::open_with_file_system(config, Arc::new(files))?;
-            if options.prefill_bytes > 0 && engine.is_empty() {
-                // The first file was created empty. Continue with one that is filled with zeros.
-                engine.purge_manager().must_purge_all_stale();
-            }
-            Ok(engine)
-        }));
-        if let Some(found) = opening.lost() {
-            let (path, place) = (dir.to_path_buf(), "open the raft log".to_owned());
-            let expected = "data that was synced".to_owned();
-            return Err(RaftLogError::Damaged { path, place, expected, found });
-        }
-        let engine = opened
-            .map_err(|panic| opening_panic(dir, panic.as_ref()))?
-            .map_err(|error| engine_error(dir, "open the raft log", error))?;
-        opening.is_done();
+        let engine = opening::open(files, &storage, (dir, options), &policy)?;
         let dir = dir.to_path_buf();
         let log = Self { engine, storage, dir, turn: Mutex::new(()), purges: Mutex::new(0) };
         log.compact_again()?;
-        log.write_marker()?;
+        log.write_marker(true)?;
         let left = |queue| log.first_file_left(queue);
         if let Err(error) = remove_passed_over(log.storage.as_ref(), &log.dir, left) {
             tracing::warn!(dir = %log.dir.display(), %error, "cannot remove old files of the raft log");
@@ -210,13 +191,13 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         Err(self.damaged(format!("group {group}"), expected, found))
     }
 
-    /// Writes and syncs a small batch. raft-engine does not sync an empty one.
-    fn write_marker(&self) -> Result<(), RaftLogError> {
+    /// Writes a small batch without entries. raft-engine does not sync an empty one.
+    fn write_marker(&self, sync: bool) -> Result<(), RaftLogError> {
         let mut batch = LogBatch::default();
         batch
             .put(NO_GROUP, OPENED.to_vec(), vec![1])
             .map_err(|error| self.failed("prepare a batch", error))?;
-        self.commit(&mut batch, true)
+        self.commit(&mut batch, sync)
     }
 
     fn commit(&self, batch: &mut LogBatch, sync: bool) -> Result<(), RaftLogError> {
@@ -377,7 +358,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
                 .map_err(|error| self.failed("prepare a batch", error))?;
         }
         match (batch.is_empty(), sync) {
-            (true, true) => self.write_marker(),
+            (true, true) => self.write_marker(true),
             (true, false) => Ok(()),
             (false, _) => self.commit(&mut batch, sync),
         }
@@ -387,19 +368,13 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
         let mut log = GroupLog {
             span: self.span(group),
             terms: Vec::new(),
+            damaged: None,
             hard_state: self.value(group, HARD_STATE, decode_hard_state)?.unwrap_or_default(),
             install: self.value(group, INSTALL, decode_optional_mark)?.flatten(),
             replica: self.value(group, REPLICA, decode_replica)?,
         };
         self.check_first_kept(group, log.span)?;
-        if let Some(span) = log.span {
-            for index in (span.first.get()..=span.last.get()).map(RaftIndex) {
-                let entry = self.entry(group, index)?;
-                note_entry(&mut log, index, &entry).map_err(|bad| {
-                    self.damaged(format!("group {group}, entry {index}"), bad.expected, bad.found)
-                })?;
-            }
-        }
+        load_entries(&mut log, (&self.dir, group), |index| self.entry(group, index))?;
         Ok(log)
     }
 
@@ -461,7 +436,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
     }
 
     fn purge(&self) -> Result<Vec<GroupId>, RaftLogError> {
-        self.write_marker()?;
+        self.write_marker(true)?;
         let mut purges = self.purges.lock().unwrap_or_else(PoisonError::into_inner);
         let before = self.first_files();
         // raft-engine panics if a group is cleared during the purge. That happens before it deletes
@@ -476,6 +451,12 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
         let mut groups: Vec<_> = groups.into_iter().filter(|id| *id != NO_GROUP).map(GroupId).collect();
         groups.sort_unstable();
         Ok(groups)
+    }
+
+    fn confirm_entries(&self) -> Result<(), RaftLogError> {
+        // raft-engine checks, and cuts, only entries that no other batch follows.
+        let _turn = self.turn();
+        self.write_marker(false)
     }
 
     fn groups(&self) -> Vec<GroupId> {

@@ -11,6 +11,7 @@
 //! The simulator can damage the data of one replica, or make the disk refuse to read it. For that,
 //! each read of a group first opens the file `group-GROUP-REPLICA` beside the log. Normally there is
 //! none. If there is one, the data counts as damaged until the log belongs to another replica.
+//! The file `entries-GROUP-REPLICA` lists single damaged entries, each as a little-endian index of 8 bytes.
 //!
 //! Deterministic: the same calls on the same disk give the same bytes.
 //!
@@ -23,14 +24,16 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use protobuf::Message;
 use raft::eraftpb::{Entry, HardState};
-use tidelog_engine::storage::{File, OpenMode, Position, Storage, create_dir_durably, parent, replace_file};
+use tidelog_engine::storage::{
+    File, OpenMode, Position, Storage, create_dir_durably, parent, read_whole, replace_file,
+};
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
 
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
 
 use super::sim_record::{Change, decode_record, encode_record};
-use super::values::{note_entry, span_after};
+use super::values::{load_entries, span_after};
 use super::{GroupLog, GroupWrite, InstallChange, InstallMark, RaftLog, RaftLogError, Span, check_range};
 
 const FILE: &str = "sim.log";
@@ -166,6 +169,22 @@ impl SimLog {
         }
     }
 
+    /// The indexes of the entries that the simulator has damaged.
+    fn damaged_entries(&self, group: GroupId, held: &Held) -> Vec<u64> {
+        let marks = parent(&self.path).join(format!("entries-{group}-{}", held.replica.unwrap_or_default()));
+        let bytes = read_whole(self.storage.as_ref(), &marks, FILE_BYTES_MAX).unwrap_or_default();
+        bytes.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect()
+    }
+
+    fn damaged_entry(&self, group: GroupId, index: u64) -> RaftLogError {
+        RaftLogError::Damaged {
+            path: self.path.clone(),
+            place: format!("group {group}, entry {index}"),
+            expected: "an entry that verifies".to_owned(),
+            found: "a damaged one".to_owned(),
+        }
+    }
+
     fn io(&self, action: &'static str) -> impl FnOnce(io::Error) -> RaftLogError {
         let path = self.path.clone();
         move |source| RaftLogError::Io { path, action, source }
@@ -292,19 +311,18 @@ impl RaftLog for SimLog {
         let mut log = GroupLog {
             span: held.span(),
             terms: Vec::new(),
+            damaged: None,
             hard_state: held.hard_state.clone(),
             install: held.install,
             replica: held.replica,
         };
-        let first = log.span.map_or(0, |span| span.first.get());
-        for (entry, index) in held.entries.iter().zip(first..) {
-            note_entry(&mut log, RaftIndex(index), entry).map_err(|bad| RaftLogError::Damaged {
-                path: self.path.clone(),
-                place: format!("group {group}, entry {index}"),
-                expected: bad.expected,
-                found: bad.found,
-            })?;
-        }
+        let (first, damaged) =
+            (log.span.map_or(0, |span| span.first.get()), self.damaged_entries(group, held));
+        load_entries(&mut log, (&self.path, group), |index| {
+            let place = usize::try_from(index.get().saturating_sub(first)).unwrap_or(usize::MAX);
+            let entry = held.entries.get(place).filter(|entry| !damaged.contains(&entry.index));
+            entry.ok_or_else(|| self.damaged_entry(group, index.get()))
+        })?;
         Ok(log)
     }
 
@@ -330,11 +348,14 @@ impl RaftLog for SimLog {
         self.check_disk(group, held)?;
         check_range(group, span, low, high)?;
         let mut entries: Vec<Entry> = Vec::new();
-        let mut bytes: u64 = 0;
+        let (mut bytes, damaged) = (0_u64, self.damaged_entries(group, held));
         for entry in held.from(low).take_while(|entry| entry.index < high.get()) {
             bytes = bytes.saturating_add(u64::from(entry.compute_size()));
             if bytes > bytes_max && !entries.is_empty() {
                 break;
+            }
+            if damaged.contains(&entry.index) {
+                return Err(self.damaged_entry(group, entry.index));
             }
             entries.push(entry.clone());
         }

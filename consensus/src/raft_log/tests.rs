@@ -344,7 +344,7 @@ fn damage_in_an_older_file_is_reported_not_cut() {
     match opened {
         Err(RaftLogError::Damaged { .. }) => {}
         Err(other) => panic!("expected damage, found {other}"),
-        Ok(log) => assert!(matches!(log.load(GroupId(1)), Err(RaftLogError::Damaged { .. }))),
+        Ok(log) => assert!(log.load(GroupId(1)).unwrap().damaged.is_some()),
     }
 }
 

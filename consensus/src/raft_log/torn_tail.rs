@@ -18,7 +18,8 @@
 //! number of its file. Only an interrupted first file has unsigned batches, and such a file is
 //! never reused. The rewrite queue is not checked: lost data there shows as a gap.
 //!
-//! Not detected: damage in the last batch with entries, or between the last two.
+//! Not detected: damage in the last batch with entries, or between the last two. Once a checkpoint covers
+//! the entries, another batch follows them, so raft-engine no longer cuts them.
 
 use crc_fast::CrcAlgorithm;
 use tidelog_wire::limits::MIB;
@@ -81,6 +82,19 @@ pub(super) fn was_synced(tail: &[u8], file: FileNumber) -> bool {
     Batches::of(tail, file).filter(|batch| batch.has_entries).take(PROOF).count() == PROOF
 }
 
+/// If `tail` is one batch with entries whose items verify: its length, and an empty batch that may follow it.
+pub(super) fn empty_batch_behind(tail: &[u8], file: FileNumber) -> Option<(usize, Vec<u8>)> {
+    /// The number of items.
+    const ITEMS: [u8; 1] = [0];
+    let last =
+        Batches::of(tail, file).first().filter(|batch| batch.has_entries && batch.length == tail.len())?;
+    let length = u64::try_from(HEAD + ITEMS.len() + CHECKSUM).ok()?;
+    let checksum =
+        u32::try_from(crc_fast::checksum(CrcAlgorithm::Crc32IsoHdlc, &ITEMS)).ok()? ^ last.signature;
+    let head = [length << 8, u64::try_from(HEAD).ok()?].map(u64::to_be_bytes);
+    Some((last.length, [head.as_flattened(), &ITEMS, &checksum.to_le_bytes()].concat()))
+}
+
 /// Whether a file with this content may have a batch of its own.
 pub(super) fn is_begun(bytes: &[u8], file: FileNumber) -> bool {
     let mut batches = Batches::of(bytes, file);
@@ -98,6 +112,8 @@ fn to_next(rest: &[u8]) -> usize {
 struct Batch {
     length: usize,
     has_entries: bool,
+    /// 0 if the batch is not signed.
+    signature: u32,
 }
 
 /// Iterator over the batches of one file, among any other bytes.
@@ -135,8 +151,9 @@ impl<'a> Batches<'a> {
         self.budget = budget;
         let found = crc_fast::checksum(CrcAlgorithm::Crc32IsoHdlc, items);
         let written = u32::from_le_bytes(*checksum);
-        let expected = [written ^ self.file.signature(), written].map(u64::from);
-        expected.contains(&found).then_some(Batch { length, has_entries: items_at > HEAD })
+        let fits = |signature: &u32| u64::from(written ^ signature) == found;
+        let signature = [self.file.signature(), 0].into_iter().find(fits)?;
+        Some(Batch { length, has_entries: items_at > HEAD, signature })
     }
 }
 

@@ -108,7 +108,7 @@ fn a_flip_in_the_last_batch_is_taken_for_a_torn_tail() {
 }
 
 /// Regression: raft-engine truncated the last batch of an older file if its entries did not verify.
-/// But that file was synced before the next one was created.
+/// But that file was synced before the next one was created. Later, such an entry cost the whole raft log.
 #[test]
 fn nothing_of_an_older_file_is_cut() {
     let dir = tempfile::tempdir().unwrap();
@@ -120,11 +120,31 @@ fn nothing_of_an_older_file_is_cut() {
     let at = flipped.windows(6).rposition(|window| window == b"entry ").unwrap();
     flipped[at + 100] ^= 1;
     put(&older, &flipped);
-    let opened =
-        EngineLog::open(Arc::new(OsStorage), &dir.path().join("raft"), SMALL, Arc::new(AbortOnSyncFailure));
-    let error = opened.unwrap_err();
-    assert!(matches!(error, RaftLogError::Damaged { .. }), "{error}");
-    assert_eq!(bytes(&older), flipped);
+    for _ in 0..2 {
+        let found = open_engine(dir.path()).load(GroupId(1)).unwrap();
+        let ((damaged, _), span) = found.damaged.zip(found.span).unwrap();
+        assert!(flipped[at..].starts_with(format!("entry {damaged} ").as_bytes()));
+        assert_eq!((span.first.get(), span.last.get()), (damaged.get() + 1, 200));
+        assert!(bytes(&older).starts_with(&flipped));
+    }
+}
+
+/// A checkpoint covered the last entry, and a bit of it flipped. It was cut as a torn tail, so the raft log
+/// ended before the checkpoint.
+#[test]
+fn confirmed_entries_are_damaged_and_not_torn() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = open(dir.path()).unwrap();
+    (1..=20).for_each(|index| write(&log, index));
+    log.confirm_entries().unwrap();
+    drop(log);
+    let mut flipped = bytes(&newest(dir.path()));
+    for index in [7, 20] {
+        flipped[place_of(dir.path(), index) + 100] ^= 4;
+    }
+    put(&newest(dir.path()), &flipped);
+    let found = open(dir.path()).unwrap().load(GroupId(1)).unwrap();
+    assert_eq!((found.damaged.map(|(index, _)| index), found.span), (Some(RaftIndex(20)), None));
 }
 
 /// A reused file has old batches after its end. They are signed with another file number.

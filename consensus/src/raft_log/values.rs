@@ -3,6 +3,9 @@
 //!
 //! These bytes have no checksum of their own, because both raft logs store them with one.
 
+use std::borrow::Borrow;
+use std::path::Path;
+
 use raft::eraftpb::{Entry, HardState};
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
 
@@ -111,24 +114,54 @@ pub(super) fn span_after(
     Ok(Some(Span { first: RaftIndex(oldest), last: RaftIndex(last) }))
 }
 
-/// Why an entry does not continue the previous ones.
-pub(super) struct BadEntry {
-    pub(super) expected: String,
-    pub(super) found: String,
+/// Reads the entries in the span of `log`, and adds their terms. If some do not verify, the span then
+/// begins after the last of them.
+///
+/// # Errors
+/// The disk refuses a read, or the entries are out of order.
+pub(super) fn load_entries<E: Borrow<Entry>>(
+    log: &mut GroupLog,
+    (path, group): (&Path, GroupId),
+    read: impl Fn(RaftIndex) -> Result<E, RaftLogError>,
+) -> Result<(), RaftLogError> {
+    let Some(Span { first, last }) = log.span else { return Ok(()) };
+    let mut next = first.get();
+    while next <= last.get() {
+        let index = RaftIndex(next);
+        match read(index) {
+            Ok(entry) => note_entry(log, index, entry.borrow()).map_err(|(expected, found)| {
+                let place = format!("group {group}, entry {index}");
+                RaftLogError::Damaged { path: path.to_path_buf(), place, expected, found }
+            })?,
+            Err(error @ RaftLogError::Damaged { .. }) => {
+                // From the end, because each read of a damaged entry reads its whole batch again.
+                let mut later = (next.saturating_add(1)..=last.get()).rev().map(RaftIndex);
+                let later = later.find_map(|index| match read(index) {
+                    Err(error @ RaftLogError::Damaged { .. }) => Some((index, error)),
+                    Ok(_) | Err(_) => None,
+                });
+                let (damaged, error) = later.unwrap_or((index, error));
+                next = damaged.get();
+                log.span = (damaged < last).then(|| Span { first: RaftIndex(next.saturating_add(1)), last });
+                (log.terms, log.damaged) = (Vec::new(), Some((damaged, error.to_string())));
+            }
+            Err(error) => return Err(error),
+        }
+        let Some(after) = next.checked_add(1) else { break };
+        next = after;
+    }
+    Ok(())
 }
 
 /// Adds the next entry to a loaded log. Its index must be the next one, and its term must not
-/// decrease.
-pub(super) fn note_entry(log: &mut GroupLog, index: RaftIndex, entry: &Entry) -> Result<(), BadEntry> {
+/// decrease. The error has what was expected, and what was found.
+fn note_entry(log: &mut GroupLog, index: RaftIndex, entry: &Entry) -> Result<(), (String, String)> {
     if entry.index != index.get() {
-        return Err(BadEntry { expected: format!("index {index}"), found: format!("index {}", entry.index) });
+        return Err((format!("index {index}"), format!("index {}", entry.index)));
     }
     let before = log.terms.last().map_or(0, |run| run.term.get());
     if entry.term < before {
-        return Err(BadEntry {
-            expected: format!("a term of at least {before}"),
-            found: format!("term {}", entry.term),
-        });
+        return Err((format!("a term of at least {before}"), format!("term {}", entry.term)));
     }
     if entry.term > before || log.terms.is_empty() {
         log.terms.push(TermRun { first: index, term: Term(entry.term) });

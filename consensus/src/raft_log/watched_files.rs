@@ -29,7 +29,7 @@ use tidelog_engine::storage::{Storage, is_gone, parent, with_handle};
 
 use super::early_syncs::{self, EarlySyncs};
 use super::placed::{NotInPlace, Placed};
-use super::torn_tail::{FileNumber, Queue, TAIL_BYTES_MAX, was_synced};
+use super::torn_tail::{FileNumber, Queue, TAIL_BYTES_MAX, empty_batch_behind, was_synced};
 
 /// Runs the syncs of the raft log, and handles failures.
 pub trait SyncPolicy: fmt::Debug + Send + Sync + 'static {
@@ -73,7 +73,17 @@ pub fn sync_failed(path: &Path, error: &io::Error) -> String {
 pub(super) struct Opening {
     newest: Option<FileNumber>,
     opened: AtomicBool,
-    lost: Mutex<Option<String>>,
+    lost: Mutex<Option<Lost>>,
+}
+
+/// Synced data that raft-engine would have removed.
+#[derive(Clone, Debug)]
+pub(super) struct Lost {
+    pub(super) path: PathBuf,
+    /// Its description.
+    pub(super) found: String,
+    /// If only the entries of the file's last batch are damaged: its end, and an empty batch to put there.
+    pub(super) empty_batch: Option<(u64, Vec<u8>)>,
 }
 
 impl Opening {
@@ -89,8 +99,8 @@ impl Opening {
         self.opened.store(true, Ordering::Release);
     }
 
-    /// Description of the synced data that raft-engine would have removed.
-    pub(super) fn lost(&self) -> Option<String> {
+    /// The first synced data that raft-engine would have removed.
+    pub(super) fn lost(&self) -> Option<Lost> {
         self.lost.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
@@ -109,7 +119,10 @@ impl Opening {
         }
         let why = if older { "a newer file exists" } else { "later batches verify" };
         let found = format!("{name} does not verify at byte {at}, which was synced: {why}");
-        self.lost.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(found.clone());
+        let empty_batch = empty_batch_behind(tail, file)
+            .and_then(|(length, empty)| Some((u64::try_from(at.checked_add(length)?).ok()?, empty)));
+        let lost = Lost { path: path.to_path_buf(), found: found.clone(), empty_batch };
+        self.lost.lock().unwrap_or_else(PoisonError::into_inner).get_or_insert(lost);
         Err(io::Error::other(found))
     }
 }
@@ -134,12 +147,12 @@ impl<F: FileSystem> WatchedFiles<F> {
     /// # Errors
     /// The system has no free thread.
     pub(super) fn new(
-        files: F,
+        files: Arc<F>,
         storage: Arc<dyn Storage>,
         policy: Arc<dyn SyncPolicy>,
         opening: Arc<Opening>,
     ) -> io::Result<Self> {
-        Ok(Self { files: Arc::new(files), storage, policy, opening, early_syncs: early_syncs::start()? })
+        Ok(Self { files, storage, policy, opening, early_syncs: early_syncs::start()? })
     }
 
     fn handle(&self, path: &Path, inner: F::Handle) -> WatchedHandle<F> {
@@ -429,7 +442,7 @@ mod tests {
         let (dir, policy) = (tempfile::tempdir().unwrap(), Arc::new(Synced::default()));
         let (storage, synced) = (Arc::new(OsStorage), Arc::<Synced>::clone(&policy));
         let opening = Arc::new(Opening::of(storage.as_ref(), dir.path()).unwrap());
-        let files = WatchedFiles::new(DefaultFileSystem, storage, policy, opening).unwrap();
+        let files = WatchedFiles::new(Arc::new(DefaultFileSystem), storage, policy, opening).unwrap();
         let syncs = |name: &str| {
             let path = dir.path().join(name);
             let mut writer = files.new_writer(Arc::new(files.create(&path).unwrap())).unwrap();

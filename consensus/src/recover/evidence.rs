@@ -4,6 +4,10 @@
 //! **Which log.** The highest (last term, last index) wins, as in an election. This log has every
 //! committed entry that the others have.
 //!
+//! **Halted replicas count too.** One that has lost state has no vote, but its checkpoint and its segments have
+//! committed entries (`super::remains`). They win against every log that lacks them. Such a replica proves nothing
+//! about entries that it does not have.
+//!
 //! **Whether it is complete.** A record is acknowledged once a majority of the voters has persisted
 //! it. Suppose that at most half of the voters were not examined. Then every possible majority has
 //! an examined voter, so every acknowledged record is in an examined log, and the winning log has
@@ -33,10 +37,25 @@ pub struct ReplicaEvidence {
     pub group: GroupId,
     /// The replica.
     pub replica: ReplicaId,
-    /// Its last persisted entry.
+    /// Its last persisted entry. If it has lost state, the last committed one that its files still have.
     pub last: EntryId,
     /// The last entry that it knows to be committed.
     pub committed: RaftIndex,
+    /// Whether it can take part in its group.
+    pub condition: Condition,
+}
+
+/// Whether a replica can take part in its group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// It leads, so its group needs no recovery.
+    Leads,
+    /// It has all of its votes and entries.
+    Intact,
+    /// It has lost votes or entries, and never votes again.
+    Lost,
+    /// It is halted, and its entries are unknown. It may run again.
+    Unknown,
 }
 
 /// A group that lost its majority, as stored on the node that is to continue it.
@@ -50,8 +69,8 @@ pub struct Remaining {
     pub last: EntryId,
     /// The last entry that this replica knows to be committed.
     pub committed: RaftIndex,
-    /// Whether its raft log is intact. If not, it continues from its checkpoint and may lose more
-    /// entries.
+    /// Whether its raft log is intact. If not, it continues with what its checkpoint and its segments
+    /// have, and may lose more entries.
     pub is_whole: bool,
     /// The possible member configurations, starting with the last one that is known to be
     /// committed.
@@ -76,10 +95,14 @@ impl Remaining {
     pub fn judge(&self, evidence: &[ReplicaEvidence]) -> Judgement {
         let others = || evidence.iter().filter(|other| other.group == self.group);
         let committed = others().map(|other| other.committed).fold(self.committed, RaftIndex::max);
-        let longest = others().max_by_key(|other| length(other.last));
-        let longer = longest.filter(|other| length(other.last) > length(self.last)).copied();
+        let longer = others().filter(|other| self.lacks_entries_of(other));
+        let longer = longer.max_by_key(|other| length(other.last)).copied();
         let own = Some(self.replica).filter(|_| self.is_whole);
-        let seen: BTreeSet<ReplicaId> = others().map(|other| other.replica).chain(own).collect();
+        let seen: BTreeSet<ReplicaId> = others()
+            .filter(|other| other.condition == Condition::Intact)
+            .map(|other| other.replica)
+            .chain(own)
+            .collect();
         let is_seen = |members: &Members| {
             sets(members).any(|set| {
                 let unseen = set.iter().filter(|voter| !seen.contains(voter)).count();
@@ -88,6 +111,18 @@ impl Remaining {
         };
         let is_complete = self.is_whole && longer.is_none() && self.configurations.iter().all(is_seen);
         Judgement { committed, longer, is_complete }
+    }
+
+    /// Whether `other` has entries that may be committed and are not here. This is never so in both directions.
+    fn lacks_entries_of(&self, other: &ReplicaEvidence) -> bool {
+        let (own, theirs) = (self.last, other.last);
+        // The last entry of a replica that has lost state is committed. A log that ends before it or in an earlier
+        // term does not have it.
+        match (self.is_whole, other.condition == Condition::Lost) {
+            (true, false) => length(theirs) > length(own),
+            (true, true) => theirs.index > own.index || theirs.term > own.term,
+            (false, _) => theirs.index > own.index && theirs.term >= own.term,
+        }
     }
 }
 
@@ -135,7 +170,8 @@ mod tests {
 
     fn evidence_of(replica: u64, last: EntryId) -> ReplicaEvidence {
         let node = NodeId(replica - 1);
-        ReplicaEvidence { node, group: GROUP, replica: ReplicaId(replica), last, committed: RaftIndex(95) }
+        let (committed, condition) = (RaftIndex(95), Condition::Intact);
+        ReplicaEvidence { node, group: GROUP, replica: ReplicaId(replica), last, committed, condition }
     }
 
     #[test]
@@ -172,6 +208,21 @@ mod tests {
             has_majority(&[voters(2), voters(3)], lost(&[2])),
             "the three voters may be committed already"
         );
+    }
+
+    /// Halted replicas were left out, although only they had acknowledged records.
+    #[test]
+    fn committed_entries_of_a_halted_replica_win_and_prove_nothing_else() {
+        let halted = |last| ReplicaEvidence { condition: Condition::Lost, ..evidence_of(2, last) };
+        let judge = |last| left_of(vec![voters(4)]).judge(&[halted(last)]);
+        assert!(judge(entry(5, 101)).longer.is_some());
+        assert!(judge(entry(4, 101)).longer.is_some(), "the entries of term 5 here were never committed");
+        assert_eq!(judge(entry(5, 100)).longer, None);
+        assert!(!judge(entry(5, 100)).is_complete, "it may have acknowledged more than it has");
+        // The operator is not sent back from there.
+        let there = Remaining { last: entry(4, 101), is_whole: false, ..left_of(vec![voters(4)]) };
+        assert_eq!(there.judge(&[evidence_of(2, entry(5, 100))]).longer, None);
+        assert!(there.judge(&[evidence_of(2, entry(5, 102))]).longer.is_some());
     }
 
     #[test]

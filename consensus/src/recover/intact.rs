@@ -68,6 +68,9 @@ pub(super) fn groups(
     checkpoints: &BTreeMap<GroupId, Checkpoint>,
 ) -> Result<Vec<IntactGroup>, RaftLogError> {
     let mut intact = Vec::new();
+    if lacks_replicas(raft_log, checkpoints)? {
+        return Ok(intact);
+    }
     for (group, Checkpoint { members, .. }) in checkpoints {
         let (group, members) = (*group, members.clone());
         if members.is_empty() {
@@ -77,8 +80,7 @@ pub(super) fn groups(
             intact.push(IntactGroup { group, replica, span, last, commit, term, members, reach });
             continue;
         }
-        let named = unless_damaged(raft_log.replica(group))?.flatten();
-        let Some(replica) = named else { return Ok(Vec::new()) };
+        let Some(replica) = raft_log.replica(group)? else { continue };
         let held = Held::load(engine, raft_log, votes.get(&group), (group, replica));
         let Some(held) = unless_damaged(held)? else { continue };
         let start = held.start_of(group, replica);
@@ -100,6 +102,22 @@ pub(super) fn groups(
         }
     }
     Ok(intact)
+}
+
+/// Whether a checkpoint has members although the raft log names no replica of its group.
+///
+/// # Errors
+/// As for [`groups`].
+pub(super) fn lacks_replicas(
+    raft_log: &dyn RaftLog,
+    checkpoints: &BTreeMap<GroupId, Checkpoint>,
+) -> Result<bool, RaftLogError> {
+    for (group, _) in checkpoints.iter().filter(|(_, known)| !known.members.is_empty()) {
+        if unless_damaged(raft_log.replica(*group))?.flatten().is_none() {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Whether the raft log of `replica` continues from a checkpoint at entry `newest`, on a single
@@ -153,7 +171,8 @@ pub(super) fn keep(
     Ok(())
 }
 
-fn apply(
+/// Applies the entries up to the end of `span`, as far as the group's reach allows.
+pub(super) fn apply(
     dir: &Path,
     machines: &mut Machines,
     raft_log: &dyn RaftLog,

@@ -1,19 +1,21 @@
-//! Recovery of a group that lost a majority of its voters permanently. This node has an intact raft
-//! log, and its replica continues as the only voter.
+//! Recovery of a group that lost a majority of its voters permanently. The replica on this node continues
+//! as the only voter.
 //!
 //! An operator decides this, because no node can know that the others never return. All entries of
 //! the log are kept, including those that are not known to be committed, because they may have been
 //! acknowledged.
 //!
 //! 1. **Which groups**: those without a majority in every configuration that may be committed
-//!    (`evidence`). A voter is lost if the operator names its node, or if the catalogue has retired
-//!    its data directory.
-//! 2. All entries in their raft logs are applied, and a checkpoint is taken.
+//!    (`evidence`). A voter is lost if the operator names its node, if the catalogue has retired its
+//!    data directory, or if it is halted because it has lost state.
+//! 2. All entries in their raft logs are applied, and a checkpoint is taken. If the replica here has lost
+//!    state, it keeps what its files still have (`remains`).
 //! 3. If the meta group is one of them, the catalogue removes the lost nodes, and their data
 //!    directories can never rejoin. Every recovered group gets a replica with a new id, so that no
 //!    message of an old voter reaches it. All id counters are raised, because the lost nodes may
 //!    have used higher values. If the meta group continues elsewhere, it must have retired the lost
-//!    directories before. Then no other replica has a vote, and the replica keeps its id.
+//!    directories before. Then no other replica has a vote, and the replica keeps its id. If its
+//!    replacement is pending, its first report after the next start cancels that.
 //! 4. The raft log names the replicas, as the last step. Until then, the recovery can be repeated.
 //!
 //! Groups that still have a majority do not change, because this node's replica may be part of it.
@@ -28,21 +30,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use raft::eraftpb::EntryType;
+use raft::eraftpb::{EntryType, HardState};
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::{Checkpoint, Engine, Members};
 use tidelog_engine::storage::Storage;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, ReplicaId, TimestampMs};
 
 use super::action::Action;
-use super::evidence::{Remaining, ReplicaEvidence, has_majority};
+use super::evidence::{Condition, Remaining, ReplicaEvidence, has_majority};
 use super::intact::{self, IntactGroup, Reach, unless_damaged};
 use super::state::State;
-use super::{RecoverError, gather, open_raft_log};
+use super::{RecoverError, Remains, gather, open_raft_log};
 use crate::apply::Catalogue;
 use crate::apply::catalogue::node_state::NodeState;
 use crate::core::members_after;
-use crate::raft_log::{EngineLog, RaftLog, RaftLogError};
+use crate::raft_log::{EngineLog, GroupWrite, RaftLog, RaftLogError};
 use crate::votes::{Vote, Votes};
 
 /// Maximum size of entries read in one step, in bytes.
@@ -59,7 +61,7 @@ pub struct Left {
     /// Other cluster members that are neither lost nor removed. Each may have entries that this
     /// node lacks.
     pub others: Vec<NodeId>,
-    /// The groups that lost their majority and continue here, the meta group first.
+    /// The groups that lost their majority and have a replica here, the meta group first.
     pub groups: Vec<Remaining>,
     /// Groups that lost their majority and have no replica here, with the nodes that still have
     /// one.
@@ -85,20 +87,28 @@ pub fn replica_evidence(
     now: TimestampMs,
 ) -> Result<Vec<ReplicaEvidence>, RecoverError> {
     let opened = Opened::new(storage, dir, now)?;
-    let node = opened.engine.identity().node;
-    let evidence = |known: &IntactGroup| ReplicaEvidence {
-        node,
-        group: known.group,
-        replica: known.replica,
-        last: known.last,
-        committed: known.commit,
-    };
-    Ok(opened.intact.iter().filter(|known| known.replica != ReplicaId::ZERO).map(evidence).collect())
+    let node = opened.state.node;
+    let mut groups: BTreeSet<GroupId> = opened.engine.groups_with_checkpoints()?.into_iter().collect();
+    groups.extend(opened.raft_log().map(RaftLog::groups).unwrap_or_default());
+    let mut evidence = Vec::new();
+    for group in groups {
+        let (replica, last, committed, condition) =
+            match opened.intact.iter().find(|known| known.group == group) {
+                Some(known) if known.replica == ReplicaId::ZERO => continue,
+                Some(known) => (known.replica, known.last, known.commit, Condition::Intact),
+                None => {
+                    let Remains { last, committed } = opened.remains(group)?;
+                    (opened.replica(group)?.unwrap_or_default(), last, committed, Condition::Lost)
+                }
+            };
+        evidence.push(ReplicaEvidence { node, group, replica, last, committed, condition });
+    }
+    Ok(evidence)
 }
 
-/// Dry run: returns the groups that would continue here if the nodes `lost` never return. Locks the
-/// directory and raises its boot epoch. Groups may get a checkpoint, as on a running node. Nothing
-/// else changes.
+/// Dry run: returns the groups that would continue here if the nodes `lost` never return. `evidence`
+/// is that of the other nodes. Locks the directory and raises its boot epoch. Groups may get a checkpoint,
+/// as on a running node. Nothing else changes.
 ///
 /// # Errors
 /// [`RecoverError`].
@@ -106,13 +116,13 @@ pub fn examine(
     storage: &Arc<dyn Storage>,
     dir: &Path,
     now: TimestampMs,
-    lost: &BTreeSet<NodeId>,
+    (lost, evidence): (&BTreeSet<NodeId>, &[ReplicaEvidence]),
 ) -> Result<Left, RecoverError> {
-    Opened::new(storage, dir, now)?.left(lost)
+    Opened::new(storage, dir, now)?.left(lost, evidence)
 }
 
-/// Makes the groups continue on this node, except those in `except`, for which another node has a
-/// longer log. On return the node can be started.
+/// Makes the groups continue on this node, except those of which another node has more according to
+/// `evidence`. The recovery is complete once the node has started and leads them.
 ///
 /// # Errors
 /// [`RecoverError`]. After a failed write, run the command again.
@@ -120,28 +130,38 @@ pub fn accept(
     storage: &Arc<dyn Storage>,
     dir: &Path,
     now: TimestampMs,
-    (lost, except): (&BTreeSet<NodeId>, &BTreeSet<GroupId>),
+    (lost, evidence): (&BTreeSet<NodeId>, &[ReplicaEvidence]),
 ) -> Result<Left, RecoverError> {
     let opened = Opened::new(storage, dir, now)?;
-    let mut left = opened.left(lost)?;
-    left.groups.retain(|group| !except.contains(&group.group));
+    let mut left = opened.left(lost, evidence)?;
+    let continuing: Vec<_> =
+        left.groups.iter().filter(|group| group.judge(evidence).longer.is_none()).collect();
+    let named: BTreeMap<GroupId, ReplicaId> =
+        continuing.iter().map(|left| (left.group, left.replica)).collect();
+    let continues = |group: GroupId| named.contains_key(&group);
+    let forgotten = opened.forgotten()?;
     let Opened { engine, raft_log, votes, intact, .. } = opened;
-    let continues = |group: GroupId| left.groups.iter().any(|left| left.group == group);
     let all: Vec<IntactGroup> = intact
         .into_iter()
         .filter(|known| continues(known.group))
         .map(|known| IntactGroup { reach: Reach::Everything, ..known })
         .collect();
-    intact::keep(&engine, &raft_log, &all)?;
+    if let Some(raft_log) = &raft_log {
+        intact::keep(&engine, raft_log, &all)?;
+    }
     let action = |_: &Catalogue, group, _: &Members| {
         Some(if continues(group) { Action::Alone } else { Action::Unchanged })
     };
     let mut state = State::read_with(&engine, &votes, action)?;
+    let old_log = raft_log.as_ref().map(|raft_log| -> &dyn RaftLog { raft_log });
+    state.salvage(&engine, (old_log, Reach::Everything), |group| {
+        all.iter().all(|known| known.group != group)
+    })?;
     state.lost_nodes.clone_from(lost);
     for known in &all {
         state.note_term(known.group, known.term);
     }
-    state.named = left.groups.iter().map(|left| (left.group, left.replica)).collect();
+    state.named.clone_from(&named);
     let newest = engine.logs_on_disk()?.into_iter().map(|log| log.generation).max();
     if continues(GroupId::META) {
         left.unknown_logs = state.loss(&engine)?.unknown_logs;
@@ -150,14 +170,41 @@ pub fn accept(
         let gathered = gather(storage.as_ref(), dir, &left.unknown_logs)?;
         left.moved_to = Some(engine.quarantine(&gathered, WHY)?.piece);
     }
+    let raft_log = match raft_log.filter(|_| forgotten.is_empty()) {
+        Some(raft_log) => raft_log,
+        None => renew_raft_log(storage, &engine, &forgotten)?,
+    };
     state.write(&engine, &raft_log, newest)?;
     Ok(left)
 }
 
-/// An open data directory with a readable raft log.
+/// Replaces a raft log that is damaged as a whole, or lacks replicas. The new one names the `forgotten`
+/// replicas, each as one that has lost entries. So the cluster replaces them one by one, and the node does not
+/// join again, which would give up the recovered groups too.
+fn renew_raft_log(
+    storage: &Arc<dyn Storage>,
+    engine: &Engine,
+    forgotten: &BTreeMap<GroupId, ReplicaId>,
+) -> Result<EngineLog, RecoverError> {
+    engine.quarantine(&engine.dir().join("raft"), super::WHY)?;
+    let raft_log = open_raft_log(storage, engine)?;
+    // No checkpoint fits this: the first one lacks entry 2, and all others have a term.
+    let hard_state = Some(HardState { commit: 2, ..HardState::default() });
+    let name = |(group, replica): (&GroupId, &ReplicaId)| GroupWrite {
+        clear: true,
+        replica: Some(*replica),
+        hard_state: hard_state.clone(),
+        ..GroupWrite::new(*group)
+    };
+    raft_log.write(&forgotten.iter().map(name).collect::<Vec<_>>(), true)?;
+    Ok(raft_log)
+}
+
+/// An open data directory.
 struct Opened {
     engine: Arc<Engine>,
-    raft_log: EngineLog,
+    /// `None` if it is damaged as a whole.
+    raft_log: Option<EngineLog>,
     votes: BTreeMap<GroupId, Vote>,
     intact: Vec<IntactGroup>,
     state: State,
@@ -169,23 +216,50 @@ impl Opened {
         engine.hold_unopened(true);
         let (_, found) = Votes::open(storage.as_ref(), dir)?;
         let votes = found.votes;
-        let damaged = || RecoverError::RaftLogLost { dir: dir.to_path_buf() };
-        let raft_log = unless_damaged(open_raft_log(storage, &engine))?.ok_or_else(damaged)?;
+        let raft_log = unless_damaged(open_raft_log(storage, &engine))?;
         let read = || State::read_with(&engine, &votes, |_, _, _| Some(Action::Unchanged));
-        let before = read()?;
-        let intact = intact::groups(&engine, &raft_log, &votes, &before.checkpoints)?;
-        let intact: Vec<_> =
-            intact.into_iter().map(|known| IntactGroup { reach: Reach::Committed, ..known }).collect();
-        if intact.is_empty() && !is_half_done(&raft_log, &before)? {
-            return Err(damaged());
+        let mut intact = Vec::new();
+        if let Some(raft_log) = &raft_log {
+            let found = intact::groups(&engine, raft_log, &votes, &read()?.checkpoints)?;
+            intact.extend(found.into_iter().map(|known| IntactGroup { reach: Reach::Committed, ..known }));
+            // Now the catalogue is as new as possible.
+            intact::keep(&engine, raft_log, &intact)?;
         }
-        // Now the catalogue is as new as possible.
-        intact::keep(&engine, &raft_log, &intact)?;
         let state = read()?;
         Ok(Self { engine, raft_log, votes, intact, state })
     }
 
-    fn left(&self, lost: &BTreeSet<NodeId>) -> Result<Left, RecoverError> {
+    fn raft_log(&self) -> Option<&dyn RaftLog> {
+        self.raft_log.as_ref().map(|raft_log| -> &dyn RaftLog { raft_log })
+    }
+
+    fn remains(&self, group: GroupId) -> Result<Remains, RecoverError> {
+        Remains::of(&self.engine, self.raft_log(), &self.state.catalogue, group)
+    }
+
+    /// The newest replica of the group that the raft log or the checkpoint names for this node.
+    fn replica(&self, group: GroupId) -> Result<Option<ReplicaId>, RaftLogError> {
+        let named = self.raft_log().map(|raft_log| unless_damaged(raft_log.replica(group))).transpose()?;
+        let member =
+            self.state.checkpoints.get(&group).and_then(|known| known.members.replica_on(self.state.node));
+        Ok(named.flatten().flatten().max(member))
+    }
+
+    /// All replicas of this node, if the raft log does not name all of them. Otherwise none.
+    fn forgotten(&self) -> Result<BTreeMap<GroupId, ReplicaId>, RaftLogError> {
+        let State { node, catalogue, checkpoints, .. } = &self.state;
+        let mut replicas = BTreeMap::new();
+        if self.raft_log().map_or(Ok(true), |raft_log| intact::lacks_replicas(raft_log, checkpoints))? {
+            let wanted = catalogue.groups().filter_map(|(group, known)| Some((group, known.on(*node)?.0)));
+            replicas.extend(wanted);
+            for group in checkpoints.keys() {
+                replicas.extend(self.replica(*group)?.map(|replica| (*group, replica)));
+            }
+        }
+        Ok(replicas)
+    }
+
+    fn left(&self, lost: &BTreeSet<NodeId>, evidence: &[ReplicaEvidence]) -> Result<Left, RecoverError> {
         let (node, catalogue) = (self.state.node, &self.state.catalogue);
         let dir = || self.engine.dir().to_path_buf();
         let is_known = |lost: &&NodeId| **lost != node && catalogue.member(**lost).is_some();
@@ -198,20 +272,28 @@ impl Opened {
         let mut left = Left { node, others, ..Left::default() };
         let mut still_counted = None;
         for (group, checkpoint) in &self.state.checkpoints {
-            let Some(remaining) = self.remaining(*group, checkpoint)? else { continue };
-            let configurations = &remaining.configurations;
-            let given_up = |voter| catalogue.is_lost(*group, voter);
-            let named = |voter| {
-                let on = configurations.iter().find_map(|members| members.node_of(voter));
-                on.is_some_and(|node| lost.contains(&node))
+            let with = |condition| {
+                evidence.iter().filter(move |other| other.group == *group && other.condition == condition)
             };
-            // Either a crash interrupted an earlier recovery, or only the log of a single voter is
-            // damaged.
-            let is_alone = !remaining.is_whole && checkpoint.members.count_only_on(node);
-            if has_majority(configurations, |voter| given_up(voter) || named(voter)) && !is_alone {
+            if with(Condition::Leads).next().is_some() {
                 continue;
             }
-            if has_majority(configurations, given_up) && !is_alone {
+            let Some(remaining) = self.remaining(*group, checkpoint)? else { continue };
+            if let Some(other) = with(Condition::Unknown).next() {
+                return Err(RecoverError::Unexamined { dir: dir(), group: *group, node: other.node });
+            }
+            let configurations = &remaining.configurations;
+            let node_of = |voter| configurations.iter().find_map(|members| members.node_of(voter));
+            let is_halted = |on: NodeId| match on == node {
+                true => !remaining.is_whole,
+                false => with(Condition::Lost).any(|other| other.node == on),
+            };
+            let given_up = |voter| catalogue.is_lost(*group, voter) || node_of(voter).is_some_and(is_halted);
+            let named = |voter| node_of(voter).is_some_and(|node| lost.contains(&node));
+            if has_majority(configurations, |voter| given_up(voter) || named(voter)) {
+                continue;
+            }
+            if has_majority(configurations, given_up) {
                 still_counted.get_or_insert(*group);
             }
             left.groups.push(remaining);
@@ -234,16 +316,17 @@ impl Opened {
 
     /// The state of this node's replica, if there is one.
     fn remaining(&self, group: GroupId, checkpoint: &Checkpoint) -> Result<Option<Remaining>, RecoverError> {
-        let Some(replica) = checkpoint.members.replica_on(self.state.node) else { return Ok(None) };
+        let is_member = checkpoint.members.replica_on(self.state.node).is_some();
+        let Some(replica) = self.replica(group)?.filter(|_| is_member) else { return Ok(None) };
         let intact = self.intact.iter().find(|known| known.group == group);
-        let Some(known) = intact.filter(|known| known.replica != ReplicaId::ZERO) else {
-            // The entries after the checkpoint are lost.
-            let (last, configurations) = (checkpoint.applied, vec![checkpoint.members.clone()]);
-            let committed = last.index;
+        let Some((known, raft_log)) = intact.zip(self.raft_log()) else {
+            // It has lost entries, or a crash interrupted an earlier recovery.
+            let (Remains { last, committed }, configurations) =
+                (self.remains(group)?, vec![checkpoint.members.clone()]);
             return Ok(Some(Remaining { group, replica, last, committed, is_whole: false, configurations }));
         };
         let (replica, last, committed) = (known.replica, known.last, known.commit);
-        let configurations = configurations(&self.raft_log, checkpoint, known)?;
+        let configurations = configurations(raft_log, checkpoint, known)?;
         Ok(Some(Remaining { group, replica, last, committed, is_whole: true, configurations }))
     }
 
@@ -265,15 +348,6 @@ impl Opened {
         }
         elsewhere
     }
-}
-
-/// Whether an earlier run wrote all checkpoints and failed before the raft log named the new
-/// replicas. Then the raft log still has the old replicas, which do not match the checkpoints, but
-/// nothing is lost.
-fn is_half_done(raft_log: &dyn RaftLog, found: &State) -> Result<bool, RaftLogError> {
-    let Some(Checkpoint { members, .. }) = found.checkpoints.get(&GroupId::META) else { return Ok(false) };
-    let named = unless_damaged(raft_log.replica(GroupId::META))?.flatten();
-    Ok(members.count_only_on(found.node) && named.is_some_and(|replica| !members.contains(replica)))
 }
 
 /// The possible member configurations: the last one that is known to be committed, and those after

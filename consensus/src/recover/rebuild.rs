@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 use tidelog_engine::log::LogError;
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, Members};
-use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, ReplicaId};
 
 use super::{RecoverError, WHY};
 use crate::apply::catalogue::channel::{Channel, ChannelState};
@@ -66,22 +66,30 @@ fn checkpoint(
         |channel: &Channel| channel.state == ChannelState::Deleting && !channel.owing.contains(&group);
     let has_archive = engine.storage().list(&engine.dir().join(ARCHIVE_CACHE)).is_ok();
     let (mut logs, mut archived_from) = (Vec::new(), BTreeMap::new());
-    for channel in catalogue.channels() {
-        let config = LogConfig { segment_bytes: channel.segment_bytes, epoch_base: channel.epoch_base };
-        for log in channel.logs_on(group) {
-            let mut known = engine.log_as_of(log, config, newest.index, EXPIRY_MS)?;
-            let begin = channel.begin(log.partition);
-            let first = begin.start;
-            if known.state.end < begin.end {
-                known.state = begin;
-            }
-            if has_archive && known.state.start > first {
-                archived_from.insert(log, first);
-            }
-            logs.push(LogCheckpoint { closed: is_closed(channel), ..known });
+    for (channel, log, config) in channel_logs(catalogue, group) {
+        let mut known = engine.log_as_of(log, config, newest.index, EXPIRY_MS)?;
+        let begin = channel.begin(log.partition);
+        let first = begin.start;
+        if known.state.end < begin.end {
+            known.state = begin;
         }
+        if has_archive && known.state.start > first {
+            archived_from.insert(log, first);
+        }
+        logs.push(LogCheckpoint { closed: is_closed(channel), ..known });
     }
     logs.sort_unstable_by_key(|known| known.log);
     let state = rebuilt_state(archived_from);
     Ok(Checkpoint { applied: newest, last_durable: newest, logs, state, ..group_genesis(group, placement) })
+}
+
+/// The logs of a group according to the catalogue.
+pub(super) fn channel_logs(
+    catalogue: &Catalogue,
+    group: GroupId,
+) -> impl Iterator<Item = (&Channel, LogId, LogConfig)> {
+    catalogue.channels().flat_map(move |channel| {
+        let config = LogConfig { segment_bytes: channel.segment_bytes, epoch_base: channel.epoch_base };
+        channel.logs_on(group).map(move |log| (channel, log, config))
+    })
 }

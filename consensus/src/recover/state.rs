@@ -5,13 +5,16 @@
 //! raft log of all groups in one batch. Until that batch is durable, the recovery can be repeated.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use raft::eraftpb::HardState;
 use tidelog_engine::replica::{Checkpoint, CheckpointError, Engine, EntryId, Members};
 use tidelog_wire::ids::{Generation, GroupId, Incarnation, LogId, NodeId, RaftIndex, ReplicaId, Term};
 
 use super::action::Action;
+use super::intact::Reach;
 use super::rebuild::only_voter;
+use super::remains::salvage;
 use super::{Loss, RecoverError};
 use crate::apply::{ApplyError, Catalogue, keep_logs};
 use crate::raft_log::{GroupWrite, RaftLog};
@@ -117,6 +120,29 @@ impl State {
         })
     }
 
+    /// Adds what their replicas still have to the checkpoints of the groups that continue here alone and are
+    /// `lost`. Only [`State::write`] writes them.
+    pub(super) fn salvage(
+        &mut self,
+        engine: &Arc<Engine>,
+        (raft_log, reach): (Option<&dyn RaftLog>, Reach),
+        lost: impl Fn(GroupId) -> bool,
+    ) -> Result<(), RecoverError> {
+        // The meta group comes first, because its catalogue lists the logs of the others.
+        for group in self.checkpoints.keys().copied().collect::<Vec<_>>() {
+            let is_due = lost(group) && self.action(group) == Some(Action::Alone);
+            let Some(checkpoint) = self.checkpoints.get(&group).filter(|_| is_due) else { continue };
+            let kept = salvage(engine, raft_log, (&self.catalogue, reach), checkpoint)?;
+            if group == GroupId::META {
+                let no_catalogue = |_| RecoverError::NoCatalogue { dir: engine.dir().to_path_buf() };
+                self.catalogue = Catalogue::decode(&kept.state).map_err(no_catalogue)?;
+            }
+            self.note_term(group, kept.applied.term);
+            self.checkpoints.insert(group, kept);
+        }
+        Ok(())
+    }
+
     /// Adds a term of the group from the raft log.
     pub(super) fn note_term(&mut self, group: GroupId, term: Term) {
         self.terms.entry(group).and_modify(|known| *known = term.max(*known)).or_insert(term);
@@ -159,8 +185,13 @@ impl State {
             None => false,
         };
         let carrier = |log: &LogId| self.catalogue.channel_of(log.generation)?.group(log.partition);
+        let logs = |(group, known): (&GroupId, &Checkpoint)| {
+            known.logs.iter().map(|log| (log.log, *group)).collect::<Vec<_>>()
+        };
+        let salvaged: BTreeMap<LogId, GroupId> = self.checkpoints.iter().flat_map(logs).collect();
         let named = |log: &LogId| {
             engine.checkpoints_naming(*log).iter().any(|(group, _)| keeps(*log, *group))
+                || salvaged.get(log).is_some_and(|group| keeps(*log, *group))
                 || carrier(log).is_some_and(|group| self.unreadable.contains_key(&group))
         };
         let unknown_logs = engine.logs_on_disk()?.into_iter().filter(|log| !named(log)).collect();

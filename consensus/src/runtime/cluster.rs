@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `register`, `registration_step` | joins the cluster and keeps the node registered |
 //! | `membership` | brings replicas and members of groups closer to the catalogue's intent |
+//! | `lost_replicas` | shows what replicas that have lost state still have, and requests their replacement |
 //! | `meta_requests` | requests to the leader of the meta group, and its answers |
 //! | `retention` | removes old records, within the settings of their channels |
 //! | `unused` | deletes channels that nobody has used for the time in their settings |
@@ -20,6 +21,7 @@
 pub(super) mod cluster_time;
 mod echo;
 mod full_groups;
+pub(super) mod lost_replicas;
 pub(super) mod membership;
 pub(super) mod meta_requests;
 pub(super) mod peers;

@@ -27,7 +27,7 @@ use super::archiving::ArchivedLogs;
 use super::clock::Clock;
 use super::cluster::cluster_time::ClusterTime;
 use super::cluster::meta_requests::{self, ForwardOutcome};
-use super::cluster::readiness::{LastReadiness, Replacing};
+use super::cluster::readiness::LastReadiness;
 use super::cluster::recent_peers::RecentPeers;
 use super::cluster::register::Reformat;
 use super::cluster::unused::Uses;
@@ -85,7 +85,6 @@ pub(super) struct Shared {
     pub(super) joined: bool,
     pub(super) reformat: watch::Sender<Option<Reformat>>,
     pub(super) readiness: LastReadiness,
-    pub(super) replacing: Replacing,
     /// Threads and tasks. The call that ends the node takes them.
     pub(super) running: Mutex<Option<Running>>,
 }

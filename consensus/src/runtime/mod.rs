@@ -78,7 +78,8 @@ mod threads;
 
 pub use archiving::{ArchiveConfig, WhenDiskFull};
 pub use clock::{Clock, SystemClock};
-pub use cluster::membership::{directory, succession};
+pub use cluster::lost_replicas::succession;
+pub use cluster::membership::directory;
 pub use cluster::meta_requests::ForwardOutcome;
 pub use cluster::readiness::Readiness;
 pub use cluster::register::Reformat;

@@ -54,11 +54,13 @@ use super::threads::board::{Board, Statuses};
 use super::threads::checkpointer::CheckpointerInput;
 use super::threads::raft_thread::Inbox;
 use super::threads::writer::{ToWriter, WriterInput};
+use crate::apply::Catalogue;
 use crate::apply::catalogue::group_placement::GroupPlacement;
-use crate::core::{GroupStatus, Input, ReplicaStart, Role};
+use crate::core::{GroupStatus, Input, ReplicaStart, Role, vouch};
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
 use crate::raft_log::{GroupWrite, RaftLog};
+use crate::recover::Remains;
 use crate::snapshot::forget_repair;
 use crate::votes::Vote;
 use beginning::{Beginning, Held};
@@ -274,6 +276,23 @@ impl Replicas {
         let vote = self.votes.get(&group).copied();
         let load = move || Ok(Held::load(&engine, raft_log.as_ref(), vote.as_ref(), (group, replica))?);
         self.blocking(load).await
+    }
+
+    /// What the files of a halted replica still have. `None` if they show no loss, so that the replica may run
+    /// again after a restart of the node. `is_forgotten`: the node has lost its raft log.
+    pub(super) async fn remains(
+        &self,
+        (group, replica): (GroupId, ReplicaId),
+        catalogue: Arc<Catalogue>,
+        is_forgotten: bool,
+    ) -> Result<Option<Remains>, ReplicaError> {
+        let may_run = |held: Held| vouch(&held.start_of(group, replica)).is_ok();
+        if !is_forgotten && self.held(group, replica).await.is_ok_and(may_run) {
+            return Ok(None);
+        }
+        let (engine, raft_log) = (Arc::clone(&self.engine), Arc::clone(&self.raft_log));
+        self.blocking(move || Remains::of(&engine, Some(raft_log.as_ref()), &catalogue, group).map(Some))
+            .await
     }
 
     async fn write_first_checkpoint(&self, checkpoint: Checkpoint) -> Result<(), ReplicaError> {

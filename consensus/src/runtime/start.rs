@@ -31,7 +31,7 @@ use super::cluster::cluster_time::ClusterTime;
 use super::cluster::membership::{Membership, State, directory};
 use super::cluster::meta_requests::Answers;
 use super::cluster::peers::{FromPeers, ToPeers};
-use super::cluster::readiness::{LastReadiness, Replacing};
+use super::cluster::readiness::LastReadiness;
 use super::cluster::recent_peers::RecentPeers;
 use super::cluster::register::Registration;
 use super::cluster::retention::Retention;
@@ -186,7 +186,6 @@ fn run(config: NodeConfig, recovered: Recovered) -> Result<NodeHandle, StartErro
         joined: matches!(config.start, Start::Join | Start::Rejoin { .. }),
         reformat: watch::Sender::new(None),
         readiness: LastReadiness::default(),
-        replacing: Replacing::default(),
         running: Mutex::new(None),
     };
     let node = NodeHandle { shared: Arc::new(shared) };

@@ -281,8 +281,9 @@ async fn a_single_node_without_its_raft_log_serves_reads_and_continues_after_the
     cluster.start(0).await;
     cluster.ready().await;
     let outcome = cluster.append(log, "after").await;
-    assert!(matches!(outcome, Outcome::Appended { base_offset: Offset(20), .. }), "{outcome:?}");
-    assert_eq!(cluster.records(log, &[0]).await.len(), 21);
+    // The segments have the record after the checkpoint.
+    assert!(matches!(outcome, Outcome::Appended { base_offset: Offset(21), .. }), "{outcome:?}");
+    assert_eq!(cluster.records(log, &[0]).await.len(), 22);
     let next = cluster.create_channel_with("hotels", 1, 2).await;
     assert!(next.generation.get() > log.generation.get() + 1_000_000, "{next}");
     assert!(cluster.status(0, GroupId::META).await.replica > ReplicaId(1_000_000));
@@ -290,5 +291,5 @@ async fn a_single_node_without_its_raft_log_serves_reads_and_continues_after_the
     cluster.kill(0).await;
     cluster.start(0).await;
     cluster.ready().await;
-    assert_eq!(cluster.records(log, &[0]).await.len(), 21);
+    assert_eq!(cluster.records(log, &[0]).await.len(), 22);
 }

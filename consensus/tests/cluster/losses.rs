@@ -24,6 +24,21 @@ impl Cluster {
         OsStorage.rename(&raft, &self.data_dir(number).join("raft.lost")).unwrap();
     }
 
+    /// Changes one byte of the raft entry that contains `text`.
+    pub(crate) fn damage_entry(&self, number: usize, text: &str) {
+        let raft = self.data_dir(number).join("raft");
+        let names = OsStorage.list(&raft).unwrap();
+        let mut paths =
+            names.iter().filter(|found| found.name.ends_with(".raftlog")).map(|found| raft.join(&found.name));
+        let place = paths.find_map(|path| {
+            let bytes = tidelog_engine::storage::read_whole(&OsStorage, &path, 64 << 20).unwrap();
+            Some((bytes.windows(text.len()).position(|window| window == text.as_bytes())?, path))
+        });
+        let (position, path) = place.expect("the entry is in the raft log");
+        let file = OsStorage.open(&path, OpenMode::ReadWrite).unwrap();
+        file.write_at(Position(position.try_into().unwrap()), &[b"?"]).unwrap();
+    }
+
     /// Overwrites the middle of a node's oldest raft log file, like a failing disk.
     pub(crate) fn damage_raft_log(&self, number: usize) {
         let raft = self.data_dir(number).join("raft");

@@ -117,19 +117,17 @@ async fn a_single_node_that_lost_one_group_continues_and_keeps_all_others() {
 
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let would = recover::examine(&storage, &cluster.data(0), NOW).unwrap();
-    assert_eq!(would.unknown_logs, [lost], "it was created after the group's checkpoint");
+    assert_eq!(would.unknown_logs, [], "the catalogue knows the log, and its segments have the records");
     let loss = recover::accept_loss(&storage, &cluster.data(0), NOW).unwrap();
-    assert_eq!((&loss.kept, &loss.unknown_logs), (&would.kept, &would.unknown_logs));
-    // The lost data is not deleted. It is in quarantine, where an import can read it.
-    let found = offline::find(&OsStorage, loss.moved_to.as_ref().unwrap()).unwrap().logs;
-    assert_eq!(found.iter().map(|files| files.log).collect::<Vec<_>>(), [Some(lost)]);
+    assert_eq!(loss, would);
 
     cluster.start(0).await;
     cluster.ready().await;
     assert_eq!(cluster.records(kept, &[0]).await.len(), 21, "nothing of the other groups is given up");
     is_active(&cluster, lost).await;
-    let outcome = cluster.append(lost, "from the beginning").await;
-    assert!(matches!(outcome, Outcome::Appended { base_offset: Offset(0), .. }), "{outcome:?}");
+    let outcome = cluster.append(lost, "after").await;
+    assert!(matches!(outcome, Outcome::Appended { base_offset: Offset(20), .. }), "{outcome:?}");
+    assert_eq!(cluster.records(lost, &[0]).await.len(), 21);
 }
 
 /// Regression: a file system check had removed a group's checkpoints. No checkpoint named its logs

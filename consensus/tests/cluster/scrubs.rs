@@ -95,35 +95,30 @@ async fn a_damaged_checkpoint_of_an_idle_group_is_written_again() {
     assert!(cluster.damage_found(DAMAGED) > 0);
 }
 
-/// The next start would find this damage, and give the replica up. If the others had such damage too, no
-/// replica could start.
+/// A replica was replaced if a scrub found a damaged entry twice, although a checkpoint covered it. In an
+/// idle group, no later checkpoint removed the entry.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_replica_with_a_damaged_raft_log_is_replaced() {
-    const NEEDLE: &[u8] = b"the needle in the raft log";
-    let cluster = scrubbed_within(Duration::from_secs(10)).await;
+async fn damaged_entries_are_dropped_on_all_nodes_and_no_replica_is_replaced() {
+    const NEEDLE: &str = "the needle in the raft log";
+    let mut cluster = scrubbed_within(Duration::from_secs(10)).await;
     let log = cluster.create_channel("flights", 1).await;
-    cluster.append(log, std::str::from_utf8(NEEDLE).unwrap()).await;
-    cluster.caught_up(DAMAGED, log, Offset(1)).await;
-    let group = cluster.group_of(log);
-    let replica = cluster.status(DAMAGED, group).await.replica;
-    let place = |file: PathBuf| {
-        let bytes = content(&file);
-        let position = bytes.windows(NEEDLE.len()).position(|window| window == NEEDLE)?;
-        Some((file, position))
-    };
-    let raft_files = files(&cluster.data_dir(DAMAGED).join("raft"), ".raftlog");
-    let (file, position) = raft_files.into_iter().find_map(place).expect("the entry is in the raft log");
-    overwrite(&file, position);
-
-    cluster
-        .until("the node has another replica of the group", || {
-            let status = cluster.node(DAMAGED).status(group);
-            status.is_some_and(|status| status.replica != replica && status.halted.is_none())
-        })
-        .await;
-    assert!(cluster.damage_found(DAMAGED) > 0);
-    cluster.ready().await;
+    cluster.append(log, NEEDLE).await;
     cluster.records(log, &[0, 1, 2]).await;
+    let (group, before) = (cluster.group_of(log), cluster.voters_are(&[0, 1, 2]).await);
+    let damaged = cluster.status(DAMAGED, group).await.applied;
+    (0..3).for_each(|node| cluster.damage_entry(node, NEEDLE));
+
+    for node in 0..3 {
+        let is_dropped = || cluster.node(node).status(group).is_some_and(|status| status.first > damaged);
+        cluster
+            .until("the replica does without the entry", || cluster.damage_found(node) > 0 && is_dropped())
+            .await;
+    }
+    cluster.stop(DAMAGED).await;
+    cluster.start(DAMAGED).await;
+    cluster.append(log, "after").await;
+    assert_eq!(cluster.records(log, &[0, 1, 2]).await, [NEEDLE, "after"]);
+    assert_eq!(cluster.voters_are(&[0, 1, 2]).await, before);
 }
 
 /// A node that restarts more often than a scrub of all data takes must not begin again each time.

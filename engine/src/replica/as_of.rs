@@ -1,5 +1,5 @@
 //! Derives the state of a log after a given raft entry from its segment files. For a single-node
-//! cluster whose checkpoints are lost.
+//! cluster whose checkpoints are lost, and for replicas that have lost entries of their raft log.
 //!
 //! Under consensus each frame contains the raft index of its entry. The state after an entry is
 //! therefore the position after the last frame with the same or a lower index. Later entries are in
@@ -13,7 +13,7 @@
 
 use std::io;
 
-use tidelog_wire::ids::{LogId, Offset, RaftIndex};
+use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, RaftIndex};
 
 use super::engine::Engine;
 use crate::checkpoint::{LogCheckpoint, LogConfig, LogState};
@@ -82,6 +82,48 @@ impl Engine {
             compacted: Compacted::default(),
             closed: false,
         })
+    }
+
+    /// Moves `known`, a log in a checkpoint at entry `applied`, behind the frames of later entries that
+    /// continue it without a gap. Returns the entry and the leader epoch of the last one, if there is one.
+    ///
+    /// Only committed entries have frames. The frames may not be durable before the log was opened.
+    ///
+    /// # Errors
+    /// [`LogError::Io`]: a file cannot be read. `known` may have some of the frames.
+    pub fn follow_frames(
+        &self,
+        known: &mut LogCheckpoint,
+        applied: RaftIndex,
+    ) -> Result<Option<(RaftIndex, LeaderEpoch)>, LogError> {
+        let LogCheckpoint { log, state, producers, .. } = known;
+        let (tag, mut newest) = (LogTag::of(self.core.identity.cluster, *log), None);
+        let mut bases: Vec<Offset> = self.files_of(*log)?.into_iter().map(|(base, _)| base).collect();
+        bases.retain(|base| *base >= state.active_base);
+        bases.sort_unstable();
+        for base in bases {
+            let is_active = base == state.active_base;
+            let from = if is_active { state.active_position.max(FIRST_FRAME) } else { FIRST_FRAME };
+            self.look_into(*log, base, "walk", |file| {
+                let mut walk = Walk::new(file, tag, Depth::Full, from, file.len()?.max(from.get()), None);
+                while let Some(frame) = walk.next_valid()? {
+                    let Some(batch) = frame.batch.filter(|batch| batch.base_offset == state.end) else {
+                        break;
+                    };
+                    // An earlier recovery has discarded such an entry.
+                    if frame.header.raft_index <= applied {
+                        break;
+                    }
+                    stand_behind(state, base, &frame);
+                    if let Some(stamp) = &batch.producer {
+                        producers.record(stamp, batch.base_offset, state.chain, state.append_time);
+                    }
+                    newest = Some((frame.header.raft_index, batch.leader_epoch));
+                }
+                Ok(())
+            })?;
+        }
+        Ok(newest)
     }
 
     fn header_of(&self, log: LogId, base: Offset) -> Result<Option<SegmentHeader>, LogError> {

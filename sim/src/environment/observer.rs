@@ -82,6 +82,7 @@ impl Observer for Steps {
             | Input::Forget { .. } => {}
             Input::Persisted { .. }
             | Input::LogRead { .. }
+            | Input::LogDamaged { .. }
             | Input::Checkpointed { .. }
             | Input::SnapshotStaged { .. }
             | Input::SnapshotInstalled { .. }

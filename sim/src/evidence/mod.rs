@@ -78,6 +78,7 @@ impl World {
                 raft_log.entries(group, span.first, end, u64::MAX).map_err(|error| unreadable(&error))?
             }
         };
+        self.coverage.add(Seen::StartDamaged, u64::from(log.damaged.is_some()));
         self.coverage.note(if entries.is_empty() { Seen::StartEmpty } else { Seen::StartWhole });
         let fields = [
             ("node", node.get()),
@@ -128,6 +129,7 @@ impl World {
                 self.trace.note(self.schedule.now(), "checkpoint", &fields);
                 self.coverage.note(Seen::CheckpointWritten);
             }
+            Input::LogDamaged { .. } => self.coverage.note(Seen::EntriesScrubbed),
             Input::SnapshotExported { .. } => self.coverage.note(Seen::SnapshotExported),
             Input::SnapshotStaged { result, .. } => self.coverage.note(match result {
                 Staged::Ready => Seen::SnapshotStaged,

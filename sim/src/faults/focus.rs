@@ -11,7 +11,7 @@ use tidelog_consensus::apply::catalogue::group_placement::GroupPlacement;
 use tidelog_consensus::entry::Want;
 use tidelog_consensus::placement::refuse_removal;
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation};
-use tidelog_wire::ids::{GroupId, NodeId};
+use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::FaultEnd;
 use super::second_machine::SecondMachine;
@@ -30,8 +30,10 @@ const CHOICE_MICROS: u64 = 2_600_000;
 pub(crate) struct Focused {
     /// Another machine that runs with the id of a node.
     pub(super) second_machine: Option<SecondMachine>,
-    /// Files that must stay on the disk of a single node.
-    pub(super) kept_files: BTreeSet<PathBuf>,
+    /// Files that must stay on the disks of their nodes, because a group has no majority.
+    pub(super) kept_files: BTreeSet<(NodeId, PathBuf)>,
+    /// The replicas of that group that must not give themselves up.
+    pub(super) needed: Vec<(GroupId, ReplicaId)>,
     /// Time of the last request for a channel with one replica.
     pub(crate) one_replica_asked: Micros,
 }
@@ -46,6 +48,7 @@ impl World {
                 self.chance.between(5_000_000, 7_000_000)
             }
             Focus::SingleNode => return self.lose_part_of_single_node(),
+            Focus::LostMajority => return self.damage_majority(),
             Focus::LateMessages => {
                 self.refuse_write();
                 self.chance.between(200_000, 900_000)

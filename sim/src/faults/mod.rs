@@ -8,6 +8,7 @@ pub(crate) mod focus;
 pub(crate) mod operator;
 mod second_machine;
 mod single_node;
+mod together;
 
 use std::sync::atomic::Ordering;
 

@@ -39,7 +39,7 @@ impl World {
         self.trace.note(self.schedule.now(), "lose_part", &fields);
         self.coverage.note(Seen::OnlyCopyDamaged);
         self.crash(node, Crash::ProcessOnly);
-        self.focused.kept_files.extend(files);
+        self.focused.kept_files.extend(files.into_iter().map(|file| (node, file)));
         self.lost_replica(node, group, replica);
         if self.chance.one_in(2) {
             return self.mark_damaged(node, group, replica);
@@ -49,7 +49,7 @@ impl World {
     }
 
     /// The files of the group's logs.
-    fn files_of(&self, node: NodeId, group: GroupId) -> Vec<PathBuf> {
+    pub(super) fn files_of(&self, node: NodeId, group: GroupId) -> Vec<PathBuf> {
         let catalogue = self.handle(node).map(NodeHandle::catalogue);
         let channels = catalogue.iter().flat_map(|catalogue| catalogue.channels());
         let logs = channels.flat_map(|channel| channel.logs_on(group));
@@ -64,7 +64,7 @@ impl World {
         files
     }
 
-    /// Whether the run ends here, because a single node has lost a part of a group.
+    /// Whether the run ends here, because a group has lost its only replica or its majority.
     ///
     /// # Errors
     /// The node has deleted a file that the recovery of the group needs.
@@ -73,9 +73,15 @@ impl World {
             return Ok(false);
         }
         self.nodes.values().filter_map(SimNode::handle).for_each(NodeHandle::request_checkpoints);
-        let files = self.nodes.values().flat_map(|state| state.disk.files()).collect();
-        if let Some(file) = self.focused.kept_files.difference(&files).next() {
-            let seen = format!("{} is deleted, but its group needs it for its recovery", file.display());
+        self.check_needed()?;
+        let on_disk =
+            |state: &SimNode| state.disk.files().into_iter().map(|file| (state.id, file)).collect::<Vec<_>>();
+        let files = self.nodes.values().flat_map(on_disk).collect();
+        if let Some((node, file)) = self.focused.kept_files.difference(&files).next() {
+            let seen = format!(
+                "node {node}: {} is deleted, but its group needs it for its recovery",
+                file.display()
+            );
             return Err(Violation::of("records are deleted only on request", seen));
         }
         self.converged = self.schedule.now() > self.calm_since.after(REST_MICROS);

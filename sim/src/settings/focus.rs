@@ -38,11 +38,13 @@ pub enum Focus {
     Repairs,
     /// Members change while the state machines of some nodes hang.
     LateApply,
+    /// A majority of a group loses its raft logs at once.
+    LostMajority,
 }
 
 impl Focus {
     /// All kinds.
-    pub const ALL: [Self; 13] = [
+    pub const ALL: [Self; 14] = [
         Self::RefusedOperations,
         Self::NewGroups,
         Self::OnlyReplicas,
@@ -56,16 +58,17 @@ impl Focus {
         Self::Snapshots,
         Self::Repairs,
         Self::LateApply,
+        Self::LostMajority,
     ];
 }
 
 impl Settings {
     /// Gives one of three runs a focus.
     pub(super) fn focused(self, mut chance: Chance) -> Self {
-        if !chance.one_in(3) {
-            return self;
-        }
-        let Some(focus) = chance.pick(&Focus::ALL) else { return self };
+        // The last kind takes its seeds from the mixed runs, so that seeds which found a bug keep their focus.
+        let [common @ .., last] = Focus::ALL;
+        let focus = if chance.one_in(3) { chance.pick(&common) } else { chance.one_in(40).then_some(last) };
+        let Some(focus) = focus else { return self };
         let few = Self {
             focus: Some(focus),
             nodes: 3,
@@ -73,6 +76,7 @@ impl Settings {
             data_groups: chance.between(1, 3),
             pause_micros: chance.between(3_000, 15_000),
             faults: Vec::new(),
+            entry_damage_micros: 0,
             operator: Vec::new(),
             operator_micros: chance.between(300_000, 1_000_000),
             lingers: false,
@@ -109,8 +113,8 @@ impl Settings {
                 self.operator_micros = chance.between(1_000_000, 3_000_000);
             }
             Focus::LostRaftLogs => self.operator = vec![OperatorKind::LoseRaftLog],
-            Focus::SingleNode => {
-                self.nodes = 1;
+            Focus::SingleNode | Focus::LostMajority => {
+                self.nodes = if focus == Focus::SingleNode { 1 } else { 3 };
                 self.data_groups = chance.between(2, 3);
                 self.channels = 3;
                 self.admin_micros = 0;

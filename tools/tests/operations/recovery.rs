@@ -1,10 +1,15 @@
 //! docs/operations/lost-quorum.md: recovery after a majority, or the raft log of a single node, is
 //! lost.
 
+use std::fs::File;
+use std::io::Read;
+use std::os::unix::fs::FileExt;
+use std::time::Instant;
+
 use serde_json::Value;
 
 use super::failed_with;
-use crate::cluster::{Cluster, flights, number, output, replicas_agree, split_lines, tidelog};
+use crate::cluster::{Cluster, PATIENCE, flights, number, output, replicas_agree, split_lines, tidelog};
 
 /// The channel's generation.
 fn generation(cluster: &Cluster) -> u64 {
@@ -129,6 +134,54 @@ fn the_last_of_three_nodes_continues_and_fills_two_new_ones() {
     for node in 0..3 {
         assert!(cluster.consume_from(node) == input, "node {node} returns the input, byte for byte");
     }
+}
+
+/// Two nodes acknowledge records while the third is down, and then entries in both raft logs are damaged.
+/// The command ignored their halted replicas, and continued on the node without the records.
+#[test]
+fn the_command_refuses_if_halted_replicas_have_more_and_continues_with_their_records() {
+    let cluster = Cluster::configured("[checkpoint]\nseconds = 3600\n");
+    let data = |node: u64| cluster.dir().join(format!("node-{node}/data"));
+    let input: Vec<u8> = (0..8).flat_map(|number| format!("record {number}.\n").into_bytes()).collect();
+    cluster.create("flights", &[]);
+    cluster.kill(0);
+    input.split_inclusive(|byte| *byte == b'\n').for_each(|line| drop(cluster.send("flights", line)));
+    for node in [1, 2] {
+        let deadline = Instant::now() + PATIENCE;
+        while cluster.consume_from(node) != input {
+            assert!(Instant::now() < deadline, "node {node} applies all records");
+        }
+    }
+    for node in [1, 2] {
+        cluster.kill(node);
+        let files = std::fs::read_dir(data(node).join("raft")).unwrap().map(|file| file.unwrap().path());
+        for path in files.filter(|path| path.extension().is_some_and(|ending| ending == "raftlog")) {
+            // The entries are at the beginning of a file that is filled with zeros.
+            let (mut bytes, mut file) =
+                (Vec::new(), File::options().read(true).write(true).open(path).unwrap());
+            (&mut file).take(1 << 20).read_to_end(&mut bytes).unwrap();
+            if let Some(at) = bytes.windows(9).position(|window| window == b"record 5.") {
+                file.write_all_at(b"?", at.try_into().unwrap()).unwrap();
+            }
+        }
+    }
+    let start_all = || output(&mut cluster.command(&["up", "--dir", cluster.text(), "--wait-seconds", "1"]));
+    start_all();
+
+    let recover = |node: u64, what: &str, condition: fn(&Value) -> bool| {
+        cluster.kill(node);
+        let data = data(node);
+        let accept = ["cluster", "recover", "--data-dir", data.to_str().unwrap(), "--accept-loss", "--yes"];
+        cluster.wait_for(&accept, what, condition);
+        start_all();
+    };
+    recover(0, "another node has more", |answer| failed_with(answer, "E3266"));
+    recover(1, "it continues here", |answer| answer.get("accepted") == Some(&Value::Bool(true)));
+
+    cluster.up();
+    cluster.send("flights", b"after\n");
+    cluster.wait_until("there are three replicas again", |status| replicas_agree(status, 9));
+    assert_eq!(cluster.consume_from(0), [&input[..], b"after\n"].concat());
 }
 
 /// No node can continue. The records of one node are imported into a new cluster, as the page

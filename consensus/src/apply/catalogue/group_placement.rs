@@ -20,7 +20,7 @@ pub const GENESIS_VERSION: u16 = 1;
 pub const UNBOUND: Incarnation = Incarnation(0);
 
 /// Incarnation of a replica that lost persisted state. The replica never takes part again, on any
-/// node.
+/// node, unless an operator recovers its group with it.
 pub const LOST_STATE: Incarnation = Incarnation(u128::MAX);
 
 /// The placement of one group. See the module documentation.
@@ -92,6 +92,18 @@ impl GroupPlacement {
         self.replicas.clear();
         self.genesis.clear();
         self.reported = None;
+    }
+
+    /// Cancels the replacement of a replica that had lost state, because it now leads the group as its only
+    /// voter: `tidelog cluster recover` has continued the group with it. Its successor on the same node would
+    /// delete the only copy of the group.
+    pub(super) fn cancel_replacement(&mut self, replica: ReplicaId) {
+        let Some(lost) = self.replicas.get(&replica).filter(|known| known.incarnation == LOST_STATE) else {
+            return;
+        };
+        let Some((successor, known)) = self.on(lost.node).map(|(id, known)| (id, *known)) else { return };
+        self.replicas.remove(&successor);
+        self.replicas.insert(replica, known);
     }
 
     /// Whether the group was created by the bootstrap. Only then its first replica ids follow from

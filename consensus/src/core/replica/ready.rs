@@ -64,6 +64,7 @@ impl Replica {
         self.release(effects);
         let index = snapshot.index.get();
         self.raft.raw.advance_apply_to(index);
+        self.damage.checkpointed(snapshot.index);
         self.emitted = self.emitted.max(index);
         self.applying.clear();
         self.applying_bytes = 0;
@@ -124,6 +125,9 @@ impl Replica {
                 return Err(reason);
             }
             self.take(ready, draft.number, &mut write, &mut vote, effects)?;
+        }
+        if !self.is_switching() {
+            self.damage.drop_covered(&self.raft, (&mut write, &self.seen_hard), effects);
         }
         if !write.is_empty() {
             draft.writes.push(write);
@@ -357,6 +361,7 @@ impl Replica {
         // The message check has verified this data.
         let nodes = SnapshotData::decode(&snapshot.data).map(|data| data.nodes).unwrap_or_default();
         self.raft.membership.set_members(&members_of(&conf, &nodes));
+        self.damage.replaced();
         write.entries.clear();
         write.install = InstallChange::Set(mark);
         effects.installs.push(InstallSnapshot {

@@ -17,6 +17,8 @@ pub(in crate::core) enum Join {
     Marked,
     /// The replica has no data yet: neither a checkpoint nor entries.
     Blank,
+    /// An entry after the checkpoint is damaged. Damaged entries that the checkpoint covers do not count.
+    Damaged,
     /// No entries, but the checkpoint records durable entries beyond its end.
     Emptied,
     /// No entries, and none beyond the checkpoint was durable.
@@ -36,10 +38,11 @@ pub(in crate::core) enum Join {
 impl Join {
     /// All cases.
     #[cfg(test)]
-    pub(in crate::core) const ALL: [Self; 10] = [
+    pub(in crate::core) const ALL: [Self; 11] = [
         Self::Others,
         Self::Marked,
         Self::Blank,
+        Self::Damaged,
         Self::Emptied,
         Self::Empty,
         Self::BeginsLate,
@@ -95,6 +98,8 @@ pub(in crate::core) enum Verdict {
     FinishInstall,
     /// Durable entries are missing: do not start.
     EntryMissing,
+    /// An entry that no checkpoint covers is damaged: do not start.
+    EntryDamaged,
     /// Entries between checkpoint and raft log are missing: do not start.
     GapBefore,
     /// The hard state and the entries do not match, so the raft log lost data: do not start.
@@ -144,6 +149,7 @@ pub(in crate::core) const TABLE: &[Row] = &[
     row("log_of_other_replica", &[Join::Others], ANY_STATE, ANY_VOTE, Verdict::KeepApart),
     // Until the installation is finished, the entries need not continue the checkpoint.
     row("log_marked", &[Join::Marked], ANY_STATE, ANY_VOTE, Verdict::FinishInstall),
+    row("log_damaged", &[Join::Damaged], ANY_STATE, ANY_VOTE, Verdict::EntryDamaged),
     row("log_emptied", &[Join::Emptied], ANY_STATE, ANY_VOTE, Verdict::EntryMissing),
     row("log_begins_late", &[Join::BeginsLate], ANY_STATE, ANY_VOTE, Verdict::GapBefore),
     row("log_ends_early", &[Join::EndsEarly], ANY_STATE, ANY_VOTE, Verdict::EntryMissing),

@@ -10,7 +10,7 @@
 //! **A failed read is a failure of the log**, even if much has happened since the request. raft
 //! asks again only if this replica still leads in the same term, and a leader replaces no entry in
 //! its own term. raft does not ask for entries that were compacted in the meantime. A result with
-//! an older term is dropped.
+//! an older term is dropped. Damaged entries that are applied count as compacted (`crate::core::replica`).
 //!
 //! Each start index has at most one open request. Other followers that need the same entries get
 //! them after their next heartbeat.

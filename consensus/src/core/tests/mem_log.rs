@@ -20,6 +20,7 @@ struct Group {
     install: Option<InstallMark>,
     replica: Option<ReplicaId>,
     broken: bool,
+    damaged: Option<u64>,
 }
 
 impl MemLog {
@@ -35,6 +36,11 @@ impl MemLog {
     /// Loses all entries from `index` on, like a disk that does not sync.
     pub(super) fn lose_from(&self, group: GroupId, index: u64) {
         self.0.lock().unwrap().entry(group).or_default().entries.split_off(&index);
+    }
+
+    /// Makes a start find that this entry is damaged, as long as the log has it.
+    pub(super) fn damage(&self, group: GroupId, index: u64) {
+        self.0.lock().unwrap().entry(group).or_default().damaged = Some(index);
     }
 
     /// Makes all reads of the group's entries fail.
@@ -76,18 +82,21 @@ impl RaftLog for MemLog {
         let groups = self.0.lock().unwrap();
         let Some(group) = groups.get(&group) else { return Ok(GroupLog::default()) };
         let mut terms: Vec<TermRun> = Vec::new();
-        for entry in group.entries.values() {
+        let damaged = group.damaged.filter(|index| group.entries.contains_key(index));
+        let readable = || group.entries.values().filter(|entry| Some(entry.index) > damaged);
+        for entry in readable() {
             if terms.last().is_none_or(|run| run.term.get() != entry.term) {
                 terms.push(TermRun { first: RaftIndex(entry.index), term: Term(entry.term) });
             }
         }
-        let first = group.entries.keys().next().copied();
-        let last = group.entries.keys().last().copied();
+        let first = readable().next().map(|entry| entry.index);
+        let last = readable().next_back().map(|entry| entry.index);
         let span =
             first.zip(last).map(|(first, last)| Span { first: RaftIndex(first), last: RaftIndex(last) });
         Ok(GroupLog {
             span,
             terms,
+            damaged: damaged.map(|index| (RaftIndex(index), String::new())),
             hard_state: group.hard_state.clone(),
             install: group.install,
             replica: group.replica,

@@ -28,7 +28,7 @@ macro_rules! scenarios {
 }
 
 scenarios! {
-    log_whole, log_empty, log_marked, log_emptied, log_begins_late, log_ends_early, log_of_other_term,
+    log_whole, log_empty, log_marked, log_damaged, log_emptied, log_begins_late, log_ends_early, log_of_other_term,
     log_lost_durable, log_of_other_replica, state_commit_beyond, state_term_behind, vote_later, vote_other, blank,
     blank_vote_lost
 }
@@ -60,10 +60,10 @@ fn decided_by(name: &str, mut cluster: Cluster) {
         HaltReason::LogBeginsLate { .. } => Verdict::GapBefore,
         HaltReason::HardStateMismatch { .. } => Verdict::StateMismatch,
         HaltReason::VotesAhead { .. } => Verdict::VoteLost,
+        HaltReason::LogUnreadable { .. } => Verdict::EntryDamaged,
         HaltReason::OthersLog { .. } => Verdict::KeepApart,
         other @ (HaltReason::LeaderKnowsMore { .. }
         | HaltReason::CommittedConflict { .. }
-        | HaltReason::LogUnreadable { .. }
         | HaltReason::BadMembers { .. }
         | HaltReason::Outside { .. }) => panic!("{other}"),
     };
@@ -116,6 +116,34 @@ fn blank_vote_lost() -> Cluster {
     let vote = Vote { group: GROUP, replica: ReplicaId(7), term: Term(5), vote: None };
     cluster.machines[0].votes.insert(GROUP, vote);
     cluster
+}
+
+fn log_damaged() -> Cluster {
+    let cluster = stopped();
+    cluster.machines[0].log.damage(GROUP, 4);
+    cluster
+}
+
+/// A damaged entry that stayed in the raft log would keep it from deleting any of its files. A compaction
+/// never drops the last entry.
+#[test]
+fn damaged_entries_in_the_checkpoint_are_dropped_even_at_the_end_of_the_log() {
+    for before_last in [3, 0] {
+        let mut cluster = stopped();
+        cluster.start(0);
+        cluster.run_until("it applies its entries again", |cluster| cluster.texts(0).len() == 10);
+        cluster.checkpoint(0);
+        cluster.crash(0);
+        let damaged = cluster.machines[0].log.last(GROUP) - before_last;
+        cluster.machines[0].log.damage(GROUP, damaged);
+        cluster.start(0);
+        cluster.tick_all();
+        cluster.settle();
+        assert!(cluster.halts.is_empty(), "{:?}", cluster.halts);
+        assert_eq!(cluster.machines[0].log.term_at(GROUP, damaged), None);
+        cluster.crash(0);
+        decided_by(if before_last == 0 { "log_empty" } else { "log_whole" }, cluster);
+    }
 }
 
 fn log_emptied() -> Cluster {

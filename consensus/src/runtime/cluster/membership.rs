@@ -5,8 +5,8 @@
 //! 1. It tells the transport the address and incarnation of each node (the transport's directory).
 //! 2. It starts the replicas that this node should have, and stops others.
 //! 3. It restarts replicas that a disk error has halted (`crate::runtime::replicas::resuming`),
-//!    requests a replacement for those that have lost state, and repairs damaged segments
-//!    (`crate::runtime::replicas::repair`).
+//!    requests a replacement for those that have lost state (`super::lost_replicas`), and repairs
+//!    damaged segments (`crate::runtime::replicas::repair`).
 //! 4. For each group that this node leads, it takes the next step. If this node's disk is full, it
 //!    transfers the leadership (`crate::runtime::full_disks`). Otherwise it changes members or
 //!    sends a report. At last it transfers the leadership to the preferred leader, once that node
@@ -29,6 +29,7 @@ use tidelog_engine::directory::identity::Identity;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
+use super::lost_replicas::LostReplicas;
 use super::meta_requests::{Question, ask_leader};
 use crate::apply::Catalogue;
 use crate::apply::catalogue::group_placement::UNBOUND;
@@ -90,6 +91,7 @@ pub(in crate::runtime) struct State {
     /// Running requests to the leader of the meta group.
     asks: Vec<oneshot::Receiver<()>>,
     stopped: Stopped,
+    lost: LostReplicas,
     repairs: Repairs,
 }
 
@@ -140,12 +142,13 @@ impl Membership {
         let (catalogue, statuses) = (self.node.catalogue(), self.node.group_status());
         self.tell_transport(&catalogue);
         self.tell_full_disk();
+        self.state.lost.show_remains(&self.node, &self.replicas).await;
         if self.node.needs_rejoin() {
             return;
         }
         self.change_replicas().await;
         self.resume_stopped().await;
-        self.replace_lost(&catalogue, &statuses);
+        self.state.lost.replace(&self.node, &catalogue, &statuses);
         let (now, readers) = (self.node.clock().now(), &self.node.shared.readers);
         self.state.repairs.start_due(
             self.node.shared.executor.as_ref(),
@@ -198,6 +201,11 @@ impl Membership {
             statuses.iter().map(|status| (status.group, status.replica)).collect();
         let changes = placement::local(&catalogue, identity.node, identity.incarnation, &running);
         for (group, replica, start_as) in changes.start {
+            // A recovery has made this replica the only voter. Its first report cancels the replacement.
+            let is_only_voter = |status: Arc<GroupStatus>| status.members.voters == [status.replica];
+            if self.node.status(group).is_some_and(is_only_voter) {
+                continue;
+            }
             let genesis = catalogue.group(group).filter(|_| start_as == StartAs::Genesis);
             if let Err(reason) = replicas.begin(group, replica, genesis).await {
                 tracing::warn!(%group, %replica, "cannot start a replica yet: {reason}");
@@ -231,22 +239,6 @@ impl Membership {
         if let Some(reason) = shown.and_then(|status| status.halted.clone()) {
             let status = GroupStatus::halted(group, replica, reason.replaceable());
             self.node.shared.board.show([status]);
-        }
-    }
-
-    /// Requests a replacement for each replica that has lost state. `super::register` does that for
-    /// the replica of the meta group.
-    fn replace_lost(&mut self, catalogue: &Catalogue, statuses: &[Arc<GroupStatus>]) {
-        for status in statuses.iter().filter(|status| status.group != GroupId::META) {
-            if let Some(succession) = succession(catalogue, status)
-                && self.take_step(status, &Step::Report(succession.clone()))
-            {
-                tracing::info!(
-                    ?succession,
-                    "a replica on this node has lost state; requesting its replacement"
-                );
-                self.ask(succession);
-            }
         }
     }
 
@@ -413,20 +405,6 @@ impl Membership {
             tracing::debug!(?outcome, "the meta group answered the placement proposal");
         }
     }
-}
-
-/// The request to replace a replica of a data group that has lost state. `None` if the catalogue no
-/// longer wants the replica, or if it is the only voter, so that no other replica has the data.
-#[must_use]
-pub fn succession(catalogue: &Catalogue, status: &GroupStatus) -> Option<MetaCommand> {
-    let (group, lost) = (status.group, status.replica);
-    status.halted.as_ref().filter(|reason| reason.lost_state())?;
-    let placement = catalogue.group(group)?;
-    if catalogue.only_voter(group) == Some(lost) {
-        return None;
-    }
-    let named = placement.wanted().any(|(id, replica)| id == lost && replica.incarnation != UNBOUND);
-    named.then_some(MetaCommand::ReplaceReplica { group, lost })
 }
 
 /// What the transport of the node `identity` must know, from the catalogue at entry `index` of the

@@ -194,7 +194,7 @@ pub(in crate::runtime) enum Question {
     Time,
     /// Does this replica run on your node?
     Runs(GroupId, ReplicaId),
-    /// May my damaged replica be replaced, according to the group's leader?
+    /// May my halted replica be replaced, according to the group's leader?
     MayReplace(GroupId, ReplicaId),
 }
 
@@ -315,7 +315,7 @@ impl AskSource for Answers {
                     return Ok(vec![u8::from(runs)].into());
                 }
                 Question::MayReplace(group, replica) => {
-                    let may = readiness::lets_replace(&node, peer.hello.node, (group, replica));
+                    let may = readiness::lets_replace(&node, peer.hello.node, (group, replica)).await;
                     return Ok(vec![u8::from(may)].into());
                 }
             };

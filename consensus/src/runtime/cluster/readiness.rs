@@ -21,8 +21,6 @@
 //!
 //! A group needs a replica if it would refuse records without it.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -30,6 +28,8 @@ use tidelog_wire::fields::{FieldReader, FieldWriter};
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::meta_requests::Question;
+#[cfg(feature = "defects")]
+use crate::defects::{Defect, plays};
 use crate::placement::{LeaderReport, Missing, ReplicaReadiness, replicas_ready, reports};
 use crate::runtime::handle::NodeHandle;
 
@@ -37,8 +37,8 @@ use crate::runtime::handle::NodeHandle;
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 /// How long replicas may take to receive the newest entries.
 const CATCH_UP_MAX: Duration = Duration::from_millis(300);
-/// How long a group waits for the replacement of one damaged replica before it lets another one be replaced.
-const REPLACING_MAX: Duration = Duration::from_secs(600);
+/// How long a leader waits for a majority to confirm that it leads.
+const CONFIRM_MAX: Duration = Duration::from_millis(500);
 const VOTER: u8 = 1;
 const SETTLED: u8 = 2;
 const NEEDED: u8 = 4;
@@ -81,14 +81,16 @@ impl NodeHandle {
         reports.into_iter().filter(|report| report.needed).map(|report| report.group).collect()
     }
 
-    /// Asks the leader of the group whether this damaged replica may be replaced, see [`lets_replace`].
+    /// Whether the group has a majority without this halted replica, according to its leader
+    /// ([`lets_replace`]). Only then may the replica give itself up.
     pub(in crate::runtime) async fn may_replace(&self, group: GroupId, replica: ReplicaId) -> bool {
-        if lets_replace(self, self.identity().node, (group, replica)) {
+        #[cfg(feature = "defects")]
+        if plays(Defect::GiveUpWithoutMajority) || plays(Defect::ReplaceBeforeAccepted) {
             return true;
         }
         let Some(transport) = self.transport() else { return false };
         // A halted replica does not know its leader.
-        for peer in transport.connected() {
+        for (peer, _) in transport.reachable() {
             let answer = transport.ask(peer.node, Question::MayReplace(group, replica).encode());
             let answer = self.shared.executor.timeout(ANSWER_MAX, answer).await;
             if answer.is_ok_and(|answer| answer.is_ok_and(|bytes| *bytes == [1])) {
@@ -152,39 +154,16 @@ impl NodeHandle {
     }
 }
 
-/// The replica that each group replaces because of damage, and since when. Only leaders know it.
-#[derive(Debug, Default)]
-pub(in crate::runtime) struct Replacing(Mutex<BTreeMap<GroupId, (ReplicaId, Duration)>>);
-
-impl Replacing {
-    /// Begins to replace a member. Returns `false` while another one is being replaced.
-    fn begin(&self, group: GroupId, replica: ReplicaId, members: &[ReplicaId], now: Duration) -> bool {
-        let mut replacing = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_busy = |(other, since): &(ReplicaId, Duration)| {
-            *other != replica && members.contains(other) && now.saturating_sub(*since) < REPLACING_MAX
-        };
-        let may_begin = !replacing.get(&group).is_some_and(is_busy);
-        if may_begin {
-            replacing.insert(group, (replica, now));
-        }
-        may_begin
-    }
-}
-
-/// Whether `node` leads the group, the group has a majority without the replica on `asking`, and it replaces no
-/// other one. Two damaged replicas may ask at the same moment, and both would be gone.
-pub(in crate::runtime) fn lets_replace(
+/// Whether `node` leads the group, and the group has a majority without the halted replica on `asking`.
+pub(in crate::runtime) async fn lets_replace(
     node: &NodeHandle,
     asking: NodeId,
     (group, replica): (GroupId, ReplicaId),
 ) -> bool {
-    let Some(status) = node.status(group) else { return false };
-    let reports = reports(asking, std::slice::from_ref(&status));
-    if !reports.iter().any(|report| report.replica == replica && !report.needed) {
-        return false;
-    }
-    let members: Vec<ReplicaId> = status.members.replicas.iter().map(|(member, _)| *member).collect();
-    node.shared.replacing.begin(group, replica, &members, node.clock().now())
+    let Some(status) = node.status(group).filter(|status| status.serves) else { return false };
+    let is_needed = |report: &LeaderReport| report.replica == replica && report.needed;
+    // The status may still count replicas that have halted a moment ago. None of them confirms a read.
+    !reports(asking, &[status]).iter().any(is_needed) && node.read_index(group, CONFIRM_MAX).await.is_ok()
 }
 
 /// Encodes the reports about the replicas on `asking`, for the groups that `node` leads.
@@ -222,22 +201,6 @@ mod tests {
     use tidelog_wire::ids::{RaftIndex, ReplicaId};
 
     use super::*;
-
-    /// Scrubs of two nodes found damage in the same group at the same moment, and both would have given up
-    /// their replicas.
-    #[test]
-    fn a_group_replaces_one_damaged_replica_at_a_time() {
-        let (replacing, group) = (Replacing::default(), GroupId(2));
-        let begin = |replica, members: &[u64], minute: u64| {
-            let members: Vec<ReplicaId> = members.iter().copied().map(ReplicaId).collect();
-            replacing.begin(group, ReplicaId(replica), &members, Duration::from_secs(minute * 60))
-        };
-        assert!(begin(1, &[1, 2, 3], 0));
-        assert!(begin(1, &[1, 2, 3], 1), "it asks again");
-        assert!(!begin(2, &[1, 2, 3], 2));
-        assert!(begin(2, &[2, 3, 4], 3), "4 has replaced 1");
-        assert!(begin(3, &[2, 3, 4], 14), "the replacement of 2 never came");
-    }
 
     #[test]
     fn answers_survive_encoding_and_invalid_ones_are_refused() {

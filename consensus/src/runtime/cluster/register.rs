@@ -10,7 +10,8 @@
 //! 3. If an answer shows that the directory needs a **new incarnation**, the task ends and reports
 //!    this. The owner of the node then starts it again with
 //!    [`Start::Rejoin`](crate::runtime::Start::Rejoin). This never happens by itself for a
-//!    directory that the cluster has retired: an operator must decide it.
+//!    directory that the cluster has retired: an operator must decide it. A directory that has lost its
+//!    raft log waits until each of its groups has a majority without it.
 //!
 //! Not here: the effect of a registration on the catalogue (`crate::apply`).
 
@@ -20,7 +21,7 @@ use std::time::Duration;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 use tokio::sync::Mutex;
 
-use super::meta_requests::ask_leader;
+use super::meta_requests::{ForwardOutcome, ask_leader};
 use super::registration_step::{NextAction, NotRegistered, RegistrationStep};
 use crate::apply::Catalogue;
 use crate::entry::NodeRecord;
@@ -126,15 +127,34 @@ impl Registration {
     /// Makes one attempt. The error says why the node is not registered yet.
     async fn attempt(&self, step: RegistrationStep) -> Result<(), NotRegistered> {
         let command = step.command(&self.record, &self.node.catalogue());
-        match step.next_action(ask_leader(&self.node, command).await) {
+        let asked = ask_leader(&self.node, command).await;
+        // Otherwise the cluster has given up the replicas of this directory already.
+        let still_counts = !matches!(asked, ForwardOutcome::Stale(_) | ForwardOutcome::Retired(_));
+        match step.next_action(asked) {
             NextAction::Entered => Ok(()),
             NextAction::BeginMeta(replica) => self.begin_meta(replica).await,
             NextAction::Reformat(why) => {
+                if still_counts {
+                    self.check_majorities().await?;
+                }
                 self.node.demand(Reformat { given_up: GivenUp::Promises, why });
                 Ok(())
             }
             NextAction::NotYet(reason) => Err(reason),
         }
+    }
+
+    /// Checks that each data group of this node has a majority without it. A new incarnation gives up all
+    /// replicas, and one of them may have the only copy of acknowledged records.
+    async fn check_majorities(&self) -> Result<(), NotRegistered> {
+        let (catalogue, statuses) = (self.node.catalogue(), self.node.group_status());
+        for (group, replica) in statuses.iter().map(|status| (status.group, status.replica)) {
+            let matters = group != GroupId::META && !catalogue.is_group_lost(group);
+            if matters && !self.node.may_replace(group, replica).await {
+                return Err(NotRegistered::NoMajority { group });
+            }
+        }
+        Ok(())
     }
 
     /// Starts this node's replica of the meta group, unless it or a newer one is here.

@@ -6,7 +6,7 @@
 //! 1. The directory has lost replicas. The node sends its registration only to find out whether a
 //!    majority of the meta group runs. Any answer proves that. None of this node's replicas runs
 //!    (`crate::runtime::start`), so that majority does not need its votes. Then the directory gets
-//!    a new incarnation.
+//!    a new incarnation, once its data groups have such a majority too (`super::register`).
 //! 2. This node's replica of the meta group has lost votes or entries. The node requests a new one,
 //!    because without it the node would not learn from the catalogue which replicas it has.
 //! 3. The catalogue does not list this start of the node. The node registers. If the catalogue does
@@ -73,6 +73,13 @@ pub enum NotRegistered {
     /// The node's replica of the meta group has lost state, and there is no new one yet.
     #[error("E1132 replica {replica} of the meta group has lost state and is not replaced yet: {answer}")]
     NotReplaced { replica: ReplicaId, answer: String },
+    /// The node has lost its raft log, and a group has no majority without it.
+    #[error(
+        "E1160 this node has lost its raft log, and group {group} has no majority without it, so the node keeps \
+         its data: start the other voters of the group; if there are none, or if they have lost data too, stop \
+         this node and run `tidelog cluster recover`"
+    )]
+    NoMajority { group: GroupId },
     /// The new replica of the meta group did not start.
     #[error("E1133 replica {replica} of the meta group did not start: {reason}")]
     NotStarted { replica: ReplicaId, reason: String },

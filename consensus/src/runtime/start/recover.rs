@@ -14,7 +14,7 @@
 //! - **The raft log names no replica, but the checkpoint has one on this node.** The raft log was
 //!   lost or moved to quarantine. So votes and entries of any replica may be lost, and **none** of
 //!   this node starts. The directory needs a new incarnation (`directory`). It gets one as soon as
-//!   an answer shows that a majority of the meta group runs without this node
+//!   an answer shows that a majority of each of its groups runs without this node
 //!   (`crate::runtime::cluster::registration_step`). A single node stays readable up to its
 //!   checkpoints.
 //!
@@ -59,6 +59,10 @@ use crate::votes::{Vote, Votes, VotesFound};
 const ALONE: &str = "no other node can replace it: the group is readable up to its last checkpoint; to \
                      write again, stop the node and run `tidelog cluster recover --accept-loss`, which \
                      lists what is lost";
+
+/// The same, if its group has other voters.
+const REPLACED: &str =
+    "a majority of the other voters replaces it; if there is none, see `tidelog cluster recover`";
 
 /// The same, for a replica without a readable checkpoint.
 const BY_FILES: &str = "; no other node has the group: stop the node and run \
@@ -337,6 +341,7 @@ impl Disk<'_> {
             }
         } else if start.is_blank()
             && start.log.span.is_none()
+            && start.log.damaged.is_none()
             && start.log.install.is_none()
             && placement.is_none_or(|known| !known.replicas.contains_key(&replica))
             && !is_empty(&catalogue)
@@ -385,7 +390,7 @@ impl Disk<'_> {
         // The group stays readable up to its checkpoint.
         let opened = machines.reopen(group).map_or_else(|error| format!("; {error}"), |()| String::new());
         let others = members.can_do_without(self.identity.node);
-        let next = if others { "the cluster replaces it from the other replicas" } else { ALONE };
+        let next = if others { REPLACED } else { ALONE };
         Found::Lost(replica, halted(group, error, &format!("; {next}{opened}")))
     }
 
@@ -418,8 +423,8 @@ impl Disk<'_> {
         let next = if meta.unwrap_or(checkpoint.members).count_only_on(self.identity.node) {
             ALONE
         } else {
-            "the node joins again and gets its data from the other nodes, once a majority of the meta \
-             group runs; nothing to do"
+            "the node joins again and gets its data from the other nodes, once each of its groups has a \
+             majority without it; if one never has, see `tidelog cluster recover`"
         };
         let opened = opened.map_or_else(|error| format!("; {error}"), |()| String::new());
         Found::Forgotten(

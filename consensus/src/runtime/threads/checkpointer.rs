@@ -175,6 +175,7 @@ impl Checkpointer {
         match written {
             Ok(done) => {
                 self.metrics.checkpoint_time.observe(self.clock.now().saturating_sub(begun));
+                unless_full(self.raft_log.confirm_entries())?;
                 self.apply.push(ApplyInput::Checkpointed(done));
                 self.snapshots.checkpointed(group);
                 Ok(())

@@ -56,6 +56,8 @@ impl Held {
     /// Adds a write. It is not durable yet.
     pub(crate) fn take(&mut self, write: &GroupWrite) {
         if write.clear {
+            // A running replica clears only entries that its checkpoint has.
+            self.base = self.last();
             self.entries.clear();
         }
         if let Some(first) = write.entries.first() {

@@ -2,9 +2,8 @@
 //! a confirmation.
 //!
 //! - A single node that lost its raft log continues from its checkpoints. This file handles it.
-//! - `super::survivor` handles a remaining node with an intact raft log after a majority was lost.
-//!   That is the case if the operator names lost nodes, or if the catalogue has dropped the other
-//!   voters of a group.
+//! - `super::survivor` handles a remaining node after a majority was lost. That is the case if the
+//!   operator names lost nodes, or if the other voters of a group are retired or have lost state.
 //!
 //! The recovery itself is in `tidelog_consensus::recover`.
 
@@ -29,7 +28,7 @@ use crate::times::now;
 fn text(dir: &Path, loss: &Loss, is_accepted: bool) -> String {
     let mut lines = vec![format!("node {} in {}", loss.node, dir.display())];
     lines.extend(loss.kept.iter().map(|(group, entry)| {
-        format!("group {group}: keeps all entries up to {}; later entries are lost", entry.index)
+        format!("group {group}: keeps all records up to entry {}; later entries are lost", entry.index)
     }));
     lines.extend(loss.by_files.iter().map(|group| {
         format!(
@@ -53,8 +52,13 @@ fn text(dir: &Path, loss: &Loss, is_accepted: bool) -> String {
         ));
     }
     let last = match (is_accepted, loss.kept.is_empty()) {
-        (true, true) => "recovered: start the node",
-        (true, false) => "recovered; raft log and votes are in quarantine: start the node",
+        (true, true) => {
+            "prepared: start the node; the recovery is complete only after that start, once the node is ready"
+        }
+        (true, false) => {
+            "prepared; raft log and votes are in quarantine: start the node; the recovery is complete only after that start, \
+             once the node is ready"
+        }
         (false, _) => "nothing was changed: to accept this loss, repeat the command with --accept-loss",
     };
     lines.push(last.to_owned());
@@ -90,11 +94,14 @@ pub(super) async fn run(recover: &Recover, profile: Option<&Path>, output: &Outp
         Some(Err(error)) => return Err(Box::new(error).into()),
         None => None,
     };
-    let left = match (majority::examine(&storage, &dir, now(), &lost), of_one) {
+    let evidence = survivor::evidence(recover, &storage, profile).await?;
+    let left = match (majority::examine(&storage, &dir, now(), (&lost, &evidence)), of_one) {
         (Ok(left), _) => left,
-        (Err(_), Some(error)) | (Err(error), None) => return Err(Box::new(error).into()),
+        (Err(RecoverError::NothingLost { .. }), Some(error)) | (Err(error), _) => {
+            return Err(Box::new(error).into());
+        }
     };
-    survivor::run((recover, profile), (&storage, &dir), (&left, &lost), output).await
+    survivor::run(recover, (&storage, &dir), (&left, &lost), evidence, output)
 }
 
 /// Recovers a single node whose raft log is lost.

@@ -4,7 +4,7 @@
 //! 1. It examines the stopped node, and collects evidence from all other remaining nodes: from
 //!    running nodes, and from the data directories that the operator names.
 //! 2. It refuses if a lost node answers, if it has no evidence from another node that may remain,
-//!    or if another node has a longer log of the meta group.
+//!    or if another node has more of the meta group or of all groups. Halted replicas count too.
 //! 3. It shows where the log of each group ends and whether it is complete. It recovers the node
 //!    after a confirmation.
 //!
@@ -18,7 +18,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde_json::{Value, json};
 use tidelog_consensus::core::EntryId;
-use tidelog_consensus::recover::evidence::{Remaining, ReplicaEvidence};
+use tidelog_consensus::recover::evidence::{Condition, Remaining, ReplicaEvidence};
 use tidelog_consensus::recover::majority::{self, Left};
 use tidelog_engine::storage::Storage;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, Term};
@@ -46,23 +46,25 @@ struct GroupView {
     longer_on: Option<NodeId>,
 }
 
-/// The node to recover, and where to look for evidence of others.
+/// The node to recover.
 struct Case<'a> {
-    recover: &'a Recover,
-    storage: &'a Arc<dyn Storage>,
     dir: &'a Path,
     lost: &'a BTreeSet<NodeId>,
 }
 
 /// Shows what remains. Recovers the groups if the flags ask for it and the operator confirms.
-pub(super) async fn run(
-    (recover, profile): (&Recover, Option<&Path>),
+pub(super) fn run(
+    recover: &Recover,
     (storage, dir): (&Arc<dyn Storage>, &Path),
     (left, lost): (&Left, &BTreeSet<NodeId>),
+    mut evidence: Vec<ReplicaEvidence>,
     output: &Output,
 ) -> Result<()> {
-    let case = Case { recover, storage, dir, lost };
-    let evidence = case.evidence(left.node, profile).await?;
+    let case = Case { dir, lost };
+    evidence.retain(|found| found.node != left.node);
+    if let Some(found) = evidence.iter().find(|found| lost.contains(&found.node)) {
+        return Err(CliError::LostNodeExists { node: found.node.get() });
+    }
     check_all_compared(&left.others, &evidence)?;
     let groups = judged(left, &evidence);
     // The other groups follow the node on which the meta group continues.
@@ -80,8 +82,7 @@ pub(super) async fn run(
         return Ok(());
     }
     recover.confirm(&text)?;
-    let except = groups.iter().filter(longer).map(|group| group.group).collect();
-    let done = majority::accept(storage, dir, now(), (lost, &except)).map_err(Box::new)?;
+    let done = majority::accept(storage, dir, now(), (lost, &evidence)).map_err(Box::new)?;
     let (text, json) = case.found(&done, &evidence, true);
     output.show(&text, &json);
     Ok(())
@@ -94,25 +95,24 @@ fn check_all_compared(others: &[NodeId], evidence: &[ReplicaEvidence]) -> Result
     if missing.is_empty() { Ok(()) } else { Err(CliError::NodesNotCompared { nodes: missing.join(", ") }) }
 }
 
-impl Case<'_> {
-    /// The evidence of other nodes: from the data directories that the operator names, and from
-    /// running nodes.
-    async fn evidence(&self, own: NodeId, profile: Option<&Path>) -> Result<Vec<ReplicaEvidence>> {
-        let mut evidence = Vec::new();
-        for dir in &self.recover.compare_with {
-            let dir = files::absolute(dir)?;
-            evidence.extend(majority::replica_evidence(self.storage, &dir, now()).map_err(Box::new)?);
-        }
-        if let Some(profile) = profile {
-            evidence.extend(running(&ask_each(profile).await?));
-        }
-        evidence.retain(|found| found.node != own);
-        match evidence.iter().find(|found| self.lost.contains(&found.node)) {
-            Some(found) => Err(CliError::LostNodeExists { node: found.node.get() }),
-            None => Ok(evidence),
-        }
+/// The evidence of other nodes: from the data directories that the operator names, and from running nodes.
+pub(super) async fn evidence(
+    recover: &Recover,
+    storage: &Arc<dyn Storage>,
+    profile: Option<&Path>,
+) -> Result<Vec<ReplicaEvidence>> {
+    let mut evidence = Vec::new();
+    for dir in &recover.compare_with {
+        let dir = files::absolute(dir)?;
+        evidence.extend(majority::replica_evidence(storage, &dir, now()).map_err(Box::new)?);
     }
+    if let Some(profile) = profile {
+        evidence.extend(running(&ask_each(profile).await?));
+    }
+    Ok(evidence)
+}
 
+impl Case<'_> {
     /// Describes what remains, as text and as JSON. `is_accepted` if the node was recovered, and not only
     /// examined.
     fn found(&self, left: &Left, evidence: &[ReplicaEvidence], is_accepted: bool) -> (String, Value) {
@@ -156,7 +156,11 @@ impl Case<'_> {
             ));
         }
         let last = match is_accepted {
-            true => "recovered: start this node, then replace the lost nodes",
+            true => {
+                "prepared: start this node; the recovery is complete only after that start, once `tidelog cluster status` \
+                 shows a leader for each group that continues here; the start cancels pending replacements of their \
+                 replicas on this node; then replace the lost nodes"
+            }
             false => {
                 "nothing was changed: to continue with these records, repeat the command with --accept-loss"
             }
@@ -186,17 +190,24 @@ fn judged(left: &Left, evidence: &[ReplicaEvidence]) -> Vec<GroupView> {
     left.groups.iter().map(|group| GroupView::of(group, evidence)).collect()
 }
 
-/// The evidence of running nodes. A halted replica proves nothing.
+/// The evidence of running nodes. A halted replica shows its last entry only if it has lost state.
 fn running(answers: &Answers) -> Vec<ReplicaEvidence> {
     let answers = answers.iter().filter_map(|(node, answer)| Some((*node, answer.as_ref().ok()?)));
     let groups = answers.flat_map(|(node, status)| status.groups.iter().map(move |group| (node, group)));
-    let takes_part = groups.filter(|(_, group)| group.role != ReplicaRole::Halted);
-    let evidence = takes_part.map(|(node, group)| ReplicaEvidence {
+    let evidence = groups.map(|(node, group)| ReplicaEvidence {
         node,
         group: group.group,
         replica: group.replica,
         last: EntryId { index: group.last, term: group.last_term },
         committed: group.committed,
+        condition: match group.role {
+            ReplicaRole::Leader => Condition::Leads,
+            ReplicaRole::Halted if group.last == RaftIndex::ZERO => Condition::Unknown,
+            ReplicaRole::Halted => Condition::Lost,
+            ReplicaRole::Follower | ReplicaRole::Candidate | ReplicaRole::Learner | ReplicaRole::Removed => {
+                Condition::Intact
+            }
+        },
     });
     evidence.collect()
 }
@@ -218,9 +229,7 @@ impl GroupView {
         let Self { group, last, last_term, committed, complete, longer_on } = self;
         let verdict = match (longer_on, complete) {
             (Some(node), _) => {
-                format!(
-                    "does not continue here: node {node} has a longer log; run this command there afterwards"
-                )
+                format!("does not continue here: node {node} has more; run this command there afterwards")
             }
             (None, true) => "complete: every acknowledged record is here".to_owned(),
             (None, false) => {
@@ -250,6 +259,7 @@ mod tests {
             replica: ReplicaId(7),
             last: EntryId { index: RaftIndex(1), term: Term(1) },
             committed: RaftIndex(1),
+            condition: Condition::Intact,
         };
         let others = [NodeId(3), NodeId(4)];
         assert!(check_all_compared(&others, &[evidence(3), evidence(4)]).is_ok());

@@ -4,10 +4,10 @@
 //! |---|---|
 //! | records | The log marks them, and the node fetches them from another replica. |
 //! | a checkpoint | The group writes a new one at once. |
-//! | an entry of the raft log | The group takes a checkpoint, because old entries are removed then. If the entry is still there after an hour, the replica is replaced. |
+//! | an entry of the raft log | The group takes a checkpoint, and the raft log drops all entries that it covers. |
 //!
 //! If the disk refuses to read records, that may pass. Only if it refuses them again after an hour, they
-//! count as damaged. Neither that nor a replacement happens unless other replicas have the data.
+//! count as damaged. That happens only if other replicas have the data.
 //!
 //! Not here: which part is next (`super::schedule`).
 
@@ -19,12 +19,12 @@ use std::sync::Arc;
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::{OpenMode, Storage};
-use tidelog_wire::ids::{GroupId, LogId, Offset, RaftIndex, ReplicaId};
+use tidelog_wire::ids::{GroupId, LogId, Offset, RaftIndex};
 use tokio::sync::Mutex;
 
 use super::schedule::{Outcome, Part, rest};
 use super::unknown;
-use crate::core::{HaltReason, Input, Remedy};
+use crate::core::Input;
 use crate::raft_log::{RaftLog, RaftLogError};
 use crate::runtime::config::ScrubPace;
 use crate::runtime::handle::NodeHandle;
@@ -55,7 +55,7 @@ impl PartReader {
                 let Ok(checkpoints) = self.verify_checkpoints(group).await else {
                     return (Outcome::Closed, 0);
                 };
-                let (outcome, entries) = self.verify_entries(group, again).await;
+                let (outcome, entries) = self.verify_entries(group).await;
                 (outcome, checkpoints.saturating_add(entries))
             }
         }
@@ -164,7 +164,7 @@ impl PartReader {
     }
 
     /// Verifies the entries of a group in the raft log. Returns also their size.
-    async fn verify_entries(&self, group: GroupId, again: bool) -> (Outcome, u64) {
+    async fn verify_entries(&self, group: GroupId) -> (Outcome, u64) {
         let Some(status) = self.node.status(group).filter(|status| status.halted.is_none()) else {
             return (Outcome::Closed, 0);
         };
@@ -189,7 +189,7 @@ impl PartReader {
                 Err(_) => return (Outcome::Closed, bytes),
                 Ok(Ok((behind, read))) => (next, bytes) = (behind, bytes.saturating_add(read)),
                 Ok(Err(error)) => {
-                    self.report_entries((group, status.replica), &error, again).await;
+                    self.report_entries(group, &error);
                     return (Outcome::Refused, bytes);
                 }
             }
@@ -197,23 +197,12 @@ impl PartReader {
         (Outcome::Verified, bytes)
     }
 
-    /// Reports entries that cannot be read. If that is so `again`, the replica is replaced, but only if its
-    /// group works without it.
-    async fn report_entries(
-        &self,
-        (group, replica): (GroupId, ReplicaId),
-        error: &RaftLogError,
-        again: bool,
-    ) {
-        if !again {
-            tracing::warn!(%group, "a scrub has found damage in the raft log: {error}");
-            self.node.shared.metrics.scrub_damage.add(1);
-            self.node.shared.apply.push(ApplyInput::CheckpointSoon(vec![group]));
-        } else if self.node.may_replace(group, replica).await {
-            tracing::warn!(%group, %replica, "the raft log is still damaged: the replica is replaced");
-            let reason = HaltReason::Outside { group, remedy: Remedy::Replace, message: error.to_string() };
-            self.node.push_input(Input::Halt { group, reason });
-        }
+    /// Reports entries that cannot be read, and lets the replica do without them.
+    fn report_entries(&self, group: GroupId, error: &RaftLogError) {
+        tracing::warn!(%group, "a scrub has found damage in the raft log; a checkpoint replaces it: {error}");
+        self.node.shared.metrics.scrub_damage.add(1);
+        self.node.push_input(Input::LogDamaged { group });
+        self.node.shared.apply.push(ApplyInput::CheckpointSoon(vec![group]));
     }
 }
 

@@ -1,0 +1,90 @@
+//! Damaged entries in the raft log. A replica does not need the entries that it has applied.
+//!
+//! 1. A start, a scrub or a read for a follower finds the damage. From then on, raft takes all applied
+//!    entries for compacted. A follower that needs one gets a snapshot.
+//! 2. As soon as a durable checkpoint covers them, the raft log drops them. Otherwise it could never delete
+//!    their files. Until then they stay, so that a start sees that entries after its checkpoint are lost.
+//!
+//! The older checkpoint may not be usable afterwards, until the next checkpoint replaces it.
+//!
+//! Not here: damaged entries that are not applied. Reading them halts the replica (`crate::core::store`).
+
+use raft::eraftpb::HardState;
+use tidelog_wire::ids::RaftIndex;
+
+use super::raft_node::RaftNode;
+use crate::core::config::ReplicaStart;
+use crate::core::io::{Compaction, Effects, LogRead};
+use crate::core::store::backlog::Found;
+use crate::raft_log::{GroupWrite, RaftLogError};
+
+/// Entries that the raft log must still drop.
+#[derive(Debug)]
+pub(super) struct Damage {
+    /// The last of them.
+    last: Option<RaftIndex>,
+    /// The last entry in the newest durable checkpoint.
+    covered: RaftIndex,
+}
+
+impl Damage {
+    /// The damage that a start has found.
+    pub(super) fn of(start: &ReplicaStart) -> Self {
+        let last = start.log.damaged.as_ref().map(|(index, message)| {
+            tracing::warn!(group = %start.group, "a checkpoint covers damaged entries, so nothing is lost: {message}");
+            *index
+        });
+        Self { last, covered: start.checkpoint.applied.index }
+    }
+
+    /// A checkpoint up to this entry is durable.
+    pub(super) fn checkpointed(&mut self, index: RaftIndex) {
+        self.covered = self.covered.max(index);
+    }
+
+    /// A snapshot replaces all entries.
+    pub(super) const fn replaced(&mut self) {
+        self.last = None;
+    }
+
+    /// Does without all applied entries.
+    pub(super) fn skip_applied(&mut self, raft: &mut RaftNode) {
+        let applied = RaftIndex(raft.state().raft_log.applied);
+        if raft.raw.mut_store().terms.compact(applied) {
+            self.last = Some(applied);
+        }
+    }
+
+    /// The same, if a read for a follower has failed because of damage, and began with an applied entry.
+    pub(super) fn check_read(&mut self, raft: &mut RaftNode, read: &LogRead, found: &Found) {
+        let Err(error) = found else { return };
+        let log = &raft.state().raft_log;
+        if matches!(**error, RaftLogError::Damaged { .. })
+            && (log.first_index()..=log.applied).contains(&read.low.get())
+        {
+            tracing::warn!(group = %read.group, "a follower gets a snapshot instead of damaged entries: {error}");
+            self.skip_applied(raft);
+        }
+    }
+
+    /// Drops the entries from the raft log if a checkpoint covers them. `write` is the next write of the
+    /// replica, and `hard_state` its newest one.
+    pub(super) fn drop_covered(
+        &mut self,
+        raft: &RaftNode,
+        (write, hard_state): (&mut GroupWrite, &HardState),
+        effects: &mut Effects,
+    ) {
+        let Some(last) = self.last.filter(|last| *last <= self.covered) else { return };
+        let log = &raft.state().raft_log;
+        if log.persisted > last.get() {
+            let first_kept = RaftIndex(last.get().saturating_add(1));
+            effects.compactions.push(Compaction { group: raft.group, first_kept });
+            self.last = None;
+        } else if log.last_index() == last.get() {
+            // A compaction always keeps the last entry.
+            (write.clear, write.hard_state) = (true, Some(hard_state.clone()));
+            self.last = None;
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! What a replica still has after it has lost entries or votes, and the checkpoint that keeps all of it.
+//!
+//! Three sources have committed entries, whatever else is lost:
+//! 1. The newest checkpoint.
+//! 2. The entries that follow it in the raft log, up to the first damaged one and up to the commit index.
+//! 3. The frames in the segments. Only committed entries have frames, and each frame names its entry.
+//!
+//! Frames keep records and the state of their producers. Other entries among them are lost: cursors, offsets of
+//! consumer groups, and trims. So the resulting checkpoint is not the state of any other replica. It must be
+//! written only together with the new members of a recovery, never for a replica that could run with it.
+//!
+//! Not here: which replica continues a group (`super::evidence`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tidelog_engine::log::LogError;
+use tidelog_engine::log::compaction::Compacted;
+use tidelog_engine::replica::{
+    Checkpoint, CheckpointError, Engine, EntryId, LogCheckpoint, LogState, ProducerTable,
+};
+use tidelog_wire::ids::{GroupId, LogId, RaftIndex, ReplicaId, Term};
+
+use super::RecoverError;
+use super::intact::{self, IntactGroup, Reach, unless_damaged};
+use super::rebuild::channel_logs;
+use crate::apply::catalogue::channel::ChannelState;
+use crate::apply::{Catalogue, Machines};
+use crate::raft_log::{RaftLog, RaftLogError, Span};
+
+/// The first entry of every group. A replica that has nothing else has this one.
+const FIRST: EntryId = EntryId { index: RaftIndex(1), term: Term(1) };
+
+/// What the files of a replica that has lost state still have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Remains {
+    /// The last committed entry in its checkpoint, its readable entries or its segments.
+    pub(crate) last: EntryId,
+    /// The last entry that it knows to be committed.
+    pub(crate) committed: RaftIndex,
+}
+
+impl Remains {
+    /// Reads the files of `group`, and changes nothing. `raft_log` is `None` if it cannot be opened.
+    ///
+    /// # Errors
+    /// The disk refuses a read, so the replica may have more.
+    pub(crate) fn of<E>(
+        engine: &Engine,
+        raft_log: Option<&dyn RaftLog>,
+        catalogue: &Catalogue,
+        group: GroupId,
+    ) -> Result<Self, E>
+    where
+        E: From<CheckpointError> + From<LogError> + From<RaftLogError>,
+    {
+        let checkpoint = match engine.load_checkpoint(group) {
+            Ok(loaded) => loaded.map(|loaded| loaded.newest),
+            Err(CheckpointError::AllBad { refused: false, .. }) => None,
+            Err(error) => return Err(error.into()),
+        };
+        let applied = checkpoint.as_ref().map_or(FIRST, |known| known.applied);
+        let (mut last, committed) = readable(raft_log, group, applied)?;
+        for mut log in logs(catalogue, group, checkpoint.as_ref()) {
+            if checkpoint.is_none() {
+                // Older segments may be gone, and the newest one has the last frame.
+                let newest = engine.log_as_of(log.log, log.config, RaftIndex(u64::MAX), 0)?;
+                log.state = LogState::beginning_at(newest.state.active_base);
+            }
+            last = later(last, follow(engine, &mut log, applied.index)?);
+        }
+        Ok(Self { last, committed: committed.max(last.index) })
+    }
+}
+
+/// Returns `checkpoint` with everything that the replica still has. Its files are durable on return. The
+/// checkpoint itself is not written. `reach` says which member changes are refused.
+///
+/// # Errors
+/// [`RecoverError`]. The checkpoints are unchanged.
+pub(super) fn salvage(
+    engine: &Arc<Engine>,
+    raft_log: Option<&dyn RaftLog>,
+    (catalogue, reach): (&Catalogue, Reach),
+    checkpoint: &Checkpoint,
+) -> Result<Checkpoint, RecoverError> {
+    let (group, mut kept) = (checkpoint.group, checkpoint.clone());
+    let (last, commit) = readable(raft_log, group, checkpoint.applied)?;
+    if let Some(raft_log) = raft_log.filter(|_| last != checkpoint.applied) {
+        let replica = raft_log.replica(group)?.unwrap_or(ReplicaId::ZERO);
+        let (span, members) = (Span { first: last.index, last: last.index }, checkpoint.members.clone());
+        let known =
+            IntactGroup { group, replica, span: Some(span), last, commit, term: last.term, members, reach };
+        let mut machines = Machines::open(Arc::clone(engine), &[group])?;
+        intact::apply(engine.dir(), &mut machines, raft_log, &known, span)?;
+        if let Some(job) = machines.checkpoint_job(group, last) {
+            kept = job.checkpoint().clone();
+        }
+    }
+    let durable: BTreeMap<LogId, LogState> =
+        logs(catalogue, group, Some(checkpoint)).into_iter().map(|known| (known.log, known.state)).collect();
+    kept.logs = logs(catalogue, group, Some(&kept));
+    let applied = kept.applied.index;
+    for log in kept.logs.iter_mut().filter(|log| !log.closed) {
+        // Opening cuts a torn tail, and syncs the frames before it.
+        drop(engine.open_log(log.log, log.config, durable.get(&log.log))?);
+        kept.applied = later(kept.applied, follow(engine, log, applied)?);
+    }
+    Ok(kept)
+}
+
+fn later(known: EntryId, other: Option<EntryId>) -> EntryId {
+    other.filter(|other| other.index > known.index).unwrap_or(known)
+}
+
+/// The last committed entry up to which the raft log continues `applied`, and its commit index.
+fn readable(
+    raft_log: Option<&dyn RaftLog>,
+    group: GroupId,
+    applied: EntryId,
+) -> Result<(EntryId, RaftIndex), RaftLogError> {
+    let Some(raft_log) = raft_log else { return Ok((applied, applied.index)) };
+    // During the installation of a snapshot, the commit index belongs to other entries.
+    let log = unless_damaged(raft_log.load(group))?.filter(|log| log.install.is_none());
+    let (commit, mut last) = (log.map_or(0, |log| log.hard_state.commit), applied);
+    for index in applied.index.get().saturating_add(1)..=commit {
+        match raft_log.entries(group, RaftIndex(index), RaftIndex(index.saturating_add(1)), 0) {
+            Ok(entries) => {
+                last = EntryId {
+                    index: RaftIndex(index),
+                    term: Term(entries.first().map_or(0, |entry| entry.term)),
+                }
+            }
+            Err(error @ (RaftLogError::Io { .. } | RaftLogError::Full { .. })) => return Err(error),
+            Err(
+                RaftLogError::Damaged { .. }
+                | RaftLogError::Compacted { .. }
+                | RaftLogError::Missing { .. }
+                | RaftLogError::Gap { .. },
+            ) => break,
+        }
+    }
+    Ok((last, RaftIndex(commit)))
+}
+
+/// The logs of the checkpoint, and those that the group has opened since, each at its beginning. Sorted.
+fn logs(catalogue: &Catalogue, group: GroupId, checkpoint: Option<&Checkpoint>) -> Vec<LogCheckpoint> {
+    let known = checkpoint.into_iter().flat_map(|checkpoint| &checkpoint.logs);
+    let mut logs: BTreeMap<LogId, LogCheckpoint> = known.map(|known| (known.log, known.clone())).collect();
+    for (channel, log, config) in channel_logs(catalogue, group) {
+        if channel.state != ChannelState::Deleting {
+            logs.entry(log).or_insert_with(|| LogCheckpoint {
+                log,
+                config,
+                state: channel.begin(log.partition),
+                producers: ProducerTable::new(),
+                damage: Vec::new(),
+                compacted: Compacted::default(),
+                closed: false,
+            });
+        }
+    }
+    logs.into_values().collect()
+}
+
+/// Moves `log` behind its frames after entry `applied`. Returns the entry of the last one.
+fn follow(engine: &Engine, log: &mut LogCheckpoint, applied: RaftIndex) -> Result<Option<EntryId>, LogError> {
+    let epoch_base = log.config.epoch_base;
+    Ok(engine.follow_frames(log, applied)?.map(|(index, epoch)| {
+        let term = u64::try_from(epoch.0.saturating_sub(epoch_base)).unwrap_or(0);
+        EntryId { index, term: Term(term) }
+    }))
+}

@@ -1,0 +1,122 @@
+//! Replicas on this node that have lost votes or entries.
+//!
+//! 1. The status of each shows the last entry that its files still have (`crate::recover`). If its group has
+//!    no majority, `tidelog cluster recover` compares that with the other replicas.
+//! 2. Each requests its replacement, but only after the leader of its group has confirmed a majority without
+//!    it. Until then, its files may have the only copy of acknowledged records.
+//!
+//! Not here: the replica of the meta group, and a node that has lost its whole raft log (`super::register`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
+use tokio::sync::{Mutex, oneshot};
+
+use super::meta_requests::ask_leader;
+use crate::apply::Catalogue;
+use crate::apply::catalogue::group_placement::UNBOUND;
+use crate::core::{GroupStatus, HaltReason};
+use crate::entry::MetaCommand;
+use crate::runtime::executor::is_running;
+use crate::runtime::handle::NodeHandle;
+use crate::runtime::replicas::Replicas;
+
+/// Time between two requests for the same replacement.
+const ASK_AGAIN: Duration = Duration::from_millis(500);
+/// Time between two attempts to read the files of a replica.
+const READ_AGAIN: Duration = Duration::from_secs(10);
+/// Maximum number of concurrent requests.
+const ASKS_MAX: usize = 32;
+
+/// What was done for the lost replica of each group.
+#[derive(Debug, Default)]
+pub(super) struct LostReplicas {
+    /// The replica whose files were read last, and when.
+    read: BTreeMap<GroupId, (ReplicaId, Duration)>,
+    /// When the last request began.
+    asked: BTreeMap<GroupId, Duration>,
+    asks: BTreeMap<GroupId, oneshot::Receiver<()>>,
+}
+
+impl LostReplicas {
+    /// Adds what the files have to the status of each lost replica that does not show it yet.
+    pub(super) async fn show_remains(&mut self, node: &NodeHandle, replicas: &Mutex<Replicas>) {
+        let is_unread = |status: &&Arc<GroupStatus>| {
+            status.halted.as_ref().is_some_and(HaltReason::lost_state)
+                && status.durable.index == RaftIndex::ZERO
+        };
+        for status in node.group_status().iter().filter(is_unread) {
+            let (group, replica, now) = (status.group, status.replica, node.clock().now());
+            let is_recent =
+                |(of, at): &(ReplicaId, Duration)| *of == replica && now.saturating_sub(*at) < READ_AGAIN;
+            if self.read.get(&group).is_some_and(is_recent) {
+                continue;
+            }
+            self.read.insert(group, (replica, now));
+            // No other task starts a replica meanwhile.
+            let replicas = replicas.lock().await;
+            match replicas.remains((group, replica), node.catalogue(), node.needs_rejoin()).await {
+                Ok(Some(remains)) if node.status(group).as_ref() == Some(status) => {
+                    let (durable, committed) = (remains.last, remains.committed);
+                    node.shared.board.show([GroupStatus {
+                        durable,
+                        committed,
+                        ..GroupStatus::clone(status)
+                    }]);
+                }
+                Ok(_) => {}
+                Err(error) => {
+                    tracing::warn!(%group, %replica, "cannot read the files of a halted replica: {error}")
+                }
+            }
+        }
+    }
+
+    /// Requests the replacements that are due, the one that has waited longest first.
+    pub(super) fn replace(
+        &mut self,
+        node: &NodeHandle,
+        catalogue: &Catalogue,
+        statuses: &[Arc<GroupStatus>],
+    ) {
+        self.asks.retain(|_, ask| is_running(ask));
+        let (now, mut due) = (node.clock().now(), Vec::new());
+        for status in statuses.iter().filter(|status| status.group != GroupId::META) {
+            let Some(command) = succession(catalogue, status) else { continue };
+            let asked = self.asked.get(&status.group).copied();
+            if !self.asks.contains_key(&status.group)
+                && asked.is_none_or(|at| now.saturating_sub(at) >= ASK_AGAIN)
+            {
+                due.push((asked, status.group, status.replica, command));
+            }
+        }
+        due.sort_by_key(|(asked, ..)| *asked);
+        for (_, group, replica, command) in due.into_iter().take(ASKS_MAX.saturating_sub(self.asks.len())) {
+            let asking = node.clone();
+            let ask = node.shared.executor.start(async move {
+                if asking.may_replace(group, replica).await {
+                    let asked = ask_leader(&asking, command).await;
+                    tracing::info!(%group, %replica, ?asked, "requested the replacement of a replica that has lost state");
+                }
+            });
+            self.asks.insert(group, ask);
+            self.asked.insert(group, now);
+        }
+    }
+}
+
+/// The request to replace a replica of a data group that has lost state. `None` if the catalogue no
+/// longer wants the replica, or if it is the only voter, so that no other replica has the data.
+#[must_use]
+pub fn succession(catalogue: &Catalogue, status: &GroupStatus) -> Option<MetaCommand> {
+    let (group, lost) = (status.group, status.replica);
+    status.halted.as_ref().filter(|reason| reason.lost_state())?;
+    let placement = catalogue.group(group)?;
+    if catalogue.only_voter(group) == Some(lost) {
+        return None;
+    }
+    let named = placement.wanted().any(|(id, replica)| id == lost && replica.incarnation != UNBOUND);
+    named.then_some(MetaCommand::ReplaceReplica { group, lost })
+}

@@ -1,0 +1,223 @@
+//! The raft logs of several nodes are damaged at the same time.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tidelog_consensus::core::Role;
+use tidelog_consensus::entry::{Command, MetaCommand, NewChannel};
+use tidelog_consensus::outcome::Outcome;
+use tidelog_consensus::recover::evidence::ReplicaEvidence;
+use tidelog_consensus::recover::majority::{self, Left};
+use tidelog_engine::storage::Storage;
+use tidelog_engine::storage::os::OsStorage;
+use tidelog_wire::ids::{ChannelUuid, GroupId, LogId, Offset, Partition, RaftIndex, ReplicaId, TimestampMs};
+
+use super::nodes::Cluster;
+
+const NOW: TimestampMs = TimestampMs(1);
+const RECORDS: usize = 12;
+const ALL: [usize; 3] = [0, 1, 2];
+
+fn text(number: usize) -> String {
+    format!("record {number}.")
+}
+
+/// Appends records, and waits until `nodes` have applied them.
+async fn fill(cluster: &Cluster, log: LogId, nodes: &[usize]) {
+    for number in 0..RECORDS {
+        cluster.append(log, &text(number)).await;
+    }
+    cluster.records(log, nodes).await;
+}
+
+/// Checks that the group commits one more record, and that `nodes` serve it after all others.
+async fn commits(cluster: &Cluster, log: LogId, nodes: &[usize]) {
+    let outcome = cluster.append(log, "after").await;
+    assert!(matches!(outcome, Outcome::Appended { base_offset: Offset(12), .. }), "{outcome:?}");
+    let expected: Vec<String> = (0..RECORDS).map(text).chain(["after".to_owned()]).collect();
+    assert_eq!(cluster.records(log, nodes).await, expected);
+}
+
+/// Runs `tidelog cluster recover --accept-loss` on a stopped node, compared with stopped nodes.
+fn recover(cluster: &Cluster, node: usize, others: &[usize]) -> (Left, Vec<ReplicaEvidence>) {
+    let storage: Arc<dyn Storage> = Arc::new(OsStorage);
+    let of = |other: &usize| majority::replica_evidence(&storage, &cluster.data(*other), NOW).unwrap();
+    let evidence: Vec<_> = others.iter().flat_map(of).collect();
+    (majority::accept(&storage, &cluster.data(node), NOW, (&BTreeSet::new(), &evidence)).unwrap(), evidence)
+}
+
+/// After a clean stop, one bit of an old entry flipped on two or three nodes. Their checkpoints had all
+/// records. Yet each gave up its replica, and the group had no leader any more.
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_entries_that_checkpoints_cover_cost_nothing() {
+    let mut cluster = Cluster::bootstrap(3).await;
+    let log = cluster.create_channel("flights", 1).await;
+    fill(&cluster, log, &ALL).await;
+    let before = cluster.voters_are(&ALL).await;
+    // Node 2 stops first, so that the last record is likely the last entry of its raft log.
+    for (node, record) in [(2, RECORDS - 1), (1, 5), (0, 0)] {
+        cluster.stop(node).await;
+        cluster.damage_entry(node, &text(record));
+    }
+    for node in ALL {
+        cluster.start(node).await;
+        let statuses = cluster.node(node).group_status();
+        assert!(statuses.iter().all(|status| status.halted.is_none()), "{statuses:?}");
+    }
+    commits(&cluster, log, &ALL).await;
+    assert_eq!(cluster.voters_are(&ALL).await, before);
+}
+
+/// A leader halted when it read a damaged entry for a follower, although it had applied the entry long ago.
+/// The next leader did the same.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_follower_gets_a_snapshot_instead_of_damaged_entries() {
+    let mut cluster = Cluster::bootstrap_with(3, |config| config.tuning.limits.tail_bytes_kept = 0).await;
+    let log = cluster.create_channel("flights", 1).await;
+    let before = cluster.voters_are(&ALL).await;
+    cluster.kill(2).await;
+    fill(&cluster, log, &[0, 1]).await;
+    for node in [0, 1] {
+        cluster.damage_entry(node, &text(3 + node));
+    }
+    cluster.start(2).await;
+    commits(&cluster, log, &ALL).await;
+    assert_eq!(cluster.voters_are(&ALL).await, before);
+}
+
+/// Node 0 is down while the others acknowledge records. They are killed, and an entry that no checkpoint
+/// covers is damaged on both. All nodes run again, and the two replicas are halted.
+async fn two_halted_replicas_have_more() -> (Cluster, LogId, GroupId) {
+    let mut cluster = Cluster::bootstrap(3).await;
+    let log = cluster.create_channel("flights", 1).await;
+    let group = cluster.group_of(log);
+    cluster.kill(0).await;
+    fill(&cluster, log, &[1, 2]).await;
+    for node in [1, 2] {
+        cluster.kill(node).await;
+        cluster.damage_entry(node, &text(2 * node));
+    }
+    for node in ALL {
+        cluster.start(node).await;
+    }
+    for node in [1, 2] {
+        let shows_more = || {
+            let (own, behind) =
+                (cluster.node(node).status(group).unwrap(), cluster.node(0).status(group).unwrap());
+            own.role == Role::Halted && own.durable.index >= RaftIndex(behind.last.get() + 12)
+        };
+        cluster.until("the halted replica shows its records", shows_more).await;
+    }
+    (cluster, log, group)
+}
+
+/// Both replicas asked for their replacement, although their group had no majority. The recovery ignored
+/// them, and continued on the node without the records.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_group_continues_on_the_halted_replica_whose_segments_have_most() {
+    let (mut cluster, log, group) = two_halted_replicas_have_more().await;
+    // The meta group commits several entries, so it would have taken a request.
+    cluster.propose(GroupId::META, || Command::Meta(MetaCommand::MintProducer)).await;
+    for node in ALL {
+        let identity = cluster.node(node).identity();
+        cluster
+            .knows(0, "the node's start", |known| {
+                known.node(identity.node).is_some_and(|record| record.boot_epoch == identity.boot_epoch)
+            })
+            .await;
+    }
+    let catalogue = cluster.node(0).catalogue();
+    assert!((1..=3).all(|replica| !catalogue.is_lost(group, ReplicaId(replica))), "{catalogue:?}");
+    for node in ALL {
+        cluster.kill(node).await;
+    }
+
+    let (left, evidence) = recover(&cluster, 0, &[1, 2]);
+    let [remaining] = &left.groups[..] else { panic!("{left:?}") };
+    assert!(remaining.judge(&evidence).longer.is_some(), "{remaining:?} {evidence:?}");
+    let (left, evidence) = recover(&cluster, 1, &[0, 2]);
+    assert_eq!(left.groups[0].judge(&evidence).longer, None, "the attempt on node 0 has changed nothing");
+
+    for node in ALL {
+        cluster.start(node).await;
+    }
+    commits(&cluster, log, &ALL).await;
+    cluster.voters_are(&ALL).await;
+}
+
+/// The replacement of a replica was in the catalogue when its group lost the majority. After the recovery,
+/// the node replaced the only voter by a blank replica, and the group never had a leader again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_cancels_the_replacement_of_its_replica() {
+    let (mut cluster, log, group) = two_halted_replicas_have_more().await;
+    for lost in [ReplicaId(2), ReplicaId(3)] {
+        cluster.propose(GroupId::META, || Command::Meta(MetaCommand::ReplaceReplica { group, lost })).await;
+    }
+    cluster.knows(1, "the replacements", |known| known.is_lost(group, ReplicaId(3))).await;
+    for node in ALL {
+        cluster.kill(node).await;
+    }
+    recover(&cluster, 1, &[0, 2]);
+
+    for node in ALL {
+        cluster.start(node).await;
+    }
+    commits(&cluster, log, &ALL).await;
+    let voters = cluster.voters_are(&ALL).await;
+    assert!(voters[&group].contains(&ReplicaId(2)) && !voters[&group].contains(&ReplicaId(3)), "{voters:?}");
+}
+
+/// A node lost its raft log, and joined again because the meta group had a majority. That gave up the only
+/// copy of a channel, although its segments were whole.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_without_its_raft_log_keeps_a_group_that_has_no_majority_without_it() {
+    let mut cluster = Cluster::bootstrap(3).await;
+    let (name, uuid) = ("flights".to_owned(), ChannelUuid(1));
+    let new = NewChannel { name, uuid, partitions: 1, replicas: Some(1), segment_bytes: 1 << 20 };
+    let log = LogId { generation: cluster.create(new).await, partition: Partition(0) };
+    let node = ALL.into_iter().find(|node| cluster.node(*node).reader(log).is_some()).unwrap();
+    fill(&cluster, log, &[node]).await;
+    cluster.stop(node).await;
+    cluster.lose_raft_log(node);
+    cluster.start(node).await;
+    let waits = || cluster.node(node).unknown_because().is_some_and(|why| why.starts_with("E1160"));
+    let gives_up = || cluster.node(node).watch_reformat().borrow().is_some();
+    cluster.until("the node decides", || waits() || gives_up()).await;
+    assert!(!gives_up());
+
+    cluster.kill(node).await;
+    let (left, _) = recover(&cluster, node, &[]);
+    assert_eq!(left.groups.len(), 1, "{left:?}");
+    cluster.start(node).await;
+    commits(&cluster, log, &[node]).await;
+    cluster.ready().await;
+}
+
+/// No raft log of three could be opened. Only an import into a new cluster was possible.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cluster_continues_from_checkpoints_and_segments_after_all_raft_logs_are_lost() {
+    let mut cluster = Cluster::bootstrap(3).await;
+    let log = cluster.create_channel("flights", 1).await;
+    // The catalogue in the checkpoints has the channel, and no checkpoint has its records.
+    for node in ALL {
+        cluster.stop(node).await;
+    }
+    for node in ALL {
+        cluster.start(node).await;
+    }
+    fill(&cluster, log, &ALL).await;
+    for node in ALL {
+        cluster.kill(node).await;
+        cluster.lose_raft_log(node);
+    }
+    // The recovery begins on the node with the newest catalogue.
+    let storage: Arc<dyn Storage> = Arc::new(OsStorage);
+    let meta =
+        |node: &usize| majority::replica_evidence(&storage, &cluster.data(*node), NOW).unwrap()[0].last.index;
+    let first = ALL.into_iter().max_by_key(meta).unwrap();
+    let others: Vec<usize> = ALL.into_iter().filter(|node| *node != first).collect();
+    recover(&cluster, first, &others);
+
+    cluster.start(first).await;
+    commits(&cluster, log, &[first]).await;
+}
