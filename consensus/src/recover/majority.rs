@@ -98,7 +98,12 @@ pub fn replica_evidence(
                 Some(known) => (known.replica, known.last, known.commit, Condition::Intact),
                 None => {
                     let Remains { last, committed } = opened.remains(group)?;
-                    (opened.replica(group)?.unwrap_or_default(), last, committed, Condition::Lost)
+                    let log =
+                        opened.raft_log().map(|raft_log| unless_damaged(raft_log.load(group))).transpose()?;
+                    // Its next start may finish the installation of a snapshot.
+                    let installs = log.flatten().is_some_and(|log| log.install.is_some());
+                    let condition = if installs { Condition::Unknown } else { Condition::Lost };
+                    (opened.replica(group)?.unwrap_or_default(), last, committed, condition)
                 }
             };
         evidence.push(ReplicaEvidence { node, group, replica, last, committed, condition });

@@ -16,14 +16,14 @@ use super::intact::Reach;
 use super::rebuild::only_voter;
 use super::remains::salvage;
 use super::{Loss, RecoverError};
+use crate::apply::catalogue::group_placement::INDEXES_JUMPED;
 use crate::apply::{ApplyError, Catalogue, keep_logs};
 use crate::raft_log::{GroupWrite, RaftLog};
 use crate::votes::Vote;
 
-/// How far terms and indexes are raised: more than a node can use between two checkpoints. The term
+/// How far terms are raised: more than a node can use between two checkpoints. The term
 /// is limited, because a leader epoch is a log's epoch base plus the term, in 31 bits.
 const TERMS_JUMPED: u64 = 1_000;
-const INDEXES_JUMPED: u64 = 1 << 32;
 
 /// The state according to the checkpoints and votes.
 pub(super) struct State {

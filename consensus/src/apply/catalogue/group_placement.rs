@@ -23,6 +23,9 @@ pub const UNBOUND: Incarnation = Incarnation(0);
 /// node, unless an operator recovers its group with it.
 pub const LOST_STATE: Incarnation = Incarnation(u128::MAX);
 
+/// How far a recovery raises the raft index of a group: more than a group uses between two checkpoints.
+pub const INDEXES_JUMPED: u64 = 1 << 32;
+
 /// The placement of one group. See the module documentation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupPlacement {
@@ -94,10 +97,13 @@ impl GroupPlacement {
         self.reported = None;
     }
 
-    /// Cancels the replacement of a replica that had lost state, because it now leads the group as its only
-    /// voter: `tidelog cluster recover` has continued the group with it. Its successor on the same node would
-    /// delete the only copy of the group.
-    pub(super) fn cancel_replacement(&mut self, replica: ReplicaId) {
+    /// Cancels the replacement of a replica that had lost state, if `report` shows that `tidelog cluster recover`
+    /// has made it the only voter. Its successor on the same node would delete the only copy of the group.
+    pub(super) fn cancel_replacement(&mut self, report: &ReportedMembers) {
+        // A late report from before the loss has no such index. The replica may have been behind the last report.
+        let before = self.reported.as_ref().map_or(0, |known| known.index.get());
+        let has_jumped = report.index.get().saturating_sub(before) >= INDEXES_JUMPED / 2;
+        let (&[replica], true) = (report.voters.as_slice(), has_jumped) else { return };
         let Some(lost) = self.replicas.get(&replica).filter(|known| known.incarnation == LOST_STATE) else {
             return;
         };

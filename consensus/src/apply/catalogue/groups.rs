@@ -321,9 +321,7 @@ impl Catalogue {
             once.into_iter().collect()
         });
         let reported = ReportedMembers { index, voters, outgoing, learners };
-        if let ([only], []) = (reported.voters.as_slice(), reported.outgoing.as_slice()) {
-            placement.cancel_replacement(*only);
-        }
+        placement.cancel_replacement(&reported);
         placement.replicas.retain(|id, replica| replica.want != Want::Gone || reported.names(*id));
         if group == GroupId::META {
             let admitted: Vec<NodeId> = placement

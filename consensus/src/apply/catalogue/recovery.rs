@@ -174,6 +174,20 @@ mod tests {
         assert!(catalogue.has_left(theirs, next), "the catalogue knows all later ids");
     }
 
+    /// A replica that has lost state must not run again because a report of it was late.
+    #[test]
+    fn only_the_report_of_a_recovery_cancels_a_replacement() {
+        let (here, group, lost) = (NodeId(0), GroupId(1), ReplicaId(1));
+        let wanted_after = |index| {
+            let mut catalogue = Catalogue::genesis(&[group], &[here]);
+            catalogue.replace_lost_replica(group, here);
+            catalogue.report_members(group, RaftIndex(index), [vec![lost], Vec::new(), Vec::new()]).unwrap();
+            catalogue.group(group).unwrap().wanted().map(|(id, _)| id).collect::<Vec<_>>()
+        };
+        assert!(!wanted_after(9).contains(&lost));
+        assert_eq!(wanted_after(9 + crate::apply::catalogue::group_placement::INDEXES_JUMPED), [lost]);
+    }
+
     /// Past bug: a channel was still being created when all nodes but one were lost. The last
     /// checkpoint of one group did not have its log any more. The channel became active without
     /// that log.

@@ -38,7 +38,7 @@ fn left_alone(
     (meta.state, meta.applied.index) = (catalogue.encode().into(), RaftIndex(2));
     meta.last_durable = meta.applied;
     engine.write_checkpoint(&meta).unwrap();
-    let state = raft::eraftpb::HardState { term: 1, commit: 2, ..raft::eraftpb::HardState::default() };
+    let state = HardState { term: 1, commit: 2, ..HardState::default() };
     let write = GroupWrite { hard_state: Some(state), ..GroupWrite::new(GroupId::META) };
     raft_log.write(&[write], true).unwrap();
     (dir, data, storage)
