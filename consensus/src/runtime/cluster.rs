@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `register`, `registration_step` | joins the cluster and keeps the node registered |
 //! | `membership` | brings replicas and members of groups closer to the catalogue's intent |
+//! | `lost_replicas` | shows what replicas that have lost state still have, and requests their replacement |
 //! | `meta_requests` | requests to the leader of the meta group, and its answers |
 //! | `confirmation` | confirms that the catalogue is current, or finds that the node is cut off |
 //! | `peer_views` | which nodes serve clients and which lead, also beyond a dead link |
@@ -24,6 +25,7 @@ pub(super) mod confirmation;
 mod echo;
 mod full_groups;
 pub(super) mod limits;
+pub(super) mod lost_replicas;
 pub(super) mod membership;
 pub(super) mod meta_requests;
 pub(super) mod peer_views;

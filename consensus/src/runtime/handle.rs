@@ -30,7 +30,7 @@ use super::cluster::cluster_time::ClusterTime;
 use super::cluster::confirmation::Confirmed;
 use super::cluster::meta_requests::{self, ForwardOutcome};
 use super::cluster::peer_views::PeerViews;
-use super::cluster::readiness::{LastReadiness, Replacing};
+use super::cluster::readiness::LastReadiness;
 use super::cluster::recent_peers::RecentPeers;
 use super::cluster::register::Reformat;
 use super::cluster::unused::Uses;
@@ -82,7 +82,6 @@ pub(super) struct Shared {
     pub(super) joined: bool,
     pub(super) reformat: watch::Sender<Option<Reformat>>,
     pub(super) readiness: LastReadiness,
-    pub(super) replacing: Replacing,
     pub(super) confirmed: Confirmed,
     pub(super) peer_views: PeerViews,
     /// Threads and tasks. The call that ends the node takes them.

@@ -32,7 +32,7 @@ use super::cluster::membership::{Membership, State, directory};
 use super::cluster::meta_requests::Answers;
 use super::cluster::peer_views::PeerViews;
 use super::cluster::peers::{FromPeers, ToPeers};
-use super::cluster::readiness::{LastReadiness, Replacing};
+use super::cluster::readiness::LastReadiness;
 use super::cluster::recent_peers::RecentPeers;
 use super::cluster::register::Registration;
 use super::cluster::retention::Retention;
@@ -185,7 +185,6 @@ fn run(config: NodeConfig, recovered: Recovered) -> Result<NodeHandle, StartErro
         joined: matches!(config.start, Start::Join | Start::Rejoin { .. }),
         reformat: watch::Sender::new(None),
         readiness: LastReadiness::default(),
-        replacing: Replacing::default(),
         confirmed: Confirmed::default(),
         peer_views: PeerViews::default(),
         running: Mutex::new(None),

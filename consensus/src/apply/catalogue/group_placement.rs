@@ -20,8 +20,11 @@ pub const GENESIS_VERSION: u16 = 1;
 pub const UNBOUND: Incarnation = Incarnation(0);
 
 /// Incarnation of a replica that lost persisted state. The replica never takes part again, on any
-/// node.
+/// node, unless an operator recovers its group with it.
 pub const LOST_STATE: Incarnation = Incarnation(u128::MAX);
+
+/// How far a recovery raises the raft index of a group: more than a group uses between two checkpoints.
+pub const INDEXES_JUMPED: u64 = 1 << 32;
 
 /// The placement of one group. See the module documentation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,6 +95,21 @@ impl GroupPlacement {
         self.replicas.clear();
         self.genesis.clear();
         self.reported = None;
+    }
+
+    /// Cancels the replacement of a replica that had lost state, if `report` shows that `tidelog cluster recover`
+    /// has made it the only voter. Its successor on the same node would delete the only copy of the group.
+    pub(super) fn cancel_replacement(&mut self, report: &ReportedMembers) {
+        // A late report from before the loss has no such index. The replica may have been behind the last report.
+        let before = self.reported.as_ref().map_or(0, |known| known.index.get());
+        let has_jumped = report.index.get().saturating_sub(before) >= INDEXES_JUMPED / 2;
+        let (&[replica], true) = (report.voters.as_slice(), has_jumped) else { return };
+        let Some(lost) = self.replicas.get(&replica).filter(|known| known.incarnation == LOST_STATE) else {
+            return;
+        };
+        let Some((successor, known)) = self.on(lost.node).map(|(id, known)| (id, *known)) else { return };
+        self.replicas.remove(&successor);
+        self.replicas.insert(replica, known);
     }
 
     /// Whether the group was created by the bootstrap. Only then its first replica ids follow from
