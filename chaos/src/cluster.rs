@@ -22,7 +22,7 @@ use std::time::Duration;
 use tidelog_client::{Client, ClientOptions, Profile};
 use tokio::time::Instant;
 
-pub(crate) use layout::Layout;
+pub(crate) use layout::{Layout, new_authority};
 pub(crate) use process::{Node, ProcessSignal};
 
 use crate::error::{ChaosError, Result};

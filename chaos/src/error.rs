@@ -1,4 +1,5 @@
-//! Errors that stop a run. Violations found by the check are no errors, but part of the report.
+//! Errors that stop a run. Violations that the check of a chaos run finds are no errors, but part of its
+//! report.
 
 use std::io;
 use std::path::PathBuf;
@@ -22,6 +23,8 @@ pub(crate) enum ChaosError {
     Ended { node: u64, status: String, last_lines: String },
     #[error("timeout after {seconds} s while waiting until {what}")]
     Late { what: String, seconds: u64 },
+    #[error("{}", violations.join("\n"))]
+    Broken { violations: Vec<String> },
     #[error("no free block of ports between {first} and {last}")]
     NoPorts { first: u16, last: u16 },
     #[error(transparent)]
@@ -35,10 +38,15 @@ pub(crate) enum ChaosError {
 }
 
 impl ChaosError {
+    /// One violation, after which the run cannot continue.
+    pub(crate) fn broken(violation: String) -> Self {
+        Self::Broken { violations: vec![violation] }
+    }
+
     /// Whether the error is a violation by the cluster, and not a limitation of this machine.
     pub(crate) const fn is_finding(&self) -> bool {
         match self {
-            Self::Ended { .. } | Self::Late { .. } | Self::Client(_) => true,
+            Self::Ended { .. } | Self::Late { .. } | Self::Broken { .. } | Self::Client(_) => true,
             Self::File { .. }
             | Self::Start { .. }
             | Self::Signal { .. }

@@ -13,6 +13,7 @@
 //! - [`returns`] measures how nodes recover: the time after a kill, and the cost of catching up
 //!   after a long time offline.
 //! - [`check`] reads all replicas, [`checker`] finds the violations, and [`report`] prints them.
+//! - [`disaster`] is a test of its own: it loses whole clusters, and restores them from the archive.
 //!
 //! Exit codes: 0 no violation, and within the limits; 1 a violation, an omitted kind of fault, or a limit
 //! exceeded; 2 wrong usage; 3 this machine cannot run the test.
@@ -20,6 +21,7 @@
 mod check;
 mod checker;
 mod cluster;
+mod disaster;
 mod disk;
 mod error;
 mod faults;
@@ -59,9 +61,9 @@ const READY_MS_MAX: u128 = 2_000;
 #[derive(Debug, Parser)]
 #[command(name = "tidelog-chaos", version)]
 struct Arguments {
-    /// Measures how nodes recover instead.
+    /// Runs another test or a measurement instead.
     #[command(subcommand)]
-    measurement: Option<Measurement>,
+    task: Option<Task>,
     #[command(flatten)]
     faults: Faults,
     /// Parent folder for the files of the run. The run deletes its files if it passes.
@@ -99,7 +101,9 @@ struct Faults {
 }
 
 #[derive(Debug, Subcommand)]
-enum Measurement {
+enum Task {
+    /// Lose all nodes after a random history, restore the cluster from its archive, and check it.
+    Disaster(disaster::Options),
     /// Measure how a follower catches up after a long time offline: the fetched and the missing
     /// bytes, and the memory of all nodes.
     CatchUp {
@@ -144,11 +148,18 @@ fn begin(arguments: &Arguments) -> Result<(String, bool), Box<dyn std::error::Er
     let seed = arguments.faults.seed.unwrap_or_else(|| fastrand::u32(..).into());
     let beside = std::env::current_exe()?.with_file_name("tidelogd");
     let server = std::path::absolute(arguments.tidelogd.as_ref().unwrap_or(&beside))?;
-    let dir = std::path::absolute(&arguments.dir)?.join(format!("seed-{seed}-{}", std::process::id()));
-    eprintln!("seed {seed}, below {}", dir.display());
+    let (name, is_disaster) = match &arguments.task {
+        Some(Task::Disaster(_)) => ("run".to_owned(), true),
+        Some(Task::CatchUp { .. } | Task::AfterKill { .. }) | None => (format!("seed-{seed}"), false),
+    };
+    let dir = std::path::absolute(&arguments.dir)?.join(format!("{name}-{}", std::process::id()));
+    if !is_disaster {
+        eprintln!("seed {seed}, below {}", dir.display());
+    }
     let place = Place { seed, server, dir };
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    let progress = if arguments.json { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
+    let progress =
+        if arguments.json || is_disaster { ProgressBar::hidden() } else { ProgressBar::new_spinner() };
     progress.enable_steady_tick(Duration::from_millis(200));
     let outcome: Result<_, Box<dyn std::error::Error>> = runtime.block_on(async {
         tokio::select! {
@@ -170,16 +181,20 @@ async fn execute(
     progress: &ProgressBar,
 ) -> Result<(String, bool), ChaosError> {
     let json = arguments.json;
-    match &arguments.measurement {
+    match &arguments.task {
         None => {
             let report = run::run(&plan(&arguments.faults, place, json), progress).await?;
             Ok((shown(&report, json, report.text()), report.is_good()))
         }
-        Some(Measurement::CatchUp { mib, channels }) => {
+        Some(Task::Disaster(options)) => {
+            let summary = disaster::run(options, &place).await?;
+            Ok((shown(&summary, json, summary.text()), summary.is_good()))
+        }
+        Some(Task::CatchUp { mib, channels }) => {
             let caught = catch_up::run(&place, mib << 20, *channels, progress).await?;
             Ok((shown(&caught, json, caught.text()), caught.is_good()))
         }
-        Some(Measurement::AfterKill { mib, rounds }) => {
+        Some(Task::AfterKill { mib, rounds }) => {
             let restarts = after_kill::run(&place, mib << 20, *rounds, progress).await?;
             Ok((shown(&restarts, json, restarts.text()), restarts.slowest_ms() <= READY_MS_MAX))
         }

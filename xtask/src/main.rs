@@ -21,12 +21,12 @@ use std::process::ExitCode;
 use crate::programs::{Failure, Result, Workspace};
 
 /// Every task with its options and its purpose, as `--help` prints them.
-const TASKS: [(&str, &str); 19] = [
+const TASKS: [(&str, &str); 20] = [
     ("demo [ARGS]", "build the programs, then kill the leader of a cluster while a client writes to it"),
     ("test", "build the programs, then run every test of the workspace"),
     (
         "verify",
-        "the gate: format, tidy, deny, clippy, docs, test, kafka, simulation, crash-states, defects, fuzz",
+        "the gate: format, tidy, deny, clippy, docs, test, kafka, disaster, simulation, crash-states, defects, fuzz",
     ),
     ("format", "check that rustfmt would change nothing"),
     (
@@ -49,6 +49,7 @@ const TASKS: [(&str, &str); 19] = [
     ),
     ("soak-engine [ARGS]", "load the embedded engine on real files for 30 minutes: --minutes N, --short"),
     ("chaos [ARGS]", "inject faults into real processes under load; see docs/chaos.md"),
+    ("disaster [ARGS]", "lose and restore whole clusters: --seeds A..B, --jobs N; see docs/disaster.md"),
     (
         "kafka-clients [--quick] [NAME...]",
         "run real Kafka clients against a cluster; the names select clients and scenarios, --quick those of the gate",
@@ -113,6 +114,7 @@ fn run(name: &str, mut options: pico_args::Arguments) -> Result<()> {
             steps::crash_states(&workspace, quick, &options.finish())
         }
         "chaos" => steps::chaos(&workspace, &options.finish()),
+        "disaster" => steps::disaster(&workspace, &options.finish()),
         "tidy" => {
             let mend = options.contains("--mend");
             reject_remaining(options)?;

@@ -65,6 +65,12 @@ pub(crate) fn gate() -> Vec<Step> {
             kafka_clients::gate,
         ),
         Step::new(
+            "disaster",
+            "the loss of all nodes and a restore, once for each seed",
+            "cargo xtask disaster",
+            |workspace| disaster(workspace, &[]),
+        ),
+        Step::new(
             "deny",
             "licences, banned crates and sources of all dependencies",
             "cargo xtask deny",
@@ -178,6 +184,13 @@ pub(crate) fn chaos(workspace: &Workspace, arguments: &[OsString]) -> Result<()>
     let program = built(workspace, "tidelog-chaos")?;
     let data = workspace.folder(Path::new("chaos"))?;
     workspace.run(&program.arguments(["--dir"]).arguments([&data]).arguments(arguments))
+}
+
+/// Loses and restores clusters of real processes, with their data below the target directory.
+pub(crate) fn disaster(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
+    let program = built(workspace, "tidelog-chaos")?;
+    let data = workspace.folder(Path::new("disaster"))?;
+    workspace.run(&program.arguments(["disaster", "--dir"]).arguments([&data]).arguments(arguments))
 }
 
 /// Runs a measurement of restarted nodes: `catch-up` or `after-kill`. Uses release programs.

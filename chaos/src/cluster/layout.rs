@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use fastrand::Rng;
@@ -15,9 +16,11 @@ use crate::error::{ChaosError, Result};
 use crate::network::NodeAddresses;
 
 /// Port range to search. It is below the ports that the operating system assigns automatically.
-const PORTS: std::ops::Range<u16> = 20_000..32_000;
+const PORTS: Range<u16> = 20_000..32_000;
 /// Distance between the base ports of two nodes, as the nodes compute them.
 const PER_NODE: u16 = 10;
+/// Ports that a node uses, from its base port on.
+const USED_PER_NODE: u16 = 5;
 /// Log lines to show in an error.
 const LINES_SHOWN: usize = 8;
 
@@ -32,9 +35,11 @@ pub(crate) struct Layout {
     /// Numbers of all nodes, including those that may join later.
     nodes: Vec<u64>,
     /// Settings in the configuration of every node.
-    settings: &'static str,
+    settings: String,
     /// Whether nodes reach each other through the proxy.
     proxied: bool,
+    /// Whether nodes serve Kafka clients.
+    has_kafka: bool,
 }
 
 impl Layout {
@@ -49,10 +54,30 @@ impl Layout {
         rng: &mut Rng,
     ) -> Result<Self> {
         let nodes: Vec<u64> = (0..founders + spare).collect();
-        let (base_port, proxied) = (free_block(&nodes, rng)?, settings.is_none());
+        let (base_port, proxied) = (free_block(&nodes, PORTS, rng)?, settings.is_none());
+        let settings = settings.unwrap_or(SMALL).to_owned();
+        let layout = Self { dir: dir.to_owned(), base_port, nodes, settings, proxied, has_kafka: false };
+        layout.write_files(founders, &new_authority(rng)?)
+    }
+
+    /// As [`Layout::make`], for `nodes` nodes that serve Kafka clients, use no proxy, and have
+    /// certificates of `authority`.
+    pub(crate) fn make_with_kafka(
+        dir: &Path,
+        nodes: u64,
+        settings: String,
+        ports: Range<u16>,
+        authority: &Authority,
+    ) -> Result<Self> {
+        let (founders, nodes): (u64, Vec<u64>) = (nodes, (0..nodes).collect());
+        let base_port = free_block(&nodes, ports, &mut Rng::new())?;
         let layout =
-            Self { dir: dir.to_owned(), base_port, nodes, settings: settings.unwrap_or(SMALL), proxied };
-        let authority = Authority::create(ClusterId(u128::from(rng.u64(..)) | 1 << 100))?;
+            Self { dir: dir.to_owned(), base_port, nodes, settings, proxied: false, has_kafka: true };
+        layout.write_files(founders, authority)
+    }
+
+    fn write_files(self, founders: u64, authority: &Authority) -> Result<Self> {
+        let dir = &self.dir;
         let write_pair = |name: &str, pair: &PemPair| {
             write(&dir.join("tls").join(format!("{name}.pem")), &pair.cert)?;
             write(&dir.join("tls").join(format!("{name}.key")), &pair.key)
@@ -62,13 +87,13 @@ impl Layout {
         write(&dir.join("tls/ca.key"), &authority.key_pem())?;
         write_pair("client", &authority.issue_client("chaos")?)?;
         let founders: Vec<u64> = (0..founders).collect();
-        for node in &layout.nodes {
+        for node in &self.nodes {
             write_pair(&format!("node-{node}"), &authority.issue_node(NodeId(*node))?)?;
-            make_folder(&layout.folder(*node))?;
-            layout.write_config(*node, &founders)?;
+            make_folder(&self.folder(*node))?;
+            self.write_config(*node, &founders)?;
         }
-        write(&layout.profile(), &layout.profile_text(authority.cluster(), &founders))?;
-        Ok(layout)
+        write(&self.profile(), &self.profile_text(authority.cluster(), &founders))?;
+        Ok(self)
     }
 
     /// Writes the configuration of a node. `members` are the nodes that it may contact to join.
@@ -107,6 +132,16 @@ impl Layout {
         SocketAddr::from((Ipv4Addr::LOCALHOST, self.port(node, 3)))
     }
 
+    /// Address for Kafka clients that do not log in.
+    pub(crate) fn kafka(&self, node: u64) -> SocketAddr {
+        SocketAddr::from((Self::advertised_host(node), self.port(node, 2)))
+    }
+
+    /// Address for Kafka clients that log in with a password.
+    pub(crate) fn kafka_login(&self, node: u64) -> SocketAddr {
+        SocketAddr::from((Self::advertised_host(node), self.port(node, 4)))
+    }
+
     /// The advertised address and the real address of each node.
     pub(crate) fn addresses(&self) -> BTreeMap<u64, NodeAddresses> {
         let addresses = |node: &u64| {
@@ -128,7 +163,13 @@ impl Layout {
         }
         let peers: Vec<String> = known.iter().filter_map(advertised).collect();
         let own = addresses.get(&node).map(|addresses| addresses.own.to_string()).unwrap_or_default();
-        let settings = self.settings;
+        let mut settings = self.settings.clone();
+        if self.has_kafka {
+            let (open, login) = (self.kafka(node), self.kafka_login(node));
+            settings.push_str(&format!(
+                "[kafka]\nlisten = [\"{open}\", \"login={login}\"]\nsecurity = [\"login=sasl_plaintext\"]\n"
+            ));
+        }
         format!(
             "node = {node}\ndata_dir = \"data\"\nbase_port = {base_port}\nhost = \"{host}\"\nadvertise_host = \"{host}\"\n\
              peers = [{}]\n{settings}[listen]\npeers = \"{own}\"\nadmin = \"{admin}\"\n[tls]\nca = \"../tls/ca.pem\"\n\
@@ -181,6 +222,11 @@ impl Layout {
     }
 }
 
+/// Creates the certificate authority of a cluster with a new id.
+pub(crate) fn new_authority(rng: &mut Rng) -> Result<Authority> {
+    Ok(Authority::create(ClusterId(u128::from(rng.u64(..)) | 1 << 100))?)
+}
+
 fn copy_folder(from: &Path, to: &Path) -> std::io::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
@@ -206,10 +252,10 @@ fn write(path: &Path, text: &str) -> Result<()> {
 }
 
 /// Returns a base port whose ports are all free.
-fn free_block(nodes: &[u64], rng: &mut Rng) -> Result<u16> {
+fn free_block(nodes: &[u64], ports: Range<u16>, rng: &mut Rng) -> Result<u16> {
     let beyond = u16::try_from(nodes.len()).unwrap_or(u16::MAX).saturating_mul(PER_NODE);
     let mut starts: Vec<u16> =
-        (PORTS.start..PORTS.end.saturating_sub(beyond)).step_by(usize::from(beyond).max(1)).collect();
+        (ports.start..ports.end.saturating_sub(beyond)).step_by(usize::from(beyond).max(1)).collect();
     rng.shuffle(&mut starts);
     let is_free = |host: Ipv4Addr, port: u16| {
         UdpSocket::bind((host, port)).is_ok() && TcpListener::bind((host, port)).is_ok()
@@ -217,10 +263,12 @@ fn free_block(nodes: &[u64], rng: &mut Rng) -> Result<u16> {
     let all_free = |first: &u16| {
         nodes.iter().zip((*first..).step_by(usize::from(PER_NODE))).all(|(node, base)| {
             let hosts = [Ipv4Addr::LOCALHOST, Layout::advertised_host(*node)];
-            hosts.iter().all(|host| (base..base.saturating_add(4)).all(|port| is_free(*host, port)))
+            hosts
+                .iter()
+                .all(|host| (base..base.saturating_add(USED_PER_NODE)).all(|port| is_free(*host, port)))
         })
     };
-    let (first, last) = (PORTS.start, PORTS.end);
+    let (first, last) = (ports.start, ports.end);
     starts.iter().find(|first| all_free(first)).copied().ok_or(ChaosError::NoPorts { first, last })
 }
 

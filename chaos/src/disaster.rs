@@ -1,0 +1,158 @@
+//! Disaster test: loses all nodes of a cluster, restores it from its archive, and checks the result.
+//!
+//! For each seed, a [`world`] does this twice:
+//! 1. It runs a random history of [`steps`] and [`backups`] on real processes, while the [`store`]
+//!    fails, or loses and damages objects. The [`model`] records each state of the cluster.
+//! 2. It kills all nodes, starts a new cluster and [restores](restore) the old one into it.
+//! 3. It [reads](observe) the whole new cluster, and [compares](check) it with the model.
+//!
+//! A seed mostly waits, so several run at the same time, each with its own ports and folder.
+//!
+//! Not here: faults of single nodes, disks and networks (`crate::faults`).
+
+mod backups;
+mod check;
+mod kafka;
+mod model;
+mod observe;
+mod restore;
+mod site;
+mod steps;
+mod store;
+mod world;
+
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+use std::path::PathBuf;
+
+use clap::Args;
+use serde::Serialize;
+use tokio::task::{JoinSet, LocalSet};
+use tokio::time::Instant;
+
+use crate::error::Result;
+use crate::run::Place;
+use site::Programs;
+use world::{History, World};
+
+/// Ports of one job: enough for three attempts to place three nodes.
+const PORTS_PER_JOB: u16 = 100;
+
+/// The flags of the disaster test.
+#[derive(Debug, Args)]
+pub(crate) struct Options {
+    /// Seeds to run, both ends included, or one seed. The default is that of the gate.
+    #[arg(long, value_name = "A..B", default_value = "1..6", value_parser = seeds)]
+    seeds: RangeInclusive<u64>,
+    /// Seeds that run at the same time.
+    #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=30))]
+    jobs: u16,
+    /// Directory with `tidelog` and `tidelogd`. Default: that of this program.
+    #[arg(long, value_name = "DIR")]
+    programs: Option<PathBuf>,
+    /// First port of the nodes. Each job uses 100 ports.
+    #[arg(long, default_value_t = 16_000, value_parser = clap::value_parser!(u16).range(1024..=60_000))]
+    first_port: u16,
+}
+
+fn seeds(text: &str) -> Result<RangeInclusive<u64>, String> {
+    let (first, last) = text.split_once("..").unwrap_or((text, text));
+    match (first.parse(), last.parse()) {
+        (Ok(first), Ok(last)) if first <= last => Ok(first..=last),
+        _ => Err(format!("`{text}` is not a range of seeds: write A..B, both included, such as 1..100")),
+    }
+}
+
+/// The result of all seeds.
+#[derive(Debug, Default, Serialize)]
+pub(crate) struct Summary {
+    seeds: u64,
+    seconds: u64,
+    /// How often each notable event occurred, in all seeds.
+    events: BTreeMap<&'static str, u64>,
+    failed: BTreeMap<u64, Failed>,
+}
+
+#[derive(Debug, Serialize)]
+struct Failed {
+    history: Vec<String>,
+    violations: String,
+    kept: PathBuf,
+}
+
+impl Summary {
+    pub(crate) fn is_good(&self) -> bool {
+        self.failed.is_empty()
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let mut lines = Vec::new();
+        for (seed, Failed { history, violations, kept }) in &self.failed {
+            lines.push(format!("history of seed {seed}:"));
+            lines.extend(history.iter().cloned());
+            lines.extend(violations.lines().map(|line| format!("BROKEN: seed {seed}: {line}")));
+            lines.push(format!("kept {}\n", kept.display()));
+        }
+        lines.extend(self.events.iter().map(|(event, count)| format!("{count:>8}  {event}")));
+        let failed: Vec<&u64> = self.failed.keys().collect();
+        let result =
+            if failed.is_empty() { "no violation".to_owned() } else { format!("failed: {failed:?}") };
+        lines.push(format!("{} seeds in {} s, {result}", self.seeds, self.seconds));
+        lines.join("\n")
+    }
+
+    /// Adds the result of a seed, and deletes its files if it has passed.
+    fn add(&mut self, place: Place, history: History, outcome: Result<()>) -> Result<()> {
+        self.seeds += 1;
+        let (seed, seconds) = (place.seed, history.seconds());
+        for (event, count) in history.events {
+            *self.events.entry(event).or_default() += count;
+        }
+        match outcome {
+            Ok(()) => {
+                eprintln!("seed {seed} passed in {seconds:.0} s");
+                place.remove()
+            }
+            Err(error) if error.is_finding() => {
+                let violations = error.to_string();
+                eprintln!("seed {seed} FAILED: {}", violations.lines().next().unwrap_or_default());
+                self.failed.insert(seed, Failed { history: history.lines, violations, kept: place.dir });
+                Ok(())
+            }
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Runs all seeds, each in a folder below that of `place`.
+///
+/// # Errors
+/// This machine cannot run the test. Violations are no errors, but part of the summary.
+pub(crate) async fn run(options: &Options, place: &Place) -> Result<Summary> {
+    let programs = Programs::find(options.programs.as_deref(), &place.server)?;
+    let (began, mut summary) = (Instant::now(), Summary::default());
+    let (mut seeds, mut idle): (_, Vec<u16>) = (options.seeds.clone(), (0..options.jobs).collect());
+    let (tasks, mut running) = (LocalSet::new(), JoinSet::new());
+    loop {
+        while let Some((job, seed)) = idle.pop().and_then(|job| Some((job, seeds.next()?))) {
+            let first = options.first_port + job * PORTS_PER_JOB;
+            let place = Place { seed, dir: place.dir.join(format!("seed-{seed}")), ..place.clone() };
+            let programs = programs.clone();
+            let task = async move {
+                let mut history = History::new();
+                let run = World::run(&place, programs, first..first + PORTS_PER_JOB, &mut history);
+                let outcome = Box::pin(run).await;
+                (job, place, history, outcome)
+            };
+            running.spawn_local_on(task, &tasks);
+        }
+        let Some(ended) = tasks.run_until(running.join_next()).await else { break };
+        // Nothing cancels a task, so only a panic ends one without a result.
+        let (job, place, history, outcome) =
+            ended.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+        idle.push(job);
+        summary.add(place, history, outcome)?;
+    }
+    summary.seconds = began.elapsed().as_secs();
+    Ok(summary)
+}

@@ -1,0 +1,230 @@
+//! A small Kafka client: idempotent producers, commits with metadata, and logins.
+//!
+//! It asks one node after the other until one accepts the request, so it needs no metadata. Every
+//! request can be repeated.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_wire::batch::{Codec, ProducerStamp};
+use tidelog_wire::ids::{Partition, ProducerId, TimestampMs};
+use tidelog_wire::kafka::{self as wire, ErrorCode, Request, Response};
+use tidelog_wire::records::{BatchBuilder, BuildError, BuilderLimits};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::Instant;
+
+use super::model::Content;
+use crate::error::{ChaosError, Result};
+
+/// How long the test repeats a request to a healthy cluster.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Pause before the next attempt.
+const PAUSE: Duration = Duration::from_millis(100);
+const ANSWER_MAX: Duration = Duration::from_secs(20);
+const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// After these errors the batch is not in the log, and the producer needs a new id.
+const PRODUCER_REFUSED: [ErrorCode; 4] = [
+    ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
+    ErrorCode::UNKNOWN_PRODUCER_ID,
+    ErrorCode::INVALID_PRODUCER_EPOCH,
+    ErrorCode::PRODUCER_FENCED,
+];
+
+/// Repeats `attempt` until it succeeds.
+///
+/// # Errors
+/// [`ChaosError::Late`] with the last error.
+pub(super) async fn patiently<T, E: std::fmt::Display>(
+    what: &str,
+    mut attempt: impl AsyncFnMut() -> Result<T, E>,
+) -> Result<T> {
+    let deadline = Instant::now() + PATIENCE;
+    loop {
+        match attempt().await {
+            Ok(done) => return Ok(done),
+            Err(error) if Instant::now() > deadline => {
+                let what = format!("the cluster {what}; last error: {error}");
+                return Err(ChaosError::Late { what, seconds: PATIENCE.as_secs() });
+            }
+            Err(_) => tokio::time::sleep(PAUSE).await,
+        }
+    }
+}
+
+/// An idempotent producer. As a real one, it knows channels by name, and notices no restore.
+#[derive(Debug)]
+pub(super) struct Producer {
+    pub(super) id: (i64, i16),
+    sequences: BTreeMap<(String, Partition), i32>,
+}
+
+impl Producer {
+    /// Builds the next batch for a partition.
+    pub(super) fn batch(
+        &mut self,
+        channel: &str,
+        partition: Partition,
+        records: &[Content],
+    ) -> Result<Bytes> {
+        let next = self.sequences.entry((channel.to_owned(), partition)).or_default();
+        let stamp = ProducerStamp { id: ProducerId(self.id.0), epoch: self.id.1, first_sequence: *next };
+        *next += i32::try_from(records.len()).unwrap_or_default();
+        let build = || -> Result<Bytes, BuildError> {
+            let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+            for Content { timestamp, key, value } in records {
+                // The batches of the test are far below the limits.
+                let _fits = builder.push(TimestampMs(*timestamp), key.as_deref(), value.as_deref(), &[])?;
+            }
+            Ok(builder.build(Some(stamp))?.into_bytes())
+        };
+        build().map_err(|error| ChaosError::broken(format!("cannot build a batch: {error}")))
+    }
+}
+
+/// The committed offsets of a consumer group with their metadata, by channel and partition.
+pub(super) type Commits = BTreeMap<(String, Partition), (u64, String)>;
+
+/// The addresses of all nodes.
+#[derive(Debug)]
+pub(super) struct Kafka {
+    pub(super) open: Vec<SocketAddr>,
+    pub(super) login: Vec<SocketAddr>,
+}
+
+impl Kafka {
+    pub(super) async fn new_producer(&self) -> Result<Producer> {
+        let request = Request::InitProducerId(wire::InitProducerIdRequest::default());
+        let read = |response: &Response| {
+            let Response::InitProducerId(answer) = response else { return None };
+            (answer.error_code == ErrorCode::NONE).then_some((answer.producer_id, answer.producer_epoch))
+        };
+        Ok(Producer {
+            id: self.ask("gives a producer id", 4, &request, read).await?,
+            sequences: BTreeMap::new(),
+        })
+    }
+
+    /// Returns the acknowledged offset of the batch, or `None` if its producer needs a new id.
+    pub(super) async fn produce(
+        &self,
+        channel: &str,
+        partition: Partition,
+        batch: Bytes,
+    ) -> Result<Option<i64>> {
+        let partition_data =
+            vec![wire::PartitionProduceData { index: index(partition), records: Some(batch) }];
+        let topic_data =
+            vec![wire::TopicProduceData { name: channel.to_owned(), partition_data, ..Default::default() }];
+        let request =
+            wire::ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 10_000, topic_data };
+        let read = |response: &Response| {
+            let Response::Produce(answer) = response else { return None };
+            let answer = answer.responses.first()?.partition_responses.first()?;
+            match answer.error_code {
+                ErrorCode::NONE => Some(Some(answer.base_offset)),
+                code => PRODUCER_REFUSED.contains(&code).then_some(None),
+            }
+        };
+        self.ask("acknowledges a batch", 8, &Request::Produce(request), read).await
+    }
+
+    pub(super) async fn commit(
+        &self,
+        group: &str,
+        (channel, partition): (&str, Partition),
+        (offset, metadata): (u64, String),
+    ) -> Result<()> {
+        let partitions = vec![wire::OffsetCommitRequestPartition {
+            partition_index: index(partition),
+            committed_offset: offset.cast_signed(),
+            committed_metadata: Some(metadata),
+            ..Default::default()
+        }];
+        let topics = vec![wire::OffsetCommitRequestTopic { name: channel.to_owned(), partitions }];
+        let request = wire::OffsetCommitRequest { group_id: group.to_owned(), topics, ..Default::default() };
+        let read = |response: &Response| {
+            let Response::OffsetCommit(answer) = response else { return None };
+            (answer.topics.first()?.partitions.first()?.error_code == ErrorCode::NONE).then_some(())
+        };
+        self.ask("accepts a commit", 7, &Request::OffsetCommit(request), read).await
+    }
+
+    pub(super) async fn commits(&self, group: &str) -> Result<Commits> {
+        let request = wire::OffsetFetchRequest { group_id: group.to_owned(), ..Default::default() };
+        let read = |response: &Response| {
+            let Response::OffsetFetch(answer) = response else { return None };
+            let mut commits = Commits::new();
+            for topic in &answer.topics {
+                for found in &topic.partitions {
+                    let partition = Partition(found.partition_index.cast_unsigned());
+                    if let Ok(offset) = u64::try_from(found.committed_offset) {
+                        let metadata = found.metadata.clone().unwrap_or_default();
+                        commits.insert((topic.name.clone(), partition), (offset, metadata));
+                    }
+                }
+            }
+            (answer.error_code == ErrorCode::NONE).then_some(commits)
+        };
+        self.ask("returns committed offsets", 7, &Request::OffsetFetch(request), read).await
+    }
+
+    /// Whether the first node accepts the password.
+    pub(super) async fn accepts(&self, user: &str, password: &str) -> Result<bool> {
+        let handshake = Request::SaslHandshake(wire::SaslHandshakeRequest { mechanism: "PLAIN".to_owned() });
+        let auth_bytes = wire::Secret(format!("\0{user}\0{password}").into());
+        let login = Request::SaslAuthenticate(wire::SaslAuthenticateRequest { auth_bytes });
+        patiently("answers a login", async || {
+            let mut stream = TcpStream::connect(self.login.as_slice()).await?;
+            call(&mut stream, 1, &handshake).await?;
+            let answer = call(&mut stream, 1, &login).await?;
+            io::Result::Ok(
+                matches!(answer, Response::SaslAuthenticate(it) if it.error_code == ErrorCode::NONE),
+            )
+        })
+        .await
+    }
+
+    /// Asks the nodes until `read` finds a result in an answer.
+    async fn ask<T>(
+        &self,
+        what: &str,
+        version: i16,
+        request: &Request,
+        read: impl Fn(&Response) -> Option<T>,
+    ) -> Result<T> {
+        patiently(what, async || {
+            let mut answers = Vec::new();
+            for node in &self.open {
+                let answer =
+                    async { call(&mut TcpStream::connect(node).await?, version, request).await }.await;
+                match answer.as_ref().ok().and_then(&read) {
+                    Some(result) => return Ok(result),
+                    None => answers.push(answer),
+                }
+            }
+            Err(format!("{answers:?}"))
+        })
+        .await
+    }
+}
+
+const fn index(partition: Partition) -> i32 {
+    partition.get().cast_signed()
+}
+
+async fn call(stream: &mut TcpStream, version: i16, request: &Request) -> io::Result<Response> {
+    let called = async {
+        stream.write_all(&wire::encode_request(version, 1, Some("disaster"), request)).await?;
+        let prefix = stream.read_u32().await?.to_be_bytes();
+        let mut frame = vec![0; wire::frame_bytes(prefix, ANSWER_BYTES_MAX).map_err(io::Error::other)?];
+        stream.read_exact(&mut frame).await?;
+        let (_, response) =
+            wire::decode_response(request.api(), version, frame.into()).map_err(io::Error::other)?;
+        Ok(response)
+    };
+    tokio::time::timeout(ANSWER_MAX, called).await?
+}

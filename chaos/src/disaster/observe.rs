@@ -1,0 +1,97 @@
+//! Reads the state and the records of a running cluster, as clients see them.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidelog_client::{ChannelInfo, ClientError, ConsumerOptions, Start};
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::protocol::OffsetSpec;
+
+use super::kafka::patiently;
+use super::model::{Channel, Content, DEFAULTS, Fact, GROUPS, Log, Observed, Reader, Records, SETTINGS};
+use super::site::Site;
+use crate::error::Result;
+
+impl Site {
+    /// Reads everything. It tries `passwords` for each user, in this order.
+    pub(super) async fn observe(&self, passwords: &[(String, String)]) -> Result<Observed> {
+        let mut observed = Observed::default();
+        for info in patiently("lists its channels", async || self.client.metadata(None).await).await?.channels
+        {
+            let ChannelInfo { name, generation, partitions, .. } = info;
+            let mut logs = BTreeMap::new();
+            for id in partitions.iter().map(|partition| partition.log) {
+                let (log, records) = self.read_log(&name, id).await?;
+                logs.insert(id.partition, log);
+                observed.records.insert(id, records);
+            }
+            let settings = self.settings(&name).await?;
+            observed.state.channels.insert(name, Channel { generation, settings, logs });
+        }
+        let facts = &mut observed.state.facts;
+        facts.extend(
+            self.settings(DEFAULTS).await?.into_iter().map(|(name, value)| (Fact::Default(name), value)),
+        );
+        for acl in patiently("lists its permissions", async || self.client.acls().await).await? {
+            let fact = Fact::Permission(acl.principal.to_string(), acl.resource.to_string());
+            facts.insert(fact, Operation::list_text(&acl.operations));
+        }
+        for user in patiently("lists its users", async || self.client.users().await).await? {
+            let mut accepted = "no known password";
+            for (_, password) in passwords.iter().filter(|(of, _)| *of == user) {
+                if self.kafka.accepts(&user, password).await? {
+                    accepted = password;
+                    break;
+                }
+            }
+            facts.insert(Fact::Password(user), accepted.to_owned());
+        }
+        Ok(observed)
+    }
+
+    /// The settings of the test that a channel has.
+    async fn settings(&self, channel: &str) -> Result<BTreeMap<String, String>> {
+        let all = patiently("returns settings", async || self.client.settings(channel).await).await?;
+        let own =
+            all.into_iter().filter(|setting| setting.is_set && SETTINGS.contains(&setting.name.as_str()));
+        Ok(own.map(|setting| (setting.name, setting.value)).collect())
+    }
+
+    /// Reads the records of a log, and the positions of its readers.
+    pub(super) async fn read_log(&self, channel: &str, id: LogId) -> Result<(Log, Records)> {
+        // Retention may overtake the reader. Then it begins again.
+        let what = format!("serves all records of {channel}/{}", id.partition);
+        let (mut log, records) = patiently(&what, async || self.read_records(channel, id).await).await?;
+        let cursors = patiently("lists cursors", async || self.client.cursors(channel, id).await).await?;
+        for cursor in cursors {
+            log.positions.insert(Reader::Cursor(cursor.name), (cursor.offset.get(), String::new()));
+        }
+        for group in GROUPS {
+            let commit = self.kafka.commits(group).await?.remove(&(channel.to_owned(), id.partition));
+            log.positions.extend(commit.map(|commit| (Reader::Group(group.to_owned()), commit)));
+        }
+        Ok((log, records))
+    }
+
+    async fn read_records(&self, channel: &str, id: LogId) -> Result<(Log, Records), String> {
+        let text = |error: ClientError| error.to_string();
+        let start = self.client.offset_at(channel, id, OffsetSpec::Earliest).await.map_err(text)?;
+        let end = self.client.offset_at(channel, id, OffsetSpec::Latest).await.map_err(text)?;
+        let options = ConsumerOptions { max_wait: Duration::from_secs(2), ..ConsumerOptions::default() };
+        let consumer = self.client.consumer(channel, id.partition.get(), Start::Offset(start), options);
+        let (mut consumer, mut records) = (consumer.await.map_err(text)?, Records::new());
+        while consumer.position() < end {
+            let before: Offset = consumer.position();
+            for record in consumer.poll().await.map_err(text)?.records {
+                let content =
+                    Content { timestamp: record.timestamp.get(), key: record.key, value: record.value };
+                records.insert(record.offset.get(), content);
+            }
+            if consumer.position() == before {
+                return Err(format!("a consumer stays at offset {before}, and the log ends at {end}"));
+            }
+        }
+        Ok((Log { start: start.get(), end: end.get(), positions: BTreeMap::new() }, records))
+    }
+}

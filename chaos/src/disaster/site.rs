@@ -1,0 +1,192 @@
+//! One running cluster with its store, its clients and its command line.
+
+#![expect(clippy::disallowed_methods, reason = "writes the file with a password")]
+
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::process::Stdio;
+use std::time::Duration;
+
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
+use tidelog_client::{Client, ClientOptions, Profile};
+use tidelog_tls::Authority;
+use tokio::process::{Child, Command};
+
+use super::kafka::{Kafka, patiently};
+use super::store::Store;
+use crate::cluster::{Cluster, Layout, ProcessSignal, StartMode};
+use crate::error::{ChaosError, Result};
+
+/// Longest run of a command.
+const COMMAND_MAX: Duration = Duration::from_secs(180);
+/// Settings of every node. Slow ticks save processor time, and avoid elections on a busy machine.
+const SETTINGS: &str =
+    "segment_bytes = \"64KiB\"\n[checkpoint]\nseconds = 2\n[raft]\ndata_groups = 2\ntick_ms = 50\n";
+
+/// The programs under test.
+#[derive(Clone, Debug)]
+pub(super) struct Programs {
+    tidelog: PathBuf,
+    tidelogd: PathBuf,
+}
+
+impl Programs {
+    /// The programs in `dir`. Without it: `server`, and the command line beside it.
+    pub(super) fn find(dir: Option<&Path>, server: &Path) -> Result<Self> {
+        let path = dir.map_or_else(|| server.to_owned(), |dir| dir.join("tidelogd"));
+        let tidelogd = std::path::absolute(&path).map_err(|source| ChaosError::Start { path, source })?;
+        Ok(Self { tidelog: tidelogd.with_file_name("tidelog"), tidelogd })
+    }
+}
+
+/// A command that has ended.
+#[derive(Debug)]
+pub(super) struct Ran {
+    pub(super) code: Option<i32>,
+    stdout: Vec<u8>,
+    stderr: String,
+}
+
+impl Ran {
+    pub(super) async fn of(child: Child) -> Result<Self> {
+        let late = |_| ChaosError::Late { what: "a command ends".to_owned(), seconds: COMMAND_MAX.as_secs() };
+        let output = tokio::time::timeout(COMMAND_MAX, child.wait_with_output()).await.map_err(late)?;
+        let output = output.map_err(|source| ChaosError::Start { path: "tidelog".into(), source })?;
+        let stderr = String::from_utf8_lossy(&output.stderr).trim().replace('\n', " ");
+        Ok(Self { code: output.status.code(), stdout: output.stdout, stderr })
+    }
+
+    /// Its result, if it has printed one.
+    pub(super) fn json<T: DeserializeOwned>(&self) -> Option<T> {
+        serde_json::from_slice(&self.stdout).ok()
+    }
+
+    /// Its exit code and its errors.
+    pub(super) fn text(&self) -> String {
+        let code = self.code.map_or_else(|| "a signal".to_owned(), |code| format!("exit code {code}"));
+        format!("{code} {}", self.stderr)
+    }
+}
+
+/// The output of `tidelog backup list --json`.
+#[derive(Debug, Deserialize)]
+pub(super) struct Listed {
+    cluster: String,
+    pub(super) backups: Vec<ListedBackup>,
+}
+
+#[derive(Debug, Deserialize)]
+pub(super) struct ListedBackup {
+    pub(super) name: String,
+}
+
+/// Everything that differs between the clusters of a seed.
+pub(super) struct Setup<'a> {
+    pub(super) dir: PathBuf,
+    pub(super) nodes: u64,
+    pub(super) authority: &'a Authority,
+    pub(super) store: Store,
+}
+
+#[derive(Debug)]
+pub(super) struct Site {
+    cluster: Cluster,
+    tidelog: PathBuf,
+    dir: PathBuf,
+    pub(super) nodes: Vec<u64>,
+    pub(super) client: Client,
+    pub(super) kafka: Kafka,
+    pub(super) store: Store,
+    /// Name of the cluster in the archive.
+    pub(super) name: String,
+}
+
+impl Site {
+    /// Bootstraps a cluster, and waits until it is ready.
+    pub(super) async fn start(setup: Setup<'_>, programs: &Programs, ports: Range<u16>) -> Result<Self> {
+        let Setup { dir, nodes, authority, store } = setup;
+        let settings = format!("{SETTINGS}[archive]\nurl = \"{}\"\n", store.url());
+        let layout = Layout::make_with_kafka(&dir, nodes, settings, ports, authority)?;
+        let nodes = layout.nodes().to_vec();
+        let kafka = Kafka {
+            open: nodes.iter().map(|node| layout.kafka(*node)).collect(),
+            login: nodes.iter().map(|node| layout.kafka_login(*node)).collect(),
+        };
+        let (client, tidelog) = (client(&layout)?, programs.tidelog.clone());
+        let mut cluster = Cluster::new(layout, &programs.tidelogd);
+        cluster.start_all(&nodes, StartMode::Bootstrap).await?;
+        let mut site = Self { cluster, tidelog, dir, nodes, client, kafka, store, name: String::new() };
+        site.name = site.ask::<Listed>(&["backup", "list"]).await?.cluster;
+        Ok(site)
+    }
+
+    /// Ends a node, starts it again, and waits until all nodes are ready.
+    pub(super) async fn restart(&mut self, node: u64, how: ProcessSignal) -> Result<()> {
+        self.cluster.end(&[node], how).await?;
+        self.cluster.start(node, StartMode::Resume)?;
+        self.client = client(&self.cluster.layout)?;
+        self.cluster.ready(&self.nodes).await
+    }
+
+    /// Kills all nodes. Fails if a node has ever exited by itself.
+    pub(super) async fn kill(&mut self) -> Result<()> {
+        self.cluster.end(&self.nodes, ProcessSignal::Kill).await?;
+        match self.cluster.ended() {
+            [] => Ok(()),
+            ended => Err(ChaosError::Broken { violations: ended.to_vec() }),
+        }
+    }
+
+    /// Starts `tidelog ARGUMENTS --json`. Dropping the result kills the command.
+    pub(super) fn spawn(&self, arguments: &[&str]) -> Result<Child> {
+        Command::new(&self.tidelog)
+            .args(arguments)
+            .arg("--json")
+            .env_clear()
+            .env("TIDELOG_PROFILE", self.cluster.layout.profile())
+            .env("TMPDIR", &self.dir)
+            .stdin(Stdio::null())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            .kill_on_drop(true)
+            .spawn()
+            .map_err(|source| ChaosError::Start { path: self.tidelog.clone(), source })
+    }
+
+    pub(super) async fn run(&self, arguments: &[&str]) -> Result<Ran> {
+        Ran::of(self.spawn(arguments)?).await
+    }
+
+    /// Repeats a command until it succeeds, and returns its result.
+    pub(super) async fn ask<T: DeserializeOwned>(&self, arguments: &[&str]) -> Result<T> {
+        patiently(&format!("answers `tidelog {}`", arguments.join(" ")), async || {
+            let ran = self.run(arguments).await.map_err(|error| error.to_string())?;
+            ran.json().filter(|_| ran.code == Some(0)).ok_or_else(|| ran.text())
+        })
+        .await
+    }
+
+    pub(super) async fn set_password(&self, user: &str, password: &str) -> Result<()> {
+        let path = self.dir.join("password");
+        let file = path.to_string_lossy().into_owned();
+        std::fs::write(&path, password).map_err(|source| ChaosError::File {
+            path,
+            action: "written",
+            source,
+        })?;
+        self.ask::<serde_json::Value>(&["user", "set", user, "--password-file", &file]).await.map(drop)
+    }
+}
+
+/// A client that tolerates a busy machine, and sends few packets while it is idle.
+fn client(layout: &Layout) -> Result<Client> {
+    let options = ClientOptions {
+        silence: Duration::from_secs(3),
+        connect_timeout: Duration::from_secs(3),
+        keep_alive: Duration::from_millis(500),
+        idle: Duration::from_secs(10),
+        ..ClientOptions::default()
+    };
+    Ok(Client::new(Profile::load(&layout.profile())?, options)?)
+}

@@ -1,0 +1,199 @@
+//! One seed: a cluster, its successors, and the clients that outlive them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use fastrand::Rng;
+use tidelog_tls::Authority;
+use tokio::time::Instant;
+
+use super::kafka::Producer;
+use super::model::Model;
+use super::site::{Programs, Setup, Site};
+use super::steps::Step;
+use super::store::Store;
+use crate::cluster::new_authority;
+use crate::error::{ChaosError, Result};
+use crate::run::Place;
+
+/// Clusters that one seed loses.
+const LOSSES: u64 = 2;
+/// Steps of a cluster before its loss.
+const STEPS: Range<usize> = 25..50;
+/// Pauses of a cluster before its loss. Retention and archiving make one pass every 5 s.
+const PAUSES: usize = 2;
+
+/// What happened in one seed.
+#[derive(Debug)]
+pub(super) struct History {
+    began: Instant,
+    pub(super) lines: Vec<String>,
+    pub(super) events: BTreeMap<&'static str, u64>,
+}
+
+impl History {
+    pub(super) fn new() -> Self {
+        Self { began: Instant::now(), lines: Vec::new(), events: BTreeMap::new() }
+    }
+
+    pub(super) fn seconds(&self) -> f64 {
+        self.began.elapsed().as_secs_f64()
+    }
+
+    pub(super) fn note(&mut self, what: &str) {
+        self.lines.push(format!("{:>7.2}  {what}", self.seconds()));
+    }
+
+    pub(super) fn count(&mut self, event: &'static str) {
+        *self.events.entry(event).or_default() += 1;
+    }
+}
+
+/// What a new cluster needs.
+struct Ground {
+    dir: PathBuf,
+    programs: Programs,
+    ports: Range<u16>,
+    authority: Authority,
+}
+
+impl Ground {
+    async fn start(&self, number: u64, store: Store, rng: &mut Rng, history: &mut History) -> Result<Site> {
+        let nodes = if rng.u8(..3) == 0 { 3 } else { 1 };
+        history.note(&format!("start cluster-{number} with {nodes} nodes and the archive {}", store.url()));
+        let setup = Setup {
+            dir: self.dir.join(format!("cluster-{number}")),
+            nodes,
+            authority: &self.authority,
+            store,
+        };
+        Site::start(setup, &self.programs, self.ports.clone()).await
+    }
+
+    fn new_store(&self, number: u64) -> Result<Store> {
+        Store::create(self.dir.join(format!("archive-{number}")))
+    }
+}
+
+/// A cluster whose nodes are lost.
+pub(super) struct Lost {
+    pub(super) model: Model,
+    pub(super) store: Store,
+    /// Its name in the archive.
+    pub(super) name: String,
+}
+
+pub(super) struct World<'a> {
+    pub(super) rng: Rng,
+    pub(super) history: &'a mut History,
+    /// The running cluster, and its model.
+    pub(super) site: Site,
+    pub(super) model: Model,
+    pub(super) producers: Vec<Producer>,
+    /// Ids and epochs that any cluster has given to a producer.
+    pub(super) producer_ids: BTreeSet<(i64, i16)>,
+    /// Every user and password that was ever set, the newest first.
+    pub(super) passwords: Vec<(String, String)>,
+    /// Makes records, passwords and names unique.
+    serial: u32,
+}
+
+impl<'a> World<'a> {
+    /// Runs one seed up to its first violation. No process is left on return.
+    pub(super) async fn run(
+        place: &Place,
+        programs: Programs,
+        ports: Range<u16>,
+        history: &'a mut History,
+    ) -> Result<()> {
+        let mut rng = Rng::with_seed(place.seed);
+        let mut ground =
+            Ground { dir: place.dir.clone(), programs, ports, authority: new_authority(&mut rng)? };
+        let site = ground.start(0, ground.new_store(0)?, &mut rng, history).await?;
+        let (producers, producer_ids, passwords) = Default::default();
+        let mut world =
+            Self { rng, history, site, model: Model::new(), producers, producer_ids, passwords, serial: 0 };
+        let outcome = Box::pin(world.lose_and_restore(&mut ground)).await;
+        // A node that has exited by itself explains other violations.
+        world.site.kill().await.and(outcome)
+    }
+
+    async fn lose_and_restore(&mut self, ground: &mut Ground) -> Result<()> {
+        for step in [Step::Create, Step::Create, Step::Append] {
+            self.take(step).await?;
+        }
+        for number in 1..=LOSSES {
+            self.take_steps().await?;
+            self.lose().await?;
+            let lost = self.replace(ground, number).await?;
+            Box::pin(self.restore(&lost)).await?;
+            // A new producer first, so that it can collide with an old one.
+            self.add_producer().await?;
+            for (channel, log) in self.model.current_logs() {
+                self.append_to(&channel, log).await?;
+            }
+            self.back_up(&[]).await?;
+        }
+        Ok(())
+    }
+
+    async fn take_steps(&mut self) -> Result<()> {
+        // Some clusters have a faultless store, so that nothing excuses their restore.
+        let has_faults = self.rng.u8(..3) > 0;
+        let count = self.rng.usize(STEPS);
+        let mut steps: Vec<Step> = (0..count).map(|_| Step::random(&mut self.rng, has_faults)).collect();
+        steps.extend([Step::Pause; PAUSES]);
+        self.rng.shuffle(&mut steps);
+        for step in steps {
+            self.take(step).await?;
+        }
+        Ok(())
+    }
+
+    /// Kills all nodes: right after a backup, during a backup, during an append, or between two steps.
+    async fn lose(&mut self) -> Result<()> {
+        match self.rng.u8(..4) {
+            0 => self.back_up(&[]).await?,
+            1 => self.interrupt_backup().await?,
+            2 => {
+                let within = Duration::from_millis(self.rng.u64(..20));
+                tokio::time::timeout(within, self.take(Step::Append)).await.unwrap_or(Ok(()))?;
+            }
+            _ => {}
+        }
+        self.history.note("LOSE ALL NODES");
+        self.site.kill().await?;
+        self.site.store.set_available(true)
+    }
+
+    /// Starts the next cluster, with the old certificates or new ones.
+    async fn replace(&mut self, ground: &mut Ground, number: u64) -> Result<Lost> {
+        let mut store = self.site.store.clone();
+        if self.rng.bool() {
+            self.history.note("keep the certificates");
+            self.history.count("new clusters with the old certificates");
+        } else {
+            self.history.count("new clusters with new certificates");
+            ground.authority = new_authority(&mut self.rng)?;
+            if self.rng.bool() {
+                store = ground.new_store(number)?;
+            }
+        }
+        let site = ground.start(number, store, &mut self.rng, self.history).await?;
+        let Site { store, name, .. } = std::mem::replace(&mut self.site, site);
+        Ok(Lost { model: std::mem::replace(&mut self.model, Model::new()), store, name })
+    }
+
+    /// A number that this seed has not used yet.
+    pub(super) const fn unique(&mut self) -> u32 {
+        self.serial += 1;
+        self.serial
+    }
+}
+
+/// Fails if there are violations.
+pub(super) fn ensure_none(violations: Vec<String>) -> Result<()> {
+    if violations.is_empty() { Ok(()) } else { Err(ChaosError::Broken { violations }) }
+}
