@@ -68,9 +68,8 @@ impl World<'_> {
     }
 
     pub(super) async fn delete_backup(&mut self) -> Result<()> {
-        let (backups, harms) = (&mut self.model.backups, &self.model.harms);
-        let is_whole = |backup: &&mut Backup| !backup.is_deleted && !has_harmed_state(harms, backup);
-        let backup = self.rng.choice(backups.iter_mut().filter(is_whole).collect::<Vec<_>>());
+        let existing: Vec<_> = self.model.backups.iter_mut().filter(|backup| !backup.is_deleted).collect();
+        let backup = self.rng.choice(existing);
         let Some(backup) = backup.filter(|_| self.site.store.is_available()) else { return Ok(()) };
         self.history.note(&format!("delete {}", backup.name));
         self.history.count("deleted backups");
@@ -99,16 +98,14 @@ impl World<'_> {
                     let is_final = self.model.logs.get(&log).is_some_and(|written| written.has_local_limit);
                     Harm::Records { log, offsets, is_final }
                 }
-                None => Harm::State { is_lost: damage == Damage::Lost },
+                None => {
+                    let backup = name.strip_prefix("backups/").and_then(|rest| rest.split('/').next());
+                    Harm::State { backup: backup.map(str::to_owned), is_lost: damage == Damage::Lost }
+                }
             });
         }
         Ok(())
     }
-}
-
-/// Whether the store may have harmed the checkpoints or the description of a backup.
-fn has_harmed_state(harms: &[Harm], backup: &Backup) -> bool {
-    harms.iter().skip(backup.harms_before).any(|harm| matches!(harm, Harm::State { .. }))
 }
 
 /// The violations in a list of backups. It has the successful ones, and none that failed or was deleted.
@@ -117,7 +114,7 @@ pub(super) fn check_list(model: &Model, listed: &Listed) -> Vec<String> {
     names.remove(INTERRUPTED);
     let mut found = Vec::new();
     for backup in model.backups.iter().filter(|backup| !backup.is_deleted) {
-        if !names.remove(backup.name.as_str()) && !has_harmed_state(&model.harms, backup) {
+        if !names.remove(backup.name.as_str()) && !model.harms.iter().any(|harm| harm.is_of(&backup.name)) {
             found.push(format!("the list lacks {}", backup.name));
         }
     }

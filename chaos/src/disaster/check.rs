@@ -50,7 +50,8 @@ pub(super) struct Expected<'a> {
     window: &'a [State],
     /// What the store has harmed since the backup.
     harms: &'a [Harm],
-    is_named: bool,
+    /// The backup to restore. `None`: the newest state.
+    named: Option<&'a str>,
     /// Whether any backup has succeeded.
     has_backup: bool,
     /// Whether the restore may lack anything.
@@ -59,7 +60,7 @@ pub(super) struct Expected<'a> {
 
 impl<'a> Expected<'a> {
     /// For a restore of `backup`, or of the newest state if it is `None`.
-    pub(super) fn new(model: &'a Model, backup: Option<&Backup>) -> Self {
+    pub(super) fn new(model: &'a Model, backup: Option<&'a Backup>) -> Self {
         let since = backup.or(model.backups.last());
         let end = backup.map_or(model.moments.len(), |backup| backup.window.end);
         let window = model.moments.get(since.map_or(0, |since| since.window.start)..end).unwrap_or_default();
@@ -68,7 +69,7 @@ impl<'a> Expected<'a> {
             model,
             window,
             harms,
-            is_named: backup.is_some(),
+            named: backup.map(|backup| backup.name.as_str()),
             has_backup: since.is_some(),
             is_excused: false,
         }
@@ -76,7 +77,23 @@ impl<'a> Expected<'a> {
 
     /// Whether the archive may lack the checkpoints that a restore needs to begin.
     pub(super) fn may_fail(&self) -> bool {
-        !self.has_backup || self.harms.iter().any(|harm| matches!(harm, Harm::State { .. }))
+        !self.has_backup || self.harms().any(|harm| matches!(harm, Harm::State { .. }))
+    }
+
+    /// The harms that may concern this restore. A backup has checkpoints of its own.
+    fn harms(&self) -> impl Iterator<Item = &Harm> {
+        let is_needed = |harm: &&Harm| {
+            matches!(harm, Harm::Records { .. }) || self.named.is_none_or(|name| harm.is_of(name))
+        };
+        self.harms.iter().filter(is_needed)
+    }
+
+    /// Whether the store may have lost every trace of the last backup's state. It has two copies until
+    /// the backup is deleted.
+    fn may_not_know(&self) -> bool {
+        let copies = if self.model.backups.last().is_some_and(|last| !last.is_deleted) { 2 } else { 1 };
+        let lost = self.harms().filter(|harm| matches!(harm, Harm::State { is_lost: true, .. }));
+        self.named.is_none() && lost.count() >= copies
     }
 
     /// Returns the violations of a restore. `archived` are the segments that the store had.
@@ -86,8 +103,7 @@ impl<'a> Expected<'a> {
         observed: &Observed,
         archived: &[(LogId, Range<u64>)],
     ) -> Vec<String> {
-        let may_not_know = !self.is_named && self.harms.contains(&Harm::State { is_lost: true });
-        if may_not_know || self.may_fail() && !report.complete {
+        if self.may_not_know() || self.may_fail() && !report.complete {
             (self.is_excused, self.window) = (true, &self.model.moments);
         }
         let mut found = Vec::from_iter(self.check_verdict(report));
@@ -122,7 +138,7 @@ impl<'a> Expected<'a> {
                 found.extend(one_of(&format!("{fact:?}"), &observed.state.facts.get(fact), allowed));
             }
         }
-        if report.complete && !self.is_named {
+        if report.complete && self.named.is_none() {
             found.extend(self.ignored(archived, &ends));
         }
         found
@@ -131,10 +147,10 @@ impl<'a> Expected<'a> {
     /// A restore is complete if it lists nothing as missing, and incomplete only for a reason.
     fn check_verdict(&self, report: &Report) -> Option<String> {
         let lacks = !report.missing.is_empty() || report.partitions.iter().any(|log| !log.lost.is_empty());
-        let has_newer_changes = !self.is_named && self.window.len() > 1;
+        let has_newer_changes = self.named.is_none() && self.window.len() > 1;
         if report.complete == lacks {
             Some(format!("`complete` contradicts the rest of the result: {report:?}"))
-        } else if lacks && self.harms.is_empty() && !has_newer_changes && self.has_backup {
+        } else if lacks && self.harms().next().is_none() && !has_newer_changes && self.has_backup {
             Some(format!("the restore is incomplete, although the archive has everything: {report:?}"))
         } else {
             None
@@ -208,7 +224,7 @@ pub(super) fn check_running(
         return vec![format!("{name} must not be there")];
     };
     let expected =
-        Expected { model, window: &[], harms: &[], is_named: false, has_backup: true, is_excused: false };
+        Expected { model, window: &[], harms: &[], named: None, has_backup: true, is_excused: false };
     let (versions, reported) = (vec![channel.logs.get(&id.partition)], &ReportedLog::default());
     let check = LogCheck {
         expected: &expected,
@@ -269,7 +285,8 @@ impl LogCheck<'_> {
 
     /// The violation if the record at `offset` is absent. `first` are the offsets at the first moment.
     fn absent(&self, offset: u64, first: &Range<u64>, log: &Log) -> Option<&'static str> {
-        let Expected { harms, is_named, is_excused, .. } = *self.expected;
+        let Expected { harms, named, is_excused, .. } = *self.expected;
+        let is_named = named.is_some();
         let has = |ranges: &[[u64; 2]]| ranges.iter().any(|[from, to]| (*from..*to).contains(&offset));
         let (is_lost, is_removed) = (has(&self.reported.lost), has(&self.reported.removed));
         if offset < self.written.removable {

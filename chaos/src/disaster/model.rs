@@ -67,7 +67,7 @@ impl Channel {
     }
 
     pub(super) fn is_compacted(&self) -> bool {
-        self.settings.get(POLICY).is_some_and(|policy| policy == "compact")
+        self.settings.get(POLICY).is_some_and(|policy| policy.contains("compact"))
     }
 }
 
@@ -115,8 +115,15 @@ pub(super) struct Backup {
 pub(super) enum Harm {
     /// It had these records. `is_final`: the nodes may have had no copy left.
     Records { log: LogId, offsets: Range<u64>, is_final: bool },
-    /// It was a checkpoint, or described a backup. A restore can notice damage, but not always a loss.
-    State { is_lost: bool },
+    /// It was a checkpoint or the manifest of a backup. A restore can notice damage, but not always a loss.
+    State { backup: Option<String>, is_lost: bool },
+}
+
+impl Harm {
+    /// Whether the object belonged to this backup alone.
+    pub(super) fn is_of(&self, name: &str) -> bool {
+        matches!(self, Self::State { backup: Some(backup), .. } if backup == name)
+    }
 }
 
 /// What a reader has found in a running cluster.
@@ -154,7 +161,8 @@ impl Model {
                 written.kept = [written.kept, by_count, by_age].into_iter().flatten().min();
                 let expired = written.kept.map_or(0, |kept| log.end.saturating_sub(kept));
                 written.removable = written.removable.max(log.start).max(expired);
-                written.has_local_limit |= channel.settings.contains_key(LOCAL_RETENTION_MS);
+                let removes = channel.settings.get(POLICY).is_none_or(|policy| policy.contains("delete"));
+                written.has_local_limit |= removes && channel.settings.contains_key(LOCAL_RETENTION_MS);
             }
         }
         if self.moments.last() != Some(&self.now) {

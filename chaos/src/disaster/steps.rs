@@ -201,7 +201,8 @@ impl World<'_> {
             CHANNELS.iter().filter(|name| !self.model.now.channels.contains_key(**name)).collect();
         let Some(name) = self.rng.choice(free) else { return Ok(()) };
         let settings: &[(&str, &str)] = match self.rng.u8(..8) {
-            0 | 1 => &[(POLICY, "compact"), (DIRTY_RATIO, "0.01")],
+            0 => &[(POLICY, "compact"), (DIRTY_RATIO, "0.01")],
+            1 => &[(POLICY, "compact,delete"), (DIRTY_RATIO, "0.01")],
             2 => &[(RETENTION_RECORDS, "40")],
             3 => &[(LOCAL_RETENTION_MS, "500")],
             _ => &[],

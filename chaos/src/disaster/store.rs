@@ -74,6 +74,12 @@ impl Store {
         let names = files(&self.root.join(cluster));
         let segments: Vec<_> = names.iter().filter_map(|name| segment(name)).collect();
         let records = |name: &str| {
+            if name.ends_with(".start") {
+                // Without this object, the removed records below its offset count as lost.
+                let (log, start) =
+                    name.strip_prefix("logs/")?.strip_suffix(".start").and_then(log_and_numbers)?;
+                return Some((log, 0..start.last()?));
+            }
             segment(name).or_else(|| {
                 let (log, mut numbers) = log_and_numbers(name.strip_prefix("pieces/")?)?;
                 let base = numbers.next()?;

@@ -143,7 +143,7 @@ fn records_that_a_trim_took_out_of_a_backup_must_be_listed() {
 #[test]
 fn a_damaged_checkpoint_excuses_only_a_restore_that_says_so() {
     let mut model = backed_up("delete");
-    model.harms.push(Harm::State { is_lost: false });
+    model.harms.push(Harm::State { backup: Some("first".to_owned()), is_lost: false });
     let mut restored = Restored::of(&model);
     restored.log().positions.clear();
     assert!(restored.as_backup(&model).contains("billing"));
