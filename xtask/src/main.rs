@@ -27,7 +27,7 @@ const TASKS: [(&str, &str); 20] = [
     ("test", "build the programs, then run every test of the workspace"),
     (
         "verify",
-        "the gate: format, tidy, deny, clippy, docs, test, kafka, simulation, crash-states, defects, fuzz",
+        "the gate: format, tidy, deny, clippy, docs, test, kafka, disaster, simulation, crash-states, defects, fuzz",
     ),
     ("format", "check that rustfmt would change nothing"),
     (
@@ -50,6 +50,7 @@ const TASKS: [(&str, &str); 20] = [
     ),
     ("soak-engine [ARGS]", "load the embedded engine on real files for 30 minutes: --minutes N, --short"),
     ("chaos [ARGS]", "inject faults into real processes under load; see docs/chaos.md"),
+    ("disaster [ARGS]", "lose and restore whole clusters: --seeds A..B, --jobs N; see docs/disaster.md"),
     (
         "kafka-clients [--quick] [NAME...]",
         "run real Kafka clients against a cluster; the names select clients and scenarios, --quick those of the gate",
@@ -121,6 +122,7 @@ fn run(name: &str, mut options: pico_args::Arguments) -> Result<()> {
             steps::crash_states(&workspace, quick, &options.finish())
         }
         "chaos" => steps::chaos(&workspace, &options.finish()),
+        "disaster" => steps::disaster(&workspace, &options.finish()),
         "tidy" => {
             let mend = options.contains("--mend");
             reject_remaining(options)?;
