@@ -85,7 +85,9 @@ pub(super) async fn begin(
     let batches = batches.map(|data| data.records.clone().unwrap_or_default()).collect();
     let mut checked = broker.check_batches(batches).await.into_iter();
     let mut seen = BTreeSet::new();
-    let topics = topic_data.into_iter().map(|topic| propose(&broker, version, (topic, &mut checked), deadline, &mut seen));
+    let topics = topic_data
+        .into_iter()
+        .map(|topic| propose(&broker, version, (topic, &mut checked), deadline, &mut seen));
     let mut topics: Vec<_> = topics.collect();
     Box::pin(async move {
         // All partitions resume at the same time.
@@ -154,7 +156,10 @@ async fn settle(client: &Client, batch: &mut Batch, deadline: Deadline) {
     batch.acknowledged = match (result, order, batch.log) {
         (Some(Err(BrokerError::UnknownProducer { .. })), Some(Order::Oldest), Some(log)) => {
             let checked = client.broker.check_batches(vec![batch.records.clone()]).await.pop();
-            until(deadline, client.broker.resume(log, attempt.producer, checked.unwrap_or_else(Checked::skipped)))
+            until(
+                deadline,
+                client.broker.resume(log, attempt.producer, checked.unwrap_or_else(Checked::skipped)),
+            )
         }
         (result, _, _) => Box::pin(std::future::ready(result)),
     };
