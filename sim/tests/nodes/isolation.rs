@@ -167,13 +167,15 @@ fn a_leader_behind_a_dead_link_compacts_nothing_with_its_old_settings() {
         };
         let goal = |cluster: &Cluster| cluster.node(2).compaction_goal(log).unwrap().keys;
         set_policy(COMPACT).await;
-        cluster.pause(Duration::from_secs(1)).await;
+        // A segment is compacted only after checkpoints have it, and a newer one has records.
+        let end = Command::EndSegment { log, base: Offset(0) };
+        for command in [end, Command::Checkpoint, Command::Checkpoint] {
+            cluster.done(group, command, |_| true).await;
+            cluster.node(1).request_checkpoints();
+            cluster.pause(Duration::from_secs(2)).await;
+        }
         cluster.cut(0, 1);
         set_policy(DELETE).await;
-        let end = Command::EndSegment { log, base: Offset(0) };
-        let ended = cluster.node(1).submit(group, end, PATIENCE).await;
-        assert_eq!(ended, Ok(Outcome::SegmentEnded));
-        // The newest segment with records is never compacted.
         let append = Command::Append { log, append_time: TimestampMs(1), batch: batch(3) };
         cluster.node(1).submit(group, append, PATIENCE).await.unwrap();
         cluster.throughout(LIMIT, "nothing is compacted", |cluster| goal(cluster) == Offset(0)).await;
