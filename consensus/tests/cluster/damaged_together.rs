@@ -12,7 +12,7 @@ use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::ids::{ChannelUuid, GroupId, LogId, Offset, Partition, RaftIndex, ReplicaId, TimestampMs};
 
-use super::nodes::Cluster;
+use super::nodes::{Cluster, PATIENCE};
 
 const NOW: TimestampMs = TimestampMs(1);
 const RECORDS: usize = 12;
@@ -92,6 +92,7 @@ async fn two_halted_replicas_have_more() -> (Cluster, LogId, GroupId) {
     let log = cluster.create_channel("flights", 1).await;
     let group = cluster.group_of(log);
     cluster.kill(0).await;
+    let opened = cluster.node(1).read_index(group, PATIENCE).await.unwrap();
     fill(&cluster, log, &[1, 2]).await;
     for node in [1, 2] {
         cluster.kill(node).await;
@@ -101,10 +102,10 @@ async fn two_halted_replicas_have_more() -> (Cluster, LogId, GroupId) {
         cluster.start(node).await;
     }
     for node in [1, 2] {
+        // Only the segments have the entries after the damaged one.
         let shows_more = || {
-            let (own, behind) =
-                (cluster.node(node).status(group).unwrap(), cluster.node(0).status(group).unwrap());
-            own.role == Role::Halted && own.durable.index >= RaftIndex(behind.last.get() + 12)
+            let own = cluster.node(node).status(group).unwrap();
+            own.role == Role::Halted && own.durable.index >= RaftIndex(opened.get() + 12)
         };
         cluster.until("the halted replica shows its records", shows_more).await;
     }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
+use tidelog_wire::ids::{GroupId, LogId, RaftIndex, ReplicaId};
 use tokio::sync::{Mutex, oneshot};
 
 use super::meta_requests::ask_leader;
@@ -33,31 +33,48 @@ const ASKS_MAX: usize = 32;
 /// What was done for the lost replica of each group.
 #[derive(Debug, Default)]
 pub(super) struct LostReplicas {
-    /// The replica whose files were read last, and when.
-    read: BTreeMap<GroupId, (ReplicaId, Duration)>,
+    /// The last reading of its files.
+    read: BTreeMap<GroupId, Reading>,
     /// When the last request began.
     asked: BTreeMap<GroupId, Duration>,
     asks: BTreeMap<GroupId, oneshot::Receiver<()>>,
 }
 
+/// A reading of the files of a replica.
+#[derive(Debug)]
+struct Reading {
+    replica: ReplicaId,
+    at: Duration,
+    /// The logs of its group according to the catalogue at that time.
+    logs: Vec<LogId>,
+}
+
 impl LostReplicas {
-    /// Adds what the files have to the status of each lost replica that does not show it yet.
+    /// Adds what the files have to the status of each lost replica.
     pub(super) async fn show_remains(&mut self, node: &NodeHandle, replicas: &Mutex<Replicas>) {
-        let is_unread = |status: &&Arc<GroupStatus>| {
-            status.halted.as_ref().is_some_and(HaltReason::lost_state)
-                && status.durable.index == RaftIndex::ZERO
-        };
-        for status in node.group_status().iter().filter(is_unread) {
-            let (group, replica, now) = (status.group, status.replica, node.clock().now());
-            let is_recent =
-                |(of, at): &(ReplicaId, Duration)| *of == replica && now.saturating_sub(*at) < READ_AGAIN;
-            if self.read.get(&group).is_some_and(is_recent) {
+        // Only the catalogue knows the logs that were opened after a checkpoint, and a start applies it again.
+        let is_behind = |meta: Arc<GroupStatus>| meta.halted.is_none() && meta.applied < meta.committed;
+        if node.status(GroupId::META).is_some_and(is_behind) {
+            return;
+        }
+        let is_lost = |status: &&Arc<GroupStatus>| status.halted.as_ref().is_some_and(HaltReason::lost_state);
+        for status in node.group_status().iter().filter(is_lost) {
+            let (group, replica, now, catalogue) =
+                (status.group, status.replica, node.clock().now(), node.catalogue());
+            let logs: Vec<LogId> = catalogue.channels().flat_map(|channel| channel.logs_on(group)).collect();
+            let is_shown = status.durable.index > RaftIndex::ZERO;
+            let suffices = |last: &Reading| {
+                last.replica == replica
+                    && last.logs == logs
+                    && (is_shown || now.saturating_sub(last.at) < READ_AGAIN)
+            };
+            if self.read.get(&group).is_some_and(suffices) {
                 continue;
             }
-            self.read.insert(group, (replica, now));
+            self.read.insert(group, Reading { replica, at: now, logs });
             // No other task starts a replica meanwhile.
             let replicas = replicas.lock().await;
-            match replicas.remains((group, replica), node.catalogue(), node.needs_rejoin()).await {
+            match replicas.remains((group, replica), catalogue, node.needs_rejoin()).await {
                 Ok(Some(remains)) if node.status(group).as_ref() == Some(status) => {
                     let (durable, committed) = (remains.last, remains.committed);
                     node.shared.board.show([GroupStatus {
