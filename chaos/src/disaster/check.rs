@@ -56,6 +56,8 @@ pub(super) struct Expected<'a> {
     has_backup: bool,
     /// Whether the restore may lack anything.
     is_excused: bool,
+    /// Whether an earlier restore has copied records, which retention may have removed since.
+    pub(super) is_repeated: bool,
 }
 
 impl<'a> Expected<'a> {
@@ -72,6 +74,7 @@ impl<'a> Expected<'a> {
             named: backup.map(|backup| backup.name.as_str()),
             has_backup: since.is_some(),
             is_excused: false,
+            is_repeated: false,
         }
     }
 
@@ -148,9 +151,12 @@ impl<'a> Expected<'a> {
     fn check_verdict(&self, report: &Report) -> Option<String> {
         let lacks = !report.missing.is_empty() || report.partitions.iter().any(|log| !log.lost.is_empty());
         let has_newer_changes = self.named.is_none() && self.window.len() > 1;
+        let has_expired = self.is_repeated && self.model.logs.values().any(|written| written.kept.is_some());
+        let has_reason =
+            self.harms().next().is_some() || has_newer_changes || has_expired || !self.has_backup;
         if report.complete == lacks {
             Some(format!("`complete` contradicts the rest of the result: {report:?}"))
-        } else if lacks && self.harms().next().is_none() && !has_newer_changes && self.has_backup {
+        } else if lacks && !has_reason {
             Some(format!("the restore is incomplete, although the archive has everything: {report:?}"))
         } else {
             None
@@ -223,8 +229,15 @@ pub(super) fn check_running(
     let (Some(channel), Some(written)) = (model.now.channels.get(name), model.logs.get(&id)) else {
         return vec![format!("{name} must not be there")];
     };
-    let expected =
-        Expected { model, window: &[], harms: &[], named: None, has_backup: true, is_excused: false };
+    let expected = Expected {
+        model,
+        window: &[],
+        harms: &[],
+        named: None,
+        has_backup: true,
+        is_excused: false,
+        is_repeated: false,
+    };
     let (versions, reported) = (vec![channel.logs.get(&id.partition)], &ReportedLog::default());
     let check = LogCheck {
         expected: &expected,

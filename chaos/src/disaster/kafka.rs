@@ -199,8 +199,13 @@ impl Kafka {
         patiently(what, async || {
             let mut answers = Vec::new();
             for node in &self.open {
-                let answer =
-                    async { call(&mut TcpStream::connect(node).await?, version, request).await }.await;
+                // A log accepts a producer that it does not know only if the batch is repeated on one connection.
+                let twice = async {
+                    let mut stream = TcpStream::connect(node).await?;
+                    let first = call(&mut stream, version, request).await?;
+                    if read(&first).is_some() { Ok(first) } else { call(&mut stream, version, request).await }
+                };
+                let answer: io::Result<Response> = twice.await;
                 match answer.as_ref().ok().and_then(&read) {
                     Some(result) => return Ok(result),
                     None => answers.push(answer),

@@ -21,7 +21,7 @@ impl World<'_> {
     pub(super) async fn restore(&mut self, lost: &Lost) -> Result<()> {
         let backups: Vec<_> = lost.model.backups.iter().filter(|backup| !backup.is_deleted).collect();
         let backup = self.rng.choice(backups).filter(|_| self.rng.bool());
-        let expected = Expected::new(&lost.model, backup);
+        let mut expected = Expected::new(&lost.model, backup);
         let (url, archived) = (lost.store.url(), lost.store.segments(&lost.name));
         if self.rng.bool() {
             self.write_early().await?;
@@ -37,7 +37,9 @@ impl World<'_> {
             self.restore_without_cluster(&arguments).await?;
             arguments.extend(["--cluster", &lost.name]);
         }
-        match self.rng.u8(..8) {
+        let mishap = self.rng.u8(..8);
+        expected.is_repeated = mishap <= 2;
+        match mishap {
             0 | 1 => self.interrupt_restore(&arguments).await?,
             2 => self.restore_onto_other_records(lost, &arguments).await?,
             _ => {}
