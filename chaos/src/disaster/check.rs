@@ -24,7 +24,7 @@ use std::ops::Range;
 use serde::Deserialize;
 use tidelog_wire::ids::{Generation, LogId, Partition};
 
-use super::model::{Backup, Channel, Content, Harm, Log, Model, Observed, Records, State, Written};
+use super::model::{Backup, Channel, Content, Harm, Log, Model, Observed, Reader, Records, State, Written};
 
 /// The output of `tidelog restore --json`.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -331,7 +331,14 @@ impl LogCheck<'_> {
         let within =
             |(offset, metadata): &(u64, String)| ((*offset).max(log.start).min(log.end), metadata.clone());
         let readers = self.versions.iter().flatten().chain([&log]).flat_map(|log| log.positions.keys());
+        let is_new = self.versions.iter().any(Option::is_none);
+        let first = self.versions.iter().flatten().next().map_or(0, |first| first.start).max(log.start);
         for reader in readers.collect::<BTreeSet<_>>() {
+            // A new log continues the commits for its name's earlier channel, which may be of any moment.
+            let is_at_first = log.positions.get(reader).is_some_and(|(offset, _)| *offset <= first);
+            if is_new && is_at_first && matches!(reader, Reader::Group(_)) {
+                continue;
+            }
             let allowed = self.versions.iter().map(|version| (*version)?.positions.get(reader).map(within));
             found.extend(one_of(&format!("{reader:?}"), &log.positions.get(reader).map(within), allowed));
         }

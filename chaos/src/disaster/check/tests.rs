@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::super::model::{Fact, POLICY, Reader};
+use super::super::model::{Fact, POLICY};
 use super::*;
 
 const LOG: LogId = LogId { generation: Generation(7), partition: Partition(0) };
