@@ -24,7 +24,7 @@ use std::ops::Range;
 use serde::Deserialize;
 use tidelog_wire::ids::{Generation, LogId, Partition};
 
-use super::model::{Backup, Channel, Content, Harm, Log, Model, Observed, Records, State, Written};
+use super::model::{Backup, Channel, Content, Harm, Log, Model, Observed, Reader, Records, State, Written};
 
 /// The output of `tidelog restore --json`.
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -56,6 +56,8 @@ pub(super) struct Expected<'a> {
     has_backup: bool,
     /// Whether the restore may lack anything.
     is_excused: bool,
+    /// Whether an earlier restore has copied records, which retention may have removed since.
+    pub(super) is_repeated: bool,
 }
 
 impl<'a> Expected<'a> {
@@ -72,6 +74,7 @@ impl<'a> Expected<'a> {
             named: backup.map(|backup| backup.name.as_str()),
             has_backup: since.is_some(),
             is_excused: false,
+            is_repeated: false,
         }
     }
 
@@ -148,9 +151,12 @@ impl<'a> Expected<'a> {
     fn check_verdict(&self, report: &Report) -> Option<String> {
         let lacks = !report.missing.is_empty() || report.partitions.iter().any(|log| !log.lost.is_empty());
         let has_newer_changes = self.named.is_none() && self.window.len() > 1;
+        let has_expired = self.is_repeated && self.model.logs.values().any(|written| written.kept.is_some());
+        let has_reason =
+            self.harms().next().is_some() || has_newer_changes || has_expired || !self.has_backup;
         if report.complete == lacks {
             Some(format!("`complete` contradicts the rest of the result: {report:?}"))
-        } else if lacks && self.harms().next().is_none() && !has_newer_changes && self.has_backup {
+        } else if lacks && !has_reason {
             Some(format!("the restore is incomplete, although the archive has everything: {report:?}"))
         } else {
             None
@@ -223,8 +229,15 @@ pub(super) fn check_running(
     let (Some(channel), Some(written)) = (model.now.channels.get(name), model.logs.get(&id)) else {
         return vec![format!("{name} must not be there")];
     };
-    let expected =
-        Expected { model, window: &[], harms: &[], named: None, has_backup: true, is_excused: false };
+    let expected = Expected {
+        model,
+        window: &[],
+        harms: &[],
+        named: None,
+        has_backup: true,
+        is_excused: false,
+        is_repeated: false,
+    };
     let (versions, reported) = (vec![channel.logs.get(&id.partition)], &ReportedLog::default());
     let check = LogCheck {
         expected: &expected,
@@ -318,7 +331,14 @@ impl LogCheck<'_> {
         let within =
             |(offset, metadata): &(u64, String)| ((*offset).max(log.start).min(log.end), metadata.clone());
         let readers = self.versions.iter().flatten().chain([&log]).flat_map(|log| log.positions.keys());
+        let is_new = self.versions.iter().any(Option::is_none);
+        let first = self.versions.iter().flatten().next().map_or(0, |first| first.start).max(log.start);
         for reader in readers.collect::<BTreeSet<_>>() {
+            // A new log continues the commits for its name's earlier channel, which may be of any moment.
+            let is_at_first = log.positions.get(reader).is_some_and(|(offset, _)| *offset <= first);
+            if is_new && is_at_first && matches!(reader, Reader::Group(_)) {
+                continue;
+            }
             let allowed = self.versions.iter().map(|version| (*version)?.positions.get(reader).map(within));
             found.extend(one_of(&format!("{reader:?}"), &log.positions.get(reader).map(within), allowed));
         }
