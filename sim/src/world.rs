@@ -202,20 +202,24 @@ impl World {
             let delay = world.chance.between(1_000, 500_000);
             world.schedule.after(delay, Event::Wake { client });
         }
-        world.schedule.after(1, Event::Connections);
-        world.schedule.after(SAMPLE_MICROS, Event::Sample);
-        world.schedule.after(world.settings.fault_micros, Event::Fault);
-        if world.settings.focus.is_some() {
-            world.schedule.after(1_000_000, Event::Trouble);
-        }
-        if world.settings.entry_damage_micros > 0 {
-            world.schedule.after(world.settings.entry_damage_micros, Event::DamageEntries);
-        }
-        if world.settings.operator_micros > 0 && !world.settings.operator.is_empty() {
-            world.schedule.after(world.settings.operator_micros, Event::Operate);
-        }
-        world.schedule.after(world.settings.storm_micros, Event::StormEnds);
+        world.schedule_first_events();
         world
+    }
+
+    fn schedule_first_events(&mut self) {
+        self.schedule.after(1, Event::Connections);
+        self.schedule.after(SAMPLE_MICROS, Event::Sample);
+        self.schedule.after(self.settings.fault_micros, Event::Fault);
+        if self.settings.focus.is_some() {
+            self.schedule.after(1_000_000, Event::Trouble);
+        }
+        if self.settings.entry_damage_micros > 0 {
+            self.schedule.after(self.settings.entry_damage_micros, Event::DamageEntries);
+        }
+        if self.settings.operator_micros > 0 && !self.settings.operator.is_empty() {
+            self.schedule.after(self.settings.operator_micros, Event::Operate);
+        }
+        self.schedule.after(self.settings.storm_micros, Event::StormEnds);
     }
 
     /// Adds a machine, or replaces the disk of one that is down, and starts it.

@@ -30,7 +30,7 @@ async fn a_directory_keeps_an_archive() {
     assert_eq!(read_whole(&disk, path, 1 << 30).unwrap(), node.bytes(&file));
 
     archive.remove(&segments[0]).await.unwrap();
-    assert!(archive.logs().await.unwrap().is_empty());
+    assert!(archive.stored_logs().await.unwrap().is_empty());
     assert!(!root.path().join(ARCHIVE.to_string()).exists(), "empty directories are removed");
 }
 

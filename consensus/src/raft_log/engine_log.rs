@@ -119,6 +119,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
     ///
     /// # Errors
     /// As [`EngineLog::open`].
+    #[expect(clippy::needless_pass_by_value, reason = "the engine keeps the policy, and may be opened twice")]
     pub fn open_over(
         files: F,
         storage: Arc<dyn Storage>,

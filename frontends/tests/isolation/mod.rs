@@ -8,10 +8,10 @@ use super::*;
 async fn try_metadata(client: &mut Client, request: MetadataRequest) -> Option<MetadataResponse> {
     let frame = encode_request(9, 1, Some("test"), &Request::Metadata(request));
     client.stream.write_all(&frame).await.ok()?;
-    match client.receive(ApiKey::Metadata, 9).await?.1 {
-        Response::Metadata(found) => Some(found),
-        other => panic!("{other:?}"),
-    }
+    let Response::Metadata(found) = client.receive(ApiKey::Metadata, 9).await?.1 else {
+        panic!("another response")
+    };
+    Some(found)
 }
 
 /// Waits until a new connection to `address` gets these brokers.

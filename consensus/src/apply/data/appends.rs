@@ -115,17 +115,13 @@ impl DataMachine {
             Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
         };
         match next.producer.and_then(|producer| opened.known(&producer)) {
-            Some(Outcome::Refused(Refusal::UnknownProducer { producer, found })) => {
-                if !inherited && !opened.producers.may_have_forgotten(producer) {
-                    return Ok(Outcome::Refused(Refusal::OutOfOrderSequence {
-                        producer,
-                        expected: 0,
-                        found,
-                    }));
-                }
+            Some(Outcome::Refused(Refusal::UnknownProducer { producer, found }))
+                if !inherited && !opened.producers.may_have_forgotten(producer) =>
+            {
+                return Ok(Outcome::Refused(Refusal::OutOfOrderSequence { producer, expected: 0, found }));
             }
+            Some(Outcome::Refused(Refusal::UnknownProducer { .. })) | None => {}
             Some(known) => return Ok(known),
-            None => {}
         }
         let mut outcomes = Vec::with_capacity(1);
         opened.write((group, log), &mut vec![next], &mut self.to_sync, &mut outcomes)?;

@@ -156,7 +156,7 @@ fn halted_replicas_count_as_lost_only_if_they_tell_what_they_have() {
             condition,
         });
         let left = examine(&storage, &data, NOW, (&lost(&[]), &evidence.collect::<Vec<_>>()));
-        left.map(|left| groups(&left)).map_err(|error| error.to_string()[..5].to_owned())
+        left.map(|left| groups(&left)).map_err(|error| error.to_string().chars().take(5).collect::<String>())
     };
     assert_eq!(with([Condition::Lost, Condition::Lost]), Ok(vec![GROUP]));
     assert_eq!(with([Condition::Lost, Condition::Unknown]), Err("E1161".to_owned()));

@@ -95,7 +95,7 @@ impl NodeHandle {
         let ended = async {
             drop(progress.wait_for(|progress| !matches!(progress, BackupProgress::Working { .. })).await);
         };
-        drop(self.shared.executor.timeout(ANSWER_AFTER, ended).await.ok());
+        self.shared.executor.timeout(ANSWER_AFTER, ended).await.unwrap_or_default();
         let now = progress.borrow().clone();
         Some(now)
     }

@@ -75,12 +75,13 @@ impl Setback {
 
 impl From<ArchiveError> for Setback {
     fn from(error: ArchiveError) -> Self {
-        match &error {
-            ArchiveError::Object(refusal) if !error.is_loss() && !error.is_worth_a_retry() => {
-                Self::Store(refusal.clone())
-            }
-            _ => Self::waiting(error),
+        if let ArchiveError::Object(refusal) = &error
+            && !error.is_loss()
+            && !error.is_worth_a_retry()
+        {
+            return Self::Store(refusal.clone());
         }
+        Self::waiting(error)
     }
 }
 

@@ -231,7 +231,7 @@ impl NodeHandle {
                 age.as_secs()
             ),
             (true, false) => {
-                tracing::info!("this node has confirmed its catalogue, and serves clients again")
+                tracing::info!("this node has confirmed its catalogue, and serves clients again");
             }
             (false, false) | (true, true) => {}
         }

@@ -85,7 +85,7 @@ impl LostReplicas {
                 }
                 Ok(_) => {}
                 Err(error) => {
-                    tracing::warn!(%group, %replica, "cannot read the files of a halted replica: {error}")
+                    tracing::warn!(%group, %replica, "cannot read the files of a halted replica: {error}");
                 }
             }
         }

@@ -4,7 +4,7 @@ use tidelog_archive::Check;
 use tidelog_consensus::entry::settings::COMPACT;
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::TimestampMs;
-use tidelog_wire::records::{BatchBuilder, BuilderLimits};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
 use super::*;
 
@@ -114,7 +114,7 @@ async fn a_compacted_segment_is_uploaded_only_after_the_older_ones_are_compacted
     archived.configure(log, Setting::LocalRetentionBytes, -1).await;
     for value in [Some(&b"secret"[..]), None] {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-        builder.push(TimestampMs(1), Some(b"key"), value, &[]).unwrap();
+        assert_eq!(builder.push(TimestampMs(1), Some(b"key"), value, &[]), Ok(Pushed::Taken));
         let (batch, append_time) =
             (builder.build(None).unwrap().bytes().clone(), cluster.node(0).append_time());
         cluster

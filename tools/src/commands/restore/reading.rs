@@ -44,7 +44,7 @@ type Flow = Result<ControlFlow<()>, String>;
 
 impl Reading {
     pub(super) fn new(saved: &SavedLog, until: Option<Until>) -> Self {
-        let ((end, chain), SavedLog { known, ends_at_known, .. }) = (saved.begin(), *saved);
+        let ((end, chain), &SavedLog { known, ends_at_known, .. }) = (saved.begin(), saved);
         let (history, present) = (History { end, chain }, Vec::new());
         let is_other_history = known.is_some_and(|known| known.0 == end && known.1 != chain);
         Self {

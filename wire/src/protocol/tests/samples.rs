@@ -56,7 +56,7 @@ pub(super) fn requests() -> Vec<Request> {
     requests
 }
 
-fn channel_requests() -> [Request; 6] {
+fn channel_requests() -> [Request; 7] {
     [
         Request::CreateChannelsWith {
             channels: Vec::new(),
