@@ -78,7 +78,7 @@ async fn run(arguments: Arguments, output: &Output) -> Result<(), CliError> {
         }
         Command::Backup(backup) => Box::pin(backup::run(backup, profile, output)).await,
         Command::Restore(restore) => {
-            Box::pin(restore::run(restore, &online(Patience::Work).await?, output)).await
+            Box::pin(restore::run(restore, &online(Patience::Copy).await?, output)).await
         }
         Command::Segment(segment) => segment::run(segment, output),
         Command::Version => {

@@ -31,6 +31,8 @@ pub(crate) enum Patience {
     Look,
     /// Long enough for nodes that read a few MiB from a slow disk.
     Read,
+    /// Long enough for nodes that the command itself keeps busy. It notices a dead node later.
+    Copy,
 }
 
 /// Returns a client of the cluster that `profile` names. It connects on its first request.
@@ -42,6 +44,14 @@ pub(crate) fn connect(profile: Option<&Path>, patience: Patience) -> Result<Clie
         Patience::Read => {
             ClientOptions { name, request_timeout: Duration::from_secs(60), ..ClientOptions::default() }
         }
+        Patience::Copy => ClientOptions {
+            name,
+            silence: Duration::from_secs(2),
+            connect_timeout: Duration::from_secs(3),
+            request_timeout: Duration::from_secs(30),
+            idle: Duration::from_secs(10),
+            ..ClientOptions::default()
+        },
         Patience::Look => ClientOptions {
             name,
             connect_timeout: Duration::from_millis(500),

@@ -1,9 +1,10 @@
 //! The channel around the copied logs: its settings, cursors and consumer groups.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde::Serialize;
-use tidelog_client::{ChannelState, Client, NewChannel};
+use tidelog_client::{ChannelState, Client, ClientError, ErrorCode, NewChannel};
 use tidelog_consensus::apply::catalogue::CommittedLog;
 use tidelog_consensus::apply::{Catalogue, ConsumerGroup, Positions};
 use tidelog_consensus::entry::{CommittedOffset, Replication, Settings};
@@ -12,6 +13,10 @@ use tidelog_wire::ids::{Chain, Generation, LogId, Offset};
 use tidelog_wire::protocol::Commit;
 
 use crate::error::{CliError, Result};
+
+/// Attempts to create a channel, and the pause between two of them.
+const CREATE_TRIES_MAX: u32 = 40;
+const CREATE_PAUSE: Duration = Duration::from_millis(250);
 
 /// A channel that will be created like its source.
 pub(in crate::commands) struct Template {
@@ -93,24 +98,38 @@ pub(in crate::commands) async fn create(
     template: &Template,
     begins: Vec<(Offset, Chain)>,
 ) -> Result<Created> {
-    let known = client.metadata(Some(vec![template.name.clone()])).await?;
-    if let Some(channel) = known.channels.iter().find(|channel| channel.state == ChannelState::Active) {
-        let (found, expected) = (channel.partitions.len(), begins.len());
-        if found == expected {
-            return Ok(Created { generation: channel.generation, is_new: false });
+    let mut tries = 0;
+    loop {
+        let known = client.metadata(Some(vec![template.name.clone()])).await?;
+        if let Some(channel) = known.channels.iter().find(|channel| channel.state == ChannelState::Active) {
+            let (found, expected) = (channel.partitions.len(), begins.len());
+            if found == expected {
+                return Ok(Created { generation: channel.generation, is_new: false });
+            }
+            return Err(CliError::OtherPartitions { channel: template.name.clone(), found, expected });
         }
-        return Err(CliError::OtherPartitions { channel: template.name.clone(), found, expected });
+        let nodes = u32::try_from(known.nodes.len()).unwrap_or(u32::MAX);
+        let new = NewChannel {
+            name: template.name.clone(),
+            partitions: u32::try_from(begins.len()).unwrap_or(u32::MAX),
+            // A smaller cluster cannot have as many replicas as the source.
+            replicas: template.replicas.filter(|replicas| *replicas <= nodes),
+            segment_bytes: Some(template.segment_bytes),
+        };
+        tries += 1;
+        // After a lost answer or an interrupted command, the channel may exist, but not be active yet.
+        let may_exist = |error: &ClientError| {
+            error.may_have_committed()
+                || error.reply().is_some_and(|reply| reply.code == ErrorCode::ChannelExists)
+        };
+        match client.restore_channel(new, template.settings.clone(), begins.clone()).await {
+            Ok((generation, _)) => return Ok(Created { generation, is_new: true }),
+            Err(error) if tries < CREATE_TRIES_MAX && may_exist(&error) => {
+                tokio::time::sleep(CREATE_PAUSE).await
+            }
+            Err(error) => return Err(error.into()),
+        }
     }
-    let nodes = u32::try_from(known.nodes.len()).unwrap_or(u32::MAX);
-    let new = NewChannel {
-        name: template.name.clone(),
-        partitions: u32::try_from(begins.len()).unwrap_or(u32::MAX),
-        // A smaller cluster cannot have as many replicas as the source.
-        replicas: template.replicas.filter(|replicas| *replicas <= nodes),
-        segment_bytes: Some(template.segment_bytes),
-    };
-    let (generation, _) = client.restore_channel(new, template.settings.clone(), begins).await?;
-    Ok(Created { generation, is_new: true })
 }
 
 /// The cursors and consumer groups that were set.
