@@ -125,7 +125,7 @@ pub(in crate::commands) async fn create(
         match client.restore_channel(new, template.settings.clone(), begins.clone()).await {
             Ok((generation, _)) => return Ok(Created { generation, is_new: true }),
             Err(error) if tries < CREATE_TRIES_MAX && may_exist(&error) => {
-                tokio::time::sleep(CREATE_PAUSE).await
+                tokio::time::sleep(CREATE_PAUSE).await;
             }
             Err(error) => return Err(error.into()),
         }
