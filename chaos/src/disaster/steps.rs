@@ -420,6 +420,11 @@ impl World<'_> {
         }
         self.history.note(&format!("read {channel} ({id})"));
         let (log, records) = self.site.read_log(channel, id).await?;
+        let written =
+            self.model.logs.get(&id).map_or(0, |written| written.records.range(log.start..).count());
+        if records.len() < written {
+            self.history.count("reads of a log that compaction has shortened");
+        }
         ensure_none(check_running(&self.model, channel, id, &log, &records))
     }
 

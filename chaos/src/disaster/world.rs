@@ -149,6 +149,10 @@ impl<'a> World<'a> {
         for step in steps {
             self.take(step).await?;
         }
+        // The cluster must still have everything that the restore is then asked for.
+        for (channel, log) in self.model.current_logs() {
+            self.read(&channel, log).await?;
+        }
         Ok(())
     }
 

@@ -28,7 +28,7 @@ use tokio::sync::mpsc;
 
 use crate::error::{CliError, Result};
 pub(super) use access::{RestoredAccess, restore_access};
-pub(super) use channel::{Created, Positioned, Template, as_text, create, set_positions};
+pub(super) use channel::{Created, Positioned, Template, as_text, configure, create, set_positions};
 pub(super) use target::{Of, Target};
 
 /// Batches that are on their way at the same time.

@@ -109,7 +109,7 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
 async fn set_cluster(client: &Client, catalogue: &Catalogue, restored: &mut Restored) -> Result<()> {
     for (beginning, settings) in catalogue.defaults() {
         let set = copying::as_text(settings);
-        client.configure_channel(&format!("{beginning}*"), None, set, Vec::new()).await?;
+        copying::configure(client, &format!("{beginning}*"), &set, &[]).await?;
     }
     restored.set_access(copying::restore_access(client, catalogue).await?);
     Ok(())

@@ -14,9 +14,9 @@ use tidelog_wire::protocol::Commit;
 
 use crate::error::{CliError, Result};
 
-/// Attempts to create a channel, and the pause between two of them.
-const CREATE_TRIES_MAX: u32 = 40;
-const CREATE_PAUSE: Duration = Duration::from_millis(250);
+/// Attempts to create or change a channel, and the pause between two of them.
+const TRIES_MAX: u32 = 40;
+const PAUSE: Duration = Duration::from_millis(250);
 
 /// A channel that will be created like its source.
 pub(in crate::commands) struct Template {
@@ -67,7 +67,7 @@ impl Template {
             differences.extend(set.iter().map(|(setting, value)| format!("{setting}={value}")));
             differences.extend(reset.iter().map(|setting| format!("the default of {setting}")));
         } else if !set.is_empty() || !reset.is_empty() {
-            client.configure_channel(name, None, set, reset).await?;
+            configure(client, name, &set, &reset).await?;
         }
         if client.channel(name).await?.segment_bytes != self.segment_bytes {
             differences.push(format!("segment.bytes={}", self.segment_bytes));
@@ -89,6 +89,23 @@ pub(in crate::commands) struct Created {
 pub(in crate::commands) fn as_text(settings: &Settings) -> Vec<(String, String)> {
     let own = settings.iter().filter(|(setting, _)| setting.can_change());
     own.map(|(setting, value)| (setting.name().to_owned(), setting.text(*value))).collect()
+}
+
+/// Sets and resets settings. A second change has no further effect, so it repeats one whose answer is lost.
+pub(in crate::commands) async fn configure(
+    client: &Client,
+    name: &str,
+    set: &[(String, String)],
+    reset: &[String],
+) -> Result<()> {
+    let mut tries = 0;
+    loop {
+        tries += 1;
+        match client.configure_channel(name, None, set.to_vec(), reset.to_vec()).await {
+            Err(error) if tries < TRIES_MAX && error.may_have_committed() => tokio::time::sleep(PAUSE).await,
+            done => return Ok(done?),
+        }
+    }
 }
 
 /// Creates the channel, unless an interrupted command has done it. `begins` has the first offset of each
@@ -124,8 +141,8 @@ pub(in crate::commands) async fn create(
         };
         match client.restore_channel(new, template.settings.clone(), begins.clone()).await {
             Ok((generation, _)) => return Ok(Created { generation, is_new: true }),
-            Err(error) if tries < CREATE_TRIES_MAX && may_exist(&error) => {
-                tokio::time::sleep(CREATE_PAUSE).await;
+            Err(error) if tries < TRIES_MAX && may_exist(&error) => {
+                tokio::time::sleep(PAUSE).await;
             }
             Err(error) => return Err(error.into()),
         }
