@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::model::{Backup, Harm, Model};
+use super::model::{Backup, DIRTY_RATIO, Harm, Model, POLICY};
 use super::site::{Listed, Ran};
 use super::steps::Step;
 use super::store::{Damage, Object};
@@ -18,6 +18,10 @@ use crate::error::{ChaosError, Result};
 
 /// Name of a backup that the loss of the nodes interrupts. It may exist or not.
 const INTERRUPTED: &str = "interrupted";
+/// The channel whose compaction the test waits for.
+const TABLE: &str = "table";
+/// A node begins a compaction within 5 s.
+const COMPACTED: Duration = Duration::from_secs(6);
 
 impl World<'_> {
     /// Takes a backup, and the steps `during` it.
@@ -57,6 +61,24 @@ impl World<'_> {
             _ if must_fail => Err(ChaosError::broken(format!("a backup without a store: {}", ran.text()))),
             _ => Err(ChaosError::broken(format!("a backup failed without a reason: {}", ran.text()))),
         }
+    }
+
+    /// Lets the nodes compact a log. They compact only archived segments that two checkpoints have as
+    /// sealed ones, and random steps seldom get that far.
+    pub(super) async fn compact(&mut self) -> Result<()> {
+        self.history.note("wait for a compaction, with an available store");
+        self.site.store.set_available(true)?;
+        if !self.model.now.channels.contains_key(TABLE) {
+            self.create(TABLE, 1, &[(POLICY, "compact"), (DIRTY_RATIO, "0.01")]).await?;
+        }
+        let found = self.model.current_logs().into_iter().find(|(channel, _)| channel == TABLE);
+        let Some((_, log)) = found else { return Ok(()) };
+        for _ in 0..3 {
+            self.append_to(TABLE, log).await?;
+            self.back_up(&[]).await?;
+        }
+        tokio::time::sleep(COMPACTED).await;
+        self.read(TABLE, log).await
     }
 
     /// Begins a backup, and kills the command at a random moment.

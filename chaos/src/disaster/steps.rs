@@ -47,6 +47,7 @@ pub(super) enum Step {
     Read,
     Restart,
     Pause,
+    Compact,
     Backup,
     DeleteBackup,
     Outage,
@@ -118,6 +119,7 @@ impl World<'_> {
                     (0..count).filter_map(|_| self.rng.choice(Step::CONCURRENT)).collect();
                 self.back_up(&during).await
             }
+            (Step::Compact, _) => self.compact().await,
             (Step::DeleteBackup, _) => self.delete_backup().await,
             (Step::Outage, _) => {
                 self.history.note("the store is unavailable");

@@ -22,8 +22,6 @@ use crate::run::Place;
 const LOSSES: u64 = 2;
 /// Steps of a cluster before its loss.
 const STEPS: Range<usize> = 25..50;
-/// Pauses of a cluster before its loss. Retention and archiving make one pass every 5 s.
-const PAUSES: usize = 2;
 
 /// What happened in one seed.
 #[derive(Debug)]
@@ -144,8 +142,11 @@ impl<'a> World<'a> {
         let has_faults = self.rng.u8(..3) > 0;
         let count = self.rng.usize(STEPS);
         let mut steps: Vec<Step> = (0..count).map(|_| Step::random(&mut self.rng, has_faults)).collect();
-        steps.extend([Step::Pause; PAUSES]);
-        self.rng.shuffle(&mut steps);
+        // Retention, compaction and archiving make one pass every 5 s. The first wait is early, so that faults
+        // and backups follow it.
+        let wait = if self.rng.u8(..3) == 0 { Step::Compact } else { Step::Pause };
+        steps.insert(self.rng.usize(..count / 2), wait);
+        steps.insert(self.rng.usize(count / 2..=count), Step::Pause);
         for step in steps {
             self.take(step).await?;
         }
