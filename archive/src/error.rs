@@ -87,8 +87,9 @@ impl ArchiveError {
     pub const fn is_loss(&self) -> bool {
         matches!(
             self,
-            Self::Object(ObjectError::Missing { .. } | ObjectError::TooLong { .. })
-                | Self::Damaged { .. }
+            Self::Object(
+                ObjectError::Missing { .. } | ObjectError::TooLong { .. } | ObjectError::Unreadable { .. }
+            ) | Self::Damaged { .. }
                 | Self::Manifest { .. }
                 | Self::Backup { .. }
         )

@@ -31,6 +31,7 @@ mod download;
 mod error;
 mod history;
 mod inventory;
+mod isolating;
 mod lengths;
 mod manifest;
 mod names;

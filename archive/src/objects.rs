@@ -85,6 +85,9 @@ pub enum ObjectError {
         "E1607 {object}: the object store rejected the request: {said}; correct the cause that it states"
     )]
     Rejected { object: String, said: String },
+    /// The store works, but has failed for this object several times.
+    #[error("E1620 {object} cannot be read, although other objects can, so it counts as lost: {said}")]
+    Unreadable { object: String, said: String },
     /// The TLS certificate of the store is not accepted. Nothing was sent.
     #[error(
         "E1608 {object}: the certificate of the object store is not trusted: {said}; nothing was sent: check the endpoint, and \

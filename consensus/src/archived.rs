@@ -36,6 +36,8 @@ pub struct ArchivedState {
     pub positions: Vec<Positions>,
     /// The logs in the checkpoints of the data groups.
     pub logs: BTreeMap<LogId, Extent>,
+    /// The ends of the logs of recently deleted channels.
+    pub closed_ends: BTreeMap<LogId, Offset>,
 }
 
 /// The offsets of a log.
@@ -74,6 +76,7 @@ impl ArchivedState {
         }
         let positions = Positions::decode(&state).map_err(|fault| unknown(fault.to_string()))?;
         self.logs.extend(logs.iter().map(|log| (log.log, Extent::of(log.log, &log.state, Some(&positions)))));
+        self.closed_ends.extend(&positions.closed_ends);
         self.positions.push(positions);
         Ok(())
     }

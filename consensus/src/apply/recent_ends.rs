@@ -40,6 +40,10 @@ impl<K: Clone + Ord> RecentEnds<K> {
         self.by_key.get(key).map(|(_, ends)| ends)
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = (&K, &Ends)> {
+        self.by_key.iter().map(|(key, (_, ends))| (key, ends))
+    }
+
     /// Adds or replaces the ends of a channel, and drops the earliest ones beyond the limits.
     pub(super) fn insert(&mut self, key: K, ends: Ends) {
         self.remove(&key);

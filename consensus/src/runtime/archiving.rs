@@ -106,6 +106,8 @@ pub(super) struct Archiving {
     drill_at: Option<Duration>,
     /// The last log of the previous pass. The next pass begins after it.
     served: Option<LogId>,
+    /// The same for removals from the nodes.
+    removed: Option<LogId>,
     /// Whether the store has worked since the start, and since the last failed pass.
     is_checked: bool,
 }
@@ -154,6 +156,7 @@ impl Archiving {
             details: BTreeMap::new(),
             drill_at: None,
             served: None,
+            removed: None,
             is_checked: false,
         }
     }
@@ -205,12 +208,7 @@ impl Archiving {
             }
         }
         self.upload(&due).await?;
-        for led in &led {
-            if self.may_try(Part::Removal(led.log)) {
-                let removed = self.remove_from_nodes(*led).await;
-                self.note(Part::Removal(led.log), removed).await?;
-            }
-        }
+        self.remove_some(&led).await?;
         let groups = self.node.group_status();
         for status in groups.iter().filter(|status| status.role == Role::Leader && status.serves) {
             if self.may_try(Part::Checkpoint(status.group)) {

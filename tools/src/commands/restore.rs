@@ -26,7 +26,7 @@ use std::sync::Arc;
 
 use clap::{ArgGroup, Args, ValueHint};
 use tidelog_archive::BackupName;
-use tidelog_client::Client;
+use tidelog_client::{Client, ClientError, SettingInfo};
 use tidelog_consensus::apply::Catalogue;
 use tidelog_wire::ids::Generation;
 
@@ -79,13 +79,20 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
         return Err(CliError::OneNewName { channels: channels.len() });
     }
     let wanted = Wanted { channels, generation: generation.map(Generation), new_name };
-    let archive = place.open(client).await?;
+    let (archive, own) = place.open(client).await?;
     let mut restored = Restored::new(archive.id(), backup.as_ref());
-    let source = Source::open(archive, backup.as_ref(), &mut restored).await?;
+    let source = Source::open(archive.isolating(), backup.as_ref(), &mut restored).await?;
     let saved = source.plan(&wanted, until, &mut restored).await?;
     let is_partial = source.backup.as_ref().is_some_and(|backup| backup.is_partial);
     if let Some(catalogue) = source.state.catalogue.as_ref().filter(|_| wanted.is_all() && !is_partial) {
-        set_cluster(client, catalogue, &mut restored).await?;
+        if archive.id() == own {
+            // Removed users and withdrawn permissions would return.
+            restored
+                .left_out
+                .push("default settings, users and permissions: this cluster keeps its own".to_owned());
+        } else {
+            set_cluster(client, catalogue, &mut restored).await?;
+        }
     }
     let segments = saved.iter().flat_map(|channel| &channel.logs).map(|log| log.segments.len()).sum();
     let copier = Arc::new(Copier {
@@ -107,12 +114,48 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
 
 /// Restores what belongs to no channel: default settings, users and permissions.
 async fn set_cluster(client: &Client, catalogue: &Catalogue, restored: &mut Restored) -> Result<()> {
+    let existing = client.metadata(None).await?.channels;
     for (beginning, settings) in catalogue.defaults() {
-        let set = copying::as_text(settings);
-        client.configure_channel(&format!("{beginning}*"), None, set, Vec::new()).await?;
+        let names =
+            existing.iter().map(|channel| channel.name.as_str()).filter(|name| name.starts_with(beginning));
+        let (pattern, set) = (format!("{beginning}*"), copying::as_text(settings));
+        match in_the_way(set_defaults(client, &pattern, set, names).await)? {
+            Ok(None) => {}
+            Ok(Some(name)) => restored.missing.push(format!(
+                "the default settings of `{pattern}`: they would change the existing channel `{name}`, and might remove its records"
+            )),
+            Err(refusal) => restored.missing.push(format!("the default settings of `{pattern}`: {refusal}")),
+        }
     }
     restored.set_access(copying::restore_access(client, catalogue).await?);
     Ok(())
+}
+
+/// Sets the defaults of `pattern`, unless that changes one of the `existing` channels. Returns such a channel.
+async fn set_defaults<'a>(
+    client: &Client,
+    pattern: &str,
+    set: Vec<(String, String)>,
+    existing: impl Iterator<Item = &'a str>,
+) -> Result<Option<&'a str>> {
+    let known = client.settings(pattern).await?;
+    let is_set = |(name, value): &(String, String)| {
+        known.iter().any(|known| known.is_set && (&known.name, &known.value) == (name, value))
+    };
+    // An earlier attempt has set them, and has created the channels.
+    if set.iter().all(is_set) {
+        return Ok(None);
+    }
+    for channel in existing {
+        let changes = |known: &SettingInfo| {
+            !known.is_set && set.iter().any(|(name, value)| *name == known.name && *value != known.value)
+        };
+        if client.settings(channel).await?.iter().any(changes) {
+            return Ok(Some(channel));
+        }
+    }
+    client.configure_channel(pattern, None, set, Vec::new()).await?;
+    Ok(None)
 }
 
 /// Creates and fills the channels. Leaves out those whose names belong to other records here.
@@ -158,14 +201,16 @@ async fn copy_channels(
     Ok(())
 }
 
-/// Separates an error that concerns only one channel, which is not the copy of its source, from all others.
+/// Separates an error that concerns only one channel from all others: the cluster refuses it, or has another one
+/// with its name.
 fn in_the_way<T>(result: Result<T>) -> Result<Result<T>> {
     match result {
         Err(
             conflict @ (CliError::OtherPartitions { .. }
             | CliError::OlderRecords { .. }
             | CliError::SourceMismatch { .. }
-            | CliError::BeyondUntil { .. }),
+            | CliError::BeyondUntil { .. }
+            | CliError::Client(ClientError::Refused { .. })),
         ) => Ok(Err(conflict)),
         result => result.map(Ok),
     }

@@ -196,6 +196,8 @@ fn a_lost_piece_costs_only_its_part_of_a_segment() {
     for (name, piece) in ["first", "middle"].into_iter().zip(pieces) {
         let whole = std::fs::read(&piece).unwrap();
         std::fs::remove_file(&piece).unwrap();
+        let listed = new.json(&["backup", "list", "--from", &url]);
+        assert_eq!(listed["backups"][0]["partitions"][0]["missing"], json!([[0, 2_600]]), "{listed}");
         let restored = incomplete(&new, &["--from", &url, "--channel", "large", "--as", name]);
         let [from, to] = [0, 1]
             .map(|end| usize::try_from(number(&restored, &format!("/partitions/0/lost/0/{end}"))).unwrap());
@@ -256,4 +258,38 @@ fn archived_records_of_an_unknown_channel_are_named_and_can_be_restored() {
     assert!(restored["missing"][0].as_str().unwrap().contains("--generation 1 --as NAME"), "{restored}");
     new.json(&["restore", "--from", &url, "--generation", "1", "--as", "found"]);
     assert!(new.consume(&["found", "--until-end"]) == records(0..100));
+}
+
+/// Regression: the restore set the old default retention first, which removed the records of a living channel.
+#[test]
+fn a_restore_sets_no_default_that_changes_an_existing_channel() {
+    let (old, _store, url) = archived_cluster();
+    old.json(&["channel", "configure", "logs.*", "--retention-age", "1d"]);
+    old.json(&["channel", "configure", "debug.*", "--retention-age", "1d"]);
+    old.json(&["backup"]);
+    let new = Cluster::of(1);
+    new.create("logs.kept", &[]);
+    let before = new.json(&["channel", "describe", "logs.kept"])["settings"].clone();
+    for attempt in ["first", "repeated"] {
+        let missing = incomplete(&new, &["--from", &url])["missing"].clone();
+        assert!(
+            missing.as_array().unwrap().len() == 1 && missing[0].to_string().contains("logs.kept"),
+            "{attempt}: {missing}"
+        );
+    }
+    assert!(!before.is_null() && new.json(&["channel", "describe", "logs.kept"])["settings"] == before);
+}
+
+/// Regression: no checkpoint has the logs of a deleted channel, so the last archived segment passed for its end.
+#[test]
+fn a_deleted_channel_is_not_verified_without_its_last_records() {
+    let (cluster, _store, _) = archived_cluster();
+    cluster.create("orders", &[]);
+    cluster.send("orders", &records(0..100));
+    cluster.json(&["backup"]);
+    cluster.send("orders", &records(100..150));
+    cluster.delete("orders");
+    cluster.json(&["backup"]);
+    let restored = incomplete(&cluster, &["--channel", "orders"]);
+    assert_eq!(restored["partitions"][0]["lost"], json!([[100, 150]]), "{restored}");
 }

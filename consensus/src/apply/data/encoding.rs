@@ -38,6 +38,8 @@ pub struct Positions {
     pub archived_from: BTreeMap<LogId, Offset>,
     /// The first offset that the archive keeps before a gap, of each log that has one.
     pub before_gap: BTreeMap<LogId, Offset>,
+    /// The ends of the logs of recently deleted channels.
+    pub closed_ends: BTreeMap<LogId, Offset>,
 }
 
 impl Positions {
@@ -47,8 +49,11 @@ impl Positions {
     /// The invalid field.
     pub fn decode(state: &[u8]) -> Result<Self, MalformedField> {
         DataState::decode(state).map(|state| {
-            let DataState { cursors, consumers, archived_from, before_gap, .. } = state;
-            Self { cursors, consumers, archived_from, before_gap }
+            let DataState { cursors, consumers, archived_from, before_gap, ends, .. } = state;
+            let closed_ends = ends.iter().flat_map(|(&generation, ends)| {
+                ends.iter().map(move |(&partition, end)| (LogId { generation, partition }, end.offset))
+            });
+            Self { cursors, consumers, archived_from, before_gap, closed_ends: closed_ends.collect() }
         })
     }
 }

@@ -31,11 +31,22 @@ impl Archiving {
     /// Removes the expired records of a log from the archive.
     pub(super) async fn expire(&mut self, led: Led) -> Result<(), ReplicaError> {
         self.raise_start(led).await?;
-        let Led { log, term, .. } = led;
+        let Led { group, term, log } = led;
         // A closed log has no start here. The one of its reader may be above records that only the archive has.
         let start = self.node.shared.readers.archive_start(log);
-        let Some(start) = start.filter(|_| self.archived.knows(log, term)) else { return Ok(()) };
+        let start = start.filter(|start| *start > Offset::ZERO || self.archived.knows(log, term));
+        let (Some(start), Some(reader)) = (start, self.node.reader(log)) else { return Ok(()) };
+        self.learn(led).await?;
         if let Some(replaced) = self.archived.other_starts(log, start) {
+            // An unsafe recovery that rebuilds the checkpoints forgets the log start. The archive still knows it.
+            if let Some(recorded) =
+                replaced.last().filter(|recorded| (start.plus(1)..=reader.start()).contains(recorded))
+            {
+                drop(
+                    self.node.submit(group, Command::SetLogStart { log, start: *recorded }, ANSWER_MAX).await,
+                );
+                return Ok(());
+            }
             self.archive.record_start(log, start, &replaced).await?;
             self.archived.set_start(log, start);
         }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tidelog_archive::Check;
 
+use super::failures::Part;
 use super::uploading::UPLOADS_MAX;
 use super::{Archiving, Led, SEGMENTS_OF_LOG_MAX};
 use crate::apply::versions::refuse_new;
@@ -21,11 +22,39 @@ use crate::runtime::replicas::error::ReplicaError;
 
 /// How long the task waits for the outcome of a proposal.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// Logs from which one pass removes records.
+const REMOVALS_MAX: usize = 16;
 
 impl Archiving {
+    /// Carries out the removals of a few logs, in turn. So uploads and checkpoints do not wait for all of them.
+    pub(super) async fn remove_some(&mut self, led: &[Led]) -> Result<(), ReplicaError> {
+        let mut led = led.to_vec();
+        led.sort_by_key(|led| (Some(led.log) <= self.removed, led.log));
+        let mut left = REMOVALS_MAX;
+        for led in led {
+            let part = Part::Removal(led.log);
+            let Some(asked) = self.may_try(part).then(|| self.archived.take_removal(led.log)).flatten()
+            else {
+                continue;
+            };
+            let removed = self.remove_from_nodes(led, asked).await;
+            self.removed = Some(led.log);
+            self.note(part, removed).await?;
+            left -= 1;
+            if left == 0 {
+                self.archived.ask();
+                break;
+            }
+        }
+        Ok(())
+    }
+
     /// Carries out the removal that retention has asked for, or its first part.
-    pub(super) async fn remove_from_nodes(&self, Led { group, log, .. }: Led) -> Result<(), ReplicaError> {
-        let Some((limits, wanted)) = self.archived.take_removal(log) else { return Ok(()) };
+    async fn remove_from_nodes(
+        &self,
+        Led { group, log, .. }: Led,
+        (limits, wanted): (Limits, Removal),
+    ) -> Result<(), ReplicaError> {
         let Some(from) = self.node.reader(log).map(|reader| reader.start()) else { return Ok(()) };
         // Below this offset, clients would read a deleted key from the archive, although its tombstone is gone.
         let least = || self.node.compaction_goal(log).unwrap_or_default().tombstones;
@@ -35,7 +64,6 @@ impl Archiving {
         let mut removal = Removal { from, to: from, bytes: 0, ..wanted };
         'segments: for (done, some) in (0..).step_by(UPLOADS_MAX).zip(due.chunks(UPLOADS_MAX)) {
             if done >= SEGMENTS_OF_LOG_MAX && removal.to >= least() {
-                self.archived.ask_removal(log, limits, wanted);
                 break;
             }
             for copied in self.uploader.secure_all(some, Check::Contents).await {
@@ -57,6 +85,9 @@ impl Archiving {
             && let Ok(Outcome::LogStartSet { .. }) = self.node.submit(group, command, ANSWER_MAX).await
         {
             self.node.report_removal(log, removal, "from the nodes; the archive has them");
+            if removal.to < wanted.to {
+                self.archived.ask_removal(log, limits, wanted);
+            }
         }
         Ok(())
     }

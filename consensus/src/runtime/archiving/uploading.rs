@@ -238,7 +238,7 @@ impl Uploader {
         };
         let is_stable = base >= self.first_stable(&reader);
         let here = if is_stable && base < goal.keys { goal.keys } else { Offset::ZERO };
-        match self.archive.verify(&segment, check).await {
+        match self.archive.isolating().verify(&segment, check).await {
             Ok(found) => {
                 let like_here = if found.frames == file.digest { here } else { Offset::ZERO };
                 let compacted_to = found.compacted_to.max(like_here);

@@ -1,15 +1,21 @@
 //! `tidelog backup list`: the backups in an archive, and which of their records it no longer has.
 //!
-//! It reads the manifests of the backups, and compares them with the names in the store. It reads no segment, so
-//! it does not see changed bytes.
+//! It compares the manifests of backups and segments with the names and lengths in the store. It reads no piece,
+//! so it does not see changed bytes.
+
+use std::collections::BTreeSet;
 
 use serde::Serialize;
-use tidelog_archive::{Absent, Archive, Backup, BackupLog, history_with_gaps};
+use tidelog_archive::{Absent, Archive, ArchivedSegment, Backup, BackupLog, history_with_gaps};
 use tidelog_wire::ids::Partition;
 
+use crate::concurrently::each;
 use crate::error::Result;
 use crate::output::{Answer, Ranges, row, table};
 use crate::times;
+
+/// Manifests of segments that are read at the same time.
+const MANIFESTS_AT_ONCE: usize = 32;
 
 #[derive(Debug, Serialize)]
 pub(super) struct Listed {
@@ -90,6 +96,23 @@ impl ListedBackup {
     }
 }
 
+/// The segments with a valid manifest, and with pieces of its length.
+async fn whole_segments(archive: &Archive) -> Result<BTreeSet<ArchivedSegment>> {
+    let segments = archive.stored_logs().await?.into_values().flat_map(|stored| stored.segments);
+    let pieces = archive.piece_bytes(None).await?;
+    let check = |segment: ArchivedSegment| {
+        let (archive, bytes) =
+            (archive.isolating(), pieces.get(&(segment.log, segment.base, segment.chain_end)).copied());
+        async move {
+            match archive.manifest(&segment).await {
+                Err(error) if error.is_loss() => Ok(None),
+                manifest => Ok((bytes >= Some(manifest?.len)).then_some(segment)),
+            }
+        }
+    };
+    Ok(each(segments, MANIFESTS_AT_ONCE, check).await?.into_iter().flatten().collect())
+}
+
 pub(super) async fn list(archive: &Archive) -> Result<Listed> {
     let (mut found, mut unfinished, mut damaged) = (Vec::new(), Vec::new(), Vec::new());
     for name in archive.backups().await? {
@@ -101,13 +124,13 @@ pub(super) async fn list(archive: &Archive) -> Result<Listed> {
         }
     }
     found.sort_by_key(|(_, backup)| backup.created);
+    let (checkpoints, whole) = (archive.checkpoints().await?, whole_segments(archive).await?);
     // The starts last, so that a removal in between is not shown as a loss.
-    let (checkpoints, pieces) = (archive.checkpoints().await?, archive.piece_bytes(None).await?);
     let stored = archive.stored_logs().await?;
     let partition = |BackupLog { channel, log, start, end, segment_end, .. }| {
         let stored = stored.get(&log).cloned().unwrap_or_default();
         let segments = history_with_gaps(stored.segments.clone(), segment_end).into_iter();
-        let present = segments.filter(|segment| pieces.contains_key(&(log, segment.base, segment.chain_end)));
+        let present = segments.filter(|segment| whole.contains(segment));
         let Absent { removed, lost } =
             stored.absent(start..end, present.map(|segment| segment.base..segment.end));
         let (partition, offsets) = (log.partition, [start.get(), end.get()]);

@@ -36,24 +36,32 @@ impl Place {
     pub(super) async fn open_alone(&self, profile: Option<&Path>) -> Result<Archive> {
         match &self.from {
             Some(url) => self.choose(url, None).await,
-            None => self.open(&online::reach(profile, Patience::Work).await?).await,
+            None => Ok(self.open(&online::reach(profile, Patience::Work).await?).await?.0),
         }
     }
 
     /// Opens the archive for the cluster of `client`. With `--from`, that is its own only if `--cluster` says so.
-    pub(in crate::commands) async fn open(&self, client: &Client) -> Result<Archive> {
+    /// Also returns the name of its own.
+    pub(in crate::commands) async fn open(&self, client: &Client) -> Result<(Archive, ArchiveId)> {
         let ArchiveInfo { cluster, origin, url, .. } = client.archive().await?;
         let own = ArchiveId { cluster, origin };
-        match (&self.from, url) {
+        let archive = match (&self.from, url) {
             (Some(url), _) => self.choose(url, Some(own)).await,
             (None, Some(url)) if self.cluster.is_some() => self.choose(&url, Some(own)).await,
             (None, Some(url)) => Ok(Archive::new(remote::open(&url)?, own)),
             (None, None) => Err(CliError::NoArchive),
-        }
+        };
+        Ok((archive?, own))
     }
 
     async fn choose(&self, url: &str, own: Option<ArchiveId>) -> Result<Archive> {
         let objects = remote::open(url)?;
+        // That saves the listing of the whole store.
+        if let Some(named) = self.cluster.map(|id| Archive::new(Arc::clone(&objects), id))
+            && !named.checkpoints().await?.is_empty()
+        {
+            return Ok(named);
+        }
         let all = Archive::all_in(objects.as_ref()).await?;
         let others: Vec<ArchiveId> = all.iter().copied().filter(|id| Some(*id) != own).collect();
         let why = match (self.cluster, others.as_slice()) {

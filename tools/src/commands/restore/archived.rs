@@ -3,6 +3,7 @@
 //! A partition that has records already must be a copy of the same log. Its chain proves that before anything
 //! is appended.
 
+use std::ops::Range;
 use std::path::PathBuf;
 
 use indicatif::ProgressBar;
@@ -36,7 +37,8 @@ pub(super) struct Copier {
 pub(super) struct Partition {
     pub(super) target: Target,
     saved: SavedLog,
-    /// Its end before this command.
+    /// Its start and its end before this command.
+    found_start: Offset,
     resumed_at: Offset,
 }
 
@@ -66,8 +68,9 @@ impl Copier {
         for saved in logs {
             let log = LogId { generation, partition: saved.log.partition };
             let target = Target { client: client.clone(), channel: template.name.clone(), log };
-            let resumed_at = if is_new { saved.begin().0 } else { existing_end(&target, &saved).await? };
-            partitions.push(Partition { target, saved, resumed_at });
+            let (begin, _) = saved.begin();
+            let found = if is_new { begin..begin } else { existing(&target, &saved).await? };
+            partitions.push(Partition { target, saved, found_start: found.start, resumed_at: found.end });
         }
         let is_empty = !partitions.iter().any(Partition::has_records);
         let differences = if is_new { Vec::new() } else { template.compare(client, is_empty).await? };
@@ -76,7 +79,7 @@ impl Copier {
 
     /// Copies the archived records after those that the partition has already. Also returns what is missing.
     pub(super) async fn copy(&self, partition: &Partition) -> Result<(RestoredLog, Vec<String>)> {
-        let Partition { target, saved, resumed_at } = partition;
+        let Partition { target, saved, found_start, resumed_at } = partition;
         let pass = match Box::pin(self.pass(partition, true)).await {
             // Behind a lost object, the partition has other chains than the archive.
             Err(CliError::SourceMismatch { .. }) => Box::pin(self.pass(partition, false)).await?,
@@ -91,17 +94,24 @@ impl Copier {
         let compared = target.prove(end, chain, Of::All).await?;
         let first = saved.start.max(saved.begin().0).min(end);
         let start = self.client.trim(&channel, target.log, first).await?.min(end);
-        let Absent { mut removed, lost } =
-            saved.stored.absent(saved.start..reading.wanted_end(saved), reading.present.clone());
+        // The cluster of the archive may still run, and its retention may have removed segments meanwhile.
+        let now = if missing.is_empty() { None } else { Some(self.archive.stored_log(saved.log).await?) };
+        let Absent { mut removed, lost } = now
+            .as_ref()
+            .unwrap_or(&saved.stored)
+            .absent(saved.start..reading.wanted_end(saved), reading.present.clone());
         if lost.is_empty() {
             missing.clear();
         }
-        if start > first && *resumed_at >= end {
+        if start > first && *found_start > first {
             missing.push(format!(
-                "the records {first}..{start}, which this channel has removed: restore them with --as"
+                "the records {first}..{start}, which this channel does not have: restore them with --as"
             ));
         } else if start > first {
             removed.push(first..start);
+        }
+        if let Some(Range { start, end }) = &reading.split {
+            missing.push(format!("the records {start}..{end}: their batch reaches beyond --until, and is copied only as a whole"));
         }
         if compacted_to > end {
             missing.push(format!("values that newer ones have replaced: the archive has segments that are compacted up to {compacted_to}"));
@@ -119,7 +129,7 @@ impl Copier {
 
     /// Copies all segments. With `skips`, it does not download those that the partition has already.
     async fn pass(&self, partition: &Partition, skips: bool) -> Result<Pass> {
-        let Partition { target, saved, resumed_at } = partition;
+        let Partition { target, saved, resumed_at, .. } = partition;
         let mut pass =
             Pass { reading: Reading::new(saved, self.until), losses: Vec::new(), compacted_to: Offset::ZERO };
         for segment in &saved.segments {
@@ -165,14 +175,14 @@ impl Copier {
     }
 }
 
-/// The end of a partition that exists. Refuses one that starts below the archived records: the restore would trim
+/// The offsets of a partition that exists. Refuses one that starts below the archived records: the restore would trim
 /// it, and it may have the only copy.
-async fn existing_end(target: &Target, saved: &SavedLog) -> Result<Offset> {
+async fn existing(target: &Target, saved: &SavedLog) -> Result<Range<Offset>> {
     let found = target.client.offset_at(&target.channel, target.log, OffsetSpec::Earliest).await?;
     let (expected, _) = saved.begin();
     if found < expected {
         let (channel, partition) = (target.channel.clone(), target.log.partition.get());
         return Err(CliError::OlderRecords { channel, partition, found, expected });
     }
-    target.end().await
+    Ok(found..target.end().await?)
 }

@@ -41,6 +41,8 @@ pub(super) struct SavedLog {
     pub(super) known: Option<(Offset, Chain)>,
     /// Whether the records behind `known` are left out, because they are newer than the backup.
     pub(super) ends_at_known: bool,
+    /// Where the log ended when its channel was deleted.
+    pub(super) closed_at: Option<Offset>,
     pub(super) stored: StoredLog,
 }
 
@@ -69,7 +71,7 @@ impl SavedLog {
     /// The offset after the last record that is known to belong to the log.
     pub(super) fn end(&self) -> Offset {
         let last = self.segments.last().filter(|_| !self.ends_at_known).map(|last| last.end);
-        last.max(self.known.map(|(end, _)| end)).unwrap_or(self.start)
+        last.max(self.known.map(|(end, _)| end)).max(self.closed_at).unwrap_or(self.start)
     }
 }
 
@@ -107,6 +109,9 @@ impl Source {
                 }
                 logs.push(saved);
             }
+            if !channel.is_live && logs.iter().all(|log| log.known.is_none() && log.closed_at.is_none()) {
+                restored.missing.push(format!("channel `{name}`: the archive does not know where it ended"));
+            }
             let template = Template::new(name.clone(), self.state.catalogue.as_ref(), *generation);
             channels.push(SavedChannel { template, logs });
         }
@@ -131,7 +136,7 @@ impl Source {
             channel.logs().for_each(|(log, _)| add(log, Some(&channel.name), true));
         }
         let logs = self.stored.keys().chain(self.state.logs.keys()).chain(pieces.keys().map(|(log, ..)| log));
-        for log in logs {
+        for log in logs.chain(self.state.closed_ends.keys()) {
             add(
                 *log,
                 self.state.catalogue.as_ref().and_then(|catalogue| catalogue.name_of(log.generation)),
@@ -167,7 +172,15 @@ impl Source {
         let stored = self.stored.get(&log).cloned().unwrap_or_default();
         let mut segments = history_with_gaps(stored.segments.clone(), segment_end);
         segments.retain(|segment| segment.end > start && segment.base < end && start < end);
-        SavedLog { log, segments, start, known: Some((end, chain)), ends_at_known: true, stored }
+        SavedLog {
+            log,
+            segments,
+            start,
+            known: Some((end, chain)),
+            ends_at_known: true,
+            closed_at: None,
+            stored,
+        }
     }
 
     async fn newest(&self, log: LogId) -> Result<SavedLog> {
@@ -177,7 +190,8 @@ impl Source {
         let end = self.archive.newest_end(&stored.segments).await?;
         let mut segments = end.map(|end| history_with_gaps(stored.segments.clone(), end)).unwrap_or_default();
         segments.retain(|segment| segment.end > start);
-        Ok(SavedLog { log, segments, start, known, ends_at_known: false, stored })
+        let closed_at = self.state.closed_ends.get(&log).copied();
+        Ok(SavedLog { log, segments, start, known, ends_at_known: false, closed_at, stored })
     }
 }
 

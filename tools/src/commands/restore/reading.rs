@@ -31,6 +31,8 @@ pub(super) struct Reading {
     pub(super) present: Vec<Range<Offset>>,
     /// The copy has all that it should have below this offset. `None` until it reaches such a point.
     pub(super) stopped_at: Option<Offset>,
+    /// Wanted offsets in a batch that `--until` divides.
+    pub(super) split: Option<Range<Offset>>,
     /// Whether the segments contradict the backup or the newest checkpoint.
     pub(super) is_other_history: bool,
     /// Whether records before the next batch are lost.
@@ -51,6 +53,7 @@ impl Reading {
             history,
             present,
             stopped_at: None,
+            split: None,
             is_other_history,
             is_broken: false,
             known,
@@ -117,6 +120,10 @@ impl Reading {
                     self.known.is_some_and(|(end, _)| offsets.start < end && end < offsets.end);
                 let is_late = matches!(self.until, Some(Until::Time(time)) if appended >= time);
                 if is_late || self.limit().is_some_and(|limit| offsets.end > limit) {
+                    self.split = self
+                        .limit()
+                        .map(|limit| offsets.start..limit)
+                        .filter(|split| !is_late && !split.is_empty());
                     return Ok(self.stop(offsets.start));
                 }
                 self.send(offsets, chain, steps, |history, chain| Ok(history.batch(&batch, chain)))
