@@ -1,6 +1,8 @@
 //! The partition that receives records.
 
-use tidelog_client::{Client, ClientError};
+use std::sync::Arc;
+
+use tidelog_client::{ChannelInfo, Client, ClientError};
 use tidelog_wire::ids::{Chain, LogId, NodeId, Offset};
 use tidelog_wire::protocol::OffsetSpec;
 use tokio::time::{Duration, Instant};
@@ -13,6 +15,8 @@ use crate::error::{CliError, Result};
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Time between two requests to a replica that is behind.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// Time between two questions which replicas there are.
+const ASK_EVERY: Duration = Duration::from_millis(500);
 
 /// Which replicas to compare.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,10 +42,22 @@ impl Target {
     /// Waits until the replicas have the records below `end`, and checks that their chain there is `chain`.
     /// Returns the compared nodes. It omits nodes that do not answer.
     pub(in crate::commands) async fn prove(&self, end: Offset, chain: Chain, of: Of) -> Result<Vec<NodeId>> {
+        self.prove_with(self.client.channel(&self.channel).await?, History { end, chain }, of).await
+    }
+
+    /// As [`Target::prove`], and asks the replicas in `info` first. A channel may have thousands of partitions.
+    pub(in crate::commands) async fn prove_with(
+        &self,
+        mut info: Arc<ChannelInfo>,
+        History { end, chain }: History,
+        of: Of,
+    ) -> Result<Vec<NodeId>> {
         let deadline = Instant::now() + PATIENCE;
-        let mut compared = Vec::new();
+        let (mut compared, mut asked_at) = (Vec::new(), Instant::now());
         loop {
-            let info = self.client.channel(&self.channel).await?;
+            if asked_at.elapsed() > ASK_EVERY {
+                (info, asked_at) = (self.client.channel(&self.channel).await?, Instant::now());
+            }
             let partition = info.partitions.iter().find(|partition| partition.log == self.log);
             let nodes = partition.map(|partition| match of {
                 Of::All => partition.replicas.clone(),

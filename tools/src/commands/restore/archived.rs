@@ -5,10 +5,11 @@
 
 use std::ops::Range;
 use std::path::PathBuf;
+use std::sync::Arc;
 
 use indicatif::ProgressBar;
 use tidelog_archive::{Absent, Archive, Manifest, salvage};
-use tidelog_client::Client;
+use tidelog_client::{ChannelInfo, Client};
 use tidelog_engine::storage::Storage as _;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::ids::{LogId, Offset};
@@ -36,6 +37,7 @@ pub(super) struct Copier {
 /// A partition, and the log that it gets.
 pub(super) struct Partition {
     pub(super) target: Target,
+    info: Arc<ChannelInfo>,
     saved: SavedLog,
     /// Its start and its end before this command.
     found_start: Offset,
@@ -64,13 +66,19 @@ impl Copier {
         let (SavedChannel { template, logs }, client) = (channel, &self.client);
         let Created { generation, is_new } =
             copying::create(client, &template, logs.iter().map(SavedLog::begin).collect()).await?;
-        let mut partitions = Vec::new();
+        let (info, mut partitions) = (client.channel(&template.name).await?, Vec::new());
         for saved in logs {
             let log = LogId { generation, partition: saved.log.partition };
             let target = Target { client: client.clone(), channel: template.name.clone(), log };
             let (begin, _) = saved.begin();
             let found = if is_new { begin..begin } else { existing(&target, &saved).await? };
-            partitions.push(Partition { target, saved, found_start: found.start, resumed_at: found.end });
+            partitions.push(Partition {
+                target,
+                info: Arc::clone(&info),
+                saved,
+                found_start: found.start,
+                resumed_at: found.end,
+            });
         }
         let is_empty = !partitions.iter().any(Partition::has_records);
         let differences = if is_new { Vec::new() } else { template.compare(client, is_empty).await? };
@@ -79,7 +87,7 @@ impl Copier {
 
     /// Copies the archived records after those that the partition has already. Also returns what is missing.
     pub(super) async fn copy(&self, partition: &Partition) -> Result<(RestoredLog, Vec<String>)> {
-        let Partition { target, saved, found_start, resumed_at } = partition;
+        let Partition { target, info, saved, found_start, resumed_at } = partition;
         let pass = match Box::pin(self.pass(partition, true)).await {
             // Behind a lost object, the partition has other chains than the archive.
             Err(CliError::SourceMismatch { .. }) => Box::pin(self.pass(partition, false)).await?,
@@ -91,9 +99,11 @@ impl Copier {
         if *resumed_at > end && (self.until.is_some() || saved.ends_at_known) {
             return Err(CliError::BeyondUntil { channel, partition: number });
         }
-        let compared = target.prove(end, chain, Of::All).await?;
+        let compared = target.prove_with(Arc::clone(info), reading.history, Of::All).await?;
         let first = saved.start.max(saved.begin().0).min(end);
-        let start = self.client.trim(&channel, target.log, first).await?.min(end);
+        let is_empty = *found_start == end && *resumed_at == end;
+        let start =
+            if is_empty { end } else { self.client.trim(&channel, target.log, first).await?.min(end) };
         // The cluster of the archive may still run, and its retention may have removed segments meanwhile.
         let now = if missing.is_empty() { None } else { Some(self.archive.stored_log(saved.log).await?) };
         let Absent { mut removed, lost } = now

@@ -89,12 +89,15 @@ impl Source {
         let in_backup: BTreeMap<LogId, &BackupLog> =
             self.backup.iter().flat_map(|backup| &backup.logs).map(|log| (log.log, log)).collect();
         let chosen = choose(&found, wanted)?;
+        // Then a channel that the catalogue does not know may be the successor of a wanted one.
+        let is_outdated = wanted.generation.is_none()
+            && self.state.closed_ends.keys().any(|log| chosen.contains(&log.generation));
         let mut channels = Vec::new();
         for (generation, channel) in &found {
             let name =
                 wanted.new_name.as_ref().or(channel.name.as_ref()).filter(|_| chosen.contains(generation));
             let Some(name) = name else {
-                self.note_other((*generation, channel), wanted, restored);
+                self.note_other((*generation, channel), (wanted.is_all(), is_outdated), restored);
                 continue;
             };
             let mut logs = Vec::new();
@@ -150,18 +153,17 @@ impl Source {
     fn note_other(
         &self,
         (generation, channel): (Generation, &Found),
-        wanted: &Wanted,
+        (is_all, is_outdated): (bool, bool),
         restored: &mut Restored,
     ) {
         let is_known = self.backup.is_some()
             || self.state.catalogue.as_ref().is_some_and(|catalogue| catalogue.was_minted(generation));
         let how = format!("--generation {generation} --as NAME restores its archived records");
-        // It may be the successor of a wanted channel.
-        if !is_known && wanted.generation.is_none() {
+        if !is_known && (is_all || is_outdated) {
             restored
                 .missing
                 .push(format!("a channel that is newer than the archived list of channels: {how}"));
-        } else if wanted.is_all() && channel.has_segments {
+        } else if is_all && channel.has_segments {
             let name = channel.name.as_deref().unwrap_or("?");
             restored.left_out.push(format!("the deleted channel `{name}`: {how}"));
         }
