@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tidelog_engine::replica::{CopiedTimes, SegmentFile};
 use tidelog_engine::segment::digest::Digest as FramesDigest;
-use tidelog_wire::ids::{Chain, LogId, Offset, TimestampMs};
+use tidelog_wire::ids::{Chain, LeaderEpoch, LogId, Offset, TimestampMs};
 
 use crate::digest::Digest;
 use crate::lengths::wide;
@@ -45,6 +45,8 @@ pub struct Manifest {
     pub appended: AppendTimes,
     /// Largest timestamp that a producer gave to one of its records.
     pub max_timestamp: TimestampMs,
+    /// Leader epoch of its last record. 0 if that is removed, or was copied from another log.
+    pub last_epoch: LeaderEpoch,
     /// Digest of its frames, if compaction had removed some of its records.
     pub frames: Option<FramesDigest>,
     /// Up to where the log was compacted when the segment was copied. 0 if compaction had not reached it.
@@ -84,6 +86,7 @@ struct Stored {
     first_append_time: TimestampMs,
     last_append_time: TimestampMs,
     max_timestamp: TimestampMs,
+    last_epoch: LeaderEpoch,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     frames: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -103,8 +106,8 @@ impl Manifest {
     pub(crate) fn new(file: &SegmentFile, times: CopiedTimes, pieces: Vec<Digest>) -> Self {
         let appended = AppendTimes { first: times.first_append, last: times.last_append };
         let (segment, frames) = (ArchivedSegment::from(file), file.digest);
-        let (max_timestamp, compacted_to) = (times.max_timestamp, Offset::ZERO);
-        Self { segment, len: file.len, appended, max_timestamp, frames, compacted_to, pieces }
+        let (CopiedTimes { max_timestamp, last_epoch, .. }, compacted_to) = (times, Offset::ZERO);
+        Self { segment, len: file.len, appended, max_timestamp, last_epoch, frames, compacted_to, pieces }
     }
 
     /// The file as the engine describes it.
@@ -142,6 +145,7 @@ impl Manifest {
             first_append_time: self.appended.first,
             last_append_time: self.appended.last,
             max_timestamp: self.max_timestamp,
+            last_epoch: self.last_epoch,
             frames: self.frames.map(|digest| format!("{:016x}", digest.0)),
             compacted_to: Some(self.compacted_to).filter(|to| *to > Offset::ZERO),
             pieces: self.pieces.clone(),
@@ -167,6 +171,7 @@ impl Manifest {
             len: stored.bytes,
             appended: AppendTimes { first: stored.first_append_time, last: stored.last_append_time },
             max_timestamp: stored.max_timestamp,
+            last_epoch: stored.last_epoch,
             frames: stored
                 .frames
                 .map(|digits| chain(&digits))
@@ -227,6 +232,7 @@ mod tests {
                 last: TimestampMs(1_790_000_000_500),
             },
             max_timestamp: TimestampMs(1_790_000_000_400),
+            last_epoch: LeaderEpoch(4),
             frames: None,
             compacted_to: Offset::ZERO,
             pieces: vec![Digest::of(b"first"), Digest::of(b"last")],

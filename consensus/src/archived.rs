@@ -9,9 +9,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tidelog_archive::{Archive, ArchiveError, BackupLog, StoredLog};
-use tidelog_engine::replica::{Checkpoint, LogState};
-use tidelog_wire::ids::{Chain, GroupId, LogId, Offset};
+use tidelog_archive::{
+    Archive, ArchiveError, ArchivedSegment, BackupLog, Manifest, StoredLog, history_with_gaps,
+};
+use tidelog_engine::replica::{Checkpoint, LogCheckpoint, LogState};
+use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, LogId, Offset};
 
 use crate::apply::catalogue::channel::{Channel, ChannelState};
 use crate::apply::{Catalogue, Positions};
@@ -38,6 +40,8 @@ pub struct ArchivedState {
     pub logs: BTreeMap<LogId, Extent>,
     /// The ends of the logs of recently deleted channels.
     pub closed_ends: BTreeMap<LogId, Offset>,
+    /// The leader epochs of each log with their first offsets. The last one is that of the checkpoint, at the end.
+    epochs: BTreeMap<LogId, Vec<(LeaderEpoch, Offset)>>,
 }
 
 /// The offsets of a log.
@@ -68,7 +72,7 @@ impl ArchivedState {
     /// [`UnknownCheckpoint`]: nothing was added.
     pub fn add(&mut self, group: GroupId, checkpoint: &Bytes) -> Result<(), UnknownCheckpoint> {
         let unknown = |why: String| UnknownCheckpoint { group, why };
-        let Checkpoint { logs, state, .. } =
+        let Checkpoint { logs, state, applied, .. } =
             Checkpoint::decode(checkpoint).map_err(|fault| unknown(fault.to_string()))?;
         if group == GroupId::META {
             self.catalogue = Some(Catalogue::decode(&state).map_err(|fault| unknown(fault.to_string()))?);
@@ -78,6 +82,11 @@ impl ArchivedState {
         self.logs.extend(logs.iter().map(|log| (log.log, Extent::of(log.log, &log.state, Some(&positions)))));
         self.closed_ends.extend(&positions.closed_ends);
         self.positions.push(positions);
+        let term = i32::try_from(applied.term.get()).unwrap_or(i32::MAX);
+        for LogCheckpoint { log, config, mut state, .. } in logs {
+            state.epochs.push((LeaderEpoch(config.epoch_base.saturating_add(term)), state.end));
+            self.epochs.insert(log, state.epochs);
+        }
         Ok(())
     }
 
@@ -92,6 +101,59 @@ impl ArchivedState {
         let channel = self.catalogue.as_ref().and_then(|catalogue| catalogue.channel_of(log.generation));
         let begin = || Some(Extent::of(log, &channel?.begin(log.partition), None));
         self.logs.get(&log).copied().or_else(begin)
+    }
+
+    /// The archived segments of a log that belong to this state, in order and perhaps with gaps. They lead to the
+    /// offset and chain `end` of a backup, or else to the newest record.
+    ///
+    /// An unsafe recovery leaves the segments that it has discarded in the archive. Chains link the segments between
+    /// two gaps, so the last one of these decides for all.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Object`].
+    pub async fn history(
+        &self,
+        archive: &Archive,
+        mut segments: Vec<ArchivedSegment>,
+        end: Option<(Offset, Chain)>,
+    ) -> Result<Vec<ArchivedSegment>, ArchiveError> {
+        // Each round removes a segment.
+        'rounds: loop {
+            let last = if end.is_some() { end } else { archive.newest_end(&segments).await? };
+            let history = last.map(|last| history_with_gaps(segments.clone(), last)).unwrap_or_default();
+            let known = history
+                .first()
+                .and_then(|first| self.logs.get(&first.log))
+                .map(|known| (known.end, known.chain));
+            let mut proven = end.or(known);
+            for segment in history.iter().rev() {
+                if proven != Some((segment.end, segment.chain_end)) {
+                    match archive.manifest(segment).await {
+                        Ok(manifest) if self.contradicts(&manifest, end.is_some()) => {
+                            segments.retain(|other| other != segment);
+                            continue 'rounds;
+                        }
+                        Ok(_) => {}
+                        Err(error) if error.is_loss() => continue,
+                        Err(error) => return Err(error),
+                    }
+                }
+                proven = Some((segment.base, segment.chain_start));
+            }
+            return Ok(history);
+        }
+    }
+
+    /// Whether the log had a higher leader epoch at the last offset of a segment. For a backup, an epoch that began
+    /// after it contradicts, too.
+    fn contradicts(&self, Manifest { segment, last_epoch, .. }: &Manifest, is_backup: bool) -> bool {
+        let Some(epochs) = self.epochs.get(&segment.log).filter(|_| *last_epoch > LeaderEpoch::ZERO) else {
+            return false;
+        };
+        let is_older = epochs.iter().any(|(epoch, from)| *from < segment.end && epoch > last_epoch);
+        is_older
+            || is_backup
+                && epochs.last().is_some_and(|(epoch, end)| segment.end <= *end && last_epoch > epoch)
     }
 
     /// The logs of a backup of this state, with the channels `wanted`, or with all if that is empty.

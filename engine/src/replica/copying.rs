@@ -10,7 +10,7 @@
 //!
 //! Not here: a file that is already complete ([`super::verify_file`]).
 
-use tidelog_wire::ids::{ClusterId, TimestampMs};
+use tidelog_wire::ids::{ClusterId, LeaderEpoch, TimestampMs};
 
 use super::SegmentFile;
 use crate::lengths::{narrow, wide};
@@ -46,6 +46,8 @@ pub struct CopiedTimes {
     pub last_append: TimestampMs,
     /// Largest timestamp that a producer gave to a record.
     pub max_timestamp: TimestampMs,
+    /// Leader epoch of the last offset. 0 if compaction has removed its batch.
+    pub last_epoch: LeaderEpoch,
 }
 
 /// Why the copied bytes are not the expected segment.
@@ -100,7 +102,8 @@ impl CopyCheck {
             self.digest = self.digest.with(&walked.header);
             let (append, max_timestamp) = (walked.header.append_time, self.frames.max_timestamp);
             let first_append = self.times.map_or(append, |times| times.first_append);
-            self.times = Some(CopiedTimes { first_append, last_append: append, max_timestamp });
+            let last_epoch = walked.batch.as_ref().map_or(LeaderEpoch::ZERO, |batch| batch.leader_epoch);
+            self.times = Some(CopiedTimes { first_append, last_append: append, max_timestamp, last_epoch });
             at = at.saturating_add(narrow(u64::from(walked.header.frame_len)));
         }
         self.pending.drain(..at);

@@ -223,8 +223,11 @@ pub fn verify_file(
     // Only embedded logs have markers, and a manifest never contains an embedded log.
     differs("the number of its markers", 0, summary.markers)?;
     differs("its end", expected.end.get(), summary.end.get())?;
-    let digest = Digest::of_file(file, tag, Position(limit)).map_err(io)?;
-    differs("the digest of its frames", number(expected.digest), number(digest))?;
+    // A log that was copied from a compacted one has gaps, too. But only compaction gives a file a digest.
+    if expected.digest.is_some() {
+        let digest = Digest::of_file(file, tag, Position(limit)).map_err(io)?;
+        differs("the digest of its frames", number(expected.digest), number(digest))?;
+    }
     differs("the chain at its end", expected.chain_end.get(), summary.chain.get())?;
     if expected.sealed {
         let mut tail = vec![0; narrow(len.saturating_sub(limit))];

@@ -153,7 +153,7 @@ fn a_lost_object_costs_only_its_own_records() {
     std::fs::write(&manifests[4], "{}").unwrap();
     std::fs::write(&objects(store.path(), "/backups/a/manifest")[0], "{}").unwrap();
 
-    let new = Cluster::of(1);
+    let (new, _new_store, _) = archived_cluster();
     for attempt in ["first", "repeated"] {
         let restored = incomplete(&new, &["--from", &url]);
         assert_eq!(
@@ -168,6 +168,11 @@ fn a_lost_object_costs_only_its_own_records() {
         400,
         "not beyond the end"
     );
+    // Regression: a segment with such a gap passed the upload, but no download and no snapshot.
+    new.json(&["backup"]);
+    new.json(&["restore", "--channel", "orders", "--as", "again"]);
+    assert!(new.consume(&["again", "--until-end"]) == [records(0..100), records(300..400)].concat());
+
     std::fs::write(&pieces[1], whole).unwrap();
     let repaired = incomplete(&new, &["--from", &url, "--backup", "d"]);
     assert!(
@@ -292,4 +297,43 @@ fn a_deleted_channel_is_not_verified_without_its_last_records() {
     cluster.json(&["backup"]);
     let restored = incomplete(&cluster, &["--channel", "orders"]);
     assert_eq!(restored["partitions"][0]["lost"], json!([[100, 150]]), "{restored}");
+}
+
+/// Regression: chains prove nothing across a gap, so the restore continued with the segment that ended last.
+#[test]
+fn records_that_a_recovery_has_discarded_fill_no_gap() {
+    let (old, store, url) = archived_cluster();
+    let [data, earlier] = ["node-0/data", "earlier"].map(|name| old.dir().join(name));
+    let save = |name, numbers| {
+        old.send("orders", &records(numbers));
+        old.json(&["backup", "--name", name]);
+    };
+    old.create("orders", &[]);
+    save("first", 0..100);
+    old.down();
+    assert!(std::process::Command::new("cp").arg("-a").args([&data, &earlier]).status().unwrap().success());
+    old.up();
+    save("discarded", 100..200);
+    old.down();
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(&earlier, &data).unwrap();
+    for file in objects(&data.join("raft"), "/raft/") {
+        std::fs::write(&file, vec![0xa5; std::fs::read(&file).unwrap().len()]).unwrap();
+    }
+    old.json(&["cluster", "recover", "--data-dir", data.to_str().unwrap(), "--accept-loss", "--yes"]);
+    old.up();
+    save("second", 1_100..1_250);
+    save("third", 1_250..1_300);
+    drop(old);
+    std::fs::remove_file(&objects(store.path(), "00100-00000000000000000250-")[0]).unwrap();
+
+    let new = Cluster::of(1);
+    let from = ["--from", &url, "--channel", "orders", "--as"];
+    for point in [&["named", "--backup", "third"][..], &["newest"]] {
+        let restored = incomplete(&new, &[&from, point].concat());
+        assert_eq!(restored["partitions"][0]["lost"], json!([[100, 250]]), "{restored}");
+        assert!(new.consume(&[point[0], "--until-end"]) == [records(0..100), records(1_250..1_300)].concat());
+    }
+    new.json(&[&["restore"][..], &from, &["before", "--backup", "discarded"]].concat());
+    assert!(new.consume(&["before", "--until-end"]) == records(0..200));
 }

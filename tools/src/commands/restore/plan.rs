@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_archive::{ArchivedSegment, BackupLog, PieceBytes, StoredLog, history_with_gaps};
+use tidelog_archive::{ArchivedSegment, BackupLog, PieceBytes, StoredLog};
 use tidelog_consensus::archived::Extent;
 use tidelog_wire::ids::{Chain, Generation, LogId, Offset, Partition};
 
@@ -104,7 +104,7 @@ impl Source {
             for partition in (0..channel.partitions).map(Partition) {
                 let log = LogId { generation: *generation, partition };
                 let saved = match in_backup.get(&log) {
-                    Some(in_backup) => self.of_backup(in_backup),
+                    Some(in_backup) => self.of_backup(in_backup).await?,
                     None => self.newest(log).await?,
                 };
                 if self.backup.is_none() && until.is_none() {
@@ -169,12 +169,13 @@ impl Source {
         }
     }
 
-    fn of_backup(&self, saved: &BackupLog) -> SavedLog {
+    async fn of_backup(&self, saved: &BackupLog) -> Result<SavedLog> {
         let BackupLog { log, start, end, chain, segment_end, .. } = *saved;
         let stored = self.stored.get(&log).cloned().unwrap_or_default();
-        let mut segments = history_with_gaps(stored.segments.clone(), segment_end);
+        let mut segments =
+            self.state.history(&self.archive, stored.segments.clone(), Some(segment_end)).await?;
         segments.retain(|segment| segment.end > start && segment.base < end && start < end);
-        SavedLog {
+        Ok(SavedLog {
             log,
             segments,
             start,
@@ -182,17 +183,20 @@ impl Source {
             ends_at_known: true,
             closed_at: None,
             stored,
-        }
+        })
     }
 
     async fn newest(&self, log: LogId) -> Result<SavedLog> {
-        let (stored, extent) = (self.stored.get(&log).cloned().unwrap_or_default(), self.state.extent(log));
-        let start = extent.map_or(Offset::ZERO, |extent| extent.start).max(stored.start());
-        let known = extent.map(|Extent { end, chain, .. }| (end, chain)).filter(|(end, _)| *end >= start);
-        let end = self.archive.newest_end(&stored.segments).await?;
-        let mut segments = end.map(|end| history_with_gaps(stored.segments.clone(), end)).unwrap_or_default();
+        let (mut stored, extent) =
+            (self.stored.get(&log).cloned().unwrap_or_default(), self.state.extent(log));
+        let (known, closed_at) =
+            (extent.map(|Extent { end, chain, .. }| (end, chain)), self.state.closed_ends.get(&log).copied());
+        let mut segments = self.state.history(&self.archive, stored.segments.clone(), None).await?;
+        // A recorded start only explains absent records. One beyond the end may be that of a discarded history.
+        let end = segments.last().map(|last| last.end).max(known.map(|(end, _)| end)).max(closed_at);
+        stored.starts.retain(|start| end.is_none_or(|end| *start <= end));
+        let start = extent.map_or(stored.start(), |extent| extent.start);
         segments.retain(|segment| segment.end > start);
-        let closed_at = self.state.closed_ends.get(&log).copied();
         Ok(SavedLog { log, segments, start, known, ends_at_known: false, closed_at, stored })
     }
 }
