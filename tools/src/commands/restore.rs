@@ -154,7 +154,7 @@ async fn set_defaults<'a>(
             return Ok(Some(channel));
         }
     }
-    client.configure_channel(pattern, None, set, Vec::new()).await?;
+    copying::configure(client, pattern, &set, &[]).await?;
     Ok(None)
 }
 

@@ -101,7 +101,9 @@ fn a_compacted_channel_keeps_the_last_record_of_each_key_on_all_nodes() {
     cluster.configure(&format!("[archive]\nurl = \"{url}\"\n"));
     cluster.up();
     cluster.json(&["backup"]);
-    let archived = records(&cluster, "0");
+    // The nodes may still compact the marks, and the archive keeps them.
+    let kept = |cluster: &Cluster| without_marks(records(cluster, "0"));
+    let archived = kept(&cluster);
     // Also if only the archive has the old records, whose segments often end with removed ones.
     let keep_new = ["--set", "cleanup.policy=compact,delete", "--local-retention-age", "1s"];
     cluster.json(&[&["channel", "configure", "carriers"][..], &keep_new].concat());
@@ -109,9 +111,9 @@ fn a_compacted_channel_keeps_the_last_record_of_each_key_on_all_nodes() {
     cluster.wait_for(&["status"], "only the archive has the records", |_| {
         (0..3).any(|node| cluster.log(node).contains(removed))
     });
-    assert_eq!(records(&cluster, "0"), archived);
+    assert_eq!(kept(&cluster), archived);
     drop(cluster);
     let cluster = Cluster::start();
     let restored = cluster.json(&["restore", "--from", &url]);
-    assert_eq!(records(&cluster, "0"), archived, "{restored}");
+    assert_eq!(kept(&cluster), archived, "{restored}");
 }
