@@ -46,7 +46,7 @@ pub struct NewRecord {
     pub key: Option<Bytes>,
     /// The value.
     pub value: Option<Bytes>,
-    /// Headers, in order.
+    /// Headers, in order. A node refuses the batch unless their keys are UTF-8.
     pub headers: Vec<(Bytes, Option<Bytes>)>,
     /// Timestamp; the current time if `None`.
     pub timestamp: Option<TimestampMs>,

@@ -4,9 +4,10 @@
 //! 1. A request takes its whole size before the node reads its body. So a request that has begun to
 //!    arrive never waits for memory, and there is no deadlock.
 //! 2. Each connection has a reserve for small requests. A small request waits only if its own
-//!    connection has used up that reserve. So heartbeats, commits and fetches go on while the budget is
-//!    full.
-//! 3. One principal gets at most half of the budget, however many connections it opens.
+//!    connection has used up that reserve. So heartbeats, commits and most fetches go on while the budget
+//!    is full. A fetch of some thousand partitions is large, and holds its part while it waits for records.
+//! 3. One principal gets at most half of the budget, however many connections it opens. All clients that
+//!    may not write share one eighth, so they cannot keep a writer waiting.
 //! 4. Waiting requests are served by fair queuing: a smaller one may overtake, but none starves.
 //! 5. A connection that holds a part of the budget without progress must be closed
 //!    ([`ConnectionRequests::stalled`]).
@@ -14,6 +15,7 @@
 //! | a request in the budget | is stalled after | if another request waits for its memory |
 //! |---|---|---|
 //! | is incomplete, and receives less than [`STEP_BYTES`] | the stall time | a tenth of it |
+//! | is incomplete, whatever it receives | never | the stall time, counted while the other one waits |
 //! | is complete, and has no answer | never | the stall time |
 //!
 //! The budget counts bytes as they were sent. Not here: the memory for responses (`super`).
@@ -38,6 +40,26 @@ const RESERVE_BYTES: usize = 2 * SMALL_BYTES_MAX;
 const STEP_BYTES: usize = 256 << 10;
 /// The stall time in ticks. A node that is paused counts no ticks, so it does not blame its clients.
 const STALL_TICKS: u32 = 30;
+/// Longest wait for memory, in stall times. A holder can keep it for two: before and after its last byte.
+const WAIT_STALLS: u32 = 3;
+
+/// Whose part of the budget a request takes.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Owner {
+    Writer(Arc<Principal>),
+    /// All clients that may not write to any channel.
+    Readers,
+}
+
+impl Owner {
+    /// Its part of a budget of `total` bytes.
+    const fn bytes_max(&self, total: usize) -> usize {
+        match self {
+            Self::Writer(_) => total / 2,
+            Self::Readers => total / 8,
+        }
+    }
+}
 
 /// The budget of a node.
 #[derive(Debug)]
@@ -49,7 +71,7 @@ pub(crate) struct RequestBudget {
 #[derive(Debug, Default)]
 struct State {
     used: usize,
-    used_by: BTreeMap<Arc<Principal>, usize>,
+    used_by: BTreeMap<Owner, usize>,
     waiting: BTreeMap<Place, Waiter>,
     /// The virtual time of fair queuing: the bytes that each waiting request would have got if all
     /// had been served at once.
@@ -57,8 +79,8 @@ struct State {
     arrivals: u64,
     /// Whether a request waits because the node has no memory for it.
     is_full: bool,
-    /// The principals with a request that waits because they have their half.
-    at_limit: BTreeSet<Arc<Principal>>,
+    /// The owners with a request that waits because they have their part.
+    at_limit: BTreeSet<Owner>,
 }
 
 /// The place of a request in the queue: the virtual time of its end, and the number of its arrival.
@@ -66,14 +88,14 @@ type Place = (u64, u64);
 
 #[derive(Debug)]
 struct Waiter {
-    client: Arc<Principal>,
+    owner: Owner,
     bytes: usize,
     /// Dropping it ends the wait.
     _granted: oneshot::Sender<()>,
 }
 
 impl RequestBudget {
-    /// Creates a budget of `bytes`. A request above half of it counts as that half.
+    /// Creates a budget of `bytes`. A request above the part of its owner counts as that part.
     pub(crate) fn new(bytes: usize) -> Arc<Self> {
         Arc::new(Self { bytes, state: Mutex::default() })
     }
@@ -83,26 +105,26 @@ impl RequestBudget {
     }
 
     /// Waits for `bytes` of the budget. A caller that stops waiting holds nothing.
-    async fn claim(self: &Arc<Self>, client: &Arc<Principal>, bytes: usize) -> Claim {
-        let bytes = bytes.min(self.bytes / 2);
+    async fn claim(self: &Arc<Self>, owner: Owner, bytes: usize) -> Claim {
+        let bytes = bytes.min(owner.bytes_max(self.bytes));
         let (granted, wait) = oneshot::channel();
         let place = {
             let mut state = self.state();
             state.arrivals += 1;
             let place = (state.clock.saturating_add(count(bytes)), state.arrivals);
-            state.waiting.insert(place, Waiter { client: Arc::clone(client), bytes, _granted: granted });
+            state.waiting.insert(place, Waiter { owner: owner.clone(), bytes, _granted: granted });
             state.grant(self.bytes);
             place
         };
-        let claim = Claim { budget: Arc::clone(self), client: Arc::clone(client), bytes, place };
+        let claim = Claim { budget: Arc::clone(self), owner, bytes, place };
         drop(wait.await);
         claim
     }
 
-    /// Whether a request waits for memory that `client` could release.
-    fn is_wanted_from(&self, client: &Principal) -> bool {
+    /// Whether a request waits for memory that `owner` could release.
+    fn is_wanted_from(&self, owner: &Owner) -> bool {
         let state = self.state();
-        state.is_full || state.at_limit.contains(client)
+        state.is_full || state.at_limit.contains(owner)
     }
 }
 
@@ -112,10 +134,10 @@ impl State {
         self.is_full = false;
         self.at_limit.clear();
         let mut granted = Vec::new();
-        for (place, Waiter { client, bytes, .. }) in &self.waiting {
-            let own = self.used_by.get(client).copied().unwrap_or(0) + bytes;
-            if own > total / 2 || self.at_limit.contains(client) {
-                self.at_limit.insert(Arc::clone(client));
+        for (place, Waiter { owner, bytes, .. }) in &self.waiting {
+            let own = self.used_by.get(owner).copied().unwrap_or(0) + bytes;
+            if own > owner.bytes_max(total) || self.at_limit.contains(owner) {
+                self.at_limit.insert(owner.clone());
                 continue;
             }
             if self.used + bytes > total {
@@ -123,7 +145,7 @@ impl State {
                 break;
             }
             self.used += bytes;
-            self.used_by.insert(Arc::clone(client), own);
+            self.used_by.insert(owner.clone(), own);
             self.clock = self.clock.saturating_add(count(bytes.div_ceil(self.waiting.len())));
             granted.push(*place);
         }
@@ -141,7 +163,7 @@ fn count(bytes: usize) -> u64 {
 #[derive(Debug)]
 struct Claim {
     budget: Arc<RequestBudget>,
-    client: Arc<Principal>,
+    owner: Owner,
     bytes: usize,
     place: Place,
 }
@@ -151,9 +173,9 @@ impl Drop for Claim {
         let mut state = self.budget.state();
         if state.waiting.remove(&self.place).is_none() {
             state.used -= self.bytes;
-            let own = state.used_by.remove(&self.client).unwrap_or(0).saturating_sub(self.bytes);
+            let own = state.used_by.remove(&self.owner).unwrap_or(0).saturating_sub(self.bytes);
             if own > 0 {
-                state.used_by.insert(Arc::clone(&self.client), own);
+                state.used_by.insert(self.owner.clone(), own);
             }
         }
         state.grant(self.budget.bytes);
@@ -176,11 +198,13 @@ pub(crate) struct ConnectionRequests {
 /// A request in the budget of the node.
 #[derive(Debug)]
 struct Holder {
-    _claim: Claim,
+    claim: Claim,
     /// Its missing bytes at its last progress.
     missing: AtomicUsize,
     /// Ticks since then.
     ticks: AtomicU32,
+    /// Ticks in which it was incomplete while its memory was wanted. Progress does not reset them.
+    wanted_ticks: AtomicU32,
 }
 
 /// The memory of one request, released when dropped.
@@ -203,6 +227,8 @@ pub(crate) enum Stalled {
     Incomplete,
     #[error("a request has held memory of the node for too long, while other requests wait for it")]
     Unanswered,
+    #[error("a request has waited too long for memory of the node")]
+    Waiting,
 }
 
 impl ConnectionRequests {
@@ -219,23 +245,38 @@ impl ConnectionRequests {
     }
 
     /// Waits for the memory of a request of `bytes`, which must be within the limit of the connection.
-    pub(crate) async fn take(&self, bytes: usize) -> RequestShare {
+    pub(crate) async fn take(&self, bytes: usize, may_write: bool) -> RequestShare {
         let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
         // The semaphores are never closed.
         let of_connection = Arc::clone(&self.bytes).acquire_many_owned(permits).await.ok();
         let is_small = bytes <= SMALL_BYTES_MAX;
+        let owner = if may_write { Owner::Writer(Arc::clone(&self.client)) } else { Owner::Readers };
         let source = tokio::select! {
             biased;
             Ok(permit) = Arc::clone(&self.reserve).acquire_many_owned(permits), if is_small => {
                 Source::Reserve { _permit: permit }
             }
-            claim = self.node.claim(&self.client, bytes) => Source::Node(self.hold(claim, bytes)),
+            claim = self.node.claim(owner, bytes) => Source::Node(self.hold(claim, bytes)),
         };
         RequestShare { _of_connection: of_connection, source }
     }
 
+    /// As [`ConnectionRequests::take`], for TCP: a connection that reads nothing cannot notice that its
+    /// client has left. So the caller must close it after an error.
+    pub(crate) async fn take_in_time(
+        &self,
+        bytes: usize,
+        may_write: bool,
+        stall: Duration,
+    ) -> Result<RequestShare, Stalled> {
+        tokio::time::timeout(stall * WAIT_STALLS, self.take(bytes, may_write))
+            .await
+            .map_err(|_| Stalled::Waiting)
+    }
+
     fn hold(&self, claim: Claim, bytes: usize) -> Arc<Holder> {
-        let holder = Arc::new(Holder { _claim: claim, missing: bytes.into(), ticks: 0.into() });
+        let holder =
+            Arc::new(Holder { claim, missing: bytes.into(), ticks: 0.into(), wanted_ticks: 0.into() });
         let mut holders = self.holders();
         if holders.len() == holders.capacity() {
             holders.retain(|holder| holder.strong_count() > 0);
@@ -265,17 +306,20 @@ impl ConnectionRequests {
     }
 
     fn tick(&self) -> Option<Stalled> {
-        let is_wanted = self.node.is_wanted_from(&self.client);
         let mut holders = self.holders();
         holders.retain(|holder| holder.strong_count() > 0);
         holders.iter().filter_map(Weak::upgrade).find_map(|holder| {
+            let is_wanted = self.node.is_wanted_from(&holder.claim.owner);
             // The first tick comes at any time after the progress, so it does not count.
             let ticks = holder.ticks.fetch_add(1, Ordering::Relaxed);
             match (holder.missing.load(Ordering::Relaxed), is_wanted) {
                 (0, false) => None,
                 (0, true) => (ticks >= STALL_TICKS).then_some(Stalled::Unanswered),
                 (_, false) => (ticks >= STALL_TICKS).then_some(Stalled::Incomplete),
-                (_, true) => (ticks >= STALL_TICKS / 10).then_some(Stalled::Incomplete),
+                (_, true) => {
+                    let wanted = holder.wanted_ticks.fetch_add(1, Ordering::Relaxed);
+                    (ticks >= STALL_TICKS / 10 || wanted >= STALL_TICKS).then_some(Stalled::Incomplete)
+                }
             }
         })
     }

@@ -16,7 +16,7 @@
 //! | sends other bytes than requests, or a frame above the limit | closes the connection, and counts it as broken |
 //! | stops within a request, or reads its answers too slowly | closes the connection, and counts it as broken |
 //! | has as many unanswered requests or bytes as allowed | reads no further request until one is answered |
-//! | sends a large request while the node's memory for requests is full | reads it when there is space |
+//! | sends a large request while the node's memory for requests is full | reads it when there is space, or closes the connection after three stall times |
 //! | holds a part of that memory without progress | closes the connection, and counts it as broken |
 
 use std::future::{pending, ready};
@@ -82,6 +82,8 @@ pub(super) enum Reply {
 pub(super) enum Broken {
     #[error(transparent)]
     Request(#[from] DecodeError),
+    #[error("a request names {0} topics or partitions, which is more than a cluster can have")]
+    NamesTooMuch(usize),
     #[error("no byte for {0:?} within a request")]
     StoppedWithin(Duration),
     #[error("the client read no byte of an answer for too long, or reads too slowly")]
@@ -292,7 +294,7 @@ async fn read_requests<R: AsyncRead + Unpin>(
         let bytes = read.size(limits.bytes).await?;
         let share = tokio::select! {
             biased;
-            share = memory.take(bytes) => share,
+            share = memory.take_in_time(bytes, client.broker.may_write(), limits.stall) => share.map_err(Broken::Holding)?,
             _ = finishing.wait_for(|finishing| *finishing) => return Ok(()),
         };
         let frame = read.body(bytes, Some(&share)).await?;

@@ -18,8 +18,8 @@ use tidelog_wire::access::Operation;
 use tidelog_wire::batch::{Codec, HEADER_BYTES, MAGIC};
 use tidelog_wire::ids::LogId;
 use tidelog_wire::kafka::{
-    BatchIndexAndErrorMessage, ErrorCode, PartitionProduceResponse, ProduceRequest, ProduceResponse,
-    TopicProduceData, TopicProduceResponse,
+    BatchIndexAndErrorMessage, ErrorCode, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
+    ProduceResponse, TopicProduceData, TopicProduceResponse,
 };
 
 use super::connection::Client;
@@ -27,7 +27,7 @@ use super::errors;
 use super::metadata::{endpoints, leader_hint};
 use super::requests::topic_ref;
 use super::retries::{Attempt, Order};
-use crate::broker::{Acknowledged, Broker, BrokerError, Checked, Later};
+use crate::broker::{Acknowledged, Broker, BrokerError, ChannelRef, Checked, Later};
 
 /// `acks` of a client that wants no answer.
 pub(super) const ACKS_NONE: i16 = 0;
@@ -39,6 +39,14 @@ const TOPIC_IDS_FROM: i16 = 13;
 const MAGIC_AT: usize = 16;
 const ATTRIBUTES_AT: usize = 22;
 const CODEC_MASK: u8 = 0b0111;
+
+/// What happens to a batch. Only one that may be appended is worth its verification.
+enum Route {
+    Verify(LogId),
+    /// The broker refuses it, and tells the reason.
+    Skip(LogId),
+    Refuse(Option<LogId>, BrokerError),
+}
 
 /// A batch on its way.
 struct Batch {
@@ -81,13 +89,21 @@ pub(super) async fn begin(
     let within = u64::try_from(timeout_ms).ok().filter(|_| acks == -1).map(Duration::from_millis);
     let within = within.filter(|within| *within < broker.limits().request);
     let deadline = within.map(|within| tokio::time::Instant::now() + within);
-    let batches = topic_data.iter().flat_map(|topic| &topic.partition_data);
-    let batches = batches.map(|data| data.records.clone().unwrap_or_default()).collect();
-    let mut checked = broker.check_batches(batches).await.into_iter();
-    let mut seen = BTreeSet::new();
-    let topics = topic_data
-        .into_iter()
-        .map(|topic| propose(&broker, version, (topic, &mut checked), deadline, &mut seen));
+    let (mut seen, mut routes, mut to_verify) = (BTreeSet::new(), Vec::new(), Vec::new());
+    for topic in &topic_data {
+        let channel = topic_ref(&topic.name, topic.topic_id, version >= TOPIC_IDS_FROM);
+        for data in &topic.partition_data {
+            let route = route(&broker, version, channel, data, &mut seen);
+            if matches!(route, Route::Verify(_)) {
+                to_verify.push(data.records.clone().unwrap_or_default());
+            }
+            routes.push(route);
+        }
+    }
+    let mut checked = broker.check_batches(to_verify).await.into_iter();
+    let mut routes = routes.into_iter();
+    let topics =
+        topic_data.into_iter().map(|topic| propose(&broker, topic, &mut routes, &mut checked, deadline));
     let mut topics: Vec<_> = topics.collect();
     Box::pin(async move {
         // All partitions resume at the same time.
@@ -108,29 +124,47 @@ pub(super) async fn begin(
     })
 }
 
+/// Makes all checks that do not need the records of a batch. `seen` has the earlier logs of the request.
+fn route(
+    broker: &Broker,
+    version: i16,
+    channel: ChannelRef<'_>,
+    data: &PartitionProduceData,
+    seen: &mut BTreeSet<LogId>,
+) -> Route {
+    let is_zstd = data.records.as_deref().and_then(codec) == Some(Codec::Zstd.number());
+    match broker.find_log(channel, data.index, Operation::Write) {
+        Ok(log) if !seen.insert(log) => {
+            let reason = "a partition appears twice in the request".to_owned();
+            Route::Refuse(Some(log), BrokerError::InvalidRequest { reason })
+        }
+        Ok(log) if version < ZSTD_FROM && is_zstd => {
+            let reason = "zstd needs version 7 of produce requests".to_owned();
+            Route::Refuse(Some(log), BrokerError::InvalidBatch { reason })
+        }
+        Ok(log) if broker.takes_batches(log) => Route::Verify(log),
+        Ok(log) => Route::Skip(log),
+        Err(error) => Route::Refuse(None, error),
+    }
+}
+
 fn propose(
     broker: &Arc<Broker>,
-    version: i16,
-    (topic, checked): (TopicProduceData, &mut impl Iterator<Item = Checked>),
+    topic: TopicProduceData,
+    routes: &mut impl Iterator<Item = Route>,
+    checked: &mut impl Iterator<Item = Checked>,
     deadline: Deadline,
-    seen: &mut BTreeSet<LogId>,
 ) -> (TopicProduceResponse, Vec<Batch>) {
     let TopicProduceData { name, topic_id, partition_data } = topic;
-    let channel = topic_ref(&name, topic_id, version >= TOPIC_IDS_FROM);
-    let batches = partition_data.into_iter().map(|data| {
+    // `zip` takes a route only after it has got a partition.
+    let batches = partition_data.into_iter().zip(routes).map(|(data, route)| {
         let records = data.records.unwrap_or_default();
-        let batch = checked.next().unwrap_or_else(Checked::skipped);
-        let (log, acknowledged) = match broker.find_log(channel, data.index, Operation::Write) {
-            Ok(log) if !seen.insert(log) => {
-                let reason = "a partition appears twice in the request".to_owned();
-                (Some(log), not_proposed(BrokerError::InvalidRequest { reason }))
+        let (log, acknowledged) = match route {
+            Route::Verify(log) => {
+                (Some(log), broker.produce(log, checked.next().unwrap_or_else(Checked::skipped)))
             }
-            Ok(log) if version < ZSTD_FROM && codec(&records) == Some(Codec::Zstd.number()) => {
-                let reason = "zstd needs version 7 of produce requests".to_owned();
-                (Some(log), not_proposed(BrokerError::InvalidBatch { reason }))
-            }
-            Ok(log) => (Some(log), broker.produce(log, batch)),
-            Err(error) => (None, not_proposed(error)),
+            Route::Skip(log) => (Some(log), broker.produce(log, Checked::skipped())),
+            Route::Refuse(log, error) => (log, not_proposed(error)),
         };
         let attempt = Attempt::of((&name, topic_id), data.index, &records);
         let acknowledged = until(deadline, acknowledged);
@@ -151,7 +185,7 @@ async fn settle(client: &Client, batch: &mut Batch, deadline: Deadline) {
     let Some(attempt) = batch.attempt else { return };
     let result = batch.acknowledged.as_mut().await;
     let is_refused = !matches!(result, Some(Ok(_)));
-    let order = is_refused.then(|| client.retries.refused(attempt, batch.log.is_some()));
+    let order = is_refused.then(|| client.retries.refused(attempt, client.broker.may_write()));
     batch.is_behind = order == Some(Order::Behind);
     batch.acknowledged = match (result, order, batch.log) {
         (Some(Err(BrokerError::UnknownProducer { .. })), Some(Order::Oldest), Some(log)) => {

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tidelog_consensus::apply::catalogue::PARTITIONS_MAX;
 use tidelog_wire::ids::{ChannelUuid, LogId};
 use tidelog_wire::kafka::{
     ApiKey, ApiVersionsResponse, DecodeError, ErrorCode, InitProducerIdRequest, InitProducerIdResponse,
@@ -47,8 +48,8 @@ pub(super) const BEFORE_LOGIN: [ApiKey; 3] =
 /// completes. Everything else happens in the returned future.
 ///
 /// # Errors
-/// The bytes are no request of a served API. The client cannot match an answer, so the connection
-/// must be closed.
+/// The bytes are no request of a served API, or the request names too much. The connection must be
+/// closed.
 pub(super) async fn begin(client: &Arc<Client>, frame: Bytes) -> Result<Later<Reply>, Broken> {
     let header = decode_header(&frame)?;
     let (api, version) = (header.api, header.version);
@@ -56,6 +57,10 @@ pub(super) async fn begin(client: &Arc<Client>, frame: Bytes) -> Result<Later<Re
         return Err(DecodeError::Unsupported { api: api.number(), version }.into());
     }
     let request = decode_request(frame)?;
+    let named = named(&request);
+    if !u32::try_from(named).is_ok_and(|named| named <= PARTITIONS_MAX) {
+        return Err(Broken::NamesTooMuch(named));
+    }
     if let Request::Produce(request) = request {
         let is_silent = request.acks == produce::ACKS_NONE;
         let answer = produce::begin(client, version, request).await;
@@ -80,6 +85,31 @@ pub(super) async fn begin(client: &Arc<Client>, frame: Bytes) -> Result<Later<Re
             None => Reply::Close(DecodeError::Unsupported { api: api.number(), version }.into()),
         }
     }))
+}
+
+/// The number of topics or of partitions in a request, whichever is larger. Each takes a few bytes there,
+/// but some hundred in the answer, also for a client without any permission.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the decoder limits the elements of other requests")]
+fn named(request: &Request) -> usize {
+    fn most<T>(topics: &[T], partitions: impl Fn(&T) -> usize) -> usize {
+        topics.iter().map(partitions).sum::<usize>().max(topics.len())
+    }
+    match request {
+        Request::Produce(request) => most(&request.topic_data, |topic| topic.partition_data.len()),
+        Request::Fetch(request) => most(&request.topics, |topic| topic.partitions.len()),
+        Request::ListOffsets(request) => most(&request.topics, |topic| topic.partitions.len()),
+        Request::OffsetForLeaderEpoch(request) => most(&request.topics, |topic| topic.partitions.len()),
+        Request::DeleteRecords(request) => most(&request.topics, |topic| topic.partitions.len()),
+        Request::OffsetCommit(request) => most(&request.topics, |topic| topic.partitions.len()),
+        Request::Metadata(request) => request.topics.as_ref().map_or(0, Vec::len),
+        Request::CreateTopics(request) => request.topics.len(),
+        Request::CreatePartitions(request) => request.topics.len(),
+        Request::DeleteTopics(request) => request.topics.len() + request.topic_names.len(),
+        Request::DescribeConfigs(request) => request.resources.len(),
+        Request::AlterConfigs(request) => request.resources.len(),
+        Request::IncrementalAlterConfigs(request) => request.resources.len(),
+        _ => 0,
+    }
 }
 
 fn reply(header: &RequestHeader, response: &Response, budget: Option<ResponseBudget>) -> Reply {

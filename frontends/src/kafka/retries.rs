@@ -13,6 +13,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{ChannelUuid, ProducerId};
+use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
 /// Most refused batches that a connection remembers.
 const REFUSED_MAX: usize = 16_384;
@@ -30,8 +31,11 @@ pub(super) struct Attempt {
 }
 
 impl Attempt {
-    /// `None` if the batch has no idempotent producer.
+    /// `None` if the batch has no idempotent producer, or if the name is too long for a topic.
     pub(super) fn of(topic: (&str, ChannelUuid), partition: i32, batch: &[u8]) -> Option<Self> {
+        if topic.0.len() > CHANNEL_NAME_BYTES_MAX {
+            return None;
+        }
         let header = BatchHeader::parse(batch).ok().filter(|header| header.producer_id >= 0)?;
         let (producer, mut key) = (ProducerId(header.producer_id), DefaultHasher::new());
         (topic, partition, producer).hash(&mut key);
@@ -58,24 +62,48 @@ pub(super) enum Order {
 /// The epoch and sequence of the last refused batch of each producer and partition of a connection. Must
 /// be told the results in the order of the requests.
 #[derive(Debug, Default)]
-pub(super) struct Retries(Mutex<BTreeMap<u64, (i16, i32)>>);
+pub(super) struct Retries(Mutex<Refused>);
+
+#[derive(Debug, Default)]
+struct Refused {
+    /// By key: the batch, and the number of its refusal.
+    last: BTreeMap<u64, (Attempt, u64)>,
+    /// The keys by that number. If there are too many, the oldest refusal is forgotten.
+    keys: BTreeMap<u64, u64>,
+}
+
+impl Refused {
+    fn remove(&mut self, key: u64) -> Option<Attempt> {
+        let (attempt, number) = self.last.remove(&key)?;
+        self.keys.remove(&number);
+        Some(attempt)
+    }
+
+    /// Adds a batch whose key has no entry.
+    fn push(&mut self, attempt: Attempt) {
+        if self.last.len() >= REFUSED_MAX
+            && let Some((_, oldest)) = self.keys.pop_first()
+        {
+            self.last.remove(&oldest);
+        }
+        let number = self.keys.last_key_value().map_or(0, |(newest, _)| newest + 1);
+        self.keys.insert(number, attempt.key);
+        self.last.insert(attempt.key, (attempt, number));
+    }
+}
 
 impl Retries {
-    /// Records that a batch was not acknowledged, for any reason. Only a client that `may_write` to the
-    /// partition can add an entry.
+    /// Records that a batch was not acknowledged, for any reason. Only a client that `may_write` to some
+    /// channel can add an entry.
     pub(super) fn refused(&self, attempt: Attempt, may_write: bool) -> Order {
         let mut refused = self.lock();
-        if !refused.contains_key(&attempt.key) {
-            if !may_write {
-                return Order::Unknown;
-            }
-            if refused.len() >= REFUSED_MAX {
-                refused.pop_first();
-            }
+        let last = refused.remove(attempt.key);
+        if may_write || last.is_some() {
+            refused.push(attempt);
         }
-        match refused.insert(attempt.key, (attempt.epoch, attempt.sequence)) {
-            Some((epoch, last)) if epoch == attempt.epoch => {
-                let went_back = last.wrapping_sub(attempt.sequence) & HALF == 0;
+        match last {
+            Some(last) if last.epoch == attempt.epoch => {
+                let went_back = last.sequence.wrapping_sub(attempt.sequence) & HALF == 0;
                 if went_back { Order::Oldest } else { Order::Behind }
             }
             Some(_) | None => Order::Unknown,
@@ -83,10 +111,10 @@ impl Retries {
     }
 
     pub(super) fn acknowledged(&self, attempt: Attempt) {
-        self.lock().remove(&attempt.key);
+        self.lock().remove(attempt.key);
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, (i16, i32)>> {
+    fn lock(&self) -> MutexGuard<'_, Refused> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -116,13 +144,25 @@ mod tests {
     fn a_denied_batch_counts_but_takes_no_memory() {
         let retries = Retries::default();
         retries.refused(attempt(1, 40), false);
-        assert!(retries.lock().is_empty());
+        assert!(retries.lock().last.is_empty());
         retries.refused(attempt(1, 45), true);
         retries.refused(attempt(1, 40), false);
         assert_eq!(retries.refused(attempt(1, 45), true), Behind);
         for key in 0..20_000 {
             retries.refused(attempt(key, 0), true);
         }
-        assert_eq!(retries.lock().len(), REFUSED_MAX);
+        assert_eq!(retries.lock().last.len(), REFUSED_MAX);
+    }
+
+    /// Story: a full connection forgot the entry with the lowest hash. So new entries replaced each other,
+    /// and their producers never resumed.
+    #[test]
+    fn the_oldest_refusal_is_forgotten_first() {
+        let retries = Retries::default();
+        for key in (100..20_000).chain([1, 2]) {
+            retries.refused(attempt(key, 0), true);
+        }
+        assert_eq!([1, 2, 100].map(|key| retries.refused(attempt(key, 0), true)), [Oldest, Oldest, Unknown]);
+        assert_eq!(retries.lock().keys.len(), REFUSED_MAX);
     }
 }

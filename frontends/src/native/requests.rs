@@ -66,12 +66,17 @@ pub(super) async fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) ->
         return Box::pin(std::future::ready((Err(BrokerError::NotReady { what }).into(), None)));
     }
     if let Request::Produce { log } = request {
-        let batch = broker.check_batches(vec![payload]).await.pop().unwrap_or_else(Checked::skipped);
+        let batches = if broker.takes_batches(log) { vec![payload] } else { Vec::new() };
+        let batch = broker.check_batches(batches).await.pop().unwrap_or_else(Checked::skipped);
         let acknowledged = broker.produce(log, batch);
         return Box::pin(async move { (acknowledged.await.map(produced).into(), None) });
     }
     if let Request::Copy { log, base, chain, after } = request {
-        let batch = broker.check_copy(payload, after.is_some()).await;
+        let batch = if broker.takes_batches(log) {
+            broker.check_copy(payload, after.is_some()).await
+        } else {
+            Checked::skipped()
+        };
         let acknowledged = broker.copy(log, (base, chain), (batch, after));
         return Box::pin(async move { (acknowledged.await.map(produced).into(), None) });
     }

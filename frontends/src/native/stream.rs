@@ -380,7 +380,7 @@ async fn take(
     let admit = |bytes| async move {
         tokio::select! {
             biased;
-            share = peer.memory.take(bytes) => Ok(Some(share)),
+            share = peer.memory.take(bytes, peer.broker.may_write()) => Ok(Some(share)),
             _ = peer.connection.closed() => Err(StreamEnd::Gone),
         }
     };

@@ -112,3 +112,20 @@ async fn a_producer_of_another_cluster_is_not_mistaken_for_a_new_one() {
     assert_eq!(old.send(&[1, 1], None).await, [RETRY, STORED]);
     assert_eq!(old.log().await, ["0", "1", "1"]);
 }
+
+/// Story: the node forgot a refusal that came before it had found the log. It then misjudged the next batch.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refusal_counts_although_the_log_was_not_found() {
+    let (_cluster, addresses) = start().await;
+    let mut producer = Producer::start(addresses[0]).await;
+    let mut refused = Vec::new();
+    for address in &addresses {
+        let mut same = Producer { id: producer.id, client: Client::connect(*address).await };
+        assert_eq!(same.send(&[1], None).await, [ErrorCode::UNKNOWN_TOPIC_OR_PARTITION]);
+        refused.push((*address, same));
+    }
+    let leader = created(addresses[0]).await;
+    producer = refused.into_iter().find(|(address, _)| *address == leader).unwrap().1;
+    // Only a connection that remembers the refusal knows that this is the oldest batch.
+    assert_eq!(producer.send(&[1], None).await, [GAP]);
+}

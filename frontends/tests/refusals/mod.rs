@@ -149,3 +149,36 @@ async fn unfinished_requests_are_closed_when_others_need_their_memory() {
     let closed = tokio::time::timeout(Duration::from_secs(25), trickling.join_next()).await;
     closed.expect("the node closes a holder").unwrap().unwrap();
 }
+
+/// Story: a request of 5 MB named 800,000 partitions, and the node built an error for each. Each error
+/// repeated the name of the topic, however long that was.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_small_request_cannot_cause_a_huge_answer() {
+    let (_cluster, addresses) = start().await;
+    let mut client = Client::connect(addresses[0]).await;
+    let mut request = produce(0, Bytes::new(), -1);
+    request.topic_data[0].name = "x".repeat(30_000);
+    let refused = produced(client.ask(9, Request::Produce(request.clone())).await);
+    assert_eq!(refused.error_code, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+    assert!(refused.error_message.unwrap().len() < 1_000);
+
+    request.topic_data[0].partition_data.resize(50_001, PartitionProduceData::default());
+    for request in [Request::Produce(request), Request::Fetch(fetch(&vec![(0, 0, 1); 50_001], 1, 0))] {
+        let mut client = Client::connect(addresses[0]).await;
+        client.send(9, &request).await;
+        assert!(client.receive(request.api(), 9).await.is_none(), "{:?} was answered", request.api());
+    }
+}
+
+/// Only some batches of a request are verified. Each result must still reach its own partition.
+#[tokio::test(flavor = "multi_thread")]
+async fn batches_that_are_refused_without_verification_leave_the_others_in_place() {
+    let (_cluster, addresses) = start().await;
+    let mut client = Client::connect(leaders(addresses[0], TOPIC).await[0]).await;
+    let (good, junk) = (compressed(Codec::Zstd, &[&[1; 500]]), Bytes::from_static(b"junk"));
+    let mut request = produce(99, junk.clone(), -1);
+    request.topic_data.extend([good, junk].into_iter().flat_map(|batch| produce(0, batch, -1).topic_data));
+    let topics = ask!(client, 9, Produce, request).responses;
+    let codes: Vec<_> = topics.iter().map(|topic| topic.partition_responses[0].error_code).collect();
+    assert_eq!(codes, [ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, ErrorCode::NONE, ErrorCode::INVALID_REQUEST]);
+}

@@ -40,6 +40,19 @@ pub(super) fn decompress(codec: Codec, body: &Bytes, bytes_max: usize) -> Result
     }
 }
 
+/// As [`decompress`], but refuses gzip with several members: librdkafka reads only the first one.
+pub(super) fn decompress_strictly(
+    codec: Codec,
+    body: &Bytes,
+    bytes_max: usize,
+) -> Result<Bytes, RecordsError> {
+    #[cfg(feature = "gzip")]
+    if codec == Codec::Gzip {
+        return streams::gunzip_member(body, bytes_max);
+    }
+    decompress(codec, body, bytes_max)
+}
+
 /// Compresses `body`.
 pub(super) fn compress(codec: Codec, body: &[u8]) -> Result<Vec<u8>, BuildError> {
     match codec {

@@ -42,6 +42,10 @@ fn to_plain(record: Record) -> Plain {
     (record.timestamp.get(), record.key.map(vec), record.value.map(vec), headers)
 }
 
+fn has_binary_key(headers: &[(Vec<u8>, Option<Vec<u8>>)]) -> bool {
+    headers.iter().any(|(key, _)| std::str::from_utf8(key).is_err())
+}
+
 /// A batch with the given body and otherwise valid fields.
 fn around(codec: Codec, count: i32, body: &[u8]) -> Batch {
     let mut header = BatchHeader {
@@ -230,12 +234,16 @@ fn verification_refuses_what_only_other_clients_cannot_read() {
     std::io::Write::write_all(&mut linked, &RECORD).unwrap();
     let hidden = [without_end, &[0, 0, 0, 0x80], &frame[7..]].concat();
     let long_length = [&[0x8e, 0x80, 0x80, 0x80, 0x80, 0], &RECORD[1..]].concat();
+    let gzip = |part: &[u8]| compress::compress(Codec::Gzip, part).unwrap();
+    let members = [&RECORD[..4], &RECORD[4..]].map(gzip);
     assert!(verify(around(Codec::Lz4, 1, &frame), 100).is_ok());
     for (what, codec, body) in [
         ("no end", Codec::Lz4, without_end.to_vec()),
         ("bytes after the end", Codec::Lz4, [&frame[..], b"junk"].concat()),
         ("a record after an empty block", Codec::Lz4, hidden),
         ("linked blocks", Codec::Lz4, linked.finish().unwrap()),
+        ("two members", Codec::Gzip, members.concat()),
+        ("an empty second member", Codec::Gzip, [&RECORD[..], &[]].map(gzip).concat()),
         ("a length of 6 bytes", Codec::None, long_length),
     ] {
         let batch = around(codec, 1, &body);
@@ -276,6 +284,7 @@ proptest! {
             let expected = read(&batch).ok().map(|read| Summary {
                 latest: read.iter().map(|record| TimestampMs(record.0)).max(),
                 keyless: (0..).zip(&read).filter(|(_, record)| record.1.is_none()).map(|(at, _)| at).collect(),
+                binary_header_key: (0..).zip(&read).find(|(_, record)| has_binary_key(&record.3)).map(|(at, _)| at),
                 bytes: body.len(),
             });
             prop_assert_eq!(verify(&batch, 1 << 20).ok(), expected, "byte {}", at);

@@ -3,10 +3,11 @@
 //! The checksum of a batch only proves that it arrived as its producer wrote it. A consumer cannot
 //! pass a batch whose records it cannot read, so a node verifies them before the append.
 //!
-//! [`verify`] has all rules of [`Records`](super::Records), but builds no records. It has two more,
+//! [`verify`] has all rules of [`Records`](super::Records), but builds no records. It has three more,
 //! because other clients need them:
 //! - A varint other than the time has at most 5 bytes.
 //! - An lz4 body is exactly one complete frame of independent blocks.
+//! - A gzip body is exactly one member.
 
 use super::{LOG_APPEND_TIME, RecordsError, compress, varint};
 use crate::batch::{AnyBatch, Codec};
@@ -26,6 +27,8 @@ pub struct Summary {
     pub latest: Option<TimestampMs>,
     /// The numbers of the first 1,000 records without a key, from 0.
     pub keyless: Vec<u32>,
+    /// The number of the first record with a header key that is not UTF-8. Some clients cannot read it.
+    pub binary_header_key: Option<u32>,
     /// Decompressed size of all records in bytes.
     pub bytes: usize,
 }
@@ -45,8 +48,9 @@ pub fn verify(batch: impl AsRef<AnyBatch>, bytes_max: usize) -> Result<Summary, 
         let failed = |reason: &str| RecordsError::Decompress { codec, reason: reason.to_owned() };
         check_lz4_frame(&batch.body()).map_err(failed)?;
     }
-    let body = compress::decompress(codec, &batch.body(), bytes_max)?;
-    let mut summary = Summary { latest: None, keyless: Vec::new(), bytes: body.len() };
+    let body = compress::decompress_strictly(codec, &batch.body(), bytes_max)?;
+    let mut summary =
+        Summary { latest: None, keyless: Vec::new(), binary_header_key: None, bytes: body.len() };
     let (mut rest, mut delta_before) = (body.as_ref(), -1);
     for record in 0..count {
         let at = body.len() - rest.len();
@@ -64,6 +68,9 @@ pub fn verify(batch: impl AsRef<AnyBatch>, bytes_max: usize) -> Result<Summary, 
         if !fields.has_key && summary.keyless.len() < KEYLESS_LISTED_MAX {
             summary.keyless.push(record);
         }
+        if fields.has_binary_header_key {
+            summary.binary_header_key.get_or_insert(record);
+        }
     }
     if !rest.is_empty() {
         return Err(RecordsError::Trailing { count, extra: rest.len() });
@@ -78,6 +85,7 @@ struct Fields {
     time_delta: i64,
     offset_delta: i64,
     has_key: bool,
+    has_binary_header_key: bool,
 }
 
 /// Removes one record. Fails with the name of the malformed field.
@@ -89,14 +97,16 @@ fn take_record(rest: &mut &[u8]) -> Result<Fields, &'static str> {
     let has_key = take_sized(&mut record).ok_or("key")?.is_some();
     take_sized(&mut record).ok_or("value")?;
     let headers = take_int(&mut record).and_then(|count| usize::try_from(count).ok());
+    let mut has_binary_header_key = false;
     for _ in 0..headers.filter(|count| *count <= limits::RECORD_HEADERS_MAX).ok_or("header count")? {
-        take_sized(&mut record).flatten().ok_or("header key")?;
+        let key = take_sized(&mut record).flatten().ok_or("header key")?;
+        has_binary_header_key |= std::str::from_utf8(key).is_err();
         take_sized(&mut record).ok_or("header value")?;
     }
     if !record.is_empty() {
         return Err("extra bytes after the headers");
     }
-    Ok(Fields { time_delta, offset_delta, has_key })
+    Ok(Fields { time_delta, offset_delta, has_key, has_binary_header_key })
 }
 
 fn take_int(bytes: &mut &[u8]) -> Option<i64> {

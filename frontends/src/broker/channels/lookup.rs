@@ -14,6 +14,7 @@ use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{
     ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, NodeId, Offset, Partition, ProducerId,
 };
+use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 use tidelog_wire::protocol::NewChannel;
 use tokio::time::Instant;
 
@@ -53,6 +54,10 @@ impl Broker {
     ) -> Result<LogId, BrokerError> {
         let catalogue = self.open()?.catalogue();
         match channel {
+            // A request has the name once, and its answer has an error for each partition.
+            ChannelRef::Name(name) if name.len() > CHANNEL_NAME_BYTES_MAX => {
+                return Err(BrokerError::UnknownChannel { name: format!("({} bytes)", name.len()) });
+            }
             ChannelRef::Name(name) => self.check_channel(operation, name)?,
             ChannelRef::Uuid(_) => self.check_lists()?,
         }

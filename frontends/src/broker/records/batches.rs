@@ -8,17 +8,19 @@
 //! A batch that passes is stored byte for byte. Only its largest time may be corrected.
 //!
 //! Only a few threads verify at a time, each one batch after the other. That bounds the memory.
-//! Requests take turns, so a large one does not keep a thread for itself.
+//! Requests take turns, so a large one does not keep a thread for itself. What a request has not
+//! verified within the request limit is refused, and its client sends it again.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use tidelog_consensus::entry::settings::{COMPACT, LOG_APPEND_TIME};
 use tidelog_consensus::entry::{Setting, Settings};
-use tidelog_wire::batch::{AnyBatch, Batch, BatchError, BatchHeader, BatchLimits, Codec};
+use tidelog_wire::batch::{AnyBatch, Batch, BatchError, BatchHeader, BatchLimits, Codec, HEADER_BYTES};
 use tidelog_wire::ids::TimestampMs;
 use tidelog_wire::limits::{DECOMPRESSED_BYTES_MAX, MIB};
 use tidelog_wire::records::{Summary, verify};
+use tokio::time::{Instant, timeout_at};
 
 use crate::broker::{Broker, BrokerError};
 
@@ -38,10 +40,11 @@ pub(in crate::broker) fn threads() -> usize {
 #[derive(Clone, Debug)]
 pub(crate) struct Checked(Result<Box<(Batch, Summary)>, BrokerError>);
 
-/// The rules for the header of a batch.
+/// The rules for a batch. A copy may have what its source has accepted.
 #[derive(Clone, Copy, Debug)]
 enum Rules {
     Producer(BatchLimits),
+    Copy,
     Compacted,
 }
 
@@ -49,9 +52,14 @@ impl Checked {
     fn of(bytes: Bytes, rules: Rules) -> Self {
         let batch = match rules {
             Rules::Producer(limits) => Batch::parse(bytes, limits),
+            Rules::Copy => Batch::parse(bytes, BatchLimits::CAP),
             Rules::Compacted => AnyBatch::parse(bytes, BatchLimits::CAP).map(Batch::copied),
         };
         Self(batch.map_err(refusal).and_then(|batch| match verify(&batch, DECOMPRESSED_BYTES_MAX) {
+            Ok(Summary { binary_header_key: Some(record), .. }) if matches!(rules, Rules::Producer(_)) => {
+                let reason = format!("record {record} has a header key that is not UTF-8");
+                Err(BrokerError::InvalidBatch { reason })
+            }
             Ok(summary) => Ok(Box::new((batch, summary))),
             Err(error) => Err(BrokerError::InvalidBatch { reason: error.to_string() }),
         }))
@@ -85,7 +93,7 @@ impl Broker {
 
     /// Verifies a batch for [`Broker::copy`]. In a compacted log, it may lack records.
     pub(crate) async fn check_copy(&self, batch: Bytes, is_compacted: bool) -> Checked {
-        let rules = if is_compacted { Rules::Compacted } else { Rules::Producer(BatchLimits::CAP) };
+        let rules = if is_compacted { Rules::Compacted } else { Rules::Copy };
         self.check_all(vec![batch], rules).await.pop().unwrap_or_else(Checked::skipped)
     }
 
@@ -95,9 +103,11 @@ impl Broker {
         }
         let count = batches.len();
         let (mut checked, mut rest) = (Vec::with_capacity(count), batches.into_iter());
+        let deadline = Instant::now() + self.shared.limits.request;
         // A client without permission gets no thread. The append tells it the reason.
-        while checked.len() < count && self.may_write() {
-            let Ok(thread) = Arc::clone(&self.shared.batch_checks).acquire_owned().await else { break };
+        while checked.len() < count && self.may_write() && Instant::now() < deadline {
+            let thread = Arc::clone(&self.shared.batch_checks).acquire_owned();
+            let Ok(Ok(thread)) = timeout_at(deadline, thread).await else { break };
             let turn = tokio::task::spawn_blocking(move || {
                 let done = take_turn(&mut rest, rules);
                 drop(thread);
@@ -116,7 +126,9 @@ fn is_cheap(batches: &[Bytes]) -> bool {
     let is_compressed = |bytes: &Bytes| {
         BatchHeader::parse(bytes).and_then(|header| header.codec()).is_ok_and(|codec| codec != Codec::None)
     };
-    batches.iter().map(Bytes::len).sum::<usize>() <= INLINE_BYTES_MAX && !batches.iter().any(is_compressed)
+    // An empty batch takes time, too.
+    let bytes: usize = batches.iter().map(|batch| batch.len().max(HEADER_BYTES)).sum();
+    bytes <= INLINE_BYTES_MAX && !batches.iter().any(is_compressed)
 }
 
 /// Verifies batches until they had [`TURN_BYTES`], or until one is refused: its cost is unknown.
@@ -196,10 +208,12 @@ pub(crate) fn batch_of(values: &[&str]) -> Bytes {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
     use super::*;
-    use crate::broker::Principal;
+    use crate::broker::{Limits, Principal};
     use crate::test_node::{LIMITS, TestNode};
 
     /// A small batch that decompresses to 3 MiB.
@@ -237,5 +251,40 @@ mod tests {
         assert_eq!(sizes(eve.check_batches(vec![large]).await), [0]);
         drop(all);
         assert_eq!(sizes(waiting.await), request.iter().map(Bytes::len).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn many_empty_batches_are_not_cheap() {
+        assert!(is_cheap(&vec![Bytes::new(); 1_000]));
+        assert!(!is_cheap(&vec![Bytes::new(); 50_000]));
+    }
+
+    /// Story: one request with small batches that inflate kept the threads busy for hours.
+    #[tokio::test]
+    async fn batches_beyond_the_request_limit_may_be_sent_again() {
+        let node = TestNode::start().await;
+        // The time ends before a turn, or during the wait for a thread.
+        for (millis, busy) in [(0, 0), (50, threads())] {
+            let broker = node.broker(Limits { request: Duration::from_millis(millis), ..LIMITS });
+            let _busy = broker.shared.batch_checks.acquire_many(busy.try_into().unwrap()).await.unwrap();
+            let checked = broker.check_batches(vec![inflating()]).await;
+            assert!(matches!(checked[..], [Checked(Err(BrokerError::NotReady { .. }))]), "{millis} ms");
+        }
+    }
+
+    /// Story: the node acknowledged a header key that is not UTF-8, and kafka-python stopped there.
+    #[tokio::test]
+    async fn only_a_copy_may_have_a_header_key_that_is_no_text() {
+        let node = TestNode::start().await;
+        let broker = node.broker(LIMITS);
+        for (key, is_text) in [("größe".as_bytes(), true), (&[0xff], false)] {
+            let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+            assert_eq!(builder.push(TimestampMs(0), None, None, &[(key, None)]), Ok(Pushed::Taken));
+            let batch = builder.build(None).unwrap().into_bytes();
+            assert_eq!(broker.check_batches(vec![batch.clone()]).await[0].0.is_ok(), is_text);
+            for is_compacted in [false, true] {
+                assert_eq!(broker.check_copy(batch.clone(), is_compacted).await.len(), batch.len());
+            }
+        }
     }
 }

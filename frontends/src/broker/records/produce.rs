@@ -37,6 +37,13 @@ pub(crate) struct Acknowledged {
 }
 
 impl Broker {
+    /// Whether the client may append to `log` on this node. If not, do not verify its batch: pass
+    /// [`Checked::skipped`] to the append, which tells the reason.
+    pub(crate) fn takes_batches(&self, log: LogId) -> bool {
+        self.check_log(Operation::Write, log).is_ok()
+            && self.attached().is_ok_and(|handle| self.led_group(handle, log).is_ok())
+    }
+
     /// Appends one record batch to `log`. It comes from [`Broker::check_batches`].
     ///
     /// The batch is proposed **before this function returns**, so that batches are appended in the

@@ -53,6 +53,7 @@ const FREE: &[(&str, &str)] = &[
     ("is_channel_name", "a rule"),
     ("is_reserved_name", "a rule"),
     ("may_write", "is the check"),
+    ("takes_batches", "is the check"),
     ("check_batches", "reads only what the client sent"),
     ("check_copy", "reads only what the client sent"),
     ("copies", "a rule"),

@@ -18,7 +18,7 @@ async fn at_once<T>(future: impl Future<Output = T>) -> Option<T> {
 
 /// A request that has begun to wait.
 async fn waiting(of: &ConnectionRequests, bytes: usize) -> Pin<Box<impl Future<Output = RequestShare>>> {
-    let mut take = Box::pin(of.take(bytes));
+    let mut take = Box::pin(of.take(bytes, true));
     assert!(at_once(&mut take).await.is_none(), "{bytes} bytes were granted");
     take
 }
@@ -29,9 +29,9 @@ async fn waiting(of: &ConnectionRequests, bytes: usize) -> Pin<Box<impl Future<O
 async fn one_user_gets_half_of_the_budget_and_all_users_get_no_more_than_all() {
     let node = RequestBudget::new(8 * MIB);
     let [eve, eve_again, bob, carol] = ["eve", "eve", "bob", "carol"].map(|user| connection(&node, user));
-    let first = eve.take(4 * MIB).await;
+    let first = eve.take(4 * MIB, true).await;
     let second = waiting(&eve_again, MIB).await;
-    let other = at_once(bob.take(4 * MIB)).await.expect("the queue of another user is not in the way");
+    let other = at_once(bob.take(4 * MIB, true)).await.expect("the queue of another user is not in the way");
     let third = waiting(&carol, MIB).await;
     drop(waiting(&carol, 2 * MIB).await);
     drop(first);
@@ -44,29 +44,29 @@ async fn one_user_gets_half_of_the_budget_and_all_users_get_no_more_than_all() {
 async fn small_requests_wait_only_for_their_own_connection() {
     let node = RequestBudget::new(8 * MIB);
     let [large, small, other] = [(); 3].map(|()| connection(&node, "eve"));
-    let all = large.take(4 * MIB).await;
+    let all = large.take(4 * MIB, true).await;
     let _queued = waiting(&large, MIB).await;
-    let first = at_once(small.take(SMALL_BYTES_MAX)).await.unwrap();
-    let _second = at_once(small.take(SMALL_BYTES_MAX)).await.unwrap();
+    let first = at_once(small.take(SMALL_BYTES_MAX, true)).await.unwrap();
+    let _second = at_once(small.take(SMALL_BYTES_MAX, true)).await.unwrap();
     // Otherwise many small requests would be a way around the budget.
     let third = waiting(&small, SMALL_BYTES_MAX).await;
-    assert!(at_once(other.take(SMALL_BYTES_MAX)).await.is_some());
+    assert!(at_once(other.take(SMALL_BYTES_MAX, true)).await.is_some());
     drop(first);
     let _third = at_once(third).await.unwrap();
     // A producer with many small requests in flight uses the budget while it has space.
     drop(all);
-    assert!(at_once(small.take(SMALL_BYTES_MAX)).await.is_some());
+    assert!(at_once(small.take(SMALL_BYTES_MAX, true)).await.is_some());
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_smaller_request_overtakes_but_no_request_starves() {
     let node = RequestBudget::new(8 * MIB);
     let [busy, large] = [(); 2].map(|()| connection(&node, "shop"));
-    let mut held = busy.take(MIB).await;
+    let mut held = busy.take(MIB, true).await;
     let mut queued = waiting(&large, 4 * MIB).await;
     let mut overtaken = 0;
     // The busy connection always has a request in the budget.
-    while let Some(next) = at_once(busy.take(MIB)).await {
+    while let Some(next) = at_once(busy.take(MIB, true)).await {
         held = next;
         overtaken += 1;
         assert!(overtaken < 100, "the large request starves");
@@ -98,12 +98,14 @@ async fn a_trickling_holder_is_closed_and_sooner_if_its_memory_is_wanted() {
         (1, Some("eve"), incomplete(4)),
         (32 << 10, None, None),
         (32 << 10, Some("eve"), incomplete(4)),
+        // Steady progress does not let it keep the others waiting.
+        (128 << 10, Some("eve"), incomplete(31)),
         // A user who has its half cannot have slow clients of other users closed.
         (32 << 10, Some("bob"), None),
     ] {
         let node = RequestBudget::new(8 * MIB);
         let [holder, bob] = ["eve", "bob"].map(|user| connection(&node, user));
-        let (share, _half) = (holder.take(4 * MIB).await, bob.take(4 * MIB).await);
+        let (share, _half) = (holder.take(4 * MIB, true).await, bob.take(4 * MIB, true).await);
         let other = connection(&node, waiter.unwrap_or_default());
         let _queued = if waiter.is_some() { Some(waiting(&other, MIB).await) } else { None };
         assert_eq!(closed(&holder, &share, rate).await, expected, "{rate} bytes/s, {waiter:?} waits");
@@ -115,9 +117,35 @@ async fn a_trickling_holder_is_closed_and_sooner_if_its_memory_is_wanted() {
 async fn a_complete_request_is_given_up_only_if_its_memory_is_wanted() {
     let node = RequestBudget::new(8 * MIB);
     let [holder, bob, carol] = ["eve", "bob", "carol"].map(|user| connection(&node, user));
-    let (share, _half) = (holder.take(4 * MIB).await, bob.take(4 * MIB).await);
+    let (share, _half) = (holder.take(4 * MIB, true).await, bob.take(4 * MIB, true).await);
     share.note_missing(0);
     assert!(timeout(10 * STALL, holder.stalled(STALL)).await.is_err());
     let _queued = waiting(&carol, MIB).await;
     assert_eq!(timeout(STALL, holder.stalled(STALL)).await, Ok(Stalled::Unanswered));
+}
+
+/// Story: two users without any right took the whole budget, and all producers waited.
+#[tokio::test(start_paused = true)]
+async fn clients_that_may_not_write_share_one_small_part() {
+    let node = RequestBudget::new(8 * MIB);
+    let [eve, reader, bob, carol] = ["eve", "reader", "bob", "carol"].map(|user| connection(&node, user));
+    let held = eve.take(4 * MIB, false).await;
+    let mut fetch = Box::pin(reader.take(2 * SMALL_BYTES_MAX, false));
+    assert!(at_once(&mut fetch).await.is_none());
+    let _half = at_once(bob.take(4 * MIB, true)).await.unwrap();
+    let _rest = at_once(carol.take(3 * MIB, true)).await.unwrap();
+    assert_eq!(closed(&eve, &held, 1).await, Some((Stalled::Incomplete, 4)));
+    drop(held);
+    assert!(at_once(fetch).await.is_some());
+}
+
+/// Story: a connection waited for memory long after its client had left, and kept its place.
+#[tokio::test(start_paused = true)]
+async fn the_wait_for_memory_ends() {
+    let node = RequestBudget::new(8 * MIB);
+    let [holder, late] = [(); 2].map(|()| connection(&node, "shop"));
+    let _half = holder.take(4 * MIB, true).await;
+    let started = Instant::now();
+    assert_eq!(late.take_in_time(MIB, true, STALL).await.err(), Some(Stalled::Waiting));
+    assert_eq!((started.elapsed().as_secs(), node.state().waiting.len()), (90, 0));
 }

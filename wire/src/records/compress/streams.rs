@@ -21,6 +21,18 @@ pub(super) fn gunzip(body: &Bytes, bytes_max: usize) -> Result<Bytes, RecordsErr
     read_limited(Codec::Gzip, flate2::read::MultiGzDecoder::new(body.as_ref()), bytes_max)
 }
 
+/// As [`gunzip`], but refuses bytes after the first member.
+#[cfg(feature = "gzip")]
+pub(super) fn gunzip_member(body: &Bytes, bytes_max: usize) -> Result<Bytes, RecordsError> {
+    let mut rest: &[u8] = body;
+    let records = read_limited(Codec::Gzip, flate2::bufread::GzDecoder::new(&mut rest), bytes_max)?;
+    if rest.is_empty() {
+        return Ok(records);
+    }
+    let reason = "the body continues after its first member".to_owned();
+    Err(RecordsError::Decompress { codec: Codec::Gzip, reason })
+}
+
 #[cfg(feature = "gzip")]
 pub(super) fn gzip(body: &[u8]) -> Result<Vec<u8>, BuildError> {
     let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::default());
