@@ -277,7 +277,7 @@ mod tests {
     async fn only_a_copy_may_have_a_header_key_that_is_no_text() {
         let node = TestNode::start().await;
         let broker = node.broker(LIMITS);
-        for (key, is_text) in [("größe".as_bytes(), true), (&[0xff], false)] {
+        for (key, is_text) in [("größe".as_bytes(), true), (&[0xff][..], false)] {
             let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
             assert_eq!(builder.push(TimestampMs(0), None, None, &[(key, None)]), Ok(Pushed::Taken));
             let batch = builder.build(None).unwrap().into_bytes();
