@@ -142,7 +142,10 @@ fn the_last_of_three_nodes_continues_and_fills_two_new_ones() {
 fn the_command_refuses_if_halted_replicas_have_more_and_continues_with_their_records() {
     let cluster = Cluster::configured("[checkpoint]\nseconds = 3600\n");
     let data = |node: u64| cluster.dir().join(format!("node-{node}/data"));
-    let input: Vec<u8> = (0..8).flat_map(|number| format!("record {number}.\n").into_bytes()).collect();
+    let flights = flights();
+    let (all, _) = split_lines(&flights, 9);
+    let (input, after) = split_lines(all, 8);
+    let damaged = split_lines(split_lines(input, 5).1, 1).0.trim_ascii_end();
     cluster.create("flights", &[]);
     cluster.kill(0);
     input.split_inclusive(|byte| *byte == b'\n').for_each(|line| drop(cluster.send("flights", line)));
@@ -160,7 +163,7 @@ fn the_command_refuses_if_halted_replicas_have_more_and_continues_with_their_rec
             let (mut bytes, mut file) =
                 (Vec::new(), File::options().read(true).write(true).open(path).unwrap());
             (&mut file).take(1 << 20).read_to_end(&mut bytes).unwrap();
-            if let Some(at) = bytes.windows(9).position(|window| window == b"record 5.") {
+            if let Some(at) = bytes.windows(damaged.len()).position(|window| window == damaged) {
                 file.write_all_at(b"?", at.try_into().unwrap()).unwrap();
             }
         }
@@ -179,9 +182,9 @@ fn the_command_refuses_if_halted_replicas_have_more_and_continues_with_their_rec
     recover(1, "it continues here", |answer| answer.get("accepted") == Some(&Value::Bool(true)));
 
     cluster.up();
-    cluster.send("flights", b"after\n");
+    cluster.send("flights", after);
     cluster.wait_until("there are three replicas again", |status| replicas_agree(status, 9));
-    assert_eq!(cluster.consume_from(0), [&input[..], b"after\n"].concat());
+    assert!(cluster.consume_from(0) == all, "no record is lost");
 }
 
 /// No node can continue. The records of one node are imported into a new cluster, as the page
