@@ -50,7 +50,7 @@ use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_tls::{Credentials, HostCredentials};
 pub(crate) use tidelog_wire::access::Principal;
-use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
+use tidelog_wire::ids::{GroupId, Incarnation, LogId, NodeId, TimestampMs};
 use tokio::sync::{Semaphore, watch};
 
 use access::rules::Caller;
@@ -63,6 +63,7 @@ pub(crate) use cluster::views::ClusterView;
 pub(crate) use consumers::ConsumerCoordinator;
 pub(crate) use consumers::ConsumerHome;
 pub(crate) use error::BrokerError;
+pub(crate) use records::batches::Checked;
 #[cfg(test)]
 pub(crate) use records::batches::batch_of;
 pub(crate) use records::fetch::{FetchLimits, Fetched, LogFetch, ResponseBudget};
@@ -109,6 +110,7 @@ struct Shared {
     credentials: OnceLock<(Credentials, Option<HostCredentials>)>,
     coordinator: OnceLock<Weak<dyn ConsumerCoordinator>>,
     time_lookups: Arc<Semaphore>,
+    batch_checks: Arc<Semaphore>,
     verifying: Arc<Semaphore>,
     stopping: watch::Sender<bool>,
 }
@@ -143,6 +145,7 @@ impl Broker {
             credentials: OnceLock::new(),
             coordinator: OnceLock::new(),
             time_lookups: Arc::new(Semaphore::new(TIME_LOOKUPS_MAX)),
+            batch_checks: Arc::new(Semaphore::new(records::batches::threads())),
             verifying: Arc::new(Semaphore::new(1)),
             stopping: watch::Sender::new(false),
         };
@@ -213,6 +216,11 @@ impl Broker {
     /// The identity of this node, or `None` before [`Broker::attach`].
     pub(crate) fn identity(&self) -> Option<Identity> {
         self.shared.handle.get().map(NodeHandle::identity)
+    }
+
+    /// The origin of the cluster, or `None` until this node has joined it.
+    pub(crate) fn origin(&self) -> Option<Incarnation> {
+        self.shared.handle.get()?.catalogue().origin()
     }
 
     /// The running node, for new work.

@@ -7,7 +7,10 @@
 mod administration;
 #[expect(dead_code, reason = "the other test programs use the rest")]
 mod cluster;
+mod isolation;
 mod kafka_client;
+mod producers;
+mod refusals;
 
 use std::net::SocketAddr;
 use std::ops::Range;

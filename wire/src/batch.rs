@@ -17,8 +17,7 @@
 //! checksum; a known codec; and the rules for attributes, records and producer, which differ
 //! between producers and readers. The table is in `batch/rules.rs`.
 //!
-//! Not here: the records inside, see [`crate::records`]. Nodes append and serve batches without
-//! parsing their records.
+//! Not here: the records inside, see [`crate::records`].
 
 use bytes::{Buf, BufMut as _, Bytes, BytesMut};
 
@@ -469,6 +468,14 @@ impl Batch {
     pub fn with_max_timestamp(&self, time: TimestampMs) -> Self {
         let header = BatchHeader { max_timestamp: time.get(), ..*self.header() };
         Self { any: self.any.with_header(header), producer: self.producer }
+    }
+
+    /// The same records from the producer in `stamp`, whose numbers are not negative. Copies the batch.
+    #[must_use]
+    pub fn with_producer(&self, stamp: ProducerStamp) -> Self {
+        let ProducerStamp { id, epoch: producer_epoch, first_sequence: base_sequence } = stamp;
+        let header = BatchHeader { producer_id: id.get(), producer_epoch, base_sequence, ..*self.header() };
+        Self { any: self.any.with_header(header), producer: Some(stamp) }
     }
 
     /// Like [`Batch::stamped`], but in one buffer. Copies the batch, so use it for tests and small

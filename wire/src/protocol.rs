@@ -20,6 +20,7 @@
 
 mod access;
 mod answer;
+mod backup;
 mod cluster;
 mod codec;
 mod consumers;
@@ -37,11 +38,12 @@ pub use answer::{
     GroupInfo, LogInfo, MetadataInfo, NodeInfo, NodeStatus, PartitionInfo, PeerInfo, RecoveryProgress,
     RemovedInfo, ReplicaRole, SettingInfo, VerifiedPart,
 };
+pub use backup::{ArchiveInfo, BackupProgress, BackupStep};
 pub use cluster::{ClusterInfo, MemberGroup, MemberNode, NodeState, Want, WantedReplica};
 pub use codec::{AnswerFrame, RequestFrame, encode_answer, encode_request};
 pub use consumers::{
-    ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo, ConsumerPartitionInfo, ConsumerRequest,
-    OFFSETS_PER_REQUEST_MAX,
+    Commit, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo, ConsumerPartitionInfo,
+    ConsumerRequest, OFFSETS_PER_REQUEST_MAX,
 };
 pub use error::ProtocolError;
 pub use failure::{ErrorCode, ErrorReply, Retry};

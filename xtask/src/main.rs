@@ -13,6 +13,7 @@ mod gate;
 mod kafka_clients;
 mod programs;
 mod steps;
+mod stores;
 mod tidy;
 mod tree;
 
@@ -21,12 +22,12 @@ use std::process::ExitCode;
 use crate::programs::{Failure, Result, Workspace};
 
 /// Every task with its options and its purpose, as `--help` prints them.
-const TASKS: [(&str, &str); 19] = [
+const TASKS: [(&str, &str); 22] = [
     ("demo [ARGS]", "build the programs, then kill the leader of a cluster while a client writes to it"),
     ("test", "build the programs, then run every test of the workspace"),
     (
         "verify",
-        "the gate: format, tidy, deny, clippy, docs, test, kafka, simulation, crash-states, defects, fuzz",
+        "the gate: format, tidy, deny, clippy, docs, test, kafka, disaster, simulation, crash-states, defects, fuzz",
     ),
     ("format", "check that rustfmt would change nothing"),
     (
@@ -49,15 +50,21 @@ const TASKS: [(&str, &str); 19] = [
     ),
     ("soak-engine [ARGS]", "load the embedded engine on real files for 30 minutes: --minutes N, --short"),
     ("chaos [ARGS]", "inject faults into real processes under load; see docs/chaos.md"),
+    ("disaster [ARGS]", "lose and restore whole clusters: --seeds A..B, --jobs N; see docs/disaster.md"),
     (
         "kafka-clients [--quick] [NAME...]",
         "run real Kafka clients against a cluster; the names select clients and scenarios, --quick those of the gate",
+    ),
+    (
+        "kafka-leader-changes [ARGS]",
+        "change leaders under librdkafka and Java producers, then compare reports and logs: --changes N, --seed N",
     ),
     (
         "kafka-suite --librdkafka DIR [N...]",
         "run librdkafka's own tests from its built source tree DIR; see docs/kafka-librdkafka.md",
     ),
     ("catch-up [ARGS]", "measure how a node catches up with 1 GiB: --mib N, --channels N, --json"),
+    ("stores [NAME...]", "archive and restore with real object stores: azure, azure-tls, s3, s3-tls"),
     ("after-kill [ARGS]", "measure how a killed node with 10 GiB restarts: --mib N, --rounds N, --json"),
 ];
 
@@ -101,10 +108,12 @@ fn run(name: &str, mut options: pico_args::Arguments) -> Result<()> {
     match name {
         "demo" => steps::demo(&workspace, &options.finish()),
         "kafka-clients" => kafka_clients::run(&workspace, &options.finish()),
+        "kafka-leader-changes" => kafka_clients::leader_changes(&workspace, &options.finish()),
         "kafka-suite" => {
             let source = options.value_from_os_str("--librdkafka", |source| std::path::absolute(source))?;
             kafka_clients::suite(&workspace, &source, &options.finish())
         }
+        "stores" => stores::run(&workspace, &options.finish()),
         "interleavings" => steps::interleavings(&workspace, &options.finish()),
         "soak-engine" => steps::soak_engine(&workspace, &options.finish()),
         "catch-up" | "after-kill" => steps::measure_restart(&workspace, name, &options.finish()),
@@ -113,6 +122,7 @@ fn run(name: &str, mut options: pico_args::Arguments) -> Result<()> {
             steps::crash_states(&workspace, quick, &options.finish())
         }
         "chaos" => steps::chaos(&workspace, &options.finish()),
+        "disaster" => steps::disaster(&workspace, &options.finish()),
         "tidy" => {
             let mend = options.contains("--mend");
             reject_remaining(options)?;

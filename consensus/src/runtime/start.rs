@@ -19,17 +19,18 @@ use std::convert::Infallible;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 
 use crossbeam_channel::{Receiver, Sender, bounded, unbounded};
-use tidelog_archive::{Archive, ArchiveReader};
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::replica::Engine;
-use tidelog_wire::ids::{ClusterId, GroupId, NodeId};
+use tidelog_wire::ids::{GroupId, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
-use super::archiving::Archiving;
+use super::archiving::{Archiving, NodeArchive};
 use super::cluster::cluster_time::ClusterTime;
+use super::cluster::confirmation::Confirmed;
 use super::cluster::membership::{Membership, State, directory};
 use super::cluster::meta_requests::Answers;
+use super::cluster::peer_views::PeerViews;
 use super::cluster::peers::{FromPeers, ToPeers};
 use super::cluster::readiness::LastReadiness;
 use super::cluster::recent_peers::RecentPeers;
@@ -163,7 +164,6 @@ fn run(config: NodeConfig, recovered: Recovered) -> Result<NodeHandle, StartErro
     let work = Work { engine, raft_log, votes, machines, core };
     let threads = start_threads(&config, work, &wiring, reports, &snapshots, transport.clone())?;
     let record = record(identity, &config);
-    let archive_reader = archive_reader(&config, identity.cluster);
     let shared = Shared {
         identity,
         board: wiring.board,
@@ -176,8 +176,7 @@ fn run(config: NodeConfig, recovered: Recovered) -> Result<NodeHandle, StartErro
         metrics: config.metrics,
         time: ClusterTime::new(Arc::clone(&config.clock)),
         uses: Uses::default(),
-        archive_reader,
-        archived: config.archive.as_ref().map(|_| Arc::default()),
+        archive: config.archive.clone().map(NodeArchive::new),
         clock: config.clock,
         executor: config.executor,
         transport: transport.clone(),
@@ -186,6 +185,8 @@ fn run(config: NodeConfig, recovered: Recovered) -> Result<NodeHandle, StartErro
         joined: matches!(config.start, Start::Join | Start::Rejoin { .. }),
         reformat: watch::Sender::new(None),
         readiness: LastReadiness::default(),
+        confirmed: Confirmed::default(),
+        peer_views: PeerViews::default(),
         running: Mutex::new(None),
     };
     let node = NodeHandle { shared: Arc::new(shared) };
@@ -201,31 +202,18 @@ fn run(config: NodeConfig, recovered: Recovered) -> Result<NodeHandle, StartErro
     let mut tasks = vec![
         executor.start(registration.keep()),
         executor.start(membership.keep()),
+        executor.start(node.clone().keep_contact()),
         executor.start(retention.keep()),
         executor.start(scrubs.keep()),
         executor.start(compaction.keep()),
     ];
-    if let (Some(archive), Some(archived)) = (config.archive, node.shared.archived.clone()) {
-        let archiving = Archiving::new(node.clone(), Arc::clone(&snapshots), archive, archived);
-        tasks.push(executor.start(archiving.keep()));
+    if let Some(archive) = node.shared.archive.clone() {
+        let cache = (config.storage, config.data_dir.join(ARCHIVE_CACHE));
+        tasks.push(executor.start(Archiving::keep(node.clone(), Arc::clone(&snapshots), archive, cache)));
     }
     let running = Running { threads, ending: wiring.ending.0, tasks, snapshots };
     *node.shared.running.lock().unwrap_or_else(PoisonError::into_inner) = Some(running);
     Ok(node)
-}
-
-/// Reads old records for clients. Without its cache the node still serves all others.
-fn archive_reader(config: &NodeConfig, cluster: ClusterId) -> Option<ArchiveReader> {
-    let archive = config.archive.as_ref()?;
-    let reader = Archive::new(Arc::clone(&archive.objects), cluster);
-    let (storage, cache) = (Arc::clone(&config.storage), config.data_dir.join(ARCHIVE_CACHE));
-    match ArchiveReader::new(reader, storage, cache, archive.cache_bytes) {
-        Ok(reader) => Some(reader),
-        Err(error) => {
-            tracing::error!(%error, "this node cannot read records from the archive until its next start");
-            None
-        }
-    }
 }
 
 impl Wiring {

@@ -9,8 +9,9 @@
 //! Every public method that reads or changes data of the cluster begins with a check, so a front-end
 //! cannot forget it. A test compares the list of methods with the source.
 //!
-//! A node that has just started may not know the newest users and rules. It then allows nothing, and asks
-//! the client to retry.
+//! A node that has just started, or that is cut off, may not know the newest users and rules. It then allows
+//! nothing, and asks the client to retry. While its [`Confirmation`] is overdue, it does that instead of each
+//! denial, because clients give up after a denial.
 //!
 //! | needs | on | calls |
 //! |---|---|---|
@@ -31,9 +32,11 @@ mod users;
 use std::sync::{Arc, PoisonError};
 
 use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::core::ProposeError;
+use tidelog_consensus::runtime::Confirmation;
 use tidelog_tls::scram::{ScramHash, ScramKeys};
 use tidelog_wire::access::{Operation, Resource, ResourceKind};
-use tidelog_wire::ids::LogId;
+use tidelog_wire::ids::{ClusterId, GroupId, LogId};
 
 use super::{Broker, BrokerError, Later, Principal};
 use rules::Caller;
@@ -54,18 +57,35 @@ impl Broker {
         }
     }
 
-    /// Whether this node knows all removed users and new passwords from before its start. Until then,
-    /// nobody can log in.
-    pub(crate) fn knows_users(&self) -> bool {
-        self.access_catalogue().is_ok()
+    /// Whether this node has not confirmed its catalogue since its start, or for too long. It may then
+    /// know removed users and old passwords, so nobody can log in.
+    pub(crate) fn is_cut_off(&self) -> bool {
+        self.confirmation() == Confirmation::Missing
+    }
+
+    /// Completes once [`Broker::is_cut_off`].
+    pub(crate) async fn cut_off(&self) {
+        if let Ok(handle) = self.attached() {
+            handle.cut_off().await;
+        }
+    }
+
+    fn confirmation(&self) -> Confirmation {
+        self.attached().map_or(Confirmation::Missing, |handle| handle.confirmation())
     }
 
     /// Returns what the cluster knows of a user's password, for one hash function. `None` if there is no
-    /// such user, or until [`Broker::knows_users`]. Needs no permission, because it is called before a
+    /// such user, or while [`Broker::is_cut_off`]. Needs no permission, because it is called before a
     /// client has any.
     pub(crate) fn scram_keys(&self, user: &str, hash: ScramHash) -> Option<ScramKeys> {
         let catalogue = self.access_catalogue().ok()?;
         keys_of(&catalogue, user, hash)
+    }
+
+    /// The cluster to which the salts of all users belong, if there are any. Needs no permission, because a
+    /// login shows it.
+    pub(crate) fn salt_cluster(&self) -> Option<ClusterId> {
+        self.access_catalogue().ok()?.salt_cluster()
     }
 
     /// Completes once `keys` are no longer those of the user: the user was removed, or has another
@@ -132,18 +152,29 @@ impl Broker {
         })
     }
 
-    /// Checks the permission to create a channel. As in Kafka, a rule for the cluster is enough.
+    /// Checks the permission to create a channel. As in Kafka, a rule for the cluster is enough. Nobody
+    /// may create a channel with a reserved name.
     pub(crate) fn check_creation(&self, name: &str) -> Result<(), BrokerError> {
+        if Self::is_reserved_name(name) {
+            return Err(BrokerError::ReservedName { name: name.to_owned() });
+        }
         if self.may(Operation::Create, ResourceKind::Cluster, "") {
             return Ok(());
         }
         self.check_channel(Operation::Create, name)
     }
 
-    /// Checks the permission to write to any channel. A producer id is of no use without it.
+    /// Whether the client may write to any channel. If not, it has no use for large buffers or threads.
+    pub(crate) fn may_write(&self) -> bool {
+        self.allows(Operation::Write, ResourceKind::Channel, None).unwrap_or(false)
+    }
+
+    /// Checks the permission to write to any channel. A producer id is of no use without it. Also
+    /// fails until the cluster has its origin, because earlier ids would be the same in every cluster.
     pub(super) fn check_producer(&self) -> Result<(), BrokerError> {
         let allowed = self.allows(Operation::Write, ResourceKind::Channel, None)?;
-        self.deny_unless(allowed, Operation::Write, ResourceKind::Cluster, || "any channel".to_owned())
+        self.deny_unless(allowed, Operation::Write, ResourceKind::Cluster, || "any channel".to_owned())?;
+        self.origin().map(drop).ok_or_else(|| ProposeError::NoLeader { group: GroupId::META }.into())
     }
 
     /// Fails for clients with limits if this node may not know all rules yet. Lists would be incomplete.
@@ -178,6 +209,9 @@ impl Broker {
     ) -> Result<(), BrokerError> {
         match &self.caller {
             Caller::Limited { principal, .. } if !allowed => {
+                if self.confirmation() != Confirmation::Recent {
+                    return Err(unconfirmed());
+                }
                 self.shared.counts.denied.add(1);
                 let principal = principal.clone();
                 Err(BrokerError::Denied { principal, operation, kind, resource: resource() })
@@ -186,18 +220,16 @@ impl Broker {
         }
     }
 
-    /// The catalogue, for decisions about access. Fails until this node has applied its own
-    /// registration. After that it has also applied everything that was committed before its start, such
-    /// as the removal of a user or a rule.
+    /// The catalogue, for decisions about access. Fails while this node is cut off.
     fn access_catalogue(&self) -> Result<Arc<Catalogue>, BrokerError> {
         let handle = self.attached()?;
-        let catalogue = handle.catalogue();
-        let registered = catalogue.node(self.shared.node).map(|record| record.boot_epoch);
-        if registered == Some(handle.identity().boot_epoch) {
-            return Ok(catalogue);
-        }
-        Err(BrokerError::NotReady { what: "the list of users and permissions".to_owned() })
+        if self.is_cut_off() { Err(unconfirmed()) } else { Ok(handle.catalogue()) }
     }
+}
+
+fn unconfirmed() -> BrokerError {
+    let what = "the list of users and permissions, which this node cannot confirm with a majority,";
+    BrokerError::NotReady { what: what.to_owned() }
 }
 
 fn keys_of(catalogue: &Catalogue, user: &str, hash: ScramHash) -> Option<ScramKeys> {

@@ -10,7 +10,7 @@ use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_engine::log::ReadError;
 use tidelog_wire::access::{Operation, Principal, ResourceKind};
-use tidelog_wire::ids::{Generation, LogId, NodeId, Offset, ProducerId};
+use tidelog_wire::ids::{ClusterId, Generation, LogId, NodeId, Offset, ProducerId};
 use tidelog_wire::protocol::{ErrorCode, ErrorReply, Retry};
 
 /// Pauses that clients are asked to make, in milliseconds.
@@ -66,6 +66,11 @@ pub(crate) enum BrokerError {
     )]
     OutOfOrderSequence { producer: ProducerId, found: i32 },
     #[error(
+        "E2150 producer {producer}: the log has no batch of it before sequence {found}; nothing was appended: resend from \
+         the oldest batch without an acknowledgement"
+    )]
+    UnknownProducer { producer: ProducerId, found: i32 },
+    #[error(
         "E2111 producer {producer}: a newer producer has fenced epoch {found}; nothing was appended: stop this producer"
     )]
     ProducerFenced { producer: ProducerId, found: i16 },
@@ -96,6 +101,11 @@ pub(crate) enum BrokerError {
     },
     #[error("E2116 channel `{name}` exists already; nothing was done: use it, or delete it first")]
     ChannelExists { name: String },
+    #[error(
+        "E2160 the name `{name}` is reserved for an internal topic of Kafka, which tidelog does not have; nothing was \
+         created: choose another name, and read committed offsets with OffsetFetch or `tidelog group describe`"
+    )]
+    ReservedName { name: String },
     #[error("E2119 the request cannot be carried out: {reason}; nothing was done")]
     InvalidRequest { reason: String },
     #[error("E2123 node {node} cannot be removed: {reason}; nothing was changed")]
@@ -109,6 +119,17 @@ pub(crate) enum BrokerError {
          a consumer that was killed counts until its session times out"
     )]
     ConsumersActive { name: String },
+    #[error(
+        "E2170 user `{name}` exists with another password; nothing was changed: to get the restored one, remove the user \
+         and repeat the restore"
+    )]
+    UserExists { name: String },
+    #[error(
+        "E2171 the password of user `{name}` was set in cluster {found}, and those of the users here in cluster {expected}, so \
+         a login would reveal that the user exists; nothing was changed: set a new password, or remove all users here and \
+         repeat the restore"
+    )]
+    OtherSalt { name: String, found: ClusterId, expected: ClusterId },
     #[error(
         "E2270 {principal} has no permission to {} {resource}; nothing was done: an administrator can give it with `tidelog acl add`",
         operation.name()
@@ -155,15 +176,18 @@ impl BrokerError {
             Self::CorruptBatch { .. } => (ErrorCode::CorruptBatch, Retry::Here { after_ms: 0 }),
             Self::InvalidBatch { .. } | Self::KeyMissing { .. } => (ErrorCode::InvalidBatch, Retry::Never),
             Self::OutOfOrderSequence { .. } => (ErrorCode::OutOfOrderSequence, Retry::Never),
+            Self::UnknownProducer { .. } => (ErrorCode::UnknownProducer, Retry::Never),
             Self::ProducerFenced { .. } => (ErrorCode::ProducerFenced, Retry::Never),
             Self::NotReady { .. } => (ErrorCode::NotReady, Retry::Here { after_ms: NOT_READY_MS }),
             Self::DamagedRange { start, end, .. } | Self::UnreadableRange { start, end, .. } => {
                 (ErrorCode::DamagedRange { start: *start, end: *end }, Retry::Never)
             }
             Self::ChannelExists { .. } => (ErrorCode::ChannelExists, Retry::Never),
-            Self::InvalidRequest { .. } | Self::Unsafe { .. } | Self::ConsumersActive { .. } => {
-                (ErrorCode::InvalidRequest, Retry::Never)
-            }
+            Self::UserExists { .. } | Self::OtherSalt { .. } => (ErrorCode::InvalidRequest, Retry::Never),
+            Self::InvalidRequest { .. }
+            | Self::ReservedName { .. }
+            | Self::Unsafe { .. }
+            | Self::ConsumersActive { .. } => (ErrorCode::InvalidRequest, Retry::Never),
             Self::Denied { .. } => (ErrorCode::Unauthorized, Retry::Never),
             Self::ReadFailed { .. } => (ErrorCode::Internal, Retry::Never),
             // Something was done, but not what was asked for.
@@ -193,6 +217,9 @@ impl BrokerError {
             Refusal::InvalidBatch { reason } => Self::InvalidBatch { reason: reason.clone() },
             Refusal::OutOfOrderSequence { producer, found, .. } => {
                 Self::OutOfOrderSequence { producer: *producer, found: *found }
+            }
+            Refusal::UnknownProducer { producer, found } => {
+                Self::UnknownProducer { producer: *producer, found: *found }
             }
             Refusal::ProducerFenced { producer, found, .. } => {
                 Self::ProducerFenced { producer: *producer, found: *found }

@@ -11,10 +11,13 @@
 //! | does not complete TLS and login in time | closes the connection, and counts it as broken |
 //! | has no valid certificate, or a wrong password | closes the connection, and counts a failed login |
 //! | has a user that is removed or gets another password | closes the connection |
+//! | is connected to a node that is cut off | closes the connection, so that the client asks another node |
 //! | sends no request for [`IDLE_MAX`] | closes the connection |
 //! | sends other bytes than requests, or a frame above the limit | closes the connection, and counts it as broken |
 //! | stops within a request, or reads its answers too slowly | closes the connection, and counts it as broken |
 //! | has as many unanswered requests or bytes as allowed | reads no further request until one is answered |
+//! | sends a large request while the node's memory for requests is full | reads it when there is space |
+//! | holds a part of that memory without progress | closes the connection, and counts it as broken |
 
 use std::future::{pending, ready};
 use std::io;
@@ -28,15 +31,16 @@ use tidelog_tls::{ClientCertificate, HandshakeError, HostCredentials};
 use tidelog_wire::kafka::DecodeError;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::entrance::Place;
 use super::frames::{FrameReader, Outbox};
 use super::login::{Denied, User, login};
+use super::retries::Retries;
 use super::{Listener, Shared, requests};
 use crate::broker::{Broker, Later, Principal};
-use crate::budget::{ConnectionBudget, ResponseBudget};
+use crate::budget::{ConnectionBudget, ConnectionRequests, RequestShare, ResponseBudget, Stalled};
 use crate::listeners::Security;
 
 /// Longest time between two requests. Kafka's limit is the same.
@@ -58,6 +62,8 @@ pub(super) struct Client {
     pub(super) budget: Arc<ConnectionBudget>,
     /// Number of fetches so far.
     pub(super) fetches: AtomicUsize,
+    /// The last refused batch of each of its producers.
+    pub(super) retries: Retries,
 }
 
 /// What the node does after a request.
@@ -80,6 +86,8 @@ pub(super) enum Broken {
     StoppedWithin(Duration),
     #[error("the client read no byte of an answer for too long, or reads too slowly")]
     Stalled,
+    #[error(transparent)]
+    Holding(Stalled),
     #[error("a batch without acknowledgement failed: {0}")]
     Unacknowledged(String),
     #[error("{0}; check that the client uses TLS and trusts the authority of the certificate")]
@@ -96,6 +104,8 @@ pub(super) enum Broken {
     BeforeLogin,
     #[error("its user was removed, or has a new password")]
     LoginEnded,
+    #[error("this node cannot confirm its catalogue: it has just started, or is cut off")]
+    CutOff,
 }
 
 /// How a connection ends.
@@ -120,10 +130,10 @@ impl From<Broken> for End {
     }
 }
 
-/// An unanswered request. Holds its part of the connection's limit of bytes.
+/// An unanswered request. Holds its part of the memory for requests.
 struct Pending {
     reply: Later<Reply>,
-    _share: OwnedSemaphorePermit,
+    _share: RequestShare,
 }
 
 /// A new connection.
@@ -144,15 +154,25 @@ pub(super) async fn serve(mut stream: TcpStream, arrival: Arrival) {
         return;
     }
     let (from, shared) = (arrival.from, Arc::clone(&arrival.shared));
-    let ended = match arrival.listener.tls.clone() {
-        Some(credentials) => Box::pin(serve_encrypted(stream, &credentials, arrival)).await,
-        None => {
-            let (read, write) = stream.split();
-            converse(read, write, arrival, None).await
+    let served = async {
+        match arrival.listener.tls.clone() {
+            Some(credentials) => Box::pin(serve_encrypted(stream, &credentials, arrival)).await,
+            None => {
+                let (read, write) = stream.split();
+                converse(read, write, arrival, None).await
+            }
         }
+    };
+    // An error in an answer would not help: clients keep asking a node for as long as it answers.
+    let ended = tokio::select! {
+        biased;
+        () = shared.broker.cut_off() => Err(Broken::CutOff.into()),
+        ended = served => ended,
     };
     match ended {
         Ok(()) | Err(End::Gone) => {}
+        // The client has done nothing wrong, and the node logs the cause once.
+        Err(End::Broken(Broken::CutOff)) => shared.broker.counts().kafka_connections_refused.add(1),
         Err(End::Broken(error)) => {
             shared.broker.counts().kafka_connections_broken.add(1);
             if let Some(hidden) = shared.lines.next() {
@@ -220,24 +240,30 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     };
     let Arrival { from, listener, shared, entering, login_until: _ } = arrival;
     drop(entering);
+    let memory = ConnectionRequests::new(&shared.request_budget, principal.clone(), limits.bytes);
     let client = Arc::new(Client {
         broker: shared.broker.serve_as(principal),
         listener,
         from,
         budget: ConnectionBudget::new(limits.bytes, &shared.budget),
         fetches: AtomicUsize::new(0),
+        retries: Retries::default(),
         shared,
     });
     let (queue, unanswered) = mpsc::channel(limits.requests);
-    let reading = read_requests(&client, read, queue);
-    let mut writing = std::pin::pin!(write_answers(out, unanswered));
+    let reading = read_requests(&client, &memory, read, queue);
+    let mut writing = std::pin::pin!(write_answers(&client.broker, out, unanswered));
     tokio::select! {
         read = reading => match read {
             // Everything that arrived is answered.
-            Ok(()) => writing.await,
+            Ok(()) => tokio::select! {
+                written = writing => written,
+                stalled = memory.stalled(limits.stall) => Err(Broken::Holding(stalled).into()),
+            },
             Err(end) => Err(end),
         },
         written = &mut writing => written,
+        stalled = memory.stalled(limits.stall) => Err(Broken::Holding(stalled).into()),
         () = login_ended => Err(Broken::LoginEnded.into()),
     }
 }
@@ -245,11 +271,11 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
 /// Reads requests and starts them, until the client closes its side or the node stops.
 async fn read_requests<R: AsyncRead + Unpin>(
     client: &Arc<Client>,
+    memory: &ConnectionRequests,
     mut read: FrameReader<R>,
     queue: mpsc::Sender<Pending>,
 ) -> Result<(), End> {
     let limits = client.shared.settings.limits;
-    let unanswered = Arc::new(Semaphore::new(limits.bytes));
     let mut finishing = client.shared.finishing.subscribe();
     loop {
         // Fails if the answers have ended, which reports the reason.
@@ -264,17 +290,20 @@ async fn read_requests<R: AsyncRead + Unpin>(
             Ok(Err(_)) | Err(_) => return Err(End::Gone),
         }
         let bytes = read.size(limits.bytes).await?;
-        let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
-        // The semaphore is never closed.
-        let share = Arc::clone(&unanswered).acquire_many_owned(permits).await.map_err(|_| End::Gone)?;
-        let frame = read.body(bytes).await?;
+        let share = tokio::select! {
+            biased;
+            share = memory.take(bytes) => share,
+            _ = finishing.wait_for(|finishing| *finishing) => return Ok(()),
+        };
+        let frame = read.body(bytes, Some(&share)).await?;
         client.broker.counts().kafka_requests.add(1);
-        slot.send(Pending { reply: requests::begin(client, frame)?, _share: share });
+        slot.send(Pending { reply: requests::begin(client, frame).await?, _share: share });
     }
 }
 
 /// Writes the answers in the order of the requests.
 async fn write_answers<W: AsyncWrite + Unpin>(
+    broker: &Broker,
     mut out: Outbox<W>,
     mut pending: mpsc::Receiver<Pending>,
 ) -> Result<(), End> {
@@ -296,6 +325,10 @@ async fn write_answers<W: AsyncWrite + Unpin>(
                 next.reply.await
             }
         };
+        // After a pause of the process, a request may be faster than the timer that ends the connection.
+        if broker.is_cut_off() {
+            return Err(Broken::CutOff.into());
+        }
         match reply {
             Reply::Send(answer, budget) => {
                 out.put(answer).await?;

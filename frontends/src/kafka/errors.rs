@@ -89,11 +89,14 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         BrokerError::CorruptBatch { .. } => ErrorCode::CORRUPT_MESSAGE,
         BrokerError::InvalidBatch { .. } | BrokerError::KeyMissing { .. } => ErrorCode::INVALID_RECORD,
         BrokerError::OutOfOrderSequence { .. } => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
+        // Every client sends the batch again. Most of them stop after `UNKNOWN_PRODUCER_ID`.
+        BrokerError::UnknownProducer { .. } => ErrorCode::NOT_ENOUGH_REPLICAS,
         BrokerError::ProducerFenced { .. } => ErrorCode::INVALID_PRODUCER_EPOCH,
         BrokerError::DamagedRange { .. }
         | BrokerError::UnreadableRange { .. }
         | BrokerError::ReadFailed { .. } => ErrorCode::KAFKA_STORAGE_ERROR,
         BrokerError::ChannelExists { .. } => ErrorCode::TOPIC_ALREADY_EXISTS,
+        BrokerError::ReservedName { .. } => ErrorCode::INVALID_TOPIC_EXCEPTION,
         BrokerError::ConsumersActive { .. } => ErrorCode::NON_EMPTY_GROUP,
         BrokerError::Denied { kind, .. } => match kind {
             ResourceKind::Channel => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
@@ -101,6 +104,7 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
             ResourceKind::Cluster => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
         },
         BrokerError::InvalidRequest { .. } | BrokerError::Unsafe { .. } => ErrorCode::INVALID_REQUEST,
+        BrokerError::UserExists { .. } | BrokerError::OtherSalt { .. } => ErrorCode::INVALID_REQUEST,
         BrokerError::NotReady { .. } => ErrorCode::LEADER_NOT_AVAILABLE,
         BrokerError::Unexpected { .. } => ErrorCode::UNKNOWN_SERVER_ERROR,
     }

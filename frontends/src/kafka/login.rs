@@ -163,7 +163,7 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
             return Err(End::Gone);
         }
         let bytes = read.size(KAFKA_FRAME_BYTES_BEFORE_LOGIN).await?;
-        let frame = read.body(bytes).await?;
+        let frame = read.body(bytes, None).await?;
         shared.broker.counts().kafka_requests.add(1);
         let header = decode_header(&frame).map_err(Broken::from)?;
         match allowed(&header, frame)? {
@@ -180,12 +180,13 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
                 if matches!(login, Login::Chosen(_)) {
                     // Another node may have added the user a moment ago.
                     knows_all_users = shared.broker.catch_up_catalogue().await;
-                    // After a start, this node may still know removed users and old passwords.
-                    if !shared.broker.knows_users() {
-                        return Err(Broken::UnknownUsers.into());
-                    }
                 }
-                match login.next(&users, random, &message).await {
+                let next = login.next(&users, random, &message).await;
+                // The node may know removed users and old passwords.
+                if shared.broker.is_cut_off() {
+                    return Err(Broken::CutOff.into());
+                }
+                match next {
                     Ok(Next::Answer { login: next, message }) => {
                         send(out, &header, &accepted(message)).await?;
                         login = next;

@@ -1,4 +1,13 @@
 //! Produce: one batch for each partition.
+//!
+//! If the sequence number of a batch does not fit, the answer depends on the batches before it
+//! ([`super::retries`]):
+//!
+//! | the batch | the log knows its producer | the log does not |
+//! |---|---|---|
+//! | is the oldest one of its producer | `OUT_OF_ORDER_SEQUENCE_NUMBER` | the producer resumes, if the log may have forgotten it |
+//! | comes after a refused one | retry | retry |
+//! | neither is known | `OUT_OF_ORDER_SEQUENCE_NUMBER` | retry |
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +26,8 @@ use super::connection::Client;
 use super::errors;
 use super::metadata::{endpoints, leader_hint};
 use super::requests::topic_ref;
-use crate::broker::{Acknowledged, Broker, BrokerError, Later};
+use super::retries::{Attempt, Order};
+use crate::broker::{Acknowledged, Broker, BrokerError, Checked, Later};
 
 /// `acks` of a client that wants no answer.
 pub(super) const ACKS_NONE: i16 = 0;
@@ -35,11 +45,33 @@ struct Batch {
     log: Option<LogId>,
     index: i32,
     records: Bytes,
-    acknowledged: Later<Result<Acknowledged, BrokerError>>,
+    attempt: Option<Attempt>,
+    /// `None` if the time of the request has passed. The batch may still be committed.
+    acknowledged: Later<Option<Result<Acknowledged, BrokerError>>>,
+    /// Whether an earlier batch of its producer was refused.
+    is_behind: bool,
 }
 
-/// Proposes all batches before it returns. The future waits until they are persisted.
-pub(super) fn begin(client: &Arc<Client>, version: i16, request: ProduceRequest) -> Later<ProduceResponse> {
+type Deadline = Option<tokio::time::Instant>;
+
+fn until(
+    deadline: Deadline,
+    acknowledged: Later<Result<Acknowledged, BrokerError>>,
+) -> Later<Option<Result<Acknowledged, BrokerError>>> {
+    Box::pin(async move {
+        match deadline {
+            None => Some(acknowledged.await),
+            Some(deadline) => tokio::time::timeout_at(deadline, acknowledged).await.ok(),
+        }
+    })
+}
+
+/// Verifies and proposes all batches. The returned future waits until they are persisted.
+pub(super) async fn begin(
+    client: &Arc<Client>,
+    version: i16,
+    request: ProduceRequest,
+) -> Later<ProduceResponse> {
     let (client, broker) = (Arc::clone(client), Arc::clone(&client.broker));
     let ProduceRequest { acks, timeout_ms, topic_data, .. } = request;
     if !(-1..=1).contains(&acks) {
@@ -49,14 +81,23 @@ pub(super) fn begin(client: &Arc<Client>, version: i16, request: ProduceRequest)
     let within = u64::try_from(timeout_ms).ok().filter(|_| acks == -1).map(Duration::from_millis);
     let within = within.filter(|within| *within < broker.limits().request);
     let deadline = within.map(|within| tokio::time::Instant::now() + within);
+    let batches = topic_data.iter().flat_map(|topic| &topic.partition_data);
+    let batches = batches.map(|data| data.records.clone().unwrap_or_default()).collect();
+    let mut checked = broker.check_batches(batches).await.into_iter();
     let mut seen = BTreeSet::new();
-    let topics = topic_data.into_iter().map(|topic| propose(&broker, version, topic, &mut seen));
-    let topics: Vec<_> = topics.collect();
+    let topics = topic_data
+        .into_iter()
+        .map(|topic| propose(&broker, version, (topic, &mut checked), deadline, &mut seen));
+    let mut topics: Vec<_> = topics.collect();
     Box::pin(async move {
+        // All partitions resume at the same time.
+        for batch in topics.iter_mut().flat_map(|(_, batches)| batches) {
+            settle(&client, batch, deadline).await;
+        }
         let mut responses = Vec::with_capacity(topics.len());
         for (mut response, batches) in topics {
             for batch in batches {
-                let partition = answer(&broker, version, batch, deadline).await;
+                let partition = answer(&client, version, batch).await;
                 response.partition_responses.push(partition);
             }
             responses.push(response);
@@ -70,13 +111,15 @@ pub(super) fn begin(client: &Arc<Client>, version: i16, request: ProduceRequest)
 fn propose(
     broker: &Arc<Broker>,
     version: i16,
-    topic: TopicProduceData,
+    (topic, checked): (TopicProduceData, &mut impl Iterator<Item = Checked>),
+    deadline: Deadline,
     seen: &mut BTreeSet<LogId>,
 ) -> (TopicProduceResponse, Vec<Batch>) {
     let TopicProduceData { name, topic_id, partition_data } = topic;
     let channel = topic_ref(&name, topic_id, version >= TOPIC_IDS_FROM);
     let batches = partition_data.into_iter().map(|data| {
         let records = data.records.unwrap_or_default();
+        let batch = checked.next().unwrap_or_else(Checked::skipped);
         let (log, acknowledged) = match broker.find_log(channel, data.index, Operation::Write) {
             Ok(log) if !seen.insert(log) => {
                 let reason = "a partition appears twice in the request".to_owned();
@@ -86,10 +129,12 @@ fn propose(
                 let reason = "zstd needs version 7 of produce requests".to_owned();
                 (Some(log), not_proposed(BrokerError::InvalidBatch { reason }))
             }
-            Ok(log) => (Some(log), broker.produce(log, records.clone())),
+            Ok(log) => (Some(log), broker.produce(log, batch)),
             Err(error) => (None, not_proposed(error)),
         };
-        Batch { log, index: data.index, records, acknowledged }
+        let attempt = Attempt::of((&name, topic_id), data.index, &records);
+        let acknowledged = until(deadline, acknowledged);
+        Batch { log, index: data.index, records, attempt, acknowledged, is_behind: false }
     });
     let batches = batches.collect::<Vec<_>>();
     let partition_responses = Vec::with_capacity(batches.len());
@@ -100,24 +145,35 @@ fn not_proposed(error: BrokerError) -> Later<Result<Acknowledged, BrokerError>> 
     Box::pin(std::future::ready(Err(error)))
 }
 
-async fn answer(
-    broker: &Broker,
-    version: i16,
-    batch: Batch,
-    deadline: Option<tokio::time::Instant>,
-) -> PartitionProduceResponse {
-    let Batch { log, index, records, acknowledged } = batch;
-    let acknowledged = match deadline {
-        None => acknowledged.await,
-        Some(deadline) => match tokio::time::timeout_at(deadline, acknowledged).await {
-            Ok(acknowledged) => acknowledged,
-            // The batch may still be committed.
-            Err(_) => {
-                let error_code = ErrorCode::REQUEST_TIMED_OUT;
-                return PartitionProduceResponse { index, error_code, ..PartitionProduceResponse::default() };
-            }
-        },
+/// Waits for the result of an idempotent producer's batch. Proposes it again if the producer may resume
+/// with it.
+async fn settle(client: &Client, batch: &mut Batch, deadline: Deadline) {
+    let Some(attempt) = batch.attempt else { return };
+    let result = batch.acknowledged.as_mut().await;
+    let is_refused = !matches!(result, Some(Ok(_)));
+    let order = is_refused.then(|| client.retries.refused(attempt, batch.log.is_some()));
+    batch.is_behind = order == Some(Order::Behind);
+    batch.acknowledged = match (result, order, batch.log) {
+        (Some(Err(BrokerError::UnknownProducer { .. })), Some(Order::Oldest), Some(log)) => {
+            let checked = client.broker.check_batches(vec![batch.records.clone()]).await.pop();
+            until(
+                deadline,
+                client.broker.resume(log, attempt.producer, checked.unwrap_or_else(Checked::skipped)),
+            )
+        }
+        (result, _, _) => Box::pin(std::future::ready(result)),
     };
+}
+
+async fn answer(client: &Client, version: i16, batch: Batch) -> PartitionProduceResponse {
+    let (broker, Batch { log, index, records, attempt, acknowledged, is_behind }) = (&client.broker, batch);
+    let Some(acknowledged) = acknowledged.await else {
+        let error_code = ErrorCode::REQUEST_TIMED_OUT;
+        return PartitionProduceResponse { index, error_code, ..PartitionProduceResponse::default() };
+    };
+    if let Some(attempt) = attempt.filter(|_| acknowledged.is_ok()) {
+        client.retries.acknowledged(attempt);
+    }
     match acknowledged {
         Ok(acknowledged) => PartitionProduceResponse {
             index,
@@ -130,7 +186,7 @@ async fn answer(
         },
         Err(error) => PartitionProduceResponse {
             index,
-            error_code: code(&error, version, &records),
+            error_code: code(&error, version, &records, is_behind),
             current_leader: leader_hint(broker, log, &error),
             record_errors: record_errors(&error),
             error_message: Some(error.to_string()),
@@ -153,8 +209,11 @@ fn record_errors(error: &BrokerError) -> Vec<BatchIndexAndErrorMessage> {
 /// The code for a batch that was refused. Clients handle old formats and unknown codecs differently
 /// from other invalid batches.
 #[expect(clippy::wildcard_enum_match_arm, reason = "other errors do not depend on the batch")]
-fn code(error: &BrokerError, version: i16, records: &[u8]) -> ErrorCode {
+fn code(error: &BrokerError, version: i16, records: &[u8], is_behind: bool) -> ErrorCode {
     match error {
+        // After `OUT_OF_ORDER_SEQUENCE_NUMBER`, librdkafka numbers the batches of all partitions anew. A
+        // log then takes the retry of a stored batch for a new one.
+        BrokerError::OutOfOrderSequence { .. } if is_behind => ErrorCode::NOT_ENOUGH_REPLICAS,
         BrokerError::UnknownChannel { .. } if version >= TOPIC_IDS_FROM => ErrorCode::UNKNOWN_TOPIC_ID,
         BrokerError::InvalidBatch { .. } if records.len() >= HEADER_BYTES => {
             let zstd_allowed = version >= ZSTD_FROM;

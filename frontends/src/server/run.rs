@@ -299,14 +299,11 @@ async fn start(
     }
     broker.attach(handle.clone());
     let credentials = prepared.credentials.clone();
-    let mut native = NativeFrontEnd::new(native, credentials, limits::of_connections(settings));
+    let (limits, requests) = (limits::of_connections(settings), limits::request_budget(settings));
+    let mut native = NativeFrontEnd::new(native, credentials, limits, Arc::clone(&requests));
     native.start(Arc::clone(&broker))?;
-    let mut kafka = kafka::front_end(
-        configuration,
-        kafka,
-        prepared.host_credentials.as_ref(),
-        limits::of_connections(settings),
-    );
+    let mut kafka =
+        kafka::front_end(configuration, kafka, prepared.host_credentials.as_ref(), limits, requests);
     if let Some(kafka) = &mut kafka {
         kafka.start(Arc::clone(&broker))?;
     }
@@ -437,6 +434,7 @@ fn node_config(
 fn archive(settings: &Settings) -> Result<Option<ArchiveConfig>, ServerError> {
     let Some(url) = &settings.archive_url else { return Ok(None) };
     Ok(Some(ArchiveConfig {
+        url: url.clone(),
         objects: remote::open(url)?,
         segment_age: Duration::from_secs(settings.archive_segment_minutes.saturating_mul(60)),
         bytes_per_second: settings.archive_bandwidth,

@@ -6,6 +6,7 @@
 mod access;
 mod addresses;
 mod archive;
+mod backups;
 mod by_hand;
 mod certificates;
 mod compaction;
@@ -15,7 +16,9 @@ mod kafka_log;
 mod members;
 mod recovery;
 mod recreated;
+mod restored_clients;
 mod settings;
+mod stores;
 mod upgrade;
 
 use serde_json::Value;

@@ -23,6 +23,11 @@ use crate::broker::{Broker, BrokerError, place};
 /// Pause before a change is sent again, because the meta group has no leader.
 pub(super) const CHANGE_PAUSE: Duration = Duration::from_millis(50);
 
+/// The topics in which Kafka keeps its own state. Tools read them, and would take an empty channel of
+/// such a name for a cluster without commits or transactions.
+const RESERVED_NAMES: [&str; 4] =
+    ["__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata"];
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ChannelRef<'a> {
     /// The current channel of this name.
@@ -47,8 +52,9 @@ impl Broker {
         operation: Operation,
     ) -> Result<LogId, BrokerError> {
         let catalogue = self.open()?.catalogue();
-        if let ChannelRef::Name(name) = channel {
-            self.check_channel(operation, name)?;
+        match channel {
+            ChannelRef::Name(name) => self.check_channel(operation, name)?,
+            ChannelRef::Uuid(_) => self.check_lists()?,
         }
         let found = match channel {
             ChannelRef::Name(name) => catalogue.channel(name),
@@ -71,8 +77,26 @@ impl Broker {
         place::group_of(&catalogue, log).map(|_| log)
     }
 
+    /// Whether this node knows the channel as active, and the client may see it.
+    pub(crate) fn shows_channel(&self, channel: ChannelRef<'_>) -> bool {
+        let Ok(catalogue) = self.attached().map(|handle| handle.catalogue()) else { return false };
+        let found = match channel {
+            ChannelRef::Name(name) => catalogue.channel(name),
+            ChannelRef::Uuid(uuid) => catalogue.channel_with(uuid),
+        };
+        found.is_some_and(|found| {
+            found.state == ChannelState::Active
+                && self.may(Operation::Describe, ResourceKind::Channel, &found.name)
+        })
+    }
+
     pub(crate) fn is_channel_name(name: &str) -> bool {
         channel::check_name(name).is_ok()
+    }
+
+    /// Whether no channel may have this name, although it has only allowed characters.
+    pub(crate) fn is_reserved_name(name: &str) -> bool {
+        RESERVED_NAMES.contains(&name)
     }
 
     /// Returns the name of the channel with this UUID, if this node knows it and the client may see it.
@@ -100,7 +124,7 @@ impl Broker {
 
     /// Returns the leader of the meta group, if this node knows it. Kafka calls it the controller.
     pub(crate) fn meta_leader(&self) -> Option<NodeId> {
-        self.attached().ok()?.leader(GroupId::META)
+        self.attached().ok()?.reported_leader(GroupId::META)
     }
 
     /// Creates a channel from any node, unless one of the same name exists. Returns once this node

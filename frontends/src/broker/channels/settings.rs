@@ -33,12 +33,12 @@ use tidelog_consensus::entry::settings::{
 };
 use tidelog_consensus::entry::{ChannelChange, MetaCommand, Setting, Settings};
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{GroupId, LogId};
+use tidelog_wire::ids::LogId;
 use tidelog_wire::protocol::SettingInfo;
 use tokio::time::Instant;
 
 use crate::broker::cluster::views::CURRENT_MAX;
-use crate::broker::{Broker, BrokerError, read_barrier};
+use crate::broker::{Broker, BrokerError};
 
 const SEGMENT_BYTES: &str = "segment.bytes";
 /// The limits of the configuration key `segment_bytes`.
@@ -106,9 +106,7 @@ impl Broker {
     /// state is then the best answer.
     pub(crate) async fn catch_up_catalogue(&self) -> bool {
         match self.open() {
-            Ok(handle) => {
-                read_barrier(handle, GroupId::META, CURRENT_MAX.min(self.shared.limits.request)).await.is_ok()
-            }
+            Ok(handle) => handle.confirm_catalogue(CURRENT_MAX.min(self.shared.limits.request)).await,
             Err(_) => false,
         }
     }
@@ -146,7 +144,7 @@ impl Broker {
 
     /// The settings that can change, of a channel with this name and its `own` values.
     fn describe_changeable(&self, catalogue: &Catalogue, name: &str, own: &Settings) -> Vec<SettingInfo> {
-        let has_archive = self.attached().is_ok_and(|handle| handle.archive_reader().is_some());
+        let has_archive = self.attached().is_ok_and(|handle| handle.archive_url().is_some());
         let describe = |setting: Setting| {
             let value = own.get(&setting).copied();
             let shown = value.unwrap_or_else(|| self.default_of(catalogue, name, setting));
@@ -310,6 +308,18 @@ impl Broker {
         let default =
             if u32::try_from(nodes).is_ok_and(|nodes| nodes < AUTO_COPIES) { 1 } else { AUTO_COPIES };
         replicas.map_or(default, |asked| asked | 1)
+    }
+
+    /// Whether the `cleanup.policy` of `log` lacks `delete`, so that the last record of each key must stay.
+    pub(crate) fn keeps_every_key(&self, log: LogId) -> Result<bool, BrokerError> {
+        self.check_log(Operation::Describe, log)?;
+        let catalogue = self.attached()?.catalogue();
+        Ok(catalogue.channel_of(log.generation).is_some_and(|channel| {
+            catalogue
+                .settings(channel)
+                .get(&Setting::CleanupPolicy)
+                .is_some_and(|policy| policy & DELETE == 0)
+        }))
     }
 
     /// Whether the records of `log` get the time of their append.

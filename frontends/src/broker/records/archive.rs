@@ -1,28 +1,41 @@
-//! The archive, as clients see it: they read old records that the nodes no longer have, and operators can have
-//! all records archived now.
+//! The archive, as clients see it: they read old records that the nodes no longer have, and operators take
+//! backups.
 //!
 //! A log starts at the first record that the nodes or the archive have. So clients notice only that old
 //! records take longer.
 
-use tidelog_archive::{ArchiveError, ArchiveReader, ArchivedRead};
+use std::ops::Range;
+
+use tidelog_archive::{ArchiveError, ArchiveId, ArchiveReader, ArchivedRead};
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{LogId, Offset, TimestampMs};
+use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
+use tidelog_wire::protocol::{ArchiveInfo, BackupProgress, BackupStep};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::fetch::Gathering;
-use crate::broker::{Broker, BrokerError};
+use crate::broker::{Broker, BrokerError, read_barrier};
 
 impl Broker {
-    /// Has the records below `end` archived soon, in a log that this node leads. Returns the offset up to
-    /// which the archive has the log now.
-    pub(crate) async fn archive(&self, log: LogId, end: Offset) -> Result<Offset, BrokerError> {
+    /// The archive of the cluster, and the data groups that existed at the call.
+    pub(crate) async fn archive(&self) -> Result<ArchiveInfo, BrokerError> {
+        self.check_cluster(Operation::Describe)?;
+        let handle = self.open()?;
+        read_barrier(handle, GroupId::META, self.shared.limits.request).await?;
+        let not_ready = || BrokerError::NotReady { what: "the catalogue".to_owned() };
+        let ArchiveId { cluster, origin } = handle.archive_id().ok_or_else(not_ready)?;
+        let (url, groups) =
+            (handle.archive_url().map(str::to_owned), handle.catalogue().data_groups().collect());
+        Ok(ArchiveInfo { cluster, origin, url, groups })
+    }
+
+    /// Begins or continues the part of a group that this node leads in a backup.
+    pub(crate) async fn back_up(&self, step: BackupStep) -> Result<BackupProgress, BrokerError> {
         self.check_cluster(Operation::Alter)?;
         let handle = self.open()?;
-        let group = self.led_group(handle, log)?;
-        let archived = handle.archive_soon(group, (log, end), self.shared.limits.request).await?;
-        archived.ok_or_else(|| BrokerError::InvalidRequest {
+        self.check_leads(handle, step.group)?;
+        handle.back_up(step).await.ok_or_else(|| BrokerError::InvalidRequest {
             reason: "this node has no archive: set `archive.url` in the configuration of every node"
                 .to_owned(),
         })
@@ -34,23 +47,33 @@ impl Broker {
         start.map_or(reader.start(), |start| start.min(reader.start()))
     }
 
-    /// Asks the archive for a record that this node does not have: for its offset and its time.
-    pub(super) async fn find_archived<F>(
+    /// The offsets of a log that only the archive has.
+    pub(super) fn only_archived(&self, reader: &LogReader) -> Range<Offset> {
+        self.start_of(reader)..reader.start()
+    }
+
+    /// Asks the archive for offset and time of the first record in `offsets` at or after `time`. Without a `time`,
+    /// for the first one with the largest time.
+    pub(super) async fn find_archived(
         &self,
-        log: LogId,
-        any_replica: bool,
-        question: impl FnOnce(ArchiveReader) -> F + Send + 'static,
-    ) -> Result<Option<(Offset, TimestampMs)>, BrokerError>
-    where
-        F: Future<Output = Result<Option<(Offset, TimestampMs)>, ArchiveError>>,
-    {
-        self.check_log(Operation::Describe, log)?;
-        let (reader, _) = self.reader(log, any_replica).await?;
-        let (start, local) = (self.start_of(&reader), reader.start());
-        let Some(archive) = self.open()?.archive_reader().filter(|_| start < local) else { return Ok(None) };
-        let until = Instant::now() + self.shared.limits.request;
-        let found = ask(archive.clone(), reader, until, question).await?;
-        Ok(found.filter(|(offset, _)| *offset < local).map(|(offset, time)| (offset.max(start), time)))
+        reader: &LogReader,
+        offsets: Range<Offset>,
+        time: Option<TimestampMs>,
+    ) -> Result<Option<(Offset, TimestampMs)>, BrokerError> {
+        let log = reader.log();
+        if offsets.is_empty() {
+            return Ok(None);
+        }
+        let Some(archive) = self.open()?.archive_reader() else {
+            return Err(BrokerError::NotReady { what: format!("the archive of log {log}") });
+        };
+        let question = move |archive: ArchiveReader| async move {
+            match time {
+                Some(time) => archive.offset_at_time(log, offsets, time).await,
+                None => archive.newest_record(log, offsets).await,
+            }
+        };
+        ask(archive.clone(), reader.clone(), Instant::now() + self.shared.limits.request, question).await
     }
 
     /// Reads records that only the archive has, after those on this node. A slow store delays nothing else:

@@ -5,16 +5,15 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tidelog_consensus::core::{GroupStatus, ProposeError};
 use tidelog_consensus::entry::{Command, Settings};
 use tidelog_consensus::outcome::Outcome;
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, TimestampMs};
+use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tokio::sync::watch;
 
-use super::batches::{compacted, validated};
+use super::batches::{Checked, compacted, validated};
 use crate::broker::{Broker, BrokerError, Later};
 use crate::clock;
 use crate::measure::FrontEndCounts;
@@ -38,7 +37,7 @@ pub(crate) struct Acknowledged {
 }
 
 impl Broker {
-    /// Appends one record batch to `log`.
+    /// Appends one record batch to `log`. It comes from [`Broker::check_batches`].
     ///
     /// The batch is proposed **before this function returns**, so that batches are appended in the
     /// order of the calls. The future completes within the request limit.
@@ -48,9 +47,23 @@ impl Broker {
     pub(crate) fn produce(
         self: &Arc<Self>,
         log: LogId,
-        batch: Bytes,
+        batch: impl Into<Checked>,
     ) -> Later<Result<Acknowledged, BrokerError>> {
-        let (bytes, submitted) = (batch.len(), self.submit_batch(log, batch));
+        let batch: Checked = batch.into();
+        let (bytes, submitted) = (batch.len(), self.submit_batch(log, batch, None));
+        self.acknowledge(log, bytes, submitted)
+    }
+
+    /// As [`Broker::produce`], for the oldest batch that `producer` still waits for. If the log may have
+    /// forgotten the producer, it continues with this batch.
+    pub(crate) fn resume(
+        self: &Arc<Self>,
+        log: LogId,
+        producer: ProducerId,
+        batch: impl Into<Checked>,
+    ) -> Later<Result<Acknowledged, BrokerError>> {
+        let batch: Checked = batch.into();
+        let (bytes, submitted) = (batch.len(), self.submit_batch(log, batch, Some(producer)));
         self.acknowledge(log, bytes, submitted)
     }
 
@@ -60,8 +73,9 @@ impl Broker {
         self: &Arc<Self>,
         log: LogId,
         end: (Offset, Chain),
-        (batch, after): (Bytes, Option<Chain>),
+        (batch, after): (impl Into<Checked>, Option<Chain>),
     ) -> Later<Result<Acknowledged, BrokerError>> {
+        let batch: Checked = batch.into();
         let (bytes, submitted) = (batch.len(), self.submit_copy(log, end, (batch, after)));
         self.acknowledge(log, bytes, submitted)
     }
@@ -102,7 +116,12 @@ impl Broker {
         leader.map_or(error, |leader| ProposeError::NotLeader { group, leader }.into())
     }
 
-    fn submit_batch(&self, log: LogId, batch: Bytes) -> Result<Submitted, BrokerError> {
+    fn submit_batch(
+        &self,
+        log: LogId,
+        batch: Checked,
+        resuming: Option<ProducerId>,
+    ) -> Result<Submitted, BrokerError> {
         let handle = self.attached()?;
         self.check_log(Operation::Write, log)?;
         // A stopping node has handed over its leadership and still names the new leader.
@@ -115,7 +134,10 @@ impl Broker {
             validated(batch, self.shared.limits.batch_bytes, &settings, append_time)?
         };
         let handle = self.open()?;
-        let command = Command::Append { log, append_time, batch };
+        let command = match resuming.map(|producer| handle.catalogue().inherits(log.generation, producer)) {
+            Some(inherited) => Command::Resume { log, append_time, inherited, batch },
+            None => Command::Append { log, append_time, batch },
+        };
         let answer: Later<_> = Box::pin(handle.submit(group, command, self.shared.limits.request));
         Ok((records, answer))
     }
@@ -124,7 +146,7 @@ impl Broker {
         &self,
         log: LogId,
         (base, chain): (Offset, Chain),
-        (batch, after): (Bytes, Option<Chain>),
+        (batch, after): (Checked, Option<Chain>),
     ) -> Result<Submitted, BrokerError> {
         let handle = self.attached()?;
         self.check_log(Operation::Write, log)?;

@@ -2,17 +2,19 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_consensus::entry::ConsumerCommand;
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::entry::{AccessChange, ConsumerCommand, MetaCommand};
+use tidelog_consensus::outcome::Outcome;
 use tidelog_tls::scram::{self, ScramHash};
 use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{Chain, ChannelUuid, LeaderEpoch, Term};
-use tidelog_wire::protocol::{AccessRequest, Answer, ConsumerRequest};
+use tidelog_wire::ids::{Chain, ChannelUuid, ClusterId, LeaderEpoch, ProducerId, Term};
+use tidelog_wire::protocol::{AccessRequest, Answer, BackupStep, ConsumerRequest};
 
 use super::*;
 use crate::test_node::{CLUSTER as CLUSTER_ID, acl, change_access};
 
 /// Methods for front-ends that need no permission.
-const FREE: [(&str, &str); 36] = [
+const FREE: &[(&str, &str)] = &[
     ("compacted_to", "says nothing about the records"),
     ("new", "creates the node's own broker"),
     ("attach", "part of the start"),
@@ -22,8 +24,12 @@ const FREE: [(&str, &str); 36] = [
     ("attach_coordinator", "part of the start"),
     ("stopped", "part of the stop"),
     ("limited_client", "says who calls"),
-    ("knows_users", "state of this node"),
+    ("is_cut_off", "state of this node"),
+    ("cut_off", "ends the connection"),
+    ("gone_nodes", "shortens a list that every client may see"),
+    ("shows_channel", "is the check"),
     ("login_ended", "ends the connection"),
+    ("salt_cluster", "a login shows it before a client has any permission"),
     ("scram_keys", "needed before a client has any permission; never sent to one"),
     ("check", "is the check"),
     ("check_creation", "is the check"),
@@ -36,6 +42,7 @@ const FREE: [(&str, &str); 36] = [
     ("counts", "state of this node"),
     ("metrics", "state of this node"),
     ("identity", "state of this node"),
+    ("origin", "state of this node"),
     ("certificate_expires", "state of this node"),
     ("kafka_certificate_expires", "state of this node"),
     ("readiness", "state of this node"),
@@ -44,6 +51,10 @@ const FREE: [(&str, &str); 36] = [
     ("meta_leader", "clients must find it"),
     ("echo", "returns what the client sent"),
     ("is_channel_name", "a rule"),
+    ("is_reserved_name", "a rule"),
+    ("may_write", "is the check"),
+    ("check_batches", "reads only what the client sent"),
+    ("check_copy", "reads only what the client sent"),
     ("copies", "a rule"),
     ("new_settings", "a rule"),
     ("settings_of_new", "a rule"),
@@ -84,6 +95,7 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         denied("fetch", READ, &broker.fetch(&fetch(log, 0), &mut Counted::default()).await),
         denied("fetch_many", READ, &fetched),
         denied("offset_at", SEE, &earliest),
+        denied("keeps_every_key", SEE, &broker.keeps_every_key(log)),
         denied("catch_up", SEE, &broker.catch_up(log).await),
         denied("chain_at", READ, &broker.chain_at(log, Offset(0)).await),
         denied("record_at_time", SEE, &broker.record_at_time(log, true, TimestampMs(0)).await),
@@ -93,6 +105,7 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         denied("cursors", SEE, &broker.cursors(log, None).await),
         denied("settings", (Operation::DescribeConfigs, CHANNEL), &broker.settings("orders")),
         denied("find_log", READ, &broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read)),
+        denied("archive", SEE_CLUSTER, &broker.archive().await),
         denied("members", SEE_CLUSTER, &broker.members().await),
         denied("node_status", SEE_CLUSTER, &broker.node_status(true).await),
         denied("log_sizes", SEE_CLUSTER, &broker.log_sizes(|_, _| true).await),
@@ -111,6 +124,11 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
     ]
 }
 
+fn backup_step() -> BackupStep {
+    let (name, channels, saved) = ("monday".to_owned(), Vec::new(), Vec::new());
+    BackupStep { name, token: 1, channels, reads_back: false, group: GROUP, saved }
+}
+
 /// Calls that change something, the deletion last.
 async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
     let node = NodeId(0);
@@ -124,6 +142,7 @@ async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
         denied("produce", WRITE, &broker.produce(log, batch_of(&["x"])).await),
         denied("copy", WRITE, &broker.copy(log, (Offset(0), Chain(0)), (batch_of(&["x"]), None)).await),
         denied("restore_channel", CREATE, &restored),
+        denied("resume", WRITE, &broker.resume(log, ProducerId(1), batch_of(&["x"])).await),
         denied("init_producer", WRITE, &broker.init_producer().await),
         denied("init_producer_from_any", WRITE, &broker.init_producer_from_any().await),
         denied("set_cursor", READ, &broker.set_cursor(log, "reader".to_owned(), None).await),
@@ -148,7 +167,7 @@ async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
             &broker.access(AccessRequest::RemoveUser { name: "nobody".to_owned() }).await,
         ),
         denied("change_consumers", CHANGE_CLUSTER, &broker.change_consumers(home, commands).await),
-        denied("archive", CHANGE_CLUSTER, &broker.archive(log, Offset(0)).await),
+        denied("back_up", CHANGE_CLUSTER, &broker.back_up(backup_step()).await),
         denied("trim", DELETE, &broker.trim(log, Offset(0)).await),
         denied(
             "delete_channels",
@@ -198,7 +217,7 @@ async fn every_method_that_touches_data_needs_a_permission() {
     assert!(allowed.is_empty(), "{allowed:?}");
     assert_eq!(own.metadata(None).unwrap().channels.len(), 1, "nothing was created or deleted");
 
-    let known = tried.iter().map(|(name, _, _)| *name).chain(FREE.map(|(name, _)| name));
+    let known = tried.iter().map(|(name, _, _)| *name).chain(FREE.iter().map(|(name, _)| *name));
     let known: BTreeSet<String> = known.map(str::to_owned).collect();
     assert_eq!(methods(), known, "a new method belongs into this test, or into the list of free ones");
 }
@@ -321,6 +340,34 @@ async fn a_login_ends_with_its_password() {
     }
 }
 
+/// Story: a restore failed at the first user, because the new cluster accepted only salts with its own id.
+#[tokio::test]
+async fn the_first_user_decides_to_which_cluster_all_salts_belong() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let lost = ClusterId(CLUSTER_ID.0 + 1);
+    let add = |cluster, user: &str, password| AccessRequest::AddUser {
+        name: user.to_owned(),
+        keys: Box::new(scram::user_keys(cluster, user, password)),
+    };
+    let salt_cluster = async || broker.access(AccessRequest::SaltCluster).await.unwrap();
+    assert_eq!(salt_cluster().await, Answer::SaltCluster(CLUSTER_ID));
+    change_access(&broker, add(lost, "alice", "sesame")).await;
+    assert_eq!((salt_cluster().await, broker.salt_cluster()), (Answer::SaltCluster(lost), Some(lost)));
+
+    assert_eq!(broker.access(add(lost, "alice", "sesame")).await, Ok(Answer::Done), "a repeated restore");
+    let exists = BrokerError::UserExists { name: "alice".to_owned() };
+    assert_eq!(broker.access(add(lost, "alice", "another")).await, Err(exists));
+    assert!(broker.scram_keys("alice", ScramHash::Sha256).unwrap().matches_password("sesame"));
+    let other = BrokerError::OtherSalt { name: "bob".to_owned(), found: CLUSTER_ID, expected: lost };
+    assert_eq!(broker.access(add(CLUSTER_ID, "bob", "x")).await, Err(other));
+    // Two requests at the same time both pass the check of the broker.
+    let keys = scram::user_keys(CLUSTER_ID, "bob", "x");
+    let raced = MetaCommand::ChangeAccess(AccessChange::SetUser { name: "bob".to_owned(), keys });
+    let outcome = Catalogue::clone(&node.handle().catalogue()).apply(raced);
+    assert!(matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+}
+
 /// Story: a node was down while a permission was withdrawn and a password changed. After its start it
 /// knew only its last checkpoint, and accepted both until it had heard of the others.
 #[tokio::test]
@@ -337,14 +384,14 @@ async fn a_restarted_node_allows_nothing_until_it_knows_the_newest_rules() {
             "orders",
         )
     };
-    assert_eq!((check(&own), own.knows_users()), (Ok(()), true));
+    assert_eq!((check(&own), own.is_cut_off()), (Ok(()), false));
     drop(own);
     node.restart_without_leader().await;
     let own = node.broker(LIMITS);
     let known = node.handle().catalogue();
     assert!(known.user("alice").is_some() && known.acls().len() == 1, "as in the last checkpoint");
     assert!(matches!(check(&own), Err(BrokerError::NotReady { .. })), "{:?}", check(&own));
-    assert!(!own.knows_users());
+    assert!(own.is_cut_off());
     assert_eq!(own.scram_keys("alice", ScramHash::Sha256), None);
 }
 

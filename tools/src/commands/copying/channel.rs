@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use tidelog_client::{ChannelState, Client, NewChannel};
-use tidelog_consensus::apply::{Catalogue, Positions};
-use tidelog_consensus::entry::{Replication, Settings};
+use tidelog_consensus::apply::catalogue::CommittedLog;
+use tidelog_consensus::apply::{Catalogue, ConsumerGroup, Positions};
+use tidelog_consensus::entry::{CommittedOffset, Replication, Settings};
 use tidelog_engine::replica::LogConfig;
 use tidelog_wire::ids::{Chain, Generation, LogId, Offset};
+use tidelog_wire::protocol::Commit;
 
 use crate::error::{CliError, Result};
 
@@ -40,6 +42,42 @@ impl Template {
             settings: known.map(|(_, channel)| as_text(&channel.settings)).unwrap_or_default(),
         }
     }
+
+    /// Compares the channel with this name, which existed before, with its source. Returns the settings that
+    /// differ. With `corrects`, it changes those that can change.
+    pub(in crate::commands) async fn compare(&self, client: &Client, corrects: bool) -> Result<Vec<String>> {
+        let (name, mut differences) = (&self.name, Vec::new());
+        let own =
+            client.settings(name).await?.into_iter().filter(|setting| setting.is_set && setting.can_change);
+        let own: BTreeMap<String, String> = own.map(|setting| (setting.name, setting.value)).collect();
+        let set: Vec<_> = self
+            .settings
+            .iter()
+            .filter(|(setting, value)| own.get(setting) != Some(value))
+            .cloned()
+            .collect();
+        let reset: Vec<_> =
+            own.into_keys().filter(|own| !self.settings.iter().any(|(setting, _)| setting == own)).collect();
+        if !corrects {
+            differences.extend(set.iter().map(|(setting, value)| format!("{setting}={value}")));
+            differences.extend(reset.iter().map(|setting| format!("the default of {setting}")));
+        } else if !set.is_empty() || !reset.is_empty() {
+            client.configure_channel(name, None, set, reset).await?;
+        }
+        if client.channel(name).await?.segment_bytes != self.segment_bytes {
+            differences.push(format!("segment.bytes={}", self.segment_bytes));
+        }
+        let line =
+            |setting| format!("channel `{name}` existed, and keeps its own setting instead of {setting}");
+        Ok(differences.into_iter().map(line).collect())
+    }
+}
+
+/// The channel that gets the copies.
+pub(in crate::commands) struct Created {
+    pub(in crate::commands) generation: Generation,
+    /// Whether this command has created it.
+    pub(in crate::commands) is_new: bool,
 }
 
 /// Settings by name, without those that only nodes set.
@@ -54,12 +92,12 @@ pub(in crate::commands) async fn create(
     client: &Client,
     template: &Template,
     begins: Vec<(Offset, Chain)>,
-) -> Result<()> {
+) -> Result<Created> {
     let known = client.metadata(Some(vec![template.name.clone()])).await?;
     if let Some(channel) = known.channels.iter().find(|channel| channel.state == ChannelState::Active) {
         let (found, expected) = (channel.partitions.len(), begins.len());
         if found == expected {
-            return Ok(());
+            return Ok(Created { generation: channel.generation, is_new: false });
         }
         return Err(CliError::OtherPartitions { channel: template.name.clone(), found, expected });
     }
@@ -71,14 +109,15 @@ pub(in crate::commands) async fn create(
         replicas: template.replicas.filter(|replicas| *replicas <= nodes),
         segment_bytes: Some(template.segment_bytes),
     };
-    client.restore_channel(new, template.settings.clone(), begins).await?;
-    Ok(())
+    let (generation, _) = client.restore_channel(new, template.settings.clone(), begins).await?;
+    Ok(Created { generation, is_new: true })
 }
 
 /// The cursors and consumer groups that were set.
 #[derive(Debug, Default, Serialize)]
 pub(in crate::commands) struct Positioned {
     pub(in crate::commands) cursors: usize,
+    /// Consumer groups that have a commit now for each copied log for which the source had one.
     pub(in crate::commands) consumer_groups: usize,
     /// Consumer groups whose offsets could not be set, with the reason.
     pub(in crate::commands) failed_groups: Vec<String>,
@@ -91,11 +130,12 @@ impl Positioned {
     }
 }
 
-/// Sets the cursors and the offsets of consumer groups of all copied logs, at most to their ends. Leaves those
-/// alone that exist already, because clients may have moved them. `logs` has the channel, the new log and its end
-/// for each log of the source.
+/// Sets the cursors and the commits of consumer groups of all copied logs, at most to their ends. Leaves each one
+/// alone that exists already, because clients may have moved it. So a repeated call sets those that are missing.
+/// `catalogue` is that of the source. `logs` has the channel, the new log and its end for each log of the source.
 pub(in crate::commands) async fn set_positions(
     client: &Client,
+    catalogue: Option<&Catalogue>,
     positions: &[Positions],
     logs: &BTreeMap<LogId, (String, LogId, Offset)>,
 ) -> Result<Positioned> {
@@ -112,23 +152,41 @@ pub(in crate::commands) async fn set_positions(
             }
         }
         for (name, group) in positions.consumers.groups() {
-            let offsets: Vec<(LogId, Offset)> = group
-                .offsets
-                .iter()
-                .filter_map(|(log, at)| logs.get(log).map(|(_, here, end)| (*here, at.offset.min(*end))))
-                .collect();
-            if offsets.is_empty() {
+            let commits = commits_of(group, catalogue, logs);
+            if commits.is_empty() {
                 continue;
             }
-            match client.consumer_group(name).await {
-                Ok(Some(_)) => {}
-                Ok(None) => match client.set_consumer_offsets(name, &offsets).await {
-                    Ok(()) => set.consumer_groups += 1,
-                    Err(error) => set.failed_groups.push(format!("consumer group {name}: {error}")),
-                },
+            match client.add_commits(name, &commits).await {
+                Ok(()) => set.consumer_groups += 1,
                 Err(error) => set.failed_groups.push(format!("consumer group {name}: {error}")),
             }
         }
     }
     Ok(set)
+}
+
+/// The commits of a consumer group for the copies of its logs.
+fn commits_of(
+    group: &ConsumerGroup,
+    catalogue: Option<&Catalogue>,
+    logs: &BTreeMap<LogId, (String, LogId, Offset)>,
+) -> Vec<Commit> {
+    let mut commits = BTreeMap::new();
+    // The offsets are ordered by generation, so the newest one of a partition wins.
+    for (log, committed) in &group.offsets {
+        let position = committed.offset.position();
+        // The group has read an earlier channel of this name, so it continues with the first record of this one.
+        let continued = catalogue.and_then(|catalogue| match catalogue.committed_log(*log) {
+            CommittedLog::Continued(log) => Some((log, catalogue.first_offset(log)?)),
+            CommittedLog::Current | CommittedLog::Deleted | CommittedLog::Forgotten => None,
+        });
+        for (log, offset) in continued.into_iter().chain([(*log, position.unwrap_or_default())]) {
+            let Some((_, here, end)) = logs.get(&log) else { continue };
+            // A negative number is no position in a log, so it stays as it is.
+            let CommittedOffset(offset) = position.map_or(committed.offset, |_| offset.min(*end).into());
+            let metadata = committed.metadata.clone();
+            commits.insert(*here, Commit { log: *here, offset, metadata });
+        }
+    }
+    commits.into_values().collect()
 }
