@@ -248,7 +248,7 @@ pub trait RaftLog: fmt::Debug + Send + Sync + 'static {
     /// does not verify. Some old files may remain; the content of the log is unchanged.
     fn purge(&self) -> Result<Vec<GroupId>, RaftLogError>;
 
-    /// Records, without a sync, that all entries so far are synced. A start then takes damage in the
+    /// Records durably that all entries so far are synced. A start then takes damage in the
     /// last of them for damage, and not for a torn tail.
     ///
     /// # Errors

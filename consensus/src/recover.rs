@@ -55,6 +55,7 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
 use crate::apply::ApplyError;
 use crate::raft_log::{AbortOnSyncFailure, EngineLog, EngineLogOptions, RaftLogError};
 use crate::votes::{Votes, VotesError};
+use evidence::{Condition, ReplicaEvidence};
 use intact::{Reach, unless_damaged};
 pub(crate) use rebuild::only_voter;
 pub(crate) use remains::Remains;
@@ -71,6 +72,8 @@ const GATHERED: &str = "given-up";
 pub struct Loss {
     /// The node.
     pub node: NodeId,
+    /// The other members of the cluster. Their learners may have more than this node.
+    pub others: Vec<NodeId>,
     /// The last kept entry of each group that only this node has. All later entries are discarded.
     pub kept: BTreeMap<GroupId, EntryId>,
     /// Groups that only this node has and whose checkpoints are all unreadable. Their newest
@@ -83,6 +86,17 @@ pub struct Loss {
     /// The directory in quarantine to which these logs were moved. They are below `logs`, as in a
     /// data directory.
     pub moved_to: Option<PathBuf>,
+}
+
+impl Loss {
+    /// A replica on another node that has more of a kept group, or already leads it.
+    #[must_use]
+    pub fn overtaken_by<'a>(&self, evidence: &'a [ReplicaEvidence]) -> Option<&'a ReplicaEvidence> {
+        evidence.iter().filter(|other| other.node != self.node).find(|other| {
+            let kept = self.kept.get(&other.group);
+            kept.is_some_and(|kept| other.condition == Condition::Leads || other.last.index > kept.index)
+        })
+    }
 }
 
 /// The recovery has failed. Unless the variant says otherwise, nothing was changed.
@@ -132,6 +146,12 @@ pub enum RecoverError {
          --compare-with"
     )]
     Unexamined { dir: PathBuf, group: GroupId, node: NodeId },
+    /// The catalogue here lacks a group or a log of this node, and the meta group continues elsewhere.
+    #[error(
+        "E1165 {dir}: {newer} is newer than this node's catalogue, so its records would be lost: nothing was changed; stop \
+         a node that has the current catalogue, and name its data directory with --compare-with"
+    )]
+    OldCatalogue { dir: PathBuf, newer: String },
     /// The named nodes are not a majority of any group.
     #[error(
         "E1144 {dir}: without the nodes named by --lost-node, every group of this node still has a majority: nothing was \

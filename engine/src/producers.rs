@@ -160,6 +160,11 @@ impl ProducerTable {
         Self { forgotten_to: Some(ProducerId(i64::MAX)), ..Self::default() }
     }
 
+    /// Notes that the log has lost records. Any producer may have written them.
+    pub const fn note_loss(&mut self) {
+        self.forgotten_to = Some(ProducerId(i64::MAX));
+    }
+
     /// Whether the table may have had this producer and removed it.
     #[must_use]
     pub fn may_have_forgotten(&self, id: ProducerId) -> bool {

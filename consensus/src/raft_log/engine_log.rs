@@ -137,7 +137,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         let dir = dir.to_path_buf();
         let log = Self { engine, storage, dir, turn: Mutex::new(()), purges: Mutex::new(0) };
         log.compact_again()?;
-        log.write_marker(true)?;
+        log.write_marker()?;
         let left = |queue| log.first_file_left(queue);
         if let Err(error) = remove_passed_over(log.storage.as_ref(), &log.dir, left) {
             tracing::warn!(dir = %log.dir.display(), %error, "cannot remove old files of the raft log");
@@ -192,13 +192,13 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         Err(self.damaged(format!("group {group}"), expected, found))
     }
 
-    /// Writes a small batch without entries. raft-engine does not sync an empty one.
-    fn write_marker(&self, sync: bool) -> Result<(), RaftLogError> {
+    /// Writes and syncs a small batch without entries. raft-engine does not sync an empty one.
+    fn write_marker(&self) -> Result<(), RaftLogError> {
         let mut batch = LogBatch::default();
         batch
             .put(NO_GROUP, OPENED.to_vec(), vec![1])
             .map_err(|error| self.failed("prepare a batch", error))?;
-        self.commit(&mut batch, sync)
+        self.commit(&mut batch, true)
     }
 
     fn commit(&self, batch: &mut LogBatch, sync: bool) -> Result<(), RaftLogError> {
@@ -359,7 +359,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
                 .map_err(|error| self.failed("prepare a batch", error))?;
         }
         match (batch.is_empty(), sync) {
-            (true, true) => self.write_marker(true),
+            (true, true) => self.write_marker(),
             (true, false) => Ok(()),
             (false, _) => self.commit(&mut batch, sync),
         }
@@ -437,7 +437,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
     }
 
     fn purge(&self) -> Result<Vec<GroupId>, RaftLogError> {
-        self.write_marker(true)?;
+        self.write_marker()?;
         let mut purges = self.purges.lock().unwrap_or_else(PoisonError::into_inner);
         let before = self.first_files();
         // raft-engine panics if a group is cleared during the purge. That happens before it deletes
@@ -457,7 +457,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
     fn confirm_entries(&self) -> Result<(), RaftLogError> {
         // raft-engine checks, and cuts, only entries that no other batch follows.
         let _turn = self.turn();
-        self.write_marker(false)
+        self.write_marker()
     }
 
     fn groups(&self) -> Vec<GroupId> {

@@ -6,7 +6,9 @@
 //!
 //! **Halted replicas count too.** One that has lost state has no vote, but its checkpoint and its segments have
 //! committed entries (`super::remains`). They win against every log that lacks them. Such a replica proves nothing
-//! about entries that it does not have.
+//! about entries that it does not have. Its segments have no cursors, and may have gaps. So an intact log wins
+//! if it ends at the same entry. If it ends earlier, each may have records that the other lacks
+//! ([`Judgement::fills_gaps`]).
 //!
 //! **Whether it is complete.** A record is acknowledged once a majority of the voters has persisted
 //! it. Suppose that at most half of the voters were not examined. Then every possible majority has
@@ -65,8 +67,10 @@ pub struct Remaining {
     pub group: GroupId,
     /// The replica on this node.
     pub replica: ReplicaId,
-    /// Its last entry. All entries up to this one are kept.
+    /// Its last entry.
     pub last: EntryId,
+    /// All entries up to this one are kept. Of later ones, only the records in the segments are.
+    pub gapless: RaftIndex,
     /// The last entry that this replica knows to be committed.
     pub committed: RaftIndex,
     /// Whether its raft log is intact. If not, it continues with what its checkpoint and its segments
@@ -84,6 +88,9 @@ pub struct Judgement {
     pub committed: RaftIndex,
     /// A replica with a longer log. The group must continue there instead.
     pub longer: Option<ReplicaEvidence>,
+    /// A replica whose log is not longer, but reaches beyond [`Remaining::gapless`]. It may have records that
+    /// this node lacks.
+    pub fills_gaps: Option<ReplicaEvidence>,
     /// Whether this node has every acknowledged record of the group.
     pub is_complete: bool,
 }
@@ -110,7 +117,11 @@ impl Remaining {
             })
         };
         let is_complete = self.is_whole && longer.is_none() && self.configurations.iter().all(is_seen);
-        Judgement { committed, longer, is_complete }
+        let beyond =
+            others().filter(|other| !self.is_whole && longer.is_none() && other.last.index > self.gapless);
+        let fills_gaps =
+            beyond.max_by_key(|other| (other.condition == Condition::Intact, other.last.index)).copied();
+        Judgement { committed, longer, fills_gaps, is_complete }
     }
 
     /// Whether `other` has entries that may be committed and are not here. This is never so in both directions.
@@ -121,7 +132,11 @@ impl Remaining {
         match (self.is_whole, other.condition == Condition::Lost) {
             (true, false) => length(theirs) > length(own),
             (true, true) => theirs.index > own.index || theirs.term > own.term,
-            (false, _) => theirs.index > own.index && theirs.term >= own.term,
+            (false, _) => {
+                let wins_tie = other.condition == Condition::Intact && self.gapless < own.index;
+                (theirs.index > own.index || (theirs.index == own.index && wins_tie))
+                    && theirs.term >= own.term
+            }
         }
     }
 }
@@ -165,7 +180,15 @@ mod tests {
     /// Replica 1 survives, with all entries up to entry 100 of term 5.
     fn left_of(configurations: Vec<Members>) -> Remaining {
         let (replica, last, committed) = (ReplicaId(1), entry(5, 100), RaftIndex(90));
-        Remaining { group: GROUP, replica, last, committed, is_whole: true, configurations }
+        Remaining {
+            group: GROUP,
+            replica,
+            last,
+            gapless: last.index,
+            committed,
+            is_whole: true,
+            configurations,
+        }
     }
 
     fn evidence_of(replica: u64, last: EntryId) -> ReplicaEvidence {
@@ -223,6 +246,34 @@ mod tests {
         let there = Remaining { last: entry(4, 101), is_whole: false, ..left_of(vec![voters(4)]) };
         assert_eq!(there.judge(&[evidence_of(2, entry(5, 100))]).longer, None);
         assert!(there.judge(&[evidence_of(2, entry(5, 102))]).longer.is_some());
+    }
+
+    /// Entry 50 is damaged here, and the segments have a frame of entry 100.
+    fn damaged_at_50() -> Remaining {
+        Remaining { gapless: RaftIndex(49), is_whole: false, ..left_of(vec![voters(3)]) }
+    }
+
+    /// The group continued on the halted replica, without the commits, cursors and trims that the intact one had.
+    #[test]
+    fn an_intact_log_wins_against_frames_that_end_at_the_same_entry() {
+        let intact = evidence_of(2, entry(5, 100));
+        let halted = ReplicaEvidence { condition: Condition::Lost, ..intact };
+        assert_eq!(damaged_at_50().judge(&[intact]).longer, Some(intact));
+        assert_eq!(left_of(vec![voters(3)]).judge(&[halted]).longer, None, "nobody is sent back from there");
+        assert_eq!(damaged_at_50().judge(&[halted]).longer, None, "either halted replica may continue");
+        let without_gaps = Remaining { gapless: RaftIndex(100), ..damaged_at_50() };
+        assert_eq!(without_gaps.judge(&[intact]).longer, None);
+    }
+
+    /// One frame of entry 100 counted for all entries before it. Nothing showed that another node had records
+    /// which a power cut had taken from the other logs here.
+    #[test]
+    fn a_shorter_log_that_may_fill_gaps_is_named() {
+        let intact = evidence_of(2, entry(5, 90));
+        let halted = ReplicaEvidence { condition: Condition::Lost, ..evidence_of(3, entry(5, 95)) };
+        let judged = damaged_at_50().judge(&[intact, halted]);
+        assert_eq!((judged.longer, judged.fills_gaps), (None, Some(intact)));
+        assert_eq!(damaged_at_50().judge(&[evidence_of(2, entry(5, 49))]).fills_gaps, None);
     }
 
     #[test]

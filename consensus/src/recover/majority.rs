@@ -18,6 +18,9 @@
 //!    replacement is pending, its first report after the next start cancels that.
 //! 4. The raft log names the replicas, as the last step. Until then, the recovery can be repeated.
 //!
+//! If the meta group continues elsewhere, the catalogue here may lack the newest groups and logs of this node. The
+//! recovery then reads that of another stopped node, or is refused.
+//!
 //! Groups that still have a majority do not change, because this node's replica may be part of it.
 //!
 //! Not here: whether the log is complete (`evidence`), and a single node that lost its raft log
@@ -42,7 +45,6 @@ use super::intact::{self, IntactGroup, Reach, unless_damaged};
 use super::state::State;
 use super::{RecoverError, Remains, gather, open_raft_log};
 use crate::apply::Catalogue;
-use crate::apply::catalogue::node_state::NodeState;
 use crate::core::members_after;
 use crate::raft_log::{EngineLog, GroupWrite, RaftLog, RaftLogError};
 use crate::votes::{Vote, Votes};
@@ -52,6 +54,9 @@ const BYTES_AT_ONCE: u64 = 16 << 20;
 
 /// The reason in the notes of quarantined files.
 const WHY: &str = "no channel has these logs after `tidelog cluster recover` restored a lost majority";
+
+/// The reason in the note of a copied raft log.
+const WHY_COPIED: &str = "`tidelog cluster recover` discarded entries of this raft log that follow lost ones";
 
 /// The state of the surviving node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -74,6 +79,8 @@ pub struct Left {
     /// The directory in quarantine to which these logs were moved. They are below `logs`, as in a
     /// data directory.
     pub moved_to: Option<PathBuf>,
+    /// The old raft log in quarantine, if the recovery has discarded entries of it.
+    pub old_raft_log: Option<PathBuf>,
 }
 
 /// The state of a stopped node's replicas, for the comparison with another node. Locks the
@@ -97,7 +104,7 @@ pub fn replica_evidence(
                 Some(known) if known.replica == ReplicaId::ZERO => continue,
                 Some(known) => (known.replica, known.last, known.commit, Condition::Intact),
                 None => {
-                    let Remains { last, committed } = opened.remains(group)?;
+                    let Remains { last, committed, .. } = opened.remains(group)?;
                     let log =
                         opened.raft_log().map(|raft_log| unless_damaged(raft_log.load(group))).transpose()?;
                     // Its next start may finish the installation of a snapshot.
@@ -112,8 +119,8 @@ pub fn replica_evidence(
 }
 
 /// Dry run: returns the groups that would continue here if the nodes `lost` never return. `evidence`
-/// is that of the other nodes. Locks the directory and raises its boot epoch. Groups may get a checkpoint,
-/// as on a running node. Nothing else changes.
+/// is that of the other nodes, and `stopped` has the data directories of those that do not run. Locks the
+/// directories and raises their boot epochs. Groups may get a checkpoint, as on a running node. Nothing else changes.
 ///
 /// # Errors
 /// [`RecoverError`].
@@ -122,8 +129,9 @@ pub fn examine(
     dir: &Path,
     now: TimestampMs,
     (lost, evidence): (&BTreeSet<NodeId>, &[ReplicaEvidence]),
+    stopped: &[PathBuf],
 ) -> Result<Left, RecoverError> {
-    Opened::new(storage, dir, now)?.left(lost, evidence)
+    Opened::new(storage, dir, now)?.examine((storage, now), (lost, evidence), stopped)
 }
 
 /// Makes the groups continue on this node, except those of which another node has more according to
@@ -136,16 +144,21 @@ pub fn accept(
     dir: &Path,
     now: TimestampMs,
     (lost, evidence): (&BTreeSet<NodeId>, &[ReplicaEvidence]),
+    stopped: &[PathBuf],
 ) -> Result<Left, RecoverError> {
-    let opened = Opened::new(storage, dir, now)?;
-    let mut left = opened.left(lost, evidence)?;
+    let mut opened = Opened::new(storage, dir, now)?;
+    let mut left = opened.examine((storage, now), (lost, evidence), stopped)?;
     let continuing: Vec<_> =
         left.groups.iter().filter(|group| group.judge(evidence).longer.is_none()).collect();
     let named: BTreeMap<GroupId, ReplicaId> =
         continuing.iter().map(|left| (left.group, left.replica)).collect();
     let continues = |group: GroupId| named.contains_key(&group);
     let forgotten = opened.forgotten()?;
-    let Opened { engine, raft_log, votes, intact, .. } = opened;
+    let Opened { engine, raft_log, votes, intact, state: examined } = opened;
+    if forgotten.is_empty() && raft_log.is_some() && continuing.iter().any(|group| !group.is_whole) {
+        // Entries after a damaged one may be the only copy of their records.
+        left.old_raft_log = Some(engine.quarantine_copy(&engine.dir().join("raft"), WHY_COPIED)?.piece);
+    }
     let all: Vec<IntactGroup> = intact
         .into_iter()
         .filter(|known| continues(known.group))
@@ -158,6 +171,10 @@ pub fn accept(
         Some(if continues(group) { Action::Alone } else { Action::Unchanged })
     };
     let mut state = State::read_with(&engine, &votes, action)?;
+    if !continues(GroupId::META) {
+        // It may be that of another node. It is not written here.
+        state.catalogue = examined.catalogue;
+    }
     let old_log = raft_log.as_ref().map(|raft_log| -> &dyn RaftLog { raft_log });
     state.salvage(&engine, (old_log, Reach::Everything), |group| {
         all.iter().all(|known| known.group != group)
@@ -175,9 +192,11 @@ pub fn accept(
         let gathered = gather(storage.as_ref(), dir, &left.unknown_logs)?;
         left.moved_to = Some(engine.quarantine(&gathered, WHY)?.piece);
     }
-    let raft_log = match raft_log.filter(|_| forgotten.is_empty()) {
-        Some(raft_log) => raft_log,
-        None => renew_raft_log(storage, &engine, &forgotten)?,
+    let raft_log = if let Some(raft_log) = raft_log.filter(|_| forgotten.is_empty()) {
+        raft_log
+    } else {
+        left.old_raft_log = Some(engine.quarantine(&engine.dir().join("raft"), super::WHY)?.piece);
+        renew_raft_log(storage, &engine, &forgotten)?
     };
     state.write(&engine, &raft_log, newest)?;
     Ok(left)
@@ -191,7 +210,6 @@ fn renew_raft_log(
     engine: &Engine,
     forgotten: &BTreeMap<GroupId, ReplicaId>,
 ) -> Result<EngineLog, RecoverError> {
-    engine.quarantine(&engine.dir().join("raft"), super::WHY)?;
     let raft_log = open_raft_log(storage, engine)?;
     // No checkpoint fits this: the first one lacks entry 2, and all others have a term.
     let hard_state = Some(HardState { commit: 2, ..HardState::default() });
@@ -264,6 +282,47 @@ impl Opened {
         Ok(replicas)
     }
 
+    /// Finds the groups that lost their majority. Unless the meta group is one of them, it takes the newest
+    /// catalogue of this node and the `stopped` ones.
+    fn examine(
+        &mut self,
+        (storage, now): (&Arc<dyn Storage>, TimestampMs),
+        (lost, evidence): (&BTreeSet<NodeId>, &[ReplicaEvidence]),
+        stopped: &[PathBuf],
+    ) -> Result<Left, RecoverError> {
+        let left = self.left(lost, evidence)?;
+        if left.groups.iter().any(|left| left.group == GroupId::META) {
+            return Ok(left);
+        }
+        let applied = |state: &State| state.checkpoints.get(&GroupId::META).map(|meta| meta.applied.index);
+        let mut newest = applied(&self.state);
+        for dir in stopped.iter().filter(|dir| dir.as_path() != self.engine.dir()) {
+            let Self { engine, state, .. } = Self::new(storage, dir, now)?;
+            if engine.identity().cluster == self.engine.identity().cluster && applied(&state) > newest {
+                newest = applied(&state);
+                self.state.catalogue = state.catalogue;
+            }
+        }
+        let left = self.left(lost, evidence)?;
+        if left.groups.iter().any(|group| group.judge(evidence).longer.is_none()) {
+            self.check_catalogue()?;
+        }
+        Ok(left)
+    }
+
+    /// Refuses if this node has a group or a log that was created after the catalogue's state. The new
+    /// checkpoints would lack it, and the next start would delete its files.
+    fn check_catalogue(&self) -> Result<(), RecoverError> {
+        let State { catalogue, checkpoints, .. } = &self.state;
+        let log = self.engine.logs_on_disk()?.into_iter().find(|log| catalogue.predates_log(*log));
+        let group = checkpoints.keys().find(|group| catalogue.predates_group(**group));
+        let newer =
+            log.map(|log| format!("log {log}")).or_else(|| group.map(|group| format!("group {group}")));
+        newer.map_or(Ok(()), |newer| {
+            Err(RecoverError::OldCatalogue { dir: self.engine.dir().to_path_buf(), newer })
+        })
+    }
+
     fn left(&self, lost: &BTreeSet<NodeId>, evidence: &[ReplicaEvidence]) -> Result<Left, RecoverError> {
         let (node, catalogue) = (self.state.node, &self.state.catalogue);
         let dir = || self.engine.dir().to_path_buf();
@@ -271,9 +330,7 @@ impl Opened {
         if let Some(wrong) = lost.iter().find(|lost| !is_known(lost)) {
             return Err(RecoverError::NotAnotherNode { dir: dir(), node: *wrong });
         }
-        let is_removed = |other: NodeId| catalogue.node_state(other) == Some(NodeState::Removed);
-        let is_left = |other: &NodeId| *other != node && !lost.contains(other) && !is_removed(*other);
-        let others = catalogue.members().map(|(other, _)| other).filter(is_left).collect();
+        let others = self.state.others().into_iter().filter(|other| !lost.contains(other)).collect();
         let mut left = Left { node, others, ..Left::default() };
         let mut still_counted = None;
         for (group, checkpoint) in &self.state.checkpoints {
@@ -326,13 +383,29 @@ impl Opened {
         let intact = self.intact.iter().find(|known| known.group == group);
         let Some((known, raft_log)) = intact.zip(self.raft_log()) else {
             // It has lost entries, or a crash interrupted an earlier recovery.
-            let (Remains { last, committed }, configurations) =
+            let (Remains { last, gapless, committed }, configurations) =
                 (self.remains(group)?, vec![checkpoint.members.clone()]);
-            return Ok(Some(Remaining { group, replica, last, committed, is_whole: false, configurations }));
+            return Ok(Some(Remaining {
+                group,
+                replica,
+                last,
+                gapless,
+                committed,
+                is_whole: false,
+                configurations,
+            }));
         };
         let (replica, last, committed) = (known.replica, known.last, known.commit);
         let configurations = configurations(raft_log, checkpoint, known)?;
-        Ok(Some(Remaining { group, replica, last, committed, is_whole: true, configurations }))
+        Ok(Some(Remaining {
+            group,
+            replica,
+            last,
+            gapless: last.index,
+            committed,
+            is_whole: true,
+            configurations,
+        }))
     }
 
     /// Groups that lost their majority and have no replica here.

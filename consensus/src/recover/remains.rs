@@ -36,6 +36,9 @@ const FIRST: EntryId = EntryId { index: RaftIndex(1), term: Term(1) };
 pub(crate) struct Remains {
     /// The last committed entry in its checkpoint, its readable entries or its segments.
     pub(crate) last: EntryId,
+    /// The last entry up to which it has all entries. Of later ones it has only frames, and a power cut may have
+    /// taken more of them from one log than from another.
+    pub(crate) gapless: RaftIndex,
     /// The last entry that it knows to be committed.
     pub(crate) committed: RaftIndex,
 }
@@ -61,6 +64,7 @@ impl Remains {
         };
         let applied = checkpoint.as_ref().map_or(FIRST, |known| known.applied);
         let (mut last, committed) = readable(raft_log, group, applied)?;
+        let gapless = last.index;
         for mut log in logs(catalogue, group, checkpoint.as_ref()) {
             if checkpoint.is_none() {
                 // Older segments may be gone, and the newest one has the last frame.
@@ -69,7 +73,7 @@ impl Remains {
             }
             last = later(last, follow(engine, &mut log, applied.index)?);
         }
-        Ok(Self { last, committed: committed.max(last.index) })
+        Ok(Self { last, gapless, committed: committed.max(last.index) })
     }
 }
 

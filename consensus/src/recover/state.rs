@@ -17,6 +17,7 @@ use super::rebuild::only_voter;
 use super::remains::salvage;
 use super::{Loss, RecoverError};
 use crate::apply::catalogue::group_placement::INDEXES_JUMPED;
+use crate::apply::catalogue::node_state::NodeState;
 use crate::apply::{ApplyError, Catalogue, keep_logs};
 use crate::raft_log::{GroupWrite, RaftLog};
 use crate::votes::Vote;
@@ -153,6 +154,14 @@ impl State {
         self.checkpoints.get(&GroupId::META).map_or(0, |meta| meta.apply_version)
     }
 
+    /// The other members of the cluster that are not removed.
+    pub(super) fn others(&self) -> Vec<NodeId> {
+        let is_other = |node: &NodeId| {
+            *node != self.node && self.catalogue.node_state(*node) != Some(NodeState::Removed)
+        };
+        self.catalogue.members().map(|(node, _)| node).filter(is_other).collect()
+    }
+
     pub(super) fn by_files(&self) -> Vec<GroupId> {
         self.unreadable.keys().copied().collect()
     }
@@ -169,11 +178,17 @@ impl State {
     }
 
     pub(super) fn loss(&self, engine: &Engine) -> Result<Loss, RecoverError> {
-        let by_files = self.by_files();
+        let (by_files, others) = (self.by_files(), self.others());
         let lost_too = self.unreadable.iter().filter(|(group, _)| !self.continuing.contains(group));
         let lost_too = lost_too.map(|(group, newest)| (*group, *newest));
         if self.is_whole {
-            return Ok(Loss { node: self.node, by_files, kept: lost_too.collect(), ..Loss::default() });
+            return Ok(Loss {
+                node: self.node,
+                others,
+                by_files,
+                kept: lost_too.collect(),
+                ..Loss::default()
+            });
         }
         // An older checkpoint may name logs that were deleted later; their files are deleted as
         // usual. A newer checkpoint may name logs whose channel the catalogue does not have; no
@@ -201,7 +216,7 @@ impl State {
             |group: &GroupId| self.catalogue.group(*group).is_some_and(|known| known.on(self.node).is_some());
         let shared = self.actions.iter().filter(|(group, action)| **action != Action::Alone && wanted(group));
         let shared = shared.map(|(group, _)| *group).collect();
-        Ok(Loss { node: self.node, kept, by_files, shared, unknown_logs, moved_to: None })
+        Ok(Loss { node: self.node, others, kept, by_files, shared, unknown_logs, moved_to: None })
     }
 
     /// Updates the catalogue and the checkpoints for the recovered groups. `newest` is the newest
@@ -254,6 +269,10 @@ impl State {
                     let index = RaftIndex(checkpoint.applied.index.get().saturating_add(INDEXES_JUMPED));
                     checkpoint.applied = EntryId { index, term: self.term_after(group) };
                     checkpoint.members = Members::of_voters(vec![(*replica, self.node)]);
+                    // A producer whose batches were all in lost entries must be able to continue.
+                    for log in &mut checkpoint.logs {
+                        log.producers.note_loss();
+                    }
                     *replica
                 }
                 (Some(Action::Unchanged), None) => continue,

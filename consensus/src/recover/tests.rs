@@ -148,3 +148,18 @@ fn an_empty_log_keeps_its_first_offset_without_checkpoints() {
     let states: Vec<_> = rebuilt.logs.into_iter().map(|log| log.state).collect();
     assert_eq!(states, [LogState::beginning_at(Offset(100)), LogState::beginning_at(Offset(100))]);
 }
+
+/// The voting node of two lost its raft log. It continued from its checkpoints, although the learner had more.
+#[test]
+fn a_learner_with_more_entries_overtakes_the_kept_state() {
+    let entry = |index| EntryId { index: RaftIndex(index), term: Term(2) };
+    let loss = Loss { kept: BTreeMap::from([(GroupId(1), entry(100))]), ..Loss::default() };
+    let overtakes = |group, index, condition| {
+        let (node, replica, committed) = (NodeId(1), ReplicaId(9), RaftIndex(index));
+        let other = ReplicaEvidence { node, group, replica, last: entry(index), committed, condition };
+        loss.overtaken_by(&[other]).is_some()
+    };
+    assert!(overtakes(GroupId(1), 101, Condition::Intact) && overtakes(GroupId(1), 100, Condition::Leads));
+    assert!(!overtakes(GroupId(1), 100, Condition::Intact));
+    assert!(!overtakes(GroupId(2), 101, Condition::Leads), "that group does not continue here");
+}

@@ -8,9 +8,13 @@ use tidelog_consensus::entry::{Command, MetaCommand, NewChannel};
 use tidelog_consensus::outcome::Outcome;
 use tidelog_consensus::recover::evidence::ReplicaEvidence;
 use tidelog_consensus::recover::majority::{self, Left};
-use tidelog_engine::storage::Storage;
+use tidelog_engine::directory::Options;
+use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::os::OsStorage;
-use tidelog_wire::ids::{ChannelUuid, GroupId, LogId, Offset, Partition, RaftIndex, ReplicaId, TimestampMs};
+use tidelog_engine::storage::{EntryKind, OpenMode, Position, Storage};
+use tidelog_wire::ids::{
+    ChannelUuid, GroupId, LogId, Offset, Partition, ProducerId, RaftIndex, ReplicaId, TimestampMs,
+};
 
 use super::nodes::{Cluster, PATIENCE};
 
@@ -43,7 +47,9 @@ fn recover(cluster: &Cluster, node: usize, others: &[usize]) -> (Left, Vec<Repli
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let of = |other: &usize| majority::replica_evidence(&storage, &cluster.data(*other), NOW).unwrap();
     let evidence: Vec<_> = others.iter().flat_map(of).collect();
-    (majority::accept(&storage, &cluster.data(node), NOW, (&BTreeSet::new(), &evidence)).unwrap(), evidence)
+    let stopped: Vec<_> = others.iter().map(|other| cluster.data(*other)).collect();
+    let left = majority::accept(&storage, &cluster.data(node), NOW, (&BTreeSet::new(), &evidence), &stopped);
+    (left.unwrap(), evidence)
 }
 
 /// After a clean stop, one bit of an old entry flipped on two or three nodes. Their checkpoints had all
@@ -146,6 +152,36 @@ async fn a_group_continues_on_the_halted_replica_whose_segments_have_most() {
     cluster.voters_are(&ALL).await;
 }
 
+/// The recovery cleared the readable entries after a damaged one, and kept no copy. And a producer whose batches
+/// were all in lost entries got an error that is fatal in librdkafka.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovery_keeps_a_copy_of_discarded_entries_and_admits_their_producers() {
+    let (mut cluster, log, group) = two_halted_replicas_have_more().await;
+    for node in ALL {
+        cluster.kill(node).await;
+    }
+    let (left, _) = recover(&cluster, 1, &[0, 2]);
+
+    let (copy, last) = (left.old_raft_log.unwrap(), text(RECORDS - 1));
+    let has_last = |name: &str| {
+        let file = OsStorage.open(&copy.join(name), OpenMode::Read).unwrap();
+        let len = usize::try_from(file.len().unwrap().min(1 << 20)).unwrap();
+        let bytes = file.read(Position::ZERO, len).unwrap();
+        bytes.windows(last.len()).any(|window| window == last.as_bytes())
+    };
+    assert!(
+        OsStorage
+            .list(&copy)
+            .unwrap()
+            .iter()
+            .any(|file| file.kind == EntryKind::File && has_last(&file.name))
+    );
+
+    let engine = Engine::open(Arc::new(OsStorage), &cluster.data(1), Options::new(NOW)).unwrap();
+    let logs = engine.load_checkpoint(group).unwrap().unwrap().newest.logs;
+    assert!(logs.iter().find(|known| known.log == log).unwrap().producers.may_have_forgotten(ProducerId(7)));
+}
+
 /// The replacement of a replica was in the catalogue when its group lost the majority. After the recovery,
 /// the node replaced the only voter by a blank replica, and the group never had a leader again.
 #[tokio::test(flavor = "multi_thread")]
@@ -192,6 +228,43 @@ async fn a_node_without_its_raft_log_keeps_a_group_that_has_no_majority_without_
     cluster.start(node).await;
     commits(&cluster, log, &[node]).await;
     cluster.ready().await;
+}
+
+/// A channel with one copy was created and filled. Its node was killed before its next checkpoints, and lost its
+/// raft log. The catalogue there lacked the channel, so the recovery left out its log, and the next start deleted it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_channel_that_is_newer_than_the_catalogue_of_its_node_is_recovered_with_that_of_another() {
+    let mut cluster = Cluster::bootstrap(3).await;
+    // The catalogue in the checkpoints has the nodes.
+    for node in ALL {
+        cluster.stop(node).await;
+    }
+    for node in ALL {
+        cluster.start(node).await;
+    }
+    cluster.ready().await;
+    let (name, uuid) = ("flights".to_owned(), ChannelUuid(1));
+    let new = NewChannel { name, uuid, partitions: 1, replicas: Some(1), segment_bytes: 1 << 20 };
+    let log = LogId { generation: cluster.create(new).await, partition: Partition(0) };
+    let node = ALL.into_iter().find(|node| cluster.node(*node).reader(log).is_some()).unwrap();
+    let other = ALL.into_iter().find(|other| *other != node).unwrap();
+    fill(&cluster, log, &[node]).await;
+    cluster.knows(other, "the channel", |known| known.channel("flights").is_some()).await;
+    cluster.kill(node).await;
+    cluster.lose_raft_log(node);
+
+    let storage: Arc<dyn Storage> = Arc::new(OsStorage);
+    let refused = majority::accept(&storage, &cluster.data(node), NOW, (&BTreeSet::new(), &[]), &[]);
+    let refused = refused.unwrap_err().to_string();
+    assert!(refused.starts_with("E1165"), "{refused}");
+
+    cluster.stop(other).await;
+    recover(&cluster, node, &[other]);
+    for node in [other, node] {
+        cluster.start(node).await;
+    }
+    cluster.ready().await;
+    commits(&cluster, log, &[node]).await;
 }
 
 /// No raft log of three could be opened. Only an import into a new cluster was possible.

@@ -24,6 +24,7 @@ use crate::log::recovery::report::QuarantinedPiece;
 use crate::log::writing::sync::SyncJob;
 use crate::parallel::in_parallel;
 use crate::segment;
+use crate::storage::moving::{Unreadable, copy_to, kind_of, remove_tree};
 use crate::storage::{Position, Storage, is_gone};
 
 /// A log to open: see [`Engine::open_log`].
@@ -95,6 +96,20 @@ impl Engine {
     /// [`QuarantineError`]: the file is in its old place, or whole in quarantine.
     pub fn quarantine(&self, path: &Path, why: &str) -> Result<QuarantinedPiece, QuarantineError> {
         self.core.quarantine_file(path, why)
+    }
+
+    /// Copies a file or directory to quarantine. The original stays.
+    ///
+    /// # Errors
+    /// [`QuarantineError`]: call again.
+    pub fn quarantine_copy(&self, path: &Path, why: &str) -> Result<QuarantinedPiece, QuarantineError> {
+        let (storage, copy) = (self.core.storage.as_ref(), path.with_extension("copy"));
+        // A crash may have left a partial copy.
+        let cleared = kind_of(storage, &copy).map_or(Ok(()), |kind| remove_tree(storage, &copy, kind));
+        cleared
+            .and_then(|()| copy_to(storage, path, &copy, Unreadable::Fill))
+            .map_err(|source| QuarantineError { path: path.to_path_buf(), action: "write a copy", source })?;
+        self.quarantine(&copy, why)
     }
 
     /// Runs `attempt`, which must succeed on a full disk too, such as opening a raft log. If the

@@ -184,6 +184,21 @@ fn the_command_refuses_if_halted_replicas_have_more_and_continues_with_their_rec
     assert_eq!(cluster.consume_from(0), [&input[..], b"after\n"].concat());
 }
 
+/// The voting node of two lost its raft log. The command did not look at the learner, which may have more.
+#[test]
+fn the_voting_node_of_two_continues_only_after_a_comparison_with_the_other() {
+    let cluster = Cluster::of(2);
+    cluster.create("flights", &[]);
+    cluster.down();
+    let data = cluster.dir().join("node-0/data");
+    std::fs::remove_dir_all(data.join("raft")).unwrap();
+    let recover = ["cluster", "recover", "--data-dir", data.to_str().unwrap()];
+    let refused = cluster.refused(1, &recover);
+    assert!(refused.contains("E3267"), "{refused}");
+    let told = cluster.json(&[&recover[..], &["--lost-node", "1"]].concat());
+    assert_eq!(told.get("accepted"), Some(&Value::Bool(false)), "{told}");
+}
+
 /// No node can continue. The records of one node are imported into a new cluster, as the page
 /// describes.
 #[test]

@@ -91,6 +91,17 @@ impl Catalogue {
         self.next_replica = ReplicaId(next.get().saturating_add(1));
     }
 
+    /// Whether the group was created after this state of the catalogue.
+    pub(crate) fn predates_group(&self, group: GroupId) -> bool {
+        group >= self.next_group
+    }
+
+    /// Whether the channel or the partition of the log was created after this state of the catalogue.
+    pub(crate) fn predates_log(&self, log: LogId) -> bool {
+        log.generation >= self.next_generation
+            || self.channel_of(log.generation).is_some_and(|channel| channel.group(log.partition).is_none())
+    }
+
     /// Whether the id was assigned after the counters were last raised, if they ever were. If so,
     /// the catalogue knows what became of the replica.
     pub(crate) fn assigned_since_recovery(&self, replica: ReplicaId) -> bool {

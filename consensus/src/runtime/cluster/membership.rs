@@ -202,7 +202,9 @@ impl Membership {
         let changes = placement::local(&catalogue, identity.node, identity.incarnation, &running);
         for (group, replica, start_as) in changes.start {
             // A recovery has made this replica the only voter. Its first report cancels the replacement.
-            let is_only_voter = |status: Arc<GroupStatus>| status.members.voters == [status.replica];
+            let is_only_voter = |status: Arc<GroupStatus>| {
+                status.members.voters == [status.replica] && catalogue.is_lost(group, status.replica)
+            };
             if self.node.status(group).is_some_and(is_only_voter) {
                 continue;
             }

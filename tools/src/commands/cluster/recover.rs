@@ -1,7 +1,8 @@
 //! `tidelog cluster recover`: finds out what was lost, shows the cost, and recovers the node after
 //! a confirmation.
 //!
-//! - A single node that lost its raft log continues from its checkpoints. This file handles it.
+//! - A single node that lost its raft log continues from its checkpoints, unless a learner has more. This
+//!   file handles it.
 //! - `super::survivor` handles a remaining node after a majority was lost. That is the case if the
 //!   operator names lost nodes, or if the other voters of a group are retired or have lost state.
 //!
@@ -12,14 +13,16 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::json;
-use tidelog_consensus::recover::{self, Loss, RecoverError, majority};
+use tidelog_consensus::recover::evidence::ReplicaEvidence;
+use tidelog_consensus::recover::majority::{self, Left};
+use tidelog_consensus::recover::{self, Loss, RecoverError};
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::ids::NodeId;
 
 use super::arguments::Recover;
 use super::survivor;
-use crate::error::Result;
+use crate::error::{CliError, Result};
 use crate::files;
 use crate::output::Output;
 use crate::times::now;
@@ -28,7 +31,7 @@ use crate::times::now;
 fn text(dir: &Path, loss: &Loss, is_accepted: bool) -> String {
     let mut lines = vec![format!("node {} in {}", loss.node, dir.display())];
     lines.extend(loss.kept.iter().map(|(group, entry)| {
-        format!("group {group}: keeps all records up to entry {}; later entries are lost", entry.index)
+        format!("group {group}: keeps what its files have up to entry {}; later entries are lost, and after a power cut some earlier ones too", entry.index)
     }));
     lines.extend(loss.by_files.iter().map(|group| {
         format!(
@@ -89,19 +92,58 @@ pub(super) async fn run(recover: &Recover, profile: Option<&Path>, output: &Outp
     let lost: BTreeSet<NodeId> = recover.lost_nodes.iter().copied().map(NodeId).collect();
     let of_one = if lost.is_empty() { Some(recover::examine(&storage, &dir, now())) } else { None };
     let of_one = match of_one {
-        Some(Ok(loss)) => return alone(recover, (&storage, &dir), &loss, output),
-        Some(Err(error @ (RecoverError::NothingLost { .. } | RecoverError::NotAlone { .. }))) => Some(error),
-        Some(Err(error)) => return Err(Box::new(error).into()),
-        None => None,
+        Some(Ok(loss)) if loss.others.is_empty() && recover.compare_with.is_empty() => {
+            return alone(recover, (&storage, &dir), &loss, output);
+        }
+        Some(Err(error))
+            if !matches!(error, RecoverError::NothingLost { .. } | RecoverError::NotAlone { .. }) =>
+        {
+            return Err(Box::new(error).into());
+        }
+        of_one => of_one,
     };
     let evidence = survivor::evidence(recover, &storage, profile).await?;
-    let left = match (majority::examine(&storage, &dir, now(), (&lost, &evidence)), of_one) {
+    let left = majority::examine(&storage, &dir, now(), (&lost, &evidence), &survivor::stopped(recover)?);
+    let left = match (left, of_one) {
+        (left, Some(Ok(loss))) => match unless_alone(&loss, left, &evidence)? {
+            Some(left) => left,
+            None => return alone(recover, (&storage, &dir), &loss, output),
+        },
         (Ok(left), _) => left,
-        (Err(RecoverError::NothingLost { .. }), Some(error)) | (Err(error), _) => {
+        // The lost nodes may be learners of a group whose checkpoints are unreadable here.
+        (Err(error @ RecoverError::MajorityLeft { .. }), _) => {
+            let is_last =
+                |loss: &Loss| evidence.is_empty() && loss.others.iter().all(|node| lost.contains(node));
+            let loss = recover::examine(&storage, &dir, now()).ok().filter(is_last);
+            return alone(recover, (&storage, &dir), &loss.ok_or_else(|| Box::new(error))?, output);
+        }
+        (Err(RecoverError::NothingLost { .. }), Some(Err(error))) | (Err(error), _) => {
             return Err(Box::new(error).into());
         }
     };
     survivor::run(recover, (&storage, &dir), (&left, &lost), evidence, output)
+}
+
+/// Compares the only voter with the other nodes. Returns `None` if none of them has more. Otherwise each group
+/// continues where most of it is, as after the loss of a majority.
+fn unless_alone(
+    loss: &Loss,
+    left: std::result::Result<Left, RecoverError>,
+    evidence: &[ReplicaEvidence],
+) -> Result<Option<Left>> {
+    survivor::check_all_compared(&loss.others, evidence)?;
+    match (left, loss.overtaken_by(evidence)) {
+        (Ok(left), ahead) => {
+            let is_behind = left.groups.iter().any(|group| group.judge(evidence).longer.is_some());
+            Ok((is_behind || ahead.is_some()).then_some(left))
+        }
+        (Err(RecoverError::NothingLost { .. }), None) => Ok(None),
+        (Err(RecoverError::NothingLost { .. }), Some(ahead)) => {
+            let last = loss.kept.get(&ahead.group).copied().unwrap_or_default().index;
+            Err(CliError::LongerLogElsewhere { group: ahead.group, node: ahead.node, last })
+        }
+        (Err(error), _) => Err(Box::new(error).into()),
+    }
 }
 
 /// Recovers a single node whose raft log is lost.

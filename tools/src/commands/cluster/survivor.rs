@@ -12,7 +12,7 @@
 //! `tidelog_consensus::recover::majority`.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::Serialize;
@@ -35,15 +35,19 @@ use crate::times::now;
 #[derive(Debug, Serialize)]
 struct GroupView {
     group: GroupId,
-    /// The last entry on this node. All entries up to it are kept.
+    /// The last entry on this node.
     last: RaftIndex,
     last_term: Term,
+    /// All entries up to this one are kept. Of later ones, only the records in the segments are.
+    gapless: RaftIndex,
     /// The highest commit index that any reachable node knows.
     committed: RaftIndex,
     /// Whether the log is proven to have every acknowledged record.
     complete: bool,
     /// A node with a longer log. The group continues there.
     longer_on: Option<NodeId>,
+    /// A node that may have records after `gapless` which this node lacks.
+    gaps_on: Option<NodeId>,
 }
 
 /// The node to recover.
@@ -82,17 +86,23 @@ pub(super) fn run(
         return Ok(());
     }
     recover.confirm(&text)?;
-    let done = majority::accept(storage, dir, now(), (lost, &evidence)).map_err(Box::new)?;
+    let done =
+        majority::accept(storage, dir, now(), (lost, &evidence), &stopped(recover)?).map_err(Box::new)?;
     let (text, json) = case.found(&done, &evidence, true);
     output.show(&text, &json);
     Ok(())
 }
 
 /// Refuses if a remaining node was not compared: it may have records that no other node has.
-fn check_all_compared(others: &[NodeId], evidence: &[ReplicaEvidence]) -> Result<()> {
+pub(super) fn check_all_compared(others: &[NodeId], evidence: &[ReplicaEvidence]) -> Result<()> {
     let is_missing = |node: &&NodeId| evidence.iter().all(|found| found.node != **node);
     let missing: Vec<String> = others.iter().filter(is_missing).map(ToString::to_string).collect();
     if missing.is_empty() { Ok(()) } else { Err(CliError::NodesNotCompared { nodes: missing.join(", ") }) }
+}
+
+/// The data directories of other nodes that the operator names.
+pub(super) fn stopped(recover: &Recover) -> Result<Vec<PathBuf>> {
+    recover.compare_with.iter().map(|dir| files::absolute(dir)).collect()
 }
 
 /// The evidence of other nodes: from the data directories that the operator names, and from running nodes.
@@ -102,8 +112,7 @@ pub(super) async fn evidence(
     profile: Option<&Path>,
 ) -> Result<Vec<ReplicaEvidence>> {
     let mut evidence = Vec::new();
-    for dir in &recover.compare_with {
-        let dir = files::absolute(dir)?;
+    for dir in stopped(recover)? {
         evidence.extend(majority::replica_evidence(storage, &dir, now()).map_err(Box::new)?);
     }
     if let Some(profile) = profile {
@@ -155,6 +164,8 @@ impl Case<'_> {
                 unknown.join(", ")
             ));
         }
+        let old_raft_log = left.old_raft_log.as_ref().map(|piece| piece.display().to_string());
+        lines.extend(old_raft_log.iter().map(|piece| format!("the old raft log is in {piece}")));
         let last = match is_accepted {
             true => {
                 "prepared: start this node; the recovery is complete only after that start, once `tidelog cluster status` \
@@ -181,6 +192,7 @@ impl Case<'_> {
             // Logs that belong to no channel, because the entry that created the channel is lost.
             "unknown_logs": unknown,
             "moved_to": moved_to,
+            "old_raft_log": old_raft_log,
         });
         (lines.join("\n"), json)
     }
@@ -219,26 +231,31 @@ impl GroupView {
             group: group.group,
             last: group.last.index,
             last_term: group.last.term,
+            gapless: group.gapless,
             committed: judged.committed,
             complete: judged.is_complete,
             longer_on: judged.longer.map(|found| found.node),
+            gaps_on: judged.fills_gaps.map(|found| found.node),
         }
     }
 
     fn text(&self) -> String {
-        let Self { group, last, last_term, committed, complete, longer_on } = self;
+        let Self { group, last, last_term, gapless, committed, complete, longer_on, gaps_on } = self;
         let verdict = match (longer_on, complete) {
             (Some(node), _) => {
                 format!("does not continue here: node {node} has more; run this command there afterwards")
             }
             (None, true) => "complete: every acknowledged record is here".to_owned(),
             (None, false) => {
-                format!("cannot be proven complete: entries after {last} may be lost")
+                format!("cannot be proven complete: entries after {gapless} may be lost")
             }
         };
+        let advice = gaps_on.map_or_else(String::new, |node| {
+            format!("; node {node} may have records that this node lacks: copy its data directory before this node starts")
+        });
         format!(
             "group {group}: last entry here {last} (term {last_term}), highest commit index known to any reachable node {committed}; \
-             {verdict}"
+             {verdict}{advice}"
         )
     }
 }
