@@ -44,6 +44,7 @@ impl Command {
 
 impl CliError {
     /// The outcome of the step that failed.
+    #[expect(clippy::too_many_lines, reason = "one line for each error, so that a new one must be decided")]
     pub(crate) fn outcome(&self) -> Outcome {
         match self {
             Self::Client(error) => error.outcome(),

@@ -83,8 +83,8 @@ fn another_uploader_continues_after_a_death_at_any_operation() {
             let repeated = before.iter().filter(is_piece).filter(|name| after.contains(name)).count();
             assert_eq!(repeated, 0, "operation {deaths}: a stored piece was stored again");
         }
-        // Manifest, marker, list, two pieces twice, manifest twice, list.
-        assert_eq!(deaths, 10);
+        // Manifest, list, two pieces twice, manifest twice, list.
+        assert_eq!(deaths, 9);
     }
 }
 

@@ -107,7 +107,7 @@ fn write_log() -> Result<Vec<Sealed>> {
 
 impl Running {
     fn new(storage: &Arc<dyn Storage>) -> Result<Self> {
-        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
         let archive = Archive::new(remote::in_directory(Arc::clone(storage), data().to_path_buf()), ARCHIVE);
         Ok(Self { archive, runtime: runtime.map_err(Broken::by("start a runtime"))? })
     }

@@ -174,6 +174,7 @@ impl Broker {
     pub(super) fn check_producer(&self) -> Result<(), BrokerError> {
         let allowed = self.allows(Operation::Write, ResourceKind::Channel, None)?;
         self.deny_unless(allowed, Operation::Write, ResourceKind::Cluster, || "any channel".to_owned())?;
+        self.attached()?;
         self.origin().map(drop).ok_or_else(|| ProposeError::NoLeader { group: GroupId::META }.into())
     }
 

@@ -66,8 +66,11 @@ fn delete(log: LogId) -> Command {
 async fn every_node_has_the_bug(cluster: &mut Cluster) {
     let (group, log) = cluster.begin().await;
     play(Some(Defect::PanicInApply));
-    let all_halted = |cluster: &Cluster| (0..NODES).all(|number| cluster.has_halted(number, group));
-    while !all_halted(cluster) {
+    let halted = |cluster: &Cluster| (0..NODES).filter(|number| cluster.has_halted(*number, group)).count();
+    let deadline = cluster.now() + PATIENCE;
+    // The third replica may never learn that the entry is committed.
+    while halted(cluster) < 2 {
+        assert!(cluster.now() < deadline, "the bug halts no majority");
         cluster.submit(group, delete(log)).await;
         cluster.pause(Duration::from_millis(10)).await;
     }
@@ -75,7 +78,7 @@ async fn every_node_has_the_bug(cluster: &mut Cluster) {
     cluster.pause(Duration::from_secs(30)).await;
     // A restarted replica applies the entry only if it knows that the entry is committed. If the other two
     // have halted by then, it waits for them.
-    let halted = (0..NODES).filter(|number| cluster.has_halted(*number, group)).count();
+    let halted = halted(cluster);
     assert!(halted >= 2, "the group works with the bug: {halted} replicas are halted");
     cluster.kill(0);
     cluster.start(0).await;

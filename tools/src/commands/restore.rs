@@ -192,7 +192,7 @@ async fn copy_channels(
             match copied {
                 Ok((log, missing)) => restored.add(log, missing),
                 Err(conflict) if refused.insert(name.clone()) => {
-                    restored.missing.push(format!("channel `{name}`: {conflict}"))
+                    restored.missing.push(format!("channel `{name}`: {conflict}"));
                 }
                 Err(_) => {}
             }

@@ -112,9 +112,10 @@ async fn a_compacted_segment_is_uploaded_only_after_the_older_ones_are_compacted
     let archived = Archived::start(|_| {}).await;
     let (cluster, log, archive) = (&archived.cluster, archived.log, archived.archive());
     archived.configure(log, Setting::LocalRetentionBytes, -1).await;
-    for value in [Some(&b"secret"[..]), None] {
+    // The newest segment is never compacted.
+    for (key, value) in [(b"key", Some(&b"secret"[..])), (b"key", None), (b"end", Some(b"newest"))] {
         let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-        assert_eq!(builder.push(TimestampMs(1), Some(b"key"), value, &[]), Ok(Pushed::Taken));
+        assert_eq!(builder.push(TimestampMs(1), Some(key), value, &[]), Ok(Pushed::Taken));
         let (batch, append_time) =
             (builder.build(None).unwrap().bytes().clone(), cluster.node(0).append_time());
         cluster
@@ -122,8 +123,8 @@ async fn a_compacted_segment_is_uploaded_only_after_the_older_ones_are_compacted
             .await;
         archived.back_up().await;
     }
-    let [with_key, with_tombstone] = archive.all_segments(log).await.unwrap()[..] else {
-        panic!("two segments")
+    let [with_key, with_tombstone, _] = archive.all_segments(log).await.unwrap()[..] else {
+        panic!("three segments")
     };
     archived.configure(log, Setting::DeleteRetentionMs, 0).await;
     archived.configure(log, Setting::CleanupPolicy, COMPACT).await;

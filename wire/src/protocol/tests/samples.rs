@@ -226,18 +226,6 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         ])),
         Ok(cluster()),
         Ok(Answer::Done),
-        Ok(Answer::Archive(ArchiveInfo {
-            cluster: ClusterId(5),
-            origin: Incarnation(6),
-            url: Some("s3://bucket".to_owned()),
-            groups: vec![GroupId(1)],
-        })),
-        Ok(Answer::Backup(BackupProgress::Working { segments: 3, waits_for: Some("E1605".to_owned()) })),
-        Ok(Answer::Backup(BackupProgress::Saved { term: Term(2), index: RaftIndex(9) })),
-        Ok(Answer::Backup(BackupProgress::Complete {
-            channels: vec![("orders".to_owned(), Generation(3), vec![Offset(7)])],
-        })),
-        Ok(Answer::Backup(BackupProgress::Failed { reason: "E1255".to_owned() })),
         Ok(Answer::Balance {
             replicas: vec!["group 2: a voter on node 3".to_owned()],
             leaders: vec!["group 1: leader from node 0 to node 1".to_owned()],
@@ -272,5 +260,23 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
         }),
     ];
     answers.extend(consumers::samples::answers().into_iter().chain(access::samples::answers()).map(Ok));
+    answers.extend(backup_answers());
     answers
+}
+
+fn backup_answers() -> Vec<Result<Answer, ErrorReply>> {
+    vec![
+        Ok(Answer::Archive(ArchiveInfo {
+            cluster: ClusterId(5),
+            origin: Incarnation(6),
+            url: Some("s3://bucket".to_owned()),
+            groups: vec![GroupId(1)],
+        })),
+        Ok(Answer::Backup(BackupProgress::Working { segments: 3, waits_for: Some("E1605".to_owned()) })),
+        Ok(Answer::Backup(BackupProgress::Saved { term: Term(2), index: RaftIndex(9) })),
+        Ok(Answer::Backup(BackupProgress::Complete {
+            channels: vec![("orders".to_owned(), Generation(3), vec![Offset(7)])],
+        })),
+        Ok(Answer::Backup(BackupProgress::Failed { reason: "E1255".to_owned() })),
+    ]
 }
