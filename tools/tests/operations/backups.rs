@@ -153,7 +153,7 @@ fn a_lost_object_costs_only_its_own_records() {
     std::fs::write(&manifests[4], "{}").unwrap();
     std::fs::write(&objects(store.path(), "/backups/a/manifest")[0], "{}").unwrap();
 
-    let new = Cluster::of(1);
+    let (new, _new_store, _) = archived_cluster();
     for attempt in ["first", "repeated"] {
         let restored = incomplete(&new, &["--from", &url]);
         assert_eq!(
@@ -168,6 +168,11 @@ fn a_lost_object_costs_only_its_own_records() {
         400,
         "not beyond the end"
     );
+    // Regression: a segment with such a gap passed the upload, but no download and no snapshot.
+    new.json(&["backup"]);
+    new.json(&["restore", "--channel", "orders", "--as", "again"]);
+    assert!(new.consume(&["again", "--until-end"]) == [records(0..100), records(300..400)].concat());
+
     std::fs::write(&pieces[1], whole).unwrap();
     let repaired = incomplete(&new, &["--from", &url, "--backup", "d"]);
     assert!(
@@ -196,6 +201,8 @@ fn a_lost_piece_costs_only_its_part_of_a_segment() {
     for (name, piece) in ["first", "middle"].into_iter().zip(pieces) {
         let whole = std::fs::read(&piece).unwrap();
         std::fs::remove_file(&piece).unwrap();
+        let listed = new.json(&["backup", "list", "--from", &url]);
+        assert_eq!(listed["backups"][0]["partitions"][0]["missing"], json!([[0, 2_600]]), "{listed}");
         let restored = incomplete(&new, &["--from", &url, "--channel", "large", "--as", name]);
         let [from, to] = [0, 1]
             .map(|end| usize::try_from(number(&restored, &format!("/partitions/0/lost/0/{end}"))).unwrap());
@@ -256,4 +263,77 @@ fn archived_records_of_an_unknown_channel_are_named_and_can_be_restored() {
     assert!(restored["missing"][0].as_str().unwrap().contains("--generation 1 --as NAME"), "{restored}");
     new.json(&["restore", "--from", &url, "--generation", "1", "--as", "found"]);
     assert!(new.consume(&["found", "--until-end"]) == records(0..100));
+}
+
+/// Regression: the restore set the old default retention first, which removed the records of a living channel.
+#[test]
+fn a_restore_sets_no_default_that_changes_an_existing_channel() {
+    let (old, _store, url) = archived_cluster();
+    old.json(&["channel", "configure", "logs.*", "--retention-age", "1d"]);
+    old.json(&["channel", "configure", "debug.*", "--retention-age", "1d"]);
+    old.json(&["backup"]);
+    let new = Cluster::of(1);
+    new.create("logs.kept", &[]);
+    let before = new.json(&["channel", "describe", "logs.kept"])["settings"].clone();
+    for attempt in ["first", "repeated"] {
+        let missing = incomplete(&new, &["--from", &url])["missing"].clone();
+        assert!(
+            missing.as_array().unwrap().len() == 1 && missing[0].to_string().contains("logs.kept"),
+            "{attempt}: {missing}"
+        );
+    }
+    assert!(!before.is_null() && new.json(&["channel", "describe", "logs.kept"])["settings"] == before);
+}
+
+/// Regression: no checkpoint has the logs of a deleted channel, so the last archived segment passed for its end.
+#[test]
+fn a_deleted_channel_is_not_verified_without_its_last_records() {
+    let (cluster, _store, _) = archived_cluster();
+    cluster.create("orders", &[]);
+    cluster.send("orders", &records(0..100));
+    cluster.json(&["backup"]);
+    cluster.send("orders", &records(100..150));
+    cluster.delete("orders");
+    cluster.json(&["backup"]);
+    let restored = incomplete(&cluster, &["--channel", "orders"]);
+    assert_eq!(restored["partitions"][0]["lost"], json!([[100, 150]]), "{restored}");
+}
+
+/// Regression: chains prove nothing across a gap, so the restore continued with the segment that ended last.
+#[test]
+fn records_that_a_recovery_has_discarded_fill_no_gap() {
+    let (old, store, url) = archived_cluster();
+    let [data, earlier] = ["node-0/data", "earlier"].map(|name| old.dir().join(name));
+    let save = |name, numbers| {
+        old.send("orders", &records(numbers));
+        old.json(&["backup", "--name", name]);
+    };
+    old.create("orders", &[]);
+    save("first", 0..100);
+    old.down();
+    assert!(std::process::Command::new("cp").arg("-a").args([&data, &earlier]).status().unwrap().success());
+    old.up();
+    save("discarded", 100..200);
+    old.down();
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(&earlier, &data).unwrap();
+    for file in objects(&data.join("raft"), "/raft/") {
+        std::fs::write(&file, vec![0xa5; std::fs::read(&file).unwrap().len()]).unwrap();
+    }
+    old.json(&["cluster", "recover", "--data-dir", data.to_str().unwrap(), "--accept-loss", "--yes"]);
+    old.up();
+    save("second", 1_100..1_250);
+    save("third", 1_250..1_300);
+    drop(old);
+    std::fs::remove_file(&objects(store.path(), "00100-00000000000000000250-")[0]).unwrap();
+
+    let new = Cluster::of(1);
+    let from = ["--from", &url, "--channel", "orders", "--as"];
+    for point in [&["named", "--backup", "third"][..], &["newest"]] {
+        let restored = incomplete(&new, &[&from, point].concat());
+        assert_eq!(restored["partitions"][0]["lost"], json!([[100, 250]]), "{restored}");
+        assert!(new.consume(&[point[0], "--until-end"]) == [records(0..100), records(1_250..1_300)].concat());
+    }
+    new.json(&[&["restore"][..], &from, &["before", "--backup", "discarded"]].concat());
+    assert!(new.consume(&["before", "--until-end"]) == records(0..200));
 }

@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_archive::{ArchivedSegment, BackupLog, PieceBytes, StoredLog, history_with_gaps};
+use tidelog_archive::{ArchivedSegment, BackupLog, PieceBytes, StoredLog};
 use tidelog_consensus::archived::Extent;
 use tidelog_wire::ids::{Chain, Generation, LogId, Offset, Partition};
 
@@ -41,6 +41,8 @@ pub(super) struct SavedLog {
     pub(super) known: Option<(Offset, Chain)>,
     /// Whether the records behind `known` are left out, because they are newer than the backup.
     pub(super) ends_at_known: bool,
+    /// Where the log ended when its channel was deleted.
+    pub(super) closed_at: Option<Offset>,
     pub(super) stored: StoredLog,
 }
 
@@ -69,7 +71,7 @@ impl SavedLog {
     /// The offset after the last record that is known to belong to the log.
     pub(super) fn end(&self) -> Offset {
         let last = self.segments.last().filter(|_| !self.ends_at_known).map(|last| last.end);
-        last.max(self.known.map(|(end, _)| end)).unwrap_or(self.start)
+        last.max(self.known.map(|(end, _)| end)).max(self.closed_at).unwrap_or(self.start)
     }
 }
 
@@ -87,25 +89,31 @@ impl Source {
         let in_backup: BTreeMap<LogId, &BackupLog> =
             self.backup.iter().flat_map(|backup| &backup.logs).map(|log| (log.log, log)).collect();
         let chosen = choose(&found, wanted)?;
+        // Then a channel that the catalogue does not know may be the successor of a wanted one.
+        let is_outdated = wanted.generation.is_none()
+            && self.state.closed_ends.keys().any(|log| chosen.contains(&log.generation));
         let mut channels = Vec::new();
         for (generation, channel) in &found {
             let name =
                 wanted.new_name.as_ref().or(channel.name.as_ref()).filter(|_| chosen.contains(generation));
             let Some(name) = name else {
-                self.note_other((*generation, channel), wanted, restored);
+                self.note_other((*generation, channel), (wanted.is_all(), is_outdated), restored);
                 continue;
             };
             let mut logs = Vec::new();
             for partition in (0..channel.partitions).map(Partition) {
                 let log = LogId { generation: *generation, partition };
                 let saved = match in_backup.get(&log) {
-                    Some(in_backup) => self.of_backup(in_backup),
+                    Some(in_backup) => self.of_backup(in_backup).await?,
                     None => self.newest(log).await?,
                 };
                 if self.backup.is_none() && until.is_none() {
                     note_unused(name, &saved, &pieces, restored);
                 }
                 logs.push(saved);
+            }
+            if !channel.is_live && logs.iter().all(|log| log.known.is_none() && log.closed_at.is_none()) {
+                restored.missing.push(format!("channel `{name}`: the archive does not know where it ended"));
             }
             let template = Template::new(name.clone(), self.state.catalogue.as_ref(), *generation);
             channels.push(SavedChannel { template, logs });
@@ -131,7 +139,7 @@ impl Source {
             channel.logs().for_each(|(log, _)| add(log, Some(&channel.name), true));
         }
         let logs = self.stored.keys().chain(self.state.logs.keys()).chain(pieces.keys().map(|(log, ..)| log));
-        for log in logs {
+        for log in logs.chain(self.state.closed_ends.keys()) {
             add(
                 *log,
                 self.state.catalogue.as_ref().and_then(|catalogue| catalogue.name_of(log.generation)),
@@ -145,39 +153,51 @@ impl Source {
     fn note_other(
         &self,
         (generation, channel): (Generation, &Found),
-        wanted: &Wanted,
+        (is_all, is_outdated): (bool, bool),
         restored: &mut Restored,
     ) {
         let is_known = self.backup.is_some()
             || self.state.catalogue.as_ref().is_some_and(|catalogue| catalogue.was_minted(generation));
         let how = format!("--generation {generation} --as NAME restores its archived records");
-        // It may be the successor of a wanted channel.
-        if !is_known && wanted.generation.is_none() {
+        if !is_known && (is_all || is_outdated) {
             restored
                 .missing
                 .push(format!("a channel that is newer than the archived list of channels: {how}"));
-        } else if wanted.is_all() && channel.has_segments {
+        } else if is_all && channel.has_segments {
             let name = channel.name.as_deref().unwrap_or("?");
             restored.left_out.push(format!("the deleted channel `{name}`: {how}"));
         }
     }
 
-    fn of_backup(&self, saved: &BackupLog) -> SavedLog {
+    async fn of_backup(&self, saved: &BackupLog) -> Result<SavedLog> {
         let BackupLog { log, start, end, chain, segment_end, .. } = *saved;
         let stored = self.stored.get(&log).cloned().unwrap_or_default();
-        let mut segments = history_with_gaps(stored.segments.clone(), segment_end);
+        let mut segments =
+            self.state.history(&self.archive, stored.segments.clone(), Some(segment_end)).await?;
         segments.retain(|segment| segment.end > start && segment.base < end && start < end);
-        SavedLog { log, segments, start, known: Some((end, chain)), ends_at_known: true, stored }
+        Ok(SavedLog {
+            log,
+            segments,
+            start,
+            known: Some((end, chain)),
+            ends_at_known: true,
+            closed_at: None,
+            stored,
+        })
     }
 
     async fn newest(&self, log: LogId) -> Result<SavedLog> {
-        let (stored, extent) = (self.stored.get(&log).cloned().unwrap_or_default(), self.state.extent(log));
-        let start = extent.map_or(Offset::ZERO, |extent| extent.start).max(stored.start());
-        let known = extent.map(|Extent { end, chain, .. }| (end, chain)).filter(|(end, _)| *end >= start);
-        let end = self.archive.newest_end(&stored.segments).await?;
-        let mut segments = end.map(|end| history_with_gaps(stored.segments.clone(), end)).unwrap_or_default();
+        let (mut stored, extent) =
+            (self.stored.get(&log).cloned().unwrap_or_default(), self.state.extent(log));
+        let (known, closed_at) =
+            (extent.map(|Extent { end, chain, .. }| (end, chain)), self.state.closed_ends.get(&log).copied());
+        let mut segments = self.state.history(&self.archive, stored.segments.clone(), None).await?;
+        // A recorded start only explains absent records. One beyond the end may be that of a discarded history.
+        let end = segments.last().map(|last| last.end).max(known.map(|(end, _)| end)).max(closed_at);
+        stored.starts.retain(|start| end.is_none_or(|end| *start <= end));
+        let start = extent.map_or(stored.start(), |extent| extent.start);
         segments.retain(|segment| segment.end > start);
-        Ok(SavedLog { log, segments, start, known, ends_at_known: false, stored })
+        Ok(SavedLog { log, segments, start, known, ends_at_known: false, closed_at, stored })
     }
 }
 
