@@ -272,7 +272,8 @@ impl LogCheck<'_> {
         // The offsets of each kind of violation.
         let mut found: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
         for (offset, record) in records {
-            if self.written.records.get(offset) != Some(record) {
+            let is_inherited = self.is_compacted && self.written.inherited.get(offset) == Some(record);
+            if self.written.records.get(offset) != Some(record) && !is_inherited {
                 found.entry("foreign or changed").or_default().push(*offset);
             } else if *offset < first.start {
                 found.entry("trimmed before, and back again").or_default().push(*offset);

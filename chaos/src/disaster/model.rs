@@ -90,6 +90,9 @@ pub(super) enum Reader {
 #[derive(Debug, Default)]
 pub(super) struct Written {
     pub(super) records: Records,
+    /// The records of its source, if it was restored. A compaction may have hidden some of them before the
+    /// test read the log, and the archive still has these.
+    pub(super) inherited: Records,
     /// A trim or retention may have removed the records below this offset.
     pub(super) removable: u64,
     /// The fewest records that retention ever had to keep. A removed limit still counts, because the
@@ -170,10 +173,18 @@ impl Model {
         }
     }
 
-    /// Continues with a restored cluster, after its check.
-    pub(super) fn adopt(&mut self, observed: Observed) {
+    /// Continues with the restored copy of the cluster `lost`, after its check.
+    pub(super) fn adopt(&mut self, observed: Observed, lost: &Self) {
         for (log, records) in observed.records {
-            self.logs.entry(log).or_default().records.extend(records);
+            let written = self.logs.entry(log).or_default();
+            if let Some((last, record)) = records.last_key_value()
+                && let Some(source) =
+                    lost.logs.values().find(|source| source.records.get(last) == Some(record))
+            {
+                let older = source.inherited.range(..*last).chain(source.records.range(..*last));
+                written.inherited = older.map(|(offset, record)| (*offset, record.clone())).collect();
+            }
+            written.records.extend(records);
         }
         self.now = observed.state;
         self.record_moment();

@@ -61,7 +61,7 @@ impl World<'_> {
         for (channel, log) in self.model.current_logs() {
             self.read(&channel, log).await?;
         }
-        self.model.adopt(observed);
+        self.model.adopt(observed, &lost.model);
         Ok(())
     }
 
