@@ -279,7 +279,9 @@ impl LogCheck<'_> {
                 found.entry("trimmed before, and back again").or_default().push(*offset);
             }
         }
-        let known = self.written.records.range(..log.end.max(first.end));
+        // A record that is listed as lost may have replaced older ones with its key.
+        let lost_end = self.reported.lost.iter().map(|[_, end]| *end).max().unwrap_or_default();
+        let known = self.written.records.range(..log.end.max(first.end).max(lost_end));
         let last_of_key: BTreeMap<_, _> = known.clone().map(|(at, Content { key, .. })| (key, at)).collect();
         for (offset, record) in known.filter(|(offset, _)| !records.contains_key(offset)) {
             if self.is_compacted && last_of_key.get(&record.key) != Some(&offset) {
