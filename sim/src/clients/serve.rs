@@ -122,9 +122,11 @@ async fn read(handle: &NodeHandle, log: LogId, from: Offset, read_index: Option<
     let (end, chain) = reader.end_and_chain();
     let cursors = handle.cursors(log).unwrap_or_default();
     let from = from.max(start).min(end);
-    if let Some(archive) = handle.archive_reader().filter(|_| from < reader.start()) {
-        // The store may be unavailable, and the log start may have risen. Then the client asks again.
-        let Ok(archive) = archive.before(&reader) else { return Answer::Response(Response::NoLog) };
+    if from < reader.start() {
+        // The node may have just started, the store may be unavailable, and the log start may have risen. Then
+        // the client asks again.
+        let archive = handle.archive_reader().and_then(|archive| archive.before(&reader).ok());
+        let Some(archive) = archive else { return Answer::Response(Response::NoLog) };
         return match archive.read(log, from, READ_BYTES).await {
             Ok(ArchivedRead { batches, .. }) => {
                 Answer::Read(Box::new(Content { log, start, end, chain, cursors, from, batches, read_index }))
