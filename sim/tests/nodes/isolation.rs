@@ -174,8 +174,9 @@ fn a_leader_behind_a_dead_link_compacts_nothing_with_its_old_settings() {
             cluster.node(1).request_checkpoints();
             cluster.pause(Duration::from_secs(2)).await;
         }
-        // The followers of a group that hibernates would elect another leader at once.
-        cluster.done(group, Command::Checkpoint, |_| true).await;
+        // A simulated delay may have caused an election.
+        let leads = |cluster: &Cluster| cluster.node(1).status(group).is_some_and(|status| status.serves);
+        cluster.wait("the preferred node leads", leads).await;
         cluster.cut(0, 1);
         set_policy(DELETE).await;
         let append = Command::Append { log, append_time: TimestampMs(1), batch: batch(3) };
