@@ -41,6 +41,8 @@ pub(super) struct Producer {
     window: VecDeque<Pending>,
     /// Whether a log has acknowledged a batch since its sequence began.
     has_written: bool,
+    /// The log of its last acknowledged batch, when that was made, and when the answer arrived.
+    last_stored: Option<(LogId, Micros, Micros)>,
     /// Number and deadline of a request without a batch.
     asked: Option<(u64, Micros)>,
     /// The node that it considers the leader.
@@ -77,6 +79,7 @@ impl Producer {
             next_sequence: 0,
             window: VecDeque::new(),
             has_written: false,
+            last_stored: None,
             asked: None,
             leader: None,
             numbers: 0,
@@ -141,6 +144,7 @@ impl Producer {
     fn give_up(&mut self) {
         self.window.clear();
         (self.producer, self.next_sequence, self.has_written) = (None, 0, false);
+        self.last_stored = None;
     }
 
     fn ask(&mut self, request: Request, context: &mut Context<'_>) {
@@ -264,6 +268,21 @@ impl Producer {
         }
     }
 
+    /// The log does not know the producer of the batch at `place`. It must not have forgotten one that may still
+    /// retry a stored batch, because the producer would resume and store it twice.
+    fn check_forgotten(&self, place: usize, log: LogId, context: &Context<'_>) -> Result<(), Violation> {
+        let (Some((stored_in, made, heard)), Some(pending)) = (self.last_stored, self.window.get(place))
+        else {
+            return Ok(());
+        };
+        let is_recent = made.after(context.settings.expiry_micros / 2) > context.now;
+        if stored_in == log && is_recent && pending.made > heard {
+            let seen = format!("log {log} does not know the producer of {:?}", pending.name);
+            return Err(Violation::of("a log remembers a producer while it may retry", seen));
+        }
+        Ok(())
+    }
+
     fn hears_outcome(
         &mut self,
         place: usize,
@@ -286,7 +305,7 @@ impl Producer {
                 ));
             }
             context.coverage.add(Seen::Resumed, u64::from(pending.resumes));
-            self.has_written = true;
+            (self.has_written, self.last_stored) = (true, Some((log, pending.made, context.now)));
             while self.window.front().is_some_and(|pending| pending.done) {
                 self.window.pop_front();
             }
@@ -307,6 +326,9 @@ impl Producer {
             ));
         }
         let is_unknown = matches!(outcome, Outcome::Refused(Refusal::UnknownProducer { .. }));
+        if is_unknown {
+            self.check_forgotten(place, log, context)?;
+        }
         if is_unknown || matches!(outcome, Outcome::Refused(Refusal::OutOfOrderSequence { .. })) {
             // An earlier batch has not arrived yet, or the log has forgotten the producer.
             context.coverage.note(Seen::OutOfOrder);
