@@ -66,8 +66,10 @@ use crate::listeners::{ListenerName, Security};
 use crate::native::NativeLimits;
 use crate::{FrontEnd, StartError, Stopping};
 
-/// Pause after an error of `accept`, for example when the process has too many open files.
+/// Pause while no connection can be accepted, for example because the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// How long clients wait in the backlog of a node that has started and is not confirmed yet.
+const FIRST_CONFIRMATION_MAX: Duration = Duration::from_secs(10);
 /// Least time between two log lines about broken connections.
 const LINE_EVERY_MS: u64 = 1_000;
 
@@ -210,6 +212,11 @@ impl FrontEnd for KafkaFrontEnd {
 /// Accepts connections until the front-end stops, and then waits for their last answers.
 async fn accept(socket: tokio::net::TcpListener, listener: Arc<Listener>, shared: Arc<Shared>) {
     let mut finishing = shared.finishing.subscribe();
+    // Clients double their pause after each closed connection. So they would return late to a restarted node.
+    let deadline = Instant::now() + FIRST_CONFIRMATION_MAX;
+    while shared.broker.is_cut_off() && Instant::now() < deadline && !*finishing.borrow() {
+        tokio::time::sleep(ACCEPT_PAUSE).await;
+    }
     let mut connections = JoinSet::new();
     loop {
         let accepted = tokio::select! {

@@ -175,7 +175,8 @@ def flights(run):
     file = next(file for file in FLIGHTS if file.exists())
     lines = gzip.decompress(file.read_bytes()).splitlines(keepends=True)[1:]
     partition = ["kcat", "-b", run.cluster.servers, "-t", run.topic, "-p", "0"]
-    settings = ["-X", "enable.idempotence=true", "-X", "acks=all", "-z", "lz4"]
+    # Without -E, a quick rolling restart can end kcat: findings/kcat-rolling-restart.sh.
+    settings = ["-E", "-X", "enable.idempotence=true", "-X", "acks=all", "-z", "lz4"]
     sent = bytearray()
     errors = open(f"{run.folder}/logs/{run.topic}.log", "w")
     with errors, subprocess.Popen([*partition, "-P", *settings], stdin=subprocess.PIPE, stderr=errors) as kcat:

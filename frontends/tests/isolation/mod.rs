@@ -61,3 +61,18 @@ async fn a_dead_node_is_no_broker_until_it_is_back() {
     cluster.start_node(2, &[]).await;
     until_brokers(addresses[0], &[0, 1, 2]).await;
 }
+
+/// Story: a restarted node closed connections until it had confirmed its catalogue. librdkafka 2.0.2 doubled its
+/// pause, so a quick rolling restart looked like "all brokers are down", and kcat 1.7.1 ended
+/// (`findings/kcat-rolling-restart.sh`).
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restarted_node_lets_its_first_clients_wait_for_its_confirmation() {
+    let (mut cluster, addresses) = start().await;
+    cluster.nodes.remove(&0).unwrap().kill().await;
+    let signal_others = |cluster: &Cluster, signal| [1, 2].map(|node| cluster.nodes[&node].signal(signal));
+    signal_others(&cluster, Signal::STOP);
+    cluster.start_node(0, &[]).await;
+    let mut early = Client::connect(addresses[0]).await;
+    signal_others(&cluster, Signal::CONT);
+    assert!(try_metadata(&mut early, MetadataRequest::default()).await.is_some());
+}

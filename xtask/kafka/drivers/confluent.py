@@ -3,10 +3,25 @@
 import itertools
 import sys
 import threading
+import time
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
 from serve import CHECK_SECONDS, POLL_MS, SECONDS_MAX, Member, decode, encode, login, serve
+
+
+def end_of(consumer, partition):
+    """Retries during an election, because the library does not: findings/librdkafka-watermarks-without-leader.sh."""
+    passing = [KafkaError._UNKNOWN_PARTITION, KafkaError.LEADER_NOT_AVAILABLE, KafkaError.NOT_LEADER_FOR_PARTITION]
+    deadline = time.monotonic() + CHECK_SECONDS
+    while True:
+        try:
+            return consumer.get_watermark_offsets(partition, timeout=SECONDS_MAX)[1]
+        except KafkaException as error:
+            if error.args[0].code() not in passing or time.monotonic() > deadline:
+                raise
+        consumer.list_topics(partition.topic, timeout=SECONDS_MAX)
+        time.sleep(POLL_MS / 1_000)
 
 
 class Stream(threading.Thread):
@@ -96,7 +111,7 @@ class Client:
 
     def read(self, topic, partition):
         consumer = Consumer(self.servers | {"group.id": "unused", "enable.auto.commit": False})
-        _, end = consumer.get_watermark_offsets(TopicPartition(topic, partition), timeout=SECONDS_MAX)
+        end = end_of(consumer, TopicPartition(topic, partition))
         consumer.assign([TopicPartition(topic, partition, OFFSET_BEGINNING)])
         records, last = [], -1
         while last + 1 < end:

@@ -84,7 +84,8 @@ class Member:
 
     def __init__(self, servers, group, topic, settings):
         options = [option for name, value in settings.items() for option in ("-X", f"{name}={value}")]
-        line = ["kcat", "-b", servers, "-G", group, *options, "-u", "-J", topic]
+        # Without -E, a quick rolling restart can end kcat: findings/kcat-rolling-restart.sh.
+        line = ["kcat", "-E", "-b", servers, "-G", group, *options, "-u", "-J", topic]
         self.process = subprocess.Popen(line, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
         self.values = []
         self.assigned = []
