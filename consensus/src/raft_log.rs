@@ -59,6 +59,7 @@ mod tests;
 mod torn_tail_tests;
 
 pub use engine_log::EngineLog;
+pub(crate) use engine_log::damaged_batches::begin_after_damage;
 pub use engine_options::EngineLogOptions;
 pub use placed::NotInPlace;
 pub use sim_log::{SimLog, SimLogOptions};
@@ -135,7 +136,7 @@ pub struct InstallMark {
 pub struct GroupLog {
     /// First and last entry after all damaged ones; `None` if the log holds no such entry.
     pub span: Option<Span>,
-    /// The last entry that does not verify, and the error of reading it.
+    /// The last entry that does not verify or is lost, and the error of reading it.
     pub damaged: Option<(RaftIndex, String)>,
     /// Runs of equal terms, in order. They cover the span exactly.
     pub terms: Vec<TermRun>,
@@ -248,8 +249,8 @@ pub trait RaftLog: fmt::Debug + Send + Sync + 'static {
     /// does not verify. Some old files may remain; the content of the log is unchanged.
     fn purge(&self) -> Result<Vec<GroupId>, RaftLogError>;
 
-    /// Records durably that all entries so far are synced. A start then takes damage in the
-    /// last of them for damage, and not for a torn tail.
+    /// Records that all entries so far are synced. A start then takes damage in the last of them
+    /// for damage, and not for a torn tail. Damage before this record costs only entries, no votes.
     ///
     /// # Errors
     /// As [`RaftLog::write`].

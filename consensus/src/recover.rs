@@ -259,7 +259,7 @@ fn gather(storage: &dyn Storage, dir: &Path, logs: &[LogId]) -> Result<PathBuf, 
 /// Opens the raft log. On a full disk, it may use the disk reserve, as at a start.
 fn open_raft_log(storage: &Arc<dyn Storage>, engine: &Engine) -> Result<EngineLog, RaftLogError> {
     let attempt = || {
-        let (options, policy) = (EngineLogOptions::default(), Arc::new(AbortOnSyncFailure));
+        let (options, policy) = (EngineLogOptions::SERVER.of(engine), Arc::new(AbortOnSyncFailure));
         EngineLog::open(Arc::clone(storage), &engine.dir().join("raft"), options, policy)
     };
     engine.with_reserve(attempt, |error| matches!(error, RaftLogError::Full { .. }))

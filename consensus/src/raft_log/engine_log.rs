@@ -13,14 +13,18 @@
 //!   might restore compacted or even overwritten entries after a restart.
 //! - raft-engine records only in memory that a group was cleared, and may lose that if the disk is
 //!   full. So a cleared group stores a first kept index of 0, and its other values are overwritten.
+//! - raft-engine cannot read past a batch whose header or items are damaged. So each checkpoint writes a
+//!   summary of all groups, and the log can begin after such damage (`summary`, `damaged_batches`).
 //! - raft-engine does not compress, because record batches are already compressed. Files are small
 //!   and reused. Some are filled with zeros in advance, so that a sync does not change a file's
 //!   block map.
 //!
 //! Not here: when to compact and purge (`crate::runtime`).
 
+pub(super) mod damaged_batches;
 mod first_files;
 mod opening;
+mod summary;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -39,6 +43,7 @@ use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
 use super::engine_error::{disk_error, engine_error};
 use super::engine_options::EngineLogOptions;
 use super::left_files::{remove_passed_over, remove_unbegun};
+use super::torn_tail::SummaryMark;
 use super::values::{
     decode_hard_state, decode_index, decode_install_mark, decode_replica, encode_hard_state, encode_index,
     encode_install_mark, encode_replica, load_entries, span_after,
@@ -53,6 +58,8 @@ const NO_MARK: &[u8] = &[0];
 /// The first valid entry: the first one kept by the last compaction, or written after the group was
 /// cleared. 0: the group has no entries.
 const FIRST_KEPT: &[u8] = b"first-kept";
+/// The log reaches at least this entry. See `summary`.
+const LAST: &[u8] = b"last";
 /// The replica that owns the log.
 const REPLICA: &[u8] = b"replica";
 /// A raft-engine region that is no group. It takes the batch that makes an opening durable.
@@ -76,9 +83,10 @@ pub struct EngineLog<F: FileSystem = DefaultFileSystem> {
     engine: Engine<WatchedFiles<F>>,
     storage: Arc<dyn Storage>,
     dir: PathBuf,
+    mark: SummaryMark,
     /// Held from reading a group's state until the resulting batch is written, and synced if it has
     /// entries. So no two batches with entries are written at the same time. `super::torn_tail`
-    /// relies on that.
+    /// relies on that, and on no batch being written between a summary and the sync before it.
     turn: Mutex<()>,
     /// Number of purges. Locked during a purge.
     purges: Mutex<u64>,
@@ -134,8 +142,8 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         // anything is written to the file and acknowledged.
         policy.run(dir, &mut || storage.sync_dir(dir)).map_err(at("sync the directory"))?;
         let engine = opening::open(files, &storage, (dir, options), &policy)?;
-        let dir = dir.to_path_buf();
-        let log = Self { engine, storage, dir, turn: Mutex::new(()), purges: Mutex::new(0) };
+        let (dir, mark) = (dir.to_path_buf(), SummaryMark::of(options.incarnation));
+        let log = Self { engine, storage, dir, mark, turn: Mutex::new(()), purges: Mutex::new(0) };
         log.compact_again()?;
         log.write_marker()?;
         let left = |queue| log.first_file_left(queue);
@@ -297,7 +305,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         batch: &mut LogBatch,
         write: &GroupWrite,
         replica: Option<ReplicaId>,
-        is_empty: bool,
+        held: Option<Span>,
     ) -> raft_engine::Result<()> {
         let region = write.group.get();
         if write.clear {
@@ -308,7 +316,8 @@ impl<F: FileSystem + 'static> EngineLog<F> {
             batch.put(region, HARD_STATE.to_vec(), encode_hard_state(&state))?;
             batch.put(region, INSTALL.to_vec(), NO_MARK.to_vec())?;
         }
-        if write.clear || (is_empty && !write.entries.is_empty()) {
+        self.note_last(batch, write, held)?;
+        if write.clear || (held.is_none() && !write.entries.is_empty()) {
             let first = write.entries.first().map_or(NO_ENTRIES, |entry| RaftIndex(entry.index));
             batch.put(region, FIRST_KEPT.to_vec(), encode_index(first))?;
         }
@@ -342,7 +351,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
             let held = match spans.get(&write.group) {
                 _ if write.clear => None,
                 Some(span) => *span,
-                None => self.span(write.group),
+                None => self.span(write.group).filter(|_| self.lost_end(write.group).is_none()),
             };
             spans.insert(write.group, span_after(write.group, held, &write.entries)?);
             let replica = match write.replica {
@@ -355,7 +364,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
                 None => None,
             };
             replicas.extend(replica.map(|replica| (write.group, replica)));
-            self.add(&mut batch, write, replica, held.is_none())
+            self.add(&mut batch, write, replica, held)
                 .map_err(|error| self.failed("prepare a batch", error))?;
         }
         match (batch.is_empty(), sync) {
@@ -374,6 +383,10 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
             install: self.value(group, INSTALL, decode_optional_mark)?.flatten(),
             replica: self.value(group, REPLICA, decode_replica)?,
         };
+        if let Some(last) = self.lost_end(group) {
+            let lost = self.damaged(format!("group {group}, entry {last}"), "an entry", "none");
+            return Ok(GroupLog { span: None, damaged: Some((last, lost.to_string())), ..log });
+        }
         self.check_first_kept(group, log.span)?;
         load_entries(&mut log, (&self.dir, group), |index| self.entry(group, index))?;
         Ok(log)
@@ -437,7 +450,9 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
     }
 
     fn purge(&self) -> Result<Vec<GroupId>, RaftLogError> {
+        let turn = self.turn();
         self.write_marker()?;
+        drop(turn);
         let mut purges = self.purges.lock().unwrap_or_else(PoisonError::into_inner);
         let before = self.first_files();
         // raft-engine panics if a group is cleared during the purge. That happens before it deletes
@@ -455,9 +470,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
     }
 
     fn confirm_entries(&self) -> Result<(), RaftLogError> {
-        // raft-engine checks, and cuts, only entries that no other batch follows.
-        let _turn = self.turn();
-        self.write_marker()
+        self.write_summary()
     }
 
     fn groups(&self) -> Vec<GroupId> {

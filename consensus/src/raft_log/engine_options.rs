@@ -4,6 +4,8 @@ use std::io;
 use std::path::Path;
 
 use raft_engine::{Config, ReadableSize, RecoveryMode};
+use tidelog_engine::replica::Engine;
+use tidelog_wire::ids::Incarnation;
 
 use super::RaftLogError;
 
@@ -19,15 +21,32 @@ pub struct EngineLogOptions {
     /// Threads that read the files and truncate torn tails when the log opens. With one thread, the
     /// same files always cause the same operations in the same order.
     pub recovery_threads: usize,
+    /// The incarnation of the data directory. It marks the summaries of this log, so that none is taken
+    /// from the content of a record.
+    pub incarnation: Incarnation,
 }
 
 impl Default for EngineLogOptions {
     fn default() -> Self {
-        Self { file_bytes: 32 << 20, purge_bytes: 256 << 20, prefill_bytes: 64 << 20, recovery_threads: 2 }
+        Self::SERVER
     }
 }
 
 impl EngineLogOptions {
+    /// The sizes of a server.
+    pub const SERVER: Self = Self {
+        file_bytes: 32 << 20,
+        purge_bytes: 256 << 20,
+        prefill_bytes: 64 << 20,
+        recovery_threads: 2,
+        incarnation: Incarnation(0),
+    };
+
+    /// The same options for the raft log of a data directory.
+    pub(crate) fn of(self, engine: &Engine) -> Self {
+        Self { incarnation: engine.identity().incarnation, ..self }
+    }
+
     pub(super) fn config(self, dir: &Path) -> Result<Config, RaftLogError> {
         let dir_text = dir.to_str().ok_or_else(|| RaftLogError::Io {
             path: dir.to_path_buf(),

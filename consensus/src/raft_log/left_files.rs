@@ -54,7 +54,11 @@ pub(super) fn remove_passed_over(
 }
 
 /// The files of a queue by number: those before the last gap, and those after it.
-fn files(storage: &dyn Storage, dir: &Path, queue: Queue) -> io::Result<(Vec<Numbered>, Vec<Numbered>)> {
+pub(super) fn files(
+    storage: &dyn Storage,
+    dir: &Path,
+    queue: Queue,
+) -> io::Result<(Vec<Numbered>, Vec<Numbered>)> {
     let names = storage.list(dir)?.into_iter().map(|entry| entry.name);
     let numbered = names.filter_map(|name| Some((FileNumber::of(&name, queue)?, dir.join(name))));
     let mut files: Vec<Numbered> = numbered.collect();

@@ -160,6 +160,7 @@ fn run(steps: &[Step], open: &dyn Fn() -> Box<dyn RaftLog>) {
                 let model = models.entry(*group).or_default();
                 let first_kept = model.next.saturating_sub(keep + 1).max(model.first);
                 model.compact(first_kept);
+                current.confirm_entries().unwrap();
                 current.compact(GroupId(*group), RaftIndex(first_kept)).unwrap();
             }
             Step::Purge => {

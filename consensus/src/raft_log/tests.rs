@@ -24,8 +24,12 @@ impl SyncPolicy for CountSyncs {
     }
 }
 
-pub(super) const SMALL: EngineLogOptions =
-    EngineLogOptions { file_bytes: 8 << 10, purge_bytes: 32 << 10, prefill_bytes: 0, recovery_threads: 2 };
+pub(super) const SMALL: EngineLogOptions = EngineLogOptions {
+    file_bytes: 8 << 10,
+    purge_bytes: 32 << 10,
+    prefill_bytes: 0,
+    ..EngineLogOptions::SERVER
+};
 
 pub(super) fn open_engine(dir: &Path) -> EngineLog {
     open_engine_with(dir, Arc::new(CountSyncs::default()))

@@ -3,11 +3,12 @@
 //!
 //! In its newest file raft-engine treats the first bytes that do not verify as the start of a torn
 //! tail, and truncates the file there. A flipped bit in the middle of the file would silently
-//! remove acknowledged entries. Two facts distinguish torn tails from damage:
+//! remove acknowledged entries. Three facts distinguish torn tails from damage:
 //! - Batches with entries are written one at a time, and each is synced before the next is written
 //!   (`super::engine_log` holds a lock). If **two** batches with entries follow the bad bytes, the
 //!   first of them was synced before the second was written, together with everything before it. A
 //!   crash destroys only unsynced data, so the bad bytes are damage.
+//! - A summary is written right after a sync (`super::engine_log`). So bad bytes before it are damage.
 //! - raft-engine syncs a file before it creates the next. So only the newest file can have a torn
 //!   tail.
 //!
@@ -18,10 +19,13 @@
 //! number of its file. Only an interrupted first file has unsigned batches, and such a file is
 //! never reused. The rewrite queue is not checked: lost data there shows as a gap.
 //!
-//! Not detected: damage in the last batch with entries, or between the last two. Once a checkpoint covers
-//! the entries, another batch follows them, so raft-engine no longer cuts them.
+//! Not detected: damage in the last batch with entries, or between the last two, unless a checkpoint has
+//! written a summary since.
+
+use std::ops::Range;
 
 use crc_fast::CrcAlgorithm;
+use tidelog_wire::ids::Incarnation;
 use tidelog_wire::limits::MIB;
 
 /// Length of a batch header: length and compression, then the position of the items. Big-endian.
@@ -32,6 +36,10 @@ const CHECKSUM: usize = 4;
 pub(super) const TAIL_BYTES_MAX: usize = 256 * MIB;
 /// Zeros are skipped in blocks of this size.
 const ZEROS: [u8; 4096] = [0; 4096];
+/// The highest kind of compression in a batch header.
+const LZ4: u8 = 1;
+/// The first bytes of a file. Version and alignment follow.
+const MAGIC: &[u8] = b"RAFT-LOG-FILE-HEADER-9986AB3E47F320B394C8E84916EB0ED5";
 /// Number of batches with entries that must follow bad bytes to prove that those were synced.
 const PROOF: usize = 2;
 
@@ -77,9 +85,65 @@ impl FileNumber {
     }
 }
 
+/// The bytes with which the items of a summary end.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct SummaryMark(pub(super) [u8; 16]);
+
+impl SummaryMark {
+    pub(super) const fn of(incarnation: Incarnation) -> Self {
+        Self((incarnation.0 ^ u128::from_be_bytes(*b"summary of a log")).to_be_bytes())
+    }
+
+    fn ends(self, batch: &Batch<'_>) -> bool {
+        !batch.has_entries && batch.items.ends_with(&self.0)
+    }
+}
+
 /// Whether a file lost synced data. `tail` is its end, and starts with bytes that do not verify.
-pub(super) fn was_synced(tail: &[u8], file: FileNumber) -> bool {
-    Batches::of(tail, file).filter(|batch| batch.has_entries).take(PROOF).count() == PROOF
+pub(super) fn was_synced(tail: &[u8], file: FileNumber, mark: SummaryMark) -> bool {
+    let mut with_entries = 0..PROOF.saturating_sub(1);
+    Batches::of(tail, file)
+        .any(|batch| mark.ends(&batch) || (batch.has_entries && with_entries.next().is_none()))
+}
+
+/// The end of a file that has no damage.
+pub(super) struct IntactEnd {
+    /// If the file has damage: the header of a file that has only the batches after it.
+    pub(super) new_header: Option<Vec<u8>>,
+    /// The batches after all damage, with the torn tail of the newest file.
+    pub(super) batches: Range<usize>,
+    /// Whether one of them is a summary.
+    pub(super) has_summary: bool,
+}
+
+/// Finds the last damage in the `bytes` of a file. `is_newest`: it may have a torn tail.
+pub(super) fn intact_end(bytes: &[u8], file: FileNumber, mark: SummaryMark, is_newest: bool) -> IntactEnd {
+    let signature = Batches::of(bytes, file).next().map(|batch| batch.signature);
+    let header = match signature {
+        Some(0) => [MAGIC, &1_u64.to_be_bytes()].concat(),
+        Some(_) | None => [MAGIC, &2_u64.to_be_bytes(), &0_u64.to_be_bytes()].concat(),
+    };
+    // A header that does not verify is a gap before the first batch.
+    let mut end = if bytes.starts_with(&header) { header.len() } else { 0 };
+    let is_torn = |from| is_newest && !was_synced(bytes.get(from..).unwrap_or_default(), file, mark);
+    let (mut after_damage, mut has_summary) = (None, false);
+    let mut batches = Batches::of(bytes, file);
+    while let Some(batch) = batches.next() {
+        let batch_end = bytes.len().saturating_sub(batches.rest.len());
+        let start = batch_end.saturating_sub(batch.length);
+        if start != end {
+            if is_torn(end) {
+                break;
+            }
+            (after_damage, has_summary) = (Some(start), false);
+        }
+        (end, has_summary) = (batch_end, has_summary || mark.ends(&batch));
+    }
+    if end < bytes.len() && !is_newest {
+        (after_damage, has_summary) = (Some(bytes.len()), false);
+    }
+    let batches = after_damage.unwrap_or(header.len())..bytes.len();
+    IntactEnd { new_header: after_damage.map(|_| header), batches, has_summary }
 }
 
 /// If `tail` is one batch with entries whose items verify: its length, and an empty batch that may follow it.
@@ -109,8 +173,9 @@ fn to_next(rest: &[u8]) -> usize {
     whole.saturating_mul(ZEROS.len()).saturating_sub(HEAD).max(1)
 }
 
-struct Batch {
+struct Batch<'a> {
     length: usize,
+    items: &'a [u8],
     has_entries: bool,
     /// 0 if the batch is not signed.
     signature: u32,
@@ -134,12 +199,13 @@ impl<'a> Batches<'a> {
     }
 
     /// The batch at the start of the remaining bytes, if any.
-    fn first(&mut self) -> Option<Batch> {
+    fn first(&mut self) -> Option<Batch<'a>> {
         let (head, rest) = self.rest.split_first_chunk::<8>()?;
         let (items_at, _) = rest.split_first_chunk::<8>()?;
         let length = usize::try_from(u64::from_be_bytes(*head) >> 8).ok()?;
         let items_at = usize::try_from(u64::from_be_bytes(*items_at)).ok()?;
-        if items_at < HEAD || length <= items_at.checked_add(CHECKSUM)? {
+        let [.., compression] = *head;
+        if compression > LZ4 || items_at < HEAD || length <= items_at.checked_add(CHECKSUM)? {
             return None;
         }
         let items = self.rest.get(items_at..length)?;
@@ -153,14 +219,14 @@ impl<'a> Batches<'a> {
         let written = u32::from_le_bytes(*checksum);
         let fits = |signature: &u32| u64::from(written ^ signature) == found;
         let signature = [self.file.signature(), 0].into_iter().find(fits)?;
-        Some(Batch { length, has_entries: items_at > HEAD, signature })
+        Some(Batch { length, items, has_entries: items_at > HEAD, signature })
     }
 }
 
-impl Iterator for Batches<'_> {
-    type Item = Batch;
+impl<'a> Iterator for Batches<'a> {
+    type Item = Batch<'a>;
 
-    fn next(&mut self) -> Option<Batch> {
+    fn next(&mut self) -> Option<Batch<'a>> {
         while self.rest.len() > HEAD {
             let batch = self.first();
             let length = batch.as_ref().map_or_else(|| to_next(self.rest), |batch| batch.length);

@@ -9,6 +9,7 @@ use tidelog_engine::storage::{OpenMode, Position, Storage, read_whole};
 use tidelog_wire::ids::{GroupId, RaftIndex};
 
 use super::tests::{SMALL, append, entry, open_engine};
+use super::torn_tail::{FileNumber, SummaryMark, was_synced};
 use super::{AbortOnSyncFailure, EngineLog, EngineLogOptions, RaftLog, RaftLogError};
 
 /// All entries fit into one file, so it is the newest.
@@ -163,8 +164,10 @@ fn old_batches_in_a_recycled_file_prove_nothing() {
     let mut recycled = whole;
     // A torn new batch, which ends inside the old batch 3.
     recycled[..end].fill(0x5a);
-    assert!(!super::torn_tail::was_synced(&recycled, super::torn_tail::FileNumber(number + 1)));
-    assert!(super::torn_tail::was_synced(&recycled, super::torn_tail::FileNumber(number)));
+    let was_synced =
+        |number| was_synced(&recycled, FileNumber(number), SummaryMark::of(ONE_FILE.incarnation));
+    assert!(!was_synced(number + 1));
+    assert!(was_synced(number));
 }
 
 proptest! {

@@ -29,7 +29,7 @@ use tidelog_engine::storage::{Storage, is_gone, parent, with_handle};
 
 use super::early_syncs::{self, EarlySyncs};
 use super::placed::{NotInPlace, Placed};
-use super::torn_tail::{FileNumber, Queue, TAIL_BYTES_MAX, empty_batch_behind, was_synced};
+use super::torn_tail::{FileNumber, Queue, SummaryMark, TAIL_BYTES_MAX, empty_batch_behind, was_synced};
 
 /// Runs the syncs of the raft log, and handles failures.
 pub trait SyncPolicy: fmt::Debug + Send + Sync + 'static {
@@ -72,6 +72,7 @@ pub fn sync_failed(path: &Path, error: &io::Error) -> String {
 #[derive(Debug)]
 pub(super) struct Opening {
     newest: Option<FileNumber>,
+    mark: SummaryMark,
     opened: AtomicBool,
     lost: Mutex<Option<Lost>>,
 }
@@ -88,10 +89,10 @@ pub(super) struct Lost {
 
 impl Opening {
     /// Starts an opening of the log in `dir`.
-    pub(super) fn of(storage: &dyn Storage, dir: &Path) -> io::Result<Self> {
+    pub(super) fn of(storage: &dyn Storage, dir: &Path, mark: SummaryMark) -> io::Result<Self> {
         let names = storage.list(dir)?;
         let newest = names.iter().filter_map(|entry| FileNumber::of(&entry.name, Queue::Append)).max();
-        Ok(Self { newest, opened: AtomicBool::new(false), lost: Mutex::default() })
+        Ok(Self { newest, mark, opened: AtomicBool::new(false), lost: Mutex::default() })
     }
 
     /// The log is open. From now on raft-engine may truncate files.
@@ -114,7 +115,7 @@ impl Opening {
         let name = name_of(path);
         let Some(file) = FileNumber::of(name, Queue::Append) else { return Ok(()) };
         let older = self.newest.is_some_and(|newest| file < newest);
-        if !older && !was_synced(tail, file) {
+        if !older && !was_synced(tail, file, self.mark) {
             return Ok(());
         }
         let why = if older { "a newer file exists" } else { "later batches verify" };
@@ -441,7 +442,7 @@ mod tests {
     fn each_batch_of_the_rewrite_queue_is_synced() {
         let (dir, policy) = (tempfile::tempdir().unwrap(), Arc::new(Synced::default()));
         let (storage, synced) = (Arc::new(OsStorage), Arc::<Synced>::clone(&policy));
-        let opening = Arc::new(Opening::of(storage.as_ref(), dir.path()).unwrap());
+        let opening = Arc::new(Opening::of(storage.as_ref(), dir.path(), SummaryMark([0; 16])).unwrap());
         let files = WatchedFiles::new(Arc::new(DefaultFileSystem), storage, policy, opening).unwrap();
         let syncs = |name: &str| {
             let path = dir.path().join(name);

@@ -74,6 +74,28 @@ async fn damaged_entries_that_checkpoints_cover_cost_nothing() {
     assert_eq!(cluster.voters_are(&ALL).await, before);
 }
 
+/// The same with damage that reaches the items of a batch, which say which entries it has. Each node moved its
+/// whole raft log to quarantine, and no group had a leader.
+#[tokio::test(flavor = "multi_thread")]
+async fn damaged_batches_that_checkpoints_cover_cost_nothing() {
+    let mut cluster = Cluster::bootstrap(3).await;
+    let log = cluster.create_channel("flights", 1).await;
+    fill(&cluster, log, &ALL).await;
+    let before = cluster.voters_are(&ALL).await;
+    for (node, record, bytes) in [(2, RECORDS - 1, 30), (1, 5, 512), (0, 0, 512)] {
+        cluster.stop(node).await;
+        cluster.overwrite_from_entry(node, &text(record), &vec![0x5a; bytes]);
+    }
+    for node in ALL {
+        cluster.start(node).await;
+        let (statuses, notes) = (cluster.node(node).group_status(), cluster.node(node).recovery_notes());
+        assert!(statuses.iter().all(|status| status.halted.is_none()), "{statuses:?}");
+        assert!(notes.iter().any(|note| note.contains("begins after the damage")), "{notes:?}");
+    }
+    commits(&cluster, log, &ALL).await;
+    assert_eq!(cluster.voters_are(&ALL).await, before);
+}
+
 /// A leader halted when it read a damaged entry for a follower, although it had applied the entry long ago.
 /// The next leader did the same.
 #[tokio::test(flavor = "multi_thread")]

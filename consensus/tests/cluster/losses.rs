@@ -26,6 +26,11 @@ impl Cluster {
 
     /// Changes one byte of the raft entry that contains `text`.
     pub(crate) fn damage_entry(&self, number: usize, text: &str) {
+        self.overwrite_from_entry(number, text, b"?");
+    }
+
+    /// Overwrites the raft log with `bytes`, beginning at `text`.
+    pub(crate) fn overwrite_from_entry(&self, number: usize, text: &str, bytes: &[u8]) {
         let raft = self.data_dir(number).join("raft");
         let names = OsStorage.list(&raft).unwrap();
         let mut paths =
@@ -36,7 +41,7 @@ impl Cluster {
         });
         let (position, path) = place.expect("the entry is in the raft log");
         let file = OsStorage.open(&path, OpenMode::ReadWrite).unwrap();
-        file.write_at(Position(position.try_into().unwrap()), &[b"?"]).unwrap();
+        file.write_at(Position(position.try_into().unwrap()), &[bytes]).unwrap();
     }
 
     /// Overwrites the middle of a node's oldest raft log file, like a failing disk.

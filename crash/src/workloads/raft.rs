@@ -24,8 +24,13 @@ const GROUPS: [GroupId; 3] = [GroupId(0), GroupId(1), GroupId(2)];
 /// Small files, so that the workload creates, reuses and deletes several. One recovery thread,
 /// because two threads could truncate torn tails in either order. The name of a state counts
 /// operations, so the order must not change.
-pub(super) const OPTIONS: EngineLogOptions =
-    EngineLogOptions { file_bytes: 4 << 10, purge_bytes: 8 << 10, prefill_bytes: 0, recovery_threads: 1 };
+pub(super) const OPTIONS: EngineLogOptions = EngineLogOptions {
+    file_bytes: 4 << 10,
+    purge_bytes: 8 << 10,
+    prefill_bytes: 0,
+    recovery_threads: 1,
+    ..EngineLogOptions::SERVER
+};
 
 pub(super) fn dir() -> &'static Path {
     Path::new("/data/raft")
@@ -190,6 +195,9 @@ fn step(log: &dyn RaftLog, guarantee: &mut Guarantee, step: Step, tell: Tell<'_>
             write(log, guarantee, &[mark], true, tell)
         }
         Step::Compact { group: number, left } => {
+            // A compaction follows a checkpoint.
+            log.confirm_entries().map_err(Broken::by("write a summary"))?;
+            guarantee.durable();
             let group = group(number);
             let mut model = model;
             let held = model.entry(group).or_default();

@@ -45,8 +45,10 @@ impl<F: FileSystem + 'static> EngineLog<F> {
                 .put(NO_GROUP, first_file_key(queue).to_vec(), number)
                 .map_err(|error| self.failed("prepare a batch", error))?;
         }
+        let _turn = self.turn();
         if batch.is_empty() { Ok(()) } else { self.commit(&mut batch, false) }
     }
+
     /// After a kill, purged files may be in use again. Then they count like all others.
     pub(super) fn lower_first_files(&self) -> Result<(), RaftLogError> {
         let noted =

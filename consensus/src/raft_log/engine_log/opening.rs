@@ -14,6 +14,7 @@ use raft_engine::env::FileSystem;
 use tidelog_engine::storage::{OpenMode, Position, Storage};
 
 use crate::raft_log::engine_error::{disk_error, engine_error, opening_panic};
+use crate::raft_log::torn_tail::SummaryMark;
 use crate::raft_log::watched_files::{Opening, WatchedFiles};
 use crate::raft_log::{EngineLogOptions, RaftLogError, SyncPolicy};
 
@@ -29,8 +30,9 @@ pub(super) fn open<F: FileSystem + 'static>(
 ) -> Result<Engine<WatchedFiles<F>>, RaftLogError> {
     let at = |action| move |source| disk_error(dir, action, source);
     let (files, mut repeats) = (Arc::new(files), 0..REPEATS_MAX);
+    let mark = SummaryMark::of(options.incarnation);
     loop {
-        let opening = Arc::new(Opening::of(storage.as_ref(), dir).map_err(at("list the directory"))?);
+        let opening = Arc::new(Opening::of(storage.as_ref(), dir, mark).map_err(at("list the directory"))?);
         let (storage, policy) = (Arc::clone(storage), Arc::clone(policy));
         let watched =
             WatchedFiles::new(Arc::clone(&files), Arc::clone(&storage), policy, Arc::clone(&opening))

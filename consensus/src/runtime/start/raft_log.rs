@@ -1,8 +1,9 @@
 //! Decides what a start does if it cannot read the raft log. One table maps the part that was read,
 //! and the result, to a verdict:
 //!
-//! - A damaged raft log moves to quarantine as a whole, and the node opens an empty one. The votes
-//!   file and the checkpoints then show which replicas have lost votes or entries.
+//! - If a summary follows the damage, the raft log begins after it. The older part moves to quarantine.
+//! - Any other damaged raft log moves to quarantine as a whole, and the node opens an empty one. In both
+//!   cases the votes file and the checkpoints then show which replicas have lost votes or entries.
 //! - If only the data of one group cannot be read, only the replica of that group does not start.
 //! - If the disk refuses to open the raft log, nothing is changed and the node does not start. That
 //!   is no damage, and the next start may succeed.
@@ -19,7 +20,7 @@ use std::sync::Arc;
 use tidelog_engine::replica::Engine;
 use tidelog_wire::ids::GroupId;
 
-use crate::raft_log::{GroupLog, RaftLog, RaftLogError};
+use crate::raft_log::{GroupLog, RaftLog, RaftLogError, begin_after_damage};
 use crate::runtime::config::{NodeConfig, StartError};
 use crate::runtime::fatal::TimedSyncs;
 
@@ -61,7 +62,7 @@ impl Seen {
 pub(super) enum Verdict {
     /// Continue with the data.
     Use,
-    /// Move the whole raft log to quarantine and open an empty one.
+    /// Move the raft log to quarantine: up to the damage if a summary follows it, otherwise as a whole.
     Quarantine,
     /// Start all replicas except this one.
     Halt,
@@ -137,7 +138,7 @@ pub(super) fn open(
             metrics: Arc::clone(&config.metrics),
             fatal: config.fatal.clone(),
         });
-        (config.open_raft_log)(Arc::clone(engine.storage()), &dir, config.tuning.raft_log, policy)
+        (config.open_raft_log)(Arc::clone(engine.storage()), &dir, config.tuning.raft_log.of(engine), policy)
     };
     let is_full = |error: &RaftLogError| matches!(error, RaftLogError::Full { .. });
     let error = match engine.with_reserve(attempt, is_full) {
@@ -150,8 +151,18 @@ pub(super) fn open(
         return Err(error.into());
     }
     let why = error.to_string();
+    notes.push(why.clone());
+    // After a failure here, moving the whole raft log may still work, because that needs no space.
+    let pieces = engine.with_reserve(|| begin_after_damage(engine, &dir, &why), |_| true);
+    let pieces = pieces.inspect_err(|error| notes.push(format!("cannot shorten the raft log: {error}")));
+    if let Some(piece) = pieces.unwrap_or_default().last() {
+        notes.push(format!("the raft log begins after the damage; see quarantine: {}", piece.display()));
+        match engine.with_reserve(attempt, is_full) {
+            Err(error @ RaftLogError::Damaged { .. }) => notes.push(error.to_string()),
+            opened => return Ok(opened?),
+        }
+    }
     let moved = engine.quarantine(&dir, &why)?;
-    notes.push(why);
     notes.push(format!("moved the raft log to quarantine: {}", moved.piece.display()));
     Ok(engine.with_reserve(attempt, is_full)?)
 }

@@ -1,0 +1,64 @@
+//! Lets a raft log begin after damage that raft-engine cannot read past: in the header of a file, or in the
+//! header or the items of a batch.
+//!
+//! 1. Find the last damage, from the newest file backwards. Give up unless a summary follows it.
+//! 2. Move all older files to quarantine, the oldest first. Files of the rewrite queue count as older than
+//!    all others. If no other file has damage, only they are moved.
+//! 3. Copy the damaged file to quarantine, and replace it by its batches after the damage.
+//!
+//! Nothing shows which entries the damaged batch had, or which older ones it replaced. So all entries before
+//! it are given up. The summary has all votes and other values, and the end of each log (`super::summary`).
+//! The start then halts each replica whose checkpoint does not cover its missing entries.
+//!
+//! After each step the log is an end of the old one that includes the summary. So a crash leaves either a
+//! log that opens, or damage that the next start finds again.
+
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use tidelog_engine::replica::Engine;
+use tidelog_engine::storage::{read_whole, replace_file};
+
+use crate::raft_log::left_files::files;
+use crate::raft_log::torn_tail::{Queue, SummaryMark, TAIL_BYTES_MAX, intact_end};
+
+/// Makes the closed raft log in `dir` begin after its last damage. Returns the pieces in the quarantine of
+/// `engine`, whose notes say `why`. Without a summary after the damage there are none, and nothing has changed.
+///
+/// # Errors
+/// The disk refuses a read or a write. Each byte is still in the log or in quarantine.
+pub(crate) fn begin_after_damage(engine: &Engine, dir: &Path, why: &str) -> io::Result<Vec<PathBuf>> {
+    let (storage, mark) = (engine.storage().as_ref(), SummaryMark::of(engine.identity().incarnation));
+    let (mut older, rewritten) = files(storage, dir, Queue::Rewrite)?;
+    let (passed_over, mut unread) = files(storage, dir, Queue::Append)?;
+    let (mut has_summary, mut is_newest, mut damaged) = (false, true, None);
+    while let Some((number, path)) = unread.pop() {
+        let bytes = read_whole(storage, &path, u64::try_from(TAIL_BYTES_MAX).unwrap_or(u64::MAX))?;
+        let intact = intact_end(&bytes, number, mark, is_newest);
+        (has_summary, is_newest) = (has_summary || intact.has_summary, false);
+        if let Some(mut shorter) = intact.new_header {
+            shorter.extend(bytes.get(intact.batches).unwrap_or_default());
+            damaged = Some((path, shorter));
+            break;
+        }
+    }
+    if !has_summary {
+        return Ok(Vec::new());
+    }
+    older.extend(rewritten);
+    if damaged.is_some() {
+        older.extend(passed_over.into_iter().chain(unread));
+    }
+    let mut pieces = Vec::new();
+    for (_, path) in older {
+        pieces.push(engine.quarantine(&path, why).map_err(io::Error::other)?.piece);
+    }
+    if let Some((path, shorter)) = damaged {
+        pieces.push(engine.quarantine_copy(&path, why).map_err(io::Error::other)?.piece);
+        replace_file(storage, &path, &shorter)?;
+    }
+    Ok(pieces)
+}
