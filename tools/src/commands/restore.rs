@@ -82,7 +82,11 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     let (archive, own) = place.open(client).await?;
     let mut restored = Restored::new(archive.id(), backup.as_ref());
     let source = Source::open(archive.isolating(), backup.as_ref(), &mut restored).await?;
-    let saved = source.plan(&wanted, until, &mut restored).await?;
+    let existing = match archive.id() == own {
+        true => Some(client.metadata(None).await?.channels.iter().map(|known| known.generation).collect()),
+        false => None,
+    };
+    let saved = source.plan(&wanted, until, existing.as_ref(), &mut restored).await?;
     let is_partial = source.backup.as_ref().is_some_and(|backup| backup.is_partial);
     if let Some(catalogue) = source.state.catalogue.as_ref().filter(|_| wanted.is_all() && !is_partial) {
         if archive.id() == own {

@@ -294,6 +294,8 @@ fn a_deleted_channel_is_not_verified_without_its_last_records() {
     cluster.json(&["backup"]);
     cluster.send("orders", &records(100..150));
     cluster.delete("orders");
+    // Nor may a checkpoint from before the deletion, which the archive has for up to a minute.
+    incomplete(&cluster, &["--channel", "orders", "--as", "at-once"]);
     cluster.json(&["backup"]);
     let restored = incomplete(&cluster, &["--channel", "orders"]);
     assert_eq!(restored["partitions"][0]["lost"], json!([[100, 150]]), "{restored}");

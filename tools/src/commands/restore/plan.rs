@@ -76,11 +76,13 @@ impl SavedLog {
 }
 
 impl Source {
-    /// The channels to restore. Notes in `restored` which archived records are not among them.
+    /// The channels to restore. Notes in `restored` which archived records are not among them. `existing` has
+    /// the channels of the archive's cluster, if that still runs.
     pub(super) async fn plan(
         &self,
         wanted: &Wanted,
         until: Option<Until>,
+        existing: Option<&BTreeSet<Generation>>,
         restored: &mut Restored,
     ) -> Result<Vec<SavedChannel>> {
         let pieces =
@@ -112,7 +114,8 @@ impl Source {
                 }
                 logs.push(saved);
             }
-            if !channel.is_live && logs.iter().all(|log| log.known.is_none() && log.closed_at.is_none()) {
+            let is_deleted = !channel.is_live || existing.is_some_and(|all| !all.contains(generation));
+            if self.backup.is_none() && is_deleted && !shows_end(&logs) {
                 restored.missing.push(format!("channel `{name}`: the archive does not know where it ended"));
             }
             let template = Template::new(name.clone(), self.state.catalogue.as_ref(), *generation);
@@ -199,6 +202,13 @@ impl Source {
         segments.retain(|segment| segment.end > start);
         Ok(SavedLog { log, segments, start, known, ends_at_known: false, closed_at, stored })
     }
+}
+
+/// Whether the archive shows where the `logs` of a deleted channel ended. A checkpoint in which one of them is
+/// still open is older than the deletion.
+fn shows_end(logs: &[SavedLog]) -> bool {
+    logs.iter().any(|log| log.closed_at.is_some())
+        && logs.iter().all(|log| log.closed_at.is_some() || log.known.is_none())
 }
 
 /// The generations that the operator wants.
