@@ -53,7 +53,7 @@ use tidelog_engine::storage::{Storage, create_dir_durably, parent};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
 
 use crate::apply::ApplyError;
-use crate::raft_log::{AbortOnSyncFailure, EngineLog, EngineLogOptions, RaftLogError};
+use crate::raft_log::{AbortOnSyncFailure, EngineLog, EngineLogOptions, RaftLogError, begin_after_damage};
 use crate::votes::{Votes, VotesError};
 use evidence::{Condition, ReplicaEvidence};
 use intact::{Reach, unless_damaged};
@@ -256,13 +256,17 @@ fn gather(storage: &dyn Storage, dir: &Path, logs: &[LogId]) -> Result<PathBuf, 
     Ok(gathered)
 }
 
-/// Opens the raft log. On a full disk, it may use the disk reserve, as at a start.
+/// Opens the raft log as a start does: it may use the disk reserve, and may begin after damage.
 fn open_raft_log(storage: &Arc<dyn Storage>, engine: &Engine) -> Result<EngineLog, RaftLogError> {
-    let attempt = || {
-        let (options, policy) = (EngineLogOptions::SERVER.of(engine), Arc::new(AbortOnSyncFailure));
-        EngineLog::open(Arc::clone(storage), &engine.dir().join("raft"), options, policy)
-    };
-    engine.with_reserve(attempt, |error| matches!(error, RaftLogError::Full { .. }))
+    let dir = engine.dir().join("raft");
+    let attempt =
+        || EngineLog::open(Arc::clone(storage), &dir, EngineLogOptions::SERVER, Arc::new(AbortOnSyncFailure));
+    let open = || engine.with_reserve(attempt, |error| matches!(error, RaftLogError::Full { .. }));
+    open().or_else(|error| {
+        let is_shorter = matches!(error, RaftLogError::Damaged { .. })
+            && begin_after_damage(engine, &dir, &error.to_string()).is_ok_and(|pieces| !pieces.is_empty());
+        if is_shorter { open() } else { Err(error) }
+    })
 }
 
 /// Opens the data directory. Before that, intact groups get a checkpoint with all their entries.

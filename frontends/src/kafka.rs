@@ -69,7 +69,7 @@ use crate::{FrontEnd, StartError, Stopping};
 /// Pause while no connection can be accepted, for example because the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long clients wait in the backlog of a node that has started and is not confirmed yet.
-const FIRST_CONFIRMATION_MAX: Duration = Duration::from_secs(10);
+const FIRST_CONFIRMATION_MAX: Duration = Duration::from_secs(5);
 /// Least time between two log lines about broken connections.
 const LINE_EVERY_MS: u64 = 1_000;
 

@@ -37,6 +37,7 @@ use protobuf::Message;
 use raft::eraftpb::{Entry, HardState};
 use raft_engine::env::{DefaultFileSystem, FileSystem};
 use raft_engine::{Command, Engine, LogBatch, MessageExt};
+use tidelog_engine::replica::EntryId;
 use tidelog_engine::storage::{Storage, bytes_below, create_dir_durably, parent};
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
 
@@ -58,8 +59,6 @@ const NO_MARK: &[u8] = &[0];
 /// The first valid entry: the first one kept by the last compaction, or written after the group was
 /// cleared. 0: the group has no entries.
 const FIRST_KEPT: &[u8] = b"first-kept";
-/// The log reaches at least this entry. See `summary`.
-const LAST: &[u8] = b"last";
 /// The replica that owns the log.
 const REPLICA: &[u8] = b"replica";
 /// A raft-engine region that is no group. It takes the batch that makes an opening durable.
@@ -141,8 +140,9 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         // After a killed process, a file's name may exist in the cache only. Make it durable before
         // anything is written to the file and acknowledged.
         policy.run(dir, &mut || storage.sync_dir(dir)).map_err(at("sync the directory"))?;
-        let engine = opening::open(files, &storage, (dir, options), &policy)?;
-        let (dir, mark) = (dir.to_path_buf(), SummaryMark::of(options.incarnation));
+        let mark = SummaryMark::of(storage.as_ref(), dir, options.secret).map_err(at("write a file"))?;
+        let engine = opening::open(files, &storage, (dir, options, mark), &policy)?;
+        let dir = dir.to_path_buf();
         let log = Self { engine, storage, dir, mark, turn: Mutex::new(()), purges: Mutex::new(0) };
         log.compact_again()?;
         log.write_marker()?;
@@ -306,6 +306,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         write: &GroupWrite,
         replica: Option<ReplicaId>,
         held: Option<Span>,
+        overwrites: &mut BTreeMap<GroupId, Vec<EntryId>>,
     ) -> raft_engine::Result<()> {
         let region = write.group.get();
         if write.clear {
@@ -316,7 +317,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
             batch.put(region, HARD_STATE.to_vec(), encode_hard_state(&state))?;
             batch.put(region, INSTALL.to_vec(), NO_MARK.to_vec())?;
         }
-        self.note_last(batch, write, held)?;
+        self.note_changed_end(batch, write, held, overwrites)?;
         if write.clear || (held.is_none() && !write.entries.is_empty()) {
             let first = write.entries.first().map_or(NO_ENTRIES, |entry| RaftIndex(entry.index));
             batch.put(region, FIRST_KEPT.to_vec(), encode_index(first))?;
@@ -344,8 +345,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
     fn write(&self, writes: &[GroupWrite], sync: bool) -> Result<(), RaftLogError> {
         let _turn = self.turn();
         let sync = sync || writes.iter().any(|write| !write.entries.is_empty());
-        let mut spans = BTreeMap::new();
-        let mut replicas = BTreeMap::new();
+        let (mut spans, mut replicas, mut overwrites) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
         let mut batch = LogBatch::with_capacity(writes.len());
         for write in writes {
             let held = match spans.get(&write.group) {
@@ -364,7 +364,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
                 None => None,
             };
             replicas.extend(replica.map(|replica| (write.group, replica)));
-            self.add(&mut batch, write, replica, held)
+            self.add(&mut batch, write, replica, held, &mut overwrites)
                 .map_err(|error| self.failed("prepare a batch", error))?;
         }
         match (batch.is_empty(), sync) {
@@ -383,6 +383,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
             install: self.value(group, INSTALL, decode_optional_mark)?.flatten(),
             replica: self.value(group, REPLICA, decode_replica)?,
         };
+        self.check_overwrites(group)?;
         if let Some(last) = self.lost_end(group) {
             let lost = self.damaged(format!("group {group}, entry {last}"), "an entry", "none");
             return Ok(GroupLog { span: None, damaged: Some((last, lost.to_string())), ..log });

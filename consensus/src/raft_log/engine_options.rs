@@ -4,8 +4,6 @@ use std::io;
 use std::path::Path;
 
 use raft_engine::{Config, ReadableSize, RecoveryMode};
-use tidelog_engine::replica::Engine;
-use tidelog_wire::ids::Incarnation;
 
 use super::RaftLogError;
 
@@ -21,9 +19,8 @@ pub struct EngineLogOptions {
     /// Threads that read the files and truncate torn tails when the log opens. With one thread, the
     /// same files always cause the same operations in the same order.
     pub recovery_threads: usize,
-    /// The incarnation of the data directory. It marks the summaries of this log, so that none is taken
-    /// from the content of a record.
-    pub incarnation: Incarnation,
+    /// A random number that no client knows. If the log has no mark for its summaries yet, it is made of this.
+    pub secret: Option<u64>,
 }
 
 impl Default for EngineLogOptions {
@@ -39,13 +36,8 @@ impl EngineLogOptions {
         purge_bytes: 256 << 20,
         prefill_bytes: 64 << 20,
         recovery_threads: 2,
-        incarnation: Incarnation(0),
+        secret: None,
     };
-
-    /// The same options for the raft log of a data directory.
-    pub(crate) fn of(self, engine: &Engine) -> Self {
-        Self { incarnation: engine.identity().incarnation, ..self }
-    }
 
     pub(super) fn config(self, dir: &Path) -> Result<Config, RaftLogError> {
         let dir_text = dir.to_str().ok_or_else(|| RaftLogError::Io {

@@ -28,6 +28,7 @@ pub(super) const SMALL: EngineLogOptions = EngineLogOptions {
     file_bytes: 8 << 10,
     purge_bytes: 32 << 10,
     prefill_bytes: 0,
+    secret: Some(1),
     ..EngineLogOptions::SERVER
 };
 

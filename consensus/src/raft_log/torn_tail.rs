@@ -22,10 +22,12 @@
 //! Not detected: damage in the last batch with entries, or between the last two, unless a checkpoint has
 //! written a summary since.
 
+use std::io;
 use std::ops::Range;
+use std::path::Path;
 
 use crc_fast::CrcAlgorithm;
-use tidelog_wire::ids::Incarnation;
+use tidelog_engine::storage::{Storage, read_whole, replace_file};
 use tidelog_wire::limits::MIB;
 
 /// Length of a batch header: length and compression, then the position of the items. Big-endian.
@@ -85,17 +87,26 @@ impl FileNumber {
     }
 }
 
-/// The bytes with which the items of a summary end.
+/// The secret bytes with which the items of a summary end. A search after bad bytes also passes through records,
+/// and their producers must be unable to forge a summary. Without a mark, no batch counts as one.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SummaryMark(pub(super) [u8; 16]);
+pub(super) struct SummaryMark(pub(super) Option<[u8; 8]>);
 
 impl SummaryMark {
-    pub(super) const fn of(incarnation: Incarnation) -> Self {
-        Self((incarnation.0 ^ u128::from_be_bytes(*b"summary of a log")).to_be_bytes())
+    /// Reads the mark of the log in `dir`. If it has none, `secret` becomes its mark, durably.
+    pub(super) fn of(storage: &dyn Storage, dir: &Path, secret: Option<u64>) -> io::Result<Self> {
+        let path = dir.join("summary-mark");
+        // A new mark only makes the older summaries useless.
+        if let Some(mark) = read_whole(storage, &path, 8).ok().and_then(|bytes| bytes.try_into().ok()) {
+            return Ok(Self(Some(mark)));
+        }
+        let mark = secret.map(u64::to_le_bytes);
+        mark.map_or(Ok(()), |mark| replace_file(storage, &path, &mark))?;
+        Ok(Self(mark))
     }
 
     fn ends(self, batch: &Batch<'_>) -> bool {
-        !batch.has_entries && batch.items.ends_with(&self.0)
+        !batch.has_entries && self.0.is_some_and(|mark| batch.items.ends_with(&mark))
     }
 }
 

@@ -164,8 +164,7 @@ fn old_batches_in_a_recycled_file_prove_nothing() {
     let mut recycled = whole;
     // A torn new batch, which ends inside the old batch 3.
     recycled[..end].fill(0x5a);
-    let was_synced =
-        |number| was_synced(&recycled, FileNumber(number), SummaryMark::of(ONE_FILE.incarnation));
+    let was_synced = |number| was_synced(&recycled, FileNumber(number), SummaryMark(None));
     assert!(!was_synced(number + 1));
     assert!(was_synced(number));
 }

@@ -7,6 +7,7 @@ use std::borrow::Borrow;
 use std::path::Path;
 
 use raft::eraftpb::{Entry, HardState};
+use tidelog_engine::replica::EntryId;
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
 
 use super::{GroupLog, InstallMark, RaftLogError, Span, TermRun};
@@ -48,6 +49,16 @@ pub(super) fn encode_index(index: RaftIndex) -> Vec<u8> {
 /// 0).
 pub(super) fn encode_replica(replica: ReplicaId) -> Vec<u8> {
     encode([replica.get()])
+}
+
+/// Encodes entry ids: for each one, format (1 byte, always 1), index and term (8 bytes each, little-endian).
+pub(super) fn encode_entry_ids(ids: &[EntryId]) -> Vec<u8> {
+    ids.iter().flat_map(|id| encode([id.index.get(), id.term.get()])).collect()
+}
+
+pub(super) fn decode_entry_ids(bytes: &[u8]) -> Option<Vec<EntryId>> {
+    let id = |[index, term]: [u64; 2]| EntryId { index: RaftIndex(index), term: Term(term) };
+    bytes.chunks(17).map(|one| decode(one).map(id)).collect()
 }
 
 pub(super) fn decode_index(bytes: &[u8]) -> Option<RaftIndex> {

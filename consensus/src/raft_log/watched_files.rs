@@ -442,7 +442,7 @@ mod tests {
     fn each_batch_of_the_rewrite_queue_is_synced() {
         let (dir, policy) = (tempfile::tempdir().unwrap(), Arc::new(Synced::default()));
         let (storage, synced) = (Arc::new(OsStorage), Arc::<Synced>::clone(&policy));
-        let opening = Arc::new(Opening::of(storage.as_ref(), dir.path(), SummaryMark([0; 16])).unwrap());
+        let opening = Arc::new(Opening::of(storage.as_ref(), dir.path(), SummaryMark(None)).unwrap());
         let files = WatchedFiles::new(Arc::new(DefaultFileSystem), storage, policy, opening).unwrap();
         let syncs = |name: &str| {
             let path = dir.path().join(name);

@@ -61,7 +61,7 @@ pub struct NodeConfig {
     pub tuning: NodeTuning,
     /// A random number of this process. It distinguishes two processes with the same boot epoch.
     pub session: u64,
-    /// Seed of the election timeouts. It should be random.
+    /// Seed of the election timeouts, and the secret of a new raft log. It must be random.
     pub seed: u64,
     /// Source of time.
     pub clock: Arc<dyn Clock>,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use tidelog_consensus::core::Role;
 use tidelog_consensus::entry::{Command, MetaCommand, NewChannel};
 use tidelog_consensus::outcome::Outcome;
-use tidelog_consensus::recover::evidence::ReplicaEvidence;
+use tidelog_consensus::recover::evidence::{Condition, ReplicaEvidence};
 use tidelog_consensus::recover::majority::{self, Left};
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::Engine;
@@ -86,11 +86,15 @@ async fn damaged_batches_that_checkpoints_cover_cost_nothing() {
         cluster.stop(node).await;
         cluster.overwrite_from_entry(node, &text(record), &vec![0x5a; bytes]);
     }
+    // `tidelog cluster recover` sees what a start would see.
+    let storage: Arc<dyn Storage> = Arc::new(OsStorage);
+    let evidence = majority::replica_evidence(&storage, &cluster.data(0), NOW).unwrap();
+    assert!(evidence.iter().all(|replica| replica.condition == Condition::Intact), "{evidence:?}");
     for node in ALL {
         cluster.start(node).await;
         let (statuses, notes) = (cluster.node(node).group_status(), cluster.node(node).recovery_notes());
         assert!(statuses.iter().all(|status| status.halted.is_none()), "{statuses:?}");
-        assert!(notes.iter().any(|note| note.contains("begins after the damage")), "{notes:?}");
+        assert_eq!(notes.iter().any(|note| note.contains("begins after the damage")), node > 0, "{notes:?}");
     }
     commits(&cluster, log, &ALL).await;
     assert_eq!(cluster.voters_are(&ALL).await, before);

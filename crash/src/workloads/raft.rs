@@ -29,7 +29,7 @@ pub(super) const OPTIONS: EngineLogOptions = EngineLogOptions {
     purge_bytes: 8 << 10,
     prefill_bytes: 0,
     recovery_threads: 1,
-    ..EngineLogOptions::SERVER
+    secret: Some(1),
 };
 
 pub(super) fn dir() -> &'static Path {

@@ -21,17 +21,28 @@ use std::path::{Path, PathBuf};
 
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::{read_whole, replace_file};
+use tidelog_wire::limits::MIB;
 
 use crate::raft_log::left_files::files;
 use crate::raft_log::torn_tail::{Queue, SummaryMark, TAIL_BYTES_MAX, intact_end};
+
+/// Space for the notes in quarantine, and for the opening of the log.
+const NOTES_BYTES: usize = MIB;
 
 /// Makes the closed raft log in `dir` begin after its last damage. Returns the pieces in the quarantine of
 /// `engine`, whose notes say `why`. Without a summary after the damage there are none, and nothing has changed.
 ///
 /// # Errors
-/// The disk refuses a read or a write. Each byte is still in the log or in quarantine.
+/// The disk refuses a read or a write. Each byte is still in the log or in quarantine. If the disk is too full
+/// even without its reserve, nothing has changed.
 pub(crate) fn begin_after_damage(engine: &Engine, dir: &Path, why: &str) -> io::Result<Vec<PathBuf>> {
-    let (storage, mark) = (engine.storage().as_ref(), SummaryMark::of(engine.identity().incarnation));
+    engine.with_reserve(|| shorten(engine, dir, why), |error| error.kind() == io::ErrorKind::StorageFull)
+}
+
+fn shorten(engine: &Engine, dir: &Path, why: &str) -> io::Result<Vec<PathBuf>> {
+    let storage = engine.storage().as_ref();
+    let mark = SummaryMark::of(storage, dir, None)?;
+    let mut needed_bytes = NOTES_BYTES;
     let (mut older, rewritten) = files(storage, dir, Queue::Rewrite)?;
     let (passed_over, mut unread) = files(storage, dir, Queue::Append)?;
     let (mut has_summary, mut is_newest, mut damaged) = (false, true, None);
@@ -41,12 +52,17 @@ pub(crate) fn begin_after_damage(engine: &Engine, dir: &Path, why: &str) -> io::
         (has_summary, is_newest) = (has_summary || intact.has_summary, false);
         if let Some(mut shorter) = intact.new_header {
             shorter.extend(bytes.get(intact.batches).unwrap_or_default());
+            needed_bytes = needed_bytes.saturating_add(bytes.len()).saturating_add(shorter.len());
             damaged = Some((path, shorter));
             break;
         }
     }
     if !has_summary {
         return Ok(Vec::new());
+    }
+    // Copies that end half way would take the space that the caller needs for an empty log.
+    if usize::try_from(storage.free_bytes(dir)?).is_ok_and(|free| free < needed_bytes) {
+        return Err(io::ErrorKind::StorageFull.into());
     }
     older.extend(rewritten);
     if damaged.is_some() {

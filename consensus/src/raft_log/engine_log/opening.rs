@@ -25,12 +25,11 @@ const REPEATS_MAX: usize = 64;
 pub(super) fn open<F: FileSystem + 'static>(
     files: F,
     storage: &Arc<dyn Storage>,
-    (dir, options): (&Path, EngineLogOptions),
+    (dir, options, mark): (&Path, EngineLogOptions, SummaryMark),
     policy: &Arc<dyn SyncPolicy>,
 ) -> Result<Engine<WatchedFiles<F>>, RaftLogError> {
     let at = |action| move |source| disk_error(dir, action, source);
     let (files, mut repeats) = (Arc::new(files), 0..REPEATS_MAX);
-    let mark = SummaryMark::of(options.incarnation);
     loop {
         let opening = Arc::new(Opening::of(storage.as_ref(), dir, mark).map_err(at("list the directory"))?);
         let (storage, policy) = (Arc::clone(storage), Arc::clone(policy));

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use tidelog_engine::replica::Engine;
 use tidelog_wire::ids::GroupId;
 
-use crate::raft_log::{GroupLog, RaftLog, RaftLogError, begin_after_damage};
+use crate::raft_log::{EngineLogOptions, GroupLog, RaftLog, RaftLogError, begin_after_damage};
 use crate::runtime::config::{NodeConfig, StartError};
 use crate::runtime::fatal::TimedSyncs;
 
@@ -132,13 +132,14 @@ pub(super) fn open(
     notes: &mut Vec<String>,
 ) -> Result<Arc<dyn RaftLog>, StartError> {
     let dir = config.data_dir.join("raft");
+    let options = EngineLogOptions { secret: Some(config.seed), ..config.tuning.raft_log };
     let attempt = || {
         let policy = Arc::new(TimedSyncs {
             clock: Arc::clone(&config.clock),
             metrics: Arc::clone(&config.metrics),
             fatal: config.fatal.clone(),
         });
-        (config.open_raft_log)(Arc::clone(engine.storage()), &dir, config.tuning.raft_log.of(engine), policy)
+        (config.open_raft_log)(Arc::clone(engine.storage()), &dir, options, policy)
     };
     let is_full = |error: &RaftLogError| matches!(error, RaftLogError::Full { .. });
     let error = match engine.with_reserve(attempt, is_full) {
@@ -152,8 +153,8 @@ pub(super) fn open(
     }
     let why = error.to_string();
     notes.push(why.clone());
-    // After a failure here, moving the whole raft log may still work, because that needs no space.
-    let pieces = engine.with_reserve(|| begin_after_damage(engine, &dir, &why), |_| true);
+    // After a failure here, moving the whole raft log may still work, because that copies nothing.
+    let pieces = begin_after_damage(engine, &dir, &why);
     let pieces = pieces.inspect_err(|error| notes.push(format!("cannot shorten the raft log: {error}")));
     if let Some(piece) = pieces.unwrap_or_default().last() {
         notes.push(format!("the raft log begins after the damage; see quarantine: {}", piece.display()));

@@ -8,7 +8,7 @@ use tidelog_engine::directory::NewIdentity;
 use tidelog_engine::directory::Options;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{OpenMode, Position, Storage};
-use tidelog_wire::ids::{ClusterId, GroupId, Incarnation, NodeId, RaftIndex, ReplicaId, TimestampMs};
+use tidelog_wire::ids::{ClusterId, GroupId, Incarnation, NodeId, RaftIndex, ReplicaId, Term, TimestampMs};
 
 use super::*;
 use crate::raft_log::tests::{SMALL, append, entry, hard_state};
@@ -20,24 +20,26 @@ use crate::raft_log::{
 struct Directory {
     engine: Arc<Engine>,
     raft: PathBuf,
+    secret: u64,
     _dir: TempDir,
 }
 
 type Files = BTreeMap<String, Vec<u8>>;
 
 impl Directory {
-    fn new(incarnation: u128) -> Self {
+    fn new(secret: u64) -> Self {
         let dir = tempfile::tempdir().unwrap();
         let (data, storage): (_, Arc<dyn Storage>) = (dir.path().join("data"), Arc::new(OsStorage));
-        let incarnation = Incarnation(incarnation);
+        let incarnation = Incarnation(1);
         Engine::format(&storage, &data, NewIdentity { cluster: ClusterId(1), node: NodeId(0), incarnation })
             .unwrap();
         let engine = Engine::open(storage, &data, Options::new(TimestampMs(1))).unwrap();
-        Self { engine, raft: data.join("raft"), _dir: dir }
+        Self { engine, raft: data.join("raft"), secret, _dir: dir }
     }
 
     fn try_open(&self) -> Result<EngineLog, RaftLogError> {
-        let options = EngineLogOptions { file_bytes: 600, purge_bytes: 4 << 10, ..SMALL }.of(&self.engine);
+        let options =
+            EngineLogOptions { file_bytes: 600, purge_bytes: 4 << 10, secret: Some(self.secret), ..SMALL };
         EngineLog::open(Arc::new(OsStorage), &self.raft, options, Arc::new(AbortOnSyncFailure))
     }
 
@@ -53,7 +55,7 @@ impl Directory {
     fn files(&self) -> Files {
         let names = OsStorage.list(&self.raft).unwrap().into_iter().map(|found| found.name);
         let read = |name: &str| read_whole(&OsStorage, &self.raft.join(name), 1 << 30).unwrap();
-        names.filter(|name| name != "LOCK").map(|name| (name.clone(), read(&name))).collect()
+        names.filter(|name| name.contains('.')).map(|name| (name.clone(), read(&name))).collect()
     }
 
     fn set_files(&self, files: &Files) {
@@ -170,6 +172,41 @@ fn a_log_whose_rewritten_entries_are_lost_knows_its_end_and_continues_there() {
     );
 }
 
+/// raft-engine cut the batch that had replaced entries 3 to 5. The old ones returned, and the summary had a commit
+/// index that included them.
+#[test]
+fn replaced_entries_never_return() {
+    let dir = Directory::new(1);
+    let log = dir.open();
+    for (first, entries, term) in [(1, (1, 5), 1), (61, (3, 5), 2)] {
+        write(&log, 1, entries, term);
+        write(&log, 2, (first, first + 59), 1);
+        log.compact(GroupId(2), RaftIndex(first + 59)).unwrap();
+        log.purge().unwrap();
+    }
+    log.confirm_entries().unwrap();
+    let before = log.load(GroupId(1)).unwrap();
+    drop(log);
+    let is_rewritten = |name: &str, _| name.ends_with(".rewrite");
+    dir.flip_each(&dir.files(), 11, is_rewritten, |log| match log.load(GroupId(1)) {
+        Ok(_) => drop(check(log, 1, &before)),
+        Err(error) => assert!(matches!(error, RaftLogError::Damaged { .. }), "{error}"),
+    });
+}
+
+/// Each write of a batch must see the overwrites of those before it.
+#[test]
+fn several_overwrites_in_one_batch_are_no_damage() {
+    let dir = Directory::new(1);
+    let log = dir.open();
+    write(&log, 1, (1, 5), 1);
+    write(&log, 1, (4, 5), 2);
+    let entries =
+        |first: u64, term| append(1, (first..=5).map(|index| entry(index, term, b"entry")).collect());
+    log.write(&[entries(3, 3), entries(5, 4)], true).unwrap();
+    assert_eq!(log.load(GroupId(1)).unwrap().term(RaftIndex(4)), Some(Term(3)));
+}
+
 /// Without a summary, nothing shows which votes the damaged batch had.
 #[test]
 fn damage_after_the_last_summary_changes_nothing() {
@@ -180,7 +217,7 @@ fn damage_after_the_last_summary_changes_nothing() {
     write(&log, 1, (4, 30), 1);
     drop(log);
     let mut flipped = dir.files();
-    *flipped.values_mut().rev().nth(1).unwrap().last_mut().unwrap() ^= 1;
+    *flipped.values_mut().nth_back(1).unwrap().last_mut().unwrap() ^= 1;
     dir.set_files(&flipped);
     assert!(matches!(dir.try_open(), Err(RaftLogError::Damaged { .. })));
     assert_eq!(begin_after_damage(&dir.engine, &dir.raft, "a test").unwrap(), [] as [PathBuf; 0]);
@@ -200,8 +237,10 @@ fn a_summary_inside_a_torn_record_proves_nothing() {
     log.write(&[append(1, vec![entry(2, 1, &record)])], true).unwrap();
     drop(log);
     let mut torn = dir.files();
-    assert_eq!(torn.len(), 1, "the batches in the record have the same file number");
-    torn.values_mut().for_each(|bytes| bytes.truncate(bytes.len() - 4));
+    // The batches in the record have the same file number.
+    let first = torn.get_mut("0000000000000001.raftlog").unwrap();
+    first.truncate(first.len() - 4);
+    torn.retain(|name, _| name.starts_with("0000000000000001."));
     dir.set_files(&torn);
     assert_eq!(dir.try_open().unwrap().load(GroupId(1)).unwrap(), before);
 }
