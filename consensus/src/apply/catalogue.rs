@@ -174,10 +174,9 @@ impl Catalogue {
 
     /// Applies `command`, or refuses it and changes nothing.
     pub fn apply(&mut self, command: MetaCommand) -> Outcome {
-        match self.try_apply(command) {
-            Ok(outcome) => outcome,
-            Err(refusal) => Outcome::Refused(refusal),
-        }
+        let outcome = self.try_apply(command).unwrap_or_else(Outcome::Refused);
+        self.skip_abandoned_groups();
+        outcome
     }
 
     fn try_apply(&mut self, command: MetaCommand) -> Result<Outcome, Refusal> {

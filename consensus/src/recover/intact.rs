@@ -5,8 +5,8 @@
 //! like the others. This is refused if an entry shows that a replica on another node has become a
 //! voter.
 //!
-//! In a group with other voters, only known committed entries are applied, up to the next member
-//! change. The other voters have the rest.
+//! In a group with other voters, only known committed entries are applied. The other voters have the
+//! rest.
 //!
 //! Each group is checked by the rules of a start (`crate::core`). If a checkpoint names a replica
 //! that the raft log does not have, the raft log is not the newest one of this node, and no group
@@ -16,13 +16,13 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use raft::eraftpb::{Entry, EntryType};
+use raft::eraftpb::EntryType;
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId};
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId, Term};
 
 use super::RecoverError;
 use crate::apply::Machines;
-use crate::core::{ApplyTask, CheckpointFacts, Committed, Members, lets_another_count, vouch};
+use crate::core::{ApplyTask, CheckpointFacts, Committed, Members, lets_another_count, members_after, vouch};
 use crate::raft_log::{RaftLog, RaftLogError, Span};
 use crate::runtime::Held;
 use crate::votes::Vote;
@@ -49,7 +49,7 @@ pub(super) struct IntactGroup {
 /// The entries of a raft log to apply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Reach {
-    /// The known committed entries, up to the next member change.
+    /// The known committed entries.
     Committed,
     /// All entries, unless one makes a replica on another node a voter.
     Alone,
@@ -182,31 +182,32 @@ pub(super) fn apply(
     let IntactGroup { group, replica, commit, members, reach, .. } = known;
     let last = if *reach == Reach::Committed { span.last.min(*commit) } else { span.last };
     let (group, end) = (*group, RaftIndex(last.get().saturating_add(1)));
-    // The members are replaced afterwards, so the kind of each member does not matter here.
-    let committed = |entry: Entry| Committed {
-        index: RaftIndex(entry.index),
-        term: Term(entry.term),
-        token: None,
-        members: (entry.get_entry_type() != EntryType::EntryNormal).then(|| members.clone()),
-        entry,
-    };
+    let mut members = machines.checkpoint_facts(group).map_or_else(|| members.clone(), |facts| facts.members);
     loop {
         let applied = machines.applied(group).unwrap_or_default().index;
         let next = RaftIndex(applied.get().saturating_add(1));
         if next >= end {
             return Ok(());
         }
-        let mut entries = raft_log.entries(group, next, end, BYTES_AT_ONCE)?;
-        if *reach == Reach::Committed {
-            let normal = |entry: &Entry| entry.get_entry_type() == EntryType::EntryNormal;
-            entries.truncate(entries.iter().take_while(|entry| normal(entry)).count());
-            if entries.is_empty() {
-                return Ok(());
-            }
-        } else if *reach == Reach::Alone && entries.iter().any(|entry| lets_another_count(entry, *replica)) {
+        let entries = raft_log.entries(group, next, end, BYTES_AT_ONCE)?;
+        if *reach == Reach::Alone && entries.iter().any(|entry| lets_another_count(entry, *replica)) {
             return Err(RecoverError::NotAlone { dir: dir.to_path_buf(), group });
         }
-        let task = ApplyTask { group, entries: entries.into_iter().map(committed).collect() };
+        let mut task = ApplyTask { group, entries: Vec::new() };
+        for entry in entries {
+            let is_change = entry.get_entry_type() != EntryType::EntryNormal;
+            // Otherwise the members are replaced afterwards.
+            if is_change && *reach == Reach::Committed {
+                let Some(changed) = members_after(group, &members, &entry) else { break };
+                members = changed;
+            }
+            let (index, term) = (RaftIndex(entry.index), Term(entry.term));
+            let members = is_change.then(|| members.clone());
+            task.entries.push(Committed { index, term, token: None, members, entry });
+        }
+        if task.entries.is_empty() {
+            return Ok(());
+        }
         if let Some(error) = machines.apply(task).stopped {
             return Err(error.into());
         }

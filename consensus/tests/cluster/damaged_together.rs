@@ -82,7 +82,7 @@ async fn damaged_batches_that_checkpoints_cover_cost_nothing() {
     let log = cluster.create_channel("flights", 1).await;
     fill(&cluster, log, &ALL).await;
     let before = cluster.voters_are(&ALL).await;
-    for (node, record, bytes) in [(2, RECORDS - 1, 30), (1, 5, 512), (0, 0, 512)] {
+    for (node, record, bytes) in [(2, RECORDS - 1, 100), (1, 5, 512), (0, 0, 512)] {
         cluster.stop(node).await;
         cluster.overwrite_from_entry(node, &text(record), &vec![0x5a; bytes]);
     }

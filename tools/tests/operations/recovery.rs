@@ -202,6 +202,58 @@ fn the_voting_node_of_two_continues_only_after_a_comparison_with_the_other() {
     assert_eq!(told.get("accepted"), Some(&Value::Bool(false)), "{told}");
 }
 
+/// The command applied the entries of the meta group only up to the first member change after the checkpoint. So it
+/// did not know newer groups, and said nothing about their loss.
+#[test]
+fn the_command_names_a_lost_channel_that_is_newer_than_a_member_change() {
+    let cluster = Cluster::of(2);
+    cluster.create("flights", &["--replicas", "1", "--partitions", "2"]);
+    // The learner writes down that the first creation is committed.
+    cluster.create("later", &[]);
+    [0, 1].into_iter().for_each(|node| cluster.kill(node));
+    let data = cluster.dir().join("node-1/data");
+    let told =
+        cluster.json(&["cluster", "recover", "--data-dir", data.to_str().unwrap(), "--lost-node", "0"]);
+    assert_eq!(told["lost_channels"], Value::from(["flights"]), "{told}");
+}
+
+/// A group had its only replica on a lost disk. Every backup then waited for that group, and so did the
+/// deletion of its channel.
+#[test]
+fn a_channel_whose_only_replica_is_lost_is_deleted_and_restored() {
+    let store = tempfile::tempdir().unwrap();
+    let url = format!("file://{}", store.path().display());
+    let cluster = Cluster::with(2, &["--archive", &url]);
+    let input = flights();
+    cluster.create("flights", &["--replicas", "1", "--partitions", "2"]);
+    cluster.send("flights", split_lines(&input, 100).0);
+    let saved = cluster.json(&["backup", "--name", "before"]);
+    [0, 1].into_iter().for_each(|node| cluster.kill(node));
+    std::fs::remove_dir_all(cluster.dir().join("node-0/data")).unwrap();
+
+    let data = cluster.dir().join("node-1/data");
+    let data = data.to_str().unwrap();
+    let done = cluster.json(&[
+        "cluster",
+        "recover",
+        "--data-dir",
+        data,
+        "--lost-node",
+        "0",
+        "--accept-loss",
+        "--yes",
+    ]);
+    assert!(done["lost_channels"].as_array().unwrap().contains(&"flights".into()), "{done}");
+    cluster.json(&["restart-node", "--dir", cluster.text(), "--node", "1"]);
+    assert!(cluster.refused(1, &["backup", "--wait-seconds", "30"]).contains("E1259"));
+
+    cluster.delete("flights");
+    cluster.json(&["restore", "--backup", "before", "--channel", "flights"]);
+    let ends =
+        |backup: &Value| [0, 1].map(|partition| number(backup, &format!("/partitions/{partition}/archived")));
+    assert_eq!(ends(&cluster.json(&["backup"])), ends(&saved));
+}
+
 /// No node can continue. The records of one node are imported into a new cluster, as the page
 /// describes.
 #[test]

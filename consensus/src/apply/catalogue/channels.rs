@@ -342,6 +342,18 @@ impl Catalogue {
         Ok(())
     }
 
+    /// Lets deletions go on without the groups that can never report. The ends of their logs stay unknown.
+    pub(super) fn skip_abandoned_groups(&mut self) {
+        let abandoned = self.owing.iter().filter(|(group, _)| self.is_group_abandoned(**group));
+        let owed: Vec<_> =
+            abandoned.flat_map(|(group, owed)| owed.iter().map(|one| (*group, *one))).collect();
+        for (group, generation) in owed {
+            if self.pay(group, generation, ChannelState::Deleting) {
+                self.move_on(generation, ChannelEvent::LogsClosed);
+            }
+        }
+    }
+
     /// Records which logs a group has opened or closed. A late or repeated report changes nothing.
     pub(super) fn report_logs(
         &mut self,

@@ -89,6 +89,13 @@ impl Catalogue {
         known.is_some_and(|known| known.incarnation == LOST_STATE || self.is_retired(known.incarnation))
     }
 
+    /// Whether no replica of a group is left. Unlike a group that is only [lost](Self::is_group_lost), no recovery
+    /// can continue it.
+    #[must_use]
+    pub fn is_group_abandoned(&self, group: GroupId) -> bool {
+        self.groups.get(&group).is_some_and(|placement| placement.replicas.is_empty())
+    }
+
     /// Whether all voters of a group are lost, and its records with them. Such a group can never
     /// have a leader again.
     #[must_use]

@@ -61,6 +61,12 @@ enum Setback {
         "E1257 the store has lost {what} during the backup: find out what deletes objects, and repeat the backup"
     )]
     Vanished { what: String },
+    #[error(
+        "E1259 channel `{channel}`, partition {}: all of its replicas are lost, so no backup can have it: delete the \
+         channel and restore it, or name the other channels with --channel",
+        log.partition
+    )]
+    Abandoned { channel: String, log: LogId },
     #[error(transparent)]
     Checkpoint(#[from] UnknownCheckpoint),
     #[error(transparent)]

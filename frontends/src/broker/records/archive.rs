@@ -18,15 +18,15 @@ use super::fetch::Gathering;
 use crate::broker::{Broker, BrokerError, read_barrier};
 
 impl Broker {
-    /// The archive of the cluster, and the data groups that existed at the call.
+    /// The archive of the cluster, and the data groups that existed at the call and still have a replica.
     pub(crate) async fn archive(&self) -> Result<ArchiveInfo, BrokerError> {
         self.check_cluster(Operation::Describe)?;
         let handle = self.open()?;
         read_barrier(handle, GroupId::META, self.shared.limits.request).await?;
         let not_ready = || BrokerError::NotReady { what: "the catalogue".to_owned() };
         let ArchiveId { cluster, origin } = handle.archive_id().ok_or_else(not_ready)?;
-        let (url, groups) =
-            (handle.archive_url().map(str::to_owned), handle.catalogue().data_groups().collect());
+        let (url, catalogue) = (handle.archive_url().map(str::to_owned), handle.catalogue());
+        let groups = catalogue.data_groups().filter(|group| !catalogue.is_group_abandoned(*group)).collect();
         Ok(ArchiveInfo { cluster, origin, url, groups })
     }
 

@@ -159,7 +159,7 @@ fn a_log_whose_rewritten_entries_are_lost_knows_its_end_and_continues_there() {
     drop(log);
     dir.flip_each(
         &dir.files(),
-        11,
+        5,
         |name, _| name.ends_with(".rewrite"),
         |log| {
             check(log, 1, &before);
@@ -188,7 +188,7 @@ fn replaced_entries_never_return() {
     let before = log.load(GroupId(1)).unwrap();
     drop(log);
     let is_rewritten = |name: &str, _| name.ends_with(".rewrite");
-    dir.flip_each(&dir.files(), 11, is_rewritten, |log| match log.load(GroupId(1)) {
+    dir.flip_each(&dir.files(), 5, is_rewritten, |log| match log.load(GroupId(1)) {
         Ok(_) => drop(check(log, 1, &before)),
         Err(error) => assert!(matches!(error, RaftLogError::Damaged { .. }), "{error}"),
     });
