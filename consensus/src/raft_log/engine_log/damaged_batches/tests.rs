@@ -220,7 +220,7 @@ fn damage_after_the_last_summary_changes_nothing() {
     *flipped.values_mut().nth_back(1).unwrap().last_mut().unwrap() ^= 1;
     dir.set_files(&flipped);
     assert!(matches!(dir.try_open(), Err(RaftLogError::Damaged { .. })));
-    assert_eq!(begin_after_damage(&dir.engine, &dir.raft, "a test").unwrap(), [] as [PathBuf; 0]);
+    assert!(begin_after_damage(&dir.engine, &dir.raft, "a test").unwrap().is_empty());
     assert_eq!(dir.files(), flipped);
 }
 
