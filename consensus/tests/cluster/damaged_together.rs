@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::core::Role;
 use tidelog_consensus::entry::{Command, MetaCommand, NewChannel};
 use tidelog_consensus::outcome::Outcome;
@@ -228,6 +229,38 @@ async fn a_recovery_cancels_the_replacement_of_its_replica() {
     commits(&cluster, log, &ALL).await;
     let voters = cluster.voters_are(&ALL).await;
     assert!(voters[&group].contains(&ReplicaId(2)) && !voters[&group].contains(&ReplicaId(3)), "{voters:?}");
+}
+
+/// The group had taken in the successor of a replica while its node was down, and then lost its majority. The
+/// node starts such a successor at once. After the recovery, that would delete the only copy of the records.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_recovered_replica_does_not_give_way_to_a_successor_that_its_group_had_taken_in() {
+    let (mut cluster, log, group) = two_halted_replicas_have_more().await;
+    let (lost, index) = (ReplicaId(2), cluster.status(1, group).await.durable.index);
+    let node = cluster.node(1).identity().node;
+    cluster.kill(1).await;
+    cluster.propose(GroupId::META, || Command::Meta(MetaCommand::ReplaceReplica { group, lost })).await;
+    cluster.knows(0, "the replacement", |known| known.is_lost(group, lost)).await;
+    let (successor, _) = cluster.node(0).catalogue().group(group).unwrap().on(node).unwrap();
+    let (voters, learners) = ((1..=3).map(ReplicaId).collect(), vec![successor]);
+    let report = MetaCommand::ReportMembers { group, index, voters, outgoing: Vec::new(), learners };
+    assert_eq!(cluster.propose(GroupId::META, || Command::Meta(report.clone())).await, Outcome::Noted);
+    for node in [0, 2] {
+        cluster.kill(node).await;
+    }
+    recover(&cluster, 1, &[0, 2]);
+    for node in ALL {
+        cluster.start(node).await;
+    }
+    let is_new =
+        |known: &Catalogue| known.group(group).unwrap().reported.as_ref().is_some_and(|it| it.index > index);
+    let runs = || cluster.node(1).status(group).map(|status| status.replica);
+    cluster
+        .until("the node decides", || is_new(&cluster.node(1).catalogue()) || runs() == Some(successor))
+        .await;
+    assert_eq!(runs(), Some(lost));
+    commits(&cluster, log, &ALL).await;
+    assert!(cluster.voters_are(&ALL).await[&group].contains(&lost));
 }
 
 /// A node lost its raft log, and joined again because the meta group had a majority. That gave up the only

@@ -32,7 +32,7 @@ impl Cluster {
         }
     }
 
-    async fn append(&self, group: GroupId, log: LogId, value: u64) {
+    pub(crate) async fn append(&self, group: GroupId, log: LogId, value: u64) {
         let command = Command::Append { log, append_time: TimestampMs(1), batch: batch(value) };
         self.done(group, command, |outcome| matches!(outcome, Outcome::Appended { .. })).await;
     }
@@ -51,7 +51,7 @@ impl Cluster {
         (group, log)
     }
 
-    async fn wait_for_records(&self, log: LogId, end: u64) {
+    pub(crate) async fn wait_for_records(&self, log: LogId, end: u64) {
         let has_all =
             |handle: &NodeHandle| handle.reader(log).is_some_and(|reader| reader.end() >= Offset(end));
         self.wait("each node has all records", |cluster| cluster.handles().iter().all(&has_all)).await;

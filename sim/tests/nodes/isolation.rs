@@ -38,7 +38,7 @@ impl Cluster {
     }
 
     /// Lets `time` pass, during which `holds` must always be true.
-    async fn throughout(&self, time: Duration, what: &str, holds: impl Fn(&Self) -> bool) {
+    pub(crate) async fn throughout(&self, time: Duration, what: &str, holds: impl Fn(&Self) -> bool) {
         let end = self.now() + time;
         while self.now() < end {
             assert!(holds(self), "not true {:?} before the end: {what}", end - self.now());

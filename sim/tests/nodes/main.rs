@@ -8,6 +8,7 @@
 
 mod bugs;
 mod isolation;
+mod lost_replicas;
 mod retention;
 mod stopping_disks;
 

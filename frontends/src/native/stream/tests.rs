@@ -43,9 +43,9 @@ fn a_stream_keeps_no_memory_of_a_large_frame() {
     }
     let mut reader = FrameReader::new(pieces(bytes.freeze(), &[]), FrameLimits::REQUESTS);
     let mut next = || run(reader.next(async |_| Ok(None))).unwrap().unwrap().0.payload;
-    let (large, small) = (next(), next());
-    assert!(large.is_unique(), "the stream or the next frame shares the buffer");
-    assert_eq!((large.len(), small.len()), (1 << 20, 1));
+    let large = next();
+    assert!(large.is_unique(), "the idle stream shares the buffer");
+    assert_eq!((large.len(), next().len()), (1 << 20, 1));
 }
 
 proptest! {

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::*;
+use crate::test_node::PATIENCE;
 
 /// Requests above the limit of a connection are not lost. The node reads them once there is a free
 /// slot.
@@ -115,7 +116,8 @@ async fn a_large_request_waits_outside_of_the_memory_until_a_stalled_one_is_clos
         small.ask(Request::Produce { log }, &batch_of(&["x"])).await.answer.unwrap();
         assert_eq!(closed(), 0, "the small request has waited");
     };
-    tokio::join!(biased; waits, passes);
+    let both = async { tokio::join!(biased; waits, passes) };
+    tokio::time::timeout(PATIENCE, both).await.expect("the node closes the stalled connection");
     assert_eq!(stalled.closed().await.0, u64::from(CloseCode::Stalled.number()));
 }
 
