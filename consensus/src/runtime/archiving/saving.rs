@@ -346,6 +346,17 @@ async fn own_backup(archive: &Archive, name: &BackupName, token: u64) -> Result<
     }
 }
 
+/// Refuses a `wanted` channel with a partition that no group could save. It would look empty in the backup.
+fn check_replicas_left(state: &ArchivedState, wanted: &[String]) -> Result<(), Setback> {
+    let is_abandoned = |group| state.catalogue.as_ref().is_some_and(|known| known.is_group_abandoned(group));
+    for channel in state.channels().filter(|channel| is_wanted(channel, wanted)) {
+        if let Some((log, _)) = channel.logs().find(|(_, group)| is_abandoned(*group)) {
+            return Err(Setback::Abandoned { channel: channel.name.clone(), log });
+        }
+    }
+    Ok(())
+}
+
 /// Checks the parts of all groups against the store, and stores the catalogue and the manifest.
 async fn complete(
     archive: &Archive,
@@ -358,6 +369,7 @@ async fn complete(
     }
     let (mut state, at) = (ArchivedState::default(), catalogue.applied);
     state.add(GroupId::META, &catalogue.encode())?;
+    check_replicas_left(&state, &step.channels)?;
     let listed = archive.checkpoints_of(name).await?;
     for (group, term, index) in step.saved.iter().copied() {
         let saved =
