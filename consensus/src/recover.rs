@@ -45,7 +45,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tidelog_engine::directory::quarantine::QuarantineError;
-use tidelog_engine::directory::{OpenError, Options};
+use tidelog_engine::directory::{OpenError, Options, quarantine};
 use tidelog_engine::log::LogError;
 use tidelog_engine::replica::{CheckpointError, Engine, EntryId};
 use tidelog_engine::storage::moving::move_to;
@@ -256,6 +256,15 @@ fn gather(storage: &dyn Storage, dir: &Path, logs: &[LogId]) -> Result<PathBuf, 
     Ok(gathered)
 }
 
+/// Opens the engine so that it deletes nothing: neither files that no checkpoint names, nor pieces in quarantine.
+/// New pieces may be the only copy of their records, so no later start evicts them either.
+fn open_engine(storage: &Arc<dyn Storage>, dir: &Path, now: TimestampMs) -> Result<Arc<Engine>, OpenError> {
+    let options = Options { quarantine: quarantine::Limits::PERMANENT, ..Options::new(now) };
+    let engine = Engine::open(Arc::clone(storage), dir, options)?;
+    engine.hold_unopened(true);
+    Ok(engine)
+}
+
 /// Opens the raft log as a start does: it may use the disk reserve, and may begin after damage.
 fn open_raft_log(storage: &Arc<dyn Storage>, engine: &Engine) -> Result<EngineLog, RaftLogError> {
     let dir = engine.dir().join("raft");
@@ -275,9 +284,7 @@ fn open(
     dir: &Path,
     now: TimestampMs,
 ) -> Result<(Arc<Engine>, State), RecoverError> {
-    let engine = Engine::open(Arc::clone(storage), dir, Options::new(now))?;
-    // Files that no checkpoint names are quarantined later, not deleted.
-    engine.hold_unopened(true);
+    let engine = open_engine(storage, dir, now)?;
     let (_, found) = Votes::open(storage.as_ref(), dir)?;
     let mut state = State::read(&engine, &found.votes)?;
     let Some(raft_log) = unless_damaged(open_raft_log(storage, &engine))? else {

@@ -34,7 +34,6 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use raft::eraftpb::{EntryType, HardState};
-use tidelog_engine::directory::Options;
 use tidelog_engine::replica::{Checkpoint, Engine, Members};
 use tidelog_engine::storage::Storage;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, ReplicaId, TimestampMs};
@@ -43,7 +42,7 @@ use super::action::Action;
 use super::evidence::{Condition, Remaining, ReplicaEvidence, has_majority};
 use super::intact::{self, IntactGroup, Reach, unless_damaged};
 use super::state::State;
-use super::{RecoverError, Remains, gather, open_raft_log};
+use super::{RecoverError, Remains, gather, open_engine, open_raft_log};
 use crate::apply::Catalogue;
 use crate::core::members_after;
 use crate::raft_log::{EngineLog, GroupWrite, RaftLog, RaftLogError};
@@ -236,8 +235,7 @@ struct Opened {
 
 impl Opened {
     fn new(storage: &Arc<dyn Storage>, dir: &Path, now: TimestampMs) -> Result<Self, RecoverError> {
-        let engine = Engine::open(Arc::clone(storage), dir, Options::new(now))?;
-        engine.hold_unopened(true);
+        let engine = open_engine(storage, dir, now)?;
         let (_, found) = Votes::open(storage.as_ref(), dir)?;
         let votes = found.votes;
         let raft_log = unless_damaged(open_raft_log(storage, &engine))?;

@@ -57,6 +57,20 @@ fn a_group_that_the_recovered_catalogue_does_not_have_is_quarantined_with_its_lo
     assert_eq!(engine.groups_with_checkpoints().unwrap(), [GroupId::META, GROUP]);
 }
 
+/// Past bug: a recovery was killed after it had moved 1.1 GB of records to quarantine. Its repetition evicted them.
+#[test]
+fn nothing_evicts_what_a_recovery_has_moved_to_quarantine() {
+    let (_dir, data, storage) = formatted(&[GROUP]);
+    create_dir_durably(storage.as_ref(), &data, &data.join("logs/7/0/records")).unwrap();
+    let moved = accept_loss(&storage, &data, NOW).unwrap().moved_to.unwrap();
+
+    let next_year = TimestampMs(365 * 24 * 3_600_000);
+    let engine = Engine::open(Arc::clone(&storage), &data, Options::new(next_year)).unwrap();
+    drop(storage.open(&data.join("other"), OpenMode::CreateNew).unwrap());
+    engine.quarantine(&data.join("other"), "each new piece enforces the limits").unwrap();
+    assert!(!storage.list(&moved.join("logs/7/0")).unwrap().is_empty());
+}
+
 /// Past bug: a channel was created, and then its group took a checkpoint but the meta group did
 /// not. The recovery kept the log with its group. No channel led to the log, and nothing reported
 /// it.

@@ -6,7 +6,7 @@
 //! number is the oldest.
 //!
 //! Size and age of the pieces are limited. The oldest are evicted first, but never those of the
-//! present start. Evicted pieces are returned so that the caller can log them. Several threads open
+//! present start, and never a permanent one: its origin has the prefix `kept-`. Evicted pieces are returned so that the caller can log them. Several threads open
 //! logs at the same time, so one lock covers every operation. It prevents the eviction of an
 //! unfinished piece and a double use of a number.
 //!
@@ -40,11 +40,18 @@ pub struct Limits {
     pub bytes_max: u64,
     /// Milliseconds that a piece is kept.
     pub age_ms_max: u64,
+    /// Whether new pieces stay until an operator deletes them, whatever limits a later start has.
+    pub is_permanent: bool,
+}
+
+impl Limits {
+    /// Evicts nothing, and makes all new pieces permanent. For pieces that may be the only copy of records.
+    pub const PERMANENT: Self = Self { bytes_max: u64::MAX, age_ms_max: u64::MAX, is_permanent: true };
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { bytes_max: BYTES_MAX_DEFAULT, age_ms_max: AGE_MS_MAX_DEFAULT }
+        Self { bytes_max: BYTES_MAX_DEFAULT, age_ms_max: AGE_MS_MAX_DEFAULT, is_permanent: false }
     }
 }
 
@@ -105,6 +112,8 @@ const ORIGIN_CHARS_MAX: usize = 120;
 /// Directory at the top of another file system for originals that could not be copied completely.
 /// Nothing reads it.
 pub(crate) const UNREAD: &str = "unread";
+/// Precedes the origin in the name of a permanent piece.
+const KEPT: &str = "kept-";
 /// How often the age of the pieces is checked while their total size is below the limit.
 const LOOK_EVERY_MS: u64 = 3_600_000;
 
@@ -136,6 +145,7 @@ struct Piece {
     at: i64,
     path: PathBuf,
     kind: EntryKind,
+    is_permanent: bool,
 }
 
 impl Quarantine {
@@ -339,7 +349,7 @@ impl Quarantine {
     ) -> Result<Vec<Evicted>, QuarantineError> {
         let mut pieces = Vec::new();
         let mut total: u64 = 0;
-        for piece in self.pieces(storage)? {
+        for piece in self.pieces(storage)?.into_iter().filter(|piece| !piece.is_permanent) {
             let bytes = size(storage, &piece);
             total = total.saturating_add(bytes);
             pieces.push((piece, bytes));
@@ -388,7 +398,14 @@ impl Quarantine {
             let number = parts.next().and_then(|number| number.parse().ok());
             let at = parts.next().and_then(|at| at.parse().ok());
             if let (Some(number), Some(at), true) = (number, at, is_piece(&entry.name)) {
-                pieces.push(Piece { number, at, path: self.dir.join(&entry.name), kind: entry.kind });
+                let is_permanent = parts.next().is_some_and(|origin| origin.starts_with(KEPT));
+                pieces.push(Piece {
+                    number,
+                    at,
+                    path: self.dir.join(&entry.name),
+                    kind: entry.kind,
+                    is_permanent,
+                });
             }
         }
         pieces.sort_by_key(|piece| piece.number);
@@ -416,7 +433,8 @@ impl Quarantine {
         let number = last.saturating_add(1);
         own.first.get_or_insert(number);
         own.last = Some(number);
-        Ok(self.dir.join(format!("{number:010}-{:014}-{shown}.piece", now.get().max(0))))
+        let kept = if self.limits.is_permanent { KEPT } else { "" };
+        Ok(self.dir.join(format!("{number:010}-{:014}-{kept}{shown}.piece", now.get().max(0))))
     }
 
     fn write_note(

@@ -2,11 +2,13 @@
 //!
 //! The choice follows from the name, so nothing is stored for it. Only the data groups of the
 //! bootstrap take part: groups that are added later would change the result, and offsets do not
-//! move. If all replicas of a group are lost, only its own consumer groups get another one.
+//! move. If all replicas of a group are lost, only its own consumer groups get another one. If no replica of
+//! any such group is left, the oldest later group stores all offsets.
 
 use tidelog_wire::ids::{GroupId, LogId};
 
 use super::Catalogue;
+use crate::entry::Replication;
 
 /// What became of a log for which a consumer group has committed an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +25,7 @@ pub enum CommittedLog {
 
 impl Catalogue {
     /// The raft group that stores the offsets of the consumer group `name`. Its leader coordinates
-    /// the consumer group. `None` only if all groups of the bootstrap are lost.
+    /// the consumer group. `None` only while all groups that could do that are lost.
     #[must_use]
     pub fn consumer_home(&self, name: &str) -> Option<GroupId> {
         self.consumer_homes().max_by_key(|group| (weight(name, *group), *group))
@@ -34,10 +36,16 @@ impl Catalogue {
         // All groups of the bootstrap have the same first replicas. Replica ids are never reused, so
         // no later group has them.
         let first = self.groups.get(&GroupId::META).map(|meta| &meta.genesis);
-        let of_bootstrap = self.groups.iter().filter(move |(group, placement)| {
-            **group != GroupId::META && Some(&placement.genesis) == first && !self.is_group_lost(**group)
-        });
-        of_bootstrap.map(|(group, _)| *group)
+        let of_bootstrap =
+            self.data_groups().filter(|group| self.groups.get(group).map(|known| &known.genesis) == first);
+        let mut homes: Vec<GroupId> = of_bootstrap.collect();
+        if homes.is_empty() {
+            let is_auto =
+                |group| self.groups.get(&group).is_some_and(|known| known.replication == Replication::Auto);
+            homes
+                .extend(self.data_groups().find(|group| is_auto(*group) && !self.is_group_abandoned(*group)));
+        }
+        homes.into_iter().filter(|group| !self.is_group_lost(*group))
     }
 }
 
@@ -77,7 +85,7 @@ mod tests {
     use tidelog_wire::ids::NodeId;
 
     use super::*;
-    use crate::entry::{MetaCommand, Replication};
+    use crate::entry::MetaCommand;
 
     fn homes(catalogue: &Catalogue) -> Vec<GroupId> {
         (0..1000).map(|number| catalogue.consumer_home(&format!("group-{number}")).unwrap()).collect()

@@ -157,6 +157,18 @@ mod tests {
         assert_eq!(Catalogue::decode(&catalogue.encode()).unwrap(), catalogue);
     }
 
+    /// Past bug: the disks with all groups of the bootstrap were lost. No consumer group had a coordinator any more.
+    #[test]
+    fn consumer_groups_continue_in_a_later_group() {
+        let (here, there, first, later) = (NodeId(0), NodeId(1), GroupId(1), GroupId(2));
+        let mut catalogue = Catalogue::genesis(&[first, later], &[here, there]);
+        catalogue.groups.get_mut(&first).unwrap().replicas.retain(|_, replica| replica.node == there);
+        catalogue.groups.get_mut(&later).unwrap().genesis.retain(|(_, node)| *node == here);
+        assert_eq!(catalogue.consumer_home("billing"), Some(first));
+        catalogue.remove_lost_nodes(&BTreeSet::from([there]));
+        assert_eq!(catalogue.consumer_home("billing"), Some(later));
+    }
+
     /// After a recovery, only a new report of a group's leader shows that an older replica has
     /// left.
     #[test]

@@ -17,7 +17,10 @@ fn disk() -> SimDisk {
 }
 
 fn quarantine(bytes_max: u64) -> Quarantine {
-    Quarantine::new(Path::new(DATA), Limits { bytes_max, age_ms_max: 10 * 24 * 3_600_000 })
+    Quarantine::new(
+        Path::new(DATA),
+        Limits { bytes_max, age_ms_max: 10 * 24 * 3_600_000, is_permanent: false },
+    )
 }
 
 fn cut_tail(disk: &SimDisk, to: &Quarantine, now: i64) -> Quarantined {
@@ -179,7 +182,7 @@ fn a_piece_that_cannot_be_sized_does_not_keep_others_out() {
     rustix::fs::mknodat(rustix::fs::CWD, &pipe, rustix::fs::FileType::Fifo, mode, 0).unwrap();
     let file = disk.open(&data.join("torn.seg"), OpenMode::CreateNew).unwrap();
     file.write_at(Position(0), &[b"torn"]).unwrap();
-    let quarantine = Quarantine::new(data, Limits { bytes_max: 100, age_ms_max: 10 });
+    let quarantine = Quarantine::new(data, Limits { bytes_max: 100, age_ms_max: 10, is_permanent: false });
     let moved = quarantine.quarantine_file(&disk, &data.join("torn.seg"), "torn", TimestampMs(5)).unwrap();
     assert_eq!((moved.bytes, moved.evicted.len()), (4, 0));
     let evicted = quarantine.enforce_limits(&disk, TimestampMs(12)).unwrap();

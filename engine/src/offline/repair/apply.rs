@@ -22,7 +22,7 @@ use crate::storage::{File, OpenMode, Position, Storage, create_dir_durably, is_z
 const STEP_BYTES: u64 = 1 << 20;
 
 /// A repair evicts nothing from quarantine.
-const KEEP_ALL: Limits = Limits { bytes_max: u64::MAX, age_ms_max: u64::MAX };
+const KEEP_ALL: Limits = Limits { is_permanent: false, ..Limits::PERMANENT };
 
 /// Repairs the files at `path` at the time `now`, with another copy at `from`. Durable on return.
 ///
