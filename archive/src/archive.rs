@@ -206,18 +206,6 @@ impl Archive {
         Ok(self.objects.delete(&manifest).await?)
     }
 
-    /// Removes everything of a log: the segments of all histories, and pieces of uploads that were never
-    /// finished. Use it after the channel was deleted.
-    ///
-    /// # Errors
-    /// [`ArchiveError::Object`]: some objects may be left. Repeat the call.
-    pub async fn remove_log(&self, log: LogId) -> Result<(), ArchiveError> {
-        for folder in [self.names.log(log), self.names.log_pieces(log), self.names.log(log)] {
-            self.delete_all(&folder).await?;
-        }
-        Ok(())
-    }
-
     pub(crate) async fn delete_all(&self, folder: &str) -> Result<(), ArchiveError> {
         for object in self.objects.list(folder).await? {
             self.objects.delete(&object.name).await?;

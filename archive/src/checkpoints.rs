@@ -66,6 +66,20 @@ impl Archive {
         self.newest_whole(&self.checkpoints_in(&self.names.group(group)).await?).await
     }
 
+    /// The newest whole checkpoint of `group` up to a term and index, among `stored`, which are sorted.
+    ///
+    /// # Errors
+    /// As [`Archive::newest_whole`].
+    pub async fn checkpoint_up_to(
+        &self,
+        stored: &[StoredCheckpoint],
+        group: GroupId,
+        EntryId { term, index }: EntryId,
+    ) -> Result<FoundCheckpoint, ArchiveError> {
+        let candidates = stored.iter().filter(|of| of.group == group && (of.term, of.index) <= (term, index));
+        self.newest_whole(&candidates.cloned().collect::<Vec<_>>()).await
+    }
+
     /// The last of `candidates` that has its digest. They belong to one group, and are sorted.
     ///
     /// # Errors

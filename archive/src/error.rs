@@ -66,6 +66,12 @@ pub enum ArchiveError {
          that range"
     )]
     NotArchived { log: LogId, asked: Offset, start: Offset, end: Offset },
+    /// The archive has records before and behind these offsets, or a node has those behind them.
+    #[error(
+        "E1621 log {log}: the archive has lost the records {start}..{end}, and the nodes no longer have them: copy their \
+         objects back, or continue at offset {end}"
+    )]
+    Lost { log: LogId, start: Offset, end: Offset },
     /// All pieces of a segment have their digests, but a batch or the index in them is damaged.
     #[error(
         "E1618 archived segment {object} is damaged: {fault}; nothing was returned: restore its objects from another copy, or \

@@ -12,12 +12,76 @@
 //!
 //! A running node knows where its own records begin, and with which chain. So for a node, the right history
 //! is the one that leads there ([`history_up_to`]). Without a node, see [`crate::Archive::segments`].
+//!
+//! Chains prove nothing across a lost segment. [`Archive::history`] continues before such a gap, and lets its caller
+//! judge the segments there by their leader epochs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_wire::ids::{Chain, Offset};
 
+use crate::archive::Archive;
+use crate::error::ArchiveError;
+use crate::manifest::Manifest;
 use crate::names::ArchivedSegment;
+
+/// Whether a segment belongs to a history, if no chain shows that.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The history has this segment.
+    Take,
+    /// The history lacks this segment, but may have older ones.
+    Skip,
+    /// The history begins behind this segment.
+    Stop,
+}
+
+impl Archive {
+    /// The `segments` of one log that lead to the offset and chain `end`, or else to the newest record. They are in
+    /// order, and may have gaps. `known` is a further offset and chain of the log.
+    ///
+    /// Chains link the segments between two gaps, so `judge` decides for all of them by the manifest of the last one.
+    /// It gets `None` for a lost manifest, and then also judges the segment before. If `end` is set and there is no
+    /// gap, this needs no request.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Object`].
+    pub async fn history(
+        &self,
+        mut segments: Vec<ArchivedSegment>,
+        (end, known): (Option<(Offset, Chain)>, Option<(Offset, Chain)>),
+        judge: impl Fn(Option<&Manifest>) -> Verdict + Send,
+    ) -> Result<Vec<ArchivedSegment>, ArchiveError> {
+        // Each round removes a segment.
+        'rounds: loop {
+            let last = if end.is_some() { end } else { self.newest_end(&segments).await? };
+            let mut history = last.map(|last| history_with_gaps(segments.clone(), last)).unwrap_or_default();
+            let mut proven = end.or(known);
+            for segment in history.clone().into_iter().rev() {
+                if proven != Some((segment.end, segment.chain_end)) {
+                    let manifest = match self.manifest(&segment).await {
+                        Err(error) if error.is_loss() => None,
+                        manifest => Some(manifest?),
+                    };
+                    match judge(manifest.as_ref()) {
+                        Verdict::Take if manifest.is_none() => continue,
+                        Verdict::Take => {}
+                        Verdict::Skip => {
+                            segments.retain(|other| *other != segment);
+                            continue 'rounds;
+                        }
+                        Verdict::Stop => {
+                            history.retain(|later| later.end > segment.end);
+                            break;
+                        }
+                    }
+                }
+                proven = Some((segment.base, segment.chain_start));
+            }
+            return Ok(history);
+        }
+    }
+}
 
 /// The segment that ends at some offset and chain, and the start of the longest history up to there.
 #[derive(Clone, Copy)]
@@ -45,8 +109,7 @@ pub fn history_up_to(segments: Vec<ArchivedSegment>, end: (Offset, Chain)) -> Ve
 
 /// As [`history_up_to`], and continues before each gap with the segment that ends last. A segment that ends
 /// where the gap ends has another chain there, so it belongs to another history.
-#[must_use]
-pub fn history_with_gaps(segments: Vec<ArchivedSegment>, end: (Offset, Chain)) -> Vec<ArchivedSegment> {
+fn history_with_gaps(segments: Vec<ArchivedSegment>, end: (Offset, Chain)) -> Vec<ArchivedSegment> {
     let reaching = reached(segments);
     let (mut parts, mut next) = (Vec::new(), Some(end));
     // The offset falls with each step, so this ends.

@@ -47,7 +47,7 @@ pub use checkpoints::{CHECKPOINTS_KEPT, FoundCheckpoint};
 pub use digest::Digest;
 pub use download::{download, salvage};
 pub use error::ArchiveError;
-pub use history::{history_up_to, history_with_gaps};
+pub use history::{Verdict, history_up_to};
 pub use inventory::{Absent, PieceBytes, StoredLog};
 pub use manifest::{AppendTimes, Manifest, ManifestFault};
 pub use names::{

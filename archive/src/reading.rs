@@ -58,7 +58,7 @@ const PLACES_MAX: usize = 256;
 #[derive(Clone, Debug)]
 pub struct ArchiveReader {
     shared: Arc<Shared>,
-    before: Before,
+    before: Option<Before>,
 }
 
 #[derive(Debug)]
@@ -114,13 +114,14 @@ impl ArchiveReader {
     }
 
     /// A reader of only those archived records that lead to the first record of `log`, which is on this
-    /// node. Use it for this log. May block on local files.
+    /// node. It also reads before a lost segment, if the leader epochs show that those records belong to `log`.
+    /// Use it for this log. May block on local files.
     ///
     /// # Errors
     /// [`ReadError`]: the start of the log is damaged, or moved during the call.
     pub fn before(&self, log: &LogReader) -> Result<Self, ReadError> {
         let start = log.start();
-        let before = Some((start, log.chain_at(start)?));
+        let before = Some(Before { start: (start, log.chain_at(start)?), log: log.clone() });
         Ok(Self { shared: Arc::clone(&self.shared), before })
     }
 
@@ -132,8 +133,9 @@ impl ArchiveReader {
     /// # Errors
     /// [`ArchiveError::Object`], [`ArchiveError::Manifest`]: the segments cannot be listed.
     pub async fn start(&self, log: LogId, until: Offset) -> Result<Option<Offset>, ArchiveError> {
-        let listing = self.shared.listings.get(&self.shared.archive, (log, self.before), until).await?;
-        Ok((listing.start() < until && listing.end() >= until).then(|| listing.start()))
+        let listing =
+            self.shared.listings.get(&self.shared.archive, (log, self.before.as_ref()), until).await?;
+        Ok(listing.start_before(until))
     }
 
     /// Reads whole batches, starting with the one that contains `from`. Returns up to about `bytes_max`
@@ -142,6 +144,7 @@ impl ArchiveReader {
     ///
     /// # Errors
     /// - [`ArchiveError::NotArchived`]: `from` is not in the archive.
+    /// - [`ArchiveError::Lost`]: `from` is in a gap.
     /// - [`ArchiveError::Object`], [`ArchiveError::Manifest`], [`ArchiveError::Damaged`]: an object cannot
     ///   be read, or is damaged.
     /// - [`ArchiveError::Unsound`]: a batch is damaged, although all objects are unchanged.
@@ -154,11 +157,11 @@ impl ArchiveReader {
         self.shared.fetcher.advance();
         let mut at = from;
         loop {
-            let read = match self.shared.read((log, self.before), at, bytes_max).await {
+            let read = match self.shared.read((log, self.before.as_ref()), at, bytes_max).await {
                 // Retention removed the segment since the last listing.
                 Err(ArchiveError::Object(ObjectError::Missing { .. })) => {
                     self.shared.forget(log, at);
-                    self.shared.read((log, self.before), at, bytes_max).await?
+                    self.shared.read((log, self.before.as_ref()), at, bytes_max).await?
                 }
                 read => read?,
             };
@@ -174,21 +177,17 @@ impl ArchiveReader {
 impl Shared {
     async fn read(
         &self,
-        (log, before): (LogId, Before),
+        (log, before): (LogId, Option<&Before>),
         from: Offset,
         bytes_max: usize,
     ) -> Result<ArchivedRead, ArchiveError> {
         let listing = self.listings.get(&self.archive, (log, before), from.plus(1)).await?;
         let Some((segment, after)) = listing.find(from) else {
-            if from == listing.end() && !listing.segments.is_empty() {
+            let is_lost = before.is_some_and(|before| from < before.start.0);
+            if from == listing.end() && !listing.segments.is_empty() && !is_lost {
                 return Ok(ArchivedRead { batches: Vec::new(), next: from });
             }
-            return Err(ArchiveError::NotArchived {
-                log,
-                asked: from,
-                start: listing.start(),
-                end: listing.end(),
-            });
+            return Err(listing.lacks(log, before, from));
         };
         let mut opened = self.open(segment).await?;
         let known = self.places().take(&(*segment, from));

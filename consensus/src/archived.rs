@@ -9,9 +9,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tidelog_archive::{
-    Archive, ArchiveError, ArchivedSegment, BackupLog, Manifest, StoredLog, history_with_gaps,
-};
+use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, BackupLog, Manifest, StoredLog, Verdict};
 use tidelog_engine::replica::{Checkpoint, LogCheckpoint, LogState};
 use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, LogId, Offset};
 
@@ -72,8 +70,17 @@ impl ArchivedState {
     /// [`UnknownCheckpoint`]: nothing was added.
     pub fn add(&mut self, group: GroupId, checkpoint: &Bytes) -> Result<(), UnknownCheckpoint> {
         let unknown = |why: String| UnknownCheckpoint { group, why };
-        let Checkpoint { logs, state, applied, .. } =
-            Checkpoint::decode(checkpoint).map_err(|fault| unknown(fault.to_string()))?;
+        self.add_decoded(group, Checkpoint::decode(checkpoint).map_err(|fault| unknown(fault.to_string()))?)
+    }
+
+    /// As [`ArchivedState::add`].
+    pub(crate) fn add_decoded(
+        &mut self,
+        group: GroupId,
+        checkpoint: Checkpoint,
+    ) -> Result<(), UnknownCheckpoint> {
+        let unknown = |why: String| UnknownCheckpoint { group, why };
+        let Checkpoint { logs, state, applied, .. } = checkpoint;
         if group == GroupId::META {
             self.catalogue = Some(Catalogue::decode(&state).map_err(|fault| unknown(fault.to_string()))?);
             return Ok(());
@@ -106,42 +113,23 @@ impl ArchivedState {
     /// The archived segments of a log that belong to this state, in order and perhaps with gaps. They lead to the
     /// offset and chain `end` of a backup, or else to the newest record.
     ///
-    /// An unsafe recovery leaves the segments that it has discarded in the archive. Chains link the segments between
-    /// two gaps, so the last one of these decides for all.
+    /// An unsafe recovery leaves the segments that it has discarded in the archive. So a backup, its listing and a
+    /// restore all choose their segments here.
     ///
     /// # Errors
     /// [`ArchiveError::Object`].
     pub async fn history(
         &self,
         archive: &Archive,
-        mut segments: Vec<ArchivedSegment>,
+        segments: Vec<ArchivedSegment>,
         end: Option<(Offset, Chain)>,
     ) -> Result<Vec<ArchivedSegment>, ArchiveError> {
-        // Each round removes a segment.
-        'rounds: loop {
-            let last = if end.is_some() { end } else { archive.newest_end(&segments).await? };
-            let history = last.map(|last| history_with_gaps(segments.clone(), last)).unwrap_or_default();
-            let known = history
-                .first()
-                .and_then(|first| self.logs.get(&first.log))
-                .map(|known| (known.end, known.chain));
-            let mut proven = end.or(known);
-            for segment in history.iter().rev() {
-                if proven != Some((segment.end, segment.chain_end)) {
-                    match archive.manifest(segment).await {
-                        Ok(manifest) if self.contradicts(&manifest, end.is_some()) => {
-                            segments.retain(|other| other != segment);
-                            continue 'rounds;
-                        }
-                        Ok(_) => {}
-                        Err(error) if error.is_loss() => continue,
-                        Err(error) => return Err(error),
-                    }
-                }
-                proven = Some((segment.base, segment.chain_start));
-            }
-            return Ok(history);
-        }
+        let known = segments.first().and_then(|first| self.logs.get(&first.log));
+        let judge = |manifest: Option<&Manifest>| {
+            let is_discarded = manifest.is_some_and(|manifest| self.contradicts(manifest, end.is_some()));
+            if is_discarded { Verdict::Skip } else { Verdict::Take }
+        };
+        archive.history(segments, (end, known.map(|known| (known.end, known.chain))), judge).await
     }
 
     /// Whether the log had a higher leader epoch at the last offset of a segment. For a backup, an epoch that began
@@ -154,6 +142,26 @@ impl ArchivedState {
         is_older
             || is_backup
                 && epochs.last().is_some_and(|(epoch, end)| segment.end <= *end && last_epoch > epoch)
+    }
+
+    /// Leaves out the segments that reach beyond the `end` of a backup in a discarded history. Their names do not show
+    /// the chain at `end`.
+    async fn without_discarded(
+        &self,
+        archive: &Archive,
+        segments: Vec<ArchivedSegment>,
+        end: Offset,
+    ) -> Result<Vec<ArchivedSegment>, ArchiveError> {
+        let mut kept = Vec::new();
+        for segment in segments {
+            let is_discarded = segment.end > end
+                && match archive.manifest(&segment).await {
+                    Err(error) if error.is_loss() => false,
+                    manifest => self.contradicts(&manifest?, true),
+                };
+            kept.extend((!is_discarded).then_some(segment));
+        }
+        Ok(kept)
     }
 
     /// The logs of a backup of this state, with the channels `wanted`, or with all if that is empty.
@@ -173,6 +181,7 @@ impl ArchivedState {
                 let mut last = stored.get(&log).map(|stored| stored.segments.clone()).unwrap_or_default();
                 last.retain(|segment| segment.base < end && segment.end >= end);
                 last.retain(|segment| segment.end > end || segment.chain_end == chain);
+                let last = self.without_discarded(archive, last, end).await?;
                 let segment_end = archive.newest_end(&last).await?.unwrap_or((end, chain));
                 logs.push(BackupLog { channel: channel.name.clone(), log, start, end, chain, segment_end });
             }

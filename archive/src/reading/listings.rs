@@ -8,16 +8,22 @@
 //! - otherwise after some answers that were based on something that the listing lacks.
 //!
 //! The last rule limits the requests that a client can cause with offsets that are not archived.
+//!
+//! **A node reads before a lost segment only with a proof.** One leader writes all records of a leader epoch, and an
+//! unsafe recovery raises the epoch. So a segment belongs to the log if both have the same epoch at its last offset.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tidelog_wire::ids::{Chain, LogId, Offset, TimestampMs};
+use tidelog_engine::log::LogReader;
+use tidelog_wire::ids::{Chain, LeaderEpoch, LogId, Offset, TimestampMs};
 
 use super::recent::Recent;
 use crate::archive::Archive;
 use crate::error::ArchiveError;
-use crate::history::history_up_to;
+use crate::history::Verdict;
+use crate::manifest::Manifest;
 use crate::names::ArchivedSegment;
 
 /// Logs whose segments are remembered.
@@ -26,14 +32,36 @@ const LOGS_MAX: usize = 256;
 /// Answers from a listing that lacks something, until it is repeated.
 const LACKING_MAX: u32 = 64;
 
-/// Where the records on a node begin, and the chain there. The archived records must lead there. `None`:
-/// there is no node, and the newest history counts.
-pub(super) type Before = Option<(Offset, Chain)>;
+/// The log on a node. The archived records must lead to it. Without a node, the newest history counts.
+#[derive(Clone, Debug)]
+pub(super) struct Before {
+    /// Where the records on the node begin, and the chain there.
+    pub(super) start: (Offset, Chain),
+    pub(super) log: LogReader,
+}
+
+impl Before {
+    /// Whether a segment before a gap belongs to the log. Restored records have no leader epoch. Their segments end
+    /// the search, so that it does not read all manifests of the log in vain.
+    fn judge(&self, manifest: Option<&Manifest>) -> Verdict {
+        let Some(Manifest { segment, last_epoch, .. }) = manifest else { return Verdict::Skip };
+        match segment.end.get().checked_sub(1).and_then(|last| self.log.epoch_at(Offset(last))) {
+            Some(epoch) if *last_epoch > LeaderEpoch::ZERO => {
+                if epoch == *last_epoch {
+                    Verdict::Take
+                } else {
+                    Verdict::Skip
+                }
+            }
+            Some(_) | None => Verdict::Stop,
+        }
+    }
+}
 
 /// The archived segments of one log, as of some moment.
 #[derive(Debug)]
 pub(super) struct Listing {
-    /// One history without gaps, in order.
+    /// One history, in order. It has gaps where the store has lost segments.
     pub(super) segments: Vec<ArchivedSegment>,
     /// Largest record timestamp of segments. Filled by searches.
     newest: Mutex<BTreeMap<ArchivedSegment, TimestampMs>>,
@@ -55,8 +83,42 @@ impl Listing {
         Some((found, self.segments.get(place.saturating_add(1))))
     }
 
+    /// The first offset from which the segments reach `until` without a gap. `None` if none has the record before it.
+    pub(super) fn start_before(&self, until: Offset) -> Option<Offset> {
+        let mut start = until;
+        for segment in self.segments.iter().rev().skip_while(|segment| segment.base >= until) {
+            if segment.end < start {
+                break;
+            }
+            start = segment.base;
+        }
+        (start < until).then_some(start)
+    }
+
+    /// The first of `offsets` that no segment contains.
+    pub(super) fn first_missing(&self, offsets: Range<Offset>) -> Option<Offset> {
+        let mut at = offsets.start;
+        while let Some((segment, _)) = self.find(at) {
+            at = segment.end;
+        }
+        (at < offsets.end).then_some(at)
+    }
+
+    /// The error for an offset that no segment contains.
+    pub(super) fn lacks(&self, log: LogId, before: Option<&Before>, asked: Offset) -> ArchiveError {
+        let older = self.segments.iter().rev().find(|segment| segment.end <= asked);
+        let newer =
+            self.segments.iter().map(|segment| segment.base).chain(before.map(|before| before.start.0));
+        match (older, newer.filter(|base| *base > asked).min()) {
+            (Some(older), Some(end)) => ArchiveError::Lost { log, start: older.end, end },
+            (None, _) | (_, None) => {
+                ArchiveError::NotArchived { log, asked, start: self.start(), end: self.end() }
+            }
+        }
+    }
+
     /// Whether the records of this listing lead to those on the node.
-    fn leads_to(&self, before: Before) -> bool {
+    fn leads_to(&self, before: Option<(Offset, Chain)>) -> bool {
         let Some(end) = before else { return true };
         let place = self.segments.partition_point(|segment| segment.end < end.0);
         self.segments.get(place).is_some_and(|segment| (segment.end, segment.chain_end) == end)
@@ -70,7 +132,7 @@ impl Listing {
 #[derive(Debug)]
 struct Known {
     listing: Arc<Listing>,
-    before: Before,
+    before: Option<(Offset, Chain)>,
     /// The highest offset for which the listing was asked.
     asked: Offset,
     lacking: u32,
@@ -78,7 +140,8 @@ struct Known {
 
 impl Known {
     /// Whether this is the listing that such a question would get.
-    fn answers(&self, before: Before) -> bool {
+    fn answers(&self, before: Option<&Before>) -> bool {
+        let before = before.map(|before| before.start);
         self.before == before || self.listing.leads_to(before)
     }
 }
@@ -104,11 +167,12 @@ impl Listings {
     pub(super) async fn get(
         &self,
         archive: &Archive,
-        (log, before): (LogId, Before),
+        (log, before): (LogId, Option<&Before>),
         until: Offset,
     ) -> Result<Arc<Listing>, ArchiveError> {
         if let Some(known) = self.known().get(&log).filter(|known| known.answers(before)) {
-            if known.listing.end() >= until && known.listing.start() < until {
+            let last = until.get().checked_sub(1).map(Offset);
+            if last.is_some_and(|last| known.listing.find(last).is_some()) {
                 return Ok(Arc::clone(&known.listing));
             }
             known.lacking = known.lacking.saturating_add(1);
@@ -123,18 +187,21 @@ impl Listings {
     pub(super) async fn get_new(
         &self,
         archive: &Archive,
-        (log, before): (LogId, Before),
+        (log, before): (LogId, Option<&Before>),
         until: Offset,
     ) -> Result<Arc<Listing>, ArchiveError> {
         let segments = match before {
-            Some(end) => history_up_to(archive.all_segments(log).await?, end),
+            Some(before) => {
+                let all = archive.all_segments(log).await?;
+                archive.history(all, (Some(before.start), None), |manifest| before.judge(manifest)).await?
+            }
             None => archive.segments(log).await?,
         };
         let mut known = self.known();
         let mut newest = known.get(&log).map(|known| known.listing.newest().clone()).unwrap_or_default();
         newest.retain(|segment, _| segments.binary_search(segment).is_ok());
         let listing = Arc::new(Listing { segments, newest: Mutex::new(newest) });
-        let asked = until.max(listing.end());
+        let (before, asked) = (before.map(|before| before.start), until.max(listing.end()));
         known.put(log, Known { listing: Arc::clone(&listing), before, asked, lacking: 0 });
         Ok(listing)
     }

@@ -32,8 +32,7 @@ impl ArchiveReader {
     /// The first call for a log reads all its manifests.
     ///
     /// # Errors
-    /// As [`ArchiveReader::read`]. [`ArchiveError::NotArchived`] if the archive lacks some of `offsets`, because
-    /// one of them may be the result.
+    /// As [`ArchiveReader::read`]. It also fails if the archive lacks one of `offsets` that may be the result.
     pub async fn offset_at_time(&self, log: LogId, offsets: Range<Offset>, time: TimestampMs) -> Found {
         self.search(log, offsets, Some(time)).await
     }
@@ -48,11 +47,11 @@ impl ArchiveReader {
 
     /// Without a `time`, searches for the largest one.
     async fn search(&self, log: LogId, offsets: Range<Offset>, time: Option<TimestampMs>) -> Found {
-        match self.shared.search((log, self.before), offsets.clone(), time).await {
+        match self.shared.search((log, self.before.as_ref()), offsets.clone(), time).await {
             // A segment was removed or replaced since the listing.
             Err(ArchiveError::Object(ObjectError::Missing { .. })) => {
                 self.shared.listings.forget(log, Offset::ZERO);
-                self.shared.search((log, self.before), offsets, time).await
+                self.shared.search((log, self.before.as_ref()), offsets, time).await
             }
             found => found,
         }
@@ -70,23 +69,25 @@ struct Search<'a> {
 impl Shared {
     async fn search(
         &self,
-        (log, before): (LogId, Before),
+        (log, before): (LogId, Option<&Before>),
         offsets: Range<Offset>,
         time: Option<TimestampMs>,
     ) -> Found {
         let listing = self.listings.get_new(&self.archive, (log, before), Offset::ZERO).await?;
-        let (start, end) = (listing.start(), listing.end());
-        if start > offsets.start || end < offsets.end {
-            let asked = if start > offsets.start { offsets.start } else { end.max(offsets.start) };
-            return Err(ArchiveError::NotArchived { log, asked, start, end });
-        }
+        let missing = listing.first_missing(offsets.clone());
         let first = listing.segments.partition_point(|segment| segment.end <= offsets.start);
-        let behind = listing.segments.partition_point(|segment| segment.base < offsets.end);
+        let behind =
+            listing.segments.partition_point(|segment| segment.base < missing.unwrap_or(offsets.end));
         let segments = listing.segments.get(first..behind).unwrap_or_default();
         let search = Search { shared: self, listing: &listing, segments, start: offsets.start };
-        match time {
-            Some(time) => search.at(time).await,
-            None => search.newest().await,
+        let found = match (time, missing) {
+            (Some(time), _) => search.at(time).await?,
+            (None, None) => search.newest().await?,
+            (None, Some(_)) => None,
+        };
+        match missing.filter(|_| found.is_none()) {
+            Some(asked) => Err(listing.lacks(log, before, asked)),
+            None => Ok(found),
         }
     }
 }

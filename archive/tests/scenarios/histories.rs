@@ -2,9 +2,7 @@
 
 use std::sync::Arc;
 
-use tidelog_archive::{
-    Archive, ArchivedSegment, MemoryObjects, Objects as _, history_up_to, history_with_gaps,
-};
+use tidelog_archive::{Archive, ArchivedSegment, MemoryObjects, Verdict, history_up_to};
 
 use crate::world::{ARCHIVE, LOG, Node, SMALL, downloaded, now};
 
@@ -17,8 +15,7 @@ fn upload_all(node: &Node, archive: &Archive) -> Vec<ArchivedSegment> {
 /// records. Their history is the newer one, although it is shorter.
 #[test]
 fn the_history_with_the_latest_record_is_returned() {
-    let objects = MemoryObjects::new();
-    let archive = Archive::new(Arc::new(objects.clone()), ARCHIVE);
+    let archive = Archive::new(Arc::new(MemoryObjects::new()), ARCHIVE);
     let (mut old, mut new) = (Node::empty(SMALL), Node::empty(SMALL));
     old.append(0..90, SMALL, 0);
     new.append(0..30, SMALL, 0);
@@ -47,9 +44,6 @@ fn the_history_with_the_latest_record_is_returned() {
     for (segment, file) in kept.iter().zip(new.sealed()) {
         assert_eq!(downloaded(&archive, segment).unwrap(), new.bytes(&file));
     }
-
-    now(archive.remove_log(LOG)).unwrap();
-    assert!(now(objects.list(&format!("{ARCHIVE}/"))).unwrap().is_empty());
 }
 
 /// Without a segment in the middle, only the newer part is one history without gaps.
@@ -63,7 +57,8 @@ fn segments_before_a_gap_are_left_out() {
     now(archive.remove(&segments[1])).unwrap();
     assert_eq!(now(archive.segments(LOG)).unwrap(), segments[2..]);
     let (all, last) = (now(archive.all_segments(LOG)).unwrap(), segments.last().unwrap());
-    let restored = history_with_gaps(all, (last.end, last.chain_end));
+    let restored =
+        now(archive.history(all, (Some((last.end, last.chain_end)), None), |_| Verdict::Take)).unwrap();
     assert_eq!(restored, [&segments[..1], &segments[2..]].concat(), "a restore gets both parts");
     // The next upload closes the gap.
     assert_eq!(upload_all(&node, &archive), segments);

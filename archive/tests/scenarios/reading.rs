@@ -8,7 +8,7 @@ use bytes::Bytes;
 use tidelog_archive::{Archive, ArchiveError, ArchiveReader, MemoryObjects, Objects as _, PIECE_BYTES};
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation, SimDisk};
 use tidelog_engine::storage::{Position, Storage as _};
-use tidelog_wire::ids::{Offset, TimestampMs};
+use tidelog_wire::ids::{LeaderEpoch, Offset, TimestampMs};
 
 use crate::races::{Task, interleaved};
 use crate::store::TestStore;
@@ -165,6 +165,60 @@ fn a_lookup_by_time_fails_if_the_archive_lacks_records_of_the_log() {
     let first = |start| now(world.reader.offset_at_time(LOG, start..world.end, TimestampMs(0)));
     assert!(matches!(first(Offset::ZERO), Err(ArchiveError::NotArchived { .. })));
     assert_eq!(first(oldest.end).unwrap().unwrap().0, oldest.end);
+}
+
+/// Story: the store lost one segment that the node no longer had. Consumers could read no older record either.
+#[test]
+fn a_lost_segment_costs_readers_only_its_own_records() {
+    for lost in [1, 3] {
+        let mut world = World::new(Load { batches: 120, ..SMALL }, 100);
+        let segments = now(world.archive.segments(LOG)).unwrap();
+        let (gap, local) = (segments[lost].base..segments[lost].end, segments[4].base);
+        let on_node = |from| world.node.reader().read(Offset(from), 1).unwrap().batches;
+        let expected: Vec<_> = (0..local.get()).map(on_node).collect();
+        world.node.trim(local);
+        now(world.archive.remove(&segments[lost])).unwrap();
+
+        let reader = world.reader.before(&world.node.reader()).unwrap();
+        for (from, expected) in (0..).map(Offset).zip(expected) {
+            let read = now(reader.read(LOG, from, 1));
+            if gap.contains(&from) {
+                assert!(
+                    matches!(read, Err(ArchiveError::Lost { start, end, .. }) if (start..end) == gap),
+                    "{read:?}"
+                );
+            } else {
+                assert_eq!(read.unwrap().batches, expected);
+            }
+        }
+        let at = |time| now(reader.offset_at_time(LOG, Offset::ZERO..local, TimestampMs(time)));
+        assert_eq!(at(10).unwrap(), Some((Offset(2), TimestampMs(10))));
+        assert!(matches!(at(i64::MAX), Err(ArchiveError::Lost { .. })), "the result may be in the gap");
+    }
+}
+
+/// Story: a recovery discarded the second segment, and the store lost the two that followed it in the new history. No
+/// chain tells the first segment from the discarded one. Restored records have no leader epoch that would.
+#[test]
+fn only_segments_with_the_leader_epoch_of_the_log_are_read_before_a_gap() {
+    for (epoch, is_proven) in [(1, true), (0, false)] {
+        let [mut old, mut new] = [(); 2].map(|()| Node::empty(SMALL));
+        (old.epoch, new.epoch) = (LeaderEpoch(epoch), LeaderEpoch(epoch));
+        old.append(0..SMALL.batches, SMALL, 0);
+        let common = old.sealed()[0].end;
+        new.append(0..common.get() / 2, SMALL, 0);
+        new.epoch = LeaderEpoch(1_001);
+        new.append(common.get() / 2..120, SMALL, 7);
+        let objects = MemoryObjects::new();
+        let world = World::of(old, 100, objects.clone(), Arc::new(TestStore::healthy(&objects)));
+        let local = new.sealed().last().unwrap().base;
+        assert!(local > world.end);
+        new.trim(local);
+
+        let reader = world.reader.before(&new.reader()).unwrap();
+        assert_eq!(now(reader.read(LOG, Offset::ZERO, 1)).is_ok(), is_proven);
+        assert!(now(reader.read(LOG, common, 1)).is_err(), "a discarded record");
+    }
 }
 
 /// Many consumers begin at the same old offset. Some of them give up.

@@ -53,6 +53,8 @@ pub(crate) struct Node {
     writer: LogWriter,
     /// Number of reads for uploads.
     pub(crate) reads: AtomicUsize,
+    /// Leader epoch of the next appends.
+    pub(crate) epoch: LeaderEpoch,
 }
 
 impl Node {
@@ -70,7 +72,7 @@ impl Node {
         let engine = Engine::open(disk.storage(), Path::new("/data"), options).unwrap();
         let config = LogConfig { segment_bytes: load.segment_bytes, epoch_base: 0 };
         let (writer, _) = engine.open_log(LOG, config, None).unwrap();
-        Self { disk, engine, writer, reads: AtomicUsize::new(0) }
+        Self { disk, engine, writer, reads: AtomicUsize::new(0), epoch: LeaderEpoch(1) }
     }
 
     /// Appends batches of two records. `delay` is added to their append times.
@@ -86,7 +88,7 @@ impl Node {
             let stamp = AppendStamp {
                 raft_index: RaftIndex(number + 1),
                 append_time: TimestampMs(5_000 + time + delay),
-                leader_epoch: LeaderEpoch(1),
+                leader_epoch: self.epoch,
                 chain: None,
             };
             self.writer.append(&builder.build(None).unwrap(), stamp).unwrap();
@@ -101,7 +103,7 @@ impl Node {
             assert_eq!(builder.push(TimestampMs(*time), None, Some(&[b'x'; 700]), &[]), Ok(Pushed::Taken));
         }
         let (raft_index, append_time) = (RaftIndex(raft_index), TimestampMs(5_000));
-        let stamp = AppendStamp { raft_index, append_time, leader_epoch: LeaderEpoch(1), chain: None };
+        let stamp = AppendStamp { raft_index, append_time, leader_epoch: self.epoch, chain: None };
         self.writer.append(&builder.build(None).unwrap(), stamp).unwrap();
         self.writer.sync_target().run().unwrap();
     }

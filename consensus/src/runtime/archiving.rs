@@ -130,9 +130,10 @@ impl Archiving {
         cache: (Arc<dyn Storage>, PathBuf),
     ) {
         let (mut stopping, mut catalogue) = (node.watch_stopping(), node.watch_catalogue());
+        let abandoned = shared.backups.end_abandoned(&node, shared.config.pause);
         let work = async {
             drop(catalogue.wait_for(|catalogue| catalogue.origin().is_some()).await);
-            let Some(uploader) = Uploader::new(node, snapshots, shared) else { return };
+            let Some(uploader) = Uploader::new(node.clone(), snapshots, Arc::clone(&shared)) else { return };
             uploader.open_reader(cache).await;
             Self::new(uploader).run_passes().await;
         };
@@ -140,6 +141,7 @@ impl Archiving {
             biased;
             _ = stopping.wait_for(|stopping| *stopping) => {}
             () = Box::pin(work) => {}
+            () = abandoned => {}
         }
     }
 
@@ -165,7 +167,6 @@ impl Archiving {
         let executor = Arc::clone(&self.node.shared.executor);
         let mut pause = self.config.pause;
         loop {
-            self.uploader.shared.backups.forget_abandoned(self.node.clock().now());
             match Box::pin(self.run_pass()).await {
                 Ok(()) => {
                     pause = self.config.pause;

@@ -3,7 +3,7 @@
 mod losses;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +21,8 @@ use super::nodes::{Cluster, PATIENCE};
 
 const SEGMENT_BYTES: u16 = 4096;
 
+type Hanging = (String, Weak<()>);
+
 /// An object store that a test can make refuse uploads.
 #[derive(Debug, Default)]
 struct Store {
@@ -28,6 +30,8 @@ struct Store {
     refuses: AtomicBool,
     /// Every operation on a name with this part fails, as if the store were unavailable.
     failing: Mutex<Option<String>>,
+    /// If set, no operation ends. Has the name of each one, and a reference that is valid while its caller waits.
+    hanging: Mutex<Option<Vec<Hanging>>>,
 }
 
 impl Store {
@@ -39,7 +43,21 @@ impl Store {
         if self.failing.lock().unwrap().as_ref().is_some_and(|part| name.contains(part)) {
             return unavailable(name);
         }
+        if let Some(hanging) = self.hanging.lock().unwrap().as_mut() {
+            let waiting = Arc::new(());
+            hanging.push((name.to_owned(), Arc::downgrade(&waiting)));
+            return Box::pin(async move {
+                let _waiting = waiting;
+                std::future::pending().await
+            });
+        }
         answer()
+    }
+
+    /// Whether a caller waits for an operation on a name with this part.
+    fn is_awaited(&self, part: &str) -> bool {
+        let hanging = self.hanging.lock().unwrap();
+        hanging.iter().flatten().any(|(name, waiting)| name.contains(part) && waiting.strong_count() > 0)
     }
 }
 
@@ -256,6 +274,25 @@ async fn the_lag_grows_while_the_store_is_unavailable() {
     archived.store.refuses.store(false, Ordering::Relaxed);
     archived.back_up().await;
     cluster.until("the lag is gone", || metrics.archive_lag_s.value() == 0).await;
+}
+
+/// Regression: the node looked for abandoned backups only between two passes. With a slow store, a backup went on
+/// for hours after its tool had ended.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_ends_after_its_tool_although_the_store_hangs() {
+    let archived = Archived::start(|_| {}).await;
+    let (cluster, store) = (&archived.cluster, &archived.store);
+    *store.hanging.lock().unwrap() = Some(Vec::new());
+    archived.append(archived.log).await;
+    cluster.until("the pass waits for the store", || store.is_awaited("")).await;
+
+    let (name, group) = ("gone".to_owned(), cluster.group_of(archived.log));
+    let step =
+        BackupStep { name, token: 1, channels: Vec::new(), reads_back: true, group, saved: Vec::new() };
+    cluster.node(0).back_up(step).await.unwrap();
+    cluster.until("the backup waits for the store", || store.is_awaited("/backups/gone/")).await;
+    cluster.clock.jump(Duration::from_secs(60));
+    cluster.until("the backup ends", || !store.is_awaited("/backups/gone/")).await;
 }
 
 /// Regression: after a restart, the name of a manifest was enough, and the node removed the only whole copy.

@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 
-use tidelog_wire::ids::{Chain, LogId, Offset};
+use tidelog_wire::ids::{Chain, LeaderEpoch, LogId, Offset};
 
 use super::compaction::Compacted;
 use super::damage::{Damage, Hole};
@@ -29,6 +29,8 @@ pub(crate) struct View {
     pub(crate) durable_end: Offset,
     /// Chain up to `end`.
     pub(crate) chain: Chain,
+    /// Leader epochs with the first offset of each, both rising. Also those below `start`.
+    pub(crate) epochs: Vec<(LeaderEpoch, Offset)>,
     pub(crate) segments: Segments,
     /// Why the session has ended.
     pub(crate) ended: Option<Ended>,

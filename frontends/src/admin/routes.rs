@@ -6,6 +6,7 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::{MethodRouter, get};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::AdminState;
@@ -96,11 +97,19 @@ async fn health(State(state): State<AdminState>) -> Json<Value> {
     Json(json!({ "status": "alive", "node": state.broker.node(), "version": env!("CARGO_PKG_VERSION") }))
 }
 
+/// An answer with the id of this process. So a tool that has started a node notices if another one has its port.
+#[derive(Serialize)]
+struct OfProcess<T> {
+    pid: u32,
+    #[serde(flatten)]
+    answer: T,
+}
+
 async fn readiness(State(state): State<AdminState>) -> Response {
     state.count();
     let readiness = state.broker.readiness().await;
     let status = if readiness.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
-    (status, Json(readiness)).into_response()
+    (status, Json(OfProcess { pid: std::process::id(), answer: readiness })).into_response()
 }
 
 async fn metrics_page(State(state): State<AdminState>) -> Response {

@@ -145,6 +145,9 @@ pub(crate) enum BrokerError {
         "E2120 log {log}: the read failed: {reason}; read from another replica, and check this node's disk"
     )]
     ReadFailed { log: LogId, reason: String },
+    /// The archive lacks the records. All replicas share it, so no other one has them. `reason` has its own code.
+    #[error("{reason}")]
+    NotArchived { reason: String },
     #[error(
         "E2121 the outcome `{outcome}` does not belong to the request: this is a bug, report it with the node's log"
     )]
@@ -189,7 +192,7 @@ impl BrokerError {
             | Self::Unsafe { .. }
             | Self::ConsumersActive { .. } => (ErrorCode::InvalidRequest, Retry::Never),
             Self::Denied { .. } => (ErrorCode::Unauthorized, Retry::Never),
-            Self::ReadFailed { .. } => (ErrorCode::Internal, Retry::Never),
+            Self::ReadFailed { .. } | Self::NotArchived { .. } => (ErrorCode::Internal, Retry::Never),
             // Something was done, but not what was asked for.
             Self::Unexpected { .. } => (ErrorCode::Internal, Retry::MayHaveCommitted),
         }

@@ -94,6 +94,7 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         BrokerError::ProducerFenced { .. } => ErrorCode::INVALID_PRODUCER_EPOCH,
         BrokerError::DamagedRange { .. }
         | BrokerError::UnreadableRange { .. }
+        | BrokerError::NotArchived { .. }
         | BrokerError::ReadFailed { .. } => ErrorCode::KAFKA_STORAGE_ERROR,
         BrokerError::ChannelExists { .. } => ErrorCode::TOPIC_ALREADY_EXISTS,
         BrokerError::ReservedName { .. } => ErrorCode::INVALID_TOPIC_EXCEPTION,

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::process::{Pid, PidfdFlags, Signal, getpgid, pidfd_open, pidfd_send_signal};
 use serde::{Deserialize, Serialize};
 
 use crate::error::{CliError, Result};
@@ -217,6 +217,13 @@ impl NodeProcess {
 }
 
 impl Identity {
+    /// Whether `pid` is this process or in its process group. The program may be a script that starts the server.
+    pub(crate) fn is_or_started(&self, pid: u32) -> bool {
+        let of = |pid: u32| i32::try_from(pid).ok().and_then(Pid::from_raw);
+        pid == self.pid
+            || of(pid).is_some_and(|pid| getpgid(Some(pid)).is_ok_and(|group| Some(group) == of(self.pid)))
+    }
+
     /// The identity of the process that has the id `pid` now; `None` if there is none or only a
     /// zombie.
     pub(crate) fn of(pid: u32) -> Result<Option<Self>> {

@@ -1,5 +1,8 @@
 //! Waits until nodes are ready: until `GET /readyz` on their admin HTTP returns 200.
 //!
+//! Another cluster may have the same ports, and answer until our process has noticed that and exited. So an answer
+//! counts only if it names our process.
+//!
 //! Copying data to a new node may take hours. So the time limit applies to the time without
 //! progress, not to the whole wait.
 
@@ -10,7 +13,7 @@ use serde::Deserialize;
 use tokio::time::Instant;
 
 use super::layout::Layout;
-use super::process::NodeProcess;
+use super::process::{Identity, NodeProcess};
 use crate::error::{CliError, Result};
 use crate::online;
 
@@ -80,10 +83,8 @@ pub(crate) async fn wait_one(
     let limit = Duration::from_secs(seconds);
     let (mut since, mut furthest, mut has_waited) = (Instant::now(), 0, false);
     loop {
-        if process.running()?.is_none() {
-            return Err(process.ended());
-        }
-        let Readiness::NotYet { why, progress } = ask(admin).await else { return Ok(has_waited) };
+        let Some(own) = process.running()? else { return Err(process.ended()) };
+        let Readiness::NotYet { why, progress } = ask(admin, &own).await else { return Ok(has_waited) };
         has_waited = true;
         if progress > furthest {
             (since, furthest) = (Instant::now(), progress);
@@ -95,12 +96,23 @@ pub(crate) async fn wait_one(
     }
 }
 
-async fn ask(admin: SocketAddr) -> Readiness {
+async fn ask(admin: SocketAddr, own: &Identity) -> Readiness {
     match tokio::time::timeout(ANSWER_MAX, online::get(&admin.to_string(), "/readyz")).await {
-        Ok(Ok(answer)) => read(&answer),
+        Ok(Ok(answer)) if author(&answer).is_some_and(|pid| own.is_or_started(pid)) => read(&answer),
+        Ok(Ok(_)) => Readiness::silent(format!("another process than this node answers at {admin}")),
         Ok(Err(error)) => Readiness::silent(error.to_string()),
         Err(_) => Readiness::silent(format!("{admin} did not answer in {} s", ANSWER_MAX.as_secs())),
     }
+}
+
+/// The id of the process that has sent an HTTP answer.
+fn author(text: &str) -> Option<u32> {
+    #[derive(Deserialize)]
+    struct Author {
+        pid: u32,
+    }
+    let (_, body) = text.split_once("\r\n\r\n")?;
+    serde_json::from_str(body).ok().map(|Author { pid }| pid)
 }
 
 /// Parses an HTTP answer. With any other status than 200 the body names what is missing.

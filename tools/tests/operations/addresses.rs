@@ -109,3 +109,18 @@ fn commands_report_that_the_cluster_is_stopped() {
     assert!(notice.starts_with("waiting for an answer from") && notice.contains(address), "{errors}");
     assert!(error.contains("E3104") && error.contains(address), "{errors}");
 }
+
+/// Regression: another cluster had the ports. Its node answered before ours had exited, and the commands printed
+/// "ready".
+#[test]
+fn the_node_of_another_cluster_does_not_pass_for_ours() {
+    let first = Cluster::of(1);
+    let config = std::fs::read_to_string(first.dir().join("node-0/config.toml")).unwrap();
+    let base_port = config.lines().find_map(|line| line.strip_prefix("base_port = ")).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    for command in [&["up", "--nodes", "1", "--base-port", base_port][..], &["restart-node", "--node", "0"]] {
+        let ended = output(tidelog().args(command).arg("--dir").arg(dir.path()));
+        let errors = String::from_utf8_lossy(&ended.stderr);
+        assert!(ended.status.code() == Some(1) && errors.contains("E2208"), "{command:?}: {errors}");
+    }
+}

@@ -10,12 +10,12 @@ use super::restored_clients::archived_cluster;
 use crate::cluster::{Cluster, number, output};
 
 /// Records with these numbers, as `send` takes them.
-fn records(numbers: Range<u32>) -> Vec<u8> {
+pub(super) fn records(numbers: Range<u32>) -> Vec<u8> {
     numbers.flat_map(|number| format!("{number},,,,,,,,,key\n").into_bytes()).collect()
 }
 
 /// The objects below `folder` whose names have this part, sorted.
-fn objects(folder: &Path, part: &str) -> Vec<PathBuf> {
+pub(super) fn objects(folder: &Path, part: &str) -> Vec<PathBuf> {
     let mut found = Vec::new();
     for path in std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path()) {
         if path.is_dir() {
@@ -30,7 +30,7 @@ fn objects(folder: &Path, part: &str) -> Vec<PathBuf> {
 
 /// The result of a restore that must exit with 1.
 #[track_caller]
-fn incomplete(cluster: &Cluster, arguments: &[&str]) -> Value {
+pub(super) fn incomplete(cluster: &Cluster, arguments: &[&str]) -> Value {
     let restore = output(cluster.command(&[&["restore"], arguments].concat()).arg("--json"));
     let result: Value = serde_json::from_slice(&restore.stdout).unwrap();
     assert_eq!((restore.status.code(), &result["complete"]), (Some(1), &json!(false)), "{result}");
@@ -301,41 +301,57 @@ fn a_deleted_channel_is_not_verified_without_its_last_records() {
     assert_eq!(restored["partitions"][0]["lost"], json!([[100, 150]]), "{restored}");
 }
 
-/// Regression: chains prove nothing across a gap, so the restore continued with the segment that ended last.
+/// Regression: the restore ended before the batch with the offset of `--until`, and printed "verified".
 #[test]
-fn records_that_a_recovery_has_discarded_fill_no_gap() {
+fn a_restore_names_the_wanted_records_of_a_batch_that_until_divides() {
+    let (cluster, _store, _) = archived_cluster();
+    cluster.create("orders", &[]);
+    cluster.send("orders", &records(0..100));
+    cluster.send("orders", &records(100..200));
+    cluster.json(&["backup"]);
+    let restored = incomplete(&cluster, &["--channel", "orders", "--as", "copy", "--until", "125"]);
+    let end = u32::try_from(number(&restored, "/partitions/0/offsets/1")).unwrap();
+    let expected = format!("the records {end}..125: their batch reaches beyond --until");
+    assert!(restored["missing"][0].as_str().unwrap().contains(&expected), "{restored}");
+    assert!(cluster.consume(&["copy", "--until-end"]) == records(0..end));
+}
+
+/// Regression: somebody copied the object with the start of a trimmed log into the folder of another one. The restore
+/// left out the records below that offset, and printed "verified".
+#[test]
+fn a_stray_log_start_in_the_archive_costs_no_record() {
     let (old, store, url) = archived_cluster();
-    let [data, earlier] = ["node-0/data", "earlier"].map(|name| old.dir().join(name));
-    let save = |name, numbers| {
+    old.create("orders", &[]);
+    for (name, numbers) in [("a", 0..100), ("b", 100..200)] {
         old.send("orders", &records(numbers));
         old.json(&["backup", "--name", name]);
-    };
-    old.create("orders", &[]);
-    save("first", 0..100);
-    old.down();
-    assert!(std::process::Command::new("cp").arg("-a").args([&data, &earlier]).status().unwrap().success());
-    old.up();
-    save("discarded", 100..200);
-    old.down();
-    std::fs::remove_dir_all(&data).unwrap();
-    std::fs::rename(&earlier, &data).unwrap();
-    for file in objects(&data.join("raft"), "/raft/") {
-        std::fs::write(&file, vec![0xa5; std::fs::read(&file).unwrap().len()]).unwrap();
     }
-    old.json(&["cluster", "recover", "--data-dir", data.to_str().unwrap(), "--accept-loss", "--yes"]);
-    old.up();
-    save("second", 1_100..1_250);
-    save("third", 1_250..1_300);
     drop(old);
-    std::fs::remove_file(&objects(store.path(), "00100-00000000000000000250-")[0]).unwrap();
+    let stray = objects(store.path(), "/logs/")[0].with_file_name(format!("{:020}.start", 150));
+    std::fs::write(stray, "Retention or a trim has removed the records below this offset.\n").unwrap();
 
     let new = Cluster::of(1);
-    let from = ["--from", &url, "--channel", "orders", "--as"];
-    for point in [&["named", "--backup", "third"][..], &["newest"]] {
-        let restored = incomplete(&new, &[&from, point].concat());
-        assert_eq!(restored["partitions"][0]["lost"], json!([[100, 250]]), "{restored}");
-        assert!(new.consume(&[point[0], "--until-end"]) == [records(0..100), records(1_250..1_300)].concat());
+    for point in [&["newest"][..], &["named", "--backup", "b"]] {
+        new.json(&[&["restore", "--from", &url, "--channel", "orders", "--as"], point].concat());
+        assert!(new.consume(&[point[0], "--until-end"]) == records(0..200), "{point:?}");
     }
-    new.json(&[&["restore"][..], &from, &["before", "--backup", "discarded"]].concat());
-    assert!(new.consume(&["before", "--until-end"]) == records(0..200));
+}
+
+/// Regression: `restore --channel` exited with 1 because the archived list of channels lacked another channel.
+#[test]
+fn an_unknown_channel_does_not_fail_the_restore_of_another_one() {
+    let (old, store, url) = archived_cluster();
+    for name in ["early", "late"] {
+        old.create(name, &[]);
+        old.send(name, &records(0..100));
+        old.json(&["backup", "--name", name]);
+    }
+    drop(old);
+    let newer = ["/groups/0/", "/backups/late/"].into_iter().flat_map(|part| objects(store.path(), part));
+    newer.for_each(|object| std::fs::remove_file(object).unwrap());
+
+    let new = Cluster::of(1);
+    new.json(&["restore", "--from", &url, "--channel", "early"]);
+    assert!(new.consume(&["early", "--until-end"]) == records(0..100));
+    incomplete(&new, &["--from", &url]);
 }

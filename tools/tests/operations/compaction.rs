@@ -117,3 +117,15 @@ fn a_compacted_channel_keeps_the_last_record_of_each_key_on_all_nodes() {
     let restored = cluster.json(&["restore", "--from", &url]);
     assert_eq!(kept(&cluster), archived, "{restored}");
 }
+
+/// Regression: a compaction needs two checkpoints with the sealed segments. An idle group wrote only one, so nothing
+/// was compacted until the next record or restart.
+#[test]
+fn an_idle_channel_is_compacted() {
+    let cluster = Cluster::of(1);
+    cluster.create("carriers", &["--compact", "--segment-bytes", "64KiB"]);
+    cluster.send("carriers", &flights());
+    cluster.wait_until("the first record is gone", |_| {
+        records(&cluster, "0").first().is_some_and(|first| first.2 > 0)
+    });
+}

@@ -19,6 +19,7 @@ mod recreated;
 mod restored_clients;
 mod settings;
 mod stores;
+mod two_histories;
 mod upgrade;
 
 use serde_json::Value;

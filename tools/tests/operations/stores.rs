@@ -66,3 +66,17 @@ fn a_cluster_restarts_while_its_store_is_missing_or_hangs() {
     assert!(cluster.consume(&["flights", "--until-end"]) == flights().repeat(2));
     assert_eq!(cluster.down()["nodes"][0]["outcome"], "stopped");
 }
+
+/// Story: the store stops working, and a job takes its nightly backup. The nodes retry, so the command must end it.
+#[test]
+fn a_backup_fails_with_the_cause_if_the_store_keeps_failing() {
+    let folder = tempfile::tempdir().unwrap();
+    let (store, away) = (folder.path().join("store"), folder.path().join("away"));
+    std::fs::create_dir(&store).unwrap();
+    let cluster = Cluster::with(1, &["--archive", &format!("file://{}", store.display())]);
+    cluster.create("flights", &[]);
+    cluster.send("flights", &flights());
+    std::fs::rename(&store, &away).unwrap();
+    let refused = cluster.refused(1, &["backup", "--wait-seconds", "3"]);
+    assert!(refused.contains("no progress for 3 s") && refused.contains("E160"), "{refused}");
+}

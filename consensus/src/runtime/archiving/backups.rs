@@ -45,7 +45,16 @@ impl Backups {
         self.steps.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn forget_abandoned(&self, now: Duration) {
+    /// Ends the steps whose tools have stopped asking, after each `pause`. Never returns. It runs beside the passes,
+    /// because one pass may take hours.
+    pub(super) async fn end_abandoned(&self, node: &NodeHandle, pause: Duration) {
+        loop {
+            node.shared.executor.sleep(pause).await;
+            self.forget_abandoned(node.clock().now());
+        }
+    }
+
+    fn forget_abandoned(&self, now: Duration) {
         self.steps().retain(|_, step| now.saturating_sub(step.asked_at) < ABANDONED_AFTER);
     }
 

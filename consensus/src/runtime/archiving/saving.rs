@@ -21,9 +21,7 @@ use std::ops::Range;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-use tidelog_archive::{
-    Archive, ArchiveError, Backup, BackupLog, BackupName, Check, ObjectError, history_with_gaps,
-};
+use tidelog_archive::{Archive, ArchiveError, Backup, BackupLog, BackupName, Check, ObjectError};
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::{Checkpoint, EntryId, LogCheckpoint};
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
@@ -181,13 +179,15 @@ impl Saving {
         for some in active.chunks(PROPOSALS_MAX) {
             self.retry(|| self.end_segments(some)).await?;
         }
+        let mut state = ArchivedState::default();
+        state.add_decoded(self.step.group, checkpoint.clone())?;
         let left = Mutex::new(logs.iter());
         let next =
             || left.lock().unwrap_or_else(PoisonError::into_inner).next().map(|log| (log.log, log.state.end));
         let work = || async {
             while let Some((log, end)) = next() {
                 let at = watch::Sender::new(Offset::ZERO);
-                self.retry(|| self.save_log(log, &at, end)).await?;
+                self.retry(|| self.save_log(&state, log, &at, end)).await?;
             }
             Ok::<(), Setback>(())
         };
@@ -225,7 +225,13 @@ impl Saving {
     }
 
     /// Makes sure that the store has the records of a log from `at` to `end`. Moves `at` on with each segment.
-    async fn save_log(&self, log: LogId, at: &watch::Sender<Offset>, end: Offset) -> Result<(), Setback> {
+    async fn save_log(
+        &self,
+        state: &ArchivedState,
+        log: LogId,
+        at: &watch::Sender<Offset>,
+        end: Offset,
+    ) -> Result<(), Setback> {
         let (node, check) = (&self.uploader.node, self.check());
         let Some(channel) = self.name_of(log) else { return Ok(()) };
         let waiting =
@@ -234,7 +240,7 @@ impl Saving {
             return Err(waiting("the log is not open"));
         };
         let reached = || start.max(*at.borrow());
-        self.check_archived(&reader, (reached(), at), end).await?;
+        self.check_archived(state, &reader, (reached(), at), end).await?;
         let sealed = if reached() < end { self.uploader.sealed(log).await? } else { Vec::new() };
         let first = sealed.partition_point(|base| *base <= reached()).saturating_sub(1);
         for base in sealed.into_iter().skip(first).take_while(|base| *base < end) {
@@ -260,6 +266,7 @@ impl Saving {
     /// Checks the records between `from` and `end` that only the archive has. Moves `at` on with each segment.
     async fn check_archived(
         &self,
+        state: &ArchivedState,
         reader: &LogReader,
         (mut from, at): (Offset, &watch::Sender<Offset>),
         end: Offset,
@@ -269,7 +276,8 @@ impl Saving {
             return Ok(());
         }
         let chain = reader.chain_at(local).map_err(Setback::waiting)?;
-        let history = history_with_gaps(self.uploader.archive.all_segments(log).await?, (local, chain));
+        let archive = &self.uploader.archive;
+        let history = state.history(archive, archive.all_segments(log).await?, Some((local, chain))).await?;
         let first = history.partition_point(|segment| segment.end <= from);
         let mut segments = history.into_iter().skip(first);
         while from < local.min(end) {
@@ -368,7 +376,7 @@ async fn complete(
         return Ok(backup);
     }
     let (mut state, at) = (ArchivedState::default(), catalogue.applied);
-    state.add(GroupId::META, &catalogue.encode())?;
+    state.add_decoded(GroupId::META, catalogue.clone())?;
     check_replicas_left(&state, &step.channels)?;
     let listed = archive.checkpoints_of(name).await?;
     for (group, term, index) in step.saved.iter().copied() {
@@ -384,7 +392,7 @@ async fn complete(
     for BackupLog { channel, log, end, segment_end, .. } in &logs {
         let (stored, start) =
             (stored.remove(log).unwrap_or_default(), state.extent(*log).unwrap_or_default().log_start);
-        let present = history_with_gaps(stored.segments.clone(), *segment_end);
+        let present = state.history(archive, stored.segments.clone(), Some(*segment_end)).await?;
         let absent = stored.absent(start..*end, present.iter().map(|segment| segment.base..segment.end));
         if let Some(Range { start, end }) = absent.lost.first() {
             let what =

@@ -9,6 +9,8 @@
 //! In each pass, a task does this:
 //! 1. For the logs that this node leads, it proposes up to where they are compacted. So all replicas have the
 //!    same goal. It first confirms that the settings are current, because a goal cannot be taken back.
+//!    A goal ends at segments that both kept checkpoints have as sealed ones. An idle group writes no checkpoints, so
+//!    the task proposes them.
 //! 2. It compacts the segments of this node toward the goals, one log after the other
 //!    ([`tidelog_engine::log::compaction`]). Each replica does that at its own pace.
 //!
@@ -88,6 +90,8 @@ pub(in crate::runtime) struct CompactionTask {
     segments: BTreeMap<LogId, OldSegments>,
     /// The goals that this node has proposed: the time until the next proposal, and the time of the last one.
     proposed: BTreeMap<LogId, (CompactionGoal, Duration, Duration)>,
+    /// The logs whose next goal waits for checkpoints: its end, and for how many passes it has waited.
+    stalled: BTreeMap<LogId, (Offset, u64)>,
     /// The tombstones of each log that wait for their removal, and up to when that time was counted.
     waiting: BTreeMap<LogId, (Offset, Duration)>,
     /// Logs that cannot be compacted before this time.
@@ -109,6 +113,9 @@ struct Rules {
 /// The goal that a log should have.
 type Goal = (GroupId, LogId, CompactionGoal);
 
+/// A log that would be compacted up to this offset, if its group had newer checkpoints.
+type Stalled = (GroupId, LogId, Offset);
+
 /// A log that this node leads.
 struct Led {
     group: GroupId,
@@ -127,6 +134,7 @@ impl CompactionTask {
             keys_max: tuning.compaction_keys_max.min(KEYS_MAX),
             segments: BTreeMap::new(),
             proposed: BTreeMap::new(),
+            stalled: BTreeMap::new(),
             waiting: BTreeMap::new(),
             again_at: BTreeMap::new(),
         }
@@ -211,6 +219,7 @@ impl CompactionTask {
         self.proposed.retain(|log, _| led.iter().any(|led| led.log == *log));
         if led.is_empty() {
             self.segments.clear();
+            self.stalled.clear();
             return;
         }
         let (known, readers) = (std::mem::take(&mut self.segments), self.node.shared.readers.clone());
@@ -220,8 +229,9 @@ impl CompactionTask {
             .shared
             .executor
             .start_blocking(async move { look(&led, known, (&readers, archived.as_deref()), now) });
-        let Ok((segments, goals)) = looked.await else { return };
+        let Ok((segments, goals, stalled)) = looked.await else { return };
         self.segments = segments;
+        self.request_checkpoints(&catalogue, stalled);
         if goals.is_empty() || !self.node.knows_settings().await {
             return;
         }
@@ -235,6 +245,23 @@ impl CompactionTask {
             if refuse_new(&catalogue, group, &command).is_none() {
                 let outcome = self.node.submit(group, command, ANSWER_MAX).await;
                 tracing::debug!(%log, ?goal, ?outcome, "proposed a compaction");
+            }
+        }
+    }
+
+    /// Proposes a checkpoint for the logs that have waited for 1, 2, 4, 8 and so on passes. Two are usually enough.
+    fn request_checkpoints(&mut self, catalogue: &Catalogue, stalled: Vec<Stalled>) {
+        let (known, mut groups) = (std::mem::take(&mut self.stalled), BTreeSet::new());
+        for (group, log, end) in stalled {
+            let known = known.get(&log).filter(|(known, _)| *known == end);
+            let passes = known.map_or(0, |(_, passes)| passes.saturating_add(1));
+            self.stalled.insert(log, (end, passes));
+            groups.extend(passes.is_power_of_two().then_some(group));
+        }
+        for group in groups {
+            if refuse_new(catalogue, group, &Command::Checkpoint).is_none() {
+                let submitted = self.node.submit(group, Command::Checkpoint, ANSWER_MAX);
+                self.node.shared.executor.spawn(Box::pin(async move { drop(submitted.await) }));
             }
         }
     }
@@ -382,27 +409,31 @@ impl Rules {
         })
     }
 
-    /// The goal of a log now. `None` if it is not compacted yet.
+    /// The goal of a log now, or `None` if it is not compacted yet. Also the end of its next goal, if only checkpoints
+    /// are missing for that.
     fn due(
         &self,
         reader: &LogReader,
         segments: &mut OldSegments,
         goal: CompactionGoal,
         (now, archived, log_start): (TimestampMs, Option<Offset>, Offset),
-    ) -> Option<CompactionGoal> {
+    ) -> (Option<CompactionGoal>, Option<Offset>) {
         let before = |ms: i64| TimestampMs(now.get().saturating_sub(ms));
         let mut end = archived.unwrap_or_else(|| reader.end());
         if self.lag_min_ms > 0 {
             let old = segments.first_kept(reader, Limit::AppendedSince(before(self.lag_min_ms)));
             end = end.min(old.unwrap_or_default());
         }
-        end = reader.compactable_end(end);
-        let (clean, all) = (segments.bytes_below(reader, goal.keys), segments.bytes_below(reader, end));
         let part = |bytes: u64, of: i64| u128::from(bytes).saturating_mul(u128::from(of.unsigned_abs()));
-        let is_dirty = part(all.saturating_sub(clean), RATIO_MAX) >= part(all, self.dirty_ratio);
-        let mut is_old =
-            || segments.appended_at(reader, goal.keys).is_some_and(|at| at < before(self.lag_max_ms));
-        let keys = if end > goal.keys && (is_dirty || is_old()) { end } else { goal.keys };
+        let mut is_due = |end: &Offset| {
+            let (clean, all) = (segments.bytes_below(reader, goal.keys), segments.bytes_below(reader, *end));
+            part(all.saturating_sub(clean), RATIO_MAX) >= part(all, self.dirty_ratio)
+                || segments.appended_at(reader, goal.keys).is_some_and(|at| at < before(self.lag_max_ms))
+        };
+        let next = Some(reader.compactable_end(end)).filter(|end| *end > goal.keys && is_due(end));
+        let stalled =
+            Some(reader.complete_end(end)).filter(|end| next.is_none() && *end > goal.keys && is_due(end));
+        let keys = next.unwrap_or(goal.keys);
         let done = reader.compacted();
         let due = done.tombstones_due(self.tombstones_ms);
         #[cfg(feature = "defects")]
@@ -411,18 +442,18 @@ impl Rules {
         let due = if needs_tombstones { Offset::ZERO } else { due };
         let tombstones = due.min(done.keys).max(goal.tombstones);
         let new = CompactionGoal { keys, tombstones: tombstones.min(keys) };
-        (new != CompactionGoal::default()).then_some(new)
+        ((new != CompactionGoal::default()).then_some(new), stalled)
     }
 }
 
-/// The goals of all logs, and what is known about the segments now.
+/// What is known about the segments now, the goals of all logs, and the logs that wait for checkpoints.
 fn look(
     led: &[Led],
     mut known: BTreeMap<LogId, OldSegments>,
     (readers, archived): (&LogReaders, Option<&ArchivedLogs>),
     now: TimestampMs,
-) -> (BTreeMap<LogId, OldSegments>, Vec<Goal>) {
-    let (mut looked, mut all_due) = (BTreeMap::new(), Vec::new());
+) -> (BTreeMap<LogId, OldSegments>, Vec<Goal>, Vec<Stalled>) {
+    let (mut looked, mut all_due, mut all_stalled) = (BTreeMap::new(), Vec::new(), Vec::new());
     for Led { group, log, rules } in led {
         let (Some(reader), Some(goal)) = (readers.reader(*log), readers.compaction_goal(*log)) else {
             continue;
@@ -430,9 +461,10 @@ fn look(
         let mut segments = known.remove(log).unwrap_or_default();
         let archived = archived.map(|known| known.safe_until(*log, reader.start()));
         let log_start = readers.log_start(*log).unwrap_or_default();
-        let due = rules.due(&reader, &mut segments, goal, (now, archived, log_start));
+        let (due, stalled) = rules.due(&reader, &mut segments, goal, (now, archived, log_start));
         looked.insert(*log, segments);
         all_due.extend(due.map(|due| (*group, *log, due)));
+        all_stalled.extend(stalled.map(|end| (*group, *log, end)));
     }
-    (looked, all_due)
+    (looked, all_due, all_stalled)
 }

@@ -26,6 +26,8 @@ struct Stops {
     since: Option<Duration>,
     /// Length of all earlier stops.
     earlier: Duration,
+    /// Length of all jumps.
+    jumped: Duration,
 }
 
 impl TestClock {
@@ -42,6 +44,11 @@ impl TestClock {
         }
     }
 
+    /// Moves the time since the start forward, as if the process had been paused.
+    pub(crate) fn jump(&self, time: Duration) {
+        self.stops.lock().unwrap().jumped += time;
+    }
+
     /// Moves the time of day forward, as if some time had passed while all nodes were stopped.
     pub(crate) fn skip(&self, time: Duration) {
         self.ahead_ms.fetch_add(time.as_millis().try_into().unwrap(), Ordering::Relaxed);
@@ -51,7 +58,7 @@ impl TestClock {
 impl Clock for TestClock {
     fn now(&self) -> Duration {
         let stops = self.stops.lock().unwrap();
-        stops.since.unwrap_or_else(|| self.system.now()) - stops.earlier
+        stops.since.unwrap_or_else(|| self.system.now()) + stops.jumped - stops.earlier
     }
 
     fn wall(&self) -> TimestampMs {

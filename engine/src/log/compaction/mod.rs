@@ -265,8 +265,14 @@ impl LogReader {
     #[must_use]
     pub fn compactable_end(&self, limit: Offset) -> Offset {
         let sealed = self.shared.core.retention.sealed_end(self.log()).unwrap_or_default();
+        self.complete_end(sealed.min(limit))
+    }
+
+    /// What [`LogReader::compactable_end`] returns once the kept checkpoints have all records.
+    #[must_use]
+    pub fn complete_end(&self, limit: Offset) -> Offset {
         let view = self.shared.view();
         let newest = view.segments.base_before(view.end).unwrap_or_default();
-        view.segments.base_before(sealed.min(newest).min(limit).plus(1)).unwrap_or_default()
+        view.segments.base_before(newest.min(limit).plus(1)).unwrap_or_default()
     }
 }

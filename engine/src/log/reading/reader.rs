@@ -4,7 +4,7 @@
 //! returns are slices of one read. Bytes that do not verify are never returned. Their offsets are
 //! marked as damaged, and reading them returns an error with the range.
 
-use tidelog_wire::ids::{Chain, LogId, Offset};
+use tidelog_wire::ids::{Chain, LeaderEpoch, LogId, Offset};
 
 use super::hints::Hint;
 use super::locate::{Located, read_failed};
@@ -80,6 +80,15 @@ impl LogReader {
     pub fn end_and_chain(&self) -> (Offset, Chain) {
         let view = self.shared.view();
         (view.end, view.chain)
+    }
+
+    /// The leader epoch of the record at `offset`, also below the log start. `None` at or above the log end, and
+    /// if this replica does not know the epoch.
+    #[must_use]
+    pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
+        let view = self.shared.view();
+        let place = view.epochs.partition_point(|(_, from)| *from <= offset).checked_sub(1)?;
+        view.epochs.get(place).filter(|_| offset < view.end).map(|(epoch, _)| *epoch)
     }
 
     /// The ranges known to be damaged on this node, in rising order.

@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::path::Path;
 
 use tidelog_wire::batch::Batch;
-use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, TimestampMs};
+use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 
 use super::plan::{self, Place, Planned};
 use super::replay::Replay;
@@ -59,7 +59,6 @@ pub struct LogWriter {
     pub(crate) shared: Arc<LogShared>,
     pub(crate) config: LogConfig,
     pub(crate) active: Option<Active>,
-    pub(crate) epochs: Vec<(LeaderEpoch, Offset)>,
     pub(crate) append_time: TimestampMs,
     pub(crate) replay: Replay,
     /// The log's directory exists, durably.
@@ -154,7 +153,7 @@ impl LogWriter {
             active_base,
             active_position,
             chain: view.chain,
-            epochs: self.epochs.clone(),
+            epochs: view.epochs.clone(),
             append_time: self.append_time,
         }
     }
@@ -412,13 +411,13 @@ impl LogWriter {
                 facts.writes = facts.writes.wrapping_add(1);
             }
         }
-        for frame in planned {
-            if self.epochs.last().is_none_or(|(epoch, _)| *epoch < frame.batch.leader_epoch) {
-                self.epochs.push((frame.batch.leader_epoch, frame.batch.base_offset));
-            }
-        }
         self.append_time = last.header.append_time;
         let mut view = self.shared.view();
+        for frame in planned {
+            if view.epochs.last().is_none_or(|(epoch, _)| *epoch < frame.batch.leader_epoch) {
+                view.epochs.push((frame.batch.leader_epoch, frame.batch.base_offset));
+            }
+        }
         view.end = last.batch.end();
         view.chain = last.header.chain;
     }

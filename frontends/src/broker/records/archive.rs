@@ -155,6 +155,8 @@ fn moved(log: LogId, error: &ReadError) -> BrokerError {
 fn unread(log: LogId, error: &ArchiveError) -> BrokerError {
     if error.is_worth_a_retry() {
         BrokerError::NotReady { what: format!("the archive of log {log} ({error})") }
+    } else if matches!(error, ArchiveError::Lost { .. } | ArchiveError::NotArchived { .. }) {
+        BrokerError::NotArchived { reason: error.to_string() }
     } else {
         BrokerError::ReadFailed { log, reason: error.to_string() }
     }

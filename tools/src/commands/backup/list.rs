@@ -1,13 +1,17 @@
 //! `tidelog backup list`: the backups in an archive, and which of their records it no longer has.
 //!
 //! It compares the manifests of backups and segments with the names and lengths in the store. It reads no piece,
-//! so it does not see changed bytes.
+//! so it does not see changed bytes. It chooses the segments of a backup as a restore does.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
-use tidelog_archive::{Absent, Archive, ArchivedSegment, Backup, BackupLog, history_with_gaps};
-use tidelog_wire::ids::Partition;
+use tidelog_archive::{
+    Absent, Archive, ArchivedSegment, Backup, BackupLog, StoredCheckpoint, StoredLog, history_up_to,
+};
+use tidelog_consensus::archived::ArchivedState;
+use tidelog_engine::replica::EntryId;
+use tidelog_wire::ids::{LogId, Partition};
 
 use crate::concurrently::each;
 use crate::error::Result;
@@ -113,6 +117,55 @@ async fn whole_segments(archive: &Archive) -> Result<BTreeSet<ArchivedSegment>> 
     Ok(each(segments, MANIFESTS_AT_ONCE, check).await?.into_iter().flatten().collect())
 }
 
+/// What the store has.
+struct Store {
+    archive: Archive,
+    checkpoints: Vec<StoredCheckpoint>,
+    whole: BTreeSet<ArchivedSegment>,
+    stored: BTreeMap<LogId, StoredLog>,
+}
+
+impl Store {
+    async fn partitions(&self, backup: &Backup) -> Result<Vec<ListedPartition>> {
+        let mut state = ArchivedState::default();
+        // Checkpoints may be large, and their leader epochs matter only before a gap.
+        if backup.logs.iter().any(|log| self.has_gap(log)) {
+            for (group, term, index) in backup.checkpoints.iter().copied() {
+                let found =
+                    self.archive.checkpoint_up_to(&self.checkpoints, group, EntryId { index, term }).await?;
+                if let Some((_, bytes)) = found.whole {
+                    state.add(group, &bytes)?;
+                }
+            }
+        }
+        let mut partitions = Vec::new();
+        for BackupLog { channel, log, start, end, segment_end, .. } in &backup.logs {
+            let stored = self.stored.get(log).cloned().unwrap_or_default();
+            let segments = state.history(&self.archive, stored.segments.clone(), Some(*segment_end)).await?;
+            let present = segments.into_iter().filter(|segment| self.whole.contains(segment));
+            let Absent { removed, lost } =
+                stored.absent(*start..*end, present.map(|segment| segment.base..segment.end));
+            partitions.push(ListedPartition {
+                channel: channel.clone(),
+                partition: log.partition,
+                offsets: [start.get(), end.get()],
+                removed: Ranges::of(removed),
+                missing: Ranges::of(lost),
+            });
+        }
+        Ok(partitions)
+    }
+
+    /// Whether the store has older segments than those that chains link to the end of the backup.
+    fn has_gap(&self, BackupLog { log, segment_end, .. }: &BackupLog) -> bool {
+        self.stored.get(log).is_some_and(|StoredLog { segments, .. }| {
+            let linked = history_up_to(segments.clone(), *segment_end);
+            let from = linked.first().map_or(segment_end.0, |first| first.base);
+            segments.iter().any(|segment| segment.end < from)
+        })
+    }
+}
+
 pub(super) async fn list(archive: &Archive) -> Result<Listed> {
     let (mut found, mut unfinished, mut damaged) = (Vec::new(), Vec::new(), Vec::new());
     for name in archive.backups().await? {
@@ -127,32 +180,19 @@ pub(super) async fn list(archive: &Archive) -> Result<Listed> {
     let (checkpoints, whole) = (archive.checkpoints().await?, whole_segments(archive).await?);
     // The starts last, so that a removal in between is not shown as a loss.
     let stored = archive.stored_logs().await?;
-    let partition = |BackupLog { channel, log, start, end, segment_end, .. }| {
-        let stored = stored.get(&log).cloned().unwrap_or_default();
-        let segments = history_with_gaps(stored.segments.clone(), segment_end).into_iter();
-        let present = segments.filter(|segment| whole.contains(segment));
-        let Absent { removed, lost } =
-            stored.absent(start..end, present.map(|segment| segment.base..segment.end));
-        let (partition, offsets) = (log.partition, [start.get(), end.get()]);
-        ListedPartition {
-            channel,
-            partition,
-            offsets,
-            removed: Ranges::of(removed),
-            missing: Ranges::of(lost),
-        }
-    };
-    let listed = |(name, Backup { created, is_partial, checkpoints: wanted, logs, .. })| {
-        let is_listed =
-            |wanted| checkpoints.binary_search_by_key(wanted, |of| (of.group, of.term, of.index)).is_ok();
-        ListedBackup {
-            name: ToString::to_string(&name),
-            created: times::rfc3339(created),
-            partial: is_partial,
-            missing_checkpoints: wanted.iter().filter(|wanted| !is_listed(*wanted)).count(),
-            partitions: logs.into_iter().map(partition).collect(),
-        }
-    };
-    let backups = found.into_iter().map(listed).collect();
+    let (store, mut backups) =
+        (Store { archive: archive.isolating(), checkpoints, whole, stored }, Vec::new());
+    for (name, backup) in found {
+        let is_listed = |wanted| {
+            store.checkpoints.binary_search_by_key(wanted, |of| (of.group, of.term, of.index)).is_ok()
+        };
+        backups.push(ListedBackup {
+            name: name.to_string(),
+            created: times::rfc3339(backup.created),
+            partial: backup.is_partial,
+            missing_checkpoints: backup.checkpoints.iter().filter(|wanted| !is_listed(*wanted)).count(),
+            partitions: store.partitions(&backup).await?,
+        });
+    }
     Ok(Listed { cluster: archive.id().to_string(), backups, unfinished, damaged })
 }

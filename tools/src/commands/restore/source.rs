@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_archive::{Archive, Backup, BackupName, StoredCheckpoint, StoredLog};
 use tidelog_consensus::archived::ArchivedState;
+use tidelog_engine::replica::EntryId;
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex, Term};
 
 use super::report::Restored;
@@ -105,10 +106,8 @@ impl Source {
         restored: &mut Restored,
     ) -> Result<()> {
         for (group, point) in points {
-            let candidates = checkpoints
-                .iter()
-                .filter(|stored| stored.group == *group && (stored.term, stored.index) <= *point);
-            let found = self.archive.newest_whole(&candidates.cloned().collect::<Vec<_>>()).await?;
+            let up_to = EntryId { term: point.0, index: point.1 };
+            let found = self.archive.checkpoint_up_to(checkpoints, *group, up_to).await?;
             let why =
                 found.loss.map_or("the archive lacks its checkpoint".to_owned(), |loss| loss.to_string());
             let what = contents_of(*group);
