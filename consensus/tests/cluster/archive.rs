@@ -318,6 +318,39 @@ async fn a_damaged_manifest_is_replaced_before_the_node_removes_its_segment() {
     assert_eq!(read.unwrap().next, Offset(1));
 }
 
+/// Regression: somebody copied the start of a trimmed log into the folder of another one. The node took it for its own,
+/// and removed the only copies of the records below it.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_start_of_another_log_removes_no_record() {
+    let mut archived = Archived::start(|_| {}).await;
+    let (log, archive, store) = (archived.log, archived.archive(), Arc::clone(&archived.store));
+    archived.append(log).await;
+    archived.back_up().await;
+    let local_start = || archived.cluster.node(0).reader(log).unwrap().start();
+    archived.cluster.until("only the archive has some records", || local_start() >= Offset(8)).await;
+    archived.cluster.stop(0).await;
+    archive.record_start(LogId { partition: Partition(9), ..log }, Offset(8), &[]).await.unwrap();
+    let other =
+        store.list("").await.unwrap().into_iter().find(|object| object.name.ends_with(".start")).unwrap();
+    let content = store.get(&other.name, other.len).await.unwrap();
+    store.put(&other.name.replace("/9/", "/0/"), content).await.unwrap();
+
+    archived.cluster.start(0).await;
+    archived.cluster.ready().await;
+    let is_decided = async {
+        while archived.start_and_end(log).0 == Offset(0)
+            && !archive.stored_log(log).await.unwrap().starts.is_empty()
+        {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(PATIENCE, is_decided).await.expect("the node looks at the object");
+    assert_eq!(
+        (archived.start_and_end(log).0, archived.oldest_archived().await),
+        (Offset(0), Some(Offset(0)))
+    );
+}
+
 /// Regression: after a restart, drills left out all segments that only the archive had.
 #[tokio::test(flavor = "multi_thread")]
 async fn drills_succeed_until_an_object_is_modified() {
