@@ -14,13 +14,10 @@ use tidelog_wire::ids::{Chain, LogId, Offset};
 
 use crate::archive::Archive;
 use crate::error::ArchiveError;
-use crate::lengths::wide;
 use crate::names::ArchivedSegment;
 
-/// Content of the object that records a start. It repeats the `name`, so that a copy in another place proves nothing.
-fn start_content(name: &str) -> Bytes {
-    format!("{name}\nRetention or a trim has removed the records below this offset.\n").into()
-}
+/// Content of the object that records a start.
+const START: &[u8] = b"Retention or a trim has removed the records below this offset.\n";
 
 /// The objects of one log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -112,19 +109,6 @@ impl Archive {
         Ok(sums)
     }
 
-    /// Whether a node has recorded this start for this log. Ask before you remove records because of a listed one.
-    ///
-    /// # Errors
-    /// [`ArchiveError::Object`].
-    pub async fn has_start(&self, log: LogId, start: Offset) -> Result<bool, ArchiveError> {
-        let name = self.names.start(log, start);
-        let expected = start_content(&name);
-        match self.objects.get(&name, wide(expected.len())).await.map_err(ArchiveError::from) {
-            Err(error) if error.is_loss() => Ok(false),
-            found => Ok(found? == expected),
-        }
-    }
-
     /// Records that the records of a log below `start` were removed on purpose. Then deletes the other
     /// starts of `replaced`. They may be higher, after an unsafe recovery.
     ///
@@ -137,8 +121,7 @@ impl Archive {
         replaced: &[Offset],
     ) -> Result<(), ArchiveError> {
         if start > Offset::ZERO {
-            let name = self.names.start(log, start);
-            self.store(&name, &start_content(&name)).await?;
+            self.store(&self.names.start(log, start), &Bytes::from_static(START)).await?;
         }
         for other in replaced.iter().filter(|other| **other != start) {
             self.objects.delete(&self.names.start(log, *other)).await?;

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `clusters/<id>` | shows that a cluster can use this store |
 //! | `<id>/logs/<generation>/<partition>/<segment>.json` | manifest of a segment |
-//! | `<id>/logs/<generation>/<partition>/<offset>.start` | the records below were removed on purpose |
+//! | `<id>/logs/<generation>/<partition>/<offset>-<digest>.start` | the records below were removed on purpose |
 //! | `<id>/pieces/<generation>/<partition>/<base>-<chain_end>/<number>-<digest>` | piece of a segment |
 //! | `<id>/groups/<group>/<raft term>-<raft index>-<digest>.checkpoint` | checkpoint of a raft group |
 //! | `<id>/backups/<name>/<group>/<raft term>-<raft index>-<digest>.checkpoint` | checkpoint of a backup |
@@ -171,8 +171,11 @@ impl Names {
         format!("{}{}.json", self.log(segment.log), segment.key())
     }
 
+    /// Nobody reads this object, and it justifies the removal of records. So its name has the digest of what precedes
+    /// it, and a copy in another folder is no start.
     pub(crate) fn start(self, log: LogId, start: Offset) -> String {
-        format!("{}{:020}.start", self.log(log), start.get())
+        let name = format!("{}{:020}", self.log(log), start.get());
+        format!("{name}-{}.start", Digest::of(name.as_bytes()).half())
     }
 
     /// The folder of all pieces.
@@ -242,7 +245,7 @@ impl Names {
     /// Log and offset in the name of a start.
     pub(crate) fn parse_start(self, name: &str) -> Option<(LogId, Offset)> {
         let (log, file) = parse_log(name.strip_prefix(&self.logs())?)?;
-        let start = Offset(file.strip_suffix(".start")?.parse().ok()?);
+        let start = Offset(file.strip_suffix(".start")?.split_once('-')?.0.parse().ok()?);
         (self.start(log, start) == name).then_some((log, start))
     }
 
@@ -318,7 +321,10 @@ mod tests {
         let names = [
             (NAMES.marker(), format!("clusters/{id}")),
             (NAMES.manifest(&segment()), format!("{id}/logs/7/3/{key}.json")),
-            (NAMES.start(segment().log, Offset(100)), format!("{id}/logs/7/3/00000000000000000100.start")),
+            (
+                NAMES.start(segment().log, Offset(100)),
+                format!("{id}/logs/7/3/00000000000000000100-2e36a75d40ef83fdc95eaf5467f3fc56.start"),
+            ),
             (
                 NAMES.piece(&segment(), 12, Digest::of(b"abc")),
                 format!("{id}/pieces/7/3/00000000000000000100-ffffffffffffffff/0012-{digest}"),

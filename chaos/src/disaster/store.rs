@@ -76,9 +76,9 @@ impl Store {
         let records = |name: &str| {
             if name.ends_with(".start") {
                 // Without this object, the removed records below its offset count as lost.
-                let (log, start) =
+                let (log, mut numbers) =
                     name.strip_prefix("logs/")?.strip_suffix(".start").and_then(log_and_numbers)?;
-                return Some((log, 0..start.last()?));
+                return Some((log, 0..numbers.next()?));
             }
             segment(name).or_else(|| {
                 let (log, mut numbers) = log_and_numbers(name.strip_prefix("pieces/")?)?;

@@ -140,7 +140,8 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         // After a killed process, a file's name may exist in the cache only. Make it durable before
         // anything is written to the file and acknowledged.
         policy.run(dir, &mut || storage.sync_dir(dir)).map_err(at("sync the directory"))?;
-        let mark = SummaryMark::of(storage.as_ref(), dir, options.secret).map_err(at("write a file"))?;
+        let mark = SummaryMark::of(storage.as_ref(), dir, options.secret)
+            .map_err(at("read or write summary-mark"))?;
         let engine = opening::open(files, &storage, (dir, options, mark), &policy)?;
         let dir = dir.to_path_buf();
         let log = Self { engine, storage, dir, mark, turn: Mutex::new(()), purges: Mutex::new(0) };

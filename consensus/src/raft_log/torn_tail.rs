@@ -22,7 +22,7 @@
 //! Not detected: damage in the last batch with entries, or between the last two, unless a checkpoint has
 //! written a summary since.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::Path;
 
@@ -96,11 +96,16 @@ impl SummaryMark {
     /// Reads the mark of the log in `dir`. If it has none, `secret` becomes its mark, durably.
     pub(super) fn of(storage: &dyn Storage, dir: &Path, secret: Option<u64>) -> io::Result<Self> {
         let path = dir.join("summary-mark");
-        // A new mark only makes the older summaries useless.
-        if let Some(mark) = read_whole(storage, &path, 8).ok().and_then(|bytes| bytes.try_into().ok()) {
-            return Ok(Self(Some(mark)));
+        match read_whole(storage, &path, 8).map(<[u8; 8]>::try_from) {
+            Ok(Ok(mark)) => return Ok(Self(Some(mark))),
+            Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::FileTooLarge) => {
+                return Err(error);
+            }
+            // A new mark only makes the older summaries useless.
+            Ok(Err(_)) | Err(_) => {}
         }
-        let mark = secret.map(u64::to_le_bytes);
+        // Small numbers are common at the end of other batches.
+        let mark = secret.map(|secret| (secret ^ u64::from_le_bytes(*b"summary.")).to_le_bytes());
         mark.map_or(Ok(()), |mark| replace_file(storage, &path, &mark))?;
         Ok(Self(mark))
     }

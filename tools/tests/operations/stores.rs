@@ -77,6 +77,8 @@ fn a_backup_fails_with_the_cause_if_the_store_keeps_failing() {
     cluster.create("flights", &[]);
     cluster.send("flights", &flights());
     std::fs::rename(&store, &away).unwrap();
-    let refused = cluster.refused(1, &["backup", "--wait-seconds", "3"]);
-    assert!(refused.contains("no progress for 3 s") && refused.contains("E160"), "{refused}");
+    // On a busy machine, the first attempts may end before the node has asked the store.
+    cluster.wait_for(&["backup", "--wait-seconds", "3"], "the cause is named", |answer| {
+        super::failed_with(answer, "no progress for 3 s") && super::failed_with(answer, "E160")
+    });
 }

@@ -1,7 +1,7 @@
 //! One node of a cluster survives, with an intact raft log.
 
 use tempfile::TempDir;
-use tidelog_engine::directory::NewIdentity;
+use tidelog_engine::directory::{NewIdentity, Options};
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::ids::{BootEpoch, ChannelUuid, ClusterId, Incarnation, Term};
 

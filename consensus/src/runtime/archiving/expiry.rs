@@ -41,7 +41,6 @@ impl Archiving {
             // An unsafe recovery that rebuilds the checkpoints forgets the log start. The archive still knows it.
             if let Some(recorded) =
                 replaced.last().filter(|recorded| (start.plus(1)..=reader.start()).contains(recorded))
-                && self.archive.has_start(log, *recorded).await?
             {
                 drop(
                     self.node.submit(group, Command::SetLogStart { log, start: *recorded }, ANSWER_MAX).await,

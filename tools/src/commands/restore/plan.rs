@@ -208,7 +208,7 @@ impl Source {
 /// still open is older than the deletion.
 fn shows_end(logs: &[SavedLog]) -> bool {
     logs.iter().any(|log| log.closed_at.is_some())
-        && logs.iter().all(|log| log.closed_at.is_some() || log.known.is_none())
+        && logs.iter().all(|log| log.closed_at.is_some() || log.known.is_none() && log.segments.is_empty())
 }
 
 /// The generations that the operator wants.
