@@ -49,7 +49,8 @@ impl Archive {
     pub async fn history(
         &self,
         mut segments: Vec<ArchivedSegment>,
-        (end, known): (Option<(Offset, Chain)>, Option<(Offset, Chain)>),
+        end: Option<(Offset, Chain)>,
+        known: Option<(Offset, Chain)>,
         judge: impl Fn(Option<&Manifest>) -> Verdict + Send,
     ) -> Result<Vec<ArchivedSegment>, ArchiveError> {
         // Each round removes a segment.

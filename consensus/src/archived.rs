@@ -129,7 +129,7 @@ impl ArchivedState {
             let is_discarded = manifest.is_some_and(|manifest| self.contradicts(manifest, end.is_some()));
             if is_discarded { Verdict::Skip } else { Verdict::Take }
         };
-        archive.history(segments, (end, known.map(|known| (known.end, known.chain))), judge).await
+        archive.history(segments, end, known.map(|known| (known.end, known.chain)), judge).await
     }
 
     /// Whether the log had a higher leader epoch at the last offset of a segment. For a backup, an epoch that began

@@ -193,7 +193,7 @@ impl Listings {
         let segments = match before {
             Some(before) => {
                 let all = archive.all_segments(log).await?;
-                archive.history(all, (Some(before.start), None), |manifest| before.judge(manifest)).await?
+                archive.history(all, Some(before.start), None, |manifest| before.judge(manifest)).await?
             }
             None => archive.segments(log).await?,
         };

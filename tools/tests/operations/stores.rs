@@ -3,6 +3,7 @@
 
 use std::net::TcpListener;
 
+use super::restored_clients::archived_cluster;
 use crate::cluster::{Cluster, flights, output, tidelog};
 
 /// Story: `tidelog up` said "ready" although the URL had a typing error, and nothing was ever archived.
@@ -67,18 +68,26 @@ fn a_cluster_restarts_while_its_store_is_missing_or_hangs() {
     assert_eq!(cluster.down()["nodes"][0]["outcome"], "stopped");
 }
 
-/// Story: the store stops working, and a job takes its nightly backup. The nodes retry, so the command must end it.
+/// Story: the store stops working, and a job takes its nightly backup. The nodes retry an unavailable store without a
+/// limit of their own, so the command must end that.
 #[test]
 fn a_backup_fails_with_the_cause_if_the_store_keeps_failing() {
-    let folder = tempfile::tempdir().unwrap();
-    let (store, away) = (folder.path().join("store"), folder.path().join("away"));
-    std::fs::create_dir(&store).unwrap();
-    let cluster = Cluster::with(1, &["--archive", &format!("file://{}", store.display())]);
+    let (cluster, store, url) = archived_cluster();
     cluster.create("flights", &[]);
     cluster.send("flights", &flights());
-    std::fs::rename(&store, &away).unwrap();
-    // On a busy machine, the first attempts may end before the node has asked the store.
-    cluster.wait_for(&["backup", "--wait-seconds", "3"], "the cause is named", |answer| {
-        super::failed_with(answer, "no progress for 3 s") && super::failed_with(answer, "E160")
-    });
+    cluster.down();
+    drop(store);
+    cluster.up();
+    let refused = cluster.refused(1, &["backup"]);
+    assert!(refused.contains("E3277") && refused.contains("E1602"), "a retry cannot help: {refused}");
+    cluster.down();
+
+    let config = cluster.dir().join("node-0/config.toml");
+    std::fs::write(&config, std::fs::read_to_string(&config).unwrap().replace(&url, "s3://logs")).unwrap();
+    // Nothing listens on this port.
+    let settings =
+        [("AWS_ENDPOINT", "http://127.0.0.1:1"), ("AWS_ALLOW_HTTP", "true"), ("AWS_SKIP_SIGNATURE", "true")];
+    assert!(output(cluster.command(&["up", "--dir", cluster.text()]).envs(settings)).status.success());
+    let refused = cluster.refused(1, &["backup", "--wait-seconds", "5"]);
+    assert!(refused.contains("no progress for 5 s") && refused.contains("store"), "{refused}");
 }
