@@ -114,8 +114,16 @@ impl Source {
                 }
                 logs.push(saved);
             }
-            let is_deleted = !channel.is_live || existing.is_some_and(|all| !all.contains(generation));
-            if self.backup.is_none() && is_deleted && !shows_end(&logs) {
+            let is_minted = self.state.catalogue.as_ref().is_some_and(|known| known.was_minted(*generation));
+            let is_deleted =
+                is_minted && !channel.is_live || existing.is_some_and(|all| !all.contains(generation));
+            let has_end = match is_deleted {
+                true => shows_end(&logs),
+                false => {
+                    channel.is_live || logs.iter().any(|log| log.known.is_some() || log.closed_at.is_some())
+                }
+            };
+            if self.backup.is_none() && !has_end {
                 restored.missing.push(format!("channel `{name}`: the archive does not know where it ended"));
             }
             let template = Template::new(name.clone(), self.state.catalogue.as_ref(), *generation);
