@@ -34,6 +34,16 @@ pub(super) struct Report {
     pub(super) missing: Vec<String>,
 }
 
+impl Report {
+    /// The offset up to which the archive has compacted `log`, if the restore says that this has cost values. Else 0.
+    fn compacted_to(&self, log: &ReportedLog) -> u64 {
+        let place = format!("channel `{}`, partition {}: ", log.channel, log.partition);
+        let offset =
+            |line: &String| line.strip_prefix(&place)?.split_once("compacted up to ")?.1.parse().ok();
+        self.missing.iter().find_map(offset).unwrap_or(0)
+    }
+}
+
 #[derive(Clone, Debug, Default, Deserialize)]
 pub(super) struct ReportedLog {
     channel: String,
@@ -210,7 +220,11 @@ impl<'a> Expected<'a> {
                 continue;
             };
             let versions = versions.iter().map(|version| (*version)?.logs.get(partition)).collect();
-            let check = LogCheck { expected: self, id, versions, written, is_compacted, reported };
+            let is_harmed =
+                self.harms.iter().any(|harm| matches!(harm, Harm::Records { log, .. } if *log == id));
+            let compacted_to = if is_harmed { report.compacted_to(reported) } else { 0 };
+            let check =
+                LogCheck { expected: self, id, versions, written, is_compacted, compacted_to, reported };
             let violations = check.records(log, records).into_iter().chain(check.positions(log));
             found.extend(violations.map(|violation| format!("{name}/{partition}: {violation}")));
         }
@@ -245,6 +259,7 @@ pub(super) fn check_running(
         versions,
         written,
         is_compacted: channel.is_compacted(),
+        compacted_to: 0,
         reported,
     };
     let violations = check.records(log, records).into_iter().chain(check.positions(log));
@@ -262,6 +277,9 @@ struct LogCheck<'a> {
     versions: Vec<Option<&'a Log>>,
     written: &'a Written,
     is_compacted: bool,
+    /// Records below this offset may have replaced older ones, even if they are newer than the restored state. The
+    /// nodes can replace a harmed segment only by its compacted form.
+    compacted_to: u64,
     reported: &'a ReportedLog,
 }
 
@@ -281,8 +299,10 @@ impl LogCheck<'_> {
         }
         // A record that is listed as lost may have replaced older ones with its key.
         let lost_end = self.reported.lost.iter().map(|[_, end]| *end).max().unwrap_or_default();
-        let known = self.written.records.range(..log.end.max(first.end).max(lost_end));
-        let last_of_key: BTreeMap<_, _> = known.clone().map(|(at, Content { key, .. })| (key, at)).collect();
+        let end = log.end.max(first.end).max(lost_end);
+        let (known, replacing) =
+            (self.written.records.range(..end), self.written.records.range(..end.max(self.compacted_to)));
+        let last_of_key: BTreeMap<_, _> = replacing.map(|(at, Content { key, .. })| (key, at)).collect();
         for (offset, record) in known.filter(|(offset, _)| !records.contains_key(offset)) {
             if self.is_compacted && last_of_key.get(&record.key) != Some(&offset) {
                 continue;

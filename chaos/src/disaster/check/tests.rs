@@ -129,6 +129,23 @@ fn compaction_excuses_all_but_the_last_record_of_each_key() {
     assert!(Restored::of(&model).without(0..8).as_backup(&model).contains("1 records from 7 to 7"));
 }
 
+/// The store lost a segment of a backup, and the nodes had compacted it since.
+#[test]
+fn a_later_compaction_needs_a_harmed_object_and_must_be_listed() {
+    let mut model = backed_up("compact");
+    let mut restored = Restored::of(&model).without(0..8);
+    model.record_moment();
+    append(&mut model, 10..11);
+    let silent = restored.report.clone();
+    let listed = vec!["channel `orders`, partition 0: segments that are compacted up to 11".to_owned()];
+    (restored.report.complete, restored.report.missing) = (false, listed);
+    assert!(restored.as_backup(&model).contains("1 records from 7 to 7"));
+    model.harms.push(Harm::Records { log: LOG, offsets: 0..10, is_final: false });
+    assert_eq!(restored.as_backup(&model), "");
+    restored.report = silent;
+    assert!(restored.as_backup(&model).contains("1 records from 7 to 7"));
+}
+
 #[test]
 fn records_that_a_trim_took_out_of_a_backup_must_be_listed() {
     let mut model = backed_up("delete");
