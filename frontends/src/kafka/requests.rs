@@ -199,10 +199,10 @@ async fn init_producer_id(broker: &Broker, request: &InitProducerIdRequest) -> I
             ..InitProducerIdResponse::default()
         },
         Err(error @ BrokerError::Denied { .. }) => failed(errors::of_change(&error)),
-        // Every client asks again after this code, also another node.
+        // Every client asks again after this code. Kafka uses it, too, while it has no ids to give out.
         Err(error) => {
             tracing::debug!(%error, "no producer id for a Kafka client");
-            failed(ErrorCode::COORDINATOR_NOT_AVAILABLE)
+            failed(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
         }
     }
 }
@@ -223,7 +223,19 @@ pub(super) fn check_epoch(broker: &Broker, log: LogId, known: i32) -> Result<(),
 
 #[cfg(test)]
 mod tests {
+    use tidelog_wire::ids::NodeId;
+
     use super::*;
+    use crate::test_node::LIMITS;
+
+    /// Regression: after `COORDINATOR_NOT_AVAILABLE`, kafka-python 3.0.12 asks for the coordinator of a transactional
+    /// id that it does not have, and never sends a record (`InitProducerIdHandler.handle_response`).
+    #[tokio::test]
+    async fn a_producer_without_an_id_is_not_sent_to_a_coordinator() {
+        let starting = Broker::new(NodeId(0), LIMITS, [].into(), Arc::default());
+        let answer = init_producer_id(&starting, &InitProducerIdRequest::default()).await;
+        assert_eq!(answer.error_code, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+    }
 
     /// librdkafka turns compression off unless Produce begins at version 0, and a client that finds
     /// an API in the list uses it.
