@@ -33,6 +33,9 @@ struct Arguments {
     /// Print all events of the seed.
     #[arg(long, requires = "seed")]
     trace: bool,
+    /// Print the log lines of all nodes of the seed to standard error.
+    #[arg(long, requires = "seed")]
+    log: bool,
     /// Check that the simulation finds each seeded defect. Needs a build with the feature
     /// `defects`.
     #[arg(long, conflicts_with_all = ["seed", "defect"])]
@@ -96,6 +99,9 @@ fn main() -> ExitCode {
 }
 
 fn one(seed: u64, arguments: &Arguments, out: &mut impl Write) -> io::Result<End> {
+    if arguments.log {
+        tracing_subscriber::fmt().without_time().with_ansi(false).with_writer(io::stderr).init();
+    }
     let report = play(seed, arguments.defect, arguments.trace);
     for line in &report.lines {
         writeln!(out, "{line}")?;

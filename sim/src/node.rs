@@ -310,12 +310,12 @@ impl SimNode {
         self.handle().map(|handle| handle.group_status().to_vec()).unwrap_or_default()
     }
 
-    /// Whether a segment may be damaged for good, because the log starts behind its first record.
-    /// Nobody can read the records in front of the log start, so nobody finds or repairs damage there.
+    /// Whether a damaged segment lies completely before the log start. Nobody repairs it, and its file is deleted.
     #[must_use]
     pub fn stays_damaged(&self, log: LogId, base: Offset) -> bool {
-        let start = self.handle().and_then(|handle| handle.reader(log)).map(|reader| reader.start());
-        self.damaged_files.contains_key(&(log, base)) && start.is_some_and(|start| base < start)
+        let reader = self.handle().and_then(|handle| handle.reader(log));
+        self.damaged_files.contains_key(&(log, base))
+            && reader.is_some_and(|reader| reader.segment_end(base) <= reader.start())
     }
 
     /// Whether the disk still has a changed byte of a segment. The node has not read it for this.

@@ -5,7 +5,7 @@ use tidelog_sim::coverage::Seen;
 use tidelog_sim::run::{play, play_all};
 
 /// Seeds that once found a bug, oldest first. See docs/found-bugs.md.
-const REGRESSIONS: [u64; 8] = [1377, 732, 1088, 28, 5827, 1994, 2124, 3322];
+const REGRESSIONS: [u64; 9] = [1377, 732, 1088, 28, 5827, 1994, 2124, 3322, 834];
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {

@@ -327,7 +327,7 @@ impl DataMachine {
             config: opened.config,
             state: opened.writer.state(),
             producers: opened.producers.clone(),
-            damage: opened.writer.damage(),
+            damage: opened.writer.file_damage(),
             compacted: opened.writer.compacted(),
             closed: false,
         });
@@ -348,7 +348,7 @@ impl DataMachine {
     /// All logs that may have files here: open logs, and closed ones whose files are not deleted
     /// yet.
     pub(super) fn all_logs(&self) -> ClosedLogs {
-        let open = self.logs.iter().map(|(log, opened)| (*log, opened.writer.damage()));
+        let open = self.logs.iter().map(|(log, opened)| (*log, opened.writer.file_damage()));
         self.leaving.iter().map(|log| (*log, Vec::new())).chain(open).collect()
     }
 

@@ -323,7 +323,7 @@ impl Archiving {
             return Ok(Vec::new());
         }
         self.learn(led).await?;
-        let damage = reader.damage();
+        let damage = reader.file_damage();
         let ends = sealed.iter().skip(1).copied().chain([Offset(u64::MAX)]);
         let from = self.uploader.first_stable(&reader);
         let can_copy =

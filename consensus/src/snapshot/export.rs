@@ -1,9 +1,13 @@
 //! Exports of snapshots: the manifest of the newest checkpoint, and the files that it lists.
 //!
 //! A manifest is built from a kept checkpoint, so its files exist. The caller passes a pin of the
-//! engine that keeps them during the export. An export ends if no node has fetched from it for a
-//! while, if it is too old, or if a newer one of its group replaces it. The core is then told, and
+//! engine that keeps them during the export. An export ends if no node has fetched new bytes
+//! for a while, if it is too old, or if a newer one of its group replaces it. The core is then told, and
 //! no longer sends its metadata.
+//!
+//! Bytes that a node fetches again do not keep an export. They may be damaged in a file that only the export
+//! still keeps, and that nobody repairs. The next export lists the current files. So a node that has
+//! lost its staged files may have to continue with that one.
 //!
 //! A node without an export also serves segments. The segment must match the request in log, base
 //! offset, length and the chain before it. So a follower does not depend on one peer. The follower
@@ -34,7 +38,7 @@ use crate::transport::{BulkObject, BulkSource, ServeError};
 /// Limits of exports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ExportLimits {
-    /// Maximum time without a fetch, in milliseconds.
+    /// Maximum time in which no node fetches new bytes, in milliseconds.
     pub idle_ms_max: u64,
     /// Maximum age, in milliseconds.
     pub age_ms_max: u64,
@@ -147,10 +151,21 @@ struct Export {
     bytes: Bytes,
     digest: u64,
     since_ms: u64,
-    /// Time of the last read.
-    used_ms: Arc<AtomicU64>,
+    progress: Arc<Mutex<Progress>>,
     /// Also held while files are being served.
     pin: Arc<dyn Send + Sync>,
+}
+
+/// How far the nodes have fetched an export. Each fetches the files in the order of the manifest.
+struct Progress {
+    /// When a node last got further.
+    at_ms: u64,
+    /// For each node, the place of the last file in the manifest, and the end of its fetched bytes.
+    reached: BTreeMap<NodeId, (usize, u64)>,
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl fmt::Debug for Exports {
@@ -195,10 +210,10 @@ impl Exports {
             members: checkpoint.members,
         };
         let (now, group) = (self.now_ms.load(Ordering::Relaxed), manifest.group);
-        let used_ms = Arc::new(AtomicU64::new(now));
+        let progress = Arc::new(Mutex::new(Progress { at_ms: now, reached: BTreeMap::new() }));
         exports.insert(
             group,
-            Export { manifest: Arc::new(manifest), bytes, digest, since_ms: now, used_ms, pin },
+            Export { manifest: Arc::new(manifest), bytes, digest, since_ms: now, progress, pin },
         );
         Some(metadata)
     }
@@ -209,7 +224,7 @@ impl Exports {
         self.now_ms.store(now_ms, Ordering::Relaxed);
         let limits = self.limits;
         let over = |export: &Export| {
-            now_ms.saturating_sub(export.used_ms.load(Ordering::Relaxed)) > limits.idle_ms_max
+            now_ms.saturating_sub(locked(&export.progress).at_ms) > limits.idle_ms_max
                 || now_ms.saturating_sub(export.since_ms) > limits.age_ms_max
         };
         let mut exports = self.exports();
@@ -231,7 +246,7 @@ impl Exports {
     }
 
     fn exports(&self) -> MutexGuard<'_, BTreeMap<GroupId, Export>> {
-        self.exports.lock().unwrap_or_else(PoisonError::into_inner)
+        locked(&self.exports)
     }
 
     /// A segment that no exported manifest lists, if it matches the request.
@@ -255,12 +270,9 @@ impl BulkSource for Exports {
         let unavailable = |reason| SnapshotError::Unavailable { group: request.group, reason };
         let kept = self.exports().get(&request.group).filter(|export| export.digest == request.digest).map(
             |export| {
-                let kept = Kept {
-                    used_ms: Arc::clone(&export.used_ms),
-                    now_ms: Arc::clone(&self.now_ms),
-                    _pin: Arc::clone(&export.pin),
-                };
-                kept.used();
+                let (progress, now_ms) = (Arc::clone(&export.progress), Arc::clone(&self.now_ms));
+                let kept = Kept { progress, now_ms, peer, _pin: Arc::clone(&export.pin) };
+                kept.reach((0, 0));
                 (Arc::clone(&export.manifest), export.bytes.clone(), kept)
             },
         );
@@ -280,15 +292,15 @@ impl BulkSource for Exports {
             (SnapshotPart::File { log, file }, _) => (log, file),
         };
         tracing::debug!(%peer, %log, base = %asked.base, "serving a segment of a snapshot");
-        match kept {
-            Some((manifest, _, kept)) if manifest.files().any(|file| file == (log, asked)) => {
-                let path = place(&self.data_dir, log, asked.base);
-                let file =
-                    open(&*self.storage, &path).map_err(super::error::io(&path, "open the segment"))?;
-                Ok(Box::new(Prefix { file, total: asked.length, kept: Some(kept) }))
-            }
-            Some(_) | None => Ok(self.unlisted(log, &asked)?),
+        let listed = kept.and_then(|(manifest, _, kept)| {
+            Some((kept, manifest.files().position(|file| file == (log, asked))?))
+        });
+        if listed.is_none() {
+            return Ok(self.unlisted(log, &asked)?);
         }
+        let path = place(&self.data_dir, log, asked.base);
+        let file = open(&*self.storage, &path).map_err(super::error::io(&path, "open the segment"))?;
+        Ok(Box::new(Prefix { file, total: asked.length, kept: listed }))
     }
 }
 
@@ -307,16 +319,21 @@ impl BulkObject for Whole {
     }
 }
 
-/// Keeps an export alive while its bytes are read.
+/// Keeps an export alive while a node reads new bytes.
 struct Kept {
-    used_ms: Arc<AtomicU64>,
+    progress: Arc<Mutex<Progress>>,
+    peer: NodeId,
     now_ms: Arc<AtomicU64>,
     _pin: Arc<dyn Send + Sync>,
 }
 
 impl Kept {
-    fn used(&self) {
-        self.used_ms.fetch_max(self.now_ms.load(Ordering::Relaxed), Ordering::Relaxed);
+    fn reach(&self, end: (usize, u64)) {
+        let mut progress = locked(&self.progress);
+        if progress.reached.get(&self.peer).is_none_or(|reached| *reached < end) {
+            progress.reached.insert(self.peer, end);
+            progress.at_ms = self.now_ms.load(Ordering::Relaxed);
+        }
     }
 }
 
@@ -324,8 +341,8 @@ impl Kept {
 struct Prefix {
     file: Arc<dyn File>,
     total: u64,
-    /// `None` if no export lists the file.
-    kept: Option<Kept>,
+    /// The export that lists the file, if any, and the place of the file in its manifest.
+    kept: Option<(Kept, usize)>,
 }
 
 impl BulkObject for Prefix {
@@ -338,8 +355,8 @@ impl BulkObject for Prefix {
         let length = usize::try_from(left).unwrap_or(usize::MAX).min(bytes_max);
         let mut bytes = vec![0; length];
         self.file.read_at(Position(position), &mut bytes)?;
-        if let Some(kept) = &self.kept {
-            kept.used();
+        if let Some((kept, place)) = &self.kept {
+            kept.reach((*place, position.saturating_add(u64::try_from(length).unwrap_or(0))));
         }
         Ok(bytes.into())
     }

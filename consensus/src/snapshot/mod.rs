@@ -28,7 +28,7 @@
 //! | concurrent transfers | `bulk_served_max` served by a node, `bulk_fetched_max` fetched from one |
 //! | rate | `bulk_bytes_per_second` for everything that a node serves |
 //! | disk of the fetching node | the missing bytes, and the incomplete segments; refused before the first byte if less than 64 MiB would remain free |
-//! | disk of the exporting node | files pinned by an export: until 60 s without a fetch, at most one hour |
+//! | disk of the exporting node | files pinned by an export: until no node has fetched new bytes for 60 s, at most one hour |
 //! | time | 10 s without a byte, then the next node; five rounds over all nodes without progress, then new metadata from the leader |
 //! | leftovers of an abandoned fetch | its staged files, for ten minutes; no pin and no transfer slot |
 //!

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_consensus::entry::Command;
 use tidelog_engine::replica::Checkpoint;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{OpenMode, Position, Storage, read_whole};
@@ -74,6 +75,26 @@ async fn damage_in_an_old_segment_that_nobody_reads_is_repaired() {
     assert!(cluster.damage_found(DAMAGED) > before);
     assert!(cluster.node(DAMAGED).metrics().scrubbed_bytes.value() > 3_000_000);
     cluster.records(log, &[0, DAMAGED]).await;
+}
+
+/// Nobody found or repaired damage before the log start. But the segment still had later records, and a damaged
+/// segment can be neither archived, nor compacted, nor sent to a follower.
+#[tokio::test(flavor = "multi_thread")]
+async fn damage_before_the_log_start_is_repaired_while_its_segment_is_kept() {
+    let cluster = scrubbed_within(Duration::from_secs(10)).await;
+    let log = cluster.create_channel("flights", 1).await;
+    let large = "x".repeat(300_000);
+    for number in 0..6 {
+        cluster.append(log, &format!("record {number} {large}")).await;
+    }
+    cluster.propose(cluster.group_of(log), || Command::SetLogStart { log, start: Offset(2) }).await;
+    let reader = || cluster.node(DAMAGED).reader(log);
+    cluster.until("the log is trimmed", || reader().is_some_and(|reader| reader.start() == Offset(2))).await;
+    let oldest = &cluster.segment_paths(DAMAGED, log)[0];
+    let whole = content(oldest);
+    overwrite(oldest, 100_000);
+
+    cluster.until("the segment is as before", || content(oldest) == whole).await;
 }
 
 /// An idle group takes no checkpoints. So both of its kept ones could be damaged until the next start, and

@@ -55,7 +55,7 @@ impl Damage {
         self.ranges.iter().find(|known| known.contains(&offset)).cloned()
     }
 
-    /// Removes everything below `start`, which cannot be read any more.
+    /// Removes everything below `start`.
     pub(crate) fn forget_below(&mut self, start: Offset) {
         self.ranges.retain_mut(|known| {
             known.start = known.start.max(start);

@@ -281,7 +281,7 @@ impl Session for LogShared {
             (view.segments.get(base, end), view.next_base(base))
         };
         let Some(segment) = segment else { return Ok(false) };
-        if self.damage().iter().any(|range| range.start < next && base < range.end) {
+        if self.file_damage().iter().any(|range| range.start < next && base < range.end) {
             return Ok(false);
         }
         {

@@ -42,6 +42,11 @@ impl View {
         self.segments.at_or_below(offset, self.end)
     }
 
+    /// First offset of the oldest segment, or the log start if that is lower.
+    pub(crate) fn first_kept(&self) -> Offset {
+        self.segments.next_base_from(Offset::ZERO).map_or(self.start, |base| base.min(self.start))
+    }
+
     /// Base offset of the first segment above `offset`, or the end of the log.
     pub(crate) fn next_base(&self, offset: Offset) -> Offset {
         self.segments.next_base(offset).unwrap_or(self.end)
@@ -253,11 +258,21 @@ impl LogShared {
         self.damage.lock().unwrap_or_else(PoisonError::into_inner).at(offset)
     }
 
+    /// The damaged ranges from the log start on.
     pub(crate) fn damage(&self) -> Vec<Range<Offset>> {
+        let start = self.view().start;
+        let mut damage = self.damage.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        damage.forget_below(start);
+        damage.ranges()
+    }
+
+    /// The damaged ranges of all segments, also those before the log start.
+    pub(crate) fn file_damage(&self) -> Vec<Range<Offset>> {
         self.damage.lock().unwrap_or_else(PoisonError::into_inner).ranges()
     }
 
-    pub(crate) fn forget_damage_below(&self, start: Offset) {
-        self.damage.lock().unwrap_or_else(PoisonError::into_inner).forget_below(start);
+    pub(crate) fn forget_damage_of_removed_segments(&self) {
+        let first = self.view().first_kept();
+        self.damage.lock().unwrap_or_else(PoisonError::into_inner).forget_below(first);
     }
 }

@@ -58,6 +58,28 @@ fn all_damage_of_a_log_is_found_and_is_in_the_next_checkpoint() {
     assert_eq!(writer.damage(), expected, "as after a restart");
 }
 
+/// A trim made the log forget damage in a segment that it kept.
+#[test]
+fn damage_before_the_log_start_is_known_until_its_segment_is_removed() {
+    let disk = formatted(4);
+    let engine = engine(&disk);
+    let (mut writer, _) = open(&engine, None);
+    append(&mut writer, 1..=120);
+    disk.flip_bit(&segment_path(0), Position(80 + 48 + 70), 2).unwrap();
+    let damaged = vec![Offset(0)..Offset(2); 1];
+    verify(&writer.reader(), 500);
+
+    writer.set_log_start(Offset(4)).unwrap();
+    assert_eq!((writer.damage(), writer.file_damage()), (Vec::new(), damaged.clone()));
+    let state = make_checkpoint(&engine, 120, &writer);
+    drop(writer);
+    let (mut writer, _) = open(&engine, Some(&state));
+    writer.restore_damage(&damaged);
+    assert_eq!(writer.file_damage(), damaged, "as after a restart");
+    writer.set_log_start(Offset(bases(&disk)[1])).unwrap();
+    assert_eq!(writer.file_damage(), []);
+}
+
 /// Unreadable bytes may become readable again. They are reported but not marked as damaged.
 #[test]
 fn what_the_disk_refuses_is_named_and_not_called_damaged() {

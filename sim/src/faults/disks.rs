@@ -266,13 +266,8 @@ impl World {
                 let Some(reader) = state.handle().and_then(|handle| handle.reader(log)) else { continue };
                 let of_log = state.damaged_files.keys().filter(|(of, _)| *of == log);
                 let bases = of_log.map(|(_, base)| *base).filter(|base| state.is_damaged(log, *base));
-                let (trimmed, whole): (Vec<_>, Vec<_>) =
-                    bases.partition(|base| state.stays_damaged(log, *base));
-                if !trimmed.is_empty() {
-                    // Only a read shows whether the damage is in front of the log start.
-                    let _read = reader.verify(reader.start(), u64::MAX);
-                }
-                let (node, known) = (state.id, reader.damage());
+                let whole: Vec<_> = bases.filter(|base| !state.stays_damaged(log, *base)).collect();
+                let (node, known) = (state.id, reader.file_damage());
                 if is_late && known.is_empty() && !whole.is_empty() {
                     let seen = format!("node {node} does not know that log {log} is damaged: {whole:?}");
                     return Err(Violation::of("damage is found in time", seen));

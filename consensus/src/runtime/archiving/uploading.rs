@@ -285,7 +285,7 @@ impl Uploader {
     /// Reads a segment, so that its damage is marked and repaired.
     async fn mark_damage(&self, log: LogId, base: Offset) {
         let Some(reader) = self.node.reader(log) else { return };
-        let verified = self.blocking(async move { Ok(reader.verify(base, LogConfig::SEGMENT_BYTES_MAX)) });
+        let verified = self.blocking(async move { Ok(reader.scrub(base, LogConfig::SEGMENT_BYTES_MAX)) });
         if let Ok(Ok(Verified { bad, .. })) = verified.await {
             tracing::warn!(%log, %base, ?bad, "a damaged segment is archived after its repair");
         }

@@ -353,7 +353,7 @@ impl CompactionTask {
                     // Marks the damage, so that it is repaired.
                     let reader = reader.clone();
                     let verify = move |_| async move {
-                        Ok(reader.verify(range.start, LogConfig::SEGMENT_BYTES_MAX).is_ok())
+                        Ok(reader.scrub(range.start, LogConfig::SEGMENT_BYTES_MAX).is_ok())
                     };
                     let is_marked = self.snapshots.run(verify).await.unwrap_or(false);
                     tracing::warn!(%log, is_marked, "a damaged log is compacted after its repair");

@@ -11,10 +11,12 @@
 //! (`crate::runtime::replicas`).
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_wire::ids::{GroupId, LogId, ReplicaId};
+use tidelog_engine::log::LogReader;
+use tidelog_wire::ids::{GroupId, LogId, Offset, ReplicaId};
 use tokio::sync::{Mutex, oneshot};
 
 use super::Replicas;
@@ -139,9 +141,15 @@ fn damaged_here(catalogue: &Catalogue, readers: &LogReaders) -> BTreeMap<GroupId
     damaged
 }
 
+/// The damage that the next repair of these logs takes on. A repair succeeds completely or not at all. So damage before
+/// a log start waits until all records are readable.
 fn damage_of(logs: &[LogId], readers: &LogReaders) -> Damage {
-    let open = logs.iter().filter_map(|log| Some((*log, readers.reader(*log)?)));
-    open.flat_map(|(log, reader)| reader.damage().into_iter().map(move |range| (log, range))).collect()
+    let all = |ranges: fn(&LogReader) -> Vec<Range<Offset>>| -> Damage {
+        let open = logs.iter().filter_map(|log| Some((*log, readers.reader(*log)?)));
+        open.flat_map(|(log, reader)| ranges(&reader).into_iter().map(move |range| (log, range))).collect()
+    };
+    let of_records = all(LogReader::damage);
+    if of_records.is_empty() { all(LogReader::file_damage) } else { of_records }
 }
 
 fn logs_of(group: GroupId, catalogue: &Catalogue, readers: &LogReaders) -> Vec<LogId> {
@@ -155,7 +163,7 @@ pub(in crate::runtime) fn group_of(log: LogId, catalogue: &Catalogue) -> Option<
 
 #[cfg(test)]
 mod tests {
-    use tidelog_wire::ids::{Generation, NodeId, Offset, Partition, RaftIndex};
+    use tidelog_wire::ids::{Generation, NodeId, Partition, RaftIndex};
 
     use super::*;
     use crate::core::{HaltReason, Members};

@@ -99,7 +99,7 @@ impl Scrubs {
         match task.try_recv() {
             Err(TryRecvError::Empty) => return false,
             Ok((log, true)) => {
-                let found = readers.reader(log).map(|reader| reader.damage()).unwrap_or_default();
+                let found = readers.reader(log).map(|reader| reader.file_damage()).unwrap_or_default();
                 tracing::info!(%log, damaged_ranges = found.len(), "verified the whole log");
                 self.logs.insert(log, Scrub::Done { at: now, found });
             }
@@ -197,11 +197,11 @@ async fn scrub(snapshots: &Arc<SnapshotManager>, readers: &LogReaders, log: LogI
         if next >= *end.get_or_insert_with(|| reader.end()) {
             return true;
         }
-        let (begun, known) = (clock.now(), reader.damage());
+        let (begun, known) = (clock.now(), reader.file_damage());
         let verified = snapshots.run(move |snapshots| async move {
             // After the node has ended, no file may be accessed.
             let open = (!snapshots.is_closed()).then_some(reader).ok_or(ReplicaError::Stopping)?;
-            Ok(open.verify(next, PIECE_BYTES).ok())
+            Ok(open.scrub(next, PIECE_BYTES).ok())
         });
         match verified.await {
             Ok(Some(piece)) if piece.next > next => {

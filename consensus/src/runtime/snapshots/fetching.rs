@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_engine::replica::{Engine, Pin};
+use tidelog_engine::replica::{Engine, LogCheckpoint, Pin};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 
 use super::{Open, SnapshotManager, locked};
@@ -154,9 +154,14 @@ impl SnapshotManager {
     }
 }
 
-/// The damaged ranges of the group's logs in its newest checkpoint.
+/// The damaged ranges of the group's logs in its newest checkpoint. Damage before a log start must not keep a
+/// replica behind, so it is left out.
 fn damage_known(engine: &Engine, group: GroupId) -> Vec<(LogId, Range<Offset>)> {
     let loaded = engine.load_checkpoint(group).ok().flatten();
     let logs = loaded.into_iter().flat_map(|loaded| loaded.newest.logs);
-    logs.flat_map(|log| log.damage.into_iter().map(move |range| (log.log, range))).collect()
+    let of_log = |log: LogCheckpoint| {
+        let readable = log.damage.into_iter().filter(move |range| range.end > log.state.start);
+        readable.map(move |range| (log.log, range))
+    };
+    logs.flat_map(of_log).collect()
 }

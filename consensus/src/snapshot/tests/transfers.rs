@@ -157,6 +157,31 @@ fn exported_files_stay_while_they_are_pinned_and_are_refused_afterwards() {
     assert!(matches!(error, SnapshotError::GaveUp { .. }), "{error}");
 }
 
+/// Story (simulation, seed 834): an exported file was damaged, and a trim had removed it from the log, so nobody
+/// repaired it. The follower fetched it again and again. That kept the export, and the follower behind, for an hour.
+#[test]
+fn only_new_bytes_keep_an_export() {
+    let leader = Leader::new();
+    assert_eq!(leader.exports.expire(50_000), []);
+    leader.fetch(&Site::format(1)).unwrap();
+    assert_eq!(leader.exports.expire(100_000), []);
+    leader.fetch(&Site::format(1)).unwrap();
+    assert_eq!(leader.exports.expire(120_000), [(super::site::GROUP, leader.manifest.snapshot)]);
+}
+
+#[test]
+fn a_slow_transfer_keeps_its_export() {
+    let leader = Leader::new();
+    let follower = Site::format(1);
+    let (mut fetcher, mut now_ms) = (leader.fetcher(&follower), 0);
+    while let ask @ Next::Ask { .. } = fetcher.next_step().unwrap() {
+        now_ms += 50_000;
+        assert_eq!(leader.exports.expire(now_ms), []);
+        leader.serve(&mut fetcher, &ask, 1_000).unwrap();
+    }
+    assert!(now_ms > 500_000);
+}
+
 #[test]
 fn a_newer_snapshot_continues_with_the_staged_files_of_the_older_one() {
     let mut leader = Leader::new();

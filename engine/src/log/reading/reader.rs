@@ -16,7 +16,7 @@ use crate::log::damage::Hole;
 use crate::log::error::ReadError;
 use crate::log::segments::Segment;
 use crate::log::sessions::Session as _;
-use crate::log::shared::LogShared;
+use crate::log::shared::{LogShared, View};
 use crate::segment;
 use crate::segment::batches::{Span, Taken, read_batches};
 use crate::storage::io_errors::is_refusal;
@@ -97,6 +97,13 @@ impl LogReader {
         self.shared.damage()
     }
 
+    /// As [`LogReader::damage`], with the ranges before the log start that the oldest segment still has. Nobody
+    /// reads their records. But snapshots, the archive and compaction take only whole segments.
+    #[must_use]
+    pub fn file_damage(&self) -> Vec<std::ops::Range<Offset>> {
+        self.shared.file_damage()
+    }
+
     /// Reads whole batches, starting with the one that contains `from`. Returns up to about
     /// `max_bytes` (at most 32 MiB), but at least one batch if any is visible.
     ///
@@ -113,6 +120,20 @@ impl LogReader {
     /// - [`ReadError::Removed`]: the log was removed.
     /// - [`ReadError::Io`]: another file operation failed.
     pub fn read(&self, from: Offset, max_bytes: usize) -> Result<ReadBatches, ReadError> {
+        self.read_above(|view| view.start, from, max_bytes)
+    }
+
+    /// As [`LogReader::read`], also before the log start if a segment still has `from`.
+    pub(super) fn read_kept(&self, from: Offset, max_bytes: usize) -> Result<ReadBatches, ReadError> {
+        self.read_above(View::first_kept, from, max_bytes)
+    }
+
+    fn read_above(
+        &self,
+        first: impl Fn(&View) -> Offset,
+        from: Offset,
+        max_bytes: usize,
+    ) -> Result<ReadBatches, ReadError> {
         let mut at = from;
         let max_bytes = max_bytes.min(READ_BYTES_MAX);
         loop {
@@ -123,7 +144,7 @@ impl LogReader {
                     Visible::Appended => view.end,
                     Visible::Durable => view.durable_end,
                 };
-                if at < view.start || at > limit {
+                if at < first(&view) || at > limit {
                     return Err(self.out_of_range(from, view.start, limit));
                 }
                 if at == limit {

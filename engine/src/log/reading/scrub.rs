@@ -59,21 +59,21 @@ impl LogReader {
     }
 
     /// Verifies about `bytes_max` bytes like [`LogReader::verify`], but never beyond the segment that
-    /// contains `from`. If `from` is the beginning of the segment, the bytes come from the disk.
+    /// contains `from`. If `from` is the beginning of the segment, the bytes come from the disk. Also verifies
+    /// the part of the oldest segment before the log start: see [`LogReader::file_damage`].
     ///
     /// # Errors
     /// As [`LogReader::verify`].
     pub fn scrub(&self, from: Offset, bytes_max: u64) -> Result<Verified, ReadError> {
-        let (segment, start, end) = {
+        let (segment, at, end) = {
             let mut view = self.shared.view();
-            let start = view.start;
-            let at = from.max(start);
-            (view.segment_for(at), start, view.next_base(at))
+            let at = from.max(view.first_kept());
+            (view.segment_for(at), at, view.next_base(at))
         };
-        if let Some(segment) = segment.as_ref().filter(|segment| from <= segment.base.max(start)) {
+        if let Some(segment) = segment.as_ref().filter(|segment| at == segment.base) {
             self.drop_cached(segment);
         }
-        let piece = self.verify_below(end, from, bytes_max)?;
+        let piece = self.verify_below(end, at, bytes_max)?;
         if let Some(segment) = segment.as_ref().filter(|_| piece.next >= end) {
             self.drop_cached(segment);
         }
@@ -95,7 +95,7 @@ impl LogReader {
     /// but the mark stays until the range is repaired or the log is opened again.
     #[must_use]
     pub fn give_up_unreadable(&self, offset: Offset) -> bool {
-        let Err(ReadError::Unreadable { range, .. }) = self.read(offset, 1) else { return false };
+        let Err(ReadError::Unreadable { range, .. }) = self.read_kept(offset, 1) else { return false };
         self.shared.mark_damaged(range);
         true
     }

@@ -80,23 +80,23 @@ impl LogReader {
     /// [`ReadError::Removed`], [`ReadError::Reopened`]: the log was removed, or a new reader is
     /// needed. [`ReadError::OutOfRange`]: `from` is above the end of the log.
     pub fn verify(&self, from: Offset, bytes_max: u64) -> Result<Verified, ReadError> {
-        self.verify_below(Offset(u64::MAX), from, bytes_max)
+        self.verify_below(Offset(u64::MAX), from.max(self.start()), bytes_max)
     }
 
-    /// [`LogReader::verify`], but ends at the offset `to` if a segment ends there.
+    /// [`LogReader::verify`], but ends at the offset `to` if a segment ends there. `from` may lie before the
+    /// log start.
     pub(super) fn verify_below(
         &self,
         to: Offset,
         from: Offset,
         bytes_max: u64,
     ) -> Result<Verified, ReadError> {
-        let from = from.max(self.start());
         let Compacted { keys, tombstones, .. } = self.compacted();
         let mut piece = Verified { next: from, compacted: (keys, tombstones), ..Verified::default() };
         let mut spent = 0_u64;
         while spent < bytes_max.max(1) && piece.next < to {
             let at = piece.next;
-            match self.read(at, READ_BYTES) {
+            match self.read_kept(at, READ_BYTES) {
                 Ok(read) if read.next <= at => break,
                 Ok(read) => {
                     let bytes =
@@ -127,7 +127,7 @@ impl LogReader {
             piece.bad.extend(self.verify_ends(at, piece.next));
         }
         let within = |known: Range<Offset>| known.start.max(from)..known.end.min(piece.next);
-        let damaged = self.damage().into_iter().map(within).filter(|range| range.start < range.end);
+        let damaged = self.file_damage().into_iter().map(within).filter(|range| range.start < range.end);
         piece.bad.extend(damaged.map(|offsets| BadRange { offsets, refused: None }));
         piece.bad.sort_by_key(|bad| bad.offsets.start);
         Ok(piece)
@@ -186,9 +186,9 @@ impl LogWriter {
     pub fn restore_damage(&self, ranges: &[Range<Offset>]) {
         let reader = LogReader { shared: Arc::clone(&self.shared), visible: Visible::Appended };
         for range in ranges {
-            let mut at = range.start.max(reader.start());
+            let mut at = range.start.max(self.shared.view().first_kept());
             while at < range.end {
-                let next = match reader.read(at, READ_BYTES) {
+                let next = match reader.read_kept(at, READ_BYTES) {
                     Ok(read) => read.next,
                     Err(ReadError::Damaged { range: found, .. }) => {
                         self.shared.mark_damaged(at..found.end.min(range.end));

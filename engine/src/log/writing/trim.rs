@@ -72,7 +72,7 @@ impl LogWriter {
         };
         // Wakes readers that wait for an offset below the new start.
         self.shared.grown(Visible::Durable, to);
-        self.shared.forget_damage_below(to);
+        self.shared.forget_damage_of_removed_segments();
         self.shared.core.retention.release_files(self.shared.id, &gone);
         Ok(())
     }

@@ -169,6 +169,12 @@ impl LogWriter {
         self.shared.damage()
     }
 
+    /// As [`LogReader::file_damage`].
+    #[must_use]
+    pub fn file_damage(&self) -> Vec<Range<Offset>> {
+        self.shared.file_damage()
+    }
+
     /// How far this replica has compacted the log, for a checkpoint.
     #[must_use]
     pub fn compacted(&self) -> Compacted {

@@ -202,7 +202,7 @@ impl Broker {
         let here = logs.filter_map(|(log, group)| {
             let reader = handle.reader(log)?;
             let (end, chain) = reader.end_and_chain();
-            let damaged = reader.damage().into_iter();
+            let damaged = reader.file_damage().into_iter();
             let damaged = damaged.map(|range| DamagedRange { start: range.start, end: range.end }).collect();
             let log_start = handle.log_start(log).unwrap_or(reader.start());
             Some(LogInfo { log, group, log_start, end, chain, damaged, bytes: None })

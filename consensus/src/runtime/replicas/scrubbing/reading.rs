@@ -86,7 +86,7 @@ impl PartReader {
         let end = reader.segment_end(base);
         let (mut next, mut bytes, mut outcome) = (base, 0_u64, Outcome::Verified);
         while next < end {
-            let (known, scrubbed) = (reader.damage(), reader.clone());
+            let (known, scrubbed) = (reader.file_damage(), reader.clone());
             let piece = self.piece(move |_, _| {
                 let piece = scrubbed.scrub(next, PIECE_BYTES).unwrap_or_default();
                 let bytes = piece.bytes;
