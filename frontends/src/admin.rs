@@ -24,8 +24,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::broker::Broker;
 use crate::{FrontEnd, StartError, Stopping};
+use tidelog_broker::Broker;
 
 #[derive(Clone)]
 struct AdminState {

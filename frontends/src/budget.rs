@@ -15,8 +15,6 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 pub(crate) use requests::{ConnectionRequests, RequestBudget, RequestShare, Stalled};
 
-use crate::broker;
-
 /// The budget of all connections together.
 #[derive(Debug)]
 pub(crate) struct TotalBudget {
@@ -76,7 +74,7 @@ impl ResponseBudget {
     }
 }
 
-impl broker::ResponseBudget for ResponseBudget {
+impl tidelog_broker::ResponseBudget for ResponseBudget {
     async fn grow(&mut self, bytes: usize) {
         let missing = bytes.saturating_sub(self.bytes);
         let permits = u32::try_from(missing).unwrap_or(u32::MAX);
@@ -114,7 +112,7 @@ impl broker::ResponseBudget for ResponseBudget {
 
 impl Drop for ResponseBudget {
     fn drop(&mut self) {
-        broker::ResponseBudget::shrink(self, 0);
+        tidelog_broker::ResponseBudget::shrink(self, 0);
     }
 }
 
@@ -125,7 +123,7 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::broker::ResponseBudget as _;
+    use tidelog_broker::ResponseBudget as _;
 
     /// Story: a few clients that did not read their responses held the whole budget of a node, and
     /// every other reader waited for them.

@@ -59,12 +59,12 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use crate::broker::Broker;
 use crate::budget::{RequestBudget, TotalBudget};
 use crate::clock;
 use crate::listeners::{ListenerName, Security};
 use crate::native::NativeLimits;
 use crate::{FrontEnd, StartError, Stopping};
+use tidelog_broker::Broker;
 
 /// Pause while no connection can be accepted, for example because the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

@@ -57,7 +57,7 @@
 //! - Serve each connection with a broker of its own, from [`Broker::serve_as`]. It allows only what the
 //!   client may do.
 //! - Bound everything that a client can make a node hold: connections, requests, and bytes of
-//!   responses. [`Broker::fetch`] takes a [`ResponseBudget`](broker::ResponseBudget) for that.
+//!   responses. [`Broker::fetch`] takes a [`ResponseBudget`](tidelog_broker::ResponseBudget) for that.
 //! - Call [`Broker::produce`] in the order in which the batches arrive, each after
 //!   [`Broker::check_batches`]. The call proposes the batch. The future only waits.
 //! - Take the memory of each request from the node's [`RequestBudget`](budget::RequestBudget).
@@ -68,14 +68,13 @@
 //! [`NodeInfo`]: tidelog_wire::protocol::NodeInfo
 //! [`ChannelInfo`]: tidelog_wire::protocol::ChannelInfo
 //! [`GroupInfo`]: tidelog_wire::protocol::GroupInfo
-//! [`BrokerError`]: broker::BrokerError
-//! [`BrokerError::reply`]: broker::BrokerError::reply
+//! [`BrokerError`]: tidelog_broker::BrokerError
+//! [`BrokerError::reply`]: tidelog_broker::BrokerError::reply
 //! [`Retry`]: tidelog_wire::protocol::Retry
 //! [`ErrorCode::GenerationMismatch`]: tidelog_wire::protocol::ErrorCode::GenerationMismatch
 //! [`ErrorCode::DamagedRange`]: tidelog_wire::protocol::ErrorCode::DamagedRange
 
 mod admin;
-mod broker;
 mod budget;
 mod clock;
 mod config;
@@ -86,8 +85,6 @@ mod measure;
 mod native;
 mod random;
 mod server;
-#[cfg(test)]
-mod test_node;
 
 use std::future::Future;
 use std::io;
@@ -97,8 +94,8 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::Broker;
 use config::{ConfigError, Invocation};
+use tidelog_broker::Broker;
 
 /// Exit code for a wrong configuration. Nothing was started.
 const EXIT_CONFIGURATION: u8 = 2;

@@ -19,7 +19,7 @@
 //!    close would discard the send buffers.
 //! 3. It closes the endpoint.
 //!
-//! Not here: the meaning of requests (`requests` and [`crate::broker`]), and the format of frames
+//! Not here: the meaning of requests (`requests` and [`tidelog_broker`]), and the format of frames
 //! ([`tidelog_wire::protocol`]).
 
 mod connection;
@@ -40,9 +40,9 @@ use tidelog_wire::protocol::FrameLimits;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 
-use crate::broker::Broker;
 use crate::budget::{RequestBudget, TotalBudget};
 use crate::{FrontEnd, StartError, Stopping};
+use tidelog_broker::Broker;
 
 /// Longest time without traffic before a connection is closed.
 const IDLE_MS: u32 = 2_000;

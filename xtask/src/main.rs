@@ -7,7 +7,6 @@
 //! This program compiles before anything else can, so it has one small dependency. No crate of the
 //! product depends on it.
 
-mod dependencies;
 mod fuzzing;
 mod gate;
 mod kafka_clients;
@@ -152,7 +151,7 @@ fn task_without_options(name: &str) -> Result<Task> {
     Ok(match name {
         "verify" => |workspace| gate::run(workspace, &steps::gate()),
         "format" => steps::format,
-        "deny" => dependencies::check,
+        "deny" => steps::deny,
         "clippy" => steps::clippy,
         "docs" => steps::docs,
         "test" => steps::test,

@@ -8,7 +8,6 @@
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
-use crate::dependencies;
 use crate::fuzzing;
 use crate::gate::Step;
 use crate::kafka_clients;
@@ -21,7 +20,7 @@ pub(crate) const GATE_SEEDS: &str = "1..250";
 /// Seconds for which the gate runs each fuzz target.
 pub(crate) const GATE_FUZZ_SECONDS: u32 = 4;
 /// The dependency checker. The version is pinned, so that the gate has the same result everywhere.
-pub(crate) const CARGO_DENY: Tool = Tool { package: "cargo-deny", program: "cargo-deny", version: "0.20.2" };
+const CARGO_DENY: Tool = Tool { package: "cargo-deny", program: "cargo-deny", version: "0.20.2" };
 
 /// Cargo arguments of everything that the gate runs. Any other selection would enable other features
 /// of the dependencies, and compile them again.
@@ -74,7 +73,7 @@ pub(crate) fn gate() -> Vec<Step> {
             "deny",
             "licences, banned crates and sources of all dependencies",
             "cargo xtask deny",
-            dependencies::check,
+            deny,
         ),
         Step::new("fuzz", "every decoder for some seconds", "cargo xtask fuzz", |workspace| {
             fuzz(workspace, GATE_FUZZ_SECONDS, None)
@@ -101,6 +100,12 @@ pub(crate) fn tidy(workspace: &Workspace, mend: bool) -> Result<()> {
     }
     println!("{} files, {} rules, {} findings", tree.paths().count(), tidy::RULES.len(), findings.len());
     if findings.is_empty() { Ok(()) } else { Err(Failure::Findings { count: findings.len() }) }
+}
+
+/// Checks licences, banned crates and sources. Security advisories need the network and change daily.
+pub(crate) fn deny(workspace: &Workspace) -> Result<()> {
+    let check = ["--workspace", "--locked", "check", "--hide-inclusion-graph", "bans", "licenses", "sources"];
+    workspace.run(&Program::new(CARGO_DENY.install(workspace)?).arguments(check))
 }
 
 pub(crate) fn clippy(workspace: &Workspace) -> Result<()> {

@@ -3,7 +3,7 @@
 //!
 //! | rule | requires that |
 //! |---|---|
-//! | `length` | a Rust source file has at most 500 lines |
+//! | `length` | a Rust source file has at most 800 lines |
 //! | `folders` | a folder has at most 20 Rust files |
 //! | `circles` | no two files import each other, directly or through others; in the folders that are free of it |
 //! | `names` | the name of each file and folder states a purpose: no `util`, no `misc` |

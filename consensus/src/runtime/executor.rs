@@ -49,7 +49,7 @@ pub trait Executor: fmt::Debug + Send + Sync + 'static {
 
 /// The deadline of [`Executor`]'s `timeout` has passed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct TimedOut;
+pub struct TimedOut;
 
 impl dyn Executor {
     /// Runs `work` as a task. Dropping the receiver cancels the task. The receiver gets an error if
@@ -73,7 +73,7 @@ impl dyn Executor {
 
     /// Runs `work`, which may block its thread. It continues if the receiver is dropped. The
     /// receiver gets an error if `work` panicked or the executor has ended.
-    pub(super) fn start_blocking<T: Send + 'static>(
+    pub fn start_blocking<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> oneshot::Receiver<T> {
@@ -83,11 +83,10 @@ impl dyn Executor {
     }
 
     /// The output of `work`, unless that takes longer than `limit`. `work` is dropped then.
-    pub(super) async fn timeout<T>(
-        &self,
-        limit: Duration,
-        work: impl Future<Output = T>,
-    ) -> Result<T, TimedOut> {
+    ///
+    /// # Errors
+    /// The time is over.
+    pub async fn timeout<T>(&self, limit: Duration, work: impl Future<Output = T>) -> Result<T, TimedOut> {
         let work = pin!(work);
         tokio::select! {
             biased;

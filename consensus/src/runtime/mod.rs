@@ -86,7 +86,7 @@ pub use cluster::readiness::Readiness;
 pub use cluster::register::Reformat;
 pub use cluster::registration_step::{NextAction, NotRegistered, RegistrationStep};
 pub use config::{Addresses, GivenUp, NodeConfig, NodeTuning, ScrubPace, Start, StartError};
-pub use executor::{Executor, Job, NextStep, NodeThread, TokioExecutor};
+pub use executor::{Executor, Job, NextStep, NodeThread, TimedOut, TokioExecutor};
 pub use fatal::Fatal;
 pub use handle::NodeHandle;
 pub use observer::Observer;

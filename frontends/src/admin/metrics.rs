@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidelog_broker::FrontEndCounts;
 use tidelog_consensus::core::{GroupStatus, Role};
 use tidelog_consensus::entry::settings::RETENTION;
 use tidelog_consensus::metrics::{NodeMetrics, RecoveryProgress};
@@ -10,9 +11,9 @@ use tidelog_consensus::transport::TransportMetrics;
 use tidelog_engine::directory::RecoveryCounts;
 use tidelog_wire::ids::NodeId;
 
-use crate::broker::Broker;
 use crate::log_lines::LOG_LINES;
-use crate::measure::{Family, FrontEndCounts, Page};
+use crate::measure::{Family, Page};
+use tidelog_broker::Broker;
 
 /// Adds families with one sample each. The comment of a family is its help text.
 macro_rules! singles {

@@ -17,7 +17,7 @@ use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::AdminState;
 use super::routes::{ROUTES, problem};
-use crate::broker::{ClusterView, Readiness, Stage};
+use tidelog_broker::{ClusterView, Readiness, Stage};
 
 /// Content type of the page.
 pub(super) const HTML: &str = "text/html; charset=utf-8";

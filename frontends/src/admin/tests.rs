@@ -14,7 +14,7 @@ use super::listener::{CONNECTIONS_MAX, HEADERS_MAX};
 use super::routes::{PROMETHEUS, ROUTES};
 use super::*;
 use crate::measure::Page;
-use crate::test_node::{GROUP, LIMITS, TestNode, status};
+use tidelog_broker::test_node::{GROUP, LIMITS, TestNode, status};
 
 struct Served {
     front_end: AdminFrontEnd,
@@ -23,7 +23,13 @@ struct Served {
 }
 
 fn serve() -> Served {
-    let broker = Arc::new(Broker::new(NodeId(0), LIMITS, BTreeSet::new(), Arc::default()));
+    let broker = Arc::new(Broker::new(
+        NodeId(0),
+        LIMITS,
+        BTreeSet::new(),
+        Arc::default(),
+        tidelog_broker::Effects::system(),
+    ));
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let hosts = BTreeSet::from(["tidelog.example.com".to_owned()]);
     let mut front_end = AdminFrontEnd::new(listener, hosts);

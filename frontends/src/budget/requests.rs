@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::broker::Principal;
+use tidelog_broker::Principal;
 
 /// Largest request that counts as small.
 const SMALL_BYTES_MAX: usize = 64 << 10;

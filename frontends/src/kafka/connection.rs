@@ -39,9 +39,9 @@ use super::frames::{FrameReader, Outbox};
 use super::login::{Denied, User, login};
 use super::retries::Retries;
 use super::{Listener, Shared, requests};
-use crate::broker::{Broker, Later, Principal};
 use crate::budget::{ConnectionBudget, ConnectionRequests, RequestShare, ResponseBudget, Stalled};
 use crate::listeners::Security;
+use tidelog_broker::{Broker, Later, Principal};
 
 /// Longest time between two requests. Kafka's limit is the same.
 const IDLE_MAX: Duration = Duration::from_secs(600);

@@ -10,7 +10,7 @@ use tidelog_consensus::core::ProposeError;
 use tidelog_wire::access::ResourceKind;
 use tidelog_wire::kafka::ErrorCode;
 
-use crate::broker::BrokerError;
+use tidelog_broker::BrokerError;
 
 /// The code for a batch that was not acknowledged.
 pub(super) fn of_produce(error: &BrokerError) -> ErrorCode {

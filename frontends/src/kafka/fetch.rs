@@ -19,8 +19,8 @@ use super::errors;
 use super::metadata::{endpoints, leader_hint};
 use super::produce::offset;
 use super::requests::{check_epoch, topic_ref};
-use crate::broker::{Broker, BrokerError, ChannelRef, FetchLimits, Fetched, LogFetch};
 use crate::budget::ResponseBudget;
+use tidelog_broker::{Broker, BrokerError, ChannelRef, FetchLimits, Fetched, LogFetch};
 
 /// First version that names topics by id.
 const TOPIC_IDS_FROM: i16 = 13;

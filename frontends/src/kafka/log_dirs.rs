@@ -10,7 +10,7 @@ use tidelog_wire::kafka::{
 
 use super::errors;
 use super::produce::offset;
-use crate::broker::Broker;
+use tidelog_broker::Broker;
 
 /// A node has one data directory. Clients get this name instead of its path.
 const DATA_DIRECTORY: &str = "data";

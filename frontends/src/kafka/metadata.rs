@@ -20,8 +20,8 @@ use tidelog_wire::protocol::{ChannelInfo, ChannelState, MetadataInfo, NewChannel
 
 use super::connection::Client;
 use super::errors;
-use crate::broker::{Broker, BrokerError, ChannelRef};
 use crate::listeners::{ByListener, ListenerName};
+use tidelog_broker::{Broker, BrokerError, ChannelRef};
 
 /// Partitions of a topic that is created without a number.
 pub(super) const PARTITIONS_DEFAULT: u32 = 4;

@@ -15,7 +15,7 @@ use tidelog_wire::protocol::OffsetSpec;
 use super::errors;
 use super::produce::offset;
 use super::requests::check_epoch;
-use crate::broker::{Broker, BrokerError, ChannelRef};
+use tidelog_broker::{Broker, BrokerError, ChannelRef};
 
 /// Times with a special meaning.
 const LATEST: i64 = -1;

@@ -27,7 +27,7 @@ use super::errors;
 use super::metadata::{endpoints, leader_hint};
 use super::requests::topic_ref;
 use super::retries::{Attempt, Order};
-use crate::broker::{Acknowledged, Broker, BrokerError, ChannelRef, Checked, Later};
+use tidelog_broker::{Acknowledged, Broker, BrokerError, ChannelRef, Checked, Later};
 
 /// `acks` of a client that wants no answer.
 pub(super) const ACKS_NONE: i16 = 0;

@@ -14,8 +14,8 @@ use tidelog_wire::kafka::{
 use super::connection::{Broken, Client, Reply};
 use super::groups::GroupCoordinator;
 use super::{errors, fetch, log_dirs, metadata, offsets, produce, settings, topics};
-use crate::broker::{Broker, BrokerError, ChannelRef, Later};
 use crate::budget::ResponseBudget;
+use tidelog_broker::{Broker, BrokerError, ChannelRef, Later};
 
 /// The APIs that the node serves and advertises, besides those of consumer groups. A request of
 /// another API closes the connection, as in Kafka.
@@ -226,13 +226,14 @@ mod tests {
     use tidelog_wire::ids::NodeId;
 
     use super::*;
-    use crate::test_node::LIMITS;
+    use tidelog_broker::test_node::LIMITS;
 
     /// Regression: after `COORDINATOR_NOT_AVAILABLE`, kafka-python 3.0.12 asks for the coordinator of a transactional
     /// id that it does not have, and never sends a record (`InitProducerIdHandler.handle_response`).
     #[tokio::test]
     async fn a_producer_without_an_id_is_not_sent_to_a_coordinator() {
-        let starting = Broker::new(NodeId(0), LIMITS, [].into(), Arc::default());
+        let starting =
+            Broker::new(NodeId(0), LIMITS, [].into(), Arc::default(), tidelog_broker::Effects::system());
         let answer = init_producer_id(&starting, &InitProducerIdRequest::default()).await;
         assert_eq!(answer.error_code, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
     }

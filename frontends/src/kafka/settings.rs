@@ -19,7 +19,7 @@ use tidelog_wire::protocol::SettingInfo;
 use super::errors;
 use super::metadata::PARTITIONS_DEFAULT;
 use super::topics::Refused;
-use crate::broker::{Broker, BrokerError, SettingChange};
+use tidelog_broker::{Broker, BrokerError, SettingChange};
 
 /// Types of resources.
 const TOPIC: i8 = 2;

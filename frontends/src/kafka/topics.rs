@@ -20,7 +20,7 @@ use tidelog_wire::protocol::{CHANNELS_PER_REQUEST_MAX, CreatedChannel, NewChanne
 use super::metadata::PARTITIONS_DEFAULT;
 use super::produce::offset;
 use super::{errors, settings};
-use crate::broker::{Broker, BrokerError, ChannelRef, NewSettings};
+use tidelog_broker::{Broker, BrokerError, ChannelRef, NewSettings};
 
 /// First version of `DeleteTopics` that names topics by id.
 const TOPIC_IDS_FROM: i16 = 6;

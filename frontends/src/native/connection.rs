@@ -26,8 +26,8 @@ use tokio::time::timeout;
 
 use super::stream::{self, FrameReader, StreamEnd};
 use super::{CloseCode, FRAME_BYTES_MAX, Shared, WRITER_WINDOW_BYTES};
-use crate::broker::{Broker, Principal};
 use crate::budget::{ConnectionBudget, ConnectionRequests};
+use tidelog_broker::{Broker, Principal};
 
 /// Longest TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);

@@ -16,10 +16,10 @@ use tidelog_wire::protocol::{
 };
 
 use super::connection::Peer;
-use crate::broker::{
+use crate::budget::ResponseBudget;
+use tidelog_broker::{
     Acknowledged, Balance, Broker, BrokerError, Checked, Fetched, NewSettings, SettingChange,
 };
-use crate::budget::ResponseBudget;
 
 /// An answer, and the payload behind it.
 #[derive(Debug)]
@@ -230,7 +230,7 @@ mod tests {
     use tidelog_wire::protocol::AccessRequest;
 
     use super::*;
-    use crate::test_node::{LIMITS, TestNode, acl, change_access};
+    use tidelog_broker::test_node::{LIMITS, TestNode, acl, change_access};
 
     /// Story: `tidelog channel configure --partitions` also needed the permission to change settings.
     #[tokio::test]

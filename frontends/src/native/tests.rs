@@ -16,8 +16,9 @@ use tidelog_wire::protocol::{
 };
 
 use super::*;
-use crate::broker::{Limits, batch_of};
-use crate::test_node::{CLUSTER, TestNode};
+use tidelog_broker::Limits;
+use tidelog_broker::test_node::batch_of;
+use tidelog_broker::test_node::{CLUSTER, TestNode};
 
 /// Limits that no test reaches by accident.
 const LIMITS: NativeLimits = NativeLimits {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::broker::Limits;
 use crate::budget::RequestBudget;
 use crate::config::Settings;
 use crate::native::NativeLimits;
+use tidelog_broker::Limits;
 
 /// Most bytes of responses that are read and sent at a time, for all clients together.
 const ALL_ANSWER_BYTES_MAX: usize = 1 << 30;

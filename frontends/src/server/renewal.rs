@@ -28,8 +28,8 @@ use tokio::signal::unix::Signal;
 use super::credentials::{self, PemPaths};
 use super::error::ServerError;
 use super::kafka::{self, HostFiles, Unfit};
-use crate::broker::Broker;
 use crate::clock;
+use tidelog_broker::Broker;
 
 /// Interval between two checks of the files.
 const LOOK_EVERY: Duration = Duration::from_secs(30);
@@ -165,7 +165,7 @@ mod tests {
     use tidelog_wire::ids::ClusterId;
 
     use super::*;
-    use crate::broker::Limits;
+    use tidelog_broker::Limits;
 
     struct Scene {
         folder: tempfile::TempDir,
@@ -208,7 +208,13 @@ mod tests {
                 paths,
                 node: NodeId(0),
             }],
-            broker: Arc::new(Broker::new(NodeId(0), limits, BTreeSet::new(), Arc::default())),
+            broker: Arc::new(Broker::new(
+                NodeId(0),
+                limits,
+                BTreeSet::new(),
+                Arc::default(),
+                tidelog_broker::Effects::system(),
+            )),
         };
         (Scene { folder, renewal }, authority)
     }

@@ -49,10 +49,10 @@ use super::signals::{self, EndSignals};
 use super::{access, limits, logs, notices};
 use crate::FrontEnd;
 use crate::admin::AdminFrontEnd;
-use crate::broker::Broker;
 use crate::config::{Configuration, Endpoints, Settings, StartMode};
 use crate::kafka::KafkaFrontEnd;
 use crate::native::NativeFrontEnd;
+use tidelog_broker::Broker;
 
 /// Longest time for a front-end to send its last answers. Consensus has stopped by then, so every
 /// request has an answer, and a client that does not read it must not delay the exit.
@@ -285,8 +285,13 @@ async fn start(
     let Claimed { endpoints, native, kafka, admin } = claimed?;
     let metrics = Arc::new(NodeMetrics::default());
     let admins = settings.access_admins.clone();
-    let broker =
-        Broker::new(NodeId(settings.node), limits::of_requests(settings), admins, Arc::clone(&metrics));
+    let broker = Broker::new(
+        NodeId(settings.node),
+        limits::of_requests(settings),
+        admins,
+        Arc::clone(&metrics),
+        tidelog_broker::Effects::system(),
+    );
     let broker = Arc::new(broker);
     broker.attach_credentials(prepared.credentials.clone(), prepared.host_credentials.clone());
     let mut admin = AdminFrontEnd::new(admin, settings.admin_hosts.clone());

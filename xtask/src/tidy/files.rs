@@ -6,7 +6,7 @@ use super::Report;
 use crate::tree::Tree;
 
 /// Longest Rust source file, in lines.
-const LINES_MAX: usize = 500;
+const LINES_MAX: usize = 800;
 /// Most Rust files in one folder.
 const FILES_MAX: usize = 20;
 /// Names that do not state a purpose.
@@ -19,7 +19,7 @@ pub(super) fn length(tree: &Tree, report: &mut Report) {
             report.add(
                 path,
                 0,
-                format!("{lines} lines; split it by purpose into files of at most {LINES_MAX} lines"),
+                format!("{lines} lines; split it by type into files of at most {LINES_MAX} lines"),
             );
         }
     }

@@ -4,19 +4,20 @@ use super::{Report, numbered};
 use crate::tree::Tree;
 
 /// The folder of each crate, and the folders of our crates that it may depend on.
-const LAYERS: [(&str, &[&str]); 14] = [
+const LAYERS: [(&str, &[&str]); 15] = [
     ("wire", &[]),
     ("tls", &["wire"]),
     ("engine", &["wire"]),
     ("archive", &["engine", "wire"]),
     ("consensus", &["archive", "engine", "tls", "wire"]),
-    ("frontends", &["archive", "consensus", "engine", "tls", "wire"]),
+    ("broker", &["archive", "consensus", "engine", "tls", "wire"]),
+    ("frontends", &["archive", "broker", "consensus", "engine", "tls", "wire"]),
     ("client", &["tls", "wire"]),
     ("signals", &[]),
     ("tools", &["archive", "client", "consensus", "engine", "signals", "tls", "wire"]),
-    ("sim", &["archive", "consensus", "engine", "wire"]),
-    ("crash", &["archive", "consensus", "engine", "wire"]),
-    ("chaos", &["client", "engine", "signals", "tls", "wire"]),
+    ("testing/sim", &["archive", "consensus", "engine", "wire"]),
+    ("testing/crash", &["archive", "consensus", "engine", "wire"]),
+    ("testing/chaos", &["client", "engine", "signals", "tls", "wire"]),
     ("benches", &["client", "consensus", "engine", "frontends", "signals", "tls", "tools", "wire"]),
     ("xtask", &[]),
 ];

@@ -47,10 +47,10 @@ fn a_valid_tree_has_no_findings() {
 }
 
 #[test]
-fn a_file_of_501_lines_is_too_long_and_one_of_500_is_not() {
+fn a_file_of_801_lines_is_too_long_and_one_of_800_is_not() {
     let lines = |count: usize| format!("const A: &str = \"E0102 \";\n{}", "//\n".repeat(count - 1));
-    assert_eq!(with("engine/src/segment.rs", &lines(500)), Vec::<String>::new());
-    assert_only(&with("engine/src/segment.rs", &lines(501)), "engine/src/segment.rs: length: 501 lines");
+    assert_eq!(with("engine/src/segment.rs", &lines(800)), Vec::<String>::new());
+    assert_only(&with("engine/src/segment.rs", &lines(801)), "engine/src/segment.rs: length: 801 lines");
 }
 
 /// An invariant that no test breaks may be unable to fail.

@@ -8,8 +8,8 @@ use tidelog_consensus::entry::TEXT_BYTES_MAX;
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::kafka::ErrorCode;
 
-use crate::broker::Broker;
 use crate::kafka::errors;
+use tidelog_broker::Broker;
 
 /// Checks the name of a group, and whether the client may do this with the group.
 pub(super) fn check_group(client: &Broker, operation: Operation, name: &str) -> Result<(), ErrorCode> {

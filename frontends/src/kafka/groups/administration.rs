@@ -18,7 +18,7 @@ use super::coordinator::{GroupCoordinator, of_broker};
 use super::group::{CLASSIC, CONSUMER, Group};
 use super::state::GroupState;
 use super::{consumer_protocol, positions};
-use crate::broker::{Broker, ConsumerHome};
+use tidelog_broker::{Broker, ConsumerHome};
 
 /// Since this version, one request asks for several coordinators.
 const FIND_MANY: i16 = 4;

@@ -21,7 +21,7 @@ use super::group::{Answers, Group};
 use super::messages::{Reply, Ticket};
 use super::patterns::Patterns;
 use super::registry::{HOUR, Missing, Registry};
-use crate::broker::{Broker, BrokerError, ConsumerHome};
+use tidelog_broker::{Broker, BrokerError, ConsumerHome};
 
 /// The coordinator looks this often whether the node still leads its groups.
 const LOOK: Duration = Duration::from_secs(1);

@@ -22,7 +22,7 @@ use super::messages::{Heard, Heartbeat, Sender};
 use super::patterns::Pattern;
 use super::positions;
 use super::registry::Missing;
-use crate::broker::{Broker, Principal};
+use tidelog_broker::{Broker, Principal};
 
 /// `member_type` of a member that uses `group.protocol=consumer`.
 const MEMBER_TYPE: i8 = 1;

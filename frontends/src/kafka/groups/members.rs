@@ -14,8 +14,8 @@ use super::coordinator::GroupCoordinator;
 use super::group::Group;
 use super::messages::{Join, Reply, Sender, Sync, not_joined, not_synced};
 use super::registry::Missing;
-use crate::broker::Broker;
 use crate::random;
+use tidelog_broker::Broker;
 
 /// Since this version, a new member joins twice, the second time with its id.
 const ID_REQUIRED: i16 = 4;

@@ -24,7 +24,7 @@ use super::coordinator::{GroupCoordinator, of_broker};
 use super::group::Group;
 use super::messages::Sender;
 use super::positions;
-use crate::broker::{Broker, BrokerError, ConsumerHome};
+use tidelog_broker::{Broker, BrokerError, ConsumerHome};
 
 /// Since this version, one request asks for several groups.
 const FETCH_MANY: i16 = 8;

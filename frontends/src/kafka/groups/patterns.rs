@@ -18,7 +18,7 @@ use tidelog_consensus::apply::catalogue::channel::ChannelState;
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::kafka::ErrorCode;
 
-use crate::broker::{OwnRules, Principal};
+use tidelog_broker::{OwnRules, Principal};
 
 /// Longest pattern.
 const PATTERN_BYTES_MAX: usize = 1024;

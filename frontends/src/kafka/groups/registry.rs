@@ -14,7 +14,7 @@ use tidelog_wire::kafka::ErrorCode;
 use super::GroupSettings;
 use super::group::{Answers, Group, Predecessor};
 use super::messages::Ticket;
-use crate::broker::ConsumerHome;
+use tidelog_broker::ConsumerHome;
 
 /// Most groups with members, or with commits under way, on one node.
 const GROUPS_MAX: usize = 16_384;

@@ -4,7 +4,7 @@ use tidelog_wire::ids::NodeId;
 use tidelog_wire::kafka::{ApiKey, Request, RequestHeader, Response};
 
 use super::GroupCoordinator;
-use crate::broker::Broker;
+use tidelog_broker::Broker;
 
 impl GroupCoordinator {
     /// The APIs of consumer groups.

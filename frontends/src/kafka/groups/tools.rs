@@ -24,7 +24,7 @@ use super::group::Group;
 use super::offsets::changes;
 use super::state::GroupState;
 use super::{consumer_protocol, positions};
-use crate::broker::{BrokerError, ConsumerCoordinator, ConsumerHome, Later};
+use tidelog_broker::{BrokerError, ConsumerCoordinator, ConsumerHome, Later};
 
 impl ConsumerCoordinator for GroupCoordinator {
     fn answer(

@@ -7,7 +7,7 @@ use tidelog_tls::scram::{ScramHash, ScramKeys};
 use tidelog_wire::ids::ClusterId;
 use tokio::sync::Semaphore;
 
-use crate::broker::Broker;
+use tidelog_broker::Broker;
 
 /// Passwords that are hashed at the same time. Each takes a processor for milliseconds, so many logins
 /// must not slow down the clients that are logged in.

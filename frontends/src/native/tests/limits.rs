@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::test_node::PATIENCE;
+use tidelog_broker::test_node::PATIENCE;
 
 /// Requests above the limit of a connection are not lost. The node reads them once there is a free
 /// slot.

@@ -13,9 +13,9 @@ use tidelog_wire::kafka::{
 use tidelog_wire::protocol::AccessRequest;
 
 use super::node::{NO_MEMBER, commit, start};
-use crate::broker::Broker;
 use crate::kafka::groups::GroupCoordinator;
-use crate::test_node::{acl, change_access};
+use tidelog_broker::Broker;
+use tidelog_broker::test_node::{acl, change_access};
 
 fn billing() -> String {
     "billing".to_owned()

@@ -12,9 +12,9 @@ use tidelog_wire::kafka::{
 use tidelog_wire::protocol::{AccessRequest, Answer, ConsumerRequest};
 
 use super::node::{NO_MEMBER, SETTINGS, at, commit, committed, create, described, join, start};
-use crate::broker::Principal;
 use crate::kafka::groups::GroupCoordinator;
-use crate::test_node::{LIMITS, acl, change_access};
+use tidelog_broker::Principal;
+use tidelog_broker::test_node::{LIMITS, acl, change_access};
 
 fn joining(member_id: &str) -> ConsumerGroupHeartbeatRequest {
     ConsumerGroupHeartbeatRequest {

@@ -18,9 +18,9 @@ use tidelog_wire::protocol::{
     Answer, Commit, ConsumerGroupSummary, ConsumerPartitionInfo, ConsumerRequest, NewChannel,
 };
 
-use crate::broker::{Broker, BrokerError, ChannelRef};
 use crate::kafka::groups::{GroupCoordinator, GroupSettings};
-use crate::test_node::{GROUP, LIMITS, TestNode};
+use tidelog_broker::test_node::{GROUP, LIMITS, TestNode};
+use tidelog_broker::{Broker, BrokerError, ChannelRef};
 
 pub(super) const SETTINGS: GroupSettings = GroupSettings {
     initial_delay: Duration::ZERO,

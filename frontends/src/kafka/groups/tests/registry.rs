@@ -6,9 +6,9 @@ use std::time::Duration;
 use tidelog_wire::ids::{GroupId, Term};
 
 use super::{LIMITS, join, sender};
-use crate::broker::ConsumerHome;
 use crate::kafka::groups::group::Answers;
 use crate::kafka::groups::registry::{HOUR, Missing, Registry};
+use tidelog_broker::ConsumerHome;
 
 const HOME: ConsumerHome = ConsumerHome { group: GroupId(1), term: Term(3) };
 const NOW: Duration = Duration::from_secs(1);

@@ -1,0 +1,233 @@
+//! Permissions: who calls the broker, and whether the call is allowed.
+//!
+//! 1. The node itself and the principals in `access.admins` may do everything. A check of their calls
+//!    is one comparison.
+//! 2. Everyone else needs a rule of the catalogue. The broker of a connection keeps the rules of its
+//!    own principal ([`rules`]), and selects them again when the rules in the catalogue change.
+//!    So a check allocates nothing, and stays fast with thousands of rules.
+//!
+//! Every public method that reads or changes data of the cluster begins with a check, so a front-end
+//! cannot forget it. A test compares the list of methods with the source.
+//!
+//! A node that has just started, or that is cut off, may not know the newest users and rules. It then allows
+//! nothing, and asks the client to retry. While its [`Confirmation`] is overdue, it does that instead of each
+//! denial, because clients give up after a denial.
+//!
+//! | needs | on | calls |
+//! |---|---|---|
+//! | `read` | the channel | fetch, verify, chains, set a cursor |
+//! | `write` | the channel | produce. On any channel: get a producer id |
+//! | `create` | the channel or the cluster | create channels |
+//! | `delete` | the channel | delete the channel or its records |
+//! | `alter` | the channel | add partitions |
+//! | `describe` | the channel | metadata, offsets, cursors |
+//! | `alter-configs`, `describe-configs` | the channel; for defaults, the cluster | settings |
+//! | `read`, `describe`, `delete` | the consumer group | join and commit, see, delete |
+//! | `describe` | the cluster | see nodes, users and rules |
+//! | `alter` | the cluster | change them, and everything inside of consumer groups |
+
+pub(crate) mod rules;
+mod users;
+
+use std::sync::{Arc, PoisonError};
+
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::core::ProposeError;
+use tidelog_consensus::runtime::Confirmation;
+use tidelog_tls::scram::{ScramHash, ScramKeys};
+use tidelog_wire::access::{Operation, Resource, ResourceKind};
+use tidelog_wire::ids::{ClusterId, GroupId, LogId};
+
+use super::{Broker, BrokerError, Later, Principal};
+use rules::Caller;
+
+impl Broker {
+    /// Returns the broker for one connection. It shares everything with this one, and allows each call
+    /// only if `principal` has the permission.
+    pub fn serve_as(self: &Arc<Self>, principal: Principal) -> Arc<Self> {
+        let caller = Caller::new(principal, &self.shared.admins);
+        Arc::new(Self { shared: Arc::clone(&self.shared), caller })
+    }
+
+    /// The client whose permissions limit the calls. `None` for the node itself and administrators.
+    pub const fn limited_client(&self) -> Option<&Principal> {
+        match &self.caller {
+            Caller::Limited { principal, .. } => Some(principal),
+            Caller::Unlimited => None,
+        }
+    }
+
+    /// Whether this node has not confirmed its catalogue since its start, or for too long. It may then
+    /// know removed users and old passwords, so nobody can log in.
+    pub fn is_cut_off(&self) -> bool {
+        self.confirmation() == Confirmation::Missing
+    }
+
+    /// Completes once [`Broker::is_cut_off`].
+    pub async fn cut_off(&self) {
+        if let Ok(handle) = self.attached() {
+            handle.cut_off().await;
+        }
+    }
+
+    fn confirmation(&self) -> Confirmation {
+        self.attached().map_or(Confirmation::Missing, |handle| handle.confirmation())
+    }
+
+    /// Returns what the cluster knows of a user's password, for one hash function. `None` if there is no
+    /// such user, or while [`Broker::is_cut_off`]. Needs no permission, because it is called before a
+    /// client has any.
+    pub fn scram_keys(&self, user: &str, hash: ScramHash) -> Option<ScramKeys> {
+        let catalogue = self.access_catalogue().ok()?;
+        keys_of(&catalogue, user, hash)
+    }
+
+    /// The cluster to which the salts of all users belong, if there are any. Needs no permission, because a
+    /// login shows it.
+    pub fn salt_cluster(&self) -> Option<ClusterId> {
+        self.access_catalogue().ok()?.salt_cluster()
+    }
+
+    /// Completes once `keys` are no longer those of the user: the user was removed, or has another
+    /// password. The connection must then end, because it may belong to somebody else than the user.
+    pub fn login_ended(&self, user: String, keys: ScramKeys) -> Later<()> {
+        let watched = self.attached().map(|handle| handle.watch_catalogue());
+        Box::pin(async move {
+            let Ok(mut watched) = watched else { return };
+            let is_old =
+                |catalogue: &Arc<Catalogue>| keys_of(catalogue, &user, keys.hash).as_ref() != Some(&keys);
+            if watched.wait_for(is_old).await.is_err() {
+                // The node stops, and ends all connections itself.
+                std::future::pending::<()>().await;
+            }
+        })
+    }
+
+    /// Checks a permission. The methods of the broker do this themselves. A front-end only needs it for
+    /// what it answers without them.
+    ///
+    /// # Errors
+    /// [`BrokerError::Denied`]; [`BrokerError::NotReady`] if this node may not know all rules yet.
+    pub fn check(&self, operation: Operation, kind: ResourceKind, name: &str) -> Result<(), BrokerError> {
+        let allowed = self.allows(operation, kind, Some(name))?;
+        self.deny_unless(allowed, operation, kind, || Resource { kind, name: name.to_owned() }.to_string())
+    }
+
+    /// Whether a permission exists. For lists, which leave out what the client may not see.
+    pub(crate) fn may(&self, operation: Operation, kind: ResourceKind, name: &str) -> bool {
+        self.allows(operation, kind, Some(name)).unwrap_or(false)
+    }
+
+    pub(crate) fn check_cluster(&self, operation: Operation) -> Result<(), BrokerError> {
+        self.check(operation, ResourceKind::Cluster, "")
+    }
+
+    pub(crate) fn check_channel(&self, operation: Operation, name: &str) -> Result<(), BrokerError> {
+        self.check(operation, ResourceKind::Channel, name)
+    }
+
+    /// Checks a permission for the channel of `log`. The error names the channel only if the client may
+    /// see it.
+    ///
+    /// This node may not know a new channel yet, and forgets deleted ones. A client with the permission
+    /// for any channel passes then, and learns the reason from the next step. For all others, such a log
+    /// does not differ from an existing one.
+    pub(crate) fn check_log(&self, operation: Operation, log: LogId) -> Result<(), BrokerError> {
+        if matches!(self.caller, Caller::Unlimited) {
+            return Ok(());
+        }
+        let (kind, catalogue) = (ResourceKind::Channel, self.attached()?.catalogue());
+        let name = catalogue.name_of(log.generation);
+        let allowed = self.allows(operation, kind, name)?;
+        self.deny_unless(allowed, operation, kind, || {
+            match name.filter(|name| self.may(Operation::Describe, kind, name)) {
+                Some(name) => Resource { kind, name: name.to_owned() }.to_string(),
+                None => format!("log {log}"),
+            }
+        })
+    }
+
+    /// Checks the permission to create a channel. As in Kafka, a rule for the cluster is enough. Nobody
+    /// may create a channel with a reserved name.
+    pub fn check_creation(&self, name: &str) -> Result<(), BrokerError> {
+        if Self::is_reserved_name(name) {
+            return Err(BrokerError::ReservedName { name: name.to_owned() });
+        }
+        if self.may(Operation::Create, ResourceKind::Cluster, "") {
+            return Ok(());
+        }
+        self.check_channel(Operation::Create, name)
+    }
+
+    /// Whether the client may write to any channel. If not, it has no use for large buffers or threads.
+    pub fn may_write(&self) -> bool {
+        self.allows(Operation::Write, ResourceKind::Channel, None).unwrap_or(false)
+    }
+
+    /// Checks the permission to write to any channel. A producer id is of no use without it. Also
+    /// fails until the cluster has its origin, because earlier ids would be the same in every cluster.
+    pub(crate) fn check_producer(&self) -> Result<(), BrokerError> {
+        let allowed = self.allows(Operation::Write, ResourceKind::Channel, None)?;
+        self.deny_unless(allowed, Operation::Write, ResourceKind::Cluster, || "any channel".to_owned())?;
+        self.attached()?;
+        self.origin().map(drop).ok_or_else(|| ProposeError::NoLeader { group: GroupId::META }.into())
+    }
+
+    /// Fails for clients with limits if this node may not know all rules yet. Lists would be incomplete.
+    pub(crate) fn check_lists(&self) -> Result<(), BrokerError> {
+        match &self.caller {
+            Caller::Unlimited => Ok(()),
+            Caller::Limited { .. } => self.access_catalogue().map(drop),
+        }
+    }
+
+    /// Whether the client may do this with the resource, or without a `name`, with any of this kind.
+    fn allows(
+        &self,
+        operation: Operation,
+        kind: ResourceKind,
+        name: Option<&str>,
+    ) -> Result<bool, BrokerError> {
+        let Caller::Limited { principal, own } = &self.caller else { return Ok(true) };
+        let catalogue = self.access_catalogue()?;
+        let mut own = own.lock().unwrap_or_else(PoisonError::into_inner);
+        own.follow(catalogue.acls(), principal);
+        Ok(own.allow(operation, kind, name))
+    }
+
+    /// Returns the error for a client that is not `allowed` something. `resource` names it.
+    fn deny_unless(
+        &self,
+        allowed: bool,
+        operation: Operation,
+        kind: ResourceKind,
+        resource: impl FnOnce() -> String,
+    ) -> Result<(), BrokerError> {
+        match &self.caller {
+            Caller::Limited { principal, .. } if !allowed => {
+                if self.confirmation() != Confirmation::Recent {
+                    return Err(unconfirmed());
+                }
+                self.shared.counts.denied.add(1);
+                let principal = principal.clone();
+                Err(BrokerError::Denied { principal, operation, kind, resource: resource() })
+            }
+            Caller::Limited { .. } | Caller::Unlimited => Ok(()),
+        }
+    }
+
+    /// The catalogue, for decisions about access. Fails while this node is cut off.
+    fn access_catalogue(&self) -> Result<Arc<Catalogue>, BrokerError> {
+        let handle = self.attached()?;
+        if self.is_cut_off() { Err(unconfirmed()) } else { Ok(handle.catalogue()) }
+    }
+}
+
+fn unconfirmed() -> BrokerError {
+    let what = "the list of users and permissions, which this node cannot confirm with a majority,";
+    BrokerError::NotReady { what: what.to_owned() }
+}
+
+fn keys_of(catalogue: &Catalogue, user: &str, hash: ScramHash) -> Option<ScramKeys> {
+    ScramKeys::of_user(catalogue.user(user)?, hash)
+}

@@ -1,0 +1,446 @@
+//! Channels: create, change, delete and trim; and ids for idempotent producers.
+//!
+//! To create or delete a channel takes two steps. First the meta group commits the change, then the
+//! groups that carry the logs open or close them. The broker answers after the second step, so that
+//! the client can use the result at once.
+
+mod cursors;
+pub(crate) mod lookup;
+pub(crate) mod settings;
+
+use tidelog_consensus::apply::catalogue::channel::ChannelState;
+use tidelog_consensus::apply::{Catalogue, versions};
+use tidelog_consensus::core::ProposeError;
+use tidelog_consensus::entry::{
+    self, Beginning, ChannelChange, Command, MetaCommand, Settings, TEXT_BYTES_MAX,
+};
+use tidelog_consensus::outcome::{Outcome, Refusal};
+use tidelog_consensus::runtime::ForwardOutcome;
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{
+    Chain, ChannelUuid, Generation, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs,
+};
+use tidelog_wire::protocol::{CHANNELS_PER_REQUEST_MAX, CreatedChannel, NewChannel};
+
+use super::{Broker, BrokerError, Random};
+use crate::effects::Deadline;
+use lookup::{CHANGE_PAUSE, not_forwarded};
+use settings::{NewSettings, check_retention, existing};
+
+impl Broker {
+    /// Creates a channel and returns once all its logs are open.
+    pub async fn create_channel(&self, new: NewChannel) -> Result<CreatedChannel, BrokerError> {
+        let mut created = self.create_channels(vec![new], None, &NewSettings::default()).await?;
+        created.pop().unwrap_or_else(|| Err(BrokerError::Unexpected { outcome: "no channel".to_owned() }))
+    }
+
+    /// Creates 1 to [`CHANNELS_PER_REQUEST_MAX`] channels with one raft entry, from any node, and returns
+    /// once all their logs are open. Each channel has a result of its own, in order.
+    ///
+    /// If a name was used before, the logs begin where those of its last generation ended. So a
+    /// consumer that continues by name skips no record. With `start`, they begin at that offset instead,
+    /// and an earlier generation leaves no cursors. Offset 0 is what Kafka does.
+    pub async fn create_channels(
+        &self,
+        channels: Vec<NewChannel>,
+        start: Option<Offset>,
+        settings: &NewSettings,
+    ) -> Result<Vec<Result<CreatedChannel, BrokerError>>, BrokerError> {
+        if channels.is_empty() || channels.len() > CHANNELS_PER_REQUEST_MAX {
+            let reason = format!(
+                "{} channels in one request; allowed are 1 to {CHANNELS_PER_REQUEST_MAX}",
+                channels.len()
+            );
+            return Err(BrokerError::InvalidRequest { reason });
+        }
+        let denied: Vec<_> =
+            channels.iter().map(|channel| self.check_creation(&channel.name).err()).collect();
+        let allowed = channels.into_iter().zip(&denied).filter(|(_, denied)| denied.is_none());
+        let allowed: Vec<_> = allowed.map(|(channel, _)| channel).collect();
+        let created = match allowed.is_empty() {
+            true => Vec::new(),
+            false => self.create_allowed(allowed, start, settings).await?,
+        };
+        let mut created = created.into_iter();
+        let no_result = || Err(BrokerError::Unexpected { outcome: "no channel".to_owned() });
+        let result = |denied| match denied {
+            Some(denied) => Err(denied),
+            None => created.next().unwrap_or_else(no_result),
+        };
+        Ok(denied.into_iter().map(result).collect())
+    }
+
+    async fn create_allowed(
+        &self,
+        channels: Vec<NewChannel>,
+        start: Option<Offset>,
+        settings: &NewSettings,
+    ) -> Result<Vec<Result<CreatedChannel, BrokerError>>, BrokerError> {
+        let new = channels.into_iter().map(|channel| self.new_channel(channel, settings));
+        let new = new.collect::<Result<Vec<_>, _>>()?;
+        let named: Vec<_> = new.iter().map(|new| (new.name.clone(), new.uuid)).collect();
+        let command = self.creation(new, start, &settings.stored)?;
+        self.until_created(command, named).await
+    }
+
+    /// Creates a channel for records that are copied from elsewhere, from any node, and returns once all
+    /// its logs are open. Each log begins at the offset and with the chain in `begins`.
+    pub async fn restore_channel(
+        &self,
+        channel: NewChannel,
+        settings: &NewSettings,
+        begins: Vec<(Offset, Chain)>,
+    ) -> Result<CreatedChannel, BrokerError> {
+        self.check_creation(&channel.name)?;
+        let channel = self.new_channel(channel, settings)?;
+        let named = vec![(channel.name.clone(), channel.uuid)];
+        let begins = begins.into_iter().map(|(offset, chain)| Beginning { offset, chain }).collect();
+        let settings = settings.stored.clone();
+        let epoch_base = epoch_base_at(self.attached()?.append_time());
+        let command = self.known(MetaCommand::RestoreChannel { channel, settings, begins, epoch_base })?;
+        let created = self.until_created(command, named).await?.pop();
+        created.unwrap_or_else(|| Err(BrokerError::Unexpected { outcome: "no channel".to_owned() }))
+    }
+
+    /// Has the meta group apply `command`, which creates the `named` channels, and waits until their logs
+    /// are open.
+    async fn until_created(
+        &self,
+        command: MetaCommand,
+        named: Vec<(String, ChannelUuid)>,
+    ) -> Result<Vec<Result<CreatedChannel, BrokerError>>, BrokerError> {
+        let deadline = self.deadline();
+        let created = match self.propose_creation(command.clone(), &named).await {
+            // Another node leads the meta group, or will soon.
+            Err(BrokerError::Propose(ProposeError::NotLeader { .. } | ProposeError::NoLeader { .. })) => {
+                self.forward_creation(command, &named).await?
+            }
+            created => created?,
+        };
+        let mut results = Vec::with_capacity(created.len());
+        for ((_, uuid), created) in named.into_iter().zip(created) {
+            results.push(match created {
+                Ok(generation) => {
+                    let is_active = |catalogue: &Catalogue| {
+                        let channel = catalogue.channel_of(generation);
+                        channel.is_some_and(|channel| channel.state == ChannelState::Active)
+                    };
+                    let active = self.until(deadline, is_active).await;
+                    active.map(|()| CreatedChannel { generation, uuid })
+                }
+                Err(error) => Err(error),
+            });
+        }
+        Ok(results)
+    }
+
+    /// Creates channels on the leader of the meta group.
+    async fn propose_creation(
+        &self,
+        command: MetaCommand,
+        named: &[(String, ChannelUuid)],
+    ) -> Result<Vec<Result<Generation, BrokerError>>, BrokerError> {
+        let created = match self.meta(command).await? {
+            Outcome::ChannelsCreated(created) if created.len() == named.len() => created,
+            // All nodes know the command, so the meta group adopts its apply version within moments.
+            Outcome::Refused(Refusal::ApplyVersionTooLow { .. }) => {
+                return Err(BrokerError::NotReady { what: "the meta group".to_owned() });
+            }
+            outcome => return Err(BrokerError::unexpected(&outcome)),
+        };
+        let result = |(created, (name, _)): (Result<Generation, Refusal>, &(String, _))| {
+            created.map_err(|refusal| not_created(name.clone(), &refusal))
+        };
+        Ok(created.into_iter().zip(named).map(result).collect())
+    }
+
+    /// Has another node create channels. The answer does not tell which ones it created, but their UUIDs in
+    /// the catalogue do. While there is no leader, nothing is created, so the command is repeated. After
+    /// any other failure this function does not repeat it, because somebody may have deleted the channels
+    /// since.
+    async fn forward_creation(
+        &self,
+        command: MetaCommand,
+        named: &[(String, ChannelUuid)],
+    ) -> Result<Vec<Result<Generation, BrokerError>>, BrokerError> {
+        // The client waits as long as a request may take, and should get the reason.
+        let deadline = self.shared.effects.after(self.shared.limits.request / 2);
+        let refused = loop {
+            match self.open()?.forward_to_meta(command.clone()).await {
+                ForwardOutcome::NotLeader(_) if !self.shared.effects.has_passed(deadline) => {
+                    self.shared.effects.sleep(CHANGE_PAUSE).await;
+                }
+                outcome @ ForwardOutcome::NotLeader(_) => return Err(not_forwarded(outcome)),
+                ForwardOutcome::Done(_) => break None,
+                outcome => break Some(not_forwarded(outcome)),
+            }
+        };
+        let unknown = || ProposeError::MayHaveCommitted { group: GroupId::META }.into();
+        if !self.catch_up_catalogue().await {
+            return Err(unknown());
+        }
+        let catalogue = self.open()?.catalogue();
+        let result = |(name, uuid): &(String, ChannelUuid)| match catalogue.channel(name) {
+            Some(channel) if channel.uuid == *uuid => Ok(channel.generation),
+            Some(channel) if channel.state == ChannelState::Deleting => Err(being_deleted(name)),
+            Some(channel) if channel.state != ChannelState::Deleted => {
+                Err(BrokerError::ChannelExists { name: name.clone() })
+            }
+            Some(_) | None => Err(refused.clone().unwrap_or_else(unknown)),
+        };
+        Ok(named.iter().map(result).collect())
+    }
+
+    /// The command that creates `channels`. Fails if a node does not know it yet.
+    fn creation(
+        &self,
+        channels: Vec<entry::NewChannel>,
+        start: Option<Offset>,
+        settings: &Settings,
+    ) -> Result<MetaCommand, BrokerError> {
+        if start.is_none() && settings.is_empty() {
+            return Ok(MetaCommand::CreateChannels(channels));
+        }
+        self.known(MetaCommand::CreateChannelsWith { start, settings: settings.clone(), channels })
+    }
+
+    /// Returns the command if all nodes know it.
+    pub(crate) fn known(&self, command: MetaCommand) -> Result<MetaCommand, BrokerError> {
+        let all = Command::Meta(command.clone());
+        match versions::refuse_new(&self.open()?.catalogue(), GroupId::META, &all) {
+            Some(refusal) => Err((&refusal).into()),
+            None => Ok(command),
+        }
+    }
+
+    /// The command for a channel that a client wants, with the defaults of this node.
+    pub(crate) fn new_channel(
+        &self,
+        channel: NewChannel,
+        settings: &NewSettings,
+    ) -> Result<entry::NewChannel, BrokerError> {
+        let NewChannel { name, partitions, replicas, segment_bytes } = channel;
+        // A raft entry cannot hold a longer text. The exact rules for names are checked by apply.
+        if name.len() > TEXT_BYTES_MAX {
+            let reason = "channel name: at most 249 characters are allowed".to_owned();
+            return Err(BrokerError::InvalidRequest { reason });
+        }
+        let segment_bytes =
+            segment_bytes.or(settings.segment_bytes).unwrap_or(self.shared.limits.segment_bytes);
+        check_retention(&settings.stored, segment_bytes)?;
+        Ok(entry::NewChannel {
+            name,
+            uuid: random_uuid(self.shared.effects.random.as_ref())?,
+            partitions,
+            replicas,
+            segment_bytes,
+        })
+    }
+
+    /// Raises the number of partitions of a channel, from any node. Returns once the new logs are
+    /// open. The channel takes records all the time. Nothing happens if it has so many partitions
+    /// already.
+    ///
+    /// # Errors
+    /// [`BrokerError`]. After [`ProposeError::MayHaveCommitted`] the channel may have the
+    /// partitions, and the call may be repeated.
+    pub async fn set_partitions(&self, name: &str, partitions: u32) -> Result<(), BrokerError> {
+        self.check_channel(Operation::Alter, name)?;
+        let deadline = self.deadline();
+        // Another node may have created the channel a moment ago.
+        self.catch_up_catalogue().await;
+        let generation = existing(&self.open()?.catalogue(), name)?.generation;
+        self.change_channel(generation, ChannelChange::Partitions { count: partitions }).await?;
+        let partitions = usize::try_from(partitions).unwrap_or(usize::MAX);
+        self.until(deadline, |catalogue| {
+            let channel = catalogue.channel_of(generation);
+            channel.is_none_or(|channel| channel.groups.len() >= partitions && !channel.is_growing())
+        })
+        .await
+    }
+
+    /// Changes a channel, from any node.
+    pub(crate) async fn change_channel(
+        &self,
+        generation: Generation,
+        change: ChannelChange,
+    ) -> Result<(), BrokerError> {
+        let deadline = self.deadline();
+        let command = self.known(MetaCommand::ChangeChannel { generation, change })?;
+        self.forward_change(command, deadline).await
+    }
+
+    /// Deletes the channel `name`, and returns its last generation once all its logs are closed.
+    /// With `generation`, only that generation is deleted.
+    pub async fn delete_channel(
+        &self,
+        name: &str,
+        generation: Option<Generation>,
+    ) -> Result<Generation, BrokerError> {
+        let deadline = self.deadline();
+        let handle = self.open()?;
+        self.check_leads(handle, GroupId::META)?;
+        let generation = self.deletable(&handle.catalogue(), name, generation)?;
+        let outcome = self.meta(MetaCommand::DeleteChannels(vec![generation])).await?;
+        let Outcome::ChannelsDeleted(deleted) = &outcome else {
+            return Err(BrokerError::unexpected(&outcome));
+        };
+        match deleted.first() {
+            Some(Ok(())) => self.until_deleted(generation, deadline).await,
+            Some(Err(Refusal::UnknownGeneration { .. })) => {
+                Err(BrokerError::UnknownChannel { name: name.to_owned() })
+            }
+            Some(Err(refusal)) => Err(refusal.into()),
+            None => Err(BrokerError::unexpected(&outcome)),
+        }
+    }
+
+    /// The generation of the channel `name`, which must be `asked` if that is given. Fails if the client
+    /// may not delete the channel.
+    pub(crate) fn deletable(
+        &self,
+        catalogue: &Catalogue,
+        name: &str,
+        asked: Option<Generation>,
+    ) -> Result<Generation, BrokerError> {
+        self.check_channel(Operation::Delete, name)?;
+        let unknown = || BrokerError::UnknownChannel { name: name.to_owned() };
+        let current = catalogue.channel(name).ok_or_else(unknown)?.generation;
+        match asked.filter(|asked| *asked != current) {
+            Some(asked) => Err(BrokerError::GenerationMismatch { asked, current }),
+            None => Ok(current),
+        }
+    }
+
+    /// Waits until all logs of a deleted channel are closed.
+    pub(crate) async fn until_deleted(
+        &self,
+        generation: Generation,
+        deadline: Deadline,
+    ) -> Result<Generation, BrokerError> {
+        self.until(deadline, |catalogue| catalogue.channel_of(generation).is_none()).await?;
+        Ok(generation)
+    }
+
+    /// Deletes the records of `log` before `to`, and returns the new log start. The log start never
+    /// moves back.
+    pub async fn trim(&self, log: LogId, to: Offset) -> Result<Offset, BrokerError> {
+        self.check_log(Operation::Delete, log)?;
+        let handle = self.open()?;
+        let group = self.led_group(handle, log)?;
+        let submitted =
+            handle.submit(group, Command::SetLogStart { log, start: to }, self.shared.limits.request);
+        match submitted.await? {
+            Outcome::LogStartSet { start } => Ok(start),
+            outcome => Err(BrokerError::of_outcome(log, &outcome)),
+        }
+    }
+
+    /// Returns a new id for an idempotent producer. Its first epoch is 0.
+    ///
+    /// # Errors
+    /// [`BrokerError`]. An id that got lost on the way to its client is never given to another one.
+    pub async fn init_producer(&self) -> Result<ProducerId, BrokerError> {
+        self.check_producer()?;
+        match self.meta(MetaCommand::MintProducer).await? {
+            Outcome::ProducerMinted(producer) => Ok(producer),
+            Outcome::Refused(refusal) => Err((&refusal).into()),
+            outcome => Err(BrokerError::unexpected(&outcome)),
+        }
+    }
+
+    /// Hands the leadership of `group` over to node `to`. Returns once another node leads, or at once
+    /// if `to` is this node.
+    ///
+    /// # Errors
+    /// [`BrokerError`]; the leader may have changed all the same.
+    pub async fn transfer_leader(&self, group: GroupId, to: NodeId) -> Result<(), BrokerError> {
+        self.check_cluster(Operation::Alter)?;
+        let handle = self.open()?;
+        // A node without a replica of the group knows no leader either, so the catalogue decides
+        // whether there is such a group.
+        if handle.catalogue().group(group).is_none() {
+            return Err(BrokerError::InvalidRequest { reason: format!("there is no group {group}") });
+        }
+        // An election may have moved the leadership there already.
+        if to == self.shared.node {
+            return self.check_leads(handle, group);
+        }
+        Ok(handle.transfer(group, Some(to), self.shared.limits.request).await?)
+    }
+
+    /// Proposes a command to the meta group. Fails unless this node leads it.
+    pub(crate) async fn meta(&self, command: MetaCommand) -> Result<Outcome, BrokerError> {
+        let handle = self.open()?;
+        self.check_leads(handle, GroupId::META)?;
+        Ok(handle.submit(GroupId::META, Command::Meta(command), self.shared.limits.request).await?)
+    }
+
+    /// Waits until `done` holds for the catalogue on this node. The change is committed already, so
+    /// no error may say that nothing was done.
+    pub(crate) async fn until(
+        &self,
+        deadline: Deadline,
+        done: impl Fn(&Catalogue) -> bool,
+    ) -> Result<(), BrokerError> {
+        let mut catalogue = self.attached()?.watch_catalogue();
+        let reached = async { catalogue.wait_for(|catalogue| done(catalogue)).await.is_ok() };
+        let reached = tokio::select! {
+            // A completed change is a success, also on a node that stops.
+            biased;
+            reached = self.shared.effects.timeout_at(deadline, reached) => reached.unwrap_or(false),
+            () = self.stopped() => false,
+        };
+        let unknown = ProposeError::MayHaveCommitted { group: GroupId::META };
+        if reached { Ok(()) } else { Err(unknown.into()) }
+    }
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "every other refusal keeps its own text")]
+fn not_created(name: String, refusal: &Refusal) -> BrokerError {
+    match refusal {
+        Refusal::ChannelExists { .. } => BrokerError::ChannelExists { name },
+        Refusal::ChannelBeingDeleted { .. } => being_deleted(&name),
+        refusal => refusal.into(),
+    }
+}
+
+fn being_deleted(name: &str) -> BrokerError {
+    BrokerError::NotReady { what: format!("the name `{name}`, whose channel is being deleted,") }
+}
+
+/// The epoch base of a channel that is restored at `now`: the seconds since 2026. Nobody knows the last
+/// leader epoch of a lost cluster, but it has had less than one election a second.
+fn epoch_base_at(now: TimestampMs) -> i32 {
+    const YEAR_2026_MS: i64 = 1_767_225_600_000;
+    /// Leaves space for 2^28 elections.
+    const BASE_MAX: i32 = i32::MAX - (1 << 28);
+    let seconds = now.get().saturating_sub(YEAR_2026_MS).max(0) / 1_000;
+    i32::try_from(seconds).map_or(BASE_MAX, |seconds| seconds.min(BASE_MAX))
+}
+
+fn random_uuid(random: &dyn Random) -> Result<ChannelUuid, BrokerError> {
+    const VERSION: u128 = 0xf << 76;
+    const VARIANT: u128 = 0b11 << 62;
+    let number = random.number().map_err(|error| BrokerError::NotReady {
+        what: format!("the random number generator of the operating system ({error})"),
+    })?;
+    Ok(ChannelUuid((number & !VERSION & !VARIANT) | (4 << 76) | (0b10 << 62)))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::test_node::{LIMITS, TestNode};
+
+    /// Regression: if the node was stopping, half of the completed changes were reported with an
+    /// unknown outcome.
+    #[tokio::test]
+    async fn a_stopping_node_reports_a_completed_change() {
+        let node = TestNode::start().await;
+        let broker = node.broker(LIMITS);
+        broker.begin_stop();
+        for _ in 0..64 {
+            assert_eq!(broker.until(broker.deadline(), |_| true).await, Ok(()));
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! Looks up channels by name or by UUID, for protocols whose clients know no generations.
+//!
+//! Their clients may also ask any node for a deletion or a producer id. This node then forwards the request
+//! to the leader of the meta group.
+
+use std::time::Duration;
+
+use tidelog_consensus::apply::catalogue::channel;
+use tidelog_consensus::apply::catalogue::channel::ChannelState;
+use tidelog_consensus::core::ProposeError;
+use tidelog_consensus::entry::MetaCommand;
+use tidelog_consensus::runtime::ForwardOutcome;
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::ids::{
+    ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, NodeId, Offset, Partition, ProducerId,
+};
+use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
+use tidelog_wire::protocol::NewChannel;
+
+use super::settings::NewSettings;
+use crate::effects::Deadline;
+use crate::{Broker, BrokerError, place};
+
+/// Pause before a change is sent again, because the meta group has no leader.
+pub(super) const CHANGE_PAUSE: Duration = Duration::from_millis(50);
+
+/// The topics in which Kafka keeps its own state. Tools read them, and would take an empty channel of
+/// such a name for a cluster without commits or transactions.
+const RESERVED_NAMES: [&str; 4] =
+    ["__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata"];
+
+/// How a client names a channel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChannelRef<'a> {
+    /// The current channel of this name.
+    Name(&'a str),
+    /// The channel with this UUID. A channel that is created again gets another one.
+    Uuid(ChannelUuid),
+}
+
+impl Broker {
+    /// Returns the log of a partition, for a call that needs the permission `operation`.
+    ///
+    /// # Errors
+    /// - [`BrokerError::Denied`]: the client has no permission for this name, whether such a channel
+    ///   exists or not.
+    /// - [`BrokerError::UnknownChannel`]: this node knows no such channel, or it is being deleted, or
+    ///   the client may not see it.
+    /// - [`BrokerError::UnknownLog`]: the channel has no such partition.
+    pub fn find_log(
+        &self,
+        channel: ChannelRef<'_>,
+        partition: i32,
+        operation: Operation,
+    ) -> Result<LogId, BrokerError> {
+        let catalogue = self.open()?.catalogue();
+        match channel {
+            // A request has the name once, and its answer has an error for each partition.
+            ChannelRef::Name(name) if name.len() > CHANNEL_NAME_BYTES_MAX => {
+                return Err(BrokerError::UnknownChannel { name: format!("({} bytes)", name.len()) });
+            }
+            ChannelRef::Name(name) => self.check_channel(operation, name)?,
+            ChannelRef::Uuid(_) => self.check_lists()?,
+        }
+        let found = match channel {
+            ChannelRef::Name(name) => catalogue.channel(name),
+            ChannelRef::Uuid(uuid) => {
+                let found = catalogue.channel_with(uuid);
+                found.filter(|found| self.may(Operation::Describe, ResourceKind::Channel, &found.name))
+            }
+        };
+        let kept = found.filter(|found| matches!(found.state, ChannelState::Creating | ChannelState::Active));
+        let Some(found) = kept else {
+            let name = match channel {
+                ChannelRef::Name(name) => name.to_owned(),
+                ChannelRef::Uuid(uuid) => uuid.to_string(),
+            };
+            return Err(BrokerError::UnknownChannel { name });
+        };
+        // No channel has as many partitions as the largest number.
+        let partition = Partition(u32::try_from(partition).unwrap_or(u32::MAX));
+        let log = LogId { generation: found.generation, partition };
+        place::group_of(&catalogue, log).map(|_| log)
+    }
+
+    /// Whether this node knows the channel as active, and the client may see it.
+    pub fn shows_channel(&self, channel: ChannelRef<'_>) -> bool {
+        let Ok(catalogue) = self.attached().map(|handle| handle.catalogue()) else { return false };
+        let found = match channel {
+            ChannelRef::Name(name) => catalogue.channel(name),
+            ChannelRef::Uuid(uuid) => catalogue.channel_with(uuid),
+        };
+        found.is_some_and(|found| {
+            found.state == ChannelState::Active
+                && self.may(Operation::Describe, ResourceKind::Channel, &found.name)
+        })
+    }
+
+    /// Whether the name has a valid length and only allowed characters.
+    #[must_use]
+    pub fn is_channel_name(name: &str) -> bool {
+        channel::check_name(name).is_ok()
+    }
+
+    /// Whether no channel may have this name, although it has only allowed characters.
+    #[must_use]
+    pub fn is_reserved_name(name: &str) -> bool {
+        RESERVED_NAMES.contains(&name)
+    }
+
+    /// Returns the name of the channel with this UUID, if this node knows it and the client may see it.
+    pub fn channel_name(&self, uuid: ChannelUuid) -> Option<String> {
+        let name = self.attached().ok()?.catalogue().channel_with(uuid)?.name.clone();
+        self.may(Operation::Describe, ResourceKind::Channel, &name).then_some(name)
+    }
+
+    /// Returns the oldest offset of `log`, if this node has a replica.
+    pub fn log_start(&self, log: LogId) -> Option<Offset> {
+        self.check_log(Operation::Describe, log).ok()?;
+        self.attached().ok()?.log_start(log)
+    }
+
+    /// Returns the current leader epoch of `log`. `None` if this node has no replica of the log.
+    pub fn leader_epoch(&self, log: LogId) -> Option<LeaderEpoch> {
+        self.check_log(Operation::Describe, log).ok()?;
+        let handle = self.attached().ok()?;
+        let catalogue = handle.catalogue();
+        let channel = catalogue.channel_of(log.generation)?;
+        let term = handle.status(channel.group(log.partition)?)?.term;
+        let term = i32::try_from(term.get()).ok()?;
+        channel.epoch_base.checked_add(term).map(LeaderEpoch)
+    }
+
+    /// Returns the leader of the meta group, if this node knows it. Kafka calls it the controller.
+    pub fn meta_leader(&self) -> Option<NodeId> {
+        self.attached().ok()?.reported_leader(GroupId::META)
+    }
+
+    /// Creates a channel from any node, unless one of the same name exists. Returns once this node
+    /// knows the channel and all its logs are open.
+    pub async fn ensure_channel(&self, new: NewChannel) -> Result<(), BrokerError> {
+        self.check_creation(&new.name)?;
+        let deadline = self.deadline();
+        let name = new.name.clone();
+        let command = MetaCommand::CreateChannels(vec![self.new_channel(new, &NewSettings::default())?]);
+        match self.open()?.forward_to_meta(command).await {
+            ForwardOutcome::Done(_) | ForwardOutcome::Producer(_) => {}
+            other => return Err(not_forwarded(other)),
+        }
+        self.until(deadline, |catalogue| {
+            catalogue.channel(&name).is_some_and(|channel| channel.state == ChannelState::Active)
+        })
+        .await
+    }
+
+    /// As [`Broker::delete_channel`], for many channels with one raft entry, and from any node. Each has
+    /// a result of its own, in order. A channel that somebody else deletes at the same time counts as
+    /// deleted.
+    pub async fn delete_channels(
+        &self,
+        wanted: &[(&str, Option<Generation>)],
+    ) -> Result<Vec<Result<Generation, BrokerError>>, BrokerError> {
+        let deadline = self.deadline();
+        let catalogue = self.open()?.catalogue();
+        let found = wanted.iter().map(|(name, generation)| self.deletable(&catalogue, name, *generation));
+        let found: Vec<_> = found.collect();
+        let generations: Vec<Generation> = found.iter().flatten().copied().collect();
+        if !generations.is_empty() {
+            self.forward_change(MetaCommand::DeleteChannels(generations), deadline).await?;
+        }
+        let mut results = Vec::with_capacity(found.len());
+        for generation in found {
+            results.push(match generation {
+                Ok(generation) => self.until_deleted(generation, deadline).await,
+                Err(error) => Err(error),
+            });
+        }
+        Ok(results)
+    }
+
+    /// Sends a change to the leader of the meta group. Repeats it while the group elects a leader, so a
+    /// repeated change must have no further effect.
+    pub(super) async fn forward_change(
+        &self,
+        command: MetaCommand,
+        deadline: Deadline,
+    ) -> Result<(), BrokerError> {
+        loop {
+            match self.open()?.forward_to_meta(command.clone()).await {
+                ForwardOutcome::Done(_) => return Ok(()),
+                ForwardOutcome::NotLeader(_) | ForwardOutcome::NotNow(_)
+                    if !self.shared.effects.has_passed(deadline) =>
+                {
+                    self.shared.effects.sleep(CHANGE_PAUSE).await;
+                }
+                other => return Err(not_forwarded(other)),
+            }
+        }
+    }
+
+    /// As [`Broker::init_producer`], from any node.
+    ///
+    /// # Errors
+    /// [`BrokerError`]. An id that got lost on the way to its client is never given to another one.
+    pub async fn init_producer_from_any(&self) -> Result<ProducerId, BrokerError> {
+        self.check_producer()?;
+        match self.open()?.forward_to_meta(MetaCommand::MintProducer).await {
+            ForwardOutcome::Producer(producer) => Ok(producer),
+            other => Err(not_forwarded(other)),
+        }
+    }
+}
+
+pub(super) fn not_forwarded(outcome: ForwardOutcome) -> BrokerError {
+    let group = GroupId::META;
+    match outcome {
+        ForwardOutcome::Refused(reason) | ForwardOutcome::Stale(reason) | ForwardOutcome::Retired(reason) => {
+            BrokerError::InvalidRequest { reason }
+        }
+        ForwardOutcome::NotLeader(leader) => ProposeError::not_leader(group, leader).into(),
+        // The leader may have carried the request out, and its answer may have got lost.
+        ForwardOutcome::NotNow(reason) => {
+            tracing::debug!(%reason, "the leader of the meta group did not answer a forwarded request");
+            ProposeError::MayHaveCommitted { group }.into()
+        }
+        ForwardOutcome::Done(_) | ForwardOutcome::Producer(_) => {
+            BrokerError::Unexpected { outcome: format!("{outcome:?}") }
+        }
+    }
+}

@@ -1,0 +1,111 @@
+//! Members of the cluster: nodes that leave, and the distribution of replicas and leaders.
+//!
+//! Each change is one entry in the meta group that states the target. The broker answers once that
+//! entry is committed, and the cluster then moves towards the target without further requests. The
+//! broker refuses an unsafe change before it proposes anything, because only this node knows which
+//! nodes are connected.
+
+use tidelog_consensus::entry::MetaCommand;
+use tidelog_consensus::outcome::Outcome;
+use tidelog_consensus::placement;
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{GroupId, NodeId};
+
+use crate::place::connected;
+use crate::{Broker, BrokerError};
+
+/// What distributes replicas and leaders evenly, one text for each step.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Balance {
+    /// Replicas that the cluster moves without a request.
+    pub replicas: Vec<String>,
+    /// Leaders that should move to another node.
+    pub leaders: Vec<String>,
+}
+
+impl Broker {
+    /// Drains `node`: the cluster moves all its replicas away. Returns once that is committed.
+    pub async fn drain_node(&self, node: NodeId) -> Result<(), BrokerError> {
+        self.check_cluster(Operation::Alter)?;
+        let handle = self.open()?;
+        self.check_leads(handle, GroupId::META)?;
+        if let Some(reason) = placement::refuse_removal(&handle.catalogue(), node, &connected(handle)) {
+            return Err(BrokerError::Unsafe { node, reason: reason.to_string() });
+        }
+        self.change_member(node, MetaCommand::DrainNode { node }).await
+    }
+
+    /// Cancels the drain of `node`: its remaining replicas stay. Returns once that is committed.
+    ///
+    /// # Errors
+    /// [`BrokerError::InvalidRequest`] if no replica is left on the node; [`BrokerError::Propose`]
+    /// as for every command.
+    pub async fn keep_node(&self, node: NodeId) -> Result<(), BrokerError> {
+        self.check_cluster(Operation::Alter)?;
+        match self.meta(MetaCommand::KeepNode { node }).await? {
+            Outcome::Noted => Ok(()),
+            Outcome::Refused(refusal) => Err((&refusal).into()),
+            outcome => Err(BrokerError::unexpected(&outcome)),
+        }
+    }
+
+    /// Gives another node the vote in each group in which only `node` votes, if a connected node
+    /// has a replica of the group. Then `node` can be replaced without loss. Returns once that is
+    /// committed.
+    pub async fn move_votes(&self, node: NodeId) -> Result<(), BrokerError> {
+        self.check_cluster(Operation::Alter)?;
+        let handle = self.open()?;
+        self.check_leads(handle, GroupId::META)?;
+        for [to, from] in placement::move_votes(&handle.catalogue(), node, &connected(handle)) {
+            // Proposed together, so that no other plan can come between the two.
+            let (to, from) = tokio::join!(self.meta(to), self.meta(from));
+            for outcome in [to?, from?] {
+                if let Outcome::Refused(refusal) = outcome {
+                    return Err(BrokerError::Unsafe { node, reason: refusal.to_string() });
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Ends the membership of `node`, which must have no replica any more.
+    pub async fn forget_node(&self, node: NodeId) -> Result<(), BrokerError> {
+        self.check_cluster(Operation::Alter)?;
+        self.change_member(node, MetaCommand::ForgetNode { node }).await
+    }
+
+    /// Lists what distributes replicas and leaders evenly, as far as this node can tell, which must
+    /// lead the meta group. Unless `dry_run`, this node also hands over the groups that it should
+    /// not lead. Other leaders hand over without a request.
+    ///
+    /// # Errors
+    /// [`BrokerError`] of the first hand-over that failed. The ones before it are done.
+    pub async fn rebalance(&self, dry_run: bool) -> Result<Balance, BrokerError> {
+        self.check_cluster(if dry_run { Operation::Describe } else { Operation::Alter })?;
+        let handle = self.open()?;
+        self.check_leads(handle, GroupId::META)?;
+        let (catalogue, alive) = (handle.catalogue(), connected(handle));
+        let preferred = placement::preferred_leaders(&catalogue);
+        let mut balance = Balance { replicas: placement::rebalance(&catalogue, &alive), leaders: Vec::new() };
+        for status in handle.group_status().iter() {
+            let (group, leader, preferred) = (status.group, status.leader, preferred.get(&status.group));
+            let (Some(from), Some(to)) = (leader, preferred.copied()) else { continue };
+            if from == to || !alive.contains(&to) {
+                continue;
+            }
+            balance.leaders.push(format!("group {group}: leader from node {from} to node {to}"));
+            if !dry_run && from == self.shared.node {
+                handle.transfer(group, Some(to), self.shared.limits.request).await?;
+            }
+        }
+        Ok(balance)
+    }
+
+    async fn change_member(&self, node: NodeId, command: MetaCommand) -> Result<(), BrokerError> {
+        match self.meta(command).await? {
+            Outcome::Noted => Ok(()),
+            Outcome::Refused(refusal) => Err(BrokerError::Unsafe { node, reason: refusal.to_string() }),
+            outcome => Err(BrokerError::unexpected(&outcome)),
+        }
+    }
+}

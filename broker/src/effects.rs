@@ -1,0 +1,114 @@
+//! Time, threads and random numbers. No other file of the crate gets them from the operating system or from
+//! tokio, so a simulator can run the broker in one thread with virtual time.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use tidelog_consensus::runtime::{Clock, Executor, Job, SystemClock, TimedOut, TokioExecutor};
+
+/// A source of numbers that nobody can guess.
+pub trait Random: fmt::Debug + Send + Sync {
+    /// Returns a number. With 128 bits, it practically never repeats.
+    ///
+    /// # Errors
+    /// The source has failed.
+    fn number(&self) -> io::Result<u128>;
+}
+
+/// The random numbers of the operating system.
+#[derive(Clone, Copy, Debug)]
+pub struct SystemRandom;
+
+impl Random for SystemRandom {
+    fn number(&self) -> io::Result<u128> {
+        let mut bytes = [0; 16];
+        // The system returns up to 256 bytes completely or not at all.
+        rustix::rand::getrandom(&mut bytes, rustix::rand::GetRandomFlags::empty())?;
+        Ok(u128::from_be_bytes(bytes))
+    }
+}
+
+/// What a broker needs besides its node.
+#[derive(Clone, Debug)]
+pub struct Effects {
+    /// Runs tasks and blocking work.
+    pub executor: Arc<dyn Executor>,
+    /// Measures durations.
+    pub clock: Arc<dyn Clock>,
+    /// Makes UUIDs of channels and ids of members.
+    pub random: Arc<dyn Random>,
+    /// Number of processors for blocking work.
+    pub processors: usize,
+}
+
+/// A time on the clock of [`Effects`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Deadline(pub(crate) Duration);
+
+/// Blocking work has panicked, or the executor has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("its thread has ended without a result")]
+pub(crate) struct NoResult;
+
+impl Effects {
+    /// The effects of a server: the tokio runtime of the caller, and the operating system.
+    ///
+    /// # Panics
+    /// Outside of a tokio runtime.
+    #[must_use]
+    pub fn system() -> Self {
+        Self {
+            executor: Arc::new(TokioExecutor::current()),
+            clock: Arc::new(SystemClock::new()),
+            random: Arc::new(SystemRandom),
+            processors: std::thread::available_parallelism().map_or(1, usize::from),
+        }
+    }
+
+    pub(crate) fn now(&self) -> Duration {
+        self.clock.now()
+    }
+
+    pub(crate) fn after(&self, time: Duration) -> Deadline {
+        Deadline(self.now().saturating_add(time))
+    }
+
+    pub(crate) fn has_passed(&self, deadline: Deadline) -> bool {
+        self.now() >= deadline.0
+    }
+
+    pub(crate) fn sleep(&self, time: Duration) -> Job {
+        self.executor.sleep(time)
+    }
+
+    /// Sets no timer before the first poll.
+    pub(crate) async fn sleep_until(&self, deadline: Deadline) {
+        self.sleep(deadline.0.saturating_sub(self.now())).await;
+    }
+
+    pub(crate) async fn timeout<T>(
+        &self,
+        limit: Duration,
+        work: impl Future<Output = T>,
+    ) -> Result<T, TimedOut> {
+        self.executor.timeout(limit, work).await
+    }
+
+    pub(crate) async fn timeout_at<T>(
+        &self,
+        deadline: Deadline,
+        work: impl Future<Output = T>,
+    ) -> Result<T, TimedOut> {
+        self.timeout(deadline.0.saturating_sub(self.now()), work).await
+    }
+
+    /// Runs `work` where it may block its thread. It continues if the caller stops waiting.
+    pub(crate) async fn blocking<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = T> + Send + 'static,
+    ) -> Result<T, NoResult> {
+        self.executor.start_blocking(work).await.map_err(|_| NoResult)
+    }
+}

@@ -1,0 +1,375 @@
+//! [`BrokerError`]: why a request was not carried out. The one error type of all front-ends.
+//!
+//! An error of a proposal ([`ProposeError`]) arrives here unchanged from the raft core. The other
+//! variants come from the checks of the broker, from apply ([`Refusal`]) and from reads
+//! ([`ReadError`]).
+//!
+//! [`BrokerError::reply`] sums up each error for programs.
+
+use tidelog_consensus::core::ProposeError;
+use tidelog_consensus::outcome::{Outcome, Refusal};
+use tidelog_engine::log::ReadError;
+use tidelog_wire::access::{Operation, Principal, ResourceKind};
+use tidelog_wire::ids::{ClusterId, Generation, LogId, NodeId, Offset, ProducerId};
+use tidelog_wire::protocol::{ErrorCode, ErrorReply, Retry};
+
+/// Pauses that clients are asked to make, in milliseconds.
+const ELECTION_MS: u32 = 50;
+const NOT_READY_MS: u32 = 50;
+const DISK_FULL_MS: u32 = 1_000;
+
+/// Why a request was not carried out.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the errors")]
+pub enum BrokerError {
+    /// A group did not carry out a command. Only [`ProposeError::MayHaveCommitted`] leaves open
+    /// whether it still will.
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    #[error("E2103 there is no channel `{name}`; nothing was done: create it, or list the existing channels")]
+    UnknownChannel { name: String },
+    #[error(
+        "E2104 there is no log {log}: {reason}; nothing was done: refresh the channel's metadata, then retry with its log ids"
+    )]
+    UnknownLog {
+        log: LogId,
+        /// What exists instead.
+        reason: String,
+    },
+    #[error(
+        "E2105 the request names generation {asked} of the channel, which is now generation {current}: the channel was \
+         deleted and created again; nothing was done: refresh the metadata, then continue with the current generation"
+    )]
+    GenerationMismatch { asked: Generation, current: Generation },
+    #[error("E2106 log {log}: offset {asked} is outside of {start}..={end}: use an offset in this range")]
+    OffsetOutOfRange { log: LogId, asked: Offset, start: Offset, end: Offset },
+    #[error(
+        "E2107 the batch has {bytes} bytes, the limit is {max}; nothing was appended: send smaller batches, or raise \
+         `max.message.bytes` of the channel and `limits.batch_bytes` on every node (16 MiB at most)"
+    )]
+    BatchTooLarge { bytes: u64, max: u64 },
+    #[error("E2108 the batch was damaged in transit: {reason}; nothing was appended: send it again")]
+    CorruptBatch { reason: String },
+    #[error("E2109 the batch is not valid: {reason}; nothing was appended: correct the client's encoder")]
+    InvalidBatch { reason: String },
+    #[error(
+        "E2140 the channel is compacted by key, but records of the batch have no key: number {} first, counted from 0; \
+         nothing was appended: give each record a key, or set `cleanup.policy` of the channel to `delete`",
+        .records.first().copied().unwrap_or_default()
+    )]
+    KeyMissing {
+        /// The numbers of these records within the batch, not necessarily all.
+        records: Vec<u32>,
+    },
+    #[error(
+        "E2110 producer {producer}: sequence {found} does not follow its last batch; nothing was appended: an earlier batch \
+         is missing, resend from there"
+    )]
+    OutOfOrderSequence { producer: ProducerId, found: i32 },
+    #[error(
+        "E2150 producer {producer}: the log has no batch of it before sequence {found}; nothing was appended: resend from \
+         the oldest batch without an acknowledgement"
+    )]
+    UnknownProducer { producer: ProducerId, found: i32 },
+    #[error(
+        "E2111 producer {producer}: a newer producer has fenced epoch {found}; nothing was appended: stop this producer"
+    )]
+    ProducerFenced { producer: ProducerId, found: i16 },
+    /// Something that the request needs is not ready yet, or is busy.
+    #[error("E2114 {what} is not ready yet; nothing was done: retry shortly")]
+    NotReady { what: String },
+    #[error(
+        "E2115 log {log}: offsets {start}..{end} are damaged on this node; nothing was read: read them from another replica, \
+         and check this node's disk"
+    )]
+    DamagedRange {
+        log: LogId,
+        start: Offset,
+        /// First offset after the range.
+        end: Offset,
+    },
+    #[error(
+        "E2122 log {log}: the disk of this node cannot read offsets {start}..{end} now: {said}; nothing was read: read them \
+         from another replica, and check this node's disk"
+    )]
+    UnreadableRange {
+        log: LogId,
+        start: Offset,
+        /// First offset after it.
+        end: Offset,
+        /// File and error of the operating system.
+        said: String,
+    },
+    #[error("E2116 channel `{name}` exists already; nothing was done: use it, or delete it first")]
+    ChannelExists { name: String },
+    #[error(
+        "E2160 the name `{name}` is reserved for an internal topic of Kafka, which tidelog does not have; nothing was \
+         created: choose another name, and read committed offsets with OffsetFetch or `tidelog group describe`"
+    )]
+    ReservedName { name: String },
+    #[error("E2119 the request cannot be carried out: {reason}; nothing was done")]
+    InvalidRequest { reason: String },
+    #[error("E2123 node {node} cannot be removed: {reason}; nothing was changed")]
+    Unsafe {
+        node: NodeId,
+        /// What the removal would cost.
+        reason: String,
+    },
+    #[error(
+        "E2134 consumer group `{name}` has members; nothing was changed: stop its consumers, then repeat the request; \
+         a consumer that was killed counts until its session times out"
+    )]
+    ConsumersActive { name: String },
+    #[error(
+        "E2170 user `{name}` exists with another password; nothing was changed: to get the restored one, remove the user \
+         and repeat the restore"
+    )]
+    UserExists { name: String },
+    #[error(
+        "E2171 the password of user `{name}` was set in cluster {found}, and those of the users here in cluster {expected}, so \
+         a login would reveal that the user exists; nothing was changed: set a new password, or remove all users here and \
+         repeat the restore"
+    )]
+    OtherSalt { name: String, found: ClusterId, expected: ClusterId },
+    #[error(
+        "E2270 {principal} has no permission to {} {resource}; nothing was done: an administrator can give it with `tidelog acl add`",
+        operation.name()
+    )]
+    Denied {
+        principal: Principal,
+        operation: Operation,
+        kind: ResourceKind,
+        /// The same with its name, if the client may know it.
+        resource: String,
+    },
+    #[error(
+        "E2120 log {log}: the read failed: {reason}; read from another replica, and check this node's disk"
+    )]
+    ReadFailed { log: LogId, reason: String },
+    /// The archive lacks the records. All replicas share it, so no other one has them. `reason` has its own code.
+    #[error("{reason}")]
+    NotArchived { reason: String },
+    #[error(
+        "E2121 the outcome `{outcome}` does not belong to the request: this is a bug, report it with the node's log"
+    )]
+    Unexpected { outcome: String },
+}
+
+impl BrokerError {
+    /// The error for programs: what is wrong, and whether and where to retry.
+    #[must_use]
+    pub fn reply(&self) -> ErrorReply {
+        let (code, retry) = self.summary();
+        ErrorReply { code, message: self.to_string(), retry }
+    }
+
+    fn summary(&self) -> (ErrorCode, Retry) {
+        match self {
+            Self::Propose(error) => of_proposal(*error),
+            Self::UnknownChannel { .. } | Self::UnknownLog { .. } => {
+                (ErrorCode::UnknownChannel, Retry::Never)
+            }
+            Self::GenerationMismatch { asked, current } => {
+                (ErrorCode::GenerationMismatch { asked: *asked, current: *current }, Retry::Never)
+            }
+            Self::OffsetOutOfRange { asked, start, end, .. } => {
+                (ErrorCode::OffsetOutOfRange { asked: *asked, start: *start, end: *end }, Retry::Never)
+            }
+            Self::BatchTooLarge { bytes, max } => {
+                (ErrorCode::BatchTooLarge { bytes: *bytes, max: *max }, Retry::Never)
+            }
+            Self::CorruptBatch { .. } => (ErrorCode::CorruptBatch, Retry::Here { after_ms: 0 }),
+            Self::InvalidBatch { .. } | Self::KeyMissing { .. } => (ErrorCode::InvalidBatch, Retry::Never),
+            Self::OutOfOrderSequence { .. } => (ErrorCode::OutOfOrderSequence, Retry::Never),
+            Self::UnknownProducer { .. } => (ErrorCode::UnknownProducer, Retry::Never),
+            Self::ProducerFenced { .. } => (ErrorCode::ProducerFenced, Retry::Never),
+            Self::NotReady { .. } => (ErrorCode::NotReady, Retry::Here { after_ms: NOT_READY_MS }),
+            Self::DamagedRange { start, end, .. } | Self::UnreadableRange { start, end, .. } => {
+                (ErrorCode::DamagedRange { start: *start, end: *end }, Retry::Never)
+            }
+            Self::ChannelExists { .. } => (ErrorCode::ChannelExists, Retry::Never),
+            Self::UserExists { .. } | Self::OtherSalt { .. } => (ErrorCode::InvalidRequest, Retry::Never),
+            Self::InvalidRequest { .. }
+            | Self::ReservedName { .. }
+            | Self::Unsafe { .. }
+            | Self::ConsumersActive { .. } => (ErrorCode::InvalidRequest, Retry::Never),
+            Self::Denied { .. } => (ErrorCode::Unauthorized, Retry::Never),
+            Self::ReadFailed { .. } | Self::NotArchived { .. } => (ErrorCode::Internal, Retry::Never),
+            // Something was done, but not what was asked for.
+            Self::Unexpected { .. } => (ErrorCode::Internal, Retry::MayHaveCommitted),
+        }
+    }
+
+    /// The error for an outcome that is not the expected one of a command for `log`.
+    pub(crate) fn of_outcome(log: LogId, outcome: &Outcome) -> Self {
+        match outcome {
+            Outcome::Refused(refusal) => Self::of_refusal(log, refusal),
+            outcome => Self::unexpected(outcome),
+        }
+    }
+
+    pub(crate) fn unexpected(outcome: &Outcome) -> Self {
+        Self::Unexpected { outcome: format!("{outcome:?}") }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "every other refusal keeps its own text")]
+    pub(crate) fn of_refusal(log: LogId, refusal: &Refusal) -> Self {
+        match refusal {
+            Refusal::LogUnknown { .. } => Self::NotReady { what: format!("log {log}") },
+            Refusal::LogClosed { .. } => {
+                Self::UnknownLog { log, reason: "its channel was deleted".to_owned() }
+            }
+            Refusal::InvalidBatch { reason } => Self::InvalidBatch { reason: reason.clone() },
+            Refusal::OutOfOrderSequence { producer, found, .. } => {
+                Self::OutOfOrderSequence { producer: *producer, found: *found }
+            }
+            Refusal::UnknownProducer { producer, found } => {
+                Self::UnknownProducer { producer: *producer, found: *found }
+            }
+            Refusal::ProducerFenced { producer, found, .. } => {
+                Self::ProducerFenced { producer: *producer, found: *found }
+            }
+            Refusal::OffsetOutOfRange { asked, start, end, .. } => {
+                Self::OffsetOutOfRange { log, asked: *asked, start: *start, end: *end }
+            }
+            other => other.into(),
+        }
+    }
+
+    /// The error for a read of `log` that failed.
+    pub(crate) fn of_read(log: LogId, error: ReadError) -> Self {
+        match error {
+            ReadError::OutOfRange { asked, start, end, .. } => {
+                Self::OffsetOutOfRange { log, asked, start, end }
+            }
+            ReadError::Damaged { range, .. } => {
+                Self::DamagedRange { log, start: range.start, end: range.end }
+            }
+            ReadError::Unreadable { range, path, said, .. } => {
+                let said = format!("{}: {said}", path.display());
+                Self::UnreadableRange { log, start: range.start, end: range.end, said }
+            }
+            ReadError::Reopened { .. } => {
+                Self::NotReady { what: format!("log {log}, which was just opened again,") }
+            }
+            ReadError::InsideBatch { batch, .. } => Self::InvalidRequest {
+                reason: format!("the offset lies inside a batch: use {} or {}", batch.start, batch.end),
+            },
+            // The channel was deleted, or the replica has moved to another node. The catalogue tells
+            // which when the client retries.
+            ReadError::Removed { .. } => {
+                Self::NotReady { what: format!("log {log}, which was just removed from this node,") }
+            }
+            // The engine may add more kinds of errors. Each has its own text.
+            error @ (ReadError::Io { .. } | _) => Self::ReadFailed { log, reason: error.to_string() },
+        }
+    }
+}
+
+/// The error for a request that apply refused, if there is none of its own.
+impl From<&Refusal> for BrokerError {
+    fn from(refusal: &Refusal) -> Self {
+        Self::InvalidRequest { reason: refusal.to_string() }
+    }
+}
+
+/// What clients learn from an error of a proposal.
+const fn of_proposal(error: ProposeError) -> (ErrorCode, Retry) {
+    match error {
+        ProposeError::NotLeader { leader, .. } => {
+            (ErrorCode::NotLeader { leader: Some(leader) }, Retry::Leader)
+        }
+        ProposeError::NoLeader { .. } | ProposeError::Superseded { .. } => {
+            (ErrorCode::NoQuorum, Retry::Here { after_ms: ELECTION_MS })
+        }
+        ProposeError::Busy { retry_after_ms, .. } => {
+            (ErrorCode::Busy { retry_after_ms }, Retry::Here { after_ms: retry_after_ms })
+        }
+        ProposeError::NotReady { .. } | ProposeError::Members { .. } => {
+            (ErrorCode::NotReady, Retry::Here { after_ms: NOT_READY_MS })
+        }
+        ProposeError::TooLarge { .. } => (ErrorCode::InvalidRequest, Retry::Never),
+        ProposeError::DiskFull { .. } => (ErrorCode::DiskFull, Retry::Here { after_ms: DISK_FULL_MS }),
+        ProposeError::Stopping => (ErrorCode::ShuttingDown, Retry::Leader),
+        ProposeError::MayHaveCommitted { .. } => {
+            (ErrorCode::TimedOutMayHaveCommitted, Retry::MayHaveCommitted)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::ErrorKind;
+    use std::path::PathBuf;
+
+    use tidelog_wire::ids::{GroupId, Partition};
+
+    use super::*;
+
+    const GROUP: GroupId = GroupId(1);
+    const LOG: LogId = LogId { generation: Generation(1), partition: Partition(0) };
+
+    /// Only an unknown outcome is reported as unknown: a client may repeat everything else without
+    /// a duplicate.
+    #[test]
+    fn an_error_of_a_proposal_reaches_the_client_without_a_guess() {
+        let (group, leader) = (GROUP, NodeId(4));
+        let here = |after_ms| Retry::Here { after_ms };
+        let cases = [
+            (
+                ProposeError::NotLeader { group, leader },
+                (ErrorCode::NotLeader { leader: Some(leader) }, Retry::Leader),
+            ),
+            (ProposeError::NoLeader { group }, (ErrorCode::NoQuorum, here(50))),
+            (ProposeError::Superseded { group }, (ErrorCode::NoQuorum, here(50))),
+            (
+                ProposeError::Busy { group, retry_after_ms: 70 },
+                (ErrorCode::Busy { retry_after_ms: 70 }, here(70)),
+            ),
+            (ProposeError::NotReady { group }, (ErrorCode::NotReady, here(50))),
+            (ProposeError::TooLarge { group }, (ErrorCode::InvalidRequest, Retry::Never)),
+            (ProposeError::DiskFull { group }, (ErrorCode::DiskFull, here(1_000))),
+            (ProposeError::Stopping, (ErrorCode::ShuttingDown, Retry::Leader)),
+            (
+                ProposeError::MayHaveCommitted { group },
+                (ErrorCode::TimedOutMayHaveCommitted, Retry::MayHaveCommitted),
+            ),
+        ];
+        for (error, expected) in cases {
+            let error = BrokerError::from(error);
+            assert_eq!(error.summary(), expected, "{error}");
+            assert!(error.to_string().starts_with("E21"), "{error}");
+        }
+    }
+
+    /// Story: a range that the disk refused, and a log that was opened again, were both "reading
+    /// failed" to a client. It asked no other replica for the first, and gave up over the second,
+    /// which passes without help.
+    #[test]
+    fn each_reason_why_a_read_fails_stays_itself() {
+        let (log, range) = (LOG, Offset(3)..Offset(7));
+        let path = PathBuf::from("/data/logs/1/0/0.seg");
+        let damaged = ErrorCode::DamagedRange { start: Offset(3), end: Offset(7) };
+        let said = "input/output error".to_owned();
+        let cases = [
+            (
+                ReadError::Unreadable { log, range: range.clone(), path: path.clone(), said },
+                "E2122",
+                (damaged.clone(), Retry::Never),
+            ),
+            (ReadError::Damaged { log, range }, "E2115", (damaged, Retry::Never)),
+            (ReadError::Reopened { log }, "E2114", (ErrorCode::NotReady, Retry::Here { after_ms: 50 })),
+            (ReadError::Removed { log }, "E2114", (ErrorCode::NotReady, Retry::Here { after_ms: 50 })),
+            (
+                ReadError::Io { path, action: "open", source: ErrorKind::PermissionDenied.into() },
+                "E2120",
+                (ErrorCode::Internal, Retry::Never),
+            ),
+        ];
+        for (error, code, expected) in cases {
+            let error = BrokerError::of_read(LOG, error);
+            assert_eq!(error.summary(), expected, "{error}");
+            assert!(error.to_string().starts_with(code), "{error}");
+        }
+    }
+}

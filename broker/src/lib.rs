@@ -1,0 +1,289 @@
+//! The broker: the API of a node that all front-ends share. It answers in channels, offsets and
+//! errors.
+//!
+//! The broker calls consensus through the node's own handle ([`NodeHandle`]). It checks limits,
+//! validates a batch once, finds the group that carries a log, and waits for what a client waits
+//! for. The documentation of `tidelog-frontends` says what a front-end calls for what.
+//!
+//! The broker exists before consensus has started, so that operators can watch a recovery. Until
+//! [`Broker::attach`] it answers [`BrokerError::NotReady`]. After [`Broker::begin_stop`] it takes
+//! no new work, and waiting fetches end at once.
+//!
+//! A node has one broker. Each connection calls a broker of its own, which shares everything with the
+//! first one and checks the permissions of its client ([`Broker::serve_as`]).
+//!
+//! | file | contents |
+//! |---|---|
+//! | `access` | permissions of clients; users and rules |
+//! | `records` | appends, reads, lookups of offsets |
+//! | `channels` | create, change, delete and trim channels; settings, cursors, producer ids |
+//! | `consumers` | coordinators and offsets of consumer groups |
+//! | `cluster` | nodes, distribution of replicas and leaders, readiness |
+//! | `place` | which group carries a log |
+//! | `effects` | time, threads and random numbers |
+//! | `error` | [`BrokerError`] |
+//!
+//! Not here: protocols (`tidelog-frontends`).
+#![expect(
+    clippy::wildcard_enum_match_arm,
+    reason = "an outcome that does not belong to the command is a bug, and is reported as one"
+)]
+#![expect(
+    clippy::missing_errors_doc,
+    reason = "every call fails with a `BrokerError`, which says what was done"
+)]
+
+mod access;
+mod channels;
+mod cluster;
+mod consumers;
+mod counts;
+mod effects;
+mod error;
+mod place;
+mod records;
+#[cfg(any(test, feature = "test-node"))]
+pub mod test_node;
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeSet;
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use tidelog_consensus::core::ProposeError;
+use tidelog_consensus::metrics::NodeMetrics;
+use tidelog_consensus::runtime::NodeHandle;
+use tidelog_engine::directory::identity::Identity;
+use tidelog_tls::{Credentials, HostCredentials};
+pub use tidelog_wire::access::Principal;
+use tidelog_wire::ids::{GroupId, Incarnation, LogId, NodeId, TimestampMs};
+use tokio::sync::{Semaphore, watch};
+
+use access::rules::Caller;
+pub use access::rules::OwnRules;
+pub use channels::lookup::ChannelRef;
+pub use channels::settings::{NewSettings, SettingChange};
+pub use cluster::members::Balance;
+pub use cluster::readiness::{Readiness, Stage};
+pub use cluster::views::ClusterView;
+pub use consumers::ConsumerCoordinator;
+pub use consumers::ConsumerHome;
+pub use counts::FrontEndCounts;
+use effects::Deadline;
+pub use effects::{Effects, Random, SystemRandom};
+pub use error::BrokerError;
+pub use records::batches::Checked;
+pub use records::fetch::{FetchLimits, Fetched, LogFetch, ResponseBudget};
+pub use records::produce::Acknowledged;
+pub use records::sizes::LogSize;
+
+/// Lookups by time that run at once. Each may decompress a batch, which takes up to
+/// [`tidelog_wire::limits::DECOMPRESSED_BYTES_MAX`] of memory.
+const TIME_LOOKUPS_MAX: usize = 4;
+
+/// A result that comes later.
+pub type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
+/// The limits of requests on this node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// Largest batch in bytes.
+    pub batch_bytes: usize,
+    /// Most bytes in the response to a fetch. A single larger batch is still served.
+    pub fetch_bytes: usize,
+    /// Longest wait of a fetch for new records.
+    pub fetch_wait: Duration,
+    /// Longest wait for a quorum.
+    pub request: Duration,
+    /// Segment size of channels that are created without one.
+    pub segment_bytes: u64,
+}
+
+/// The API of a node for its front-ends.
+pub struct Broker {
+    shared: Arc<Shared>,
+    caller: Caller,
+}
+
+/// What all brokers of a node share.
+struct Shared {
+    node: NodeId,
+    limits: Limits,
+    effects: Effects,
+    /// Principals that may do everything.
+    admins: BTreeSet<Principal>,
+    counts: FrontEndCounts,
+    metrics: Arc<NodeMetrics>,
+    handle: OnceLock<NodeHandle>,
+    credentials: OnceLock<(Credentials, Option<HostCredentials>)>,
+    coordinator: OnceLock<Weak<dyn ConsumerCoordinator>>,
+    time_lookups: Arc<Semaphore>,
+    batch_checks: Arc<Semaphore>,
+    verifying: Arc<Semaphore>,
+    stopping: watch::Sender<bool>,
+}
+
+impl std::fmt::Debug for Broker {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("Broker")
+            .field("node", &self.shared.node)
+            .field("limits", &self.shared.limits)
+            .field("caller", &self.caller)
+            .finish_non_exhaustive()
+    }
+}
+
+impl Broker {
+    /// Creates the broker of `node`, which is not ready yet. Consensus fills `metrics`, from
+    /// recovery on. `admins` may do everything. They are principals as in a rule: `client:*` stands
+    /// for all holders of client certificates.
+    pub fn new(
+        node: NodeId,
+        limits: Limits,
+        admins: BTreeSet<Principal>,
+        metrics: Arc<NodeMetrics>,
+        effects: Effects,
+    ) -> Self {
+        let shared = Shared {
+            node,
+            limits,
+            admins,
+            counts: FrontEndCounts::default(),
+            metrics,
+            handle: OnceLock::new(),
+            credentials: OnceLock::new(),
+            coordinator: OnceLock::new(),
+            time_lookups: Arc::new(Semaphore::new(TIME_LOOKUPS_MAX)),
+            batch_checks: Arc::new(Semaphore::new(records::batches::threads(effects.processors))),
+            verifying: Arc::new(Semaphore::new(1)),
+            stopping: watch::Sender::new(false),
+            effects,
+        };
+        Self { shared: Arc::new(shared), caller: Caller::Unlimited }
+    }
+
+    /// Starts to serve requests through the running node. A second call changes nothing.
+    pub fn attach(&self, handle: NodeHandle) {
+        if self.shared.handle.set(handle).is_err() {
+            tracing::warn!("a broker was attached twice");
+        }
+    }
+
+    /// Sets the certificates whose expiry is a metric: that of the node, and the one for Kafka clients. A
+    /// second call changes nothing.
+    pub fn attach_credentials(&self, own: Credentials, kafka: Option<HostCredentials>) {
+        if self.shared.credentials.set((own, kafka)).is_err() {
+            tracing::warn!("a broker was given credentials twice");
+        }
+    }
+
+    /// Returns when the node's current certificate expires, or `None` if it never does.
+    pub fn certificate_expires(&self) -> Option<TimestampMs> {
+        self.shared.credentials.get()?.0.expires()
+    }
+
+    /// Returns when the certificate for Kafka clients expires. `None` if it never does, or if there is
+    /// none.
+    pub fn kafka_certificate_expires(&self) -> Option<TimestampMs> {
+        self.shared.credentials.get()?.1.as_ref()?.expires()
+    }
+
+    /// Refuses new work from now on. Waiting fetches return what they have read so far.
+    pub fn begin_stop(&self) {
+        self.shared.stopping.send_replace(true);
+    }
+
+    /// Whether [`Broker::begin_stop`] was called.
+    pub fn is_stopping(&self) -> bool {
+        *self.shared.stopping.borrow()
+    }
+
+    /// Completes once [`Broker::begin_stop`] is called, or if it was called before.
+    pub fn stopped(&self) -> Later<()> {
+        let mut stopping = self.shared.stopping.subscribe();
+        Box::pin(async move {
+            // An error means that the broker was dropped, which is a reason to stop, too.
+            drop(stopping.wait_for(|stopping| *stopping).await);
+        })
+    }
+
+    /// The id of this node.
+    pub fn node(&self) -> NodeId {
+        self.shared.node
+    }
+
+    /// The limits of requests.
+    pub fn limits(&self) -> &Limits {
+        &self.shared.limits
+    }
+
+    /// The counters of the front-ends.
+    pub fn counts(&self) -> &FrontEndCounts {
+        &self.shared.counts
+    }
+
+    /// The metrics of consensus and of the engine.
+    pub fn metrics(&self) -> &NodeMetrics {
+        &self.shared.metrics
+    }
+
+    /// The identity of this node, or `None` before [`Broker::attach`].
+    pub fn identity(&self) -> Option<Identity> {
+        self.shared.handle.get().map(NodeHandle::identity)
+    }
+
+    /// The origin of the cluster, or `None` until this node has joined it.
+    pub fn origin(&self) -> Option<Incarnation> {
+        self.shared.handle.get()?.catalogue().origin()
+    }
+
+    /// The end of the time for a request that begins now.
+    fn deadline(&self) -> Deadline {
+        self.shared.effects.after(self.shared.limits.request)
+    }
+
+    /// The running node, for new work.
+    fn open(&self) -> Result<&NodeHandle, BrokerError> {
+        if self.is_stopping() { Err(ProposeError::Stopping.into()) } else { self.attached() }
+    }
+
+    /// The running node, also while it stops.
+    fn attached(&self) -> Result<&NodeHandle, BrokerError> {
+        self.shared
+            .handle
+            .get()
+            .ok_or_else(|| BrokerError::NotReady { what: format!("node {}", self.shared.node) })
+    }
+
+    fn check_leads(&self, handle: &NodeHandle, group: GroupId) -> Result<(), BrokerError> {
+        let leader = handle.leader(group);
+        if leader == Some(self.shared.node) {
+            Ok(())
+        } else {
+            Err(ProposeError::not_leader(group, leader).into())
+        }
+    }
+
+    /// The group that carries `log`. Fails unless this node leads it.
+    fn led_group(&self, handle: &NodeHandle, log: LogId) -> Result<GroupId, BrokerError> {
+        let group = place::group_of(&handle.catalogue(), log)?;
+        self.check_leads(handle, group)?;
+        Ok(group)
+    }
+}
+
+/// Completes once everything that `group` had acknowledged before the call is applied on this node.
+async fn read_barrier(handle: &NodeHandle, group: GroupId, within: Duration) -> Result<(), BrokerError> {
+    let applied = async {
+        let index = handle.read_index(group, within).await?;
+        handle.wait_applied(group, index, within).await
+    };
+    applied.await.map_err(|error| {
+        // A read changes nothing. If its answer got lost, the client may simply repeat it.
+        let lost = matches!(error, ProposeError::MayHaveCommitted { .. });
+        if lost { ProposeError::NoLeader { group }.into() } else { error.into() }
+    })
+}

@@ -1,0 +1,119 @@
+//! Which group carries a log, as far as this node has applied the catalogue.
+//!
+//! Other nodes may be ahead. A channel that they already use may still be in creation here, or
+//! unknown. So a log of a channel in creation is left to its group, which knows whether the log is
+//! open.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::apply::catalogue::channel::ChannelState;
+use tidelog_consensus::placement;
+use tidelog_consensus::runtime::NodeHandle;
+use tidelog_wire::ids::{GroupId, LogId, NodeId};
+
+use super::BrokerError;
+
+/// The group that carries `log`.
+///
+/// # Errors
+/// - [`BrokerError::NotReady`]: the channel may be newer than everything that this node has
+///   applied.
+/// - [`BrokerError::GenerationMismatch`]: the channel was created again.
+/// - [`BrokerError::UnknownLog`]: there is no such channel or partition.
+pub(crate) fn group_of(catalogue: &Catalogue, log: LogId) -> Result<GroupId, BrokerError> {
+    let channel = catalogue.channel_of(log.generation).ok_or_else(|| unknown(catalogue, log))?;
+    let unknown = |reason: String| BrokerError::UnknownLog { log, reason };
+    let partitions = channel.groups.len();
+    let group = channel
+        .group(log.partition)
+        .ok_or_else(|| unknown(format!("the channel has {partitions} partitions, counted from 0")))?;
+    match channel.state {
+        ChannelState::Creating | ChannelState::Active => Ok(group),
+        ChannelState::Deleting | ChannelState::Deleted => {
+            Err(unknown("its channel is being deleted".to_owned()))
+        }
+    }
+}
+
+/// The nodes to ask for the leaders of groups without a replica on this node.
+pub(crate) fn expected_leaders(handle: &NodeHandle) -> BTreeMap<GroupId, NodeId> {
+    placement::expected_leaders(&handle.catalogue(), &handle.serving_nodes())
+}
+
+/// This node, and the members that are connected to it.
+pub(crate) fn connected(handle: &NodeHandle) -> BTreeSet<NodeId> {
+    let peers =
+        handle.transport().into_iter().flat_map(|transport| transport.connected()).map(|hello| hello.node);
+    peers.chain([handle.identity().node]).collect()
+}
+
+/// The error for a log whose channel the catalogue does not have.
+pub(crate) fn unknown(catalogue: &Catalogue, log: LogId) -> BrokerError {
+    if log.generation.get() > 0 && !catalogue.was_minted(log.generation) {
+        return BrokerError::NotReady { what: format!("log {log}, which this node does not know yet,") };
+    }
+    match catalogue.successor(log.generation) {
+        Some(current) => BrokerError::GenerationMismatch { asked: log.generation, current },
+        None => {
+            let reason = "no channel has this generation, so it was deleted or never existed".to_owned();
+            BrokerError::UnknownLog { log, reason }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_consensus::entry::{MetaCommand, NewChannel};
+    use tidelog_wire::ids::{ChannelUuid, Generation, LeaderEpoch, Partition};
+
+    use super::*;
+
+    const GROUP: GroupId = GroupId(1);
+
+    fn log(generation: u64, partition: u32) -> LogId {
+        LogId { generation: Generation(generation), partition: Partition(partition) }
+    }
+
+    fn create(catalogue: &mut Catalogue, uuid: u128) {
+        let (name, uuid) = ("orders".to_owned(), ChannelUuid(uuid));
+        let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 1 << 20 };
+        catalogue.apply(MetaCommand::CreateChannels(vec![new]));
+    }
+
+    fn delete(catalogue: &mut Catalogue, generation: Generation) {
+        catalogue.apply(MetaCommand::DeleteChannels(vec![generation]));
+        let closed = vec![(generation, LeaderEpoch(1))];
+        catalogue.apply(MetaCommand::ReportLogs { group: GROUP, opened: Vec::new(), closed });
+    }
+
+    /// Story: a channel was created, and the leader of its log had not applied yet that it is open.
+    /// It refused the first records. If it had not known the channel at all, it would have said
+    /// that the channel was deleted.
+    #[test]
+    fn a_node_that_lags_does_not_refuse_the_records_of_a_new_channel() {
+        let mut catalogue = Catalogue::genesis(&[GROUP], &[NodeId(0)]);
+        assert!(matches!(group_of(&catalogue, log(1, 0)), Err(BrokerError::NotReady { .. })));
+        create(&mut catalogue, 1);
+        assert_eq!(group_of(&catalogue, log(1, 0)), Ok(GROUP), "in creation");
+        let opened = vec![Generation(1)];
+        catalogue.apply(MetaCommand::ReportLogs { group: GROUP, opened, closed: Vec::new() });
+        assert_eq!(group_of(&catalogue, log(1, 0)), Ok(GROUP), "active");
+    }
+
+    #[test]
+    fn a_log_that_does_not_exist_is_refused_with_what_exists_instead() {
+        let mut catalogue = Catalogue::genesis(&[GROUP], &[NodeId(0)]);
+        let text = |catalogue: &Catalogue, log| group_of(catalogue, log).unwrap_err().to_string();
+        assert!(text(&catalogue, log(0, 0)).starts_with("E2104"), "no channel ever gets generation 0");
+        create(&mut catalogue, 1);
+        assert!(text(&catalogue, log(1, 1)).contains("the channel has 1 partitions"));
+        catalogue.apply(MetaCommand::DeleteChannels(vec![Generation(1)]));
+        assert!(text(&catalogue, log(1, 0)).contains("is being deleted"));
+        delete(&mut catalogue, Generation(1));
+        assert!(text(&catalogue, log(1, 0)).contains("no channel has this generation"));
+        create(&mut catalogue, 2);
+        let mismatch = BrokerError::GenerationMismatch { asked: Generation(1), current: Generation(2) };
+        assert_eq!(group_of(&catalogue, log(1, 0)), Err(mismatch));
+    }
+}

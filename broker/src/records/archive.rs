@@ -1,0 +1,166 @@
+//! The archive, as clients see it: they read old records that the nodes no longer have, and operators take
+//! backups.
+//!
+//! A log starts at the first record that the nodes or the archive have. So clients notice only that old
+//! records take longer.
+
+use std::ops::Range;
+
+use tidelog_archive::{ArchiveError, ArchiveId, ArchiveReader, ArchivedRead};
+use tidelog_engine::log::{LogReader, ReadError};
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
+use tidelog_wire::protocol::{ArchiveInfo, BackupProgress, BackupStep};
+
+use super::fetch::Gathering;
+use crate::effects::{Deadline, Effects};
+use crate::{Broker, BrokerError, read_barrier};
+
+impl Broker {
+    /// The archive of the cluster, and the data groups that existed at the call and still have a replica.
+    pub async fn archive(&self) -> Result<ArchiveInfo, BrokerError> {
+        self.check_cluster(Operation::Describe)?;
+        let handle = self.open()?;
+        read_barrier(handle, GroupId::META, self.shared.limits.request).await?;
+        let not_ready = || BrokerError::NotReady { what: "the catalogue".to_owned() };
+        let ArchiveId { cluster, origin } = handle.archive_id().ok_or_else(not_ready)?;
+        let (url, catalogue) = (handle.archive_url().map(str::to_owned), handle.catalogue());
+        let groups = catalogue.data_groups().filter(|group| !catalogue.is_group_abandoned(*group)).collect();
+        Ok(ArchiveInfo { cluster, origin, url, groups })
+    }
+
+    /// Begins or continues the part of a group that this node leads in a backup.
+    pub async fn back_up(&self, step: BackupStep) -> Result<BackupProgress, BrokerError> {
+        self.check_cluster(Operation::Alter)?;
+        let handle = self.open()?;
+        self.check_leads(handle, step.group)?;
+        handle.back_up(step).await.ok_or_else(|| BrokerError::InvalidRequest {
+            reason: "this node has no archive: set `archive.url` in the configuration of every node"
+                .to_owned(),
+        })
+    }
+
+    /// The oldest offset that clients can read.
+    pub(super) fn start_of(&self, reader: &LogReader) -> Offset {
+        let start = self.attached().ok().and_then(|handle| handle.log_start(reader.log()));
+        start.map_or(reader.start(), |start| start.min(reader.start()))
+    }
+
+    /// The offsets of a log that only the archive has.
+    pub(super) fn only_archived(&self, reader: &LogReader) -> Range<Offset> {
+        self.start_of(reader)..reader.start()
+    }
+
+    /// Asks the archive for offset and time of the first record in `offsets` at or after `time`. Without a `time`,
+    /// for the first one with the largest time.
+    pub(super) async fn find_archived(
+        &self,
+        reader: &LogReader,
+        offsets: Range<Offset>,
+        time: Option<TimestampMs>,
+    ) -> Result<Option<(Offset, TimestampMs)>, BrokerError> {
+        let log = reader.log();
+        if offsets.is_empty() {
+            return Ok(None);
+        }
+        let Some(archive) = self.open()?.archive_reader() else {
+            return Err(BrokerError::NotReady { what: format!("the archive of log {log}") });
+        };
+        let question = move |archive: ArchiveReader| async move {
+            match time {
+                Some(time) => archive.offset_at_time(log, offsets, time).await,
+                None => archive.newest_record(log, offsets).await,
+            }
+        };
+        ask(&self.shared.effects, archive.clone(), reader.clone(), self.deadline(), question).await
+    }
+
+    /// Reads records that only the archive has, after those on this node. A slow store delays nothing else:
+    /// if the response has other records, it waits only until `deadline`. The store is read on, and a later
+    /// fetch finds the records in the cache.
+    pub(super) async fn read_archived(&self, mut gathering: Gathering, deadline: Deadline) -> Gathering {
+        let archive = self.attached().ok().and_then(|handle| handle.archive_reader().cloned());
+        for slot in &mut gathering.parts {
+            let left = gathering.bytes_max.saturating_sub(gathering.bytes);
+            let Ok(part) = slot else { continue };
+            let left = left.min(part.bytes_left);
+            if part.next >= part.reader.start() || gathering.bytes > 0 && left == 0 {
+                continue;
+            }
+            let patience = self.deadline();
+            let until = if gathering.bytes > 0 { deadline.min(patience) } else { patience };
+            match read(&self.shared.effects, archive.clone(), part.reader.clone(), part.next, left, until)
+                .await
+            {
+                Ok(read) => {
+                    let before = part.next;
+                    let (bytes, _) = part.take(read.batches, read.next, left, gathering.bytes == 0);
+                    gathering.bytes += bytes;
+                    // These offsets have no records any more. The next ones may be on this node.
+                    gathering.full &= gathering.bytes > 0 || part.next == before;
+                }
+                // The client gets the other records, and the next fetch reports the error.
+                Err(_) if gathering.bytes > 0 => break,
+                Err(error) => {
+                    *slot = Err(error);
+                    break;
+                }
+            }
+        }
+        gathering
+    }
+}
+
+async fn read(
+    effects: &Effects,
+    archive: Option<ArchiveReader>,
+    reader: LogReader,
+    from: Offset,
+    left: usize,
+    until: Deadline,
+) -> Result<ArchivedRead, BrokerError> {
+    let log = reader.log();
+    let Some(archive) = archive else {
+        return Err(BrokerError::NotReady { what: format!("the archive of log {log}") });
+    };
+    let read = move |archive: ArchiveReader| async move { archive.read(log, from, left.max(1)).await };
+    ask(effects, archive, reader, until, read).await
+}
+
+/// Asks the archive for records before those of `reader`, on a thread that may block.
+async fn ask<T, F>(
+    effects: &Effects,
+    archive: ArchiveReader,
+    reader: LogReader,
+    until: Deadline,
+    question: impl FnOnce(ArchiveReader) -> F + Send + 'static,
+) -> Result<T, BrokerError>
+where
+    T: Send + 'static,
+    F: Future<Output = Result<T, ArchiveError>> + Send,
+{
+    let log = reader.log();
+    let asked = effects.blocking(async move {
+        let archive = archive.before(&reader).map_err(|error| moved(log, &error))?;
+        question(archive).await.map_err(|error| unread(log, &error))
+    });
+    match effects.timeout_at(until, asked).await {
+        Ok(answer) => answer.map_err(|error| BrokerError::ReadFailed { log, reason: error.to_string() })?,
+        Err(_) => Err(BrokerError::NotReady { what: format!("the archive of log {log}, which is slow,") }),
+    }
+}
+
+/// The start of the records on this node has moved, or is damaged until it is repaired.
+fn moved(log: LogId, error: &ReadError) -> BrokerError {
+    BrokerError::NotReady { what: format!("the start of log {log} on this node ({error})") }
+}
+
+fn unread(log: LogId, error: &ArchiveError) -> BrokerError {
+    if error.is_worth_a_retry() {
+        BrokerError::NotReady { what: format!("the archive of log {log} ({error})") }
+    } else if matches!(error, ArchiveError::Lost { .. } | ArchiveError::NotArchived { .. }) {
+        BrokerError::NotArchived { reason: error.to_string() }
+    } else {
+        BrokerError::ReadFailed { log, reason: error.to_string() }
+    }
+}

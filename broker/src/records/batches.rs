@@ -1,0 +1,282 @@
+//! Validation of record batches, in two steps.
+//!
+//! 1. [`Broker::check_batches`] verifies the format: checksum, header, and every record. That may take
+//!    long, so it runs beside the network threads. A front-end waits for it before it reads the next
+//!    request of a connection. So batches keep their order.
+//! 2. [`validated`] applies the settings of the channel, right before the proposal.
+//!
+//! A batch that passes is stored byte for byte. Only its largest time may be corrected.
+//!
+//! Only a few threads verify at a time, each one batch after the other. That bounds the memory.
+//! Requests take turns, so a large one does not keep a thread for itself. What a request has not
+//! verified within the request limit is refused, and its client sends it again.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tidelog_consensus::entry::settings::{COMPACT, LOG_APPEND_TIME};
+use tidelog_consensus::entry::{Setting, Settings};
+use tidelog_wire::batch::{AnyBatch, Batch, BatchError, BatchHeader, BatchLimits, Codec, HEADER_BYTES};
+use tidelog_wire::ids::TimestampMs;
+use tidelog_wire::limits::{DECOMPRESSED_BYTES_MAX, MIB};
+use tidelog_wire::records::{Summary, verify};
+
+use crate::{Broker, BrokerError};
+
+/// A network thread verifies uncompressed batches up to this size together. It has just received
+/// these bytes, which took about as long.
+const INLINE_BYTES_MAX: usize = MIB;
+/// After so many bytes of records, a request passes its thread on to the next one.
+const TURN_BYTES: usize = 4 * MIB;
+
+/// Number of threads that verify batches at a time. Each needs up to twice [`DECOMPRESSED_BYTES_MAX`]
+/// of memory.
+pub(crate) fn threads(processors: usize) -> usize {
+    (processors / 2).clamp(2, 8)
+}
+
+/// A batch whose format was verified, or the reason to refuse it.
+#[derive(Clone, Debug)]
+pub struct Checked(Result<Box<(Batch, Summary)>, BrokerError>);
+
+/// The rules for a batch. A copy may have what its source has accepted.
+#[derive(Clone, Copy, Debug)]
+enum Rules {
+    Producer(BatchLimits),
+    Copy,
+    Compacted,
+}
+
+impl Checked {
+    fn of(bytes: Bytes, rules: Rules) -> Self {
+        let batch = match rules {
+            Rules::Producer(limits) => Batch::parse(bytes, limits),
+            Rules::Copy => Batch::parse(bytes, BatchLimits::CAP),
+            Rules::Compacted => AnyBatch::parse(bytes, BatchLimits::CAP).map(Batch::copied),
+        };
+        Self(batch.map_err(refusal).and_then(|batch| match verify(&batch, DECOMPRESSED_BYTES_MAX) {
+            Ok(Summary { binary_header_key: Some(record), .. }) if matches!(rules, Rules::Producer(_)) => {
+                let reason = format!("record {record} has a header key that is not UTF-8");
+                Err(BrokerError::InvalidBatch { reason })
+            }
+            Ok(summary) => Ok(Box::new((batch, summary))),
+            Err(error) => Err(BrokerError::InvalidBatch { reason: error.to_string() }),
+        }))
+    }
+
+    /// A batch that nobody has verified. Its client may send it again.
+    #[must_use]
+    pub fn skipped() -> Self {
+        Self(Err(BrokerError::NotReady { what: "the verification of batches".to_owned() }))
+    }
+
+    /// Size of the batch, or 0 if it is refused.
+    pub(super) fn len(&self) -> usize {
+        self.0.as_ref().map_or(0, |found| found.0.bytes().len())
+    }
+}
+
+/// Lets tests pass bytes where a front-end passes the result of [`Broker::check_batches`].
+#[cfg(any(test, feature = "test-node"))]
+impl From<Bytes> for Checked {
+    fn from(bytes: Bytes) -> Self {
+        Self::of(bytes, Rules::Producer(BatchLimits::CAP))
+    }
+}
+
+impl Broker {
+    /// Verifies the batches of one request for [`Broker::produce`]. Returns a result for each, in order.
+    pub async fn check_batches(&self, batches: Vec<Bytes>) -> Vec<Checked> {
+        let limits = BatchLimits { batch_bytes_max: self.shared.limits.batch_bytes };
+        self.check_all(batches, Rules::Producer(limits)).await
+    }
+
+    /// Verifies a batch for [`Broker::copy`]. In a compacted log, it may lack records.
+    pub async fn check_copy(&self, batch: Bytes, is_compacted: bool) -> Checked {
+        let rules = if is_compacted { Rules::Compacted } else { Rules::Copy };
+        self.check_all(vec![batch], rules).await.pop().unwrap_or_else(Checked::skipped)
+    }
+
+    async fn check_all(&self, batches: Vec<Bytes>, rules: Rules) -> Vec<Checked> {
+        if is_cheap(&batches) {
+            return batches.into_iter().map(|bytes| Checked::of(bytes, rules)).collect();
+        }
+        let count = batches.len();
+        let (mut checked, mut rest) = (Vec::with_capacity(count), batches.into_iter());
+        let deadline = self.deadline();
+        // A client without permission gets no thread. The append tells it the reason.
+        while checked.len() < count && self.may_write() && !self.shared.effects.has_passed(deadline) {
+            let thread = Arc::clone(&self.shared.batch_checks).acquire_owned();
+            let Ok(Ok(thread)) = self.shared.effects.timeout_at(deadline, thread).await else { break };
+            let turn = self.shared.effects.blocking(async move {
+                let done = take_turn(&mut rest, rules);
+                drop(thread);
+                (done, rest)
+            });
+            let Ok((done, left)) = turn.await else { break };
+            checked.extend(done);
+            rest = left;
+        }
+        checked.resize_with(count, Checked::skipped);
+        checked
+    }
+}
+
+fn is_cheap(batches: &[Bytes]) -> bool {
+    let is_compressed = |bytes: &Bytes| {
+        BatchHeader::parse(bytes).and_then(|header| header.codec()).is_ok_and(|codec| codec != Codec::None)
+    };
+    // An empty batch takes time, too.
+    let bytes: usize = batches.iter().map(|batch| batch.len().max(HEADER_BYTES)).sum();
+    bytes <= INLINE_BYTES_MAX && !batches.iter().any(is_compressed)
+}
+
+/// Verifies batches until they had [`TURN_BYTES`], or until one is refused: its cost is unknown.
+fn take_turn(batches: &mut impl Iterator<Item = Bytes>, rules: Rules) -> Vec<Checked> {
+    let (mut done, mut left) = (Vec::new(), TURN_BYTES);
+    while left > 0
+        && let Some(bytes) = batches.next()
+    {
+        let checked = Checked::of(bytes, rules);
+        left = checked.0.as_ref().map_or(0, |found| left.saturating_sub(found.1.bytes));
+        done.push(checked);
+    }
+    done
+}
+
+/// Checks that a channel with `settings` may store the batch. Returns the batch and its number of
+/// records.
+///
+/// The records get the time `append_time` if the channel asks for that. This changes the batch.
+pub(super) fn validated(
+    checked: Checked,
+    bytes_max: usize,
+    settings: &Settings,
+    append_time: TimestampMs,
+) -> Result<(Bytes, u64), BrokerError> {
+    let (mut batch, Summary { latest, keyless, .. }) = *checked.0?;
+    let own_max = settings.get(&Setting::MaxMessageBytes).and_then(|max| usize::try_from(*max).ok());
+    let batch_bytes_max = own_max.map_or(bytes_max, |own| own.min(bytes_max));
+    batch.header().total_bytes(BatchLimits { batch_bytes_max }).map_err(refusal)?;
+    // Compaction keeps the last record of each key, so each record needs one.
+    if !keyless.is_empty()
+        && settings.get(&Setting::CleanupPolicy).is_some_and(|policy| policy & COMPACT != 0)
+    {
+        return Err(BrokerError::KeyMissing { records: keyless });
+    }
+    if settings.get(&Setting::TimestampType) == Some(&LOG_APPEND_TIME) {
+        batch = batch.with_append_time(append_time);
+    } else if let Some(latest) = latest.filter(|latest| *latest > batch.max_timestamp()) {
+        // Lookups by time skip batches by their headers.
+        batch = batch.with_max_timestamp(latest);
+    }
+    let records = u64::from(batch.count());
+    Ok((batch.into_bytes(), records))
+}
+
+/// Returns a batch of a compacted log, unchanged, with its number of records.
+pub(super) fn compacted(checked: Checked) -> Result<(Bytes, u64), BrokerError> {
+    let (batch, _) = *checked.0?;
+    let records = u64::from(batch.count());
+    Ok((batch.into_bytes(), records))
+}
+
+#[expect(clippy::wildcard_enum_match_arm, reason = "every other fault names the rule that it breaks")]
+fn refusal(error: BatchError) -> BrokerError {
+    let count = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
+    match error {
+        BatchError::TooLarge { bytes, max } => {
+            BrokerError::BatchTooLarge { bytes: count(bytes), max: count(max) }
+        }
+        BatchError::Crc { .. } => BrokerError::CorruptBatch { reason: error.to_string() },
+        other => BrokerError::InvalidBatch { reason: other.to_string() },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+
+    use super::*;
+    use crate::test_node::{LIMITS, TestNode, batch_of};
+    use crate::{Limits, Principal};
+
+    /// A small batch that decompresses to 3 MiB.
+    fn inflating() -> Bytes {
+        let limits = BuilderLimits { batch_bytes_max: 4 * MIB, ..BuilderLimits::default() };
+        let mut builder = BatchBuilder::new(Codec::Lz4, limits);
+        assert_eq!(builder.push(TimestampMs(0), None, Some(&vec![0; 3 * MIB]), &[]), Ok(Pushed::Taken));
+        builder.build(None).unwrap().into_bytes()
+    }
+
+    /// A request of some megabytes can hold terabytes of records.
+    #[test]
+    fn a_turn_ends_after_some_megabytes_and_after_a_refusal() {
+        let (large, junk) = (inflating(), Bytes::from_static(b"junk"));
+        let mut batches = [large.clone(), large.clone(), junk, large].into_iter();
+        let turns = [(); 4].map(|()| take_turn(&mut batches, Rules::Producer(BatchLimits::CAP)).len());
+        assert_eq!(turns, [2, 1, 1, 0]);
+    }
+
+    #[tokio::test]
+    async fn only_compressed_batches_of_writers_wait_for_a_thread() {
+        let node = TestNode::start().await;
+        let broker = node.broker(LIMITS);
+        let all = broker
+            .shared
+            .batch_checks
+            .acquire_many(threads(broker.shared.effects.processors).try_into().unwrap())
+            .await
+            .unwrap();
+        let (large, small) = (inflating(), batch_of(&["x"]));
+        let sizes = |checked: Vec<Checked>| checked.iter().map(Checked::len).collect::<Vec<_>>();
+        let request = vec![large.clone(), large.clone(), small.clone(), large.clone()];
+        let mut waiting = Box::pin(broker.check_batches(request.clone()));
+        let eve = broker.serve_as(Principal::User("eve".to_owned()));
+        tokio::select! {
+            biased;
+            _ = &mut waiting => panic!("the network thread has decompressed a batch"),
+            checked = broker.check_batches(vec![small.clone()]) => assert_eq!(sizes(checked), [small.len()]),
+        }
+        assert_eq!(sizes(eve.check_batches(vec![large]).await), [0]);
+        drop(all);
+        assert_eq!(sizes(waiting.await), request.iter().map(Bytes::len).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn many_empty_batches_are_not_cheap() {
+        assert!(is_cheap(&vec![Bytes::new(); 1_000]));
+        assert!(!is_cheap(&vec![Bytes::new(); 50_000]));
+    }
+
+    /// Story: one request with small batches that inflate kept the threads busy for hours.
+    #[tokio::test]
+    async fn batches_beyond_the_request_limit_may_be_sent_again() {
+        let node = TestNode::start().await;
+        // The time ends before a turn, or during the wait for a thread.
+        for (millis, busy) in [(0, 0), (50, threads(crate::Effects::system().processors))] {
+            let broker = node.broker(Limits { request: Duration::from_millis(millis), ..LIMITS });
+            let _busy = broker.shared.batch_checks.acquire_many(busy.try_into().unwrap()).await.unwrap();
+            let checked = broker.check_batches(vec![inflating()]).await;
+            assert!(matches!(checked[..], [Checked(Err(BrokerError::NotReady { .. }))]), "{millis} ms");
+        }
+    }
+
+    /// Story: the node acknowledged a header key that is not UTF-8, and kafka-python stopped there.
+    #[tokio::test]
+    async fn only_a_copy_may_have_a_header_key_that_is_no_text() {
+        let node = TestNode::start().await;
+        let broker = node.broker(LIMITS);
+        for (key, is_text) in [("größe".as_bytes(), true), (&[0xff][..], false)] {
+            let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+            assert_eq!(builder.push(TimestampMs(0), None, None, &[(key, None)]), Ok(Pushed::Taken));
+            let batch = builder.build(None).unwrap().into_bytes();
+            assert_eq!(broker.check_batches(vec![batch.clone()]).await[0].0.is_ok(), is_text);
+            for is_compacted in [false, true] {
+                assert_eq!(broker.check_copy(batch.clone(), is_compacted).await.len(), batch.len());
+            }
+        }
+    }
+}

@@ -1,0 +1,458 @@
+//! Fetch: committed batches of one or several logs, as they are on disk.
+//!
+//! - The response has whole batches only. The first one may exceed every limit, so that a client
+//!   with small limits still advances.
+//! - A fetch that finds too few bytes waits until the logs have enough together. It never polls. An
+//!   error of one log ends the wait.
+//! - The logs are read in the order of the request. The caller changes that order from fetch to
+//!   fetch, so that no log starves behind a busy one.
+//!
+//! The front-end bounds the memory of all responses with a [`ResponseBudget`]. A fetch reserves
+//! budget before each read, and keeps what it has read.
+
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::core::ProposeError;
+use tidelog_consensus::runtime::NodeHandle;
+use tidelog_engine::log::{LogReader, ReadError};
+use tidelog_wire::access::Operation;
+use tidelog_wire::batch::BatchHeader;
+use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::protocol::FetchRequest;
+use tokio::sync::Notify;
+
+use crate::effects::Deadline;
+use crate::{Broker, BrokerError, Later, place};
+
+/// What a fetch has read from one log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Fetched {
+    /// First offset that is not committed yet, as far as this node knows.
+    pub high_watermark: Offset,
+    /// Oldest offset in the log.
+    pub log_start: Offset,
+    /// Offset of the next fetch.
+    pub next_offset: Offset,
+    /// Below this offset, compaction may have removed records.
+    pub compacted_to: Offset,
+    /// Whole batches, in order.
+    pub batches: Vec<Bytes>,
+}
+
+/// The memory of one response, taken from the budget that all responses share.
+pub trait ResponseBudget: Send {
+    /// Completes once `bytes` in total are reserved. If the caller stops waiting, it keeps its
+    /// earlier reservation.
+    fn grow(&mut self, bytes: usize) -> impl Future<Output = ()> + Send;
+    /// Releases everything beyond `bytes`.
+    fn shrink(&mut self, bytes: usize);
+}
+
+/// What to read from one log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogFetch {
+    /// The log.
+    pub log: LogId,
+    /// First offset. The response begins with the batch that contains it.
+    pub offset: Offset,
+    /// Most bytes of batches from this log.
+    pub bytes_max: usize,
+    /// Whether this node also answers if it does not lead the log. Its replica may lag.
+    pub any_replica: bool,
+}
+
+/// The common limits of a fetch from several logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FetchLimits {
+    /// The fetch waits for so many bytes.
+    pub bytes_min: usize,
+    /// Most bytes of batches.
+    pub bytes_max: usize,
+    /// Longest wait. The limit of this node applies, too.
+    pub wait: Duration,
+}
+
+impl Broker {
+    /// Reads committed batches from `request.offset` on, as [`Broker::fetch_many`] does.
+    ///
+    /// Waits for `request.min_bytes`, at most `request.max_wait_ms` and the limit of this node.
+    pub async fn fetch(
+        &self,
+        request: &FetchRequest,
+        budget: &mut impl ResponseBudget,
+    ) -> Result<Fetched, BrokerError> {
+        let size = |bytes: u32| usize::try_from(bytes).unwrap_or(usize::MAX).max(1);
+        let (bytes_min, bytes_max) = (size(request.min_bytes), size(request.max_bytes));
+        let wait = Duration::from_millis(u64::from(request.max_wait_ms));
+        let FetchRequest { log, offset, any_replica, .. } = *request;
+        let one = LogFetch { log, offset, bytes_max, any_replica };
+        let limits = FetchLimits { bytes_min, bytes_max, wait };
+        let mut fetched = self.fetch_many(&[one], limits, budget).await;
+        fetched.pop().unwrap_or_else(|| Err(BrokerError::Unexpected { outcome: "no log".to_owned() }))
+    }
+
+    /// Reads committed batches from several logs. Returns one result for each request, in order.
+    /// `budget` covers the response on return.
+    ///
+    /// An offset below the first one that a log ever had is not an error, unless the log was
+    /// trimmed: the response begins with the first record. So a consumer of the name's previous
+    /// generation continues without a loss, also if it was behind.
+    ///
+    /// Returns early, with fewer bytes or none, when the time is over, the node stops, or one of
+    /// the logs has an error.
+    pub async fn fetch_many(
+        &self,
+        requests: &[LogFetch],
+        limits: FetchLimits,
+        budget: &mut impl ResponseBudget,
+    ) -> Vec<Result<Fetched, BrokerError>> {
+        let mut parts = Vec::with_capacity(requests.len());
+        for request in requests {
+            parts.push(self.part(request).await);
+        }
+        self.gather(parts, limits, budget).await
+    }
+
+    async fn part(&self, request: &LogFetch) -> Result<Part, BrokerError> {
+        let LogFetch { log, offset: mut asked, bytes_max, any_replica } = *request;
+        self.check_log(Operation::Read, log)?;
+        let (reader, may_lag) = self.reader(log, any_replica).await?;
+        if asked > reader.end() && !may_lag {
+            // Another replica may have told the client of newer records.
+            self.catch_up(log).await?;
+        }
+        let (start, end) = (self.start_of(&reader), reader.end());
+        let handle = self.open()?;
+        handle.note_use(log.generation);
+        let first = handle.catalogue().first_ever(log).unwrap_or(Offset::ZERO);
+        if asked < first && start == first {
+            asked = first;
+        }
+        if asked < start || asked > end && !may_lag {
+            return Err(BrokerError::OffsetOutOfRange { log, asked, start, end });
+        }
+        let (batches, gap_to) = (Vec::new(), Offset::ZERO);
+        Ok(Part { log, reader, may_lag, next: asked, gap_to, bytes_left: bytes_max, batches })
+    }
+
+    /// Reads all parts until that is enough, and returns what they have then.
+    async fn gather(
+        &self,
+        parts: Vec<Result<Part, BrokerError>>,
+        limits: FetchLimits,
+        budget: &mut impl ResponseBudget,
+    ) -> Vec<Result<Fetched, BrokerError>> {
+        let deadline = self.shared.effects.after(limits.wait.min(self.shared.limits.fetch_wait));
+        let bytes_max = limits.bytes_max.min(self.shared.limits.fetch_bytes);
+        let bytes_min = limits.bytes_min.min(bytes_max);
+        let mut deleted = self.deleted(parts.iter().flatten().map(|part| part.log).collect());
+        let mut stopped = self.stopped();
+        let mut gathering = Gathering { parts, bytes: 0, bytes_max, full: false };
+        let mut has_news = gathering.is_behind();
+        loop {
+            if has_news {
+                let before = gathering.bytes;
+                gathering = self.read_more(gathering, deadline, budget).await;
+                if before > 0 && gathering.bytes == before {
+                    // The news is not for this response: its part is full, or its log has an error.
+                    break;
+                }
+            }
+            if gathering.is_complete(bytes_min) || self.shared.effects.has_passed(deadline) {
+                break;
+            }
+            has_news = tokio::select! {
+                biased;
+                // Without more records, a log has become invalid, and a read says why.
+                () = gathering.advanced() => true,
+                () = &mut deleted => break,
+                () = self.shared.effects.sleep_until(deadline) => break,
+                () = &mut stopped => break,
+            };
+        }
+        self.shared.counts.fetches.add(1);
+        self.shared.counts.fetch_bytes.add(u64::try_from(gathering.bytes).unwrap_or(u64::MAX));
+        gathering.parts.into_iter().map(|part| self.fetched(part)).collect()
+    }
+
+    /// Completes once the channel of one of the logs is deleted. Its files stay until the next
+    /// checkpoint, so a waiting reader learns of it much later.
+    fn deleted(&self, logs: Vec<LogId>) -> Later<()> {
+        let catalogue = self.attached().map(NodeHandle::watch_catalogue);
+        Box::pin(async move {
+            if let Ok(mut catalogue) = catalogue {
+                let is_gone = |log: &LogId, now: &Catalogue| place::group_of(now, *log).is_err();
+                if catalogue.wait_for(|now| logs.iter().any(|log| is_gone(log, now))).await.is_ok() {
+                    return;
+                }
+            }
+            // The node stops, and `stopped` reports that.
+            std::future::pending::<()>().await;
+        })
+    }
+
+    /// The result for one log. While the fetch waited, the channel may have been deleted, or the
+    /// permission withdrawn.
+    fn fetched(&self, part: Result<Part, BrokerError>) -> Result<Fetched, BrokerError> {
+        let Part { log, reader, next, gap_to, batches, .. } = part?;
+        if batches.is_empty() {
+            place::group_of(&self.attached()?.catalogue(), log)?;
+        }
+        self.check_log(Operation::Read, log)?;
+        let (high_watermark, log_start) = (reader.end(), self.start_of(&reader));
+        let goal = self.attached()?.compaction_goal(log);
+        // A restored log can have gaps without a goal.
+        let compacted_to = goal.map_or(Offset::ZERO, |goal| goal.keys).max(gap_to);
+        Ok(Fetched { high_watermark, log_start, next_offset: next, compacted_to, batches })
+    }
+
+    /// Reads what is there, within the budget.
+    ///
+    /// A fetch without batches waits for the budget up to the request limit, and then fails: an
+    /// empty response would say that there are no records.
+    async fn read_more(
+        &self,
+        gathering: Gathering,
+        deadline: Deadline,
+        budget: &mut impl ResponseBudget,
+    ) -> Gathering {
+        let has_some = gathering.bytes > 0;
+        let patience = if has_some { deadline } else { self.deadline() };
+        // A read returns at least one batch, even a larger one.
+        let bytes = gathering.bytes_max.max(self.shared.limits.batch_bytes);
+        let error = tokio::select! {
+            biased;
+            () = budget.grow(bytes) => None,
+            () = self.stopped() => Some(BrokerError::from(ProposeError::Stopping)),
+            () = self.shared.effects.sleep_until(patience) => {
+                Some(BrokerError::NotReady { what: "memory for the response".to_owned() })
+            }
+        };
+        if let Some(error) = error {
+            let fail = |part: Result<Part, BrokerError>| part.and_then(|_| Err(error.clone()));
+            let parts = gathering.parts.into_iter();
+            let parts = if has_some { parts.collect() } else { parts.map(fail).collect() };
+            return Gathering { parts, full: true, ..gathering };
+        }
+        let (count, bytes_max) = (gathering.parts.len(), gathering.bytes_max);
+        // One task reads all logs, because a change of the thread costs more than a small read.
+        let read =
+            self.shared.effects.blocking(async move { gathering.read() }).await.unwrap_or_else(|error| {
+                let lost = || Err(BrokerError::NotReady { what: format!("a thread for reading ({error})") });
+                let parts = std::iter::repeat_with(lost).take(count).collect();
+                Gathering { parts, bytes: 0, bytes_max, full: true }
+            });
+        let read = self.read_archived(read, deadline).await;
+        budget.shrink(read.bytes);
+        read
+    }
+}
+
+/// What was read from one log.
+pub(super) struct Part {
+    pub(super) log: LogId,
+    pub(super) reader: LogReader,
+    /// Whether the leader may have records beyond the end of this replica.
+    may_lag: bool,
+    pub(super) next: Offset,
+    /// The end of the last offsets without records.
+    gap_to: Offset,
+    pub(super) bytes_left: usize,
+    pub(super) batches: Vec<Bytes>,
+}
+
+/// What was read from all logs.
+pub(super) struct Gathering {
+    pub(super) parts: Vec<Result<Part, BrokerError>>,
+    pub(super) bytes: usize,
+    pub(super) bytes_max: usize,
+    /// Whether a batch did not fit. Then there is nothing to wait for.
+    pub(super) full: bool,
+}
+
+impl Gathering {
+    fn is_behind(&self) -> bool {
+        self.parts.iter().flatten().any(Part::is_behind)
+    }
+
+    fn is_complete(&self, bytes_min: usize) -> bool {
+        let has_failed = self.parts.iter().any(Result::is_err);
+        self.full || self.bytes >= bytes_min || self.parts.is_empty() || has_failed
+    }
+
+    /// Completes once one of the logs has more records. Does not miss records that arrived since
+    /// the last read.
+    async fn advanced(&self) {
+        let notify = Arc::new(Notify::new());
+        let subscriptions: Vec<_> = self
+            .parts
+            .iter()
+            .flatten()
+            .map(|part| {
+                let notify = Arc::clone(&notify);
+                part.reader.on_advance(part.next, Box::new(move || notify.notify_one()))
+            })
+            .collect();
+        notify.notified().await;
+        drop(subscriptions);
+    }
+
+    fn read(mut self) -> Self {
+        for slot in &mut self.parts {
+            let Ok(part) = slot else { continue };
+            let left = part.bytes_left.min(self.bytes_max.saturating_sub(self.bytes));
+            if self.bytes > 0 && left == 0 {
+                self.full |= part.is_behind();
+                continue;
+            }
+            match part.read(left, self.bytes == 0) {
+                Ok((read, fits)) => {
+                    self.bytes += read;
+                    self.full |= !fits;
+                }
+                // Batches from before the error are still good. The next fetch reports it.
+                Err(_) if !part.batches.is_empty() => self.full = true,
+                Err(error) => *slot = Err(error),
+            }
+        }
+        self
+    }
+}
+
+impl Part {
+    fn is_behind(&self) -> bool {
+        self.next < self.reader.end()
+    }
+
+    /// Reads at most `left` bytes, or one larger batch if it is the `first` of the response.
+    /// Returns the number of bytes, and whether everything fitted.
+    fn read(&mut self, left: usize, first: bool) -> Result<(usize, bool), BrokerError> {
+        let (log, was_behind) = (self.log, self.is_behind());
+        let read = match self.reader.read(self.next, left) {
+            // The rest of the log has no records any more.
+            Ok(read) if read.batches.is_empty() && read.next > self.next => {
+                (self.next, self.gap_to) = (read.next, read.next);
+                return Ok((0, true));
+            }
+            Ok(read) if read.next > self.next => read,
+            // Without progress the fetch would read for ever.
+            Ok(_) if was_behind => {
+                return Err(BrokerError::ReadFailed {
+                    log,
+                    reason: format!("no batch at offset {}", self.next),
+                });
+            }
+            Ok(_) => return Ok((0, true)),
+            // Only the archive has the record, or a trim has just removed it. The next fetch knows.
+            Err(ReadError::OutOfRange { asked, start, .. }) if asked < start => return Ok((0, false)),
+            // This replica may still receive the offset.
+            Err(ReadError::OutOfRange { asked, end, .. }) if asked > end && self.may_lag => {
+                return Ok((0, true));
+            }
+            Err(error) => return Err(BrokerError::of_read(log, error)),
+        };
+        Ok(self.take(read.batches, read.next, left, first))
+    }
+
+    /// Takes batches up to `left` bytes. Returns the number of bytes, and whether everything fitted.
+    pub(super) fn take(
+        &mut self,
+        batches: Vec<Bytes>,
+        next: Offset,
+        left: usize,
+        first: bool,
+    ) -> (usize, bool) {
+        let mut bytes = 0;
+        for batch in batches {
+            let after = bytes + batch.len();
+            if after > left && !(first && bytes == 0) {
+                return (bytes, false);
+            }
+            let (begins, ends) = range_of(&batch).unwrap_or((self.next, next));
+            if begins > self.next {
+                self.gap_to = begins;
+            }
+            self.next = ends;
+            self.bytes_left = self.bytes_left.saturating_sub(batch.len());
+            self.batches.push(batch);
+            bytes = after;
+        }
+        if next > self.next {
+            (self.next, self.gap_to) = (next, next);
+        }
+        (bytes, true)
+    }
+}
+
+/// The first offset of a batch, and the one after its last.
+fn range_of(batch: &[u8]) -> Option<(Offset, Offset)> {
+    let header = BatchHeader::parse(batch).ok()?;
+    let last = header.base_offset.checked_add(i64::from(header.last_offset_delta))?;
+    let first = u64::try_from(header.base_offset).ok()?;
+    Some((Offset(first), u64::try_from(last).ok()?.checked_add(1).map(Offset)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use tidelog_engine::directory::{NewIdentity, Options};
+    use tidelog_engine::replica::{Engine, LogConfig};
+    use tidelog_engine::storage::sim_disk::SimDisk;
+    use tidelog_wire::ids::{Incarnation, NodeId, Partition, TimestampMs};
+    use tidelog_wire::protocol::NewChannel;
+
+    use super::*;
+    use crate::test_node::{CLUSTER, LIMITS, TestNode};
+
+    struct Unlimited;
+
+    impl ResponseBudget for Unlimited {
+        async fn grow(&mut self, _: usize) {}
+
+        fn shrink(&mut self, _: usize) {}
+    }
+
+    /// Regression: a fetch waited on a log that was opened again, or whose replica left the node.
+    /// It used a processor until its timeout, then reported that there are no new records. Later it
+    /// reported a deleted channel, although only the replica had moved.
+    #[tokio::test]
+    async fn a_fetch_whose_reader_becomes_invalid_is_told_to_retry_at_once() {
+        let node = TestNode::start().await;
+        let broker = node.broker(LIMITS);
+        let name = "orders".to_owned();
+        let new = NewChannel { name, partitions: 1, replicas: None, segment_bytes: None };
+        let generation = broker.create_channel(new).await.unwrap().generation;
+        let log = LogId { generation, partition: Partition(0) };
+        // The log of another engine, because this test cannot remove a log of the node.
+        let (disk, dir) = (SimDisk::new(1), Path::new("/data"));
+        let identity = NewIdentity { cluster: CLUSTER, node: NodeId(0), incarnation: Incarnation(1) };
+        Engine::format(&disk.storage(), dir, identity).unwrap();
+        let options = Options { reserve_bytes: 0, ..Options::new(TimestampMs(0)) };
+        let engine = Engine::open(disk.storage(), dir, options).unwrap();
+        let config = LogConfig { segment_bytes: 1 << 20, epoch_base: 0 };
+        let limits = FetchLimits { bytes_min: 1, bytes_max: 1, wait: Duration::from_secs(30) };
+        for is_removed in [false, true] {
+            let (writer, _) = engine.open_log(log, config, None).unwrap();
+            let (reader, next, batches) = (writer.reader(), Offset(0), Vec::new());
+            let part =
+                Part { log, reader, may_lag: true, next, gap_to: Offset::ZERO, bytes_left: 1, batches };
+            let mut budget = Unlimited;
+            let fetching = broker.gather(vec![Ok(part)], limits, &mut budget);
+            let ending = async {
+                drop(writer);
+                if is_removed {
+                    engine.remove_log(log).unwrap();
+                } else {
+                    drop(engine.open_log(log, config, None).unwrap());
+                }
+            };
+            let (found, ()) = tokio::join!(fetching, ending);
+            assert!(matches!(found[..], [Err(BrokerError::NotReady { .. })]), "{found:?}");
+        }
+    }
+}

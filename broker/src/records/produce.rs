@@ -1,0 +1,271 @@
+//! Appends: the broker validates a batch once and proposes it before the call returns. The answer
+//! comes once a quorum has persisted the batch.
+
+use std::borrow::Cow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_consensus::core::{GroupStatus, ProposeError};
+use tidelog_consensus::entry::{Command, Settings};
+use tidelog_consensus::outcome::Outcome;
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
+use tidelog_wire::limits::BATCH_BYTES_CAP;
+use tokio::sync::watch;
+
+use super::batches::{Checked, compacted, validated};
+use crate::counts::FrontEndCounts;
+use crate::{Broker, BrokerError, Effects, Later};
+
+/// Longest time for which a rejected batch waits for the name of the next leader.
+const NEXT_LEADER_WAIT: Duration = Duration::from_millis(100);
+
+/// A batch that a quorum has persisted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Acknowledged {
+    /// Offset of its first record.
+    pub base_offset: Offset,
+    /// Offset of its last record.
+    pub last_offset: Offset,
+    /// Chain of the log after the batch.
+    pub chain: Chain,
+    /// Append time that the leader stamped.
+    pub append_time: TimestampMs,
+    /// The batch was a retry and is in the log already. Nothing was appended.
+    pub duplicate: bool,
+}
+
+impl Broker {
+    /// Whether the client may append to `log` on this node. If not, do not verify its batch: pass
+    /// [`Checked::skipped`] to the append, which tells the reason.
+    pub fn takes_batches(&self, log: LogId) -> bool {
+        self.check_log(Operation::Write, log).is_ok()
+            && self.attached().is_ok_and(|handle| self.led_group(handle, log).is_ok())
+    }
+
+    /// Appends one record batch to `log`. It comes from [`Broker::check_batches`].
+    ///
+    /// The batch is proposed **before this function returns**, so that batches are appended in the
+    /// order of the calls. The future completes within the request limit.
+    ///
+    /// The future fails with [`BrokerError`]. Except for [`ProposeError::MayHaveCommitted`],
+    /// nothing was appended.
+    pub fn produce(
+        self: &Arc<Self>,
+        log: LogId,
+        batch: impl Into<Checked>,
+    ) -> Later<Result<Acknowledged, BrokerError>> {
+        let batch: Checked = batch.into();
+        let (bytes, submitted) = (batch.len(), self.submit_batch(log, batch, None));
+        self.acknowledge(log, bytes, submitted)
+    }
+
+    /// As [`Broker::produce`], for the oldest batch that `producer` still waits for. If the log may have
+    /// forgotten the producer, it continues with this batch.
+    pub fn resume(
+        self: &Arc<Self>,
+        log: LogId,
+        producer: ProducerId,
+        batch: impl Into<Checked>,
+    ) -> Later<Result<Acknowledged, BrokerError>> {
+        let batch: Checked = batch.into();
+        let (bytes, submitted) = (batch.len(), self.submit_batch(log, batch, Some(producer)));
+        self.acknowledge(log, bytes, submitted)
+    }
+
+    /// Appends a batch of the log's source, unchanged, if the log ends at the offset and with the chain
+    /// `end`. A repeated call appends nothing. Otherwise as [`Broker::produce`].
+    pub fn copy(
+        self: &Arc<Self>,
+        log: LogId,
+        end: (Offset, Chain),
+        (batch, after): (impl Into<Checked>, Option<Chain>),
+    ) -> Later<Result<Acknowledged, BrokerError>> {
+        let batch: Checked = batch.into();
+        let (bytes, submitted) = (batch.len(), self.submit_copy(log, end, (batch, after)));
+        self.acknowledge(log, bytes, submitted)
+    }
+
+    fn acknowledge(
+        self: &Arc<Self>,
+        log: LogId,
+        bytes: usize,
+        submitted: Result<Submitted, BrokerError>,
+    ) -> Later<Result<Acknowledged, BrokerError>> {
+        let started = self.shared.effects.now();
+        let broker = Arc::clone(self);
+        Box::pin(async move {
+            let appended = async {
+                let (records, answer) = submitted?;
+                Ok((records, acknowledged(log, &answer.await?)?))
+            };
+            let (records, acknowledged) = match appended.await {
+                Ok(appended) => appended,
+                Err(error) => return Err(broker.with_next_leader(error).await),
+            };
+            broker.shared.counts.count_append(&acknowledged, records, bytes);
+            broker.shared.counts.append_latency.observe(broker.shared.effects.now().saturating_sub(started));
+            Ok(acknowledged)
+        })
+    }
+
+    /// Replaces "no leader" by the name of the next leader, if that is known soon. The client then
+    /// goes there at once instead of polling all nodes.
+    async fn with_next_leader(&self, error: BrokerError) -> BrokerError {
+        let BrokerError::Propose(ProposeError::NoLeader { group } | ProposeError::Superseded { group }) =
+            error
+        else {
+            return error;
+        };
+        let Ok(handle) = self.attached() else { return error };
+        let leader =
+            next_leader(&self.shared.effects, self.shared.node, group, handle.watch_statuses()).await;
+        leader.map_or(error, |leader| ProposeError::NotLeader { group, leader }.into())
+    }
+
+    fn submit_batch(
+        &self,
+        log: LogId,
+        batch: Checked,
+        resuming: Option<ProducerId>,
+    ) -> Result<Submitted, BrokerError> {
+        let handle = self.attached()?;
+        self.check_log(Operation::Write, log)?;
+        // A stopping node has handed over its leadership and still names the new leader.
+        let group = self.led_group(handle, log)?;
+        let append_time = handle.append_time();
+        let (batch, records) = {
+            let (catalogue, defaults) = (handle.catalogue(), Settings::new());
+            let channel = catalogue.channel_of(log.generation);
+            let settings = channel.map_or(Cow::Borrowed(&defaults), |channel| catalogue.settings(channel));
+            validated(batch, self.shared.limits.batch_bytes, &settings, append_time)?
+        };
+        let handle = self.open()?;
+        let command = match resuming.map(|producer| handle.catalogue().inherits(log.generation, producer)) {
+            Some(inherited) => Command::Resume { log, append_time, inherited, batch },
+            None => Command::Append { log, append_time, batch },
+        };
+        let answer: Later<_> = Box::pin(handle.submit(group, command, self.shared.limits.request));
+        Ok((records, answer))
+    }
+
+    fn submit_copy(
+        &self,
+        log: LogId,
+        (base, chain): (Offset, Chain),
+        (batch, after): (Checked, Option<Chain>),
+    ) -> Result<Submitted, BrokerError> {
+        let handle = self.attached()?;
+        self.check_log(Operation::Write, log)?;
+        let group = self.led_group(handle, log)?;
+        let append_time = handle.append_time();
+        // The settings of the channel held for the source, too, or they were different there.
+        let (batch, records) = match after {
+            Some(_) => compacted(batch)?,
+            None => validated(batch, BATCH_BYTES_CAP, &Settings::new(), append_time)?,
+        };
+        let command = Command::Copy { log, append_time, base, chain, after, batch };
+        let answer: Later<_> = Box::pin(self.open()?.submit(group, command, self.shared.limits.request));
+        Ok((records, answer))
+    }
+}
+
+/// Records in a batch, and the outcome to come.
+type Submitted = (u64, Later<Result<Outcome, ProposeError>>);
+
+/// The replicas of this node, to be watched.
+pub(super) type Statuses = watch::Receiver<Arc<Vec<Arc<GroupStatus>>>>;
+
+/// The other node that leads `group`, or that takes over within [`NEXT_LEADER_WAIT`].
+async fn next_leader(
+    effects: &Effects,
+    here: NodeId,
+    group: GroupId,
+    mut statuses: Statuses,
+) -> Option<NodeId> {
+    let known = |statuses: &Statuses| leader_in(&statuses.borrow(), group);
+    let before = known(&statuses);
+    // Another node may have taken over between the rejection and this call.
+    if before.is_none_or(|leader| leader == here) {
+        let changed = statuses.wait_for(|now| {
+            let leader = leader_in(now, group);
+            leader.is_some() && leader != before
+        });
+        // After the timeout the old answer is still true.
+        drop(effects.timeout(NEXT_LEADER_WAIT, changed).await);
+    }
+    known(&statuses).filter(|leader| *leader != here)
+}
+
+fn leader_in(statuses: &[Arc<GroupStatus>], group: GroupId) -> Option<NodeId> {
+    statuses.iter().find(|status| status.group == group)?.leader
+}
+
+impl FrontEndCounts {
+    fn count_append(&self, acknowledged: &Acknowledged, records: u64, bytes: usize) {
+        if acknowledged.duplicate {
+            self.append_duplicates.add(1);
+            return;
+        }
+        self.appends.add(1);
+        self.append_records.add(records);
+        self.append_bytes.add(u64::try_from(bytes).unwrap_or(u64::MAX));
+    }
+}
+
+fn acknowledged(log: LogId, outcome: &Outcome) -> Result<Acknowledged, BrokerError> {
+    if let Outcome::Appended { base_offset, last_offset, chain, append_time, duplicate } = *outcome {
+        Ok(Acknowledged { base_offset, last_offset, chain, append_time, duplicate })
+    } else {
+        Err(BrokerError::of_outcome(log, outcome))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::Instant;
+
+    use super::*;
+    use crate::test_node::{GROUP, status};
+
+    async fn ask(statuses: Statuses) -> Option<NodeId> {
+        next_leader(&Effects::system(), NodeId(0), GROUP, statuses).await
+    }
+
+    fn led_by(leader: Option<u64>) -> Arc<Vec<Arc<GroupStatus>>> {
+        Arc::new(vec![Arc::new(GroupStatus { leader: leader.map(NodeId), ..status(GROUP) })])
+    }
+
+    /// Story: a client that was rejected because there was no leader asked all nodes every 50 ms
+    /// until one of them knew a leader.
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_that_finds_no_leader_is_told_of_the_next_one_when_it_is_known() {
+        let shown = watch::Sender::new(led_by(None));
+        let asked = tokio::spawn(ask(shown.subscribe()));
+        tokio::task::yield_now().await;
+        let started = Instant::now();
+        shown.send_replace(led_by(Some(7)));
+        assert_eq!(asked.await.unwrap(), Some(NodeId(7)));
+        assert_eq!(started.elapsed(), Duration::ZERO, "at once");
+        // Nobody takes over, or this node leads again: the client hears that soon, too.
+        shown.send_replace(led_by(None));
+        assert_eq!(ask(shown.subscribe()).await, None);
+        assert_eq!(started.elapsed(), NEXT_LEADER_WAIT);
+        let asked = tokio::spawn(ask(shown.subscribe()));
+        tokio::task::yield_now().await;
+        shown.send_replace(led_by(Some(0)));
+        assert_eq!(asked.await.unwrap(), None);
+        assert_eq!(started.elapsed(), NEXT_LEADER_WAIT);
+    }
+
+    /// Story: during a hand-over the old leader rejects batches without a name. When the answer was
+    /// looked at, the successor was known already, and the broker waited for the leader after it:
+    /// 100 ms for nothing, the slowest write of a transfer.
+    #[tokio::test(start_paused = true)]
+    async fn a_batch_refused_just_before_somebody_took_over_is_sent_there_at_once() {
+        let shown = watch::Sender::new(led_by(Some(7)));
+        let started = Instant::now();
+        assert_eq!(ask(shown.subscribe()).await, Some(NodeId(7)));
+        assert_eq!(started.elapsed(), Duration::ZERO, "at once");
+    }
+}

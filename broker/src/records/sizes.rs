@@ -1,0 +1,56 @@
+//! The sizes of logs on disk.
+
+use std::sync::Arc;
+
+use tidelog_engine::log::LogReader;
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{LogId, Partition};
+
+use crate::{Broker, BrokerError};
+
+/// The size of a log of this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LogSize {
+    /// The name of its channel.
+    pub channel: String,
+    /// The log.
+    pub log: LogId,
+    /// Bytes of its files.
+    pub bytes: u64,
+}
+
+impl Broker {
+    /// Returns the sizes of this node's logs that are `wanted`, by channel and partition. Reads the
+    /// metadata of each file, so the requests take turns.
+    pub async fn log_sizes(
+        &self,
+        wanted: impl Fn(&str, Partition) -> bool,
+    ) -> Result<Vec<LogSize>, BrokerError> {
+        self.check_cluster(Operation::Describe)?;
+        let handle = self.open()?;
+        let catalogue = handle.catalogue();
+        let mut readers: Vec<(String, Partition, LogReader)> = Vec::new();
+        for channel in catalogue.channels() {
+            let logs = channel.logs().filter(|(log, _)| wanted(&channel.name, log.partition));
+            let here = logs.filter_map(|(log, _)| Some((log.partition, handle.reader(log)?)));
+            readers.extend(here.map(|(partition, reader)| (channel.name.clone(), partition, reader)));
+        }
+        readers.sort_unstable_by(|left, right| (&left.0, left.1).cmp(&(&right.0, right.1)));
+        let busy = || BrokerError::NotReady { what: "the sizes of logs".to_owned() };
+        let turn = Arc::clone(&self.shared.verifying).acquire_owned();
+        let Ok(Ok(turn)) = self.shared.effects.timeout(self.shared.limits.request, turn).await else {
+            return Err(busy());
+        };
+        let measure = move || {
+            let size = |(channel, _, reader): (String, Partition, LogReader)| LogSize {
+                channel,
+                log: reader.log(),
+                bytes: reader.file_bytes(),
+            };
+            let sizes = readers.into_iter().map(size).collect();
+            drop(turn);
+            sizes
+        };
+        self.shared.effects.blocking(async move { measure() }).await.map_err(|_| busy())
+    }
+}

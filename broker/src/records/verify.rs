@@ -1,0 +1,52 @@
+//! Verification of this node's replicas, for clients that check whether all bytes are intact.
+//!
+//! A request verifies one piece, which is small enough for a prompt response. One piece is read at
+//! a time, however many clients ask, so that normal reads keep most of the disk's throughput.
+
+use std::sync::Arc;
+
+use tidelog_engine::log::Verified;
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::protocol::{BadRange, VerifiedPart};
+
+use crate::{Broker, BrokerError};
+
+/// Bytes of one piece.
+const PIECE_BYTES: u64 = 8 << 20;
+
+impl Broker {
+    /// Reads and verifies one piece of this node's replica, starting at `from`.
+    pub async fn verify(&self, log: LogId, from: Offset) -> Result<VerifiedPart, BrokerError> {
+        self.check_log(Operation::Read, log)?;
+        let turn = Arc::clone(&self.shared.verifying).acquire_owned();
+        let Ok(Ok(turn)) = self.shared.effects.timeout(self.shared.limits.request, turn).await else {
+            return Err(BrokerError::NotReady { what: "a verification of a log".to_owned() });
+        };
+        let (reader, may_lag) = self.reader(log, true).await?;
+        if may_lag && from > reader.end() {
+            // After a restart a replica applies its last entries again.
+            return Err(BrokerError::NotReady { what: format!("offset {from} of log {log}") });
+        }
+        let verify = move || {
+            let verified = reader.verify(from, PIECE_BYTES);
+            // The read holds the permit, because it goes on even if the client has gone.
+            drop(turn);
+            verified.map(|verified| (verified, reader.end()))
+        };
+        let (verified, high_watermark) = self.read_log(log, verify).await?;
+        let bad = verified.bad.into_iter().map(|bad| BadRange {
+            start: bad.offsets.start,
+            end: bad.offsets.end,
+            refused: bad.refused,
+        });
+        let Verified { next, bytes, contents, compacted: (keys, tombstones), .. } = verified;
+        // Only replicas that have reached the goal must be equal.
+        let goal = self.open()?.compaction_goal(log).unwrap_or_default();
+        let has_reached = keys == goal.keys && tombstones == goal.tombstones;
+        let (compacted_to, tombstones_to) =
+            if has_reached { (keys, tombstones) } else { (Offset::ZERO, Offset::ZERO) };
+        let bad = bad.collect();
+        Ok(VerifiedPart { next, high_watermark, bytes, compacted_to, tombstones_to, contents, bad })
+    }
+}

@@ -1,0 +1,433 @@
+//! Scenarios over a real node. Rules that need no node have their tests beside them.
+
+mod access;
+mod cluster;
+mod continued;
+mod settings;
+
+use std::path::{Path, PathBuf};
+
+use bytes::Bytes;
+use tidelog_engine::storage::os::OsStorage;
+use tidelog_engine::storage::{OpenMode, Position, Storage as _};
+use tidelog_wire::batch::Codec;
+use tidelog_wire::ids::{Generation, Offset, Partition};
+use tidelog_wire::protocol::{CursorInfo, FetchRequest, NewChannel, OffsetSpec};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+
+use super::*;
+use crate::test_node::{GROUP, LIMITS, TestNode, batch_of};
+
+async fn channel(broker: &Broker, name: &str) -> LogId {
+    let generation = broker.create_channel(new(name)).await.unwrap().generation;
+    LogId { generation, partition: Partition(0) }
+}
+
+fn new(name: &str) -> NewChannel {
+    NewChannel { name: name.to_owned(), partitions: 2, replicas: None, segment_bytes: None }
+}
+
+fn fetch(log: LogId, offset: u64) -> FetchRequest {
+    let offset = Offset(offset);
+    FetchRequest { log, offset, max_bytes: 1 << 20, min_bytes: 1, max_wait_ms: 0, any_replica: false }
+}
+
+/// A batch without its base offset and leader epoch, which the log writes.
+fn sent(batch: &Bytes) -> Bytes {
+    batch.slice(16..)
+}
+
+/// Counts the memory of a response, and has no limit unless it is full.
+#[derive(Debug, Default)]
+struct Counted {
+    bytes: usize,
+    most: usize,
+    full: bool,
+}
+
+impl ResponseBudget for Counted {
+    async fn grow(&mut self, bytes: usize) {
+        if self.full {
+            std::future::pending::<()>().await;
+        }
+        (self.bytes, self.most) = (bytes, self.most.max(bytes));
+    }
+
+    fn shrink(&mut self, bytes: usize) {
+        self.bytes = self.bytes.min(bytes);
+    }
+}
+
+async fn fetched(broker: &Broker, request: FetchRequest) -> Result<Fetched, BrokerError> {
+    broker.fetch(&request, &mut Counted::default()).await
+}
+
+/// Longest time for an answer that does not wait for a deadline.
+const PROMPT: Duration = Duration::from_secs(10);
+
+/// Starts a fetch that waits up to 30 s if it finds too few bytes.
+async fn waiting(
+    broker: &Arc<Broker>,
+    request: FetchRequest,
+) -> tokio::task::JoinHandle<Result<Fetched, BrokerError>> {
+    let (broker, request) = (Arc::clone(broker), FetchRequest { max_wait_ms: 30_000, ..request });
+    let fetching = tokio::spawn(async move { fetched(&broker, request).await });
+    tokio::task::yield_now().await;
+    fetching
+}
+
+#[tokio::test]
+async fn an_acknowledged_batch_is_fetched_as_it_was_sent() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "orders").await;
+    let batch = batch_of(&["paid", "shipped"]);
+    let acknowledged = broker.produce(log, batch.clone()).await.unwrap();
+    assert_eq!((acknowledged.base_offset, acknowledged.last_offset), (Offset(0), Offset(1)));
+    let found = fetched(&broker, fetch(log, 0)).await.unwrap();
+    assert_eq!(found.batches.iter().map(sent).collect::<Vec<_>>(), [sent(&batch)]);
+    assert_eq!((found.next_offset, found.high_watermark), (Offset(2), Offset(2)));
+    assert_eq!(broker.counts().append_records.value(), 2);
+}
+
+/// A producer with several batches in flight must not see them swapped, even if it awaits the
+/// answers backwards.
+#[tokio::test]
+async fn batches_are_proposed_in_the_order_of_calls_however_late_they_are_awaited() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "orders").await;
+    let batches = ["a", "b", "c", "d", "e"].map(|value| batch_of(&[value]));
+    let mut answers: Vec<_> = batches.iter().map(|batch| broker.produce(log, batch.clone())).collect();
+    while let Some(answer) = answers.pop() {
+        let offset = u64::try_from(answers.len()).unwrap();
+        assert_eq!(answer.await.unwrap().base_offset, Offset(offset));
+    }
+    let found = fetched(&broker, fetch(log, 0)).await.unwrap().batches;
+    assert_eq!(found.iter().map(sent).collect::<Vec<_>>(), batches.each_ref().map(sent));
+}
+
+#[tokio::test]
+async fn a_stale_generation_is_told_which_one_is_current() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let old = channel(&broker, "orders").await;
+    broker.delete_channel("orders", None).await.unwrap();
+    let error = broker.produce(old, batch_of(&["x"])).await.unwrap_err();
+    assert!(matches!(error, BrokerError::UnknownLog { .. }), "{error}");
+    let new = channel(&broker, "orders").await;
+    let mismatch = BrokerError::GenerationMismatch { asked: old.generation, current: new.generation };
+    assert_eq!(broker.produce(old, batch_of(&["x"])).await, Err(mismatch.clone()));
+    assert_eq!(broker.delete_channel("orders", Some(old.generation)).await, Err(mismatch));
+}
+
+#[tokio::test]
+async fn what_does_not_exist_is_an_error_that_says_what_there_is() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "orders").await;
+    let beyond = LogId { partition: Partition(2), ..log };
+    let text = broker.produce(beyond, batch_of(&["x"])).await.unwrap_err().to_string();
+    assert!(text.contains("the channel has 2 partitions"), "{text}");
+    let unknown = LogId { generation: Generation(99), ..log };
+    assert!(matches!(fetched(&broker, fetch(unknown, 0)).await, Err(BrokerError::NotReady { .. })));
+    let error = broker.delete_channel("nothing", None).await.unwrap_err();
+    assert_eq!(error, BrokerError::UnknownChannel { name: "nothing".to_owned() });
+    let error = broker.create_channel(new("orders")).await.unwrap_err();
+    assert_eq!(error, BrokerError::ChannelExists { name: "orders".to_owned() });
+    let error = broker.transfer_leader(GroupId(99), NodeId(0)).await.unwrap_err();
+    assert!(matches!(error, BrokerError::InvalidRequest { .. }), "{error}");
+}
+
+/// Regression: an election moved the leadership while a client asked for the same transfer. The new
+/// leader waited for another node to take over, and then reported a failure.
+#[tokio::test]
+async fn a_transfer_to_the_leader_itself_is_complete() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let transfer = broker.transfer_leader(GROUP, NodeId(0));
+    assert_eq!(tokio::time::timeout(PROMPT, transfer).await, Ok(Ok(())));
+}
+
+#[tokio::test]
+async fn offsets_outside_of_the_log_are_refused_with_its_bounds() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "orders").await;
+    for value in ["a", "b", "c"] {
+        broker.produce(log, batch_of(&[value])).await.unwrap();
+    }
+    assert_eq!(broker.trim(log, Offset(1)).await, Ok(Offset(1)));
+    let out = |asked| BrokerError::OffsetOutOfRange { log, asked, start: Offset(1), end: Offset(3) };
+    assert_eq!(fetched(&broker, fetch(log, 0)).await, Err(out(Offset(0))));
+    assert_eq!(fetched(&broker, fetch(log, 4)).await, Err(out(Offset(4))));
+    assert_eq!(broker.trim(log, Offset(4)).await, Err(out(Offset(4))));
+    assert_eq!(broker.offset_at(log, OffsetSpec::Earliest, false).await, Ok(Offset(1)));
+    assert_eq!(broker.offset_at(log, OffsetSpec::Latest, false).await, Ok(Offset(3)));
+    assert_eq!(broker.offset_at(log, OffsetSpec::Time(TimestampMs(0)), false).await, Ok(Offset(1)));
+}
+
+/// Story: kafkajs sent a record with an old time and one without, which gets the current time. It wrote
+/// the old time into the header of the batch, so a lookup by time skipped the newer record.
+#[tokio::test]
+async fn a_record_is_found_by_its_time_although_the_header_has_an_earlier_one() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "orders").await;
+    for codec in [Codec::None, Codec::Gzip] {
+        let mut builder = BatchBuilder::new(codec, BuilderLimits::default());
+        for time in [1_000, 5_000] {
+            let pushed = builder.push(TimestampMs(time), None, Some(b"value"), &[]);
+            assert_eq!(pushed, Ok(Pushed::Taken));
+        }
+        let sent = builder.build(None).unwrap().with_max_timestamp(TimestampMs(1_000));
+        let base = broker.produce(log, sent.into_bytes()).await.unwrap().base_offset;
+        let found = broker.offset_at(log, OffsetSpec::Time(TimestampMs(2_000)), false).await;
+        assert_eq!(found, Ok(Offset(base.get() + 1)), "{codec:?}");
+        broker.trim(log, Offset(base.get() + 2)).await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_batch_above_the_limit_and_bytes_that_are_no_batch_are_not_appended() {
+    let node = TestNode::start().await;
+    let broker = node.broker(Limits { batch_bytes: 200, ..LIMITS });
+    let log = channel(&broker, "orders").await;
+    let large = batch_of(&["x".repeat(300).as_str()]);
+    let error = broker.produce(log, large.clone()).await.unwrap_err();
+    let bytes = u64::try_from(large.len()).unwrap();
+    assert_eq!(error, BrokerError::BatchTooLarge { bytes, max: 200 });
+    let error = broker.produce(log, Bytes::from_static(b"no batch")).await.unwrap_err();
+    assert!(matches!(error, BrokerError::InvalidBatch { .. }), "{error}");
+    let mut damaged = batch_of(&["x"]).to_vec();
+    *damaged.last_mut().unwrap() ^= 1;
+    let error = broker.produce(log, Bytes::from(damaged)).await.unwrap_err();
+    assert!(matches!(error, BrokerError::CorruptBatch { .. }), "{error}");
+    assert_eq!(broker.offset_at(log, OffsetSpec::Latest, false).await, Ok(Offset(0)));
+}
+
+#[tokio::test]
+async fn a_waiting_fetch_is_woken_by_the_batch_it_waits_for() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "orders").await;
+    let fetching = waiting(&broker, fetch(log, 0)).await;
+    let started = tokio::time::Instant::now();
+    broker.produce(log, batch_of(&["late"])).await.unwrap();
+    assert_eq!(fetching.await.unwrap().unwrap().batches.len(), 1);
+    assert!(started.elapsed() < Duration::from_secs(30), "it did not wait for its time to pass");
+}
+
+#[tokio::test]
+async fn a_fetch_that_waited_in_vain_is_answered_empty_after_its_time() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "orders").await;
+    let started = tokio::time::Instant::now();
+    let found = fetched(&broker, FetchRequest { max_wait_ms: 30, ..fetch(log, 0) }).await.unwrap();
+    assert_eq!((found.batches.len(), found.next_offset), (0, Offset(0)));
+    assert!(started.elapsed() >= Duration::from_millis(30));
+}
+
+#[tokio::test]
+async fn a_node_that_stops_answers_waiting_fetches_and_takes_nothing_new() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "orders").await;
+    let fetching = waiting(&broker, fetch(log, 0)).await;
+    broker.begin_stop();
+    let found = tokio::time::timeout(PROMPT, fetching).await.expect("the stop ends the fetch");
+    assert!(found.unwrap().unwrap().batches.is_empty());
+    let stopping = BrokerError::Propose(ProposeError::Stopping);
+    assert_eq!(broker.produce(log, batch_of(&["x"])).await, Err(stopping));
+    assert_eq!(broker.readiness().await.stage, Stage::Stopping);
+}
+
+#[tokio::test]
+async fn a_fetch_keeps_to_its_bytes_but_always_gives_one_batch() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "orders").await;
+    for value in ["a", "b", "c"] {
+        broker.produce(log, batch_of(&[value])).await.unwrap();
+    }
+    let one = batch_of(&["a"]).len();
+    let tiny = FetchRequest { max_bytes: 1, ..fetch(log, 0) };
+    // The fetch reserves memory for what it may read, and keeps what it has read.
+    let mut budget = Counted::default();
+    assert_eq!(broker.fetch(&tiny, &mut budget).await.unwrap().batches.len(), 1);
+    assert_eq!((budget.most, budget.bytes), (LIMITS.batch_bytes, one));
+    let two = FetchRequest { max_bytes: u32::try_from(2 * one).unwrap(), ..fetch(log, 0) };
+    let found = fetched(&broker, two).await.unwrap();
+    assert_eq!((found.batches.len(), found.next_offset), (2, Offset(2)));
+}
+
+/// Story: a fetch that found no memory for its response waited without end, whatever time its
+/// client had given, and a stopping node waited with it. An empty response would have said that
+/// there is nothing to read.
+#[tokio::test]
+async fn a_fetch_without_free_budget_is_told_to_retry() {
+    let node = TestNode::start().await;
+    let log = channel(&node.broker(LIMITS), "orders").await;
+    node.broker(LIMITS).produce(log, batch_of(&["x"])).await.unwrap();
+    let hasty = node.broker(Limits { request: Duration::from_millis(20), ..LIMITS });
+    let mut full = Counted { full: true, ..Counted::default() };
+    let error = hasty.fetch(&fetch(log, 0), &mut full).await.unwrap_err();
+    assert!(matches!(error, BrokerError::NotReady { .. }), "{error}");
+    let broker = node.broker(LIMITS);
+    let stopping = async { broker.begin_stop() };
+    let request = fetch(log, 0);
+    let (error, ()) = tokio::join!(broker.fetch(&request, &mut full), stopping);
+    assert_eq!(error, Err(ProposeError::Stopping.into()));
+}
+
+/// Story: a lookup by time may decompress a batch of 64 MiB, and nothing limited how many did so at
+/// once. 256 small requests of one client could take all the memory of a node.
+#[tokio::test]
+async fn lookups_by_time_take_turns() {
+    let node = TestNode::start().await;
+    let log = channel(&node.broker(LIMITS), "orders").await;
+    let broker = node.broker(Limits { request: Duration::from_millis(20), ..LIMITS });
+    let turns = u32::try_from(TIME_LOOKUPS_MAX).unwrap();
+    let others = broker.shared.time_lookups.acquire_many(turns).await.unwrap();
+    let look_up = || broker.offset_at(log, OffsetSpec::Time(TimestampMs(0)), false);
+    let error = look_up().await.unwrap_err();
+    assert!(matches!(error, BrokerError::NotReady { .. }), "{error}");
+    drop(others);
+    assert_eq!(look_up().await, Ok(Offset(0)));
+}
+
+/// The files below `dir`.
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let Ok(entries) = OsStorage.list(dir) else { return vec![dir.to_owned()] };
+    entries.iter().flat_map(|entry| files(&dir.join(&entry.name))).collect()
+}
+
+/// Changes one byte of the record `value`, wherever it is in the segments of the node.
+fn damage(data_dir: &Path, value: &str) {
+    for path in files(&data_dir.join("logs")) {
+        let file = OsStorage.open(&path, OpenMode::ReadWrite).unwrap();
+        let mut bytes = vec![0; usize::try_from(file.len().unwrap()).unwrap()];
+        file.read_at(Position(0), &mut bytes).unwrap();
+        if let Some(at) = bytes.windows(value.len()).position(|found| found == value.as_bytes()) {
+            file.write_at(Position(u64::try_from(at).unwrap()), &[b"?"]).unwrap();
+            return;
+        }
+    }
+    panic!("no segment contains {value}");
+}
+
+#[tokio::test]
+async fn a_damaged_range_costs_its_offsets_and_no_others() {
+    let mut node = TestNode::start().await;
+    let log = {
+        let broker = node.broker(LIMITS);
+        let log = channel(&broker, "orders").await;
+        for value in ["the first", "the second", "the third"] {
+            broker.produce(log, batch_of(&[value])).await.unwrap();
+        }
+        log
+    };
+    node.restart_after(|data_dir| damage(data_dir, "the second")).await;
+    let broker = node.broker(LIMITS);
+    assert_eq!(fetched(&broker, fetch(log, 0)).await.unwrap().next_offset, Offset(1));
+    let error = fetched(&broker, fetch(log, 1)).await.unwrap_err();
+    assert_eq!(error, BrokerError::DamagedRange { log, start: Offset(1), end: Offset(2) });
+    assert_eq!(fetched(&broker, fetch(log, 2)).await.unwrap().batches.len(), 1);
+    let piece = broker.verify(log, Offset(0)).await.unwrap();
+    assert_eq!(
+        piece.bad.iter().map(|bad| (bad.start, bad.end)).collect::<Vec<_>>(),
+        [(Offset(1), Offset(2))]
+    );
+}
+
+/// Regression: a waiting fetch learned of the deletion only when a checkpoint removed the files,
+/// up to 30 s later.
+#[tokio::test]
+async fn a_fetch_that_waits_on_a_log_that_ends_is_told_at_once() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "orders").await;
+    let fetching = waiting(&broker, fetch(log, 0)).await;
+    broker.delete_channel("orders", None).await.unwrap();
+    let error = tokio::time::timeout(PROMPT, fetching).await.unwrap().unwrap().unwrap_err();
+    assert!(matches!(error, BrokerError::UnknownLog { .. }), "{error}");
+}
+
+/// Regression: a fetch that waited for more bytes dropped the batches that it had read when the
+/// channel was deleted.
+#[tokio::test]
+async fn a_fetch_returns_what_it_read_before_its_channel_was_deleted() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "orders").await;
+    broker.produce(log, batch_of(&["x"])).await.unwrap();
+    let fetching = waiting(&broker, FetchRequest { min_bytes: 1 << 20, ..fetch(log, 0) }).await;
+    broker.delete_channel("orders", None).await.unwrap();
+    let found = tokio::time::timeout(PROMPT, fetching).await.unwrap().unwrap().unwrap();
+    assert_eq!((found.batches.len(), found.next_offset), (1, Offset(1)));
+}
+
+#[tokio::test]
+async fn before_consensus_has_started_everything_is_not_ready() {
+    let broker = Arc::new(Broker::new(NodeId(3), LIMITS, BTreeSet::new(), Arc::default(), Effects::system()));
+    let log = LogId { generation: Generation(1), partition: Partition(0) };
+    assert!(matches!(broker.produce(log, batch_of(&["x"])).await, Err(BrokerError::NotReady { .. })));
+    assert!(matches!(broker.init_producer().await, Err(BrokerError::NotReady { .. })));
+    let readiness = broker.readiness().await;
+    assert_eq!((readiness.ready, readiness.stage), (false, Stage::Recovering));
+    assert!(broker.cluster().is_none());
+}
+
+#[tokio::test]
+async fn a_node_is_ready_once_every_group_has_a_leader() {
+    let node = TestNode::start().await;
+    let readiness = node.broker(LIMITS).readiness().await;
+    assert!(readiness.ready && readiness.registered, "{readiness:?}");
+    assert_eq!(
+        (readiness.stage, readiness.replicas_wanted, readiness.replicas_ready),
+        (Stage::Serving, 2, 2)
+    );
+
+    let alone = TestNode::start_without_quorum().await;
+    let readiness = alone.broker(LIMITS).readiness().await;
+    assert_eq!((readiness.ready, readiness.stage), (false, Stage::Joining));
+    assert_eq!(readiness.waiting_for_leader, [GroupId::META, GROUP]);
+}
+
+/// Without a quorum a node changes nothing, says so, and still shows what it knows.
+#[tokio::test]
+async fn what_the_cluster_should_look_like_is_told_without_a_majority_too_and_said_to_be_old() {
+    let node = TestNode::start().await;
+    assert!(node.broker(LIMITS).members().await.unwrap().current);
+    let alone = TestNode::start_without_quorum().await;
+    let broker = alone.broker(Limits { request: Duration::from_millis(20), ..LIMITS });
+    let members = broker.members().await.unwrap();
+    assert_eq!((members.current, members.nodes.len()), (false, 3));
+    let no_leader = BrokerError::Propose(ProposeError::NoLeader { group: GroupId::META });
+    assert_eq!(broker.init_producer().await, Err(no_leader));
+}
+
+#[tokio::test]
+async fn producer_ids_are_never_handed_out_twice() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    assert_ne!(broker.init_producer().await.unwrap(), broker.init_producer().await.unwrap());
+}
+
+#[tokio::test]
+async fn cursors_are_read_by_name_or_all() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "orders").await;
+    broker.produce(log, batch_of(&["a", "b"])).await.unwrap();
+    for (name, offset) in [("reader", 1), ("writer", 2)] {
+        broker.set_cursor(log, name.to_owned(), Some(Offset(offset))).await.unwrap();
+    }
+    let one = broker.cursors(log, Some("reader")).await.unwrap();
+    assert_eq!(one, [CursorInfo { name: "reader".to_owned(), offset: Offset(1) }]);
+    assert_eq!(broker.cursors(log, None).await.unwrap().len(), 2);
+    assert_eq!(broker.cursors(log, Some("nobody")).await, Ok(Vec::new()));
+    let error = broker.set_cursor(log, String::new(), None).await.unwrap_err();
+    assert!(matches!(error, BrokerError::InvalidRequest { .. }), "{error}");
+}

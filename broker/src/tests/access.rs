@@ -1,0 +1,439 @@
+//! Permissions of clients.
+
+use std::collections::BTreeMap;
+
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::entry::{AccessChange, ConsumerCommand, MetaCommand};
+use tidelog_consensus::outcome::Outcome;
+use tidelog_tls::scram::{self, ScramHash};
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::ids::{Chain, ChannelUuid, ClusterId, LeaderEpoch, ProducerId, Term};
+use tidelog_wire::protocol::{AccessRequest, Answer, BackupStep, ConsumerRequest};
+
+use super::*;
+use crate::test_node::{CLUSTER as CLUSTER_ID, acl, change_access};
+
+/// Methods for front-ends that need no permission.
+const FREE: &[(&str, &str)] = &[
+    ("compacted_to", "says nothing about the records"),
+    ("new", "creates the node's own broker"),
+    ("attach", "part of the start"),
+    ("attach_credentials", "part of the start"),
+    ("begin_stop", "part of the stop"),
+    ("serve_as", "creates a broker with fewer permissions"),
+    ("attach_coordinator", "part of the start"),
+    ("stopped", "part of the stop"),
+    ("limited_client", "says who calls"),
+    ("is_cut_off", "state of this node"),
+    ("cut_off", "ends the connection"),
+    ("gone_nodes", "shortens a list that every client may see"),
+    ("shows_channel", "is the check"),
+    ("login_ended", "ends the connection"),
+    ("salt_cluster", "a login shows it before a client has any permission"),
+    ("scram_keys", "needed before a client has any permission; never sent to one"),
+    ("check", "is the check"),
+    ("check_creation", "is the check"),
+    ("may_see_group", "is the check"),
+    ("add_expected_leaders", "completes what the client may see"),
+    ("connected", "state of this node"),
+    ("is_stopping", "state of this node"),
+    ("node", "state of this node"),
+    ("limits", "state of this node"),
+    ("counts", "state of this node"),
+    ("metrics", "state of this node"),
+    ("identity", "state of this node"),
+    ("origin", "state of this node"),
+    ("certificate_expires", "state of this node"),
+    ("kafka_certificate_expires", "state of this node"),
+    ("readiness", "state of this node"),
+    ("groups", "state of this node"),
+    ("transport", "state of this node"),
+    ("meta_leader", "clients must find it"),
+    ("echo", "returns what the client sent"),
+    ("is_channel_name", "a rule"),
+    ("is_reserved_name", "a rule"),
+    ("may_write", "is the check"),
+    ("takes_batches", "is the check"),
+    ("check_batches", "reads only what the client sent"),
+    ("check_copy", "reads only what the client sent"),
+    ("copies", "a rule"),
+    ("new_settings", "a rule"),
+    ("settings_of_new", "a rule"),
+    ("catch_up_catalogue", "returns no data"),
+    ("stamps_append_time", "asked about a batch that the client has appended"),
+];
+
+/// An operation, and the kinds of resources of which one must allow it.
+type Needs = (Operation, &'static [ResourceKind]);
+
+const CHANNEL: &[ResourceKind] = &[ResourceKind::Channel];
+const CLUSTER: &[ResourceKind] = &[ResourceKind::Cluster];
+const READ: Needs = (Operation::Read, CHANNEL);
+const WRITE: Needs = (Operation::Write, CHANNEL);
+const CREATE: Needs = (Operation::Create, &[ResourceKind::Channel, ResourceKind::Cluster]);
+const DELETE: Needs = (Operation::Delete, CHANNEL);
+const SEE: Needs = (Operation::Describe, CHANNEL);
+const SEE_GROUP: Needs = (Operation::Describe, &[ResourceKind::ConsumerGroup]);
+const SEE_CLUSTER: Needs = (Operation::Describe, CLUSTER);
+const CHANGE_CLUSTER: Needs = (Operation::Alter, CLUSTER);
+
+/// A method, what it needs, and whether it was denied.
+type Tried = (&'static str, Needs, bool);
+
+fn denied<T>(name: &'static str, needs: Needs, result: &Result<T, BrokerError>) -> Tried {
+    (name, needs, matches!(result, Err(BrokerError::Denied { .. })))
+}
+
+/// Calls that read. Each says whether it was denied, or returned nothing.
+async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried> {
+    let fetches = [LogFetch { log, offset: Offset(0), bytes_max: 1, any_replica: false }];
+    let limits = FetchLimits { bytes_min: 0, bytes_max: 1, wait: Duration::ZERO };
+    let fetched = broker.fetch_many(&fetches, limits, &mut Counted::default()).await.remove(0);
+    let home = ConsumerHome { group: GROUP, term: Term(1) };
+    let earliest = broker.offset_at(log, OffsetSpec::Earliest, true).await;
+    let described = broker.consumers(ConsumerRequest::Describe { name: "billing".to_owned() }).await;
+    vec![
+        denied("fetch", READ, &broker.fetch(&fetch(log, 0), &mut Counted::default()).await),
+        denied("fetch_many", READ, &fetched),
+        denied("offset_at", SEE, &earliest),
+        denied("keeps_every_key", SEE, &broker.keeps_every_key(log)),
+        denied("catch_up", SEE, &broker.catch_up(log).await),
+        denied("chain_at", READ, &broker.chain_at(log, Offset(0)).await),
+        denied("record_at_time", SEE, &broker.record_at_time(log, true, TimestampMs(0)).await),
+        denied("newest_record", SEE, &broker.newest_record(log).await),
+        denied("epoch_end", SEE, &broker.epoch_end(log, LeaderEpoch(1)).await),
+        denied("verify", READ, &broker.verify(log, Offset(0)).await),
+        denied("cursors", SEE, &broker.cursors(log, None).await),
+        denied("settings", (Operation::DescribeConfigs, CHANNEL), &broker.settings("orders")),
+        denied("find_log", READ, &broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read)),
+        denied("archive", SEE_CLUSTER, &broker.archive().await),
+        denied("members", SEE_CLUSTER, &broker.members().await),
+        denied("node_status", SEE_CLUSTER, &broker.node_status(true).await),
+        denied("log_sizes", SEE_CLUSTER, &broker.log_sizes(|_, _| true).await),
+        denied("consumers", SEE_GROUP, &described),
+        denied("consumer_coordinator", SEE_GROUP, &broker.consumer_coordinator("billing")),
+        denied("consumer_home", CHANGE_CLUSTER, &broker.consumer_home("billing")),
+        denied("consumer_catalogue", CHANGE_CLUSTER, &broker.consumer_catalogue()),
+        denied("read_applied_consumers", CHANGE_CLUSTER, &broker.read_applied_consumers(home, |_| ())),
+        denied("read_consumers", CHANGE_CLUSTER, &broker.read_consumers(home, |_| ()).await),
+        ("consumer_homes", CHANGE_CLUSTER, broker.consumer_homes().is_empty()),
+        ("metadata", SEE, broker.metadata(None).unwrap().channels.is_empty()),
+        ("channel_name", SEE, broker.channel_name(uuid).is_none()),
+        ("log_start", SEE, broker.log_start(log).is_none()),
+        ("leader_epoch", SEE, broker.leader_epoch(log).is_none()),
+        ("cluster", SEE_CLUSTER, broker.cluster().is_none()),
+    ]
+}
+
+fn backup_step() -> BackupStep {
+    let (name, channels, saved) = ("monday".to_owned(), Vec::new(), Vec::new());
+    BackupStep { name, token: 1, channels, reads_back: false, group: GROUP, saved }
+}
+
+/// Calls that change something, the deletion last.
+async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
+    let node = NodeId(0);
+    let home = ConsumerHome { group: GROUP, term: Term(1) };
+    let settings = BTreeMap::from([("retention.ms".to_owned(), SettingChange::Reset)]);
+    let created = broker.create_channels(vec![new("other")], None, &NewSettings::default()).await;
+    let commands = ConsumerCommand::Delete { names: Vec::new() };
+    let begins = vec![(Offset(0), Chain(0))];
+    let restored = broker.restore_channel(new("restored"), &NewSettings::default(), begins).await;
+    vec![
+        denied("produce", WRITE, &broker.produce(log, batch_of(&["x"])).await),
+        denied("copy", WRITE, &broker.copy(log, (Offset(0), Chain(0)), (batch_of(&["x"]), None)).await),
+        denied("restore_channel", CREATE, &restored),
+        denied("resume", WRITE, &broker.resume(log, ProducerId(1), batch_of(&["x"])).await),
+        denied("init_producer", WRITE, &broker.init_producer().await),
+        denied("init_producer_from_any", WRITE, &broker.init_producer_from_any().await),
+        denied("set_cursor", READ, &broker.set_cursor(log, "reader".to_owned(), None).await),
+        denied("create_channel", CREATE, &broker.create_channel(new("another")).await),
+        denied("create_channels", CREATE, &created.unwrap().remove(0)),
+        denied("ensure_channel", CREATE, &broker.ensure_channel(new("wanted")).await),
+        denied("set_partitions", (Operation::Alter, CHANNEL), &broker.set_partitions("orders", 2).await),
+        denied(
+            "change_settings",
+            (Operation::AlterConfigs, CHANNEL),
+            &broker.change_settings("orders", &settings, false).await,
+        ),
+        denied("transfer_leader", CHANGE_CLUSTER, &broker.transfer_leader(GROUP, node).await),
+        denied("drain_node", CHANGE_CLUSTER, &broker.drain_node(node).await),
+        denied("keep_node", CHANGE_CLUSTER, &broker.keep_node(node).await),
+        denied("move_votes", CHANGE_CLUSTER, &broker.move_votes(node).await),
+        denied("forget_node", CHANGE_CLUSTER, &broker.forget_node(node).await),
+        denied("rebalance", SEE_CLUSTER, &broker.rebalance(true).await),
+        denied(
+            "access",
+            CHANGE_CLUSTER,
+            &broker.access(AccessRequest::RemoveUser { name: "nobody".to_owned() }).await,
+        ),
+        denied("change_consumers", CHANGE_CLUSTER, &broker.change_consumers(home, commands).await),
+        denied("back_up", CHANGE_CLUSTER, &broker.back_up(backup_step()).await),
+        denied("trim", DELETE, &broker.trim(log, Offset(0)).await),
+        denied(
+            "delete_channels",
+            DELETE,
+            &broker.delete_channels(&[("orders", None)]).await.unwrap().remove(0),
+        ),
+        denied("delete_channel", DELETE, &broker.delete_channel("orders", None).await),
+    ]
+}
+
+/// The methods of the broker for front-ends, from its source.
+#[expect(clippy::disallowed_methods, reason = "the test reads the source that it checks")]
+fn methods() -> BTreeSet<String> {
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
+    let (mut files, mut folders) = (Vec::new(), vec![source]);
+    while let Some(folder) = folders.pop() {
+        let entries = std::fs::read_dir(folder).unwrap().map(|entry| entry.unwrap().path());
+        let (inner, rest): (Vec<_>, Vec<_>) = entries.partition(|path| path.is_dir());
+        folders.extend(inner.into_iter().filter(|folder| !folder.ends_with("tests")));
+        files.extend(rest);
+    }
+    let mut found = BTreeSet::new();
+    for path in files {
+        let text = std::fs::read_to_string(path).unwrap();
+        for block in text.split("\nimpl Broker {\n").skip(1) {
+            let block = block.split("\n}\n").next().unwrap();
+            let public = block.lines().filter_map(|line| line.strip_prefix("    pub "));
+            let names = public.filter_map(|line| line.split_once("fn ")?.1.split(['(', '<']).next());
+            found.extend(names.map(str::to_owned));
+        }
+    }
+    found
+}
+
+/// A front-end that gives each connection its own broker cannot forget a check, whatever it calls.
+#[tokio::test]
+async fn every_method_that_touches_data_needs_a_permission() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let log = channel(&own, "orders").await;
+    let uuid = own.metadata(None).unwrap().channels[0].uuid;
+    let eve = own.serve_as(Principal::User("eve".to_owned()));
+    let tried = [read(&eve, log, uuid).await, change(&eve, log).await].concat();
+    let allowed: Vec<_> = tried.iter().filter(|(_, _, denied)| !denied).collect();
+    assert!(allowed.is_empty(), "{allowed:?}");
+    assert_eq!(own.metadata(None).unwrap().channels.len(), 1, "nothing was created or deleted");
+
+    let known = tried.iter().map(|(name, _, _)| *name).chain(FREE.iter().map(|(name, _)| *name));
+    let known: BTreeSet<String> = known.map(str::to_owned).collect();
+    assert_eq!(methods(), known, "a new method belongs into this test, or into the list of free ones");
+}
+
+/// Each client here has one operation on all resources of one kind. So a method that checks a wrong
+/// operation, or a wrong kind, is found.
+#[tokio::test]
+async fn every_method_needs_the_right_permission() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    for (kind, resource) in [
+        (ResourceKind::ConsumerGroup, "group:*"),
+        (ResourceKind::Channel, "channel:*"),
+        (ResourceKind::Cluster, "cluster"),
+    ] {
+        for granted in Operation::ALL {
+            let user = format!("{}-{resource}", granted.name()).replace(['*', ':'], "");
+            let rule = acl(&format!("user:{user}"), granted.name(), resource);
+            change_access(&own, AccessRequest::Allow(rule)).await;
+            let client = own.serve_as(Principal::User(user));
+            let log = channel(&own, "orders").await;
+            let uuid = own.metadata(Some(&["orders".to_owned()])).unwrap().channels[0].uuid;
+            for (name, (operation, kinds), denied) in
+                [read(&client, log, uuid).await, change(&client, log).await].concat()
+            {
+                let is_allowed = kinds.contains(&kind) && operation.is_in(&[granted].into());
+                assert_eq!(denied, !is_allowed, "{name} with {granted:?} on {resource}");
+            }
+            // One of the clients has deleted it.
+            drop(own.delete_channel("orders", None).await);
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_connection_follows_the_rules_as_they_change() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let (orders, salaries) = (channel(&own, "orders-eu").await, channel(&own, "salaries").await);
+    let alice = own.serve_as(Principal::User("alice".to_owned()));
+    let names = || -> Vec<String> {
+        alice.metadata(None).unwrap().channels.into_iter().map(|channel| channel.name).collect()
+    };
+    assert_eq!(names(), <[&str; 0]>::default());
+
+    let rule = || acl("user:alice", "write", "channel:orders-*");
+    change_access(&own, AccessRequest::Allow(rule())).await;
+    change_access(&own, AccessRequest::Allow(acl("user:bob", "all", "channel:*"))).await;
+    alice.produce(orders, batch_of(&["x"])).await.unwrap();
+    assert_eq!(names(), ["orders-eu"]);
+    let error = fetched(&alice, fetch(orders, 0)).await.unwrap_err();
+    let text = "E2270 user:alice has no permission to read channel:orders-eu; nothing was done";
+    assert!(error.to_string().starts_with(text), "{error}");
+    let error = alice.produce(salaries, batch_of(&["x"])).await.unwrap_err().to_string();
+    assert!(!error.contains("salaries"), "the name is secret, too: {error}");
+    assert_eq!(own.counts().denied.value(), 2);
+
+    change_access(&own, AccessRequest::Withdraw(rule())).await;
+    let error = alice.produce(orders, batch_of(&["x"])).await.unwrap_err();
+    assert!(matches!(error, BrokerError::Denied { kind: ResourceKind::Channel, .. }), "{error}");
+    assert_eq!(
+        own.access(AccessRequest::Acls).await,
+        Ok(Answer::Acls(vec![acl("user:bob", "all", "channel:*")]))
+    );
+}
+
+/// In one request, each channel has a result of its own.
+#[tokio::test]
+async fn only_the_allowed_channels_of_a_request_are_created() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    change_access(&own, AccessRequest::Allow(acl("client:*", "create", "channel:mine-*"))).await;
+    let client = own.serve_as(Principal::Client("app".to_owned()));
+    let channels = ["a", "mine-1", "b", "mine-2"].map(new).to_vec();
+    let created = client.create_channels(channels, None, &NewSettings::default()).await.unwrap();
+    assert_eq!(created.iter().map(Result::is_ok).collect::<Vec<_>>(), [false, true, false, true]);
+    let names: Vec<_> =
+        own.metadata(None).unwrap().channels.into_iter().map(|channel| channel.name).collect();
+    assert_eq!(names, ["mine-1", "mine-2"]);
+}
+
+/// Story: a user was removed, or got another password because the old one was stolen. Open connections
+/// stayed logged in, some of them as administrators.
+#[tokio::test]
+async fn a_login_ends_with_its_password() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let name = || "alice".to_owned();
+    let set = |user: &str, password| AccessRequest::SetUser {
+        name: user.to_owned(),
+        keys: Box::new(scram::user_keys(CLUSTER_ID, user, password)),
+    };
+    assert_eq!(broker.scram_keys("alice", ScramHash::Sha256), None);
+    let mut last: Option<Later<()>> = None;
+    for password in ["first", "second"] {
+        change_access(&broker, set("alice", password)).await;
+        if let Some(ended) = last.take() {
+            tokio::time::timeout(PROMPT, ended).await.expect("the password is another one");
+        }
+        let [one, other] =
+            [ScramHash::Sha256, ScramHash::Sha512].map(|hash| broker.scram_keys("alice", hash).unwrap());
+        assert!(one.matches_password(password) && other.matches_password(password));
+        let mut ended = broker.login_ended(name(), one);
+        change_access(&broker, set("bob", password)).await;
+        let early = tokio::time::timeout(Duration::ZERO, &mut ended).await;
+        assert!(early.is_err(), "another user has changed");
+        last = Some(ended);
+    }
+    assert_eq!(broker.access(AccessRequest::Users).await, Ok(Answer::Users(vec![name(), "bob".to_owned()])));
+    change_access(&broker, AccessRequest::RemoveUser { name: name() }).await;
+    tokio::time::timeout(PROMPT, last.unwrap()).await.expect("the user is removed");
+    assert_eq!(broker.scram_keys("alice", ScramHash::Sha256), None);
+    for (user, keys) in [
+        ("a,b", scram::user_keys(CLUSTER_ID, "a,b", "x")),
+        ("carol", scram::user_keys(CLUSTER_ID, "dave", "x")),
+    ] {
+        let request = AccessRequest::SetUser { name: user.to_owned(), keys: Box::new(keys) };
+        let error = broker.access(request).await.unwrap_err();
+        assert!(matches!(error, BrokerError::InvalidRequest { .. }), "{error}");
+    }
+}
+
+/// Story: a restore failed at the first user, because the new cluster accepted only salts with its own id.
+#[tokio::test]
+async fn the_first_user_decides_to_which_cluster_all_salts_belong() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let lost = ClusterId(CLUSTER_ID.0 + 1);
+    let add = |cluster, user: &str, password| AccessRequest::AddUser {
+        name: user.to_owned(),
+        keys: Box::new(scram::user_keys(cluster, user, password)),
+    };
+    let salt_cluster = async || broker.access(AccessRequest::SaltCluster).await.unwrap();
+    assert_eq!(salt_cluster().await, Answer::SaltCluster(CLUSTER_ID));
+    change_access(&broker, add(lost, "alice", "sesame")).await;
+    assert_eq!((salt_cluster().await, broker.salt_cluster()), (Answer::SaltCluster(lost), Some(lost)));
+
+    assert_eq!(broker.access(add(lost, "alice", "sesame")).await, Ok(Answer::Done), "a repeated restore");
+    let exists = BrokerError::UserExists { name: "alice".to_owned() };
+    assert_eq!(broker.access(add(lost, "alice", "another")).await, Err(exists));
+    assert!(broker.scram_keys("alice", ScramHash::Sha256).unwrap().matches_password("sesame"));
+    let other = BrokerError::OtherSalt { name: "bob".to_owned(), found: CLUSTER_ID, expected: lost };
+    assert_eq!(broker.access(add(CLUSTER_ID, "bob", "x")).await, Err(other));
+    // Two requests at the same time both pass the check of the broker.
+    let keys = scram::user_keys(CLUSTER_ID, "bob", "x");
+    let raced = MetaCommand::ChangeAccess(AccessChange::SetUser { name: "bob".to_owned(), keys });
+    let outcome = Catalogue::clone(&node.handle().catalogue()).apply(raced);
+    assert!(matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+}
+
+/// Story: a node was down while a permission was withdrawn and a password changed. After its start it
+/// knew only its last checkpoint, and accepted both until it had heard of the others.
+#[tokio::test]
+async fn a_restarted_node_allows_nothing_until_it_knows_the_newest_rules() {
+    let mut node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let keys = Box::new(scram::user_keys(CLUSTER_ID, "alice", "sesame"));
+    change_access(&own, AccessRequest::SetUser { name: "alice".to_owned(), keys }).await;
+    change_access(&own, AccessRequest::Allow(acl("user:alice", "read", "channel:orders"))).await;
+    let check = |own: &Arc<Broker>| {
+        own.serve_as(Principal::User("alice".to_owned())).check(
+            Operation::Read,
+            ResourceKind::Channel,
+            "orders",
+        )
+    };
+    assert_eq!((check(&own), own.is_cut_off()), (Ok(()), false));
+    drop(own);
+    node.restart_without_leader().await;
+    let own = node.broker(LIMITS);
+    let known = node.handle().catalogue();
+    assert!(known.user("alice").is_some() && known.acls().len() == 1, "as in the last checkpoint");
+    assert!(matches!(check(&own), Err(BrokerError::NotReady { .. })), "{:?}", check(&own));
+    assert!(own.is_cut_off());
+    assert_eq!(own.scram_keys("alice", ScramHash::Sha256), None);
+}
+
+/// Story: a fetch that waited for records returned them, although the permission was withdrawn meanwhile.
+#[tokio::test]
+async fn a_waiting_fetch_returns_nothing_after_its_permission_is_withdrawn() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let log = channel(&own, "orders").await;
+    let rule = || acl("user:alice", "read", "channel:orders");
+    change_access(&own, AccessRequest::Allow(rule())).await;
+    let alice = own.serve_as(Principal::User("alice".to_owned()));
+    let one = waiting(&alice, fetch(log, 0)).await;
+    let many = tokio::spawn(async move {
+        let limits = FetchLimits { bytes_min: 1, bytes_max: 1 << 20, wait: Duration::from_secs(30) };
+        let requests = [LogFetch { log, offset: Offset(0), bytes_max: 1 << 20, any_replica: false }];
+        alice.fetch_many(&requests, limits, &mut Counted::default()).await.remove(0)
+    });
+    tokio::task::yield_now().await;
+    change_access(&own, AccessRequest::Withdraw(rule())).await;
+    own.produce(log, batch_of(&["secret"])).await.unwrap();
+    for fetched in [one.await.unwrap(), many.await.unwrap()] {
+        assert!(matches!(fetched, Err(BrokerError::Denied { .. })), "{fetched:?}");
+    }
+}
+
+/// Story: a client without permissions could count the channels, because the errors of existing, deleted
+/// and missing ones differed.
+#[tokio::test]
+async fn a_client_without_permissions_cannot_tell_channels_apart() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let deleted = channel(&own, "orders").await;
+    own.delete_channel("orders", None).await.unwrap();
+    channel(&own, "orders").await;
+    let eve = own.serve_as(Principal::User("eve".to_owned()));
+    for generation in 0..5 {
+        let log = LogId { generation: Generation(generation), partition: Partition(0) };
+        let error = fetched(&eve, fetch(log, 0)).await.unwrap_err().to_string();
+        let expected = format!("E2270 user:eve has no permission to read log {log};");
+        assert!(error.starts_with(&expected), "{error}");
+    }
+    change_access(&own, AccessRequest::Allow(acl("user:eve", "read", "channel:orders"))).await;
+    let error = fetched(&eve, fetch(deleted, 0)).await.unwrap_err();
+    assert!(!matches!(error, BrokerError::Denied { .. }), "{error}");
+}

@@ -1,0 +1,159 @@
+//! The broker in a cluster of three real nodes: requests that reach the wrong node.
+
+#[path = "../../../consensus/tests/cluster/nodes.rs"]
+#[expect(dead_code, reason = "the clusters of the consensus tests; not all of what they do is done here")]
+mod nodes;
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use nodes::{Cluster, PATIENCE};
+use tidelog_consensus::core::ProposeError;
+use tidelog_wire::batch::{Codec, ProducerStamp};
+use tidelog_wire::ids::{LogId, NodeId, Offset, ProducerId, TimestampMs};
+use tidelog_wire::protocol::{FetchRequest, OffsetSpec};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+
+use crate::{Broker, BrokerError, Limits, ResponseBudget};
+
+const LIMITS: Limits = Limits {
+    batch_bytes: 1 << 20,
+    fetch_bytes: 1 << 20,
+    fetch_wait: Duration::from_secs(30),
+    request: Duration::from_secs(30),
+    segment_bytes: 1 << 20,
+};
+
+/// A budget without a limit.
+struct Unlimited;
+
+impl ResponseBudget for Unlimited {
+    async fn grow(&mut self, _: usize) {}
+
+    fn shrink(&mut self, _: usize) {}
+}
+
+fn broker(cluster: &Cluster, number: usize) -> Arc<Broker> {
+    let handle = cluster.node(number).clone();
+    let broker = Arc::new(Broker::new(
+        handle.identity().node,
+        LIMITS,
+        BTreeSet::new(),
+        handle.metrics(),
+        crate::Effects::system(),
+    ));
+    broker.attach(handle);
+    broker
+}
+
+fn fetch(log: LogId, offset: u64, any_replica: bool) -> FetchRequest {
+    let offset = Offset(offset);
+    FetchRequest { log, offset, max_bytes: 1 << 20, min_bytes: 1, max_wait_ms: 0, any_replica }
+}
+
+/// A batch with one record. A leader appends it once, however often it is sent.
+fn first() -> Bytes {
+    let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+    assert_eq!(builder.push(TimestampMs(1), None, Some(b"first"), &[]), Ok(Pushed::Taken));
+    let stamp = ProducerStamp { id: ProducerId(1), epoch: 0, first_sequence: 0 };
+    builder.build(Some(stamp)).unwrap().into_bytes()
+}
+
+/// Repeats `attempt` until it returns something. An election may happen at any time, and then
+/// another node leads.
+async fn until<T>(cluster: &Cluster, what: &str, attempt: impl AsyncFn() -> Option<T>) -> T {
+    let succeeded = async {
+        loop {
+            match attempt().await {
+                Some(found) => return found,
+                None => cluster.something_changes().await,
+            }
+        }
+    };
+    tokio::time::timeout(PATIENCE, succeeded).await.unwrap_or_else(|_| panic!("{what}: {}", cluster.seen()))
+}
+
+/// The brokers of the leader and of a node that follows it.
+async fn leader_and_follower(cluster: &Cluster, log: LogId) -> (Arc<Broker>, Arc<Broker>) {
+    let leading = cluster.leader_of(log).await;
+    (broker(cluster, leading), broker(cluster, (leading + 1) % 3))
+}
+
+/// Sends a request to a follower until it is refused with the name of the leader.
+async fn refused<T>(
+    cluster: &Cluster,
+    log: LogId,
+    what: &str,
+    request: impl AsyncFn(Arc<Broker>) -> Result<T, BrokerError>,
+) {
+    let group = cluster.group_of(log);
+    until(cluster, what, async || {
+        let (leader, follower) = leader_and_follower(cluster, log).await;
+        let elsewhere = BrokerError::from(ProposeError::NotLeader { group, leader: leader.node() });
+        (request(follower).await.err()? == elsewhere).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_request_to_a_node_that_does_not_lead_names_the_leader() {
+    let cluster = Cluster::bootstrap(3).await;
+    let log = cluster.create_channel("flights", 1).await;
+    let group = cluster.group_of(log);
+    until(&cluster, "an append", async || {
+        leader_and_follower(&cluster, log).await.0.produce(log, first()).await.ok()
+    })
+    .await;
+    refused(&cluster, log, "produce", async |broker| broker.produce(log, first()).await).await;
+    refused(&cluster, log, "fetch", async |broker| broker.fetch(&fetch(log, 0, false), &mut Unlimited).await)
+        .await;
+    refused(&cluster, log, "offset", async |broker| broker.offset_at(log, OffsetSpec::Latest, false).await)
+        .await;
+    refused(&cluster, log, "cursors", async |broker| broker.cursors(log, None).await).await;
+    refused(&cluster, log, "transfer", async |broker| broker.transfer_leader(group, NodeId(0)).await).await;
+    // A node that stops has handed over, and still names the new leader.
+    refused(&cluster, log, "produce while stopping", async |broker| {
+        broker.begin_stop();
+        broker.produce(log, first()).await
+    })
+    .await;
+}
+
+/// Any replica answers for what it has. It may still receive an offset beyond its end, so that is
+/// no error.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_replica_answers_for_what_it_has_and_hands_over_its_leadership() {
+    let cluster = Cluster::bootstrap(3).await;
+    let log = cluster.create_channel("flights", 1).await;
+    cluster.append(log, "first").await;
+    for node in 0..3 {
+        cluster.caught_up(node, log, Offset(1)).await;
+    }
+    until(&cluster, "the answers of a follower", async || {
+        let (_, follower) = leader_and_follower(&cluster, log).await;
+        let found = follower.fetch(&fetch(log, 0, true), &mut Unlimited).await.unwrap();
+        assert_eq!((found.batches.len(), found.next_offset), (1, Offset(1)));
+        assert_eq!(follower.offset_at(log, OffsetSpec::Latest, true).await, Ok(Offset(1)));
+        // A leader refuses this offset.
+        let ahead = follower.fetch(&fetch(log, 9, true), &mut Unlimited).await.ok()?;
+        assert_eq!((ahead.batches.len(), ahead.next_offset, ahead.high_watermark), (0, Offset(9), Offset(1)));
+        follower.begin_stop();
+        let stopping = follower.fetch(&fetch(log, 0, true), &mut Unlimited).await;
+        assert_eq!(stopping, Err(ProposeError::Stopping.into()));
+        Some(())
+    })
+    .await;
+
+    let payload = Bytes::from_static(b"hello");
+    until(&cluster, "an echo and a transfer", async || {
+        let (leader, follower) = leader_and_follower(&cluster, log).await;
+        let took = leader.echo(Some(follower.node()), &payload).await.ok()?;
+        assert!(took.is_some_and(|took_ns| took_ns > 0));
+        leader.transfer_leader(cluster.group_of(log), follower.node()).await.ok()?;
+        let moved = leader.produce(log, first()).await.err()?;
+        matches!(moved, BrokerError::Propose(ProposeError::NotLeader { .. })).then_some(())
+    })
+    .await;
+}
