@@ -247,6 +247,8 @@ mod tests {
         NewChannel { name, partitions: 1, replicas: None, segment_bytes: None }
     }
 
+    /// Regression: `channel create` with many long names sends several requests. If a later one failed, the
+    /// command reported channels of the earlier ones as not created.
     #[test]
     fn a_thousand_short_names_are_one_request_and_long_ones_are_split() {
         let short = (0..1000).map(|number| channel(format!("c-{number}"))).collect();

@@ -191,6 +191,8 @@ async fn a_record_may_be_as_large_as_the_nodes_allow() {
     assert!(error.contains("1048515") && error.contains("`limits.batch_bytes`"), "{error}");
 }
 
+/// Regression: one error message said both that nothing was done and that the change may have been made. It
+/// quoted another error, and both stated an outcome.
 #[tokio::test]
 async fn a_timeout_after_a_sent_record_reports_an_unknown_outcome() {
     let cluster = FakeCluster::start().await;
@@ -396,6 +398,8 @@ async fn a_damaged_answer_is_an_error_and_nothing_is_skipped() {
     assert_eq!(consumer.poll().await.unwrap().records.len(), 10);
 }
 
+/// Regression: a producer with a timeout of several hours repeated batches after the nodes had forgotten its
+/// sequence numbers. They were appended twice. A producer without a timeout panicked.
 #[tokio::test]
 async fn invalid_arguments_are_reported_before_anything_is_sent() {
     let cluster = FakeCluster::start().await;
@@ -447,6 +451,8 @@ async fn outdated_cluster_information_is_not_accepted() {
 
 /// Regression test. The certificate of a node was about to be renewed. Opening a producer failed at
 /// once instead of retrying until the request timeout.
+/// On a busy machine, the last attempt could also end with the request timeout. The error then said that no
+/// node answers.
 #[tokio::test]
 async fn metadata_is_retried_while_certificates_do_not_match() {
     let cluster = FakeCluster::start().await;

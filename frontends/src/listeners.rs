@@ -186,6 +186,8 @@ mod tests {
         text.parse().ok()
     }
 
+    /// Regression: a second listener for Kafka clients needed a new name for the first one. While the nodes
+    /// restarted one after the other, clients saw only a part of them.
     #[test]
     fn one_listener_needs_no_name_and_all_names_differ() {
         for text in

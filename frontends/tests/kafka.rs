@@ -261,6 +261,8 @@ async fn offsets_are_exact_to_the_record() {
     assert_eq!((found.leader_epoch, found.end_offset), (leader_epoch, 20));
 }
 
+/// Regression: a Kafka client created a topic at one node, and another node said that the topic had no
+/// partitions.
 #[tokio::test(flavor = "multi_thread")]
 async fn topics_are_created_described_and_deleted() {
     let (_cluster, addresses) = start().await;

@@ -15,6 +15,9 @@ use tidelog_wire::protocol::{ErrorCode, Request};
 use tokio::io::AsyncWriteExt as _;
 
 /// The first steps of a new user: start, write, stop, start, read.
+///
+/// Regression: when a cluster of one was stopped, it waited 2 s for another node to take leadership, then
+/// warned that none did.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_bare_start_makes_a_cluster_of_one_that_keeps_its_records_over_a_stop() {
     let folder = tempfile::tempdir().unwrap();

@@ -124,6 +124,8 @@ fn a_node_that_was_down_for_long_catches_up_by_snapshot() {
 }
 
 /// Runs the demo of `cargo xtask demo` with the committed extract.
+///
+/// Regression: the demo failed if an election was in progress when it looked for the leader to kill.
 #[test]
 fn the_demo_succeeds() {
     let extract = concat!(env!("CARGO_MANIFEST_DIR"), "/../examples/data/flights-extract.csv.gz");

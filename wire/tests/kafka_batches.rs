@@ -236,6 +236,8 @@ fn resealed(mut bytes: Vec<u8>) -> Vec<u8> {
     bytes
 }
 
+/// Regression: consumers, `segment dump` and `import` used the rules for producers. So they refused control
+/// batches, batches of transactions, and batches that compaction had left with gaps or without records.
 #[test]
 fn every_batch_has_exactly_the_expected_records() {
     for ((name, bytes), expected) in all() {

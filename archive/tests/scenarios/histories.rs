@@ -13,6 +13,8 @@ fn upload_all(node: &Node, archive: &Archive) -> Vec<ArchivedSegment> {
 
 /// The first leader's records from batch 30 on are lost in an unsafe recovery. The log then gets other
 /// records. Their history is the newer one, although it is shorter.
+///
+/// Regression: clients could read the discarded history, and retention counted the bytes of both.
 #[test]
 fn the_history_with_the_latest_record_is_returned() {
     let archive = Archive::new(Arc::new(MemoryObjects::new()), ARCHIVE);

@@ -103,6 +103,7 @@ fn a_log_is_read_in_order_and_each_piece_is_fetched_once() {
     }
 }
 
+/// Regression: a lookup of the largest time of a partition ignored records that only the archive has.
 #[test]
 fn any_offset_and_any_time_give_the_same_as_on_the_disk() {
     let world = World::new(Load { batches: 400, ..SMALL }, 100);

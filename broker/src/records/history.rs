@@ -186,6 +186,7 @@ mod tests {
         }
     }
 
+    /// Regression: after a compaction, Kafka clients were told that records they had read were lost.
     #[test]
     fn an_epoch_ends_where_the_next_one_begins() {
         // Offsets 10 to 17.

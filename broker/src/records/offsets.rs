@@ -156,6 +156,7 @@ mod tests {
 
     /// Story: librdkafka does not retry a lookup of offsets, and reported an error to its user when
     /// the leadership had just been transferred.
+    /// A fetch failed at the same moment, and aiokafka repeated it without a pause.
     #[tokio::test(start_paused = true)]
     async fn a_read_waits_until_a_new_leader_may_answer() {
         let here = NodeId(0);

@@ -27,6 +27,8 @@ fn keyed(keys: &[Option<&str>]) -> Bytes {
     builder.build(None).unwrap().into_bytes()
 }
 
+/// Regression: a node that had waited for a change of the catalogue could still answer with the catalogue
+/// from before. The thread that applies entries reported the change first and published the catalogue later.
 #[tokio::test]
 async fn settings_change_while_records_arrive() {
     let node = TestNode::start().await;

@@ -263,6 +263,8 @@ fn a_growing_cluster_gets_more_groups_and_every_node_leads_one() {
 }
 
 /// A group with a fixed number of copies keeps it, and nodes that it needs cannot be removed.
+///
+/// Regression: such a group also blocked the removal of a node when no channel needed it any more.
 #[test]
 fn fixed_copies_are_kept() {
     let mut model = Model::new(3, 3, 5);
@@ -475,6 +477,9 @@ proptest! {
     /// Nodes join, leave, fail and are wiped. Leaders take steps in any order, each as if newly
     /// elected. No change costs a group its quorum. Once all nodes are up, the cluster settles
     /// within a bounded number of steps, with the intended number of copies on different nodes.
+    ///
+    /// Regression: while a cluster shrank from three nodes to two, the replica that was to become the only
+    /// voter lost its data. Nothing replaced it, although the other replicas had every record.
     #[test]
     fn the_cluster_settles_after_any_failures(
         size in 1_u64..6,

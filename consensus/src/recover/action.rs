@@ -50,6 +50,9 @@ impl Action {
 mod tests {
     use super::*;
 
+    /// Regression: after `cluster recover --accept-loss`, one of two voters continued under its old replica
+    /// id with fewer entries than it had acknowledged. Records were lost if the other voter failed before it
+    /// had sent them to this one.
     #[test]
     fn the_surviving_voters_decide_the_action() {
         let (node, group) = (NodeId(0), GroupId(1));

@@ -327,6 +327,9 @@ async fn a_restarted_peer_is_connected_again_with_its_new_boot_epoch() {
 
 /// After a process was killed, the next one at its address resets the connection at once. The
 /// killed process sent no goodbye, and the idle timeout here is one minute.
+///
+/// Regression: the QUIC library tagged connection ids with a number of the process and dropped packets with
+/// another tag. So the persistent reset key had no effect, and the old connections stayed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_connection_of_a_killed_process_is_reset_by_the_next_process() {
     let authority = Authority::create(CLUSTER).unwrap();

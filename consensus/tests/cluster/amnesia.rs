@@ -248,6 +248,8 @@ async fn two_nodes_bootstrapped_again_and_the_third_with_the_old_state_refuse_ea
 /// A single node has no other replica to copy from. It serves reads up to its last checkpoint, and
 /// reports the next step. After an operator has accepted the loss, it continues from there, and
 /// reuses no offset or id.
+///
+/// Regression: the recovery discarded records after the checkpoints, although the segments had them.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_node_without_its_raft_log_serves_reads_and_continues_after_the_loss_is_accepted() {
     let mut cluster = Cluster::bootstrap(1).await;

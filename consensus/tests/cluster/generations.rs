@@ -148,6 +148,8 @@ async fn records_purged_while_a_follower_was_away_do_not_return() {
 /// A follower lost its segments and kept its raft log. It must refuse reads of the missing records
 /// by name. It keeps its replica id, and gets the segments from the other nodes, because no entry
 /// writes them again.
+///
+/// Regression: such a replica stayed damaged until an operator stopped the node and repaired it.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_follower_without_its_segments_refuses_reads_and_gets_them_back() {
     let mut cluster = with_small_raft_log().await;

@@ -91,6 +91,7 @@ async fn one_damaged_group_in_the_raft_log_loses_one_replica_and_not_the_node() 
 /// Regression: on a single node one group's raft log was damaged. The node elected itself, mistook
 /// that for other nodes, and gave up all its data. The recovery command for a single node reported
 /// that nothing was lost.
+/// Meanwhile a checkpoint of another group deleted the log that the command should have moved to quarantine.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_single_node_that_lost_one_group_continues_and_keeps_all_others() {
     let mut cluster = Cluster::bootstrap(1).await;

@@ -122,6 +122,9 @@ async fn all_nodes_killed_at_once_lose_nothing_acknowledged() {
 
 /// Many producers write while the leader is killed repeatedly. Every acknowledged record must be at
 /// its acknowledged offset on every node.
+///
+/// Regression: this test waited without a deadline for producers that had given up, so it hung on a busy
+/// machine.
 #[tokio::test(flavor = "multi_thread")]
 async fn leaders_killed_under_load_lose_nothing_acknowledged() {
     let mut cluster = Cluster::bootstrap_with(3, |config| config.tuning.checkpoints.bytes = 20_000).await;

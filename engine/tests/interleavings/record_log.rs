@@ -31,6 +31,9 @@ impl Clock for SetClock {
 
 /// All records are older than the log keeps them when two threads append. One of the threads removes
 /// the old records, but never the new one of the other.
+///
+/// Regression: `Retention::Age` compared the newest append time with the limit, and then read the end of the
+/// log. A record that another thread appended and acknowledged in between was removed with the old ones.
 pub(crate) fn appends_and_retention() {
     let (disk, clock) = (disk(), Arc::new(SetClock::default()));
     let lent: Arc<dyn Clock> = Arc::<SetClock>::clone(&clock);

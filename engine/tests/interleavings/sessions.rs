@@ -97,6 +97,9 @@ pub(crate) fn two_open_at_once() {
 
 /// One thread opens a log while another removes it. The first gets a complete log or an empty one,
 /// or the second gets an error. A writer must never work on files that are being removed.
+///
+/// Regression: a log was removed while another thread opened it. The new writer lost its files but still
+/// acknowledged appends.
 pub(crate) fn removed_while_opened() {
     let disk = disk();
     let (engine, log) = shared_log(&disk);
@@ -129,6 +132,9 @@ pub(crate) fn removed_while_opened() {
 
 /// A log is removed while its start is raised. Whichever is first, no checkpoint names the log
 /// afterwards.
+///
+/// Regression: a trim of an embedded log could record the log start again after the log had been removed. The
+/// files of the log were then kept forever.
 pub(crate) fn removed_while_trimmed() {
     let disk = disk();
     let (engine, log) = shared_log(&disk);
@@ -157,6 +163,9 @@ pub(crate) fn removed_while_trimmed() {
 /// A thread waits to open a log whose last writer raises the log start and then closes. The new
 /// session must begin at the acknowledged start, so the start must be read only after the log is
 /// reserved.
+///
+/// Regression: if an embedded log was opened while its previous writer trimmed it, it started at the old log
+/// start.
 pub(crate) fn opened_while_trimmed() {
     const TRIES: usize = 30;
     let disk = disk();

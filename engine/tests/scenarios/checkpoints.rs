@@ -36,6 +36,9 @@ fn the_two_newest_checkpoints_are_kept() {
 
 /// If the newest checkpoint is damaged, the replay is longer. If both are damaged, the start is
 /// refused.
+///
+/// Regression: a flipped bit in the format number made a checkpoint look like one of a newer release, which a
+/// start refuses.
 #[test]
 fn a_bad_checkpoint_falls_back_to_the_older_one() {
     let disk = formatted(1);
@@ -76,6 +79,9 @@ fn a_power_cut_while_writing_leaves_a_valid_checkpoint() {
 }
 
 /// A trimmed segment is kept as long as a kept checkpoint may need it.
+///
+/// Regression: a checkpoint of another group deleted segments that a new replica was about to reuse, before
+/// they were pinned. The installation of its snapshot failed.
 #[test]
 fn nothing_that_a_kept_checkpoint_names_is_unlinked() {
     let disk = formatted(1);

@@ -71,6 +71,8 @@ fn crashes(point: u64) -> [Crash; 8] {
     [Crash::ProcessOnly, Crash::LoseUnsynced, cut(1), cut(2), cut(3), cut(4), cut(5), cut(6)]
 }
 
+/// Regression: under consensus, frames stored how far this node had synced. So replicas that took checkpoints
+/// at different times had different bytes.
 #[test]
 fn a_crash_at_any_point_leaves_what_was_promised_and_ends_in_the_same_bytes() {
     let clean = formatted(1);
@@ -141,6 +143,9 @@ fn recovery_that_is_cut_short_anywhere_is_recovered_from() {
 }
 
 /// An interrupted formatting is all or nothing: the directory opens, or can be formatted again.
+///
+/// Regression: after a crash during the formatting, the directory could neither be opened nor formatted
+/// again.
 #[test]
 fn formatting_that_is_cut_short_anywhere_can_be_repeated() {
     let new = NewIdentity { cluster: ClusterId(1), node: NodeId(0), incarnation: Incarnation(2) };

@@ -69,6 +69,9 @@ fn embedded_workload(disk: &SimDisk, rng: &mut Rng) -> (u64, u64, Vec<u64>) {
 
 /// After any crash, every acknowledged record of an embedded log exists and nothing is reported as
 /// damaged. Recovering twice gives the same bytes.
+///
+/// Regression: a segment was sealed before its name was durable, so the next segment could exist without it.
+/// And a start deleted files because of a checkpoint whose name was only in the page cache.
 #[test]
 fn an_embedded_log_keeps_what_it_acknowledged_through_any_crash() {
     let mut images = BTreeSet::new();

@@ -280,6 +280,9 @@ fn embedded_log(orderly: bool) -> SimDisk {
 proptest! {
     /// Whatever happened to the files: the bytes before plus rewritten indexes and footers equal
     /// the bytes after plus cut zeros plus quarantined bytes. Opening again changes nothing more.
+    ///
+    /// Regression: recovery cut off bytes after the zeroed part of an embedded log and moved them to
+    /// quarantine, but did not report it.
     #[test]
     fn every_byte_is_kept_or_quarantined_or_was_zero(
         accidents in prop::collection::vec(accident(), 1..5),

@@ -269,6 +269,8 @@ async fn committed(cluster: &Cluster, node: u64) -> u64 {
 
 /// Story: a client deleted 100 topics with one request. The node deleted one after the other, each
 /// with several raft entries, and the client gave up.
+/// A node that was no longer the controller also refused deletions, and librdkafka reported that to the
+/// program.
 #[tokio::test(flavor = "multi_thread")]
 async fn topics_are_deleted_together() {
     let (cluster, addresses) = start().await;

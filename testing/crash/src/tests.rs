@@ -24,6 +24,9 @@ fn run(workload: &str, plan: &Plan) -> Outcome {
 
 /// The order of the threads does not affect which states are checked and which recoveries are
 /// found.
+///
+/// Regression: the enumeration skipped a state after a second crash if it had seen that state after a first
+/// one. But more records had been acknowledged by then.
 #[test]
 fn the_sums_do_not_depend_on_the_threads() {
     let (one, three) = (run("first", &plan(1)), run("first", &plan(3)));

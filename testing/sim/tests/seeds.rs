@@ -4,8 +4,32 @@
 use tidelog_sim::coverage::Seen;
 use tidelog_sim::run::{play, play_all};
 
-/// Seeds that once found a bug, oldest first. See docs/found-bugs.md.
-const REGRESSIONS: [u64; 9] = [1377, 732, 1088, 28, 5827, 1994, 2124, 3322, 834];
+/// Seeds that once found a bug, oldest first.
+const REGRESSIONS: [u64; 9] = [
+    // A learner restarted within a running node while its group was hibernated. Nothing woke the group, so
+    // the learner knew no leader until the next record.
+    1377,
+    // A node that was stopped while it installed a snapshot reported that the replica had halted.
+    732,
+    // A replica that installed a snapshot forgot the damage that it had found since its last checkpoint.
+    // The snapshot reused the damaged files.
+    1088,
+    // A checkpoint of another group deleted segments that a new replica was about to reuse. The
+    // installation of its snapshot failed.
+    28,
+    // A new replica was opened from a checkpoint of its predecessor, and the next entry halted it. Later,
+    // a node that could not read its catalogue joined like a new one and deleted a needed replica.
+    5827,
+    // Only the footer of a segment was damaged on the leader. It exported no snapshots, so a new replica
+    // never got its data.
+    1994,
+    // A replica became the second voter of a group a moment after it had lost its disk, so the group had
+    // no majority. The leader had relied on its last message.
+    2124, 3322,
+    // A follower fetched a damaged file of an old export again and again, and stayed behind for an hour.
+    // A trim had removed the file from the log, so nobody repaired it.
+    834,
+];
 
 #[test]
 fn the_same_seed_gives_the_same_trace() {

@@ -148,6 +148,8 @@ pub(crate) fn server_program(server: &Server, dir: Option<&Path>) -> Result<Path
 mod tests {
     use super::*;
 
+    /// Regression: `restart-node` asked whether the cluster can do without a node that was already down, and
+    /// could refuse to start it.
     #[tokio::test]
     #[expect(clippy::disallowed_methods, reason = "a file that the command must not read")]
     async fn a_node_that_is_down_is_started_without_a_request_to_the_others() {

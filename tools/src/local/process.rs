@@ -266,6 +266,8 @@ mod tests {
         format!("7 (a) b) (c) {state} 1 7 7 0 -1 4 0 0 0 0 1 2 0 0 20 0 {threads} 0 4711 99 1 2")
     }
 
+    /// Regression: `tidelog up` took a process for ended when its first thread had ended. Other threads still
+    /// held its ports, so the new process could not open them.
     #[test]
     fn a_process_has_ended_when_its_last_thread_has() {
         assert_eq!(start_time(&stat("S", 9)), Some(4711));

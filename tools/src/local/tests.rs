@@ -225,6 +225,8 @@ async fn a_node_that_does_not_stop_is_reported_with_its_process_id() {
 }
 
 /// A killed node may still look alive for a moment. `up` starts it once it has ended.
+///
+/// Regression: `up` took a dying node for a running one, and failed when that node ended.
 #[tokio::test]
 async fn a_node_that_ends_during_up_is_started_again() {
     let dir = folder();

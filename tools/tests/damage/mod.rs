@@ -165,6 +165,8 @@ fn stopped_cluster(input: &[u8]) -> Cluster {
     cluster
 }
 
+/// Regression: `cluster compare` reported equal replicas although one had damaged bytes, and did not say that
+/// it compares only chains. It also failed if a node took longer than 1 s to answer.
 #[test]
 fn damage_is_located_skipped_and_repaired_to_the_original_bytes() {
     let input = flights();

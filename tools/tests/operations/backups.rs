@@ -136,6 +136,8 @@ fn the_list_and_a_restore_tell_removed_records_from_lost_ones() {
 }
 
 /// Regression: one damaged object ended the restore. A missing one cost all older records, and the command succeeded.
+/// And downloads refused the segments of a restored log with gaps, which have no digest. So a backup of a
+/// restored cluster could not be restored.
 #[test]
 fn a_lost_object_costs_only_its_own_records() {
     let (old, store, url) = archived_cluster();
@@ -286,6 +288,7 @@ fn a_restore_sets_no_default_that_changes_an_existing_channel() {
 }
 
 /// Regression: no checkpoint has the logs of a deleted channel, so the last archived segment passed for its end.
+/// In the first minute after the deletion, a restore printed "verified" without the last records.
 #[test]
 fn a_deleted_channel_is_not_verified_without_its_last_records() {
     let (cluster, _store, _) = archived_cluster();

@@ -67,6 +67,8 @@ fn wait_for_records(cluster: &Cluster, nodes: &[&str], expected: &Records) {
     });
 }
 
+/// Regression: a restored log had gaps but no goal of compaction, so native consumers stopped at the first
+/// gap. And if the archived part ended with removed records, consumers repeated one request without a pause.
 #[test]
 fn a_compacted_channel_keeps_the_last_record_of_each_key_on_all_nodes() {
     let cluster = Cluster::configured("[checkpoint]\nseconds = 1\n");

@@ -36,6 +36,9 @@ fn support(status: &Value, expected: [u64; 3]) -> bool {
 ///
 /// `up` started nodes with the program next to it, even if the operator had named another one. So
 /// it undid an upgrade, or, as here, started an unwanted one.
+///
+/// Regression: a group committed an entry that a node with an old release could not read, so that replica
+/// halted.
 #[test]
 fn new_features_start_with_the_last_upgraded_node_and_old_releases_are_then_refused() {
     let programs = tempfile::tempdir().unwrap();

@@ -253,6 +253,8 @@ fn verification_refuses_what_only_other_clients_cannot_read() {
 }
 
 /// A producer that compresses a stream at the highest level declares a window of 128 MiB.
+///
+/// Regression: native consumers could not read such a stream.
 #[test]
 fn the_largest_window_of_zstd_is_readable() {
     let mut encoder = zstd::stream::Encoder::new(Vec::new(), 1).unwrap();

@@ -138,6 +138,9 @@ fn dropped_names_start_above_the_epoch_floor() {
 
 /// A channel is active once all of its groups have opened it, and deleted once all have closed it.
 /// A repeated report, or one that does not fit the channel's state, changes nothing.
+///
+/// Regression: reports about new channels were forwarded at one per 50 ms, even if another node had reported
+/// them long before.
 #[test]
 fn a_channel_waits_for_all_of_its_groups() {
     let mut catalogue = catalogue();

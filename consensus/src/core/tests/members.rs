@@ -149,6 +149,8 @@ fn a_replica_that_learns_of_its_removal_does_not_campaign() {
     assert!(!heard || asks == 0, "one that was removed asks for {asks} votes");
 }
 
+/// Regression: a leader removed itself and sent a last message to hand over. Members that had already applied
+/// the change refused it, so the group waited for an election timeout.
 #[test]
 fn a_leader_that_removes_itself_transfers_leadership_at_once() {
     let (mut cluster, leader) = three_of_four();

@@ -267,6 +267,8 @@ fn a_leader_without_quorum_answers_no_read() {
 }
 
 /// Two followers that campaign in the same tick split the votes. They try again soon.
+///
+/// Regression: the next attempt waited for a full election timeout.
 #[test]
 fn a_lost_connection_to_the_leader_speeds_up_the_election() {
     let ticks_without_leader = |seed| {

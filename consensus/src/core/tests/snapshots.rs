@@ -172,6 +172,8 @@ fn another_leads(cluster: &mut Cluster, leader: usize, lagging: usize) -> usize 
 
 /// While its snapshot was fetched, the follower caught up by the log. It may have generations that
 /// are newer than the snapshot. The core must drop the snapshot and release its files.
+///
+/// Regression: these files stayed pinned, and the staging directory was never deleted.
 #[test]
 fn a_follower_that_holds_a_newer_generation_than_the_snapshot_names_keeps_it() {
     let (mut cluster, leader, lagging) = left_behind();

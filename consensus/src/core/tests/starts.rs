@@ -46,6 +46,8 @@ fn members_that_contradict_are_refused() {
 /// Two voters became one. The remaining voter was killed before it had synced the commit of that
 /// change, so it still needs the removed replica's vote. That replica's checkpoint no longer lists
 /// it.
+///
+/// Regression: the removed voter did not vote, so the group could elect no leader.
 #[test]
 fn a_removed_replica_still_votes_after_a_restart_for_members_that_missed_the_removal() {
     let mut cluster = stopped();

@@ -103,6 +103,9 @@ fn a_new_group_that_has_lost_a_member_needs_its_replacement() {
 }
 
 /// A cluster of two nodes starts with two voters and needs both.
+///
+/// Regression: it was ready before one of them had become a learner. If either disk was lost then, the group
+/// had no leader.
 #[test]
 fn an_even_number_of_voters_is_not_settled() {
     let mut model = Model::new(2, 1, 1);

@@ -236,6 +236,8 @@ mod tests {
         assert_eq!([0, 10, 20].map(|base| archived.has(LOG, Offset(base))), [true, false, false]);
     }
 
+    /// Regression: a node that led a group again trusted its old list of the archive. Another leader had
+    /// removed a segment meanwhile, and the missing object stopped the archiving of all logs.
     #[test]
     fn records_are_safe_only_up_to_the_first_segment_that_is_missing() {
         let archived = ArchivedLogs::default();

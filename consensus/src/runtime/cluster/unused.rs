@@ -205,6 +205,8 @@ mod tests {
         catalogue.apply(MetaCommand::ChangeChannel { generation: Generation(1), change });
     }
 
+    /// Regression: when `delete.unused.ms` was set again or lowered, an old record of the last use counted,
+    /// and channels in use were deleted.
     #[test]
     fn a_channel_is_deleted_only_after_the_whole_time_without_use() {
         let mut catalogue = catalogue();
@@ -233,6 +235,8 @@ mod tests {
     }
 
     /// The cluster was down for longer than the limit, and no client is connected yet.
+    ///
+    /// Regression: channels were deleted before their clients had connected again.
     #[test]
     fn a_new_leader_gives_clients_time_to_connect() {
         let mut catalogue = catalogue();

@@ -166,6 +166,9 @@ mod tests {
 
     /// A full disk is temporary. After damage to the raft log or the loss of a manifest, only
     /// another node has the missing data.
+    ///
+    /// Regression: the cluster replaced a healthy replica if its disk refused one read of the checkpoint or
+    /// the raft log.
     #[test]
     fn only_lost_data_requires_a_new_replica() {
         let path = || PathBuf::from("/data/raft");

@@ -179,6 +179,9 @@ async fn files_of_a_cancelled_fetch_are_removed_after_ten_minutes() {
 }
 
 /// An interrupted or imminent installation has the only data of the replica.
+///
+/// Regression: staged files stayed until the next start if the replica ended during the fetch. After a
+/// restart of the replica, two fetches could write the same files.
 #[tokio::test]
 async fn files_that_an_installation_or_a_fetch_needs_are_kept() {
     let marked = Fixture::with_staged();
@@ -204,6 +207,8 @@ async fn files_that_an_installation_or_a_fetch_needs_are_kept() {
 /// After a failed sync of a staged or installed file, the kernel may treat the lost bytes as
 /// written. A retry would then install a snapshot that is not on disk. After other errors the
 /// installation is retried.
+///
+/// Regression: if the disk refused to read a raft log entry while a replica restarted, the whole node ended.
 #[tokio::test]
 async fn only_errors_that_leave_the_disk_unknown_end_the_process() {
     let disk = SimDisk::new(1);

@@ -95,6 +95,9 @@ fn a_node_that_lags_behind_is_skipped() {
 }
 
 /// Each node has damaged another place of the segment, one of them two places. So every byte still exists.
+///
+/// Regression: the node never got its replica back, because a fetch kept the valid part of a segment only
+/// once.
 #[test]
 fn a_segment_that_each_node_has_damaged_elsewhere_is_put_together() {
     let leader = Leader::new();

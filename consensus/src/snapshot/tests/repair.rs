@@ -64,6 +64,9 @@ fn lost_segments_are_restored_and_later_batches_have_the_same_result() {
 
 /// A crash may leave files of the other replica between its own. The next start never serves wrong records,
 /// and completes the repair before the group runs.
+///
+/// Regression: the log had segments of two replicas that were compacted to different goals, so a deleted key
+/// could come back.
 #[test]
 fn a_crash_during_a_repair_serves_nothing_wrong_and_the_next_start_completes_it() {
     let leader = Leader::new();

@@ -84,6 +84,8 @@ async fn read_all(reader: &mut BulkReader) -> Result<(), TransportError> {
     }
 }
 
+/// Regression: a node that fetched a large file without a pause starved the task of its connection. The peer
+/// closed the connection as idle.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn control_messages_overtake_a_64_mib_transfer() {
     let (release, held) = std::sync::mpsc::channel();
@@ -192,6 +194,7 @@ async fn refusals_come_with_their_reason() {
     assert!(matches!(large, TransportError::TooLarge { .. }), "{large}");
 }
 
+/// Regression: while snapshots used all slots for bulk transfers, no node could register in the catalogue.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_transfer_too_many_is_refused_not_queued() {
     let (release, held) = std::sync::mpsc::channel();

@@ -322,6 +322,8 @@ fn a_fork_goes_its_own_way() {
 
 /// A file is created and moved, both unsynced. Syncing the new directory and then the old one must
 /// not restore the old name.
+///
+/// Regression: the simulated disk restored it.
 #[test]
 fn a_file_moved_before_its_making_was_synced_has_one_name() {
     let disk = SimDisk::new(1);

@@ -61,6 +61,8 @@ pub(super) fn checkpoint_older() -> Rows {
     rows(&engine)
 }
 
+/// Regression: a damaged checkpoint was overwritten or deleted without keeping a copy. The same happened to a
+/// damaged copy of the identity file.
 pub(super) fn checkpoint_bad() -> Rows {
     let disk = checkpointed(2);
     disk.flip_bit(&file(2), Position(40), 3).unwrap();

@@ -36,6 +36,9 @@ fn is_read_only(log: &BatchLog, end: u64) {
 
 /// The end of the log is unreadable, but may have been acknowledged. Nothing is cut and no offset
 /// is assigned again. The log continues when the disk can read it again.
+///
+/// Regression: recovery filled an unreadable range with a pattern in memory, and then wrote that pattern to
+/// the disk.
 pub(super) fn unreadable_above_embedded() -> Rows {
     let disk = stopped();
     let before = log_files(&disk);

@@ -53,6 +53,9 @@ pub(super) fn misplaced() -> Rows {
 
 /// Copies of a segment have names that are offsets inside it. The offsets after these names are not
 /// lost. A trim to such an offset must not unlink a segment that contains kept records.
+///
+/// Regression: the engine assumed that the segment ended at such a name. It reported the rest as damaged, and
+/// a trim deleted it.
 pub(super) fn covered() -> Rows {
     let strays = |disk: &SimDisk| {
         let first = read_file(disk, &segment_path(0));
@@ -81,6 +84,9 @@ pub(super) fn covered() -> Rows {
 }
 
 /// Data of a newer release, in header, frame or footer, is neither read nor cut nor overwritten.
+///
+/// Regression: when recovery sealed a segment again, it overwrote the footer of a newer release and kept no
+/// copy.
 pub(super) fn newer_format() -> Rows {
     let (disk, state) = crashed(5, 5);
     rewrite_header(&disk, &segment_path(0), |header| header[8] = 2);

@@ -24,6 +24,8 @@ async fn an_echo_returns_the_payload_and_names_a_node_that_does_not_answer() {
     assert_eq!(large.answer.unwrap_err().code, ErrorCode::InvalidRequest);
 }
 
+/// Regression: a node disconnected a client whose hello came more than 2 s after its handshake, as on a busy
+/// machine.
 #[tokio::test]
 async fn a_client_without_a_hello_is_disconnected() {
     let served = serve_with(NativeLimits { hello: Duration::from_millis(100), ..LIMITS }).await;

@@ -4,6 +4,9 @@
 //! A node removes its own copy of a segment once an upload has returned. So from then on, the archive must have
 //! every byte of it, whatever happens to the machine with the directory. The segments come from a log on another
 //! disk, which is not recorded.
+//!
+//! Regression: a node was killed after it had named an archived segment, and before it synced that name. The
+//! next node found the segment and removed its own copy. A power cut then lost the segment.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;

@@ -124,6 +124,8 @@ async fn one_node_has_the_bug(cluster: &mut Cluster) {
     play(None);
 }
 
+/// Regression: if apply panicked at an entry, the node ended. Each restart applied the entry again and ended
+/// at the same place, with all groups of the node.
 #[test]
 fn a_bug_on_all_nodes_loses_nothing_and_a_release_without_it_continues() {
     for seed in 1..=5 {

@@ -116,6 +116,8 @@ fn a_node_that_misses_a_change_behind_a_dead_link_hands_over_its_leadership() {
 
 /// A node whose catalogue is current loses nothing with one link. A client that is connected to only
 /// one end of the link must still find the leader at the other end, and get a producer id.
+///
+/// Regression: each end named no leader for the groups of the other, and one end got no producer ids.
 #[test]
 fn one_dead_link_alone_cuts_no_node_off_and_hides_no_leader() {
     Cluster::new(1).play(async |cluster| {

@@ -40,6 +40,8 @@ fn a_replica_halted_by_a_bug_is_restarted_once() {
     assert!(helped.len() > 5 && helped[1..].iter().all(|(.., help)| *help == Help::Replace), "{helped:?}");
 }
 
+/// Regression: if staged files were missing when a snapshot was installed, the replica stayed halted
+/// permanently, although the other nodes had the data for a new one.
 #[test]
 fn a_replica_that_a_restart_cannot_help_is_not_restarted() {
     let entry = crate::core::EntryId::default();

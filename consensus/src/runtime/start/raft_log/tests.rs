@@ -98,6 +98,9 @@ async fn raft_log_refused() {
 }
 
 /// The hard state of one group is not what this release writes. The other group goes on.
+///
+/// Regression: a node reported no replicas until its raft thread had run once, so it hid those that did not
+/// start.
 #[tokio::test]
 async fn raft_log_of_a_group_lost() {
     let (_dir, config) = served().await;

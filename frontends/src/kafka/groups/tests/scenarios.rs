@@ -221,6 +221,7 @@ fn members_go_on_after_a_change_of_the_coordinator() {
     assert_eq!(group.heartbeat(ms(60_000), &c, 1_025), Err(ErrorCode::UNKNOWN_MEMBER_ID));
 }
 
+/// Regression: a consumer without a group could not commit if it sent a member id. Kafka accepts that.
 #[test]
 fn only_an_empty_group_takes_offsets_of_a_consumer_that_is_no_member() {
     let check = |mut group: Group, member_id: &str, epoch| {
