@@ -1,7 +1,7 @@
 //! Who may do what: principals, operations, resources, and the rules that connect them.
 //!
 //! An [`Acl`] allows a principal operations on a resource. No rule denies anything. If a name in a
-//! rule ends with `*`, the rule holds for all names with that beginning.
+//! rule ends with `*`, the rule holds for all names with that prefix.
 //!
 //! | type | text |
 //! |---|---|

@@ -3,9 +3,9 @@
 //! A client may have thousands of rules, and a single request may need a check for each of thousands of
 //! partitions. So a check must not go through all rules:
 //! - Whole names are in a set.
-//! - Beginnings of names, from rules such as `orders-*`, are in another set, without those that begin
+//! - Prefixes of names, from rules such as `orders-*`, are in another set, without those that begin
 //!   with another one of the set. So the only one that can cover a name is the greatest one that is not
-//!   above the name. Proof: everything between a beginning and the name begins with that beginning.
+//!   above the name. Proof: everything between a prefix and the name begins with that prefix.
 //!
 //! Not here: who is a principal, and what an operation needs ([`crate::access`]).
 
