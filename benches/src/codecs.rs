@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::Serialize;
+use tidelog_tools::figures::median;
 use tidelog_wire::batch::{Batch, BatchLimits, Codec};
 use tidelog_wire::ids::TimestampMs;
 use tidelog_wire::limits::DECOMPRESSED_BYTES_MAX;
@@ -93,6 +94,7 @@ fn line(runtime: &Runtime, batch: &Batch, samples: u64) -> Result<Line> {
             runtime.block_on(both).doing("wait for a thread")?
         })?);
     }
+    let median_us = |times: Vec<Duration>| median(&times).as_secs_f64() * 1e6;
     Ok(Line {
         codec: batch.codec().name(),
         records: batch.count(),
@@ -102,11 +104,6 @@ fn line(runtime: &Runtime, batch: &Batch, samples: u64) -> Result<Line> {
         verify_us: median_us(records),
         other_thread_us: median_us(other_thread),
     })
-}
-
-fn median_us(mut times: Vec<Duration>) -> f64 {
-    times.sort_unstable();
-    times.get(times.len() / 2).map_or(0.0, |median| median.as_secs_f64() * 1e6)
 }
 
 impl fmt::Display for CodecsReport {

@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_engine::{Log, Retention};
+use tidelog_tools::payload::Payload;
 
 use crate::baseline::{SYNC, SyncBaseline};
 use crate::clock;
 use crate::error::{Doing as _, Result};
 use crate::options::Options;
-use crate::payload::Payload;
 use crate::peers::{self, Store};
 use crate::report::{Report, Section, Shared, Target};
 use crate::rounds::{Operation, Stop, measure};
@@ -48,7 +48,7 @@ impl Store for Tidelog {
 /// Measures everything. Its data is in a new folder below `folder`, which it removes again.
 pub(crate) fn run(options: &Options, folder: &Path) -> Result<Report> {
     let new = tempfile::Builder::new().prefix("bench-embedded-").tempdir_in(folder).doing("make a folder")?;
-    let payload = Payload::of(RECORD_BYTES)?;
+    let payload = Payload::new(1, RECORD_BYTES)?;
     let log = Log::open(new.path().join("tidelog"), Retention::All).doing("open a log")?;
     let mut stores: Vec<Box<dyn Store>> = vec![Box::new(Tidelog { log, record: payload.value.clone() })];
     stores.extend(peers::all(new.path(), &payload.value)?);

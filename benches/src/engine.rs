@@ -16,15 +16,17 @@ mod ours;
 use std::path::Path;
 use std::time::Duration;
 
+use tidelog_tools::payload::Payload;
 use tidelog_wire::limits::KIB;
 
 use crate::baseline::{SYNC, SyncBaseline};
 use crate::error::{Doing as _, Result};
 use crate::options::Options;
-use crate::payload::{Payload, SIZES};
 use crate::report::{Report, Section, Target};
 use crate::rounds::{Operation, Plan, Stop, measure};
 
+/// Sizes of the record's value.
+const SIZES: [usize; 2] = [1 << 10, 64 << 10];
 /// Rounds by default: enough for a 99.9th percentile.
 const SAMPLES: u64 = 20_000;
 /// The time for each number of writers, per sample of a single writer.
@@ -53,7 +55,7 @@ pub(crate) fn run(options: &Options, folder: &Path) -> Result<Report> {
         }
         let length = Duration::from_micros(SHARED_MICROSECONDS.saturating_mul(samples));
         let new = new_folder(folder)?;
-        section.shared = many::measure(new.path(), &Payload::of(size)?, length)?;
+        section.shared = many::measure(new.path(), &Payload::new(1, size)?, length)?;
         let new = new_folder(folder)?;
         section.rates = bulk::measure_all(new.path(), samples.min(BULK_ROUNDS_MAX), &stop)?;
         aim(section);
@@ -69,7 +71,7 @@ fn appends<'a>(
     folder: &Path,
     stop: &Stop,
 ) -> Result<&'a mut Section> {
-    let payload = Payload::of(size)?;
+    let payload = Payload::new(1, size)?;
     let new = new_folder(folder)?;
     let at = |name: &str| new.path().join(name);
     let bytes = payload.batch.bytes();

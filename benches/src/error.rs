@@ -12,6 +12,8 @@ pub(crate) enum BenchError {
     /// A signal stopped the run.
     #[error("stopped; what was started has been ended")]
     Interrupted,
+    #[error(transparent)]
+    Client(#[from] tidelog_client::ClientError),
 }
 
 /// Adds the failed step to an error, for [`BenchError::Failed`].

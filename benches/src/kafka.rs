@@ -24,11 +24,11 @@ use std::fmt;
 use std::path::Path;
 
 use serde::Serialize;
+use tidelog_tools::payload::Payload;
 
 use crate::error::{Doing as _, Result};
 use crate::nodes::{Nodes, Programs};
 use crate::options::{KafkaPart, Options};
-use crate::payload::Payload;
 use crate::report::Target;
 use crate::rounds::Stop;
 use consume::{KafkaConsumer, Loopback, NativeConsumer};
@@ -63,7 +63,7 @@ pub(crate) fn run(options: &Options, folder: &Path) -> Result<KafkaReport> {
     let files =
         tempfile::Builder::new().prefix("bench-baselines-").tempdir_in(folder).doing("make a folder")?;
     let measuring = Measuring { node, slices: Slices::of(options), stop, files: files.path() };
-    let value = Payload::of(KIB)?.value;
+    let value = Payload::new(1, KIB)?.value;
     let is_selected = |part| options.part.is_none_or(|only| only == part);
     let mut comparisons = Vec::new();
     if is_selected(KafkaPart::Produce) {

@@ -31,7 +31,6 @@ mod kafka;
 mod nodes;
 mod open;
 mod options;
-mod payload;
 mod peers;
 mod report;
 mod rounds;

@@ -24,6 +24,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tidelog_engine::log::recovery::Mode;
 use tidelog_engine::replica::LogConfig;
+use tidelog_tools::figures::{median, milliseconds};
 
 use crate::error::{Doing as _, Result};
 use crate::options::Options;
@@ -111,7 +112,7 @@ impl Open<'_> {
             })?;
             let name = format!("{segments} x {} MiB, unclean stop", segment_bytes >> 20);
             let tear = || dir.tear(&last);
-            let note = format!("cold baseline, reading the last segment: {:.1} ms", ms(baseline));
+            let note = format!("cold baseline, reading the last segment: {:.1} ms", milliseconds(baseline));
             self.measure(&dir, config, name, tear, note)?;
         }
         Ok(())
@@ -160,11 +161,16 @@ impl Open<'_> {
             prepare()?;
             warm.push(child::open_in_a_process(dir, config)?);
         }
-        let took = |opened: &Opened| Duration::from_micros(opened.open_us);
+        let median_ms = |all: &[Opened]| {
+            let times: Vec<_> = all.iter().map(|opened| Duration::from_micros(opened.open_us)).collect();
+            milliseconds(median(&times))
+        };
         let one = warm.last().cloned().unwrap_or_default();
         let each = if one.logs > 1 { one.logs } else { one.segments };
         let note = match one.look_us {
-            Some(us) => format!("looking at every segment, warm: {:.1} ms", ms(Duration::from_micros(us))),
+            Some(us) => {
+                format!("looking at every segment, warm: {:.1} ms", milliseconds(Duration::from_micros(us)))
+            }
             None => note,
         };
         let row = Row {
@@ -172,8 +178,8 @@ impl Open<'_> {
             logs: one.logs,
             segments: one.segments,
             walked_bytes: one.walked_bytes,
-            cold_ms: ms(median(cold.iter().map(took))),
-            warm_ms: ms(median(warm.iter().map(took))),
+            cold_ms: median_ms(&cold),
+            warm_ms: median_ms(&warm),
             resident_kib: one.resident_kib,
             heap_bytes: one.heap_bytes,
             heap_bytes_each: one.heap_bytes / each.max(1),
@@ -190,18 +196,8 @@ impl Open<'_> {
         for _ in 0..self.runs {
             all.push(once()?);
         }
-        Ok(median(all.into_iter()))
+        Ok(median(&all))
     }
-}
-
-fn median(times: impl Iterator<Item = Duration>) -> Duration {
-    let mut times: Vec<Duration> = times.collect();
-    times.sort_unstable();
-    times.get(times.len() / 2).copied().unwrap_or_default()
-}
-
-fn ms(length: Duration) -> f64 {
-    (length.as_secs_f64() * 10_000.0).round() / 10.0
 }
 
 impl fmt::Display for Row {

@@ -1,44 +1,20 @@
 //! The report: percentiles of each operation, and their ratio to the hardware baseline of the same
 //! rounds.
 //!
-//! - Latencies are kept in histograms of nanoseconds with three digits, and shown in microseconds.
-//! - A ratio divides equal percentiles: p50 by p50, p99 by p99.
-//!
 //! Targets are shown and never asserted: the reader knows the machine.
+//!
+//! `tidelog bench append` has the same statistics in a report of its own. Its baseline is the sum of
+//! a sync and two echoes, and not one row.
 
 use std::fmt;
 use std::time::Duration;
 
-use hdrhistogram::Histogram;
 use serde::Serialize;
+use tidelog_tools::figures::{Percentiles, float, median, ratio};
+use tidelog_wire::limits::KIB;
 
 use crate::error::{Doing as _, Result};
-use crate::payload;
 use crate::rounds::Series;
-
-/// Longest latency of the histogram.
-const LONGEST: Duration = Duration::from_secs(120);
-
-/// Microseconds, or ratios, by percentile.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
-pub(crate) struct Percentiles {
-    pub(crate) p50: f64,
-    pub(crate) p99: f64,
-    pub(crate) p999: f64,
-    pub(crate) max: f64,
-}
-
-impl Percentiles {
-    fn over(self, baseline: Self) -> Self {
-        let ratio = |found: f64, baseline: f64| hundredths(found / baseline.max(f64::MIN_POSITIVE));
-        Self {
-            p50: ratio(self.p50, baseline.p50),
-            p99: ratio(self.p99, baseline.p99),
-            p999: ratio(self.p999, baseline.p999),
-            max: ratio(self.max, baseline.max),
-        }
-    }
-}
 
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Row {
@@ -82,9 +58,9 @@ impl Shared {
     pub(crate) fn add(&mut self, appends: u64, took: Duration, syncs: Option<u64>) {
         self.appends += appends;
         self.seconds += took.as_secs_f64();
-        self.appends_per_second = (float(self.appends) / self.seconds.max(f64::MIN_POSITIVE)).round();
+        self.appends_per_second = (float(self.appends) / self.seconds).round();
         self.syncs = syncs.map(|syncs| self.syncs.unwrap_or(0) + syncs);
-        self.appends_per_sync = self.syncs.map(|syncs| hundredths(float(self.appends) / float(syncs.max(1))));
+        self.appends_per_sync = self.syncs.map(|syncs| ratio(float(self.appends), float(syncs.max(1))));
     }
 
     /// Sets the ratio to one writer of the same store, or of the first store if it has none.
@@ -96,8 +72,7 @@ impl Shared {
             .collect();
         for shared in all {
             let own = ones.iter().find(|(name, _)| *name == shared.name).or(ones.first());
-            shared.ratio_to_one =
-                own.map(|(_, one)| hundredths(shared.appends_per_second / one.max(f64::MIN_POSITIVE)));
+            shared.ratio_to_one = own.map(|(_, one)| ratio(shared.appends_per_second, *one));
         }
     }
 }
@@ -126,25 +101,20 @@ impl Rate {
         };
         let rate = |series: &Series, bytes: f64| {
             let seconds: f64 = series.samples.iter().map(Duration::as_secs_f64).sum();
-            let count = float(u64::try_from(series.samples.len()).unwrap_or(u64::MAX));
-            bytes * count / seconds.max(f64::MIN_POSITIVE)
+            bytes * float(series.samples.len()) / seconds
         };
         let (found, baseline) = (rate(ours, bytes), rate(raw, raw_bytes));
-        let half = |series: &Series, bytes: f64| {
-            percentiles(&series.samples).map(|found| bytes / found.p50.max(f64::MIN_POSITIVE))
-        };
-        let beside = |baseline: &Series| {
-            Ok(hundredths(half(ours, bytes)? / half(baseline, raw_bytes)?.max(f64::MIN_POSITIVE)))
-        };
+        let half = |series: &Series, bytes: f64| bytes / median(&series.samples).as_secs_f64();
+        let beside = |baseline: &Series| ratio(half(ours, bytes), half(baseline, raw_bytes));
         let mib = |bytes: f64| (bytes / float(1 << 20)).round();
         Ok(Self {
             name: ours.name,
             samples: ours.samples.len(),
             mib_per_second: mib(found),
             raw_mib_per_second: mib(baseline),
-            ratio: hundredths(found / baseline.max(f64::MIN_POSITIVE)),
-            ratio_p50: beside(raw)?,
-            ratio_checked_p50: checked.first().map(beside).transpose()?,
+            ratio: ratio(found, baseline),
+            ratio_p50: beside(raw),
+            ratio_checked_p50: checked.first().map(beside),
         })
     }
 }
@@ -233,35 +203,14 @@ impl Report {
 }
 
 pub(crate) fn percentiles(samples: &[Duration]) -> Result<Percentiles> {
-    let nanoseconds = |length: Duration| u64::try_from(length.as_nanos()).unwrap_or(u64::MAX);
-    let mut histogram =
-        Histogram::<u64>::new_with_bounds(1, nanoseconds(LONGEST), 3).doing("make a histogram")?;
-    for sample in samples {
-        histogram.saturating_record(nanoseconds(*sample));
-    }
-    let us = |nanoseconds: u64| (Duration::from_nanos(nanoseconds).as_secs_f64() * 1e7).round() / 10.0;
-    Ok(Percentiles {
-        p50: us(histogram.value_at_quantile(0.5)),
-        p99: us(histogram.value_at_quantile(0.99)),
-        p999: us(histogram.value_at_quantile(0.999)),
-        max: us(histogram.max()),
-    })
-}
-
-/// A count as a divisor. It may be inexact above 2^32.
-fn float(count: u64) -> f64 {
-    let (high, low) = (u32::try_from(count >> 32), u32::try_from(count & u64::from(u32::MAX)));
-    f64::from(high.unwrap_or(u32::MAX)) * 4_294_967_296.0 + f64::from(low.unwrap_or(u32::MAX))
-}
-
-fn hundredths(value: f64) -> f64 {
-    (value * 100.0).round() / 100.0
+    Percentiles::of(samples).ok_or("there are no samples").doing("compute percentiles")
 }
 
 impl fmt::Display for Report {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         for section in &self.sections {
-            let (payload, batch) = (payload::shown(section.payload_bytes), section.batch_bytes);
+            let (bytes, batch) = (section.payload_bytes, section.batch_bytes);
+            let payload = if bytes < KIB { format!("{bytes} bytes") } else { format!("{} KiB", bytes / KIB) };
             writeln!(
                 out,
                 "{}: records of {payload}, one a batch (of {batch} bytes), one in flight",
@@ -329,12 +278,6 @@ impl fmt::Display for Target {
         let (bounds, met) =
             (if self.at_most { "at most" } else { "at least" }, if self.met { "pass" } else { "miss" });
         write!(out, "{met}: {name} {found:.2}, aimed at {bounds} {bound:.2}")
-    }
-}
-
-impl fmt::Display for Percentiles {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{:>9.1} {:>9.1} {:>9.1} {:>9.1}", self.p50, self.p99, self.p999, self.max)
     }
 }
 

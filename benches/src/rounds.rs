@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use tidelog_signals::interrupted;
+use tidelog_tools::signals::interrupted;
 use tokio::runtime::Handle;
 
 use crate::clock::{self, Limit};
@@ -89,7 +89,7 @@ pub(crate) fn measure(operations: &mut [Operation<'_>], plan: &Plan, stop: &Stop
             if round >= warm_up {
                 series.samples.push(last);
             }
-            Ok(())
+            Ok::<_, BenchError>(())
         };
         let mut turns = operations.iter_mut().zip(&mut measured);
         if round % 2 == 0 {

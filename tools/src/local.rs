@@ -12,6 +12,8 @@
 //! process that got the same id. See `process`.
 //!
 //! This module does not read the data directories of nodes, and it never deletes them.
+//!
+//! Not here: the clusters of the chaos test. See `testing/chaos/src/cluster.rs` for the reason.
 
 mod bring;
 mod change;

@@ -3,6 +3,8 @@
 //! Each command is a module in `commands` that prints its result through [`output::Output`]. `local`
 //! manages clusters on this machine: their processes and files. `commands::segment` reads data
 //! directories without a node. All other commands use only the client library.
+//!
+//! Not here: the parts that the benchmarks and the chaos test use too (`tools/lib`).
 
 mod arguments;
 mod commands;

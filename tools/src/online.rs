@@ -5,13 +5,10 @@
 //! shows that no node runs, and the command fails at once. Otherwise it reports within a second
 //! which nodes it waits for.
 
-use std::io;
 use std::path::Path;
 use std::time::Duration;
 
 use tidelog_client::{Client, ClientOptions, Profile};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 use crate::error::{CliError, Result};
 use crate::local::Layout;
@@ -19,8 +16,6 @@ use crate::progress;
 
 /// Time without an answer after which the command reports that it waits.
 const NOTICE_AFTER: Duration = Duration::from_millis(500);
-/// Size limit of a page of the admin HTTP.
-const PAGE_BYTES_MAX: u64 = 8 << 20;
 
 /// How long a command waits for nodes that do not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,16 +86,6 @@ pub(crate) async fn wait_for_answer(client: &Client, profile: Option<&Path>) -> 
     let answered = answer.await;
     notice.finish_and_clear();
     answered.map(drop).map_err(CliError::from)
-}
-
-/// Returns the answer of a node's admin HTTP to `GET path`, with its head.
-pub(crate) async fn get(admin: &str, path: &str) -> io::Result<String> {
-    let mut stream = TcpStream::connect(admin).await?;
-    let request = format!("GET {path} HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await?;
-    let mut answer = Vec::new();
-    stream.take(PAGE_BYTES_MAX).read_to_end(&mut answer).await?;
-    Ok(String::from_utf8_lossy(&answer).into_owned())
 }
 
 /// The nodes of a profile with their addresses.

@@ -6,7 +6,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use tidelog_signals::interrupted;
+use tidelog_tools::signals::interrupted;
 
 use crate::error::{CliError, Result};
 

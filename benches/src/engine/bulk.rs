@@ -25,6 +25,7 @@ use crc_fast::crc32_iscsi;
 use tidelog_engine::embedded::{BatchLog, LogConfig};
 use tidelog_engine::log::LogReader;
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_tools::payload::Payload;
 use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::Offset;
 use tidelog_wire::limits::{KIB, MIB};
@@ -32,7 +33,6 @@ use tidelog_wire::limits::{KIB, MIB};
 use super::ours;
 use crate::clock;
 use crate::error::{Doing as _, Result};
-use crate::payload::Payload;
 use crate::report::Rate;
 use crate::rounds::{Operation, Plan, Stop, measure};
 
@@ -47,8 +47,8 @@ const BATCHES_A_CALL: usize = 512;
 /// Measures appends, then reads. Its data is in `folder`.
 pub(super) fn measure_all(folder: &Path, rounds: u64, stop: &Stop) -> Result<Vec<Rate>> {
     let plan = Plan { samples: rounds, time_max: Duration::from_secs(120), pause: false };
-    let one = Payload::of_records(RECORDS, KIB)?.batch;
-    let small = Payload::of(KIB)?.batch;
+    let one = Payload::new(RECORDS, KIB)?.batch;
+    let small = Payload::new(1, KIB)?.batch;
     let mut rates = Vec::new();
     let shapes = [
         (["append: 1 batch of 1000 x 1 KiB", "raw write 1"], vec![one.clone()], RECORDS),

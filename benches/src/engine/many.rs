@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_engine::embedded::{BatchLog, LogConfig};
+use tidelog_tools::payload::Payload;
 
 use super::others::RaftEngine;
 use super::ours;
 use crate::clock;
 use crate::error::{BenchError, Doing as _, Result};
-use crate::payload::Payload;
 use crate::report::Shared;
 use crate::storage::CountedStorage;
 use crate::writers::{self, Case};

@@ -18,6 +18,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use serde::Serialize;
+use tidelog_tools::figures::{Percentiles, float, ratio, rounded};
 use tidelog_wire::kafka::{
     ApiVersionsRequest, FetchPartition, FetchRequest, FetchTopic, Request, encode_request,
 };
@@ -31,7 +32,7 @@ use super::node::Node;
 use super::single::KafkaSingles;
 use crate::clock::{self, Limit};
 use crate::error::{Doing as _, Result};
-use crate::report::{Percentiles, Target, percentiles};
+use crate::report::{Target, percentiles};
 use crate::rounds::Stop;
 
 const CONNECTIONS: u32 = 1000;
@@ -61,7 +62,7 @@ pub(crate) struct Crowd {
     /// Latency beside them.
     beside: Percentiles,
     /// Memory of the node after each round: without the other connections, and with them.
-    resident_kib: Vec<[u32; 2]>,
+    resident_kib: Vec<[u64; 2]>,
     targets: Vec<Target>,
 }
 
@@ -96,11 +97,11 @@ pub(super) fn measure(node: &Node, topic: &str, value: &Bytes, quick: bool, stop
         }
     }
     let (alone, beside) = (percentiles(&alone)?, percentiles(&beside)?);
-    let slower = (beside.p99 / alone.p99.max(f64::MIN_POSITIVE) * 100.0).round() / 100.0;
+    let slower = ratio(beside.p99, alone.p99);
     let [without, first] = resident_kib.first().copied().unwrap_or_default();
     let [_, last] = resident_kib.last().copied().unwrap_or_default();
-    let each = f64::from(first.saturating_sub(without)) / f64::from(CONNECTIONS);
-    let more = (f64::from(last.saturating_sub(first)) / 102.4).round() / 10.0;
+    let each = float(first.saturating_sub(without)) / f64::from(CONNECTIONS);
+    let more = rounded(float(last.saturating_sub(first)) / 1024.0, 1);
     let targets = vec![
         Target::at_most("p99 of the busy client, x without others", slower, 2.0),
         Target::at_most("KiB of the node's memory for each connection", each, KIB_EACH_MAX),
@@ -199,7 +200,7 @@ impl fmt::Display for Crowd {
         writeln!(out, "  alone                         {}", self.alone)?;
         writeln!(out, "  beside the others             {}", self.beside)?;
         let rounds = self.resident_kib.iter().map(|[without, with]| {
-            let mib = |kib: &u32| f64::from(*kib) / 1024.0;
+            let mib = |kib: &u64| float(*kib) / 1024.0;
             format!("{:.1} and {:.1}", mib(without), mib(with))
         });
         let rounds = rounds.collect::<Vec<_>>().join(", ");

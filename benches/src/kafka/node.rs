@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use tidelog_client::{Client, ClientOptions, NewChannel, Profile};
+use tidelog_tools::usage;
 use tokio::runtime::{Handle, Runtime};
 
 use super::connection::Connection;
 use crate::error::{BenchError, Doing as _, Result};
 use crate::nodes::Nodes;
-
-/// Linux counts the processor time of a process in hundredths of a second.
-const TICK: Duration = Duration::from_millis(10);
 
 pub(super) struct Node {
     client: Client,
@@ -70,26 +68,17 @@ impl Node {
 
     /// Processor time that the node has used so far.
     pub(super) fn cpu(&self) -> Result<Duration> {
-        let stat = self.process("stat")?;
-        // The name of the program is in parentheses, and may contain anything.
-        let fields = stat.rsplit_once(')').map_or("", |(_, fields)| fields).split_ascii_whitespace();
-        let ticks = fields.skip(11).take(2).filter_map(|ticks| ticks.parse::<u32>().ok()).sum();
-        Ok(TICK * ticks)
+        usage::cpu_time(self.pid).doing("ask for the processor time of the node")
     }
 
     /// Bytes that the node has written to files so far, in whole pages.
     pub(super) fn written_bytes(&self) -> Result<u64> {
-        let io = self.process("io")?;
-        let number = io.lines().find_map(|line| line.strip_prefix("write_bytes: ")?.parse().ok());
-        number.ok_or("no write_bytes").doing("ask what the node has written")
+        usage::written_bytes(self.pid).doing("ask what the node has written")
     }
 
     /// Resident memory of the node in KiB.
-    pub(super) fn resident_kib(&self) -> Result<u32> {
-        let status = self.process("status")?;
-        let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-        let number = line.and_then(|line| line.split_ascii_whitespace().next()?.parse().ok());
-        number.ok_or("no VmRSS").doing("ask for the memory of the node")
+    pub(super) fn resident_kib(&self) -> Result<u64> {
+        usage::resident_kib(self.pid).doing("ask for the memory of the node")
     }
 
     /// Files and connections that the node has open.
@@ -97,11 +86,5 @@ impl Node {
     pub(super) fn open_files(&self) -> Result<usize> {
         let listed = std::fs::read_dir(format!("/proc/{}/fd", self.pid));
         Ok(listed.doing("ask for the open files of the node")?.count())
-    }
-
-    #[expect(clippy::disallowed_methods, reason = "the system's account of a process is a file")]
-    fn process(&self, file: &str) -> Result<String> {
-        std::fs::read_to_string(format!("/proc/{}/{file}", self.pid))
-            .doing("ask about the process of the node")
     }
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions};
+use tidelog_tools::payload::Payload;
 use tidelog_wire::batch::{Batch, Codec, ProducerStamp};
 use tidelog_wire::limits::{BATCH_BYTES_DEFAULT, MIB};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
@@ -18,7 +19,6 @@ use super::node::Node;
 use crate::baseline::SyncBaseline;
 use crate::clock::{self, Limit};
 use crate::error::{Doing as _, Result};
-use crate::payload::Payload;
 
 /// Producers, connections and partitions.
 pub(super) const PRODUCERS: u32 = 4;
@@ -175,7 +175,7 @@ pub(super) struct DiskBatches {
 impl DiskBatches {
     /// `records` is the number of records that one sync makes durable.
     pub(super) fn prepare(folder: &Path, records: u32, bytes: usize) -> Result<Self> {
-        let payload = Payload::of_records(usize::try_from(records).unwrap_or(1), bytes)?;
+        let payload = Payload::new(usize::try_from(records).unwrap_or(1), bytes)?;
         Ok(Self { sync: SyncBaseline::prepare(folder, payload.batch.bytes().clone())?, records })
     }
 

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_client::{ClientError, NewRecord, Producer, ProducerOptions};
+use tidelog_tools::load::Load;
 use tidelog_wire::batch::ProducerStamp;
 use tokio::runtime::Handle;
 
@@ -75,39 +75,18 @@ impl KafkaSingles {
 /// Producers of one native client.
 pub(super) struct NativeSingles {
     runtime: Handle,
-    producers: Vec<Producer>,
-    value: Bytes,
+    load: Load,
 }
 
 impl NativeSingles {
     pub(super) fn open(node: &Node, channel: &str, value: &Bytes) -> Result<Self> {
-        let options = || ProducerOptions { in_flight: 1, batch_records: 1, ..ProducerOptions::default() };
-        let open = |_| node.runtime().block_on(node.client().producer(channel, options()));
-        let producers = (0..IN_FLIGHT).map(open).collect::<Result<_, _>>().doing("make a producer")?;
-        Ok(Self { runtime: node.runtime().clone(), producers, value: value.clone() })
+        let (clients, channels) = ([node.client().clone()], [channel.to_owned()]);
+        let load = node.runtime().block_on(Load::open(&clients, &channels, IN_FLIGHT, value));
+        Ok(Self { runtime: node.runtime().clone(), load: load.doing("make a producer")? })
     }
 
     pub(super) fn run(&mut self, length: Duration) -> Result<u64> {
-        let limit = Limit::of(length);
-        let append = |producer: Producer| {
-            let value = self.value.clone();
-            self.runtime.spawn(async move {
-                let mut records = 0;
-                while !limit.is_over() {
-                    producer.send(NewRecord::value(value.clone())).await?.delivered().await?;
-                    records += 1;
-                }
-                Ok::<_, ClientError>((producer, records))
-            })
-        };
-        let tasks: Vec<_> = std::mem::take(&mut self.producers).into_iter().map(append).collect();
-        let mut records = 0;
-        for task in tasks {
-            let ended = self.runtime.block_on(task).doing("append with the native client")?;
-            let (producer, count) = ended.doing("append with the native client")?;
-            self.producers.push(producer);
-            records += count;
-        }
-        Ok(records)
+        self.runtime.block_on(self.load.stretch(length)).doing("append with the native client")?;
+        u64::try_from(self.load.take().samples.len()).doing("count records")
     }
 }

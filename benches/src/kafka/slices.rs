@@ -8,6 +8,7 @@ use std::fmt;
 use std::time::Duration;
 
 use serde::Serialize;
+use tidelog_tools::figures::{float, ratio};
 
 use super::node::Node;
 use crate::clock;
@@ -82,11 +83,10 @@ impl Line {
         self.records += records;
         self.took += took;
         self.node.add(from, to);
-        let records = f64::from(u32::try_from(self.records).unwrap_or(u32::MAX)).max(1.0);
-        let kib = f64::from(u32::try_from(self.node.written_bytes / 1024).unwrap_or(u32::MAX));
+        let records = float(self.records.max(1));
         self.records_per_second = (records / self.took.as_secs_f64()).round();
-        self.node_us_per_record = (self.node.cpu.as_secs_f64() * 1e8 / records).round() / 100.0;
-        self.node_kib_per_record = (kib / records * 100.0).round() / 100.0;
+        self.node_us_per_record = ratio(self.node.cpu.as_secs_f64() * 1e6, records);
+        self.node_kib_per_record = ratio(float(self.node.written_bytes / 1024), records);
     }
 }
 
@@ -145,7 +145,7 @@ impl Comparison {
     /// The ratio of two loads.
     pub(super) fn ratio(&self, of: usize, to: usize, figure: fn(&Line) -> f64) -> f64 {
         let of_line = |at: usize| self.lines.get(at).map_or(0.0, figure);
-        (of_line(of) / of_line(to).max(f64::MIN_POSITIVE) * 100.0).round() / 100.0
+        ratio(of_line(of), of_line(to))
     }
 }
 

@@ -16,13 +16,13 @@ use tidelog_engine::replica::{
 };
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{EntryKind, OpenMode, Position, Storage};
+use tidelog_tools::payload::Payload;
 use tidelog_wire::ids::{
     ClusterId, Generation, GroupId, Incarnation, LeaderEpoch, LogId, NodeId, Partition, RaftIndex, Term,
 };
 
 use crate::clock;
 use crate::error::{Doing as _, Result};
-use crate::payload::Payload;
 use crate::storage::CountedStorage;
 
 /// The group whose checkpoint names the logs.
@@ -78,7 +78,7 @@ impl Directory {
     pub(crate) fn grow_large(&self, config: LogConfig, segments: u64) -> Result<()> {
         let engine = self.embedded_engine()?;
         let (log, _) = engine.open_log(log(0), config).doing("open a log")?;
-        let payload = Payload::of_records(RECORDS_LARGE, 1 << 10)?;
+        let payload = Payload::new(RECORDS_LARGE, 1 << 10)?;
         let bytes = u64::try_from(payload.batch.bytes().len()).unwrap_or(u64::MAX);
         // A frame header has 48 bytes, and a segment header 80.
         let batches = (config.segment_bytes - 80) / (bytes + 48) * segments;
@@ -122,7 +122,7 @@ impl Directory {
     /// Adds logs with a few batches each.
     pub(crate) fn grow_shared_logs(&self, numbers: Range<u64>) -> Result<()> {
         let engine = self.embedded_engine()?;
-        let payload = Payload::of(200)?;
+        let payload = Payload::new(1, 200)?;
         for number in numbers {
             let (log, _) = engine.open_log(log(number), CONFIG_SMALL).doing("open a log")?;
             log.append(&payload.batch, clock::wall()).doing("append")?;
@@ -135,7 +135,7 @@ impl Directory {
     pub(crate) fn grow_logs(&self, numbers: Range<u64>) -> Result<()> {
         let engine = self.engine()?;
         let mut logs = self.checkpointed(&engine)?;
-        let payload = Payload::of(200)?;
+        let payload = Payload::new(1, 200)?;
         for number in numbers {
             let (mut writer, _) = engine.open_log(log(number), CONFIG_SMALL, None).doing("open a log")?;
             append(&mut writer, &payload, 1)?;
@@ -150,7 +150,7 @@ impl Directory {
         let known = self.checkpointed(&engine)?.pop();
         let state = known.as_ref().map(|log| &log.state);
         let (mut writer, _) = engine.open_log(log(0), CONFIG_SMALL, state).doing("open a log")?;
-        let payload = Payload::of(500)?;
+        let payload = Payload::new(1, 500)?;
         append(&mut writer, &payload, segments.end.saturating_sub(segments.start))?;
         let log = of(&writer)?;
         self.checkpoint(&engine, vec![log])

@@ -15,6 +15,7 @@ use tidelog_engine::embedded;
 use tidelog_engine::log::recovery::Mode;
 use tidelog_engine::replica::{Engine, LogConfig, LogToOpen};
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_tools::usage;
 
 use super::build::{Directory, GROUP};
 use crate::clock;
@@ -115,7 +116,7 @@ fn tell(engine: &DataDirectory, took: std::time::Duration, before: u64) -> Resul
         logs: progress.logs_done,
         segments: progress.segments,
         walked_bytes: progress.bytes_walked,
-        resident_kib: resident_kib()?,
+        resident_kib: usage::resident_kib(std::process::id()).doing("ask for the memory of this process")?,
         heap_bytes: heap_bytes().saturating_sub(before),
         look_us: None,
     })
@@ -129,13 +130,4 @@ fn heap_bytes() -> u64 {
     let allocator: &StatsAlloc<System> = &INSTRUMENTED_SYSTEM;
     let stats = allocator.stats();
     u64::try_from(stats.bytes_allocated.saturating_sub(stats.bytes_deallocated)).unwrap_or(u64::MAX)
-}
-
-/// `VmRSS` of this process.
-#[expect(clippy::disallowed_methods, reason = "the system's account of this process is a file")]
-fn resident_kib() -> Result<u64> {
-    let status = std::fs::read_to_string("/proc/self/status").doing("ask for the memory of this process")?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let number = line.and_then(|line| line.split_ascii_whitespace().next()?.parse().ok());
-    number.ok_or("no VmRSS").doing("ask for the memory of this process")
 }

@@ -9,13 +9,6 @@ fn close(found: f64, expected: f64) -> bool {
 }
 
 #[test]
-fn percentiles_count_from_below_and_are_microseconds() {
-    let found = percentiles(&series("", 1..=1000).samples).unwrap();
-    assert!(close(found.p50, 500.0) && close(found.p99, 990.0), "{found:?}");
-    assert!(close(found.p999, 999.0) && close(found.max, 1000.0), "{found:?}");
-}
-
-#[test]
 fn equal_percentiles_are_divided_by_those_of_the_baseline() {
     let measured =
         [series("sync", 1..=100), series("append", (2..=200).step_by(2)), series("apply", 1..=100)];

@@ -17,13 +17,13 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tidelog_client::{Client, ClientError, Consumer, ConsumerOptions, Start};
+use tidelog_tools::checker::Checker;
+use tidelog_tools::ledger::Ledger;
 use tidelog_wire::ids::{LogId, NodeId, Offset};
 use tidelog_wire::protocol::{ChannelInfo, OffsetSpec};
 use tokio::time::Instant;
 
-use crate::checker::Checker;
 use crate::error::{ChaosError, Result};
-use crate::ledger::Ledger;
 use crate::load::RECREATED;
 use crate::returns::segments;
 
@@ -150,10 +150,7 @@ impl Checked {
                 self.violations.push(named(&error.to_string()));
                 continue;
             }
-            for finding in checker.finish() {
-                let (count, kind) = (finding.count, finding.kind);
-                self.violations.push(named(&format!("{count} {kind}: {}", finding.examples.join("; "))));
-            }
+            self.violations.extend(checker.finish().iter().map(|finding| named(&finding.to_string())));
             chains.insert(*node, client.chain_at(*node, kept.log, end).await?);
         }
         if chains.values().collect::<BTreeSet<_>>().len() > 1 {

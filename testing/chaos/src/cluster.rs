@@ -8,11 +8,14 @@
 //! The nodes are child processes and end with this process. Checkpoints and segments are small, so
 //! that even a short run creates many.
 //!
+//! `tidelog up` (`tools/src/local`) has the same folders, but cannot serve here. Its nodes outlive
+//! the command, so nobody learns their exit status, which this test checks. They also share one
+//! address, and the proxy needs one for each node.
+//!
 //! Not here: the faults (`crate::faults`).
 
 mod layout;
 mod process;
-mod ready;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,6 +23,7 @@ use std::process::ExitStatus;
 use std::time::Duration;
 
 use tidelog_client::{Client, ClientOptions, Profile};
+use tidelog_tools::admin::Page;
 use tokio::time::Instant;
 
 pub(crate) use layout::{Layout, new_authority};
@@ -78,7 +82,7 @@ impl Cluster {
 
     /// Waits until `node` reports that it is ready, without a timeout.
     pub(crate) async fn reports_ready(&self, node: u64) {
-        while ready::ask(self.layout.admin(node)).await.is_err() {
+        while self.ask_ready(node).await.is_err() {
             tokio::time::sleep(LOOK_EVERY).await;
         }
     }
@@ -90,10 +94,9 @@ impl Cluster {
     pub(crate) async fn ready(&mut self, nodes: &[u64]) -> Result<()> {
         let deadline = Instant::now() + READY;
         for node in nodes {
-            let admin = self.layout.admin(*node);
             loop {
                 self.check_running(*node)?;
-                let said = match ready::ask(admin).await {
+                let said = match self.ask_ready(*node).await {
                     Ok(()) => break,
                     Err(said) => said,
                 };
@@ -107,20 +110,15 @@ impl Cluster {
         Ok(())
     }
 
+    /// Returns the reason as an error if `node` is not ready.
+    async fn ask_ready(&self, node: u64) -> Result<(), String> {
+        let page = Page::get(self.layout.admin(node), "/readyz").await.map_err(|error| error.to_string())?;
+        if page.is_ok { Ok(()) } else { Err(page.body) }
+    }
+
     /// Process id of a running node.
     pub(crate) fn process(&self, node: u64) -> Option<u32> {
         self.nodes.get(&node).and_then(Node::number)
-    }
-
-    /// Value of the metric `name` of a node, summed over its labels. `None` if the node does not
-    /// report it.
-    pub(crate) async fn count(&self, node: u64, name: &str) -> Option<u64> {
-        let page = ready::get(self.layout.admin(node), "/metrics").await.ok()?;
-        let lines = page.lines().filter_map(|line| line.strip_prefix(name));
-        let values = lines
-            .filter(|rest| rest.starts_with([' ', '{']))
-            .filter_map(|rest| rest.rsplit(' ').next()?.split('.').next()?.parse::<u64>().ok());
-        values.reduce(u64::saturating_add)
     }
 
     fn check_running(&mut self, node: u64) -> Result<()> {

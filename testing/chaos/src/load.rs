@@ -19,12 +19,11 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use tidelog_client::{Client, ClientError, Delivery, NewChannel, NewRecord, Producer, ProducerOptions};
+use tidelog_tools::ledger::{Ledger, Written};
 use tidelog_wire::ids::{Generation, LogId, Partition};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-
-use crate::ledger::{Ledger, Written};
 
 /// Channels that exist for the whole run, with their number of partitions.
 pub(crate) const STEADY: [(&str, u32); 2] = [("steady-a", 3), ("steady-b", 2)];
@@ -238,7 +237,7 @@ impl Shared {
                         Route::Left => None,
                         Route::Named { partitions } => Some(rng.u32(..partitions)),
                     };
-                    let record = NewRecord { partition, ..written.record(generation) };
+                    let record = NewRecord { partition, ..self.ledger().record(written, generation) };
                     let Ok(delivery) = producer.send(record).await else {
                         self.ledger().refused(written);
                         break 'bursts;
@@ -262,17 +261,13 @@ impl Shared {
     ) {
         while let Some((written, delivery)) = outcomes.recv().await {
             let outcome = delivery.delivered().await;
-            let mut ledger = self.ledger();
+            self.ledger().delivered(written, generation, &outcome);
             match outcome {
                 Ok(delivered) => {
                     let log = LogId { generation, partition: Partition(delivered.partition) };
                     self.pauses().acknowledged(log, Instant::now());
-                    ledger.acknowledged(written, log, delivered.offset);
                 }
-                Err(error) => {
-                    failed.store(true, Ordering::Relaxed);
-                    if error.may_have_committed() { ledger.unknown() } else { ledger.refused(written) }
-                }
+                Err(_) => failed.store(true, Ordering::Relaxed),
             }
         }
     }

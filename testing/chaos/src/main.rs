@@ -8,24 +8,23 @@
 //!
 //! - [`cluster`] starts and stops processes. [`network`] is the proxy between them, [`disk`] the
 //!   file system below them.
-//! - [`load`] writes records, and stores their outcomes in the [`ledger`].
+//! - [`load`] writes records, and stores their outcomes in the [ledger](tidelog_tools::ledger).
 //! - [`run`] selects the faults with a seed. [`faults`], `members` and `power` inject them.
 //! - [`returns`] measures how nodes recover: the time after a kill, and the cost of catching up
 //!   after a long time offline.
-//! - [`check`] reads all replicas, [`checker`] finds the violations, and [`report`] prints them.
+//! - [`check`] reads all replicas, the [checker](tidelog_tools::checker) finds the violations, and
+//!   [`report`] prints them.
 //! - [`disaster`] is a test of its own: it loses whole clusters, and restores them from the archive.
 //!
 //! Exit codes: 0 no violation, and within the limits; 1 a violation, an omitted kind of fault, or a limit
 //! exceeded; 2 wrong usage; 3 this machine cannot run the test.
 
 mod check;
-mod checker;
 mod cluster;
 mod disaster;
 mod disk;
 mod error;
 mod faults;
-mod ledger;
 mod load;
 mod members;
 mod network;
@@ -42,7 +41,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use indicatif::ProgressBar;
 use serde::Serialize;
-use tidelog_signals::interrupted;
+use tidelog_tools::signals::interrupted;
 
 use error::ChaosError;
 use faults::Fault;

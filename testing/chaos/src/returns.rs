@@ -7,7 +7,7 @@
 //!
 //! This module contains the shared parts: writing many bytes, and inspecting processes and folders.
 
-#![expect(clippy::disallowed_methods, reason = "inspects the folders and processes of test clusters")]
+#![expect(clippy::disallowed_methods, reason = "inspects the folders of test clusters")]
 
 pub(crate) mod after_kill;
 pub(crate) mod catch_up;
@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use tidelog_client::{Client, ClientError, NewChannel, NewRecord, ProducerOptions};
+use tidelog_tools::usage;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 
 use crate::error::{ChaosError, Result};
@@ -70,11 +71,7 @@ async fn fill(client: &Client, channel: &str, bytes: u64, seed: u64) -> Result<O
 
 /// Resident memory of a process in bytes. 0 if it has exited.
 fn resident(process: Option<u32>) -> u64 {
-    let Some(process) = process else { return 0 };
-    let text = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
-    let line = text.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    let kib = line.and_then(|rest| rest.split_whitespace().next()?.parse::<u64>().ok());
-    kib.unwrap_or(0).saturating_mul(1024)
+    process.and_then(|pid| usage::resident_kib(pid).ok()).unwrap_or(0) << 10
 }
 
 /// The segments below a folder with their lengths. The keys are relative paths. The folder may be missing,

@@ -2,6 +2,9 @@
 //!
 //! Each benchmark starts a cluster in a folder of its own, stops it again, and prints what it
 //! measured in this run. It fails only if a record was lost or duplicated.
+//!
+//! Not here: the benchmarks in `benches/`. They link the engine and other stores into their own
+//! process, and need a checkout. These commands measure a release on the operator's machine.
 
 mod append;
 mod channels;
@@ -37,7 +40,7 @@ pub(crate) enum Bench {
     /// Uses a new cluster of three nodes under load. Each round kills the leader of the measured
     /// channel and starts the node again. Then the benchmark transfers leadership gracefully a few
     /// times, and at the end it reads all acknowledged records. Exits with 1 if a record is lost,
-    /// duplicated or out of order.
+    /// duplicated, changed or out of order.
     Failover(failover::Failover),
 }
 

@@ -12,7 +12,7 @@ use std::io::{self, BufWriter, Write};
 use std::time::Duration;
 
 use tidelog_client::{Client, Consumer, ConsumerOptions, Record};
-use tidelog_signals::interrupted;
+use tidelog_tools::signals::interrupted;
 use tidelog_wire::ids::{NodeId, Offset, Partition};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;

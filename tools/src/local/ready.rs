@@ -10,15 +10,13 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde::Deserialize;
+use tidelog_tools::admin::Page;
 use tokio::time::Instant;
 
 use super::layout::Layout;
 use super::process::{Identity, NodeProcess};
 use crate::error::{CliError, Result};
-use crate::online;
 
-/// Time limit for one answer.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// Time between two requests to a node that is not ready.
 const ASK_EVERY: Duration = Duration::from_millis(50);
 /// How many characters of an unknown answer are shown.
@@ -97,31 +95,27 @@ pub(crate) async fn wait_one(
 }
 
 async fn ask(admin: SocketAddr, own: &Identity) -> Readiness {
-    match tokio::time::timeout(ANSWER_MAX, online::get(&admin.to_string(), "/readyz")).await {
-        Ok(Ok(answer)) if author(&answer).is_some_and(|pid| own.is_or_started(pid)) => read(&answer),
-        Ok(Ok(_)) => Readiness::silent(format!("another process than this node answers at {admin}")),
-        Ok(Err(error)) => Readiness::silent(error.to_string()),
-        Err(_) => Readiness::silent(format!("{admin} did not answer in {} s", ANSWER_MAX.as_secs())),
+    match Page::get(admin, "/readyz").await {
+        Ok(page) if author(&page).is_some_and(|pid| own.is_or_started(pid)) => read(&page),
+        Ok(_) => Readiness::silent(format!("another process than this node answers at {admin}")),
+        Err(error) => Readiness::silent(error.to_string()),
     }
 }
 
-/// The id of the process that has sent an HTTP answer.
-fn author(text: &str) -> Option<u32> {
+/// The id of the process that has sent a page.
+fn author(page: &Page) -> Option<u32> {
     #[derive(Deserialize)]
     struct Author {
         pid: u32,
     }
-    let (_, body) = text.split_once("\r\n\r\n")?;
-    serde_json::from_str(body).ok().map(|Author { pid }| pid)
+    serde_json::from_str(&page.body).ok().map(|Author { pid }| pid)
 }
 
-/// Parses an HTTP answer. With any other status than 200 the body names what is missing.
-fn read(text: &str) -> Readiness {
-    let status = text.split_ascii_whitespace().nth(1);
-    if text.starts_with("HTTP/1.1 ") && status == Some("200") {
+/// With any other status than 200, the body names what is missing.
+fn read(Page { is_ok, body }: &Page) -> Readiness {
+    if *is_ok {
         return Readiness::Ready;
     }
-    let body = text.split_once("\r\n\r\n").map_or("", |(_, body)| body);
     let missing: Option<Missing> = serde_json::from_str(body).ok();
     let progress = missing.as_ref().map_or(0, Missing::progress);
     let why = missing.and_then(Missing::in_words);
@@ -192,8 +186,12 @@ impl Missing {
 mod tests {
     use super::*;
 
+    fn not_ok(body: &str) -> Readiness {
+        read(&Page { is_ok: false, body: body.to_owned() })
+    }
+
     fn why(answer: &str) -> String {
-        match read(answer) {
+        match not_ok(answer) {
             Readiness::NotYet { why, .. } => why,
             Readiness::Ready => panic!("expected an answer that is not ready"),
         }
@@ -215,24 +213,20 @@ mod tests {
 
     #[test]
     fn only_status_200_is_ready_and_others_name_the_reason() {
-        assert_eq!(read("HTTP/1.1 200 OK\r\n\r\n{}"), Readiness::Ready);
-        assert_eq!(
-            why("HTTP/1.1 503 Service Unavailable\r\ncontent-length: 9\r\n\r\nno leader"),
-            "no leader"
-        );
+        assert_eq!(read(&Page { is_ok: true, body: "{}".to_owned() }), Readiness::Ready);
+        assert_eq!(why("no leader"), "no leader");
         let body = r#"{"ready":false,"halted":[],"unregistered_because":"node 3 is too old","waiting_for_leader":[1,2],
             "waiting_for":[{"group":4,"replica":9,"missing":"it lacks committed entries","held":7,"committed":90}],
             "replicas_ready":2,"replicas_wanted":3,"snapshot_bytes":100,"recovery":{"logs_done":1,"bytes_walked":5}}"#;
-        let answer = format!("HTTP/1.1 503 Service Unavailable\r\n\r\n{body}");
-        assert_eq!(why(&answer), "node 3 is too old");
-        let answer = answer.replace("\"node 3 is too old\"", "null");
+        assert_eq!(why(body), "node 3 is too old");
+        let answer = body.replace("\"node 3 is too old\"", "null");
         assert!(why(&answer).contains("groups 1, 2"));
         let answer = answer.replace("[1,2]", "[]");
         assert_eq!(
             why(&answer),
             "2 of 3 replicas count; group 4: it lacks committed entries (entry 7 of 90)"
         );
-        let progress = |answer: &str| match read(answer) {
+        let progress = |answer: &str| match not_ok(answer) {
             Readiness::NotYet { progress, .. } => progress,
             Readiness::Ready => u64::MAX,
         };
@@ -240,8 +234,5 @@ mod tests {
             progress(&answer.replace("100", "101")) > progress(&answer),
             "received snapshot bytes are progress"
         );
-        for noise in ["", "200", "SSH-2.0 200\r\n", "\u{fffd}\u{fffd}"] {
-            assert!(matches!(read(noise), Readiness::NotYet { .. }), "{noise:?}");
-        }
     }
 }

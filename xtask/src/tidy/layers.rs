@@ -4,7 +4,7 @@ use super::{Report, numbered};
 use crate::tree::Tree;
 
 /// The folder of each crate, and the folders of our crates that it may depend on.
-const LAYERS: [(&str, &[&str]); 15] = [
+const LAYERS: [(&str, &[&str]); 14] = [
     ("wire", &[]),
     ("tls", &["wire"]),
     ("engine", &["wire"]),
@@ -13,12 +13,11 @@ const LAYERS: [(&str, &[&str]); 15] = [
     ("broker", &["archive", "consensus", "engine", "tls", "wire"]),
     ("frontends", &["archive", "broker", "consensus", "engine", "tls", "wire"]),
     ("client", &["tls", "wire"]),
-    ("signals", &[]),
-    ("tools", &["archive", "client", "consensus", "engine", "signals", "tls", "wire"]),
+    ("tools", &["archive", "client", "consensus", "engine", "tls", "wire"]),
     ("testing/sim", &["archive", "consensus", "engine", "wire"]),
     ("testing/crash", &["archive", "consensus", "engine", "wire"]),
-    ("testing/chaos", &["client", "engine", "signals", "tls", "wire"]),
-    ("benches", &["client", "consensus", "engine", "frontends", "signals", "tls", "tools", "wire"]),
+    ("testing/chaos", &["client", "engine", "tls", "tools", "wire"]),
+    ("benches", &["client", "consensus", "engine", "frontends", "tls", "tools", "wire"]),
     ("xtask", &[]),
 ];
 

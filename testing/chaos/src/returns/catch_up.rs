@@ -15,6 +15,7 @@ use fastrand::Rng;
 use indicatif::ProgressBar;
 use serde::Serialize;
 use tidelog_client::Client;
+use tidelog_tools::admin::Page;
 use tidelog_wire::ids::{LogId, NodeId, Offset};
 use tokio::time::Instant;
 
@@ -203,8 +204,9 @@ async fn have(
 }
 
 async fn counts(cluster: &Cluster, caught: &mut CaughtUp) {
-    let count = async |name: &str| cluster.count(AWAY, name).await.unwrap_or(0);
-    caught.fetched_bytes = count("tidelog_snapshot_fetched_bytes_total").await;
-    caught.reused_bytes = count("tidelog_snapshot_reused_bytes_total").await;
-    caught.snapshots = count("tidelog_snapshots_installed_total").await;
+    let Ok(page) = Page::get(cluster.layout.admin(AWAY), "/metrics").await else { return };
+    let count = |name: &str| page.metric(name).unwrap_or(0);
+    caught.fetched_bytes = count("tidelog_snapshot_fetched_bytes_total");
+    caught.reused_bytes = count("tidelog_snapshot_reused_bytes_total");
+    caught.snapshots = count("tidelog_snapshots_installed_total");
 }

@@ -9,14 +9,13 @@
 //! 3. The baseline is measured in between, while no append is in progress, see `baseline`. With one
 //!    append in flight, the measurements alternate with single appends, otherwise they follow each
 //!    fifth of a second of load.
-//! 4. The result has histograms, rates and ratios, see `report`.
+//! 4. The result has percentiles, rates and ratios, see `report`.
 //!
 //! The measurement runs on one thread, because passing work to another thread costs about a tenth
 //! of an append here.
 
 mod arguments;
 mod baseline;
-mod load;
 mod pages;
 mod quorum;
 mod report;
@@ -26,6 +25,8 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use tidelog_client::{Client, ClientOptions, NewChannel, Profile};
+use tidelog_tools::load::{Load, OPENED_AT_ONCE};
+use tidelog_tools::payload::Payload;
 use tidelog_wire::ids::NodeId;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
@@ -41,7 +42,6 @@ use crate::output::Output;
 use crate::progress::{self, interrupted_or};
 pub(crate) use arguments::Append;
 use baseline::Baseline;
-use load::{Load, OPENED_AT_ONCE};
 use pages::Watch;
 use report::Report;
 
@@ -114,11 +114,13 @@ async fn measured(sync_file: Option<&Path>, profile: &Path, sharing: usize, aske
     let prefix = format!("bench-{}", std::process::id());
     let channels: Vec<String> = (0..asked.channels).map(|number| format!("{prefix}-{number}")).collect();
     create(&client, &channels).await?;
-    let mut load = Load::open(&clients, &channels, &asked).await?;
+    let Payload { value, batch } =
+        Payload::new(1, usize::try_from(asked.record_bytes).unwrap_or(usize::MAX))?;
+    let mut load = Load::open(&clients, &channels, asked.slots(), &value).await?;
     let leader = leader(&client, channels.first()).await?;
     let peer = nodes.iter().map(|node| node.id).find(|node| *node != leader);
     let mut baseline =
-        Baseline::prepare(sync_file, sharing, client.clone(), (leader, peer), load.batch().await?)?;
+        Baseline::prepare(sync_file, sharing, client.clone(), (leader, peer), batch.into_bytes())?;
     load.warm_up().await?;
     baseline.warm_up().await?;
 
@@ -129,7 +131,7 @@ async fn measured(sync_file: Option<&Path>, profile: &Path, sharing: usize, aske
     while Instant::now() < end {
         bar.set_position(begun.elapsed().as_secs());
         if asked.slots() == 1 {
-            baseline.sample_around(PAUSE, load.once()).await?;
+            baseline.sample_around(PAUSE, &mut load).await?;
         } else {
             load.stretch(BASELINE_EVERY).await?;
             for _ in 0..BASELINE_SAMPLES {
@@ -139,7 +141,8 @@ async fn measured(sync_file: Option<&Path>, profile: &Path, sharing: usize, aske
     }
     bar.finish_and_clear();
     let seen = watch.finish(&nodes).await;
-    let report = Report::new(&asked, nodes.len(), &load.finish().await, &baseline, &seen)?;
+    let report = Report::new(&asked, nodes.len(), &load.take(), &baseline, &seen);
+    load.close().await;
     delete(&client, &channels).await?;
     Ok(report)
 }

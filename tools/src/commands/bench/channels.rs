@@ -13,13 +13,14 @@ use std::time::Duration;
 use clap::Args;
 use serde::Serialize;
 use tidelog_client::NewChannel;
+use tidelog_tools::figures::{float, rounded};
+use tidelog_tools::usage::{cpu_time, resident_kib};
 use tokio::time::Instant;
 
 use super::Place;
 use crate::commands::demo::on_own_cluster;
 use crate::commands::local::server_program;
-use crate::error::Result;
-use crate::files;
+use crate::error::{CliError, Result};
 use crate::local::{self, Layout, Shape};
 use crate::online::{self, Patience};
 use crate::output::{Answer, Output, row, table};
@@ -27,8 +28,6 @@ use crate::values::Server;
 
 /// How long the nodes get to finish their work.
 const SETTLE: Duration = Duration::from_secs(5);
-/// The kernel reports CPU time in this unit on every Linux system.
-const TICKS_PER_SECOND: u64 = 100;
 
 /// The flags of the benchmark.
 #[derive(Clone, Debug, Args)]
@@ -74,7 +73,7 @@ struct NodeReport {
 #[derive(Clone, Copy, Debug)]
 struct Usage {
     resident_kib: u64,
-    cpu_ticks: u64,
+    cpu: Duration,
 }
 
 /// Runs the benchmark and stops its cluster.
@@ -105,12 +104,12 @@ async fn measure(dir: &Path, channels: Channels) -> Result<Report> {
     let after = usages(&layout)?;
     let idle_s = watched.elapsed().as_secs_f64();
     let nodes = before.iter().zip(&idle).zip(&after).map(|((before, idle), after)| {
-        let ticks = after.1.cpu_ticks.saturating_sub(idle.1.cpu_ticks);
+        let cpu = after.1.cpu.saturating_sub(idle.1.cpu);
         NodeReport {
             node: before.0,
             resident_kib_before: before.1.resident_kib,
             resident_kib: idle.1.resident_kib,
-            idle_cpu_percent: tenths(float(ticks) / float(TICKS_PER_SECOND) / idle_s * 100.0),
+            idle_cpu_percent: rounded(cpu.as_secs_f64() / idle_s * 100.0, 1),
         }
     });
     let nodes = nodes.collect();
@@ -119,8 +118,8 @@ async fn measure(dir: &Path, channels: Channels) -> Result<Report> {
         channels: channels.channels,
         created,
         refused,
-        create_s: (create_s * 1000.0).round() / 1000.0,
-        channels_per_s: tenths(float(created) / create_s.max(1e-9)),
+        create_s: rounded(create_s, 3),
+        channels_per_s: rounded(float(created) / create_s, 1),
         nodes,
     })
 }
@@ -133,30 +132,8 @@ fn usages(layout: &Layout) -> Result<Vec<(u64, Usage)>> {
 fn usage(layout: &Layout, node: u64) -> Result<Usage> {
     let process = layout.process(node);
     let pid = process.running()?.ok_or_else(|| process.ended())?.pid;
-    let status = files::read(Path::new(&format!("/proc/{pid}/status")))?;
-    let stat = files::read(Path::new(&format!("/proc/{pid}/stat")))?;
-    Ok(Usage { resident_kib: resident_kib(&status), cpu_ticks: cpu_ticks(&stat) })
-}
-
-fn resident_kib(status: &str) -> u64 {
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    line.and_then(|rest| rest.trim().trim_end_matches(" kB").parse().ok()).unwrap_or(0)
-}
-
-/// User and system time: fields 14 and 15. They are counted from the end of the program's name,
-/// which may contain anything.
-fn cpu_ticks(stat: &str) -> u64 {
-    let behind = stat.rsplit_once(") ").map_or("", |(_, rest)| rest);
-    behind.split(' ').skip(11).take(2).filter_map(|field| field.parse::<u64>().ok()).sum()
-}
-
-/// Exact for the numbers of a run.
-fn float(number: u64) -> f64 {
-    f64::from(u32::try_from(number).unwrap_or(u32::MAX))
-}
-
-fn tenths(number: f64) -> f64 {
-    (number * 10.0).round() / 10.0
+    let failed = |source| CliError::Process { node, pid, action: "read its memory and CPU time", source };
+    Ok(Usage { resident_kib: resident_kib(pid).map_err(failed)?, cpu: cpu_time(pid).map_err(failed)? })
 }
 
 impl Answer for Report {
@@ -173,18 +150,5 @@ impl Answer for Report {
             self.refused,
             table(&["node", "resident MiB before", "resident MiB", "idle CPU"], rows)
         )
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn memory_and_cpu_time_are_read_from_proc() {
-        assert_eq!(resident_kib("Name:\tx\nVmRSS:\t   20480 kB\nThreads: 1\n"), 20_480);
-        let stat = "7 (a b) c) S 1 1 1 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 9 0 1 1 1";
-        assert_eq!(cpu_ticks(stat), 300);
-        assert_eq!((resident_kib(""), cpu_ticks("")), (0, 0));
     }
 }

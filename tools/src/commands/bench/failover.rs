@@ -37,7 +37,7 @@ use crate::online::{self, Patience};
 use crate::output::Output;
 use crate::values::Server;
 use report::{Measured, Report};
-use writer::{Verdict, Writer};
+use writer::{Writers, Writes};
 
 const NODES: u64 = 3;
 /// The channel whose leader is killed.
@@ -50,7 +50,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Number of writes to wait for after a kill: enough that the pause around the kill is the longest
 /// one.
-const WRITES_AFTER: u64 = 50;
+const WRITES_AFTER: usize = 50;
 /// Length of the window around a transfer.
 const WINDOW: Duration = Duration::from_secs(2);
 
@@ -66,7 +66,7 @@ pub(crate) struct Failover {
     /// Number of additional writers, each with one record in flight.
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(0..=64))]
     load: u32,
-    /// Size of a record in bytes.
+    /// Size of a record in bytes. A record is longer if its numbers need it: up to about 16 bytes.
     #[arg(long, value_name = "B", default_value_t = 1024, value_parser = clap::value_parser!(u32).range(8..=1_000_000))]
     record_bytes: u32,
     #[command(flatten)]
@@ -75,7 +75,7 @@ pub(crate) struct Failover {
     server: Server,
 }
 
-/// Runs the benchmark and stops its cluster. Fails if a record was lost, duplicated or reordered.
+/// Runs the benchmark and stops its cluster. Fails if a record was lost, duplicated, reordered or changed.
 pub(crate) async fn run(failover: Failover, output: &Output) -> Result<()> {
     let (dir, keep) = (failover.place.folder()?, failover.place.keep);
     on_own_cluster((&dir, keep), output, measure(&dir, failover), Some(Report::verdict)).await
@@ -91,22 +91,16 @@ async fn measure(dir: &Path, failover: Failover) -> Result<Report> {
         let name = name.to_owned();
         client.create_channel(NewChannel { name, partitions, replicas: None, segment_bytes: None }).await?;
     }
-    let bytes = usize::try_from(failover.record_bytes).unwrap_or(usize::MAX);
-    let mut load = Vec::new();
+    let mut writers = Writers::new(usize::try_from(failover.record_bytes).unwrap_or(usize::MAX));
     for partition in 0..failover.load {
-        load.push(Writer::start(&client, LOAD, partition, bytes).await?);
+        writers.start(&client, LOAD, partition).await?;
     }
-    let measured = Writer::start(&client, CHANNEL, 0, bytes).await?;
+    let writer = writers.start(&client, CHANNEL, 0).await?;
     let group = group_of(&client).await?;
     let seconds = failover.server.wait_seconds;
-    let rounds = Rounds { layout, server, seconds, client, look, group, writer: measured };
+    let rounds = Rounds { layout, server, seconds, client, look, group, writer };
     let result = rounds.run(failover.rounds, failover.transfers).await?;
-    let mut verdict = Verdict::default();
-    let Rounds { client, writer, .. } = rounds;
-    for writer in load.into_iter().chain([writer]) {
-        verdict.add(writer.finish(&client).await?);
-    }
-    Ok(Report::new(&result, verdict, failover.load))
+    Ok(Report::new(&result, writers.finish(&rounds.client).await?, failover.load))
 }
 
 /// The group of the measured channel.
@@ -124,7 +118,7 @@ struct Rounds {
     client: Client,
     look: Client,
     group: GroupId,
-    writer: Writer,
+    writer: Writes,
 }
 
 impl Rounds {
@@ -162,8 +156,8 @@ impl Rounds {
         self.end(leader, Ending::Kill).await?;
         self.writer.acknowledged(WRITES_AFTER, PATIENCE).await?;
         let mut times = AckTimes::default();
-        for (ended, _) in self.writer.between(from, Instant::now()) {
-            times.acknowledged(ended.saturating_duration_since(from));
+        for write in self.writer.between(from, Instant::now()) {
+            times.acknowledged(write.end.saturating_duration_since(from));
         }
         let failover = times.failover(killed.saturating_duration_since(from));
         self.revive().await?;
@@ -179,7 +173,7 @@ impl Rounds {
         // Writes that started in the window must have their answer.
         self.writer.acknowledged(1, PATIENCE).await?;
         let writes = self.writer.between(from, from + WINDOW);
-        Ok(writes.into_iter().map(|(_, took)| took).max().unwrap_or_default())
+        Ok(writes.into_iter().map(|write| write.end - write.start).max().unwrap_or_default())
     }
 
     async fn transfer(&self, leader: NodeId) -> Result<()> {

@@ -40,7 +40,7 @@ pub(crate) struct Append {
 
 impl Append {
     /// Number of appends that all clients together have in flight.
-    pub(super) fn slots(&self) -> u32 {
-        self.clients.saturating_mul(self.in_flight)
+    pub(super) fn slots(&self) -> usize {
+        usize::try_from(self.clients * self.in_flight).unwrap_or(usize::MAX)
     }
 }

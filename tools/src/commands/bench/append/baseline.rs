@@ -11,20 +11,16 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use hdrhistogram::Histogram;
 use tidelog_client::Client;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::sync_baseline::SyncBaseline;
+use tidelog_tools::load::Load;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::limits::KIB;
 use tokio::time::Instant;
 
-use super::load::Once;
 use super::quorum::QuorumSync;
 use crate::error::{CliError, Result};
-
-/// Upper limit of the histograms.
-const LONGEST_NS: u64 = 60_000_000_000;
 
 /// Samples for warming up, which do not count.
 const WARM_UP: u32 = 50;
@@ -44,10 +40,10 @@ pub(super) struct Baseline {
     /// Every second round runs in reverse order, so that no measurement always follows the same
     /// one.
     backwards: bool,
-    pub(super) sync: Histogram<u64>,
-    pub(super) quorum_sync: Histogram<u64>,
-    pub(super) client_echo: Histogram<u64>,
-    pub(super) peer_echo: Histogram<u64>,
+    pub(super) sync: Vec<Duration>,
+    pub(super) quorum_sync: Vec<Duration>,
+    pub(super) client_echo: Vec<Duration>,
+    pub(super) peer_echo: Vec<Duration>,
 }
 
 impl Baseline {
@@ -75,10 +71,10 @@ impl Baseline {
             batch,
             echo: Bytes::from(vec![7; KIB]),
             backwards: false,
-            sync: histogram()?,
-            quorum_sync: histogram()?,
-            client_echo: histogram()?,
-            peer_echo: histogram()?,
+            sync: Vec::new(),
+            quorum_sync: Vec::new(),
+            client_echo: Vec::new(),
+            peer_echo: Vec::new(),
         })
     }
 
@@ -86,8 +82,8 @@ impl Baseline {
         for _ in 0..WARM_UP {
             self.sample().await?;
         }
-        for histogram in [&mut self.sync, &mut self.quorum_sync, &mut self.client_echo, &mut self.peer_echo] {
-            histogram.reset();
+        for samples in [&mut self.sync, &mut self.quorum_sync, &mut self.client_echo, &mut self.peer_echo] {
+            samples.clear();
         }
         Ok(())
     }
@@ -100,21 +96,16 @@ impl Baseline {
         self.peer_echo().await
     }
 
-    /// Measures each baseline and `append` once, in turn, with a pause after each.
-    pub(super) async fn sample_around(&mut self, pause: Duration, append: Once<'_>) -> Result<()> {
+    /// Measures each baseline and an append of `load` once, in turn, with a pause after each.
+    pub(super) async fn sample_around(&mut self, pause: Duration, load: &mut Load) -> Result<()> {
         self.backwards = !self.backwards;
-        let mut append = Some(append);
         for turn in 0..5 {
             match if self.backwards { 4 - turn } else { turn } {
                 0 => self.sync()?,
                 1 => self.client_echo().await?,
                 2 => self.quorum_sync()?,
                 3 => self.peer_echo().await?,
-                _ => {
-                    if let Some(append) = append.take() {
-                        append.append().await?;
-                    }
-                }
+                _ => load.once().await?,
             }
             tokio::time::sleep(pause).await;
         }
@@ -128,7 +119,7 @@ impl Baseline {
         let took = begun.elapsed();
         let path = std::path::PathBuf::from("sync-baseline");
         synced.map_err(|source| CliError::File { path, action: "write and sync it", source })?;
-        note(&mut self.sync, took);
+        self.sync.push(took);
         Ok(())
     }
 
@@ -138,31 +129,21 @@ impl Baseline {
         let path = std::path::PathBuf::from("sync-baseline");
         let done =
             disks.sync().map_err(|source| CliError::File { path, action: "write and sync it", source })?;
-        note(&mut self.quorum_sync, done - begun);
+        self.quorum_sync.push(done - begun);
         Ok(())
     }
 
     async fn client_echo(&mut self) -> Result<()> {
         let begun = Instant::now();
         self.client.echo(self.leader, None, self.echo.clone()).await?;
-        note(&mut self.client_echo, begun.elapsed());
+        self.client_echo.push(begun.elapsed());
         Ok(())
     }
 
     async fn peer_echo(&mut self) -> Result<()> {
         let Some(peer) = self.peer else { return Ok(()) };
         let ns = self.client.echo(self.leader, Some(peer), self.echo.clone()).await?;
-        note(&mut self.peer_echo, Duration::from_nanos(ns.unwrap_or_default()));
+        self.peer_echo.push(Duration::from_nanos(ns.unwrap_or_default()));
         Ok(())
     }
-}
-
-/// A histogram of times in nanoseconds, with three significant digits.
-pub(super) fn histogram() -> Result<Histogram<u64>> {
-    Histogram::new_with_bounds(1, LONGEST_NS, 3)
-        .map_err(|error| CliError::Runtime { source: std::io::Error::other(error) })
-}
-
-pub(super) fn note(histogram: &mut Histogram<u64>, took: Duration) {
-    histogram.saturating_record(u64::try_from(took.as_nanos()).unwrap_or(u64::MAX).max(1));
 }

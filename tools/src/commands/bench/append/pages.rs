@@ -4,28 +4,25 @@
 //! a checkpoint` if a checkpoint ran or ended on any node. So these periods are never too short,
 //! and too long by less than two intervals.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
 use tidelog_client::ProfileNode;
+use tidelog_tools::admin::Page;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::online;
-
 /// Time between two reads.
 const LOOK_EVERY: Duration = Duration::from_millis(50);
-const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-const SYNCS: &str = "tidelog_fsync_seconds_count";
-const CHECKPOINTS: &str = "tidelog_checkpoint_seconds_count";
-const CHECKPOINTING: &str = "tidelog_checkpoints_running";
-const NAMES: [&str; 3] = [SYNCS, CHECKPOINTS, CHECKPOINTING];
-
-/// The counters of one page.
-type Counts = BTreeMap<&'static str, u64>;
+/// The counters of one page. All are 0 for a node that does not answer.
+#[derive(Clone, Copy, Debug, Default)]
+struct Counts {
+    syncs: u64,
+    checkpoints: u64,
+    checkpoints_running: u64,
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Seen {
@@ -42,7 +39,7 @@ type Looking = JoinHandle<Vec<Range<Instant>>>;
 
 /// Reads the pages until [`Watch::finish`].
 pub(super) struct Watch {
-    before: Vec<Option<Counts>>,
+    before: Vec<Counts>,
     looking: Option<(oneshot::Sender<()>, Looking)>,
 }
 
@@ -65,16 +62,11 @@ impl Watch {
             seen.during = looking.await.unwrap_or_default();
         }
         for (now, before) in look(nodes).await.iter().zip(&self.before) {
-            seen.syncs += rise(now.as_ref(), before.as_ref(), SYNCS);
-            seen.checkpoints += rise(now.as_ref(), before.as_ref(), CHECKPOINTS);
+            seen.syncs += now.syncs.saturating_sub(before.syncs);
+            seen.checkpoints += now.checkpoints.saturating_sub(before.checkpoints);
         }
         seen
     }
-}
-
-fn rise(now: Option<&Counts>, before: Option<&Counts>, name: &str) -> u64 {
-    let count = |counts: Option<&Counts>| counts.and_then(|counts| counts.get(name)).copied().unwrap_or(0);
-    count(now).saturating_sub(count(before))
 }
 
 async fn watch(nodes: Vec<ProfileNode>, mut stopped: oneshot::Receiver<()>) -> Vec<Range<Instant>> {
@@ -86,10 +78,9 @@ async fn watch(nodes: Vec<ProfileNode>, mut stopped: oneshot::Receiver<()>) -> V
         }
         let (at, now) = (Instant::now(), look(&nodes).await);
         let busy = now.iter().zip(&before).any(|(now, before)| {
-            let runs = |counts: &Option<Counts>| {
-                counts.as_ref().and_then(|counts| counts.get(CHECKPOINTING)).is_some_and(|runs| *runs > 0)
-            };
-            rise(now.as_ref(), before.as_ref(), CHECKPOINTS) > 0 || runs(now) || runs(before)
+            now.checkpoints > before.checkpoints
+                || now.checkpoints_running > 0
+                || before.checkpoints_running > 0
         });
         if busy {
             match during.last_mut() {
@@ -101,38 +92,17 @@ async fn watch(nodes: Vec<ProfileNode>, mut stopped: oneshot::Receiver<()>) -> V
     }
 }
 
-/// The current counters of every node; `None` for a node that does not answer.
-async fn look(nodes: &[ProfileNode]) -> Vec<Option<Counts>> {
+/// The current counters of every node.
+async fn look(nodes: &[ProfileNode]) -> Vec<Counts> {
     let mut counts = Vec::new();
     for node in nodes {
-        let asked = tokio::time::timeout(ANSWER_MAX, online::get(&node.admin, "/metrics")).await;
-        counts.push(asked.ok().and_then(Result::ok).map(|page| read(&page)));
+        let page = Page::get(&node.admin, "/metrics").await.ok();
+        let metric = |name| page.as_ref().and_then(|page| page.metric(name)).unwrap_or(0);
+        counts.push(Counts {
+            syncs: metric("tidelog_fsync_seconds_count"),
+            checkpoints: metric("tidelog_checkpoint_seconds_count"),
+            checkpoints_running: metric("tidelog_checkpoints_running"),
+        });
     }
     counts
-}
-
-fn read(page: &str) -> Counts {
-    let mut counts = Counts::new();
-    for line in page.lines() {
-        let Some((name, number)) = line.split_once(' ') else { continue };
-        if let (Some(name), Ok(number)) = (NAMES.iter().find(|known| **known == name), number.parse()) {
-            counts.insert(*name, number);
-        }
-    }
-    counts
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn counters_are_read_from_a_page_and_a_missing_page_counts_as_zero() {
-        let page = "HTTP/1.1 200 OK\r\n\r\n# HELP tidelog_fsync_seconds x\ntidelog_fsync_seconds_count 31\n\
-            tidelog_checkpoint_seconds_count many\ntidelog_other 7\n";
-        let counts = read(page);
-        assert_eq!(counts, [(SYNCS, 31)].into());
-        assert_eq!(rise(Some(&counts), None, SYNCS), 31);
-        assert_eq!(rise(None, Some(&counts), SYNCS), 0);
-    }
 }

@@ -1,13 +1,12 @@
 //! The result of `bench append`, compared with the hardware baseline.
 
-use hdrhistogram::Histogram;
 use serde::Serialize;
+use tidelog_tools::figures::{Percentiles, float, ratio, rounded};
+use tidelog_tools::load::{Loaded, Sample};
 
 use super::arguments::Append;
-use super::baseline::{Baseline, histogram, note};
-use super::load::{Loaded, Sample};
+use super::baseline::Baseline;
 use super::pages::Seen;
-use crate::error::Result;
 use crate::output::{Answer, table};
 
 /// The result. Times are in microseconds.
@@ -20,7 +19,7 @@ pub(super) struct Report {
     channels: u32,
     record_bytes: u32,
     seconds: u64,
-    records: u64,
+    records: usize,
     p50_us: f64,
     p99_us: f64,
     p999_us: f64,
@@ -49,46 +48,14 @@ pub(super) struct Report {
     baseline_syncs_per_s: Option<f64>,
     /// Acknowledged records per second divided by that number.
     records_per_baseline_sync: Option<f64>,
-    /// Average number of records that one raft log sync made durable.
+    /// Average number of records that one raft log sync made durable. Not finite if the nodes
+    /// reported no sync.
     records_per_fsync: f64,
     /// Number of checkpoints during the run, on all nodes.
     checkpoints: u64,
-    records_during_checkpoints: u64,
+    records_during_checkpoints: usize,
     p99_during_checkpoints_us: Option<f64>,
     p99_outside_checkpoints_us: Option<f64>,
-}
-
-/// Microseconds with one decimal place.
-fn us(ns: u64) -> f64 {
-    rounded(float(ns) / 1000.0, 10.0)
-}
-
-fn percentile(histogram: &Histogram<u64>, percent: f64) -> f64 {
-    us(histogram.value_at_quantile(percent / 100.0))
-}
-
-fn some_percentile(histogram: &Histogram<u64>, percent: f64) -> Option<f64> {
-    (!histogram.is_empty()).then(|| percentile(histogram, percent))
-}
-
-fn rounded(number: f64, steps: f64) -> f64 {
-    (number * steps).round() / steps
-}
-
-/// `above` divided by `below`, with two decimal places; 0 if `below` is 0.
-fn ratio(above: f64, below: f64) -> f64 {
-    if below > 0.0 { rounded(above / below, 100.0) } else { 0.0 }
-}
-
-/// Exact up to 2^53, which is more than any counter of a run.
-fn float(number: u64) -> f64 {
-    let (high, low) = (number >> 32, number & u64::from(u32::MAX));
-    let part = |part: u64| f64::from(u32::try_from(part).unwrap_or(u32::MAX));
-    part(high) * 4_294_967_296.0 + part(low)
-}
-
-fn count(number: usize) -> u64 {
-    u64::try_from(number).unwrap_or(u64::MAX)
 }
 
 impl Report {
@@ -98,25 +65,23 @@ impl Report {
         loaded: &Loaded,
         baseline: &Baseline,
         seen: &Seen,
-    ) -> Result<Self> {
-        let (mut all, mut during, mut outside) = (histogram()?, histogram()?, histogram()?);
+    ) -> Self {
+        let (mut during, mut outside) = (Vec::new(), Vec::new());
         for Sample { ended, took } in &loaded.samples {
-            note(&mut all, *took);
             let begun = *ended - *took;
             let met = seen.during.iter().any(|during| begun < during.end && *ended >= during.start);
-            note(if met { &mut during } else { &mut outside }, *took);
+            if met { &mut during } else { &mut outside }.push(*took);
         }
-        let records = all.len();
-        let (sync, client_echo) =
-            (some_percentile(&baseline.sync, 50.0), percentile(&baseline.client_echo, 50.0));
-        let peer_echo = some_percentile(&baseline.peer_echo, 50.0);
-        let quorum_sync = some_percentile(&baseline.quorum_sync, 50.0);
-        let with = |sync: f64| rounded(sync + client_echo + peer_echo.unwrap_or(0.0), 10.0);
-        let p50 = percentile(&all, 50.0);
-        let seconds = loaded.busy.as_secs_f64();
-        let rate = if seconds > 0.0 { float(records) / seconds } else { 0.0 };
-        let syncs_per_s = sync.map(|sync| if sync > 0.0 { 1e6 / sync } else { 0.0 });
-        Ok(Self {
+        let records = loaded.samples.len();
+        let all = Percentiles::of(&[during.as_slice(), &outside].concat()).unwrap_or_default();
+        let client_echo = Percentiles::of(&baseline.client_echo).unwrap_or_default();
+        let (disk, peer_echo) = (Percentiles::of(&baseline.sync), Percentiles::of(&baseline.peer_echo));
+        let (p50, sync) = (all.p50, disk.map(|disk| disk.p50));
+        let quorum_sync = Percentiles::of(&baseline.quorum_sync).map(|quorum| quorum.p50);
+        let with = |sync: f64| rounded(sync + client_echo.p50 + peer_echo.unwrap_or_default().p50, 1);
+        let rate = float(records) / loaded.busy.as_secs_f64();
+        let syncs_per_s = sync.map(|sync| 1e6 / sync);
+        Self {
             nodes,
             clients: append.clients,
             in_flight: append.in_flight,
@@ -126,29 +91,29 @@ impl Report {
             seconds: append.seconds,
             records,
             p50_us: p50,
-            p99_us: percentile(&all, 99.0),
-            p999_us: percentile(&all, 99.9),
-            max_us: us(all.max()),
-            records_per_s: rounded(rate, 10.0),
+            p99_us: all.p99,
+            p999_us: all.p999,
+            max_us: all.max,
+            records_per_s: rounded(rate, 1),
             baseline_sync_p50_us: sync,
-            baseline_sync_p99_us: some_percentile(&baseline.sync, 99.0),
+            baseline_sync_p99_us: disk.map(|disk| disk.p99),
             quorum_sync_p50_us: quorum_sync,
-            client_echo_p50_us: client_echo,
-            client_echo_p99_us: percentile(&baseline.client_echo, 99.0),
-            peer_echo_p50_us: peer_echo,
-            peer_echo_p99_us: some_percentile(&baseline.peer_echo, 99.0),
+            client_echo_p50_us: client_echo.p50,
+            client_echo_p99_us: client_echo.p99,
+            peer_echo_p50_us: peer_echo.map(|echo| echo.p50),
+            peer_echo_p99_us: peer_echo.map(|echo| echo.p99),
             baseline_p50_us: sync.map(with),
             ratio_to_baseline: sync.map(|sync| ratio(p50, with(sync))),
             ratio_to_quorum_baseline: quorum_sync.map(|quorum| ratio(p50, with(quorum))),
             ratio_to_sync: sync.map(|sync| ratio(p50, sync)),
-            baseline_syncs_per_s: syncs_per_s.map(|syncs| rounded(syncs, 10.0)),
+            baseline_syncs_per_s: syncs_per_s.map(|syncs| rounded(syncs, 1)),
             records_per_baseline_sync: syncs_per_s.map(|syncs| ratio(rate, syncs)),
-            records_per_fsync: ratio(float(records) * float(count(nodes)), float(seen.syncs)),
+            records_per_fsync: ratio(float(records) * float(nodes), float(seen.syncs)),
             checkpoints: seen.checkpoints,
             records_during_checkpoints: during.len(),
-            p99_during_checkpoints_us: some_percentile(&during, 99.0),
-            p99_outside_checkpoints_us: some_percentile(&outside, 99.0),
-        })
+            p99_during_checkpoints_us: Percentiles::of(&during).map(|during| during.p99),
+            p99_outside_checkpoints_us: Percentiles::of(&outside).map(|outside| outside.p99),
+        }
     }
 
     /// Compares an append with the baseline, if the disk was measured.
@@ -213,23 +178,5 @@ impl Answer for Report {
             checkpoints,
         ]
         .join("\n")
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::time::Duration;
-
-    use super::*;
-
-    #[test]
-    fn times_are_shown_in_microseconds_and_ratios_with_two_decimals() {
-        let mut times = histogram().unwrap();
-        for us in [100, 200, 300] {
-            note(&mut times, Duration::from_micros(us));
-        }
-        assert!((percentile(&times, 50.0) - 200.0).abs() < 0.3);
-        assert_eq!((ratio(333.0, 200.0), ratio(1.0, 0.0)), (1.67, 0.0));
-        assert_eq!(float(u64::from(u32::MAX) + 2), 4_294_967_297.0);
     }
 }

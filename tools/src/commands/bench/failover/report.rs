@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use serde::Serialize;
+use tidelog_tools::figures::{median, milliseconds};
 
 use super::writer::Verdict;
 use crate::error::{CliError, Result};
@@ -44,17 +45,6 @@ pub(crate) struct Measured {
     pub(crate) took: Duration,
 }
 
-/// The median; for an even number the lower of the two middle values.
-fn median(times: &[Duration]) -> Duration {
-    let mut sorted = times.to_vec();
-    sorted.sort_unstable();
-    sorted.get(sorted.len().saturating_sub(1) / 2).copied().unwrap_or_default()
-}
-
-fn milliseconds(duration: Duration) -> f64 {
-    (duration.as_secs_f64() * 10_000.0).round() / 10.0
-}
-
 fn slowest(times: &[Duration]) -> f64 {
     milliseconds(times.iter().max().copied().unwrap_or_default())
 }
@@ -64,16 +54,16 @@ fn each(times: &[Duration]) -> Vec<f64> {
 }
 
 impl Report {
-    pub(crate) fn new(measured: &Measured, verdict: Verdict, load_writers: u32) -> Self {
+    pub(super) fn new(measured: &Measured, verdict: Verdict, load_writers: u32) -> Self {
         let Measured { failovers, undisturbed, transfer, stop, .. } = measured;
         let seconds = measured.took.as_secs().max(1);
         Self {
             rounds: failovers.len(),
             p50_ms: milliseconds(median(failovers)),
             max_ms: slowest(failovers),
-            verdict,
             load_writers,
             records_per_s: verdict.acknowledged / seconds,
+            verdict,
             failovers_ms: each(failovers),
             transfers: undisturbed.len(),
             undisturbed_slowest_ms: slowest(undisturbed),
@@ -85,11 +75,11 @@ impl Report {
         }
     }
 
-    /// Returns an error if a record was lost, duplicated or reordered.
+    /// Returns an error if the check of the records found anything.
     pub(crate) fn verdict(&self) -> Result<()> {
-        match self.verdict {
-            Verdict { lost: 0, duplicated: 0, reordered: 0, .. } => Ok(()),
-            broken => Err(CliError::GuaranteeBroken { broken: broken.to_string() }),
+        match self.verdict.findings.as_slice() {
+            [] => Ok(()),
+            findings => Err(CliError::GuaranteeBroken { broken: findings.join("; ") }),
         }
     }
 }
@@ -98,7 +88,7 @@ impl Answer for Report {
     fn text(&self) -> String {
         format!(
             "{} kills of the leader: next acknowledged write after {} ms (p50), {} ms (max)\n\
-             {} records acknowledged by {} writers ({}/s): {}\n\
+             {} records acknowledged by {} writers ({}/s): {} lost, {} duplicated, {} reordered\n\
              slowest write of {} windows each: {} ms undisturbed, {} ms around a transfer, {} ms around a graceful stop",
             self.rounds,
             self.p50_ms,
@@ -106,7 +96,9 @@ impl Answer for Report {
             self.verdict.acknowledged,
             self.load_writers + 1,
             self.records_per_s,
-            self.verdict,
+            self.verdict.lost,
+            self.verdict.duplicated,
+            self.verdict.reordered,
             self.transfers,
             self.undisturbed_slowest_ms,
             self.transfer_slowest_ms,
@@ -131,7 +123,7 @@ mod tests {
         let slowest = (report.undisturbed_slowest_ms, report.undisturbed_ms[1]);
         assert_eq!((report.transfers, slowest), (3, (3.0, 1.0)));
         assert!(report.verdict().is_ok());
-        let lost = Verdict { lost: 1, ..Verdict::default() };
+        let lost = Verdict { findings: vec!["1 lost".to_owned()], ..Verdict::default() };
         let error = Report::new(&measured(&[]), lost, 4).verdict().unwrap_err();
         assert!(error.to_string().contains("1 lost"), "{error}");
     }

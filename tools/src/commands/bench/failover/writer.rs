@@ -1,292 +1,201 @@
-//! A writer with one record in flight. It numbers its records and stores when each was
-//! acknowledged.
+//! Writers with one record in flight each, and the check of their records.
 //!
-//! Each partition has one writer. So the numbers in a partition must increase, and every
-//! acknowledged number must occur once. The value of a record repeats its number, so that a changed
-//! record is recognized.
+//! Each partition has one writer. It stores its outcomes in the [`Ledger`], and publishes the times of
+//! its acknowledged writes. At the end the [`Checker`] of the chaos test compares each partition with
+//! the ledger.
 
-use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::ops::Range;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use serde::Serialize;
 use tidelog_client::{Client, ConsumerOptions, NewRecord, Producer, ProducerOptions, Start};
-use tidelog_wire::ids::Offset;
-use tidelog_wire::records::Record;
+use tidelog_tools::checker::{Checker, Finding};
+use tidelog_tools::ledger::{Ledger, Sizes};
 use tokio::sync::watch;
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::error::{CliError, Result};
 
 const AFTER_FAILURE: Duration = Duration::from_millis(20);
 
-/// The outcome of one write. Its number is its index in the history.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Write {
-    /// On the disks of a majority.
-    Acknowledged { begun: Instant, ended: Instant, offset: Offset },
-    /// No answer: the record may be in the log or not.
-    Unknown,
-}
-
 /// The result of reading all records.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-pub(crate) struct Verdict {
-    pub(crate) lost: u64,
-    pub(crate) duplicated: u64,
-    pub(crate) reordered: u64,
-    pub(crate) acknowledged: u64,
-}
-
-impl fmt::Display for Verdict {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { lost, duplicated, reordered, .. } = self;
-        write!(out, "{lost} lost, {duplicated} duplicated, {reordered} reordered")
-    }
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+pub(super) struct Verdict {
+    pub(super) lost: u64,
+    pub(super) duplicated: u64,
+    /// Records that are out of order, or not at their acknowledged offset.
+    pub(super) reordered: u64,
+    pub(super) acknowledged: u64,
+    /// All findings in words, also those of other kinds. Empty if the logs are correct.
+    pub(super) findings: Vec<String>,
 }
 
 impl Verdict {
-    pub(crate) const fn add(&mut self, other: Self) {
-        self.acknowledged += other.acknowledged;
-        self.lost += other.lost;
-        self.duplicated += other.duplicated;
-        self.reordered += other.reordered;
+    fn add(&mut self, channel: &str, partition: u32, finding: &Finding) {
+        match finding.kind {
+            "lost" => self.lost += finding.count,
+            "duplicated" => self.duplicated += finding.count,
+            "reordered" | "displaced" => self.reordered += finding.count,
+            _ => {}
+        }
+        self.findings.push(format!("partition {partition} of `{channel}`: {finding}"));
     }
 }
 
-pub(crate) struct Writer {
-    channel: String,
-    partition: u32,
-    record_bytes: usize,
-    history: Arc<Mutex<Vec<Write>>>,
-    acknowledged: watch::Receiver<u64>,
+/// All writers of a run. Dropping it stops them.
+pub(super) struct Writers {
+    ledger: Arc<Mutex<Ledger>>,
+    partitions: Vec<(&'static str, u32)>,
     stop: watch::Sender<bool>,
-    task: JoinHandle<()>,
+    tasks: JoinSet<()>,
 }
 
-impl Writer {
-    /// Starts to write records of `record_bytes` bytes to one partition.
-    pub(crate) async fn start(
-        client: &Client,
-        channel: &str,
-        partition: u32,
-        record_bytes: usize,
-    ) -> Result<Self> {
-        let producer = client.producer(channel, ProducerOptions::default()).await?;
-        let history = Arc::new(Mutex::new(Vec::new()));
-        let (counted, acknowledged) = watch::channel(0);
-        let (stop, stopped) = watch::channel(false);
-        let work = Work { producer, partition, record_bytes, history: Arc::clone(&history), counted };
-        let task = tokio::spawn(work.run(stopped));
-        Ok(Self { channel: channel.to_owned(), partition, record_bytes, history, acknowledged, stop, task })
+/// When each acknowledged write of one writer began and ended.
+pub(super) struct Writes(watch::Receiver<Vec<Range<Instant>>>);
+
+impl Writers {
+    pub(super) fn new(record_bytes: usize) -> Self {
+        let ledger = Arc::new(Mutex::new(Ledger::new(Sizes::Fixed(record_bytes))));
+        Self { ledger, partitions: Vec::new(), stop: watch::Sender::new(false), tasks: JoinSet::new() }
     }
 
+    /// Starts the writer of a partition.
+    pub(super) async fn start(
+        &mut self,
+        client: &Client,
+        channel: &'static str,
+        partition: u32,
+    ) -> Result<Writes> {
+        let producer = client.producer(channel, ProducerOptions::default()).await?;
+        let (times, writes) = watch::channel(Vec::new());
+        self.tasks.spawn(write(producer, partition, Arc::clone(&self.ledger), times, self.stop.subscribe()));
+        self.partitions.push((channel, partition));
+        Ok(Writes(writes))
+    }
+
+    /// Stops writing, reads each partition up to its high watermark, and compares it with the ledger.
+    pub(super) async fn finish(self, client: &Client) -> Result<Verdict> {
+        self.stop.send_replace(true);
+        self.tasks.join_all().await;
+        let ledger = std::mem::take(&mut *locked(&self.ledger));
+        let mut verdict = Verdict { acknowledged: ledger.counts().0, ..Verdict::default() };
+        for (channel, partition) in self.partitions {
+            for finding in check(client, channel, partition, &ledger).await? {
+                verdict.add(channel, partition, &finding);
+            }
+        }
+        Ok(verdict)
+    }
+}
+
+impl Writes {
     /// Waits for `count` more acknowledged writes.
     ///
     /// # Errors
-    /// [`CliError::NoLeader`] if that takes longer than `patience`.
-    pub(crate) async fn acknowledged(&self, count: u64, patience: Duration) -> Result<()> {
-        let mut acknowledged = self.acknowledged.clone();
-        let until = *acknowledged.borrow_and_update() + count;
-        let more = acknowledged.wait_for(|found| *found >= until);
-        match tokio::time::timeout(patience, more).await {
+    /// [`CliError::NoLeader`] if that takes longer than `timeout`.
+    pub(super) async fn acknowledged(&self, count: usize, timeout: Duration) -> Result<()> {
+        let mut writes = self.0.clone();
+        let until = writes.borrow_and_update().len() + count;
+        match tokio::time::timeout(timeout, writes.wait_for(|writes| writes.len() >= until)).await {
             Ok(Ok(_)) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(CliError::NoLeader { seconds: patience.as_secs() }),
+            Ok(Err(_)) | Err(_) => Err(CliError::NoLeader { seconds: timeout.as_secs() }),
         }
     }
 
-    /// The acknowledgement time and latency of each write that was in flight between two times.
-    pub(crate) fn between(&self, from: Instant, to: Instant) -> Vec<(Instant, Duration)> {
-        let history = self.history.lock().unwrap_or_else(PoisonError::into_inner);
-        let times = history.iter().filter_map(|write| match write {
-            Write::Acknowledged { begun, ended, .. } if *ended > from && *begun < to => {
-                Some((*ended, ended.saturating_duration_since(*begun)))
-            }
-            Write::Acknowledged { .. } | Write::Unknown => None,
-        });
-        times.collect()
-    }
-
-    /// Stops writing, reads the partition and compares it with the history.
-    pub(crate) async fn finish(self, client: &Client) -> Result<Verdict> {
-        self.stop.send_replace(true);
-        // After a panic of the task, compare the history up to then.
-        drop(self.task.await);
-        let history = std::mem::take(&mut *self.history.lock().unwrap_or_else(PoisonError::into_inner));
-        let found = read_back(client, &self.channel, self.partition, self.record_bytes).await?;
-        Ok(compare(&history, &found))
+    /// The writes that were in flight between two times.
+    pub(super) fn between(&self, from: Instant, to: Instant) -> Vec<Range<Instant>> {
+        self.0.borrow().iter().filter(|write| write.end > from && write.start < to).cloned().collect()
     }
 }
 
-struct Work {
+fn locked(ledger: &Mutex<Ledger>) -> MutexGuard<'_, Ledger> {
+    ledger.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+async fn write(
     producer: Producer,
     partition: u32,
-    record_bytes: usize,
-    history: Arc<Mutex<Vec<Write>>>,
-    counted: watch::Sender<u64>,
-}
-
-impl Work {
-    async fn run(self, stopped: watch::Receiver<bool>) {
-        for number in 0_u64.. {
-            if *stopped.borrow() {
-                break;
-            }
-            let begun = Instant::now();
-            let write = match self.write(number).await {
-                Ok(offset) => Write::Acknowledged { begun, ended: Instant::now(), offset },
-                Err(_) => Write::Unknown,
-            };
-            self.history.lock().unwrap_or_else(PoisonError::into_inner).push(write);
-            match write {
-                Write::Acknowledged { .. } => self.counted.send_modify(|count| *count += 1),
-                Write::Unknown => tokio::time::sleep(AFTER_FAILURE).await,
-            }
+    ledger: Arc<Mutex<Ledger>>,
+    times: watch::Sender<Vec<Range<Instant>>>,
+    stopped: watch::Receiver<bool>,
+) {
+    let generation = producer.generation();
+    let writer = locked(&ledger).add_writer(generation);
+    while !*stopped.borrow() {
+        let written = locked(&ledger).send(writer);
+        let record = NewRecord { partition: Some(partition), ..locked(&ledger).record(written, generation) };
+        let begun = Instant::now();
+        let outcome = async { producer.send(record).await?.delivered().await }.await;
+        let ended = Instant::now();
+        locked(&ledger).delivered(written, generation, &outcome);
+        match outcome {
+            Ok(_) => times.send_modify(|times| times.push(begun..ended)),
+            Err(_) => tokio::time::sleep(AFTER_FAILURE).await,
         }
-        self.producer.close().await;
     }
-
-    async fn write(&self, number: u64) -> Result<Offset, tidelog_client::ClientError> {
-        let value = value(number, self.record_bytes);
-        let record = NewRecord { partition: Some(self.partition), ..NewRecord::value(value) };
-        Ok(self.producer.send(record).await?.delivered().await?.offset)
-    }
+    producer.close().await;
 }
 
-/// The number, repeated to fill the record.
-fn value(number: u64, record_bytes: usize) -> Vec<u8> {
-    number.to_le_bytes().into_iter().cycle().take(record_bytes).collect()
-}
-
-/// The number of a record. A foreign or damaged record returns a number that was never written, and
-/// counts as reordered.
-fn number(record: &Record, record_bytes: usize) -> u64 {
-    let found = record.value.as_deref().unwrap_or_default();
-    let number = found.first_chunk().map(|bytes| u64::from_le_bytes(*bytes));
-    let is_bare = record.key.is_none() && record.headers.is_empty();
-    let is_whole = |number: &u64| is_bare && found == value(*number, record_bytes);
-    number.filter(is_whole).unwrap_or(u64::MAX)
-}
-
-/// Reads the numbers in a partition with their offsets, up to the high watermark.
-async fn read_back(
-    client: &Client,
-    channel: &str,
-    partition: u32,
-    record_bytes: usize,
-) -> Result<Vec<(u64, Offset)>> {
+async fn check(client: &Client, channel: &str, partition: u32, ledger: &Ledger) -> Result<Vec<Finding>> {
     let mut consumer =
         client.consumer(channel, partition, Start::Earliest, ConsumerOptions::default()).await?;
-    let mut found = Vec::new();
+    let mut checker = Checker::new(consumer.log(), ledger);
     let mut end = None;
     loop {
         let fetched = consumer.poll().await?;
         let end = *end.get_or_insert(fetched.high_watermark);
-        found.extend(fetched.records.iter().map(|record| (number(record, record_bytes), record.offset)));
+        fetched.records.iter().for_each(|record| checker.record(record));
         if consumer.position() >= end {
-            return Ok(found);
+            return Ok(checker.finish());
         }
         if fetched.records.is_empty() {
-            let log = client.log(channel, partition).await?;
-            return Err(CliError::Stalled { log, offset: consumer.position(), end });
+            return Err(CliError::Stalled { log: consumer.log(), offset: consumer.position(), end });
         }
     }
-}
-
-fn compare(history: &[Write], found: &[(u64, Offset)]) -> Verdict {
-    let mut verdict = Verdict::default();
-    let mut times = vec![0_u64; history.len()];
-    let mut at = vec![None; history.len()];
-    let mut last = None;
-    for (number, offset) in found {
-        let place = usize::try_from(*number).unwrap_or(usize::MAX);
-        let known = times.get_mut(place).map(|times| {
-            *times += 1;
-            *times
-        });
-        if known.is_some_and(|times| times > 1) {
-            verdict.duplicated += 1;
-            continue;
-        }
-        if known.is_none() || last.is_some_and(|last| last >= *number) {
-            verdict.reordered += 1;
-        }
-        last = Some(*number);
-        if let Some(at) = at.get_mut(place) {
-            *at = Some(*offset);
-        }
-    }
-    for (write, found) in history.iter().zip(at) {
-        if let Write::Acknowledged { offset, .. } = write {
-            verdict.acknowledged += 1;
-            match found {
-                None => verdict.lost += 1,
-                Some(found) if found != *offset => verdict.reordered += 1,
-                Some(_) => {}
-            }
-        }
-    }
-    verdict
 }
 
 #[cfg(test)]
 mod tests {
-    use tidelog_wire::ids::TimestampMs;
+    use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
+    use tidelog_wire::records::Record;
 
     use super::*;
 
-    fn history(offsets: &[Option<u64>]) -> Vec<Write> {
-        let now = Instant::now();
-        let write = |offset: &Option<u64>| match offset {
-            Some(offset) => Write::Acknowledged { begun: now, ended: now, offset: Offset(*offset) },
-            None => Write::Unknown,
-        };
-        offsets.iter().map(write).collect()
-    }
-
-    fn found(pairs: &[(u64, u64)]) -> Vec<(u64, Offset)> {
-        pairs.iter().map(|(number, offset)| (*number, Offset(*offset))).collect()
-    }
-
-    /// Only the first eight bytes of a record were compared, so damage in the others was not
-    /// noticed.
-    #[test]
-    fn a_changed_record_is_recognized() {
-        let read = |value: Vec<u8>| {
-            let (offset, timestamp, value) = (Offset(0), TimestampMs(0), Some(value.into()));
-            number(&Record { offset, timestamp, key: None, value, headers: Vec::new() }, 20)
-        };
-        assert_eq!(read(value(258, 20)), 258);
-        let mut altered = value(258, 20);
-        altered[19] ^= 1;
-        for altered in [altered, value(258, 19), value(258, 21), b"short".to_vec(), Vec::new()] {
-            assert_eq!(read(altered), u64::MAX);
+    /// Checks a log that has the records with these numbers. Records 0 to 2 are acknowledged.
+    fn verdict(numbers: &[usize]) -> (u64, u64, u64, usize) {
+        let log = LogId { generation: Generation(3), partition: Partition(0) };
+        let mut ledger = Ledger::new(Sizes::Fixed(20));
+        let writer = ledger.add_writer(log.generation);
+        let mut values = Vec::new();
+        for offset in 0..3 {
+            let written = ledger.send(writer);
+            ledger.acknowledged(written, log, Offset(offset));
+            values.push(ledger.record(written, log.generation).value);
         }
+        let mut checker = Checker::new(log, &ledger);
+        for (offset, number) in (0..).map(Offset).zip(numbers) {
+            let value = values.get(*number).cloned().flatten();
+            checker.record(&Record {
+                offset,
+                timestamp: TimestampMs(0),
+                key: None,
+                value,
+                headers: Vec::new(),
+            });
+        }
+        let mut verdict = Verdict::default();
+        checker.finish().iter().for_each(|finding| verdict.add("load", 0, finding));
+        (verdict.lost, verdict.duplicated, verdict.reordered, verdict.findings.len())
     }
 
-    #[tokio::test]
-    async fn lost_duplicated_and_reordered_records_are_counted() {
-        let verdict = |history: &[Write], pairs: &[(u64, u64)]| {
-            let Verdict { lost, duplicated, reordered, .. } = compare(history, &found(pairs));
-            (lost, duplicated, reordered)
-        };
-        let three = history(&[Some(0), Some(1), Some(2)]);
-        assert_eq!(verdict(&three, &[(0, 0), (1, 1), (2, 2)]), (0, 0, 0));
-        assert_eq!(verdict(&three, &[(0, 0), (1, 1)]), (1, 0, 0));
-        assert_eq!(verdict(&three, &[(0, 0), (1, 1), (2, 2), (1, 3)]), (0, 1, 0));
-        assert_eq!(
-            verdict(&three, &[(0, 0), (2, 1), (1, 2)]),
-            (0, 0, 3),
-            "two have other offsets, and one number decreases"
-        );
-        assert_eq!(verdict(&three, &[(0, 0), (1, 1), (2, 2), (77, 3)]), (0, 0, 1), "77 was never written");
-        let unknown = history(&[Some(0), None]);
-        assert_eq!(
-            verdict(&unknown, &[(0, 0)]),
-            (0, 0, 0),
-            "a record with an unknown outcome may be missing"
-        );
-        assert_eq!(verdict(&unknown, &[(0, 0), (1, 1)]), (0, 0, 0), "or exist");
+    #[test]
+    fn lost_duplicated_and_reordered_records_are_counted() {
+        assert_eq!(verdict(&[0, 1, 2]), (0, 0, 0, 0));
+        assert_eq!(verdict(&[0, 1]), (1, 0, 0, 1));
+        assert_eq!(verdict(&[0, 1, 2, 1]), (0, 1, 0, 1));
+        assert_eq!(verdict(&[0, 2, 1]), (0, 0, 3, 2), "two have other offsets, and one number decreases");
+        assert_eq!(verdict(&[0, 1, 2, 77]), (0, 0, 0, 1), "77 was never written");
     }
 }

@@ -13,6 +13,7 @@
 //! | gap | offsets are missing |
 
 use std::collections::BTreeMap;
+use std::fmt;
 
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::records::Record;
@@ -24,17 +25,24 @@ const EXAMPLES_MAX: usize = 3;
 
 /// All findings of one kind in one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Finding {
+pub struct Finding {
     /// Kind of the finding; see the table above.
-    pub(crate) kind: &'static str,
-    pub(crate) count: u64,
+    pub kind: &'static str,
+    /// How often it occurs.
+    pub count: u64,
     /// The first few findings.
-    pub(crate) examples: Vec<String>,
+    examples: Vec<String>,
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(out, "{} {}: {}", self.count, self.kind, self.examples.join("; "))
+    }
 }
 
 /// Checks the records of one replica, one after the other.
 #[derive(Debug)]
-pub(crate) struct Checker<'a> {
+pub struct Checker<'a> {
     log: LogId,
     ledger: &'a Ledger,
     seen: BTreeMap<Written, Offset>,
@@ -45,7 +53,9 @@ pub(crate) struct Checker<'a> {
 }
 
 impl<'a> Checker<'a> {
-    pub(crate) const fn new(log: LogId, ledger: &'a Ledger) -> Self {
+    /// Checks a replica of `log` that starts at offset 0.
+    #[must_use]
+    pub const fn new(log: LogId, ledger: &'a Ledger) -> Self {
         Self {
             log,
             ledger,
@@ -57,7 +67,8 @@ impl<'a> Checker<'a> {
     }
 
     /// Starts at `start` instead, because the log continues the previous generation of its channel.
-    pub(crate) const fn beginning_at(mut self, start: Offset) -> Self {
+    #[must_use]
+    pub const fn beginning_at(mut self, start: Offset) -> Self {
         self.next = start;
         self
     }
@@ -75,7 +86,8 @@ impl<'a> Checker<'a> {
         }
     }
 
-    pub(crate) fn record(&mut self, record: &Record) {
+    /// Checks the next record.
+    pub fn record(&mut self, record: &Record) {
         let (offset, value) = (record.offset, record.value.as_deref().unwrap_or_default());
         if offset != self.next {
             let expected = self.next;
@@ -95,7 +107,7 @@ impl<'a> Checker<'a> {
                     .find("wrong generation", || format!("{}, written for generation {generation}", at()));
             }
             Some(generation) => {
-                let sent = written.record(generation);
+                let sent = self.ledger.record(written, generation);
                 if record.key != sent.key || record.value != sent.value || !record.headers.is_empty() {
                     self.find("altered", at);
                 }
@@ -115,7 +127,8 @@ impl<'a> Checker<'a> {
     }
 
     /// Ends the check. Adds the missing records, and returns all findings.
-    pub(crate) fn finish(mut self) -> Vec<Finding> {
+    #[must_use]
+    pub fn finish(mut self) -> Vec<Finding> {
         for (offset, written) in self.ledger.acknowledged_in(self.log) {
             let Written { writer, number } = written;
             match self.seen.get(&written).copied() {
@@ -183,7 +196,7 @@ mod tests {
         for (offset, (writer, number)) in (0..).zip(records) {
             let written = Written { writer: *writer, number: *number };
             let generation = ledger.generation_of(written).unwrap_or(LOG.generation);
-            let mut record = read_back(offset, written.record(generation));
+            let mut record = read_back(offset, ledger.record(written, generation));
             alter(&mut record);
             checker.record(&record);
         }
@@ -238,7 +251,8 @@ mod tests {
     }
 
     /// Regression test. The check compared only the start of a value. So it accepted a record that
-    /// had lost its end or its key, or had a changed byte, on all replicas.
+    /// had lost its end or its key, or had a changed byte, on all replicas. `bench failover` had
+    /// the same bug: it compared only the first eight bytes.
     #[test]
     fn any_altered_part_of_a_record_is_found() {
         let edit = |record: &mut Record, change: fn(&mut Vec<u8>)| {

@@ -55,6 +55,8 @@ mod tests {
 
     /// Regression test. Closing the terminal ended `demo`, `bench` and `cargo xtask chaos` at once.
     /// The nodes of their clusters kept running, and disks stayed mounted.
+    ///
+    /// The signals reach every test of this program. No other test of the library may wait for one.
     #[tokio::test]
     async fn each_signal_that_ends_a_process_ends_the_command_instead() {
         let with_terminal = !ignores_hangup(&fs::read_to_string("/proc/self/status").unwrap());
