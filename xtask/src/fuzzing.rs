@@ -56,7 +56,7 @@ pub(crate) fn run(workspace: &Workspace, seconds: u32, only: Option<&str>) -> Re
         return Err(Failure::NoTarget { known: targets.join(", ") });
     }
     let machine = machine()?;
-    build(workspace, &machine, only)?;
+    build(workspace, only)?;
     let waiting = Mutex::new(chosen.into_iter());
     let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).next();
     let rows = Mutex::new(Vec::new());
@@ -94,11 +94,12 @@ fn run_target(workspace: &Workspace, tree: &Tree, machine: &str, target: String,
 ///
 /// The flags are those of `cargo fuzz`, which takes longer to compile than it saves here. Build scripts
 /// and procedural macros do not get them, because the build names the machine that it is for.
-fn build(workspace: &Workspace, machine: &str, only: Option<&str>) -> Result<()> {
+pub(crate) fn build(workspace: &Workspace, only: Option<&str>) -> Result<()> {
+    let machine = machine()?;
     let selection = only.map_or_else(|| vec!["--bins"], |target| vec!["--bin", target]);
     workspace.run(
         &Program::new("cargo")
-            .arguments(["build", "--locked", "--manifest-path", "fuzz/Cargo.toml", "--target", machine])
+            .arguments(["build", "--locked", "--manifest-path", "fuzz/Cargo.toml", "--target", &machine])
             .arguments(selection)
             .variable("CARGO_TARGET_DIR", workspace.target.join("fuzz"))
             .variable("RUSTC_BOOTSTRAP", "1")

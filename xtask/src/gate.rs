@@ -1,13 +1,14 @@
 //! The gate: runs all steps and prints a table of results.
 //!
-//! Most steps run one after the other. Tests of clusters mostly wait, so some steps that only compute
-//! use the processors meanwhile, at the lowest priority.
+//! Most steps run one after the other. They leave processors idle: a build waits for its largest
+//! crate, and tests of clusters mostly wait. So steps that only compute run beside them, at the lowest
+//! priority. Consecutive steps of this kind share one thread, which starts when the gate reaches them.
 //!
 //! The gate continues after a failed step, so that one run reports every failure. The table shows
 //! the command that repeats each step alone.
 
 use std::panic::resume_unwind;
-use std::thread::{self, ScopedJoinHandle};
+use std::thread;
 use std::time::Duration;
 
 use crate::programs::{Failure, Result, Workspace, timed};
@@ -59,31 +60,28 @@ pub(crate) fn run(workspace: &Workspace, steps: &[Step]) -> Result<()> {
 }
 
 fn run_all(workspace: &Workspace, steps: &[Step]) -> Vec<Row> {
-    let numbered = || (1..).zip(steps);
+    let numbered: Vec<(usize, &Step)> = (1..).zip(steps).collect();
     thread::scope(|scope| {
-        let mut behind: Option<ScopedJoinHandle<'_, Vec<Row>>> = None;
-        let mut rows = Vec::new();
-        for (number, step) in numbered() {
-            if step.beside {
-                // All of them run in one thread, so the first one starts it.
-                behind.get_or_insert_with(|| {
-                    let all = numbered().filter(|(_, step)| step.beside);
-                    scope.spawn(move || {
-                        all.map(|(number, step)| run_beside(workspace, number, step)).collect()
-                    })
-                });
-                continue;
+        let (mut rows, mut threads) = (Vec::new(), Vec::new());
+        for chunk in numbered.chunk_by(|(_, one), (_, next)| one.beside && next.beside) {
+            match chunk {
+                [(number, step)] if !step.beside => {
+                    println!("\n== {number}/{} {}: {}", steps.len(), step.name, step.about);
+                    let row = row(step, workspace);
+                    println!("{}", row.summary());
+                    rows.push(row);
+                }
+                _ => threads.push(scope.spawn(move || {
+                    chunk
+                        .iter()
+                        .map(|(number, step)| run_beside(workspace, *number, step))
+                        .collect::<Vec<_>>()
+                })),
             }
-            println!("\n== {number}/{} {}: {}", steps.len(), step.name, step.about);
-            let row = row(step, workspace);
-            println!("{}", row.summary());
-            rows.push(row);
         }
-        match behind.map(ScopedJoinHandle::join) {
-            None => {}
-            Some(Ok(behind)) => rows.extend(behind),
+        for thread in threads {
             // Without their rows, the gate would pass although these steps did not end.
-            Some(Err(panic)) => resume_unwind(panic),
+            rows.extend(thread.join().unwrap_or_else(|panic| resume_unwind(panic)));
         }
         rows
     })
@@ -169,8 +167,9 @@ mod tests {
     #[test]
     fn a_step_beside_others_fails_the_gate_even_if_it_panics() {
         let good = || Step::new("good", "", "cargo xtask good", passes);
-        let bad = Step::new("bad", "", "cargo xtask bad", fails).beside();
-        assert!(matches!(run(&workspace(), &[bad, good()]), Err(Failure::Gate { count: 1, total: 2 })));
+        let bad = || Step::new("bad", "", "cargo xtask bad", fails).beside();
+        let steps = [bad(), good().beside(), good(), bad()];
+        assert!(matches!(run(&workspace(), &steps), Err(Failure::Gate { count: 2, total: 4 })));
         let broken = Step::new("broken", "", "cargo xtask broken", panics).beside();
         assert!(std::panic::catch_unwind(|| run(&workspace(), &[broken, good()])).is_err());
     }

@@ -37,6 +37,18 @@ pub(crate) fn gate() -> Vec<Step> {
         Step::new("tidy", "rules of the tree that no compiler checks", "cargo xtask tidy", |workspace| {
             tidy(workspace, false)
         }),
+        // These two compile into folders of their own, so they never hold the lock of the main build.
+        Step::new("fuzz-build", "the fuzz targets compile", "cargo xtask fuzz", |workspace| {
+            fuzzing::build(workspace, None)
+        })
+        .beside(),
+        Step::new(
+            "deny",
+            "licences, banned crates and sources of all dependencies",
+            "cargo xtask deny",
+            deny,
+        )
+        .beside(),
         Step::new("clippy", "no warnings", "cargo xtask clippy", clippy),
         Step::new("docs", "the documentation builds, and its links work", "cargo xtask docs", docs),
         Step::new("build", "all programs and tests", "cargo xtask test", build),
@@ -68,12 +80,6 @@ pub(crate) fn gate() -> Vec<Step> {
             "the loss of all nodes and a restore, once for each seed",
             "cargo xtask disaster",
             |workspace| disaster(workspace, &[]),
-        ),
-        Step::new(
-            "deny",
-            "licences, banned crates and sources of all dependencies",
-            "cargo xtask deny",
-            deny,
         ),
         Step::new("fuzz", "every decoder for some seconds", "cargo xtask fuzz", |workspace| {
             fuzz(workspace, GATE_FUZZ_SECONDS, None)
