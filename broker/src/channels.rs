@@ -8,19 +8,17 @@ mod cursors;
 pub(crate) mod lookup;
 pub(crate) mod settings;
 
+use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::apply::catalogue::channel::ChannelState;
-use tidelog_consensus::apply::{Catalogue, versions};
 use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::entry::{
-    self, Beginning, ChannelChange, Command, MetaCommand, Settings, TEXT_BYTES_MAX,
+    self, Beginning, ChannelChange, Command, LOGS_PER_ENTRY_MAX, LogCommand, MetaCommand, TEXT_BYTES_MAX,
 };
 use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_consensus::runtime::ForwardOutcome;
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{
-    Chain, ChannelUuid, Generation, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs,
-};
-use tidelog_wire::protocol::{CHANNELS_PER_REQUEST_MAX, CreatedChannel, NewChannel};
+use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
+use tidelog_wire::protocol::{CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChannel, NewChannel};
 
 use super::{Broker, BrokerError, Random};
 use crate::effects::Deadline;
@@ -30,20 +28,17 @@ use settings::{NewSettings, check_retention, existing};
 impl Broker {
     /// Creates a channel and returns once all its logs are open.
     pub async fn create_channel(&self, new: NewChannel) -> Result<CreatedChannel, BrokerError> {
-        let mut created = self.create_channels(vec![new], None, &NewSettings::default()).await?;
+        let mut created =
+            self.create_channels(vec![new], ChannelStart::Continue, &NewSettings::default()).await?;
         created.pop().unwrap_or_else(|| Err(BrokerError::Unexpected { outcome: "no channel".to_owned() }))
     }
 
     /// Creates 1 to [`CHANNELS_PER_REQUEST_MAX`] channels with one raft entry, from any node, and returns
     /// once all their logs are open. Each channel has a result of its own, in order.
-    ///
-    /// If a name was used before, the logs begin where those of its last generation ended. So a
-    /// consumer that continues by name skips no record. With `start`, they begin at that offset instead,
-    /// and an earlier generation leaves no cursors. Offset 0 is what Kafka does.
     pub async fn create_channels(
         &self,
         channels: Vec<NewChannel>,
-        start: Option<Offset>,
+        start: ChannelStart,
         settings: &NewSettings,
     ) -> Result<Vec<Result<CreatedChannel, BrokerError>>, BrokerError> {
         if channels.is_empty() || channels.len() > CHANNELS_PER_REQUEST_MAX {
@@ -73,33 +68,26 @@ impl Broker {
     async fn create_allowed(
         &self,
         channels: Vec<NewChannel>,
-        start: Option<Offset>,
+        start: ChannelStart,
         settings: &NewSettings,
     ) -> Result<Vec<Result<CreatedChannel, BrokerError>>, BrokerError> {
         let new = channels.into_iter().map(|channel| self.new_channel(channel, settings));
         let new = new.collect::<Result<Vec<_>, _>>()?;
         let named: Vec<_> = new.iter().map(|new| (new.name.clone(), new.uuid)).collect();
-        let command = self.creation(new, start, &settings.stored)?;
+        let start = match start {
+            ChannelStart::Continue => entry::ChannelStart::Continue,
+            ChannelStart::At(offset) => entry::ChannelStart::At(offset),
+            ChannelStart::Restored(begins) if begins.len() > LOGS_PER_ENTRY_MAX => {
+                let reason = format!("{} partitions; allowed are 1 to {LOGS_PER_ENTRY_MAX}", begins.len());
+                return Err(BrokerError::InvalidRequest { reason });
+            }
+            ChannelStart::Restored(begins) => entry::ChannelStart::Restored {
+                begins: begins.into_iter().map(|(offset, chain)| Beginning { offset, chain }).collect(),
+                epoch_base: epoch_base_at(self.attached()?.append_time()),
+            },
+        };
+        let command = MetaCommand::CreateChannels { channels: new, settings: settings.stored.clone(), start };
         self.until_created(command, named).await
-    }
-
-    /// Creates a channel for records that are copied from elsewhere, from any node, and returns once all
-    /// its logs are open. Each log begins at the offset and with the chain in `begins`.
-    pub async fn restore_channel(
-        &self,
-        channel: NewChannel,
-        settings: &NewSettings,
-        begins: Vec<(Offset, Chain)>,
-    ) -> Result<CreatedChannel, BrokerError> {
-        self.check_creation(&channel.name)?;
-        let channel = self.new_channel(channel, settings)?;
-        let named = vec![(channel.name.clone(), channel.uuid)];
-        let begins = begins.into_iter().map(|(offset, chain)| Beginning { offset, chain }).collect();
-        let settings = settings.stored.clone();
-        let epoch_base = epoch_base_at(self.attached()?.append_time());
-        let command = self.known(MetaCommand::RestoreChannel { channel, settings, begins, epoch_base })?;
-        let created = self.until_created(command, named).await?.pop();
-        created.unwrap_or_else(|| Err(BrokerError::Unexpected { outcome: "no channel".to_owned() }))
     }
 
     /// Has the meta group apply `command`, which creates the `named` channels, and waits until their logs
@@ -142,10 +130,7 @@ impl Broker {
     ) -> Result<Vec<Result<Generation, BrokerError>>, BrokerError> {
         let created = match self.meta(command).await? {
             Outcome::ChannelsCreated(created) if created.len() == named.len() => created,
-            // All nodes know the command, so the meta group adopts its apply version within moments.
-            Outcome::Refused(Refusal::ApplyVersionTooLow { .. }) => {
-                return Err(BrokerError::NotReady { what: "the meta group".to_owned() });
-            }
+            Outcome::Refused(refusal) => return Err((&refusal).into()),
             outcome => return Err(BrokerError::unexpected(&outcome)),
         };
         let result = |(created, (name, _)): (Result<Generation, Refusal>, &(String, _))| {
@@ -189,28 +174,6 @@ impl Broker {
             Some(_) | None => Err(refused.clone().unwrap_or_else(unknown)),
         };
         Ok(named.iter().map(result).collect())
-    }
-
-    /// The command that creates `channels`. Fails if a node does not know it yet.
-    fn creation(
-        &self,
-        channels: Vec<entry::NewChannel>,
-        start: Option<Offset>,
-        settings: &Settings,
-    ) -> Result<MetaCommand, BrokerError> {
-        if start.is_none() && settings.is_empty() {
-            return Ok(MetaCommand::CreateChannels(channels));
-        }
-        self.known(MetaCommand::CreateChannelsWith { start, settings: settings.clone(), channels })
-    }
-
-    /// Returns the command if all nodes know it.
-    pub(crate) fn known(&self, command: MetaCommand) -> Result<MetaCommand, BrokerError> {
-        let all = Command::Meta(command.clone());
-        match versions::refuse_new(&self.open()?.catalogue(), GroupId::META, &all) {
-            Some(refusal) => Err((&refusal).into()),
-            None => Ok(command),
-        }
     }
 
     /// The command for a channel that a client wants, with the defaults of this node.
@@ -266,7 +229,7 @@ impl Broker {
         change: ChannelChange,
     ) -> Result<(), BrokerError> {
         let deadline = self.deadline();
-        let command = self.known(MetaCommand::ChangeChannel { generation, change })?;
+        let command = MetaCommand::ChangeChannel { generation, change };
         self.forward_change(command, deadline).await
     }
 
@@ -328,8 +291,11 @@ impl Broker {
         self.check_log(Operation::Delete, log)?;
         let handle = self.open()?;
         let group = self.led_group(handle, log)?;
-        let submitted =
-            handle.submit(group, Command::SetLogStart { log, start: to }, self.shared.limits.request);
+        let submitted = handle.submit(
+            group,
+            Command::Log { log, command: LogCommand::SetLogStart { start: to } },
+            self.shared.limits.request,
+        );
         match submitted.await? {
             Outcome::LogStartSet { start } => Ok(start),
             outcome => Err(BrokerError::of_outcome(log, &outcome)),

@@ -15,7 +15,6 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Weak};
 
-use tidelog_consensus::apply::versions;
 use tidelog_consensus::apply::{Catalogue, ConsumerState};
 use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::entry::{Command, ConsumerCommand, METADATA_BYTES_MAX};
@@ -222,22 +221,11 @@ impl Broker {
     ) -> Later<Result<Result<(), Refusal>, BrokerError>> {
         let (group, within) = (home.group, self.shared.limits.request);
         let command = Command::Consumers(command);
-        let proposed = self.check_cluster(Operation::Alter).and_then(|()| self.open()).and_then(|handle| {
-            match versions::refuse_new(&handle.catalogue(), group, &command) {
-                Some(refusal) => Err((&refusal).into()),
-                None => {
-                    let submitted: Later<_> = Box::pin(handle.submit(group, command, within));
-                    Ok(submitted)
-                }
-            }
-        });
+        let handle = self.check_cluster(Operation::Alter).and_then(|()| self.open());
+        let proposed = handle.map(|handle| handle.submit(group, command, within));
         Box::pin(async move {
             match proposed?.await? {
                 Outcome::ConsumersChanged => Ok(Ok(())),
-                // The group adopts the apply version within moments.
-                Outcome::Refused(Refusal::ApplyVersionTooLow { .. }) => {
-                    Err(BrokerError::NotReady { what: format!("group {group}") })
-                }
                 Outcome::Refused(refusal) => Ok(Err(refusal)),
                 outcome => Err(BrokerError::unexpected(&outcome)),
             }

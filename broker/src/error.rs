@@ -269,6 +269,9 @@ impl BrokerError {
 /// The error for a request that apply refused, if there is none of its own.
 impl From<&Refusal> for BrokerError {
     fn from(refusal: &Refusal) -> Self {
+        if let Refusal::ApplyVersionTooLow { group, .. } = refusal {
+            return Self::NotReady { what: format!("group {group}") };
+        }
         Self::InvalidRequest { reason: refusal.to_string() }
     }
 }

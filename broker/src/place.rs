@@ -64,7 +64,7 @@ pub(crate) fn unknown(catalogue: &Catalogue, log: LogId) -> BrokerError {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_consensus::entry::{MetaCommand, NewChannel};
+    use tidelog_consensus::entry::{ClosedLogs, Ends, MetaCommand, NewChannel};
     use tidelog_wire::ids::{ChannelUuid, Generation, LeaderEpoch, Partition};
 
     use super::*;
@@ -78,12 +78,12 @@ mod tests {
     fn create(catalogue: &mut Catalogue, uuid: u128) {
         let (name, uuid) = ("orders".to_owned(), ChannelUuid(uuid));
         let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 1 << 20 };
-        catalogue.apply(MetaCommand::CreateChannels(vec![new]));
+        catalogue.apply(MetaCommand::create(vec![new]));
     }
 
     fn delete(catalogue: &mut Catalogue, generation: Generation) {
         catalogue.apply(MetaCommand::DeleteChannels(vec![generation]));
-        let closed = vec![(generation, LeaderEpoch(1))];
+        let closed = vec![ClosedLogs { generation, last_epoch: LeaderEpoch(1), ends: Ends::new() }];
         catalogue.apply(MetaCommand::ReportLogs { group: GROUP, opened: Vec::new(), closed });
     }
 
@@ -96,7 +96,7 @@ mod tests {
         assert!(matches!(group_of(&catalogue, log(1, 0)), Err(BrokerError::NotReady { .. })));
         create(&mut catalogue, 1);
         assert_eq!(group_of(&catalogue, log(1, 0)), Ok(GROUP), "in creation");
-        let opened = vec![Generation(1)];
+        let opened = vec![(Generation(1), catalogue.channel_of(Generation(1)).unwrap().partitions())];
         catalogue.apply(MetaCommand::ReportLogs { group: GROUP, opened, closed: Vec::new() });
         assert_eq!(group_of(&catalogue, log(1, 0)), Ok(GROUP), "active");
     }

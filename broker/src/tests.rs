@@ -12,7 +12,7 @@ use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{OpenMode, Position, Storage as _};
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{Generation, Offset, Partition};
-use tidelog_wire::protocol::{CursorInfo, FetchRequest, NewChannel, OffsetSpec};
+use tidelog_wire::protocol::{ChannelStart, CursorInfo, FetchRequest, NewChannel, OffsetSpec};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
 use super::*;

@@ -1,10 +1,12 @@
 //! Requests that read or change the cluster. Each method sends one request of the native protocol.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use tidelog_wire::ids::{Chain, ChannelUuid, Generation, GroupId, LogId, NodeId, Offset, ProducerId};
 use tidelog_wire::protocol::{
     Answer, AnswerFrame, ArchiveInfo, BackupProgress, BackupStep, ChannelOptions, CreatedChannel, NewChannel,
-    NodeStatus, OffsetSpec, Request, SettingInfo, VerifiedPart,
+    NodeStatus, OffsetSpec, Request, Retry, SettingInfo, VerifiedPart,
 };
 use tokio::time::Instant;
 
@@ -21,16 +23,10 @@ impl Client {
     /// [`ClientError::Refused`], for example because the name exists;
     /// [`ClientError::MayHaveCommitted`]; [`ClientError::Timeout`].
     pub async fn create_channel(&self, new: NewChannel) -> Result<(Generation, ChannelUuid), ClientError> {
-        let NewChannel { name, partitions, replicas, segment_bytes } = new;
-        let request = Request::CreateChannel { name, partitions, replicas, segment_bytes };
-        match self.ask(Target::Any, &request, false).await? {
-            (_, Answer::ChannelCreated { generation, uuid }) => Ok((generation, uuid)),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        self.create_channel_with(new, ChannelOptions::default()).await
     }
 
-    /// As [`Client::create_channel`], with options. Without a start offset, the new logs begin
-    /// where the logs of the name's previous generation ended, or at 0.
+    /// As [`Client::create_channel`], with settings, and with the offsets at which the logs begin.
     ///
     /// # Errors
     /// As [`Client::create_channel`].
@@ -39,34 +35,29 @@ impl Client {
         new: NewChannel,
         options: ChannelOptions,
     ) -> Result<(Generation, ChannelUuid), ClientError> {
-        if options == ChannelOptions::default() {
-            return self.create_channel(new).await;
-        }
-        let request = Request::CreateChannelsWith { channels: vec![new], options };
-        let (node, answer) = self.ask(Target::Any, &request, false).await?;
-        let Answer::ChannelsCreated(mut created) = answer else { return Err(unexpected(node, &request)) };
-        match created.pop() {
-            Some(Ok(CreatedChannel { generation, uuid })) => Ok((generation, uuid)),
-            Some(Err(reply)) => Err(ClientError::Refused { node, what: request.name().to_owned(), reply }),
-            None => Err(unexpected(node, &request)),
-        }
-    }
-
-    /// Creates a channel for records that are copied from elsewhere with [`Client::copy`]. Each partition
-    /// begins at the offset and with the chain in `begins`, as in the source.
-    ///
-    /// # Errors
-    /// As [`Client::create_channel`].
-    pub async fn restore_channel(
-        &self,
-        channel: NewChannel,
-        settings: Vec<(String, String)>,
-        begins: Vec<(Offset, Chain)>,
-    ) -> Result<(Generation, ChannelUuid), ClientError> {
-        let request = Request::RestoreChannel { channel, settings, begins };
-        match self.ask(Target::Any, &request, false).await? {
-            (_, Answer::ChannelCreated { generation, uuid }) => Ok((generation, uuid)),
-            (node, _) => Err(unexpected(node, &request)),
+        let (request, deadline) = (Request::CreateChannels { channels: vec![new], options }, self.deadline());
+        loop {
+            let (node, answer) = self.ask_until(Target::Any, &request, false, deadline).await?;
+            let Answer::ChannelsCreated(mut created) = answer else { return Err(unexpected(node, &request)) };
+            let reply = match created.pop().ok_or_else(|| unexpected(node, &request))? {
+                Ok(CreatedChannel { generation, uuid }) => return Ok((generation, uuid)),
+                Err(reply) => reply,
+            };
+            let what = request.name().to_owned();
+            match reply.retry {
+                // The previous channel of this name is still being deleted.
+                Retry::Here { after_ms } => {
+                    let pause = Duration::from_millis(after_ms.into()).max(self.cluster.options.retry_pause);
+                    self.pause(pause, deadline).await;
+                    if Instant::now() >= deadline {
+                        return Err(self.timed_out(&what, &reply.message));
+                    }
+                }
+                Retry::MayHaveCommitted => {
+                    return Err(ClientError::MayHaveCommitted { what, last: reply.message });
+                }
+                Retry::Never | Retry::Leader => return Err(ClientError::Refused { node, what, reply }),
+            }
         }
     }
 

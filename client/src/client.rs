@@ -206,7 +206,7 @@ impl Client {
         Instant::now() + self.cluster.options.request_timeout
     }
 
-    fn timed_out(&self, what: &str, last: &str) -> ClientError {
+    pub(crate) fn timed_out(&self, what: &str, last: &str) -> ClientError {
         let waited = self.cluster.options.request_timeout.as_millis();
         let waited_ms = u64::try_from(waited).unwrap_or(u64::MAX);
         ClientError::Timeout { what: what.to_owned(), waited_ms, last: last.to_owned() }
@@ -389,7 +389,7 @@ impl Client {
         }
     }
 
-    async fn pause(&self, pause: Duration, deadline: Instant) {
+    pub(crate) async fn pause(&self, pause: Duration, deadline: Instant) {
         tokio::time::sleep_until((Instant::now() + pause).min(deadline)).await;
     }
 }

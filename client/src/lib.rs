@@ -68,9 +68,10 @@ pub use producer::{Delivered, Delivery, NewRecord, PartitionSummary, Producer, P
 pub use profile::{Profile, ProfileNode};
 pub use tidelog_wire::batch::Codec;
 pub use tidelog_wire::protocol::{
-    ArchiveInfo, BackupProgress, BackupStep, BadRange, ChannelInfo, ChannelOptions, ChannelState,
-    ClusterInfo, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo, ConsumerPartitionInfo,
-    CreatedChannel, CursorInfo, ErrorCode, ErrorReply, MemberGroup, MemberNode, MetadataInfo, NewChannel,
-    NodeInfo, NodeState, NodeStatus, PartitionInfo, Retry, SettingInfo, VerifiedPart, Want, WantedReplica,
+    ArchiveInfo, BackupProgress, BackupStep, BadRange, ChannelInfo, ChannelOptions, ChannelStart,
+    ChannelState, ClusterInfo, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo,
+    ConsumerPartitionInfo, CreatedChannel, CursorInfo, ErrorCode, ErrorReply, MemberGroup, MemberNode,
+    MetadataInfo, NewChannel, NodeInfo, NodeState, NodeStatus, PartitionInfo, Retry, SettingInfo,
+    VerifiedPart, Want, WantedReplica,
 };
 pub use tidelog_wire::records::{Record, RecordHeader};

@@ -45,8 +45,7 @@ impl Client {
         self.create_channels_with(channels, &ChannelOptions::default()).await
     }
 
-    /// As [`Client::create_channels`], with the same options for all channels. Without a start
-    /// offset, the new logs begin where the logs of the name's previous generation ended, or at 0.
+    /// As [`Client::create_channels`], with the same options for all channels.
     ///
     /// # Errors
     /// As [`Client::create_channels`].
@@ -57,11 +56,7 @@ impl Client {
     ) -> Result<Vec<Result<CreatedChannel, ErrorReply>>, ClientError> {
         let mut outcomes = Vec::with_capacity(channels.len());
         for channels in channel_portions(channels) {
-            let request = if *options == ChannelOptions::default() {
-                Request::CreateChannels { channels }
-            } else {
-                Request::CreateChannelsWith { channels, options: options.clone() }
-            };
+            let request = Request::CreateChannels { channels, options: options.clone() };
             match self.ask(Target::Any, &request, false).await? {
                 (_, Answer::ChannelsCreated(created)) => outcomes.extend(created),
                 (node, _) => return Err(unexpected(node, &request)),

@@ -398,6 +398,21 @@ async fn a_damaged_answer_is_an_error_and_nothing_is_skipped() {
     assert_eq!(consumer.poll().await.unwrap().records.len(), 10);
 }
 
+/// Regression: a creation with options reported every result as a refusal, also if its outcome was unknown,
+/// and did not wait for the deletion of the name's previous channel.
+#[tokio::test]
+async fn a_creation_follows_the_retry_advice_of_its_result() {
+    let cluster = FakeCluster::start().await;
+    let options = ClientOptions { request_timeout: Duration::from_secs(2), ..ClientOptions::default() };
+    let client = Client::new(cluster.profile.clone(), options).unwrap();
+    let new =
+        |name: &str| NewChannel { name: name.to_owned(), partitions: 1, replicas: None, segment_bytes: None };
+    let unknown = client.create_channel(new("unknown-outcome")).await.unwrap_err();
+    assert!(matches!(unknown, ClientError::MayHaveCommitted { .. }), "{unknown}");
+    let late = client.create_channel(new("being-deleted")).await.unwrap_err();
+    assert!(!matches!(late, ClientError::Refused { .. }), "it retries until its deadline: {late}");
+}
+
 /// Regression: a producer with a timeout of several hours repeated batches after the nodes had forgotten its
 /// sequence numbers. They were appended twice. A producer without a timeout panicked.
 #[tokio::test]

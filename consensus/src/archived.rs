@@ -57,8 +57,9 @@ pub struct Extent {
 
 impl Extent {
     fn of(log: LogId, state: &LogState, positions: Option<&Positions>) -> Self {
-        let log_start = positions.and_then(|of| of.archived_from.get(&log).copied()).unwrap_or(state.start);
-        let start = positions.and_then(|of| of.before_gap.get(&log).copied()).unwrap_or(log_start);
+        let marks = positions.and_then(|positions| positions.marks.get(&log));
+        let log_start = marks.and_then(|marks| marks.archived_from).unwrap_or(state.start);
+        let start = marks.and_then(|marks| marks.before_gap).unwrap_or(log_start);
         Self { start, log_start, end: state.end, chain: state.chain }
     }
 }

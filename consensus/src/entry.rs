@@ -10,6 +10,9 @@
 //! version or kind is an **error that stops apply**: skipping the entry would make this replica
 //! diverge from the others.
 //!
+//! Each kind of command has one table, which gives its number and its fields in order: `Command` here,
+//! and the enums in `log`, `consumers` and `meta`. [`tidelog_wire::fields`] encodes the fields.
+//!
 //! Not here: the effect of a command ([`crate::apply`]) and its result ([`crate::outcome`]).
 
 mod access;
@@ -17,6 +20,7 @@ mod change;
 mod consumers;
 mod ends;
 mod error;
+mod log;
 mod meta;
 mod record;
 pub mod settings;
@@ -25,19 +29,19 @@ mod tests;
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
-use tidelog_engine::log::compaction::CompactionGoal;
-use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{FieldReader, FieldWriter, ITEMS_MAX};
 pub use tidelog_wire::fields::{MalformedField, TEXT_BYTES_MAX};
 use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, RaftIndex, Term, TimestampMs};
+use tidelog_wire::{encode_enum, encode_struct};
 
 pub use access::AccessChange;
 pub use change::ChannelChange;
 pub use consumers::{CommittedOffset, ConsumerCommand, ConsumerOffset, METADATA_BYTES_MAX};
 pub(crate) use ends::weight;
-pub use ends::{Beginning, CURSORS_CONTINUED_MAX, ClosedLogs, ContinuedLog, Ends, LogEnd, RestoredLog};
+pub use ends::{Beginning, CURSORS_CONTINUED_MAX, ClosedLogs, Ends, LogEnd};
 pub use error::EntryError;
-pub use meta::{MEMBERS_MAX, MetaCommand, NewChannel, Replication, Want};
+pub use log::LogCommand;
+pub use meta::{ChannelStart, MEMBERS_MAX, MetaCommand, NewChannel, Replication, Want};
 pub use record::NodeRecord;
 pub use settings::{Setting, Settings};
 
@@ -47,22 +51,10 @@ pub const ENTRY_VERSION: u16 = 1;
 /// channels in one creation or deletion.
 pub const LOGS_PER_ENTRY_MAX: usize = ITEMS_MAX;
 
-/// Kind of an append, whose batch is not copied.
+/// The number of [`Command::Append`].
 const APPEND: u8 = 1;
-/// Kind of the end of a segment. Its neighbours change consumer groups.
-const END_SEGMENT: u8 = 13;
-/// Kind of the opening of restored logs.
-const RESTORE_LOGS: u8 = 14;
-/// Kind of the removal of records that the archive has. The numbers before it belong to the catalogue.
-const SET_LOCAL_START: u8 = 64;
-const COMPACT: u8 = 65;
-const COPY_COMPACTED: u8 = 66;
-const SKIP_ARCHIVE: u8 = 67;
-const CHECKPOINT: u8 = 68;
-/// Kind of a copied batch, which is not copied in memory.
-const COPY: u8 = 15;
-/// Kind of the batch with which a forgotten producer resumes.
-const RESUME: u8 = 80;
+/// The numbers of the commands with a batch.
+const WITH_BATCH: [u8; 3] = [APPEND, 2, 3];
 
 /// A command that a group replicates and then applies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -92,38 +84,13 @@ pub enum Command {
     /// Opens logs that the catalogue placed on this group, at most [`LOGS_PER_ENTRY_MAX`]. Logs
     /// that are already open do not change. Data groups only.
     OpenLogs { logs: Vec<OpenLog> },
-    /// As `OpenLogs`, for logs that continue the name's previous generation. Data groups only.
-    ContinueLogs { logs: Vec<ContinuedLog> },
-    /// As `OpenLogs`, for logs whose records are copied from elsewhere. Data groups only.
-    RestoreLogs { logs: Vec<RestoredLog> },
     /// Closes all logs of these generations permanently, at most [`LOGS_PER_ENTRY_MAX`]. Data
     /// groups only.
     CloseLogs { generations: Vec<Generation> },
-    /// Raises the start of a log, at most to its end. The log start never falls. The archive removes
-    /// its records below `start`, also those before a gap. Data groups only.
-    SetLogStart { log: LogId, start: Offset },
-    /// Removes the records below `start` from the nodes. The archive has them, and the log start does not
-    /// change. Data groups only.
-    SetLocalStart { log: LogId, start: Offset },
-    /// Raises the start of a log beyond records that are not archived. The archive keeps its older
-    /// records, so it has a gap. Data groups only.
-    SkipArchive { log: LogId, start: Offset },
-    /// Has every replica keep only the last record of each key, up to this goal. A lower goal changes nothing.
-    /// Data groups only.
-    Compact { log: LogId, goal: CompactionGoal },
-    /// Ends the active segment of a log if it begins at `base`, so that it can be removed as a whole
-    /// later. Data groups only.
-    EndSegment { log: LogId, base: Offset },
+    /// Changes one open log. Data groups only.
+    Log { log: LogId, command: LogCommand },
     /// Changes nothing, but has every replica take a checkpoint. Data groups only.
     Checkpoint,
-    /// Removes idempotent producers whose last append is older than `before`. This is in the log's
-    /// own time, which comes from append times and not from a clock. Data groups only.
-    ExpireProducers { log: LogId, before: TimestampMs },
-    /// Sets a cursor: a named position in a log, at most its end. Replaces an earlier cursor of the
-    /// same name. The rules of channel names apply. Data groups only.
-    SetCursor { log: LogId, name: String, offset: Offset },
-    /// Deletes a cursor. A missing cursor is not an error. Data groups only.
-    DeleteCursor { log: LogId, name: String },
     /// Changes the consumer groups whose offsets this group stores. Data groups only.
     Consumers(ConsumerCommand),
     /// Raises the group's apply version for all later entries. The nodes of all members must
@@ -132,6 +99,35 @@ pub enum Command {
     /// Changes the catalogue. Meta group only.
     Meta(MetaCommand),
 }
+
+encode_enum!(Command {
+    1 = Append { log, append_time, batch: elsewhere InData },
+    2 = Resume { log, append_time, inherited, batch: elsewhere InData },
+    3 = Copy { log, append_time, base, chain, after, batch: elsewhere InData },
+    4 = OpenLogs { logs },
+    5 = CloseLogs { generations },
+    6 = Log { log, command },
+    7 = Checkpoint,
+    8 = RaiseApplyVersion { version },
+    9 = Consumers(command),
+    10 = Meta(command),
+});
+
+/// Marks a batch in the table of commands. It is the whole `data` of its entry, so it is never copied.
+struct InData;
+
+trait WriteElsewhere {
+    fn elsewhere(&mut self, _: &Bytes, _: InData) {}
+}
+
+trait ReadElsewhere {
+    fn elsewhere(&mut self, _: &'static str, _: InData) -> Result<Bytes, MalformedField> {
+        Ok(Bytes::new())
+    }
+}
+
+impl WriteElsewhere for FieldWriter {}
+impl ReadElsewhere for FieldReader<'_> {}
 
 impl Command {
     /// The batch that this command appends, if any, and its log.
@@ -146,31 +142,16 @@ impl Command {
         None
     }
 
-    /// The apply version that introduced this command. A release that supports only older versions
-    /// cannot read it.
-    #[must_use]
-    pub fn since(&self) -> u16 {
-        match self {
-            Self::SkipArchive { .. } | Self::Checkpoint => 7,
-            Self::Compact { .. } | Self::Copy { after: Some(_), .. } => 6,
-            Self::Copy { .. } | Self::RestoreLogs { .. } | Self::SetLocalStart { .. } => 5,
-            Self::EndSegment { .. } => 4,
-            Self::ContinueLogs { .. } | Self::Consumers(_) => 3,
-            Self::SetCursor { .. } | Self::DeleteCursor { .. } => 2,
-            Self::Meta(command) => command.since(),
-            Self::Append { .. }
-            | Self::Resume { .. }
-            | Self::OpenLogs { .. }
-            | Self::CloseLogs { .. }
-            | Self::SetLogStart { .. }
-            | Self::ExpireProducers { .. }
-            | Self::RaiseApplyVersion { .. } => 1,
+    const fn batch_mut(&mut self) -> Option<&mut Bytes> {
+        if let Self::Append { batch, .. } | Self::Resume { batch, .. } | Self::Copy { batch, .. } = self {
+            return Some(batch);
         }
+        None
     }
 }
 
 /// A log to open, with its fixed settings.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenLog {
     /// The log.
     pub log: LogId,
@@ -179,9 +160,21 @@ pub struct OpenLog {
     /// Added to the raft term to form the leader epoch. The sum is above every leader epoch of the
     /// name's previous generation.
     pub epoch_base: i32,
+    /// Its first offset and its cursors: the end of the previous generation's log, if there was one.
+    pub begin: LogEnd,
+    /// The chain before its first record: that of its source if the log is restored, otherwise 0.
+    pub chain: Chain,
 }
 
-encode_struct!(OpenLog { log, segment_bytes, epoch_base });
+encode_struct!(OpenLog { log, segment_bytes, epoch_base, begin, chain });
+
+impl OpenLog {
+    /// A log without a predecessor. It begins at offset 0.
+    #[must_use]
+    pub const fn first(log: LogId, segment_bytes: u64) -> Self {
+        Self { log, segment_bytes, epoch_base: 0, begin: LogEnd::at(Offset::ZERO), chain: Chain(0) }
+    }
+}
 
 /// Encodes `command` into the `context` and `data` of a raft entry.
 ///
@@ -193,7 +186,8 @@ encode_struct!(OpenLog { log, segment_bytes, epoch_base });
 /// |  2 |    1 | `kind`    | which command                                        |
 /// |  3 |    1 | reserved  | zero, enforced                                       |
 ///
-/// An append (kind 1) has three more fields in its context. Its `data` is the batch:
+/// A command with a batch (kinds 1 to 3) has its other fields in the context, and its `data` is the batch.
+/// These fields begin with:
 ///
 /// | at | size | field         | meaning                                          |
 /// |---:|-----:|---------------|--------------------------------------------------|
@@ -201,67 +195,10 @@ encode_struct!(OpenLog { log, segment_bytes, epoch_base });
 /// | 12 |    4 | `partition`   | of the log                                       |
 /// | 16 |    8 | `append_time` | the leader's, in ms since 1970                   |
 ///
-/// A resumption (kind 80) has the same fields, and then one byte, 1 if the producer is inherited and
-/// otherwise 0. A copy (kinds 15 and 66) has the same fields as an append, and then:
-///
-/// | at | size | field         | meaning                                          |
-/// |---:|-----:|---------------|--------------------------------------------------|
-/// | 24 |    8 | `base`        | the offset at which the log must end             |
-/// | 32 |    8 | `chain`       | its chain there                                  |
-/// | 40 |    8 | `after`       | only in kind 66: the chain after the batch, from which compaction has removed records |
-///
-/// The context of every other command ends there, and `data` has the fields one after the other.
-/// `log` is generation (8) and partition (4). A text is its length (2) and its UTF-8 bytes. A list
-/// is its length (4) and its items. An optional value is one byte, 0 or 1, and the value if that
-/// byte is 1:
-///
-/// | kind | command           | fields                                                               |
-/// |-----:|-------------------|----------------------------------------------------------------------|
-/// |    2 | `OpenLogs`        | list of: log, segment bytes (8), epoch base (4)                      |
-/// |    3 | `CloseLogs`       | list of: generation (8)                                              |
-/// |    4 | `SetLogStart`     | log, start (8)                                                       |
-/// |    5 | `ExpireProducers` | log, before (8)                                                      |
-/// |    6 | `SetCursor`       | log, text name, offset (8)                                           |
-/// |    7 | `DeleteCursor`    | log, text name                                                       |
-/// |    8 | `RaiseApplyVersion` | version (2)                                                        |
-/// |    9 | `ContinueLogs`    | list of: log, segment bytes (8), epoch base (4), end                 |
-/// |   10 | `Commit`          | text name, group epoch (4), list set of: log, offset (8), leader epoch (4; -1 is none), text metadata; list remove of: log |
-/// |   11 | `Delete`          | list of: text name                                                   |
-/// |   12 | `Age`             | hour (8), hours kept (4), list active of: text name                  |
-/// |   13 | `EndSegment`      | log, base (8)                                                        |
-/// |   14 | `RestoreLogs`     | list of: log, segment bytes (8), epoch base (4), offset (8), chain (8) |
-/// |   16 | `RegisterNode`    | node record: node (8), incarnation (16), boot epoch (8), session (8), texts: native, optional kafka, admin, peer, version; apply version max (2) |
-/// |   17 | `CreateChannels`  | list of: text name, uuid (16), partitions (4), optional replicas (4), segment bytes (8) |
-/// |   18 | `ReportLogs`      | group (8), list opened of: generation (8), list closed of: generation (8), last epoch (4) |
-/// |   19 | `DeleteChannels`  | list of: generation (8)                                              |
-/// |   20 | `ReportMembers`   | group (8), index (8), lists of replica (8): voters, outgoing, learners |
-/// |   21 | `MintProducer`    | none                                                                 |
-/// |   22 | `JoinNode`        | node record                                                          |
-/// |   23 | `DrainNode`       | node (8)                                                             |
-/// |   24 | `ForgetNode`      | node (8)                                                             |
-/// |   25 | `CreateGroup`     | group (8), replication (4; 0 is auto), list of: node (8)             |
-/// |   26 | `PlaceReplica`    | group (8), node (8), want (1)                                        |
-/// |   27 | `RetireReplica`   | group (8), replica (8)                                               |
-/// |   28 | `ReplaceReplica`  | group (8), lost replica (8)                                          |
-/// |   29 | `KeepNode`        | node (8)                                                             |
-/// |   30 | `CreateChannelsWith` | optional start offset (8), settings, list as in `CreateChannels`  |
-/// |   31 | `ReportClosedLogs` | group (8), list of: generation (8), last epoch (4), list of: partition (4), end |
-/// |   32 | `ChangeChannel`   | generation (8), change (1) and its fields. 1: settings, list reset of: setting (1). 2: number of partitions (4) |
-/// |   33 | `ReportAddedLogs` | group (8), list of: generation (8), number of partitions (4)         |
-/// |   34 | `ChangeAccess`    | change (1) and its fields. 1: text user, keys. 2: text user. 3 and 4: rule |
-/// |   35 | `ChangeDefaults`  | text beginning, settings, list reset of: setting (1)                 |
-/// |   36 | `RestoreChannel`  | channel as in `CreateChannels`, settings, list by partition of: offset (8), chain (8); epoch base (4) |
-/// |   64 | `SetLocalStart`   | log, start (8)                                                       |
-/// |   65 | `Compact`         | log, keys (8), tombstones (8)                                        |
-/// |   67 | `SkipArchive`     | log, start (8)                                                       |
-/// |   68 | `Checkpoint`      | none                                                                 |
-///
-/// An `end` is offset (8) and list of: text cursor name, ascending. `settings` are a list of:
-/// setting (1), value (8), ascending; see [`Setting`]. `keys` are, for SHA-256 and then for SHA-512,
-/// iterations (4) and lists of bytes: salt, stored key, server key. A `rule` is principal (1:
-/// anonymous, 2: client, 3: user), text name, resource (1: cluster, 2: channel, 3: consumer group),
-/// text name, and operations (2), one bit for each in the order of
-/// [`Operation::ALL`](tidelog_wire::access::Operation::ALL).
+/// The context of every other command ends after four bytes, and `data` has the fields one after the
+/// other. A text is its length (2) and its UTF-8 bytes. A list is its length (4) and its items. An optional
+/// value is one byte, 0 or 1, and the value if that byte is 1. An enum, such as a [`MetaCommand`], is its
+/// number (1) and its fields.
 ///
 /// # Panics
 /// If a text is longer than [`TEXT_BYTES_MAX`] or a list is longer than [`LOGS_PER_ENTRY_MAX`]. The
@@ -276,110 +213,16 @@ pub fn encode(command: Command) -> (Vec<u8>, Bytes) {
 /// Encodes a command like [`encode`]. `None` if a text or a list is too long. Every replica would
 /// stop at such an entry.
 #[must_use]
-pub fn try_encode(command: Command) -> Option<(Vec<u8>, Bytes)> {
+pub fn try_encode(mut command: Command) -> Option<(Vec<u8>, Bytes)> {
     let mut context = FieldWriter::new();
     context.put(&ENTRY_VERSION).put(&command.number()).put(&0_u8);
-    if let Command::Append { log, append_time, batch } = command {
-        context.put(&log).put(&append_time);
-        return Some((context.into_bytes(), batch));
-    }
-    if let Command::Resume { log, append_time, inherited, batch } = command {
-        context.put(&log).put(&append_time).put(&inherited);
-        return Some((context.into_bytes(), batch));
-    }
-    if let Command::Copy { log, append_time, base, chain, after, batch } = command {
-        context.put(&log).put(&append_time).put(&base).put(&chain);
-        if let Some(after) = after {
-            context.put(&after);
-        }
+    if let Some(batch) = command.batch_mut().map(std::mem::take) {
+        command.write_fields(&mut context);
         return Some((context.into_bytes(), batch));
     }
     let mut data = FieldWriter::new();
     command.write_fields(&mut data);
     Some((context.into_bytes(), data.into_valid_bytes()?.into()))
-}
-
-impl Command {
-    /// The number in byte 2 of the context. It never changes.
-    const fn number(&self) -> u8 {
-        match self {
-            Self::Append { .. } => APPEND,
-            Self::Resume { .. } => RESUME,
-            Self::OpenLogs { .. } => 2,
-            Self::CloseLogs { .. } => 3,
-            Self::SetLogStart { .. } => 4,
-            Self::ExpireProducers { .. } => 5,
-            Self::SetCursor { .. } => 6,
-            Self::DeleteCursor { .. } => 7,
-            Self::RaiseApplyVersion { .. } => 8,
-            Self::ContinueLogs { .. } => 9,
-            Self::EndSegment { .. } => END_SEGMENT,
-            Self::RestoreLogs { .. } => RESTORE_LOGS,
-            Self::SetLocalStart { .. } => SET_LOCAL_START,
-            Self::SkipArchive { .. } => SKIP_ARCHIVE,
-            Self::Checkpoint => CHECKPOINT,
-            Self::Compact { .. } => COMPACT,
-            Self::Copy { after: None, .. } => COPY,
-            Self::Copy { after: Some(_), .. } => COPY_COMPACTED,
-            Self::Consumers(command) => command.number(),
-            Self::Meta(command) => command.number(),
-        }
-    }
-
-    fn write_fields(&self, data: &mut FieldWriter) {
-        match self {
-            // Their fields are in the context.
-            Self::Append { .. } | Self::Resume { .. } | Self::Copy { .. } => data,
-            Self::Checkpoint => data,
-            Self::OpenLogs { logs } => data.put(logs),
-            Self::CloseLogs { generations } => data.put(generations),
-            Self::SetLogStart { log, start }
-            | Self::SetLocalStart { log, start }
-            | Self::SkipArchive { log, start } => data.put(log).put(start),
-            Self::ExpireProducers { log, before } => data.put(log).put(before),
-            Self::SetCursor { log, name, offset } => data.put(log).put(name).put(offset),
-            Self::DeleteCursor { log, name } => data.put(log).put(name),
-            Self::RaiseApplyVersion { version } => data.put(version),
-            Self::ContinueLogs { logs } => data.put(logs),
-            Self::EndSegment { log, base } => data.put(log).put(base),
-            Self::RestoreLogs { logs } => data.put(logs),
-            Self::Compact { log, goal } => data.put(log).put(goal),
-            Self::Consumers(command) => {
-                command.write_fields(data);
-                data
-            }
-            Self::Meta(command) => {
-                command.write_fields(data);
-                data
-            }
-        };
-    }
-
-    /// Reads the fields of the command with this number. `None` if there is none.
-    fn read_fields(number: u8, data: &mut FieldReader<'_>) -> Result<Option<Self>, MalformedField> {
-        Ok(Some(match number {
-            2 => Self::OpenLogs { logs: data.get("logs")? },
-            3 => Self::CloseLogs { generations: data.get("generations")? },
-            4 => Self::SetLogStart { log: data.get("log")?, start: data.get("start")? },
-            5 => Self::ExpireProducers { log: data.get("log")?, before: data.get("before")? },
-            6 => Self::SetCursor {
-                log: data.get("log")?,
-                name: data.get("name")?,
-                offset: data.get("offset")?,
-            },
-            7 => Self::DeleteCursor { log: data.get("log")?, name: data.get("name")? },
-            8 => Self::RaiseApplyVersion { version: data.get("version")? },
-            9 => Self::ContinueLogs { logs: data.get("logs")? },
-            END_SEGMENT => Self::EndSegment { log: data.get("log")?, base: data.get("base")? },
-            SET_LOCAL_START => Self::SetLocalStart { log: data.get("log")?, start: data.get("start")? },
-            SKIP_ARCHIVE => Self::SkipArchive { log: data.get("log")?, start: data.get("start")? },
-            CHECKPOINT => Self::Checkpoint,
-            COMPACT => Self::Compact { log: data.get("log")?, goal: data.get("goal")? },
-            RESTORE_LOGS => Self::RestoreLogs { logs: data.get("logs")? },
-            10..16 => return Ok(ConsumerCommand::read_fields(number, data)?.map(Self::Consumers)),
-            _ => return Ok(MetaCommand::read_fields(number, data)?.map(Self::Meta)),
-        }))
-    }
 }
 
 /// Decodes the command in `entry`. Returns `None` if the entry has no command: the empty entry of a
@@ -414,37 +257,23 @@ pub fn decode(group: GroupId, entry: &Entry) -> Result<Option<Command>, EntryErr
     command.map(Some).ok_or(EntryError::UnknownKind { group, index, term, found: number })
 }
 
-fn read_command(
+fn read_command<'a>(
     number: u8,
-    mut head: FieldReader<'_>,
-    data: &Bytes,
+    mut head: FieldReader<'a>,
+    data: &'a Bytes,
 ) -> Result<Option<Command>, MalformedField> {
     head.only("reserved", 0_u8)?;
-    if number == APPEND {
-        let (log, append_time) = (head.get("log")?, head.get("append_time")?);
-        head.end()?;
-        return Ok(Some(Command::Append { log, append_time, batch: data.clone() }));
+    let has_batch = WITH_BATCH.contains(&number);
+    let mut body = FieldReader::new(if has_batch { &[] } else { data });
+    let fields = if has_batch { &mut head } else { &mut body };
+    let Some(mut command) = Command::read_fields(number, fields)? else { return Ok(None) };
+    head.end()?;
+    body.end()?;
+    debug_assert_eq!(has_batch, command.batch().is_some(), "kind {number}");
+    if let Some(batch) = command.batch_mut() {
+        batch.clone_from(data);
     }
-    if number == RESUME {
-        let (log, append_time) = (head.get("log")?, head.get("append_time")?);
-        let inherited = head.get("inherited")?;
-        head.end()?;
-        return Ok(Some(Command::Resume { log, append_time, inherited, batch: data.clone() }));
-    }
-    if number == COPY || number == COPY_COMPACTED {
-        let (log, append_time) = (head.get("log")?, head.get("append_time")?);
-        let (base, chain) = (head.get("base")?, head.get("chain")?);
-        let after = if number == COPY { None } else { Some(head.get("after")?) };
-        head.end()?;
-        return Ok(Some(Command::Copy { log, append_time, base, chain, after, batch: data.clone() }));
-    }
-    let mut data = FieldReader::new(data);
-    let command = Command::read_fields(number, &mut data)?;
-    if command.is_some() {
-        head.end()?;
-        data.end()?;
-    }
-    Ok(command)
+    Ok(Some(command))
 }
 
 /// Reads only the log of an append from its context. `None` for every other command.

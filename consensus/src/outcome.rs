@@ -66,6 +66,34 @@ pub enum Outcome {
     Refused(Refusal),
 }
 
+impl Outcome {
+    /// Whether the command may have changed the catalogue, or the work that remains for its intent.
+    pub(crate) const fn changes_intent(&self) -> bool {
+        match self {
+            Self::LogsOpened
+            | Self::LogsClosed
+            | Self::ApplyVersionRaised { .. }
+            | Self::NodeRegistered
+            | Self::Noted
+            | Self::GroupCreated { .. }
+            | Self::ReplicaPlaced { .. }
+            | Self::ChannelsCreated(_)
+            | Self::ChannelsDeleted(_) => true,
+            Self::Appended { .. }
+            | Self::CursorSet { .. }
+            | Self::CursorDeleted
+            | Self::ConsumersChanged
+            | Self::LogStartSet { .. }
+            | Self::CompactionGoalSet(_)
+            | Self::SegmentEnded
+            | Self::CheckpointDue
+            | Self::ProducersExpired
+            | Self::ProducerMinted(_)
+            | Self::Refused(_) => false,
+        }
+    }
+}
+
 /// The reason why a command changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages explain the fields")]
@@ -169,10 +197,13 @@ pub enum Refusal {
     /// A newer epoch of the consumer group has already committed offsets.
     #[error("consumer group `{name}`: epoch {found} is fenced by epoch {current}")]
     ConsumerFenced { name: String, current: i32, found: i32 },
-    /// The nodes of the group do not all support this command yet.
+    /// A node does not support this command yet, so it was not proposed.
     #[error(
-        "group {group} uses apply version {current}, this command needs {needed}: upgrade all nodes and start them"
+        "a node supports only apply version {supported}, this command needs {needed}: upgrade all nodes and start them"
     )]
+    UpgradeIncomplete { supported: u16, needed: u16 },
+    /// All nodes support the command, but the group has not adopted its apply version yet. Retry shortly.
+    #[error("group {group} still uses apply version {current}, this command needs {needed}; retry shortly")]
     ApplyVersionTooLow { group: GroupId, current: u16, needed: u16 },
     /// The node's release does not support the apply version of the cluster.
     #[error(

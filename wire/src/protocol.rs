@@ -49,7 +49,9 @@ pub use error::ProtocolError;
 pub use failure::{ErrorCode, ErrorReply, Retry};
 pub use frame::{Frame, FrameLimits, LENGTHS_BYTES};
 pub use hello::{Hello, HelloAnswer, HelloRefusal, ServerLimits, Welcome};
-pub use request::{CHANNELS_PER_REQUEST_MAX, ChannelOptions, FetchRequest, NewChannel, OffsetSpec, Request};
+pub use request::{
+    CHANNELS_PER_REQUEST_MAX, ChannelOptions, ChannelStart, FetchRequest, NewChannel, OffsetSpec, Request,
+};
 
 /// Oldest protocol version that this build speaks.
 pub const VERSION_LOWEST: u16 = 1;

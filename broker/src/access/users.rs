@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::entry::{AccessChange, MetaCommand};
-use tidelog_consensus::outcome::{Outcome, Refusal};
+use tidelog_consensus::outcome::Outcome;
 use tidelog_tls::scram;
 use tidelog_wire::access::{Acl, InvalidAccess, Operation, Principal, UserKeys};
 use tidelog_wire::protocol::{AccessRequest, Answer};
@@ -64,12 +64,8 @@ impl Broker {
             AccessRequest::Withdraw(acl) => AccessChange::Withdraw(checked(acl)?),
         };
         self.check_cluster(Operation::Alter)?;
-        match self.meta(self.known(MetaCommand::ChangeAccess(change))?).await? {
+        match self.meta(MetaCommand::ChangeAccess(change)).await? {
             Outcome::Noted => Ok(Answer::Done),
-            // All nodes know the command, so the meta group adopts its apply version within moments.
-            Outcome::Refused(Refusal::ApplyVersionTooLow { .. }) => {
-                Err(BrokerError::NotReady { what: "the meta group".to_owned() })
-            }
             Outcome::Refused(refusal) => Err((&refusal).into()),
             outcome => Err(BrokerError::unexpected(&outcome)),
         }

@@ -3,9 +3,8 @@
 //! A cursor belongs to one generation of a channel. If the channel is created again, the cursors of
 //! its name are at the first offset of the new log.
 
-use tidelog_consensus::apply::versions;
-use tidelog_consensus::entry::{Command, TEXT_BYTES_MAX};
-use tidelog_consensus::outcome::{Outcome, Refusal};
+use tidelog_consensus::entry::{Command, LogCommand, TEXT_BYTES_MAX};
+use tidelog_consensus::outcome::Outcome;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::CursorInfo;
@@ -31,19 +30,11 @@ impl Broker {
             });
         }
         let command = match offset {
-            Some(offset) => Command::SetCursor { log, name, offset },
-            None => Command::DeleteCursor { log, name },
+            Some(offset) => Command::Log { log, command: LogCommand::SetCursor { name, offset } },
+            None => Command::Log { log, command: LogCommand::DeleteCursor { name } },
         };
-        if let Some(refusal) = versions::refuse_new(&handle.catalogue(), group, &command) {
-            return Err(BrokerError::of_refusal(log, &refusal));
-        }
         match handle.submit(group, command, self.shared.limits.request).await? {
             Outcome::CursorSet { .. } | Outcome::CursorDeleted => Ok(()),
-            // All nodes know cursors, so the group adopts the apply version that has them within
-            // moments.
-            Outcome::Refused(Refusal::ApplyVersionTooLow { .. }) => {
-                Err(BrokerError::NotReady { what: format!("group {group}") })
-            }
             outcome => Err(BrokerError::of_outcome(log, &outcome)),
         }
     }

@@ -142,7 +142,7 @@ impl Broker {
         self.check_creation(&new.name)?;
         let deadline = self.deadline();
         let name = new.name.clone();
-        let command = MetaCommand::CreateChannels(vec![self.new_channel(new, &NewSettings::default())?]);
+        let command = MetaCommand::create(vec![self.new_channel(new, &NewSettings::default())?]);
         match self.open()?.forward_to_meta(command).await {
             ForwardOutcome::Done(_) | ForwardOutcome::Producer(_) => {}
             other => return Err(not_forwarded(other)),

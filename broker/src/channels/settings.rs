@@ -232,7 +232,7 @@ impl Broker {
         }
         let deadline = self.deadline();
         let beginning = beginning.to_owned();
-        let command = self.known(MetaCommand::ChangeDefaults { beginning, set, reset })?;
+        let command = MetaCommand::ChangeDefaults { beginning, set, reset };
         self.forward_change(command, deadline).await
     }
 

@@ -135,14 +135,12 @@ async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
     let node = NodeId(0);
     let home = ConsumerHome { group: GROUP, term: Term(1) };
     let settings = BTreeMap::from([("retention.ms".to_owned(), SettingChange::Reset)]);
-    let created = broker.create_channels(vec![new("other")], None, &NewSettings::default()).await;
+    let created =
+        broker.create_channels(vec![new("other")], ChannelStart::Continue, &NewSettings::default()).await;
     let commands = ConsumerCommand::Delete { names: Vec::new() };
-    let begins = vec![(Offset(0), Chain(0))];
-    let restored = broker.restore_channel(new("restored"), &NewSettings::default(), begins).await;
     vec![
         denied("produce", WRITE, &broker.produce(log, batch_of(&["x"])).await),
         denied("copy", WRITE, &broker.copy(log, (Offset(0), Chain(0)), (batch_of(&["x"]), None)).await),
-        denied("restore_channel", CREATE, &restored),
         denied("resume", WRITE, &broker.resume(log, ProducerId(1), batch_of(&["x"])).await),
         denied("init_producer", WRITE, &broker.init_producer().await),
         denied("init_producer_from_any", WRITE, &broker.init_producer_from_any().await),
@@ -291,7 +289,8 @@ async fn only_the_allowed_channels_of_a_request_are_created() {
     change_access(&own, AccessRequest::Allow(acl("client:*", "create", "channel:mine-*"))).await;
     let client = own.serve_as(Principal::Client("app".to_owned()));
     let channels = ["a", "mine-1", "b", "mine-2"].map(new).to_vec();
-    let created = client.create_channels(channels, None, &NewSettings::default()).await.unwrap();
+    let created =
+        client.create_channels(channels, ChannelStart::Continue, &NewSettings::default()).await.unwrap();
     assert_eq!(created.iter().map(Result::is_ok).collect::<Vec<_>>(), [false, true, false, true]);
     let names: Vec<_> =
         own.metadata(None).unwrap().channels.into_iter().map(|channel| channel.name).collect();

@@ -20,7 +20,7 @@ async fn create_at(
     name: &str,
     start: u64,
 ) -> Result<Vec<Result<CreatedChannel, BrokerError>>, BrokerError> {
-    broker.create_channels(vec![new(name)], Some(Offset(start)), &NewSettings::default()).await
+    broker.create_channels(vec![new(name)], ChannelStart::At(Offset(start)), &NewSettings::default()).await
 }
 
 /// Consumers that had read everything, a part or nothing all receive the first record.
@@ -109,8 +109,14 @@ async fn a_leader_epoch_of_the_source_ends_with_the_restored_records() {
     let broker = node.broker(LIMITS);
     let (source, begin) = (channel(&broker, "orders").await, (Offset(0), tidelog_wire::ids::Chain(0)));
     let of_source = broker.leader_epoch(source).unwrap();
-    let restored = broker.restore_channel(new("restored"), &NewSettings::default(), vec![begin; 2]).await;
-    let log = LogId { generation: restored.unwrap().generation, ..source };
+    let restored = broker
+        .create_channels(
+            vec![new("restored")],
+            ChannelStart::Restored(vec![begin; 2]),
+            &NewSettings::default(),
+        )
+        .await;
+    let log = LogId { generation: restored.unwrap().remove(0).unwrap().generation, ..source };
     broker.copy(log, begin, (batch_of(&["a", "b"]), None)).await.unwrap();
     broker.produce(log, batch_of(&["new"])).await.unwrap();
     assert!(broker.leader_epoch(log).unwrap() > of_source);

@@ -114,7 +114,8 @@ async fn what_the_nodes_cannot_honour_is_refused_by_name() {
         set(&broker, &setting.name, &setting.value).await.unwrap();
     }
     let accepted = broker.new_settings([("segment.bytes", "1000000"), ("cleanup.policy", "compact")], None);
-    let created = broker.create_channels(vec![new("other")], None, &accepted.unwrap()).await.unwrap();
+    let created =
+        broker.create_channels(vec![new("other")], ChannelStart::Continue, &accepted.unwrap()).await.unwrap();
     assert!(created[0].is_ok(), "{created:?}");
     let settings = broker.settings("other").unwrap();
     let own: Vec<_> =

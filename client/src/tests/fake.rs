@@ -311,15 +311,14 @@ impl Node {
                 let end = if matches!(at, OffsetSpec::Latest) { state.end } else { 0 };
                 plain(Ok(Answer::Offset { offset: Offset(end) }))
             }
-            Request::CreateChannel { .. } => plain(Err(refusal(ErrorCode::ChannelExists, Retry::Never))),
+            Request::CreateChannels { channels, .. } => plain(Ok(Answer::ChannelsCreated(
+                channels.iter().map(|new| Err(not_created(&new.name))).collect(),
+            ))),
             Request::DeleteChannel { .. }
             | Request::Trim { .. }
             | Request::NodeStatus { .. }
             | Request::ChainAt { .. }
             | Request::TransferLeader { .. }
-            | Request::CreateChannels { .. }
-            | Request::CreateChannelsWith { .. }
-            | Request::RestoreChannel { .. }
             | Request::Copy { .. }
             | Request::Archive
             | Request::Backup(_)
@@ -480,5 +479,14 @@ fn produced(base: u64, batch: &Batch, duplicate: bool) -> Answer {
         chain: Chain(0),
         append_time: TimestampMs(1),
         duplicate,
+    }
+}
+
+/// Why the fake creates no channel of this name.
+fn not_created(name: &str) -> ErrorReply {
+    match name {
+        "being-deleted" => refusal(ErrorCode::NotReady, Retry::Here { after_ms: 1 }),
+        "unknown-outcome" => refusal(ErrorCode::TimedOutMayHaveCommitted, Retry::MayHaveCommitted),
+        _ => refusal(ErrorCode::ChannelExists, Retry::Never),
     }
 }

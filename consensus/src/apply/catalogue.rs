@@ -15,7 +15,6 @@
 //! | `channel`, `node_state`, `group_placement` | the state of one channel, node or group |
 //! | `access` | users and permissions |
 //! | `channels` | generations of channels, and reports about their logs |
-//! | `restored` | channels whose records are copied from elsewhere |
 //! | `changes` | settings and more partitions for a channel |
 //! | `defaults` | settings of all channels whose names begin alike |
 //! | `consumers` | which group stores the offsets of a consumer group |
@@ -40,7 +39,6 @@ pub mod node_state;
 mod nodes;
 mod producers;
 mod recovery;
-mod restored;
 #[cfg(test)]
 mod tests;
 
@@ -195,18 +193,10 @@ impl Catalogue {
             MetaCommand::ReportMembers { group, index, voters, outgoing, learners } => {
                 self.report_members(group, index, [voters, outgoing, learners])
             }
-            MetaCommand::ReportLogs { group, opened, closed } => self.report_logs(group, &opened, &closed),
-            MetaCommand::ReportClosedLogs { group, closed } => self.report_closed_logs(group, closed),
-            MetaCommand::ReportAddedLogs { group, opened } => self.report_added_logs(group, &opened),
-            MetaCommand::CreateChannels(channels) => {
-                Ok(self.create_channels(channels, None, &Settings::new()))
-            }
-            MetaCommand::CreateChannelsWith { start, settings, channels } => {
-                Ok(self.create_channels(channels, start, &settings))
-            }
-            MetaCommand::RestoreChannel { channel, settings, begins, epoch_base } => {
-                let restored = self.restore_channel(channel, settings, &begins, epoch_base);
-                Ok(Outcome::ChannelsCreated(vec![restored]))
+            MetaCommand::ReportLogs { group, opened, closed } => self.report_logs(group, &opened, closed),
+            MetaCommand::CreateChannels { channels, settings, start } => {
+                let create = |channel| self.create_channel(channel, &start, settings.clone());
+                Ok(Outcome::ChannelsCreated(channels.into_iter().map(create).collect()))
             }
             MetaCommand::ChangeChannel { generation, change } => self.change_channel(generation, change),
             MetaCommand::ChangeDefaults { beginning, set, reset } => {

@@ -11,7 +11,6 @@
 //! Two checkpoints are kept, and the raft log must reach back to the **older** one. If the newer
 //! one becomes unreadable, replay starts from the older one.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -43,7 +42,7 @@ enum Taken {
     Logs {
         state: Box<DataState>,
         /// The machine's count of all cursors.
-        cursors: u32,
+        cursors: usize,
     },
 }
 
@@ -64,9 +63,8 @@ impl Taken {
                 Catalogue::decode(bytes).is_ok_and(|restored| restored == **catalogue)
             }
             Self::Logs { state, cursors } => {
-                let listed = state.cursors.values().map(BTreeMap::len).fold(0, usize::saturating_add);
-                let counted = usize::try_from(*cursors).unwrap_or(usize::MAX);
-                equal(GroupInvariant::CursorsCounted, counted, listed)?;
+                let listed = state.marks.values().map(|marks| marks.cursors.len()).sum();
+                equal(GroupInvariant::CursorsCounted, *cursors, listed)?;
                 DataState::decode(bytes).is_ok_and(|restored| restored == **state)
             }
         };

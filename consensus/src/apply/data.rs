@@ -17,9 +17,9 @@
 //! | file | content |
 //! |---|---|
 //! | `opening`, `appends` | logs are opened and closed; batches are appended |
-//! | `cursors`, `cursor_commands` | named positions in a log |
+//! | `log_commands` | all other changes of one log |
+//! | `marks` | cursors and other positions in a log |
 //! | `consumers` | offsets of consumer groups |
-//! | `log_starts` | old records are removed, everywhere or only from the nodes; up to where a log is compacted |
 //! | `expiry` | which idempotent producers have expired |
 //! | `closed` | which generations are closed permanently |
 //! | `encoding` | this state in a checkpoint |
@@ -29,11 +29,10 @@
 mod appends;
 pub(super) mod closed;
 pub(super) mod consumers;
-mod cursor_commands;
-pub(super) mod cursors;
 pub(super) mod encoding;
 pub(super) mod expiry;
-mod log_starts;
+mod log_commands;
+pub(super) mod marks;
 mod opening;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -41,25 +40,24 @@ use std::ops::Range;
 use std::sync::Arc;
 
 pub(super) use appends::Append;
-use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_engine::log::{LogError, LogWriter, SyncJob};
 use tidelog_engine::replica::{
     Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, LogToOpen, ProducerTable,
 };
-use tidelog_wire::ids::{Chain, Generation, GroupId, LeaderEpoch, LogId, Offset, Partition, TimestampMs};
+use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, Offset, Partition, TimestampMs};
 
 use super::early_syncs::{EarlySync, Unsynced};
 use super::error::ApplyError;
-use super::readers::{ArchivedFrom, Goal, LogReaders, Marks};
+use super::readers::LogReaders;
 use super::recent_ends::RecentEnds;
-use crate::entry::{Command, ContinuedLog, Ends, LogEnd, MalformedField};
-use crate::invariants::{GroupInvariant, equal};
+use crate::entry::{Command, Ends, MalformedField};
+use crate::invariants::{GroupInvariant, at_most, equal};
 use crate::outcome::{Outcome, Refusal};
 use closed::ClosedGenerations;
 use consumers::ConsumerGroups;
-use cursors::Cursors;
 use encoding::DataState;
 use expiry::{Expiry, expire_before};
+use marks::{Marks, SharedMarks};
 
 /// The logs of a closed machine, each with the ranges that it knew to be damaged on this node.
 pub(super) type ClosedLogs = BTreeMap<LogId, Vec<Range<Offset>>>;
@@ -96,7 +94,7 @@ pub(super) struct DataMachine {
     /// The consumer groups whose offsets this group stores.
     consumers: ConsumerGroups,
     /// Number of cursors in all logs.
-    cursors: u32,
+    cursors: usize,
     /// Logs with producers to expire.
     expiring: BTreeSet<LogId>,
     /// Logs to be synced before the next checkpoint.
@@ -109,7 +107,7 @@ struct OpenedLog {
     config: LogConfig,
     producers: ProducerTable,
     expiry: Expiry,
-    marks: Marks,
+    marks: SharedMarks,
     /// Append time of the last batch. It never decreases.
     append_time: TimestampMs,
     unsynced: Unsynced,
@@ -124,7 +122,7 @@ impl DataMachine {
         logs: Vec<LogCheckpoint>,
         state: &[u8],
     ) -> Result<Self, RestoreError> {
-        let DataState { closed, mut cursors, ends, consumers, mut archived_from, mut goals, mut before_gap } =
+        let DataState { closed, ends, consumers, mut marks } =
             DataState::decode(state).map_err(RestoreError::State)?;
         let consumers = ConsumerGroups::of(consumers);
         readers.show_consumers(group, Some(consumers.clone()));
@@ -153,18 +151,14 @@ impl DataMachine {
                 .map_err(|source| RestoreError::Apply(machine.cannot(log.log, "open the log", source)))?;
             writer.restore_damage(&log.damage);
             writer.restore_compacted(log.compacted);
-            let cursors = Cursors::of(cursors.remove(&log.log).unwrap_or_default());
-            let archived_from = ArchivedFrom::new(archived_from.remove(&log.log));
-            let goal = Goal::new(goals.remove(&log.log).unwrap_or_default());
-            let before_gap = ArchivedFrom::new(before_gap.remove(&log.log));
-            let marks = Marks { cursors, archived_from, before_gap, goal };
+            let marks = marks.remove(&log.log).unwrap_or_default();
             machine.admit(log.log, writer, log.config, (log.producers, log.state.append_time), marks);
         }
-        if cursors.is_empty() && archived_from.is_empty() && goals.is_empty() && before_gap.is_empty() {
+        if marks.is_empty() {
             Ok(machine)
         } else {
             let problem = "of a log that is not open";
-            Err(RestoreError::State(MalformedField { field: "cursors", problem }))
+            Err(RestoreError::State(MalformedField { field: "marks", problem }))
         }
     }
 
@@ -176,8 +170,9 @@ impl DataMachine {
         (producers, append_time): (ProducerTable, TimestampMs),
         marks: Marks,
     ) {
+        self.cursors = self.cursors.saturating_add(marks.cursors.len());
+        let marks = SharedMarks::new(marks);
         self.readers.insert(log, writer.reader(), marks.clone());
-        self.cursors = self.cursors.saturating_add(count(&marks.cursors));
         let mut expiry = Expiry::of(&producers);
         if expiry.is_due(&producers, append_time) {
             self.expiring.insert(log);
@@ -185,6 +180,14 @@ impl DataMachine {
         let unsynced = Unsynced::default();
         let opened = OpenedLog { writer, config, producers, expiry, marks, append_time, unsynced };
         self.logs.insert(log, opened);
+    }
+
+    /// Subtracts the cursors that the entry `at` has deleted from the count.
+    fn uncount_cursors(&mut self, at: EntryId, deleted: usize) -> Result<(), ApplyError> {
+        let counted = at_most(GroupInvariant::CursorsCounted, deleted, self.cursors);
+        counted.map_err(|found| found.of(self.group, at.index))?;
+        self.cursors = self.cursors.saturating_sub(deleted);
+        Ok(())
     }
 
     /// Whether the log is open.
@@ -205,8 +208,8 @@ impl DataMachine {
         if self.logs_of(generation).next().is_some() { None } else { self.closed.last_epoch(generation) }
     }
 
-    /// The ends of a generation's closed logs. `None` if it had none here, or if they were closed
-    /// before apply version 3.
+    /// The ends of a generation's closed logs. `None` if it had none here, or if all of them
+    /// ended at offset 0 without cursors.
     pub(super) fn ends(&self, generation: Generation) -> Option<&Ends> {
         self.ends.get(&generation)
     }
@@ -217,21 +220,11 @@ impl DataMachine {
         self.logs.range(first..=last).map(|(log, _)| *log)
     }
 
-    /// Applies `command` of the entry `at` by the rules of apply version `version`.
+    /// Applies `command` of the entry `at`.
     ///
     /// # Errors
     /// This replica cannot write. The entry was not applied.
-    pub(super) fn apply(
-        &mut self,
-        at: EntryId,
-        version: u16,
-        command: Command,
-    ) -> Result<Outcome, ApplyError> {
-        let (current, needed) = (version, command.since());
-        if current < needed {
-            let group = self.group;
-            return Ok(Outcome::Refused(Refusal::ApplyVersionTooLow { group, current, needed }));
-        }
+    pub(super) fn apply(&mut self, at: EntryId, command: Command) -> Result<Outcome, ApplyError> {
         match command {
             Command::Append { log, append_time, batch } => {
                 let mut outcomes = Vec::with_capacity(1);
@@ -243,44 +236,18 @@ impl DataMachine {
             Command::Resume { log, append_time, inherited, batch } => {
                 self.resume(log, inherited, Append { at, append_time, batch })
             }
-            Command::OpenLogs { logs } => {
-                let begin = |open| (ContinuedLog { open, begin: LogEnd::default() }, Chain(0));
-                self.open_logs(version, &logs.into_iter().map(begin).collect::<Vec<_>>())
-            }
-            Command::ContinueLogs { logs } => {
-                self.open_logs(version, &logs.into_iter().map(|log| (log, Chain(0))).collect::<Vec<_>>())
-            }
-            Command::RestoreLogs { logs } => self.restore_logs(version, logs),
+            Command::OpenLogs { logs } => self.open_logs(&logs),
             Command::Copy { log, append_time, base, chain, after, batch } => {
                 self.copy(log, (base, chain, after), Append { at, append_time, batch })
             }
-            Command::CloseLogs { generations } => Ok(self.close_logs(at, version, &generations)),
-            Command::SetLogStart { log, start } => self.set_log_start(log, start),
-            Command::SetLocalStart { log, start } => self.set_local_start(log, start),
-            Command::SkipArchive { log, start } => self.skip_archive(log, start),
-            Command::Compact { log, goal } => Ok(self.compact(log, goal)),
-            Command::EndSegment { log, base } => match self.logs.get_mut(&log) {
-                Some(opened) => match opened.writer.end_segment(base) {
-                    Ok(()) => Ok(Outcome::SegmentEnded),
-                    Err(source) => Err(self.cannot(log, "end a segment", source)),
-                },
-                None => Ok(self.not_open(log)),
-            },
+            Command::CloseLogs { generations } => self.close_logs(at, &generations),
+            Command::Log { log, command } => self.apply_to_log(at, log, command),
             Command::Checkpoint => Ok(Outcome::CheckpointDue),
-            Command::ExpireProducers { log, before } => Ok(match self.logs.get_mut(&log) {
-                Some(opened) => {
-                    opened.producers.expire(before);
-                    opened.expiry = Expiry::of(&opened.producers);
-                    self.expiring.remove(&log);
-                    Outcome::ProducersExpired
-                }
-                None => self.not_open(log),
-            }),
-            Command::SetCursor { log, name, offset } => Ok(self.set_cursor(log, name, offset)),
-            Command::DeleteCursor { log, name } => Ok(self.delete_cursor(log, &name)),
             Command::Consumers(command) => Ok(self.consumers.apply(command)),
-            Command::RaiseApplyVersion { .. } => Ok(Outcome::ApplyVersionRaised { version }),
-            Command::Meta(_) => Ok(Outcome::Refused(Refusal::WrongGroup { group: self.group })),
+            // `Machines` raises the apply version of every group itself.
+            Command::Meta(_) | Command::RaiseApplyVersion { .. } => {
+                Ok(Outcome::Refused(Refusal::WrongGroup { group: self.group }))
+            }
         }
     }
 
@@ -302,22 +269,16 @@ impl DataMachine {
     }
 
     /// The machine's count of the cursors in all logs.
-    pub(super) const fn cursors(&self) -> u32 {
+    pub(super) const fn cursors(&self) -> usize {
         self.cursors
     }
 
     /// The part of the machine's state that the checkpoint does not store with its logs.
     pub(super) fn state(&self) -> DataState {
-        let with_any = self.logs.iter().filter(|(_, opened)| opened.marks.cursors.len() > 0);
-        let cursors = with_any.map(|(log, opened)| (*log, opened.marks.cursors.all())).collect();
-        let (ends, consumers) = (self.ends.clone(), self.consumers.all());
-        let marks = || self.logs.iter().map(|(log, opened)| (*log, &opened.marks));
-        let archived_from =
-            marks().filter_map(|(log, marks)| Some((log, marks.archived_from.get()?))).collect();
-        let before_gap = marks().filter_map(|(log, marks)| Some((log, marks.before_gap.get()?))).collect();
-        let goals = marks().map(|(log, marks)| (log, marks.goal.get()));
-        let goals = goals.filter(|(_, goal)| *goal != CompactionGoal::default()).collect();
-        DataState { closed: self.closed.clone(), cursors, ends, consumers, archived_from, goals, before_gap }
+        let marks = self.logs.iter().map(|(log, opened)| (*log, opened.marks.read(Marks::clone)));
+        let marks = marks.filter(|(_, marks)| *marks != Marks::default()).collect();
+        let (closed, ends) = (self.closed.clone(), self.ends.clone());
+        DataState { closed, ends, consumers: self.consumers.all(), marks }
     }
 
     /// The logs for a checkpoint, and the syncs that must finish before it is written.
@@ -386,10 +347,6 @@ pub(super) enum RestoreError {
     State(MalformedField),
     /// A log does not open.
     Apply(ApplyError),
-}
-
-fn count(cursors: &Cursors) -> u32 {
-    u32::try_from(cursors.len()).unwrap_or(u32::MAX)
 }
 
 #[cfg(test)]

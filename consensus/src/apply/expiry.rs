@@ -14,7 +14,7 @@ use std::time::Duration;
 use tidelog_wire::ids::{GroupId, LogId, TimestampMs};
 
 use super::Machines;
-use crate::entry::Command;
+use crate::entry::{Command, LogCommand};
 
 /// Time that a leader waits before it proposes the removal. Clients retry for at most ten minutes.
 pub const PRODUCER_PATIENCE: Duration = Duration::from_secs(3_600);
@@ -72,7 +72,7 @@ impl Expiries {
         for (group, log, before) in machines.expiring(leading) {
             let (since, before) = known.remove(&log).unwrap_or((now, before));
             if now.saturating_sub(since) >= self.patience && due.len() < EXPIRIES_MAX {
-                due.push((group, Command::ExpireProducers { log, before }));
+                due.push((group, Command::Log { log, command: LogCommand::ExpireProducers { before } }));
             } else {
                 self.waiting.insert(log, (since, before));
             }

@@ -12,7 +12,7 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex, Term};
 use super::catalogue::genesis_members;
 use super::catalogue::group_placement::GroupPlacement;
 use super::data::encoding::DataState;
-use super::{Catalogue, GENESIS_VERSION};
+use super::{Catalogue, GENESIS_VERSION, Marks};
 
 /// The first checkpoint of a data group. Every first member starts from it. It does not depend on
 /// the node, the time or the release that creates it.
@@ -26,7 +26,8 @@ pub fn group_genesis(group: GroupId, placement: &GroupPlacement) -> Checkpoint {
 /// log whose oldest records may be only in the archive.
 pub(crate) fn rebuilt_state(archived_from: BTreeMap<LogId, Offset>) -> Bytes {
     let mut state = DataState::genesis();
-    state.archived_from = archived_from;
+    let marks = |(log, from)| (log, Marks { archived_from: Some(from), ..Marks::default() });
+    state.marks = archived_from.into_iter().map(marks).collect();
     Bytes::from(state.encode())
 }
 

@@ -54,16 +54,17 @@ pub use checkpoints::{CheckpointDone, CheckpointJob};
 pub use data::consumers::{
     CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, ConsumerGroup, ConsumerGroups, ConsumerState,
 };
-pub use data::cursors::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX};
 pub use data::encoding::LOGS_PER_GROUP_MAX;
 pub use data::encoding::Positions;
 pub use data::expiry::EXPIRY_MS;
+pub use data::marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks};
 pub use early_syncs::EarlySync;
 pub use error::ApplyError;
 pub use expiry::{Expiries, PRODUCER_PATIENCE};
 pub(crate) use genesis::rebuilt_state;
 pub use genesis::{genesis_checkpoint, group_genesis};
 pub use readers::LogReaders;
+pub use versions::APPLY_VERSION;
 
 use crate::core::{ApplyTask, CheckpointFacts, Committed, Token};
 use crate::entry::{self, Command, Ends};
@@ -71,15 +72,6 @@ use crate::invariants::{GroupInvariant, at_most, check, contain, equal};
 use crate::outcome::{Outcome, Refusal};
 use data::{Append, ClosedLogs, DataMachine, RestoreError, with_damage};
 use reconcile::GroupProgress;
-
-/// The newest apply version that this release supports. Version 2 added cursors. Version 3 added
-/// consumer groups. Since version 3, a channel that is created again continues the offsets and cursors
-/// of its name. Version 4 ends segments by age, and adds settings. Version 5 restores logs, and deletes
-/// unused channels. Version 6 compacts logs, with the first version of the encoder
-/// ([`tidelog_wire::records::retain`]). Version 7 allows gaps in the archive, and requests checkpoints.
-pub const APPLY_VERSION: u16 = 7;
-/// The apply version since which closed logs report their ends.
-const CONTINUING: u16 = 3;
 
 /// The state machines of all groups of one node.
 #[derive(Debug)]
@@ -144,7 +136,7 @@ impl Machines {
             catalogue,
             readers: LogReaders::default(),
             closed_logs: BTreeMap::new(),
-            known: APPLY_VERSION,
+            known: versions::TEST_APPLY_VERSION,
         };
         for group in groups {
             machines.reopen(*group)?;
@@ -155,7 +147,7 @@ impl Machines {
     /// Limits this node to this apply version, as an older release would be limited.
     #[must_use]
     pub fn knowing(mut self, apply_version_max: u16) -> Self {
-        self.known = apply_version_max.min(APPLY_VERSION);
+        self.known = apply_version_max.min(versions::TEST_APPLY_VERSION);
         self
     }
 
@@ -347,8 +339,8 @@ impl Machines {
                 state.apply_version = state.apply_version.max(version);
                 Some(Outcome::ApplyVersionRaised { version: state.apply_version })
             }
-            (Some(command), Machine::Catalogue) if state.apply_version < command.since() => {
-                let (current, needed) = (state.apply_version, command.since());
+            (Some(command), _) if state.apply_version < versions::since(&command) => {
+                let (current, needed) = (state.apply_version, versions::since(&command));
                 Some(Outcome::Refused(Refusal::ApplyVersionTooLow { group, current, needed }))
             }
             (Some(Command::Meta(command)), Machine::Catalogue) => {
@@ -360,7 +352,7 @@ impl Machines {
                 Some(outcome)
             }
             (Some(_), Machine::Catalogue) => Some(Outcome::Refused(Refusal::WrongGroup { group })),
-            (Some(command), Machine::Logs(logs)) => Some(logs.apply(at, state.apply_version, command)?),
+            (Some(command), Machine::Logs(logs)) => Some(logs.apply(at, command)?),
         };
         state.applied = at;
         Ok(outcome)
@@ -425,13 +417,6 @@ impl Machines {
             if version < known {
                 commands.push((*group, Command::RaiseApplyVersion { version: known }));
             }
-            // Before version 3, a group does not keep the ends of the logs that it closes. If it is
-            // about to reach that version, the deletion waits.
-            let soon =
-                versions::known(&self.catalogue, GroupId::META).min(versions::known(&self.catalogue, *group));
-            if version < CONTINUING && soon >= CONTINUING {
-                commands.retain(|(of, command)| of != group || !matches!(command, Command::CloseLogs { .. }));
-            }
         }
         commands
     }
@@ -466,8 +451,8 @@ impl GroupProgress for Machines {
         self.logs_of(group).and_then(|logs| logs.closed(generation))
     }
 
-    fn ends(&self, group: GroupId, generation: Generation) -> Option<Ends> {
-        self.logs_of(group).and_then(|logs| logs.ends(generation)).cloned()
+    fn ends(&self, group: GroupId, generation: Generation) -> Ends {
+        self.logs_of(group).and_then(|logs| logs.ends(generation)).cloned().unwrap_or_default()
     }
 }
 

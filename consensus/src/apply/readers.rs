@@ -6,81 +6,20 @@
 //! closed.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
+use std::sync::{Arc, PoisonError, RwLock};
 
 use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 
 use super::data::consumers::ConsumerGroups;
-use super::data::cursors::Cursors;
-
-/// An offset from which the archive has records, if there is one. Clones share it.
-#[derive(Clone, Debug)]
-pub(super) struct ArchivedFrom(Arc<AtomicU64>);
-
-/// Stands for no offset.
-const NONE: u64 = u64::MAX;
-
-impl Default for ArchivedFrom {
-    fn default() -> Self {
-        Self::new(None)
-    }
-}
-
-impl ArchivedFrom {
-    pub(super) fn new(from: Option<Offset>) -> Self {
-        Self(Arc::new(AtomicU64::new(from.map_or(NONE, Offset::get))))
-    }
-
-    pub(super) fn get(&self) -> Option<Offset> {
-        Some(self.0.load(Ordering::Acquire)).filter(|from| *from != NONE).map(Offset)
-    }
-
-    pub(super) fn set(&self, from: Option<Offset>) {
-        self.0.store(from.map_or(NONE, Offset::get), Ordering::Release);
-    }
-}
-
-/// Up to where the log is to be compacted. Clones share it.
-#[derive(Clone, Debug, Default)]
-pub(super) struct Goal(Arc<Mutex<CompactionGoal>>);
-
-impl Goal {
-    pub(super) fn new(goal: CompactionGoal) -> Self {
-        Self(Arc::new(Mutex::new(goal)))
-    }
-
-    pub(super) fn get(&self) -> CompactionGoal {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Raises the goal. Returns the new one.
-    pub(super) fn raise(&self, goal: CompactionGoal) -> CompactionGoal {
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        known.keys = known.keys.max(goal.keys);
-        known.tombstones = known.tombstones.max(goal.tombstones).min(known.keys);
-        *known
-    }
-}
-
-/// Positions in a log besides its start and end. Clones share them.
-#[derive(Clone, Debug)]
-pub(super) struct Marks {
-    pub(super) cursors: Cursors,
-    /// The log start, if only the archive has the oldest records.
-    pub(super) archived_from: ArchivedFrom,
-    /// The first offset that the archive keeps before a gap. It is below the log start.
-    pub(super) before_gap: ArchivedFrom,
-    pub(super) goal: Goal,
-}
+use super::data::marks::SharedMarks;
 
 /// What readers know of an open log.
 #[derive(Clone, Debug)]
 struct Open {
     reader: LogReader,
-    marks: Marks,
+    marks: SharedMarks,
 }
 
 /// The readers and cursors of all open logs. Clones share them.
@@ -103,7 +42,7 @@ impl LogReaders {
     pub fn log_start(&self, log: LogId) -> Option<Offset> {
         let Open { reader, marks } = self.open(log)?;
         let local = reader.start();
-        Some(marks.archived_from.get().map_or(local, |from| from.min(local)))
+        Some(marks.read(|marks| marks.archived_from).map_or(local, |from| from.min(local)))
     }
 
     /// The oldest offset of a log that the archive must keep: the log start, or less if the archive has a
@@ -112,13 +51,13 @@ impl LogReaders {
     pub fn archive_start(&self, log: LogId) -> Option<Offset> {
         // In this order, because apply marks a gap before it raises the log start.
         let start = self.log_start(log)?;
-        Some(self.open(log)?.marks.before_gap.get().map_or(start, |from| from.min(start)))
+        Some(self.open(log)?.marks.read(|marks| marks.before_gap).map_or(start, |from| from.min(start)))
     }
 
     /// Up to where the replicas compact a log. `None` if the log is not open here.
     #[must_use]
     pub fn compaction_goal(&self, log: LogId) -> Option<CompactionGoal> {
-        self.open(log).map(|open| open.marks.goal.get())
+        self.open(log).map(|open| open.marks.read(|marks| marks.goal))
     }
 
     /// The positions of all cursors of a log, each at least its log start. `None` if the log is not
@@ -126,9 +65,9 @@ impl LogReaders {
     /// current positions, ask the leader after a read barrier.
     #[must_use]
     pub fn cursors(&self, log: LogId) -> Option<BTreeMap<String, Offset>> {
-        let cursors = self.open(log)?.marks.cursors;
+        let cursors = self.open(log)?.marks.read(|marks| marks.cursors.clone());
         let start = self.log_start(log)?;
-        Some(cursors.all().into_iter().map(|(name, offset)| (name, offset.max(start))).collect())
+        Some(cursors.into_iter().map(|(name, offset)| (name, offset.max(start))).collect())
     }
 
     /// The consumer groups that `group` stores. `None` if it has no replica here. As with cursors,
@@ -157,7 +96,7 @@ impl LogReaders {
         self.by_log.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
     }
 
-    pub(super) fn insert(&self, log: LogId, reader: LogReader, marks: Marks) {
+    pub(super) fn insert(&self, log: LogId, reader: LogReader, marks: SharedMarks) {
         let open = Open { reader, marks };
         self.by_log.write().unwrap_or_else(PoisonError::into_inner).insert(log, open);
     }

@@ -32,10 +32,6 @@ impl<K: Clone + Ord> RecentEnds<K> {
         Self { by_key: BTreeMap::new(), order: BTreeMap::new(), weight: 0 }
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.by_key.is_empty()
-    }
-
     pub(super) fn get(&self, key: &K) -> Option<&Ends> {
         self.by_key.get(key).map(|(_, ends)| ends)
     }

@@ -21,10 +21,7 @@ use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId};
 
 use super::catalogue::Catalogue;
 use super::catalogue::channel::{Channel, ChannelState};
-use crate::entry::{
-    Beginning, ClosedLogs, Command, ContinuedLog, Ends, LOGS_PER_ENTRY_MAX, LogEnd, MetaCommand, OpenLog,
-    RestoredLog, weight,
-};
+use crate::entry::{ClosedLogs, Command, Ends, LOGS_PER_ENTRY_MAX, MetaCommand, OpenLog, weight};
 
 /// The progress of a group, as applied on this node. A group without a replica here has none.
 pub trait GroupProgress {
@@ -32,9 +29,8 @@ pub trait GroupProgress {
     fn is_open(&self, group: GroupId, log: LogId) -> bool;
     /// The last leader epoch of a generation, if all its logs in the group are closed permanently.
     fn closed(&self, group: GroupId, generation: Generation) -> Option<LeaderEpoch>;
-    /// The ends of these closed logs. `None` if all of them ended at offset 0, or if the group closed
-    /// them before apply version 3.
-    fn ends(&self, group: GroupId, generation: Generation) -> Option<Ends>;
+    /// The ends of these closed logs. Empty if all of them ended at offset 0 without cursors.
+    fn ends(&self, group: GroupId, generation: Generation) -> Ends;
 }
 
 /// Maximum number of offsets and cursor names in one command. A single log or channel may exceed it.
@@ -65,16 +61,10 @@ pub fn reconcile(
 
 #[derive(Default)]
 struct Wanted {
-    open: Vec<OpenLog>,
-    go_on: Vec<ContinuedLog>,
-    go_on_weight: usize,
-    restore: Vec<RestoredLog>,
-    close: Vec<Generation>,
-    opened: Vec<Generation>,
-    closed: Vec<(Generation, LeaderEpoch)>,
-    added: Vec<(Generation, u32)>,
-    ended: Vec<ClosedLogs>,
-    ended_weight: usize,
+    open: Bounded<OpenLog>,
+    close: Bounded<Generation>,
+    opened: Bounded<(Generation, u32)>,
+    closed: Bounded<ClosedLogs>,
 }
 
 impl Wanted {
@@ -95,73 +85,56 @@ impl Wanted {
         let mut all_open = true;
         for log in channel.logs_on(group).filter(|log| !progress.is_open(group, *log)) {
             all_open = false;
-            let open = OpenLog { log, segment_bytes: channel.segment_bytes, epoch_base: channel.epoch_base };
-            if let Some(chain) = channel.chains.get(&log.partition) {
-                let begin = Beginning { offset: channel.first_offset(log.partition), chain: *chain };
-                push_bounded(&mut self.restore, RestoredLog { open, begin });
-                continue;
-            }
             let begin = channel.ends.get(&log.partition).cloned().unwrap_or_default();
-            if begin == LogEnd::default() {
-                push_bounded(&mut self.open, open);
-            } else {
-                let weight = begin.weight();
-                push_weighted(&mut self.go_on, &mut self.go_on_weight, ContinuedLog { open, begin }, weight);
-            }
+            let chain = channel.chains.get(&log.partition).copied().unwrap_or_default();
+            let (segment_bytes, epoch_base) = (channel.segment_bytes, channel.epoch_base);
+            self.open.push(begin.weight(), OpenLog { log, segment_bytes, epoch_base, begin, chain });
         }
-        if all_open && channel.is_growing() {
-            let partitions = u32::try_from(channel.groups.len()).unwrap_or(u32::MAX);
-            push_bounded(&mut self.added, (channel.generation, partitions));
-        } else if all_open {
-            push_bounded(&mut self.opened, channel.generation);
+        if all_open {
+            self.opened.push(1, (channel.generation, channel.partitions()));
         }
     }
 
     fn see_deleting(&mut self, group: GroupId, generation: Generation, progress: &impl GroupProgress) {
         match progress.closed(group, generation) {
-            Some(last_epoch) => match progress.ends(group, generation) {
-                Some(ends) => {
-                    let weight = weight(&ends);
-                    let closed = ClosedLogs { generation, last_epoch, ends };
-                    push_weighted(&mut self.ended, &mut self.ended_weight, closed, weight);
-                }
-                None => push_bounded(&mut self.closed, (generation, last_epoch)),
-            },
-            None => push_bounded(&mut self.close, generation),
+            Some(last_epoch) => {
+                let ends = progress.ends(group, generation);
+                self.closed.push(weight(&ends), ClosedLogs { generation, last_epoch, ends });
+            }
+            None => self.close.push(1, generation),
         }
     }
 
     fn into_commands(self, group: GroupId, leads: bool) -> impl Iterator<Item = (GroupId, Command)> {
-        let Self { open, go_on, restore, close, opened, closed, added, ended, .. } = self;
-        let open = (leads && !open.is_empty()).then_some(Command::OpenLogs { logs: open });
-        let go_on = (leads && !go_on.is_empty()).then_some(Command::ContinueLogs { logs: go_on });
-        let restore = (leads && !restore.is_empty()).then_some(Command::RestoreLogs { logs: restore });
-        let close = (leads && !close.is_empty()).then_some(Command::CloseLogs { generations: close });
+        let (logs, generations) = (self.open.items, self.close.items);
+        let (opened, closed) = (self.opened.items, self.closed.items);
+        let open = (leads && !logs.is_empty()).then_some((group, Command::OpenLogs { logs }));
+        let close = (leads && !generations.is_empty()).then_some((group, Command::CloseLogs { generations }));
         let report = (!opened.is_empty() || !closed.is_empty())
-            .then_some(Command::Meta(MetaCommand::ReportLogs { group, opened, closed }));
-        let ends = (!ended.is_empty())
-            .then_some(Command::Meta(MetaCommand::ReportClosedLogs { group, closed: ended }));
-        let added = (!added.is_empty())
-            .then_some(Command::Meta(MetaCommand::ReportAddedLogs { group, opened: added }));
-        let to_group =
-            open.into_iter().chain(go_on).chain(restore).chain(close).map(move |command| (group, command));
-        let reports = report.into_iter().chain(added).chain(ends);
-        to_group.chain(reports.map(|report| (GroupId::META, report)))
+            .then_some((GroupId::META, Command::Meta(MetaCommand::ReportLogs { group, opened, closed })));
+        [open, close, report].into_iter().flatten()
     }
 }
 
-fn push_bounded<T>(items: &mut Vec<T>, item: T) {
-    if items.len() < LOGS_PER_ENTRY_MAX {
-        items.push(item);
+/// As many items as fit into one command. The first one always fits.
+struct Bounded<T> {
+    items: Vec<T>,
+    weight: usize,
+}
+
+impl<T> Default for Bounded<T> {
+    fn default() -> Self {
+        Self { items: Vec::new(), weight: 0 }
     }
 }
 
-/// As `push_bounded`, and limits the weight of all items. The first item always fits.
-fn push_weighted<T>(items: &mut Vec<T>, sum: &mut usize, item: T, weight: usize) {
-    let after = sum.saturating_add(weight);
-    if items.is_empty() || (items.len() < LOGS_PER_ENTRY_MAX && after <= WEIGHT_PER_ENTRY_MAX) {
-        items.push(item);
-        *sum = after;
+impl<T> Bounded<T> {
+    fn push(&mut self, weight: usize, item: T) {
+        let after = self.weight.saturating_add(weight);
+        if self.items.is_empty() || (self.items.len() < LOGS_PER_ENTRY_MAX && after <= WEIGHT_PER_ENTRY_MAX) {
+            self.items.push(item);
+            self.weight = after;
+        }
     }
 }
 

@@ -11,6 +11,7 @@ mod many;
 mod producers;
 mod random;
 mod restored;
+mod versions;
 mod world;
 
 use std::path::Path;
@@ -23,7 +24,7 @@ use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, Offset, ProducerId, Ti
 use world::{DATA_GROUP, World, append, close, log, open, plain};
 
 use super::*;
-use crate::entry::{MetaCommand, NewChannel};
+use crate::entry::{ChannelStart, LogCommand, MetaCommand, NewChannel};
 
 fn offsets(outcome: &Outcome) -> (u64, u64, bool) {
     let Outcome::Appended { base_offset, last_offset, duplicate, .. } = outcome else {
@@ -39,7 +40,8 @@ fn batches_get_dense_offsets_and_times_that_never_fall() {
     world.apply(open(1));
     assert_eq!(offsets(&world.apply(plain(1, 3, 100))), (0, 2, false));
     world.apply_nothing();
-    world.apply(Command::ExpireProducers { log: log(1), before: TimestampMs(0) });
+    world
+        .apply(Command::Log { log: log(1), command: LogCommand::ExpireProducers { before: TimestampMs(0) } });
     let outcome = world.apply(plain(1, 2, 50));
     assert_eq!(offsets(&outcome), (3, 4, false));
     let Outcome::Appended { append_time, .. } = outcome else { panic!() };
@@ -105,7 +107,8 @@ fn an_unknown_log_and_a_trim_beyond_the_end_are_refused() {
     assert_eq!(world.apply(plain(9, 1, 1)), Outcome::Refused(Refusal::LogUnknown { log: log(9) }));
     world.apply(open(1));
     world.apply(plain(1, 4, 1));
-    let trim = |start| Command::SetLogStart { log: log(1), start: Offset(start) };
+    let trim =
+        |start| Command::Log { log: log(1), command: LogCommand::SetLogStart { start: Offset(start) } };
     assert_eq!(world.apply(trim(3)), Outcome::LogStartSet { start: Offset(3) });
     assert_eq!(world.apply(trim(1)), Outcome::LogStartSet { start: Offset(3) });
     assert!(matches!(world.apply(trim(5)), Outcome::Refused(Refusal::OffsetOutOfRange { .. })));
@@ -185,7 +188,8 @@ fn a_disk_too_full_to_empty_a_log_stops_apply_until_it_has_free_space() {
     world.apply(open(1));
     world.apply(plain(1, 1, 1));
     world.disk.set_free_bytes(0);
-    let task = world.next_task(Command::SetLogStart { log: log(1), start: Offset(1) });
+    let task =
+        world.next_task(Command::Log { log: log(1), command: LogCommand::SetLogStart { start: Offset(1) } });
     let stopped = world.machines.apply(task.clone()).stopped.unwrap();
     assert!(
         matches!(stopped, ApplyError::CannotChange { source: LogError::DiskFull { .. }, .. }),
@@ -213,7 +217,7 @@ fn a_trim_unlinks_nothing_that_a_checkpoint_under_way_names() {
         let durable = world.machines.applied(DATA_GROUP).unwrap();
         let job = world.machines.checkpoint_job(DATA_GROUP, durable).unwrap();
         let first = Path::new("/data/logs/1/0/00000000000000000000.seg").to_path_buf();
-        world.apply(Command::SetLogStart { log: log(1), start: Offset(200) });
+        world.apply(Command::Log { log: log(1), command: LogCommand::SetLogStart { start: Offset(200) } });
         assert!(world.disk.files().contains(&first), "the job names it");
         if finished {
             world.machines.checkpoint_done(&job.run().unwrap()).unwrap();
@@ -270,7 +274,7 @@ fn a_damaged_batch_stops_apply_and_a_bad_one_is_refused() {
 #[test]
 fn reconcile_brings_logs_to_what_the_catalogue_intends() {
     let mut world = World::new(1);
-    let created = world.apply_meta(Command::Meta(MetaCommand::CreateChannels(vec![NewChannel {
+    let created = world.apply_meta(Command::Meta(MetaCommand::create(vec![NewChannel {
         name: "orders".to_owned(),
         uuid: ChannelUuid(1),
         partitions: 2,
@@ -314,7 +318,7 @@ fn files_of_a_closed_log_go_when_no_kept_checkpoint_names_them() {
 fn the_term_of_an_entry_decides_the_leader_epoch() {
     let mut world = World::new(1);
     world.apply(Command::OpenLogs {
-        logs: vec![entry::OpenLog { log: log(1), segment_bytes: 1 << 20, epoch_base: 40 }],
+        logs: vec![entry::OpenLog { epoch_base: 40, ..entry::OpenLog::first(log(1), 1 << 20) }],
     });
     world.term = 3;
     world.apply(plain(1, 2, 1));

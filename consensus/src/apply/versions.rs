@@ -4,17 +4,44 @@
 //! uses only rules that the nodes of all members support, and an entry raises its version. This
 //! order makes upgrades safe:
 //! 1. A node reports the versions that it supports when it registers.
-//! 2. A command of a new release is proposed only when every node supports it.
+//! 2. A command of a new release is proposed only when every node supports it. The node checks that for each
+//!    command that it submits or forwards, so callers do not.
 //! 3. Then the meta group raises its version first. From then on, no older node can join.
 //! 4. The other groups follow. So every node that gets a replica supports the group's rules.
 //!
+//! A release that changes how an entry is applied raises [`APPLY_VERSION`], and lists its new commands in
+//! `since`.
+//!
 //! Not here: proposing the entry ([`super::Machines::reconcile`]).
+
+use std::sync::Arc;
 
 use tidelog_wire::ids::GroupId;
 
-use super::Catalogue;
-use crate::entry::{Command, MetaCommand};
+use super::{Catalogue, GENESIS_VERSION};
+use crate::entry::{Command, LogCommand, MetaCommand};
 use crate::outcome::Refusal;
+
+/// The newest apply version that this release supports. It includes the bytes that compaction writes
+/// ([`tidelog_wire::records::retain`]).
+pub const APPLY_VERSION: u16 = 1;
+
+/// The apply version with which tests play the next release. A node supports it only if its configuration asks
+/// for it, and never in a release build. Its only new feature is the cursor [`TEST_CURSOR`].
+pub const TEST_APPLY_VERSION: u16 =
+    if cfg!(any(test, debug_assertions, feature = "defects")) { APPLY_VERSION + 1 } else { APPLY_VERSION };
+
+/// The name of the cursor that needs [`TEST_APPLY_VERSION`].
+pub const TEST_CURSOR: &str = "tidelog-test-of-an-upgrade";
+
+/// The apply version that introduced the command. An older release cannot apply it.
+pub(crate) fn since(command: &Command) -> u16 {
+    let is_test = matches!(
+        command,
+        Command::Log { command: LogCommand::SetCursor { name, .. }, .. } if name == TEST_CURSOR
+    );
+    if is_test { TEST_APPLY_VERSION } else { GENESIS_VERSION }
+}
 
 /// The newest version that all nodes with a replica of the group support; 0 while one of them has
 /// not registered.
@@ -26,15 +53,15 @@ pub(super) fn known(catalogue: &Catalogue, group: GroupId) -> u16 {
 }
 
 /// The refusal of `command`, if some node does not support it yet.
-#[must_use]
-pub fn refuse_new(catalogue: &Catalogue, group: GroupId, command: &Command) -> Option<Refusal> {
-    let (current, needed) = (catalogue.version_known(), command.since());
-    (current < needed).then_some(Refusal::ApplyVersionTooLow { group, current, needed })
+pub(crate) fn refuse_new(command: &Command, catalogue: impl FnOnce() -> Arc<Catalogue>) -> Option<Refusal> {
+    let needed = Some(since(command)).filter(|needed| *needed > GENESIS_VERSION)?;
+    let supported = catalogue().version_known();
+    (supported < needed).then_some(Refusal::UpgradeIncomplete { supported, needed })
 }
 
 /// The apply version that a node must support to apply the command.
 pub(super) fn needed(command: &Command) -> u16 {
-    if let Command::RaiseApplyVersion { version } = command { *version } else { command.since() }
+    if let Command::RaiseApplyVersion { version } = command { *version } else { since(command) }
 }
 
 /// The refusal of a node that does not support the version in effect. `version` is the one of the

@@ -58,14 +58,14 @@ pub struct ConsumerOffset {
 }
 
 encode_enum!(ConsumerCommand {
-    10 = Commit {
+    1 = Commit {
         name: text TEXT_BYTES_MAX,
         group_epoch,
         set: list LOGS_PER_ENTRY_MAX,
         remove: list LOGS_PER_ENTRY_MAX,
     },
-    11 = Delete { names: list LOGS_PER_ENTRY_MAX },
-    12 = Age { hour, hours_kept, active: list LOGS_PER_ENTRY_MAX },
+    2 = Delete { names: list LOGS_PER_ENTRY_MAX },
+    3 = Age { hour, hours_kept, active: list LOGS_PER_ENTRY_MAX },
 });
 encode_newtype!(CommittedOffset);
 encode_struct!(ConsumerOffset { offset, leader_epoch, metadata: text METADATA_BYTES_MAX });

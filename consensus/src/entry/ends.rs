@@ -9,8 +9,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{Chain, Generation, LeaderEpoch, Offset, Partition};
 
-use super::OpenLog;
-
 /// Maximum number of cursors that one channel passes on from one group.
 pub const CURSORS_CONTINUED_MAX: usize = 4096;
 
@@ -38,15 +36,6 @@ pub struct ClosedLogs {
     pub ends: Ends,
 }
 
-/// A log to open at the end of the previous generation's log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ContinuedLog {
-    /// The log and its settings.
-    pub open: OpenLog,
-    /// Where it begins.
-    pub begin: LogEnd,
-}
-
 /// The beginning of a log whose records are copied from elsewhere: the first offset of the source, and
 /// its chain there. So the copy proves its history with the same chains as the source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,21 +46,10 @@ pub struct Beginning {
     pub chain: Chain,
 }
 
-/// A log to open at the beginning of its source.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RestoredLog {
-    /// The log and its settings.
-    pub open: OpenLog,
-    /// Where it begins.
-    pub begin: Beginning,
-}
-
 encode_struct! {
     Beginning { offset, chain }
-    RestoredLog { open, begin }
     LogEnd { offset, cursors: set CURSORS_CONTINUED_MAX }
     ClosedLogs { generation, last_epoch, ends }
-    ContinuedLog { open, begin }
 }
 
 /// The number of offsets and cursor names in `ends`. It limits the size of entries and states.

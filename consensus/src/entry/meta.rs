@@ -5,9 +5,7 @@
 //! allocates nothing: a new group names its id, a new replica names its node.
 
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
-use tidelog_wire::ids::{
-    ChannelUuid, Generation, GroupId, LeaderEpoch, NodeId, Offset, RaftIndex, ReplicaId,
-};
+use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, NodeId, Offset, RaftIndex, ReplicaId};
 use tidelog_wire::{encode_enum, encode_struct};
 
 use super::{
@@ -55,24 +53,16 @@ pub enum MetaCommand {
         learners: Vec<ReplicaId>,
     },
     /// The channels whose logs on a data group are all open, and those whose logs are all closed
-    /// permanently, as the leader of the group has applied them. A closed one has the highest
-    /// leader epoch that its logs can have. At most [`LOGS_PER_ENTRY_MAX`] of each.
-    ReportLogs { group: GroupId, opened: Vec<Generation>, closed: Vec<(Generation, LeaderEpoch)> },
-    /// As the `closed` of `ReportLogs`, with the ends of the logs.
-    ReportClosedLogs { group: GroupId, closed: Vec<ClosedLogs> },
+    /// permanently, as the leader of the group has applied them. An open one has its number of partitions,
+    /// so the report does not count for partitions that are added later. At most [`LOGS_PER_ENTRY_MAX`] of
+    /// each.
+    ReportLogs { group: GroupId, opened: Vec<(Generation, u32)>, closed: Vec<ClosedLogs> },
     /// Creates channels, with one outcome for each. A channel takes records once all its groups
-    /// have reported its logs as open. Its logs begin where those of the name's previous generation
-    /// ended. At most [`LOGS_PER_ENTRY_MAX`].
-    CreateChannels(Vec<NewChannel>),
-    /// As `CreateChannels`, with settings that differ from the defaults. With `start`, each log
-    /// begins at this offset, and gets no cursors of an earlier generation.
-    CreateChannelsWith { start: Option<Offset>, settings: Settings, channels: Vec<NewChannel> },
+    /// have reported its logs as open. `settings` are those that differ from the defaults. At most
+    /// [`LOGS_PER_ENTRY_MAX`].
+    CreateChannels { channels: Vec<NewChannel>, settings: Settings, start: ChannelStart },
     /// Changes a channel, which continues to take records.
     ChangeChannel { generation: Generation, change: ChannelChange },
-    /// Channels to which partitions were added, each with its number of partitions. All their logs
-    /// on a data group are open, as the leader of the group has applied them. At most
-    /// [`LOGS_PER_ENTRY_MAX`].
-    ReportAddedLogs { group: GroupId, opened: Vec<(Generation, u32)> },
     /// Deletes channels, with one outcome for each. A name is free again once all groups of the
     /// channel have reported its logs as closed. At most [`LOGS_PER_ENTRY_MAX`].
     DeleteChannels(Vec<Generation>),
@@ -83,42 +73,57 @@ pub enum MetaCommand {
     /// Changes the default settings of all channels whose names have this beginning. Those in `reset`
     /// are removed, unless `set` has them.
     ChangeDefaults { beginning: String, set: Settings, reset: Vec<Setting> },
-    /// Creates a channel whose records are copied from elsewhere. Each log begins where its source
-    /// begins, and an earlier generation of the name leaves nothing. New records get leader epochs above
-    /// `epoch_base`, which must be above those of the source.
-    RestoreChannel { channel: NewChannel, settings: Settings, begins: Vec<Beginning>, epoch_base: i32 },
 }
 
-// The format of the fields is in [`encode`](super::encode).
 encode_enum!(MetaCommand {
-    16 = RegisterNode(record),
-    17 = CreateChannels(channels),
-    18 = ReportLogs { group, opened: list LOGS_PER_ENTRY_MAX, closed: list LOGS_PER_ENTRY_MAX },
-    19 = DeleteChannels(generations),
-    20 = ReportMembers {
+    1 = RegisterNode(record),
+    2 = JoinNode(record),
+    3 = DrainNode { node },
+    4 = KeepNode { node },
+    5 = ForgetNode { node },
+    6 = CreateGroup { group, replication, nodes: list MEMBERS_MAX },
+    7 = PlaceReplica { group, node, want },
+    8 = RetireReplica { group, replica },
+    9 = ReplaceReplica { group, lost },
+    10 = ReportMembers {
         group,
         index,
         voters: list MEMBERS_MAX,
         outgoing: list MEMBERS_MAX,
         learners: list MEMBERS_MAX,
     },
-    21 = MintProducer,
-    22 = JoinNode(record),
-    23 = DrainNode { node },
-    24 = ForgetNode { node },
-    25 = CreateGroup { group, replication, nodes: list MEMBERS_MAX },
-    26 = PlaceReplica { group, node, want },
-    27 = RetireReplica { group, replica },
-    28 = ReplaceReplica { group, lost },
-    29 = KeepNode { node },
-    30 = CreateChannelsWith { start, settings, channels },
-    31 = ReportClosedLogs { group, closed },
-    32 = ChangeChannel { generation, change },
-    33 = ReportAddedLogs { group, opened },
-    34 = ChangeAccess(change),
-    35 = ChangeDefaults { beginning, set, reset: list Setting::ALL.len() },
-    36 = RestoreChannel { channel, settings, begins, epoch_base },
+    11 = ReportLogs { group, opened: list LOGS_PER_ENTRY_MAX, closed: list LOGS_PER_ENTRY_MAX },
+    12 = CreateChannels { channels, settings, start },
+    13 = ChangeChannel { generation, change },
+    14 = DeleteChannels(generations),
+    15 = MintProducer,
+    16 = ChangeAccess(change),
+    17 = ChangeDefaults { beginning, set, reset: list Setting::ALL.len() },
 });
+
+impl MetaCommand {
+    /// Creates channels with the default settings, which continue their names.
+    #[must_use]
+    pub const fn create(channels: Vec<NewChannel>) -> Self {
+        Self::CreateChannels { channels, settings: Settings::new(), start: ChannelStart::Continue }
+    }
+}
+
+/// Where the logs of a new channel begin.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the comments of the variants explain the fields")]
+pub enum ChannelStart {
+    /// Where those of the name's previous generation ended, with the names of their cursors.
+    Continue,
+    /// At this offset. An earlier generation of the name leaves nothing.
+    At(Offset),
+    /// Where their sources begin, by partition: the records are copied from elsewhere. An earlier generation
+    /// of the name leaves nothing. New records get leader epochs above `epoch_base`, which must be above
+    /// those of the source.
+    Restored { begins: Vec<Beginning>, epoch_base: i32 },
+}
+
+encode_enum!(ChannelStart { 1 = Continue, 2 = At(offset), 3 = Restored { begins, epoch_base } });
 
 /// The settings of a channel to create.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -189,32 +194,5 @@ impl Field for Replication {
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
         from.get(field).map(Self::from_number)
-    }
-}
-
-impl MetaCommand {
-    /// The apply version that introduced this command.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "no other command has settings")]
-    pub(super) fn since(&self) -> u16 {
-        let settings: Vec<Setting> = match self {
-            Self::RestoreChannel { .. } => return 5,
-            Self::ChangeDefaults { set, reset, .. } => {
-                return set.keys().chain(reset).copied().map(Setting::since).fold(4, u16::max);
-            }
-            Self::CreateChannelsWith { settings, .. } => settings.keys().copied().collect(),
-            Self::ChangeChannel { change: ChannelChange::Settings { set, reset }, .. } => {
-                set.keys().chain(reset).copied().collect()
-            }
-            _ => Vec::new(),
-        };
-        let is_new = matches!(
-            self,
-            Self::CreateChannelsWith { .. }
-                | Self::ChangeChannel { .. }
-                | Self::ReportClosedLogs { .. }
-                | Self::ReportAddedLogs { .. }
-                | Self::ChangeAccess(_)
-        );
-        settings.into_iter().map(Setting::since).fold(if is_new { 3 } else { 1 }, u16::max)
     }
 }

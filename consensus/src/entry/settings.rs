@@ -156,24 +156,6 @@ impl Setting {
         }
     }
 
-    /// The apply version that introduced this setting.
-    #[must_use]
-    pub const fn since(self) -> u16 {
-        match self {
-            Self::DeleteRetentionMs
-            | Self::DirtyRatio
-            | Self::MinCompactionLagMs
-            | Self::MaxCompactionLagMs => 6,
-            Self::DeleteUnusedMs | Self::LastUsedMs | Self::LocalRetentionBytes | Self::LocalRetentionMs => 5,
-            Self::RetentionRecords | Self::SegmentMs => 4,
-            Self::CleanupPolicy
-            | Self::MaxMessageBytes
-            | Self::TimestampType
-            | Self::RetentionBytes
-            | Self::RetentionMs => 3,
-        }
-    }
-
     /// The setting with this name, if users can change it.
     #[must_use]
     pub fn named(name: &str) -> Option<Self> {

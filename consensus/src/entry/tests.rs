@@ -1,4 +1,5 @@
 use proptest::prelude::*;
+use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::access::{Acl, Operation, PasswordKeys, UserKeys};
 use tidelog_wire::ids::{BootEpoch, ChannelUuid, Incarnation, LeaderEpoch, NodeId, Partition, ReplicaId};
 
@@ -96,52 +97,59 @@ fn golden_of_logs() -> Vec<Golden> {
             "open-logs",
             Command::OpenLogs {
                 logs: vec![
-                    OpenLog { log: log(), segment_bytes: 1 << 26, epoch_base: 0 },
+                    OpenLog::first(LogId { generation, partition: Partition(0) }, 4096),
                     OpenLog {
-                        log: LogId { generation, partition: Partition(0) },
-                        segment_bytes: 4096,
+                        log: log(),
+                        segment_bytes: 1 << 26,
                         epoch_base: 12,
+                        begin: end(),
+                        chain: Chain(0xfeed)
                     },
                 ],
             }
         ),
-        case!(
-            "continue-logs",
-            Command::ContinueLogs {
-                logs: vec![ContinuedLog {
-                    open: OpenLog { log: log(), segment_bytes: 1 << 26, epoch_base: 12 },
-                    begin: end(),
-                }],
-            }
-        ),
-        case!(
-            "restore-logs",
-            Command::RestoreLogs {
-                logs: vec![RestoredLog {
-                    open: OpenLog { log: log(), segment_bytes: 1 << 26, epoch_base: 12 },
-                    begin: Beginning { offset: Offset(70), chain: Chain(0xfeed) },
-                }],
-            }
-        ),
         case!("close-logs", Command::CloseLogs { generations: vec![generation, Generation(42)] }),
-        case!("set-log-start", Command::SetLogStart { log: log(), start: Offset(77) }),
-        case!("set-local-start", Command::SetLocalStart { log: log(), start: Offset(77) }),
-        case!("skip-archive", Command::SkipArchive { log: log(), start: Offset(77) }),
+        case!(
+            "set-log-start",
+            Command::Log { log: log(), command: LogCommand::SetLogStart { start: Offset(77) } }
+        ),
+        case!(
+            "set-local-start",
+            Command::Log { log: log(), command: LogCommand::SetLocalStart { start: Offset(77) } }
+        ),
+        case!(
+            "skip-archive",
+            Command::Log { log: log(), command: LogCommand::SkipArchive { start: Offset(77) } }
+        ),
         case!(
             "compact",
-            Command::Compact {
+            Command::Log {
                 log: log(),
-                goal: CompactionGoal { keys: Offset(77), tombstones: Offset(70) },
+                command: LogCommand::Compact {
+                    goal: CompactionGoal { keys: Offset(77), tombstones: Offset(70) }
+                }
             }
         ),
         case!("checkpoint", Command::Checkpoint),
-        case!("end-segment", Command::EndSegment { log: log(), base: Offset(70) }),
-        case!("expire-producers", Command::ExpireProducers { log: log(), before: TimestampMs(-5) }),
+        case!(
+            "end-segment",
+            Command::Log { log: log(), command: LogCommand::EndSegment { base: Offset(70) } }
+        ),
+        case!(
+            "expire-producers",
+            Command::Log { log: log(), command: LogCommand::ExpireProducers { before: TimestampMs(-5) } }
+        ),
         case!(
             "set-cursor",
-            Command::SetCursor { log: log(), name: "billing".to_owned(), offset: Offset(12) }
+            Command::Log {
+                log: log(),
+                command: LogCommand::SetCursor { name: "billing".to_owned(), offset: Offset(12) }
+            }
         ),
-        case!("delete-cursor", Command::DeleteCursor { log: log(), name: "billing".to_owned() }),
+        case!(
+            "delete-cursor",
+            Command::Log { log: log(), command: LogCommand::DeleteCursor { name: "billing".to_owned() } }
+        ),
         case!("raise-apply-version", Command::RaiseApplyVersion { version: 2 }),
     ]
 }
@@ -249,10 +257,7 @@ fn golden_of_groups() -> Vec<Golden> {
 fn golden_of_channels() -> Vec<Golden> {
     let generation = Generation(41);
     vec![
-        case!(
-            "create-channels",
-            Command::Meta(MetaCommand::CreateChannels(vec![new_channel(), other_channel()]))
-        ),
+        case!("create-channels", Command::Meta(MetaCommand::create(vec![new_channel(), other_channel()]))),
         case!(
             "delete-channels",
             Command::Meta(MetaCommand::DeleteChannels(vec![generation, Generation(43)]))
@@ -261,27 +266,20 @@ fn golden_of_channels() -> Vec<Golden> {
             "report-logs",
             Command::Meta(MetaCommand::ReportLogs {
                 group: GroupId(3),
-                opened: vec![generation],
-                closed: vec![(Generation(7), LeaderEpoch(17))],
-            })
-        ),
-        case!(
-            "create-channels-with",
-            Command::Meta(MetaCommand::CreateChannelsWith {
-                start: Some(Offset(70)),
-                settings: [(Setting::CleanupPolicy, 2), (Setting::RetentionMs, 604_800_000)].into(),
-                channels: vec![new_channel(), other_channel()],
-            })
-        ),
-        case!(
-            "report-closed-logs",
-            Command::Meta(MetaCommand::ReportClosedLogs {
-                group: GroupId(3),
+                opened: vec![(generation, 8)],
                 closed: vec![ClosedLogs {
                     generation: Generation(7),
                     last_epoch: LeaderEpoch(17),
                     ends: [(Partition(0), LogEnd::at(Offset(5))), (Partition(2), end())].into(),
                 }],
+            })
+        ),
+        case!(
+            "create-channels-at",
+            Command::Meta(MetaCommand::CreateChannels {
+                start: ChannelStart::At(Offset(70)),
+                settings: [(Setting::CleanupPolicy, 2), (Setting::RetentionMs, 604_800_000)].into(),
+                channels: vec![new_channel(), other_channel()],
             })
         ),
         case!(
@@ -301,11 +299,13 @@ fn golden_of_channels() -> Vec<Golden> {
 
 fn restoration() -> MetaCommand {
     let begin = |(offset, chain)| Beginning { offset: Offset(offset), chain: Chain(chain) };
-    MetaCommand::RestoreChannel {
-        channel: new_channel(),
+    MetaCommand::CreateChannels {
+        channels: vec![new_channel()],
         settings: [(Setting::DeleteUnusedMs, 2_592_000_000)].into(),
-        begins: [(70, 0xfeed), (0, 0), (9, 5)].map(begin).into(),
-        epoch_base: 30_000_000,
+        start: ChannelStart::Restored {
+            begins: [(70, 0xfeed), (0, 0), (9, 5)].map(begin).into(),
+            epoch_base: 30_000_000,
+        },
     }
 }
 
@@ -336,10 +336,6 @@ fn golden_of_changes() -> Vec<Golden> {
                 generation,
                 change: ChannelChange::Partitions { count: 8 },
             })
-        ),
-        case!(
-            "report-added-logs",
-            Command::Meta(MetaCommand::ReportAddedLogs { group: GroupId(3), opened: vec![(generation, 8)] })
         ),
     ]
 }
@@ -425,7 +421,7 @@ proptest! {
     #[test]
     fn decoding_is_total_and_exact(
         version in 0_u16..3,
-        kind in 0_u8..66,
+        kind in 0_u8..12,
         more in prop::collection::vec(any::<u8>(), 0..24),
         data in prop::collection::vec(any::<u8>(), 0..120),
     ) {
@@ -441,7 +437,7 @@ proptest! {
     /// A golden entry with one changed byte, or a truncated one, is an error or another command,
     /// never a panic.
     #[test]
-    fn damaged_entries_do_not_panic(which in 0_usize..40, at in 0_usize..200, to in any::<u8>(), cut in any::<bool>()) {
+    fn damaged_entries_do_not_panic(which in 0..golden().len(), at in 0_usize..200, to in any::<u8>(), cut in any::<bool>()) {
         let (_, bytes, _) = golden().swap_remove(which);
         let mut entry = parted(bytes);
         let mut data = entry.data.to_vec();

@@ -53,6 +53,7 @@ fn carry_out(catalogue: &mut Catalogue, made: GroupId) {
     }
 }
 
+#[expect(clippy::wildcard_enum_match_arm, reason = "a plan has no other commands")]
 fn in_words(catalogue: &Catalogue, command: &MetaCommand) -> Option<String> {
     let name = |group: &GroupId| {
         if *group == GroupId::META { "the meta group".to_owned() } else { format!("group {group}") }
@@ -80,22 +81,6 @@ fn in_words(catalogue: &Catalogue, command: &MetaCommand) -> Option<String> {
             let nodes: Vec<String> = nodes.iter().map(ToString::to_string).collect();
             Some(format!("group {group}: create it for new channels, on nodes {}", nodes.join(", ")))
         }
-        MetaCommand::RegisterNode(_)
-        | MetaCommand::JoinNode(_)
-        | MetaCommand::DrainNode { .. }
-        | MetaCommand::KeepNode { .. }
-        | MetaCommand::ReplaceReplica { .. }
-        | MetaCommand::ReportMembers { .. }
-        | MetaCommand::ReportLogs { .. }
-        | MetaCommand::ReportClosedLogs { .. }
-        | MetaCommand::CreateChannels(_)
-        | MetaCommand::CreateChannelsWith { .. }
-        | MetaCommand::RestoreChannel { .. }
-        | MetaCommand::ChangeChannel { .. }
-        | MetaCommand::ReportAddedLogs { .. }
-        | MetaCommand::DeleteChannels(_)
-        | MetaCommand::ChangeAccess(_)
-        | MetaCommand::ChangeDefaults { .. }
-        | MetaCommand::MintProducer => None,
+        _ => None,
     }
 }

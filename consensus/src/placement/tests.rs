@@ -284,7 +284,7 @@ fn fixed_copies_are_kept() {
     model.apply(create(GroupId(4), 1));
     model.apply(create(GroupId(5), 3));
     assert_eq!(refuse_removal(&model.catalogue, NodeId(1), &model.alive), None, "no channel needs it yet");
-    model.apply(MetaCommand::CreateChannels(vec![channel]));
+    model.apply(MetaCommand::create(vec![channel]));
     model.settle();
     assert_eq!(model.voters(GroupId(4)), nodes([0]));
     let refused = refuse_removal(&model.catalogue, NodeId(1), &model.alive);

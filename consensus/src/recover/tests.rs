@@ -15,7 +15,7 @@ use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 use super::*;
 use crate::apply::{Catalogue, Machines, genesis_checkpoint};
 use crate::core::{ApplyTask, Committed};
-use crate::entry::{self, Command, MetaCommand, NewChannel, OpenLog, Settings};
+use crate::entry::{self, ChannelStart, Command, MetaCommand, NewChannel, OpenLog, Settings};
 use crate::votes::Vote;
 
 const NOW: TimestampMs = TimestampMs(0);
@@ -83,7 +83,7 @@ fn a_log_without_a_channel_in_the_recovered_catalogue_is_quarantined_even_if_its
     let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
     assert_eq!(batch.push(NOW, None, Some(b"paid"), &[]).unwrap(), Pushed::Taken);
     let batch = batch.build(None).unwrap().into_bytes();
-    let open = OpenLog { log, segment_bytes: 1 << 20, epoch_base: 0 };
+    let open = OpenLog::first(log, 1 << 20);
     let commands = [Command::OpenLogs { logs: vec![open] }, Command::Append { log, append_time: NOW, batch }];
     let entries = (2..).zip(commands).map(|(index, command)| {
         let (context, data) = entry::encode(command);
@@ -153,8 +153,8 @@ fn an_empty_log_keeps_its_first_offset_without_checkpoints() {
     let mut catalogue = Catalogue::genesis(&[GROUP], &[NODE]);
     let (name, uuid) = ("orders".to_owned(), ChannelUuid(1));
     let new = NewChannel { name, uuid, partitions: 2, replicas: None, segment_bytes: 1 << 20 };
-    let (start, settings) = (Some(Offset(100)), Settings::new());
-    catalogue.apply(MetaCommand::CreateChannelsWith { start, settings, channels: vec![new] });
+    let (start, settings) = (ChannelStart::At(Offset(100)), Settings::new());
+    catalogue.apply(MetaCommand::CreateChannels { start, settings, channels: vec![new] });
     let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
     let newest = EntryId { index: RaftIndex(9), term: Term(2) };
     rebuild::restore(&engine, (&catalogue, 3), &BTreeMap::from([(GROUP, newest)])).unwrap();

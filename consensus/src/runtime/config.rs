@@ -138,7 +138,7 @@ pub struct NodeTuning {
     pub raft_log: EngineLogOptions,
     /// Limits and timing of the transport.
     pub transport: TransportTuning,
-    /// The newest apply version that the node supports: at most [`APPLY_VERSION`].
+    /// The newest apply version that the node supports: at most [`APPLY_VERSION`], except in tests of an upgrade.
     pub apply_version_max: u16,
     /// How long a leader waits before it removes idle producers. Clients must give up a batch earlier.
     pub producer_patience: Duration,

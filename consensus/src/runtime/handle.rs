@@ -44,7 +44,7 @@ use super::threads::board::Board;
 use super::threads::combining_queue::NotTaken;
 use super::threads::raft_thread::Inbox;
 use super::threads::waiters::{Told, Waiters};
-use crate::apply::{Catalogue, ConsumerGroups, LogReaders};
+use crate::apply::{Catalogue, ConsumerGroups, LogReaders, versions};
 use crate::core::{GroupStatus, Input, Proposal, ProposeError, Token};
 use crate::entry::{self, Command, MetaCommand};
 use crate::metrics::NodeMetrics;
@@ -133,7 +133,7 @@ impl NodeHandle {
     }
 
     /// Proposes `command` to `group` before it returns. The future gives the outcome once this node
-    /// has applied the command.
+    /// has applied the command. A command that some node does not support yet is refused without a proposal.
     ///
     /// # Errors
     /// [`ProposeError`] says whether the command may still be applied. After `within` it is
@@ -158,16 +158,22 @@ impl NodeHandle {
             Some(_) => shared.waiters.admit(group, begun),
             None => Ok(()),
         };
+        let too_new = versions::refuse_new(&command, || self.catalogue());
         let (context, data) = entry::encode(command);
         let bytes = data.len();
         let proposal = Proposal { context: context.into(), data };
-        let entered = admitted.and_then(|()| {
-            self.enter(group, bytes, |token| Input::Propose { group, token, entry: proposal })
-        });
+        let entered = match too_new {
+            Some(refusal) => Err(Told::Outcome(Outcome::Refused(refusal))),
+            None => admitted
+                .and_then(|()| {
+                    self.enter(group, bytes, |token| Input::Propose { group, token, entry: proposal })
+                })
+                .map_err(Told::Failed),
+        };
         async move {
             let told = match entered {
                 Ok(waiting) => waiting.told(within).await,
-                Err(error) => Told::Failed(error),
+                Err(told) => told,
             };
             let result = match told {
                 Told::Outcome(outcome) => Ok(outcome),

@@ -62,7 +62,7 @@ pub(super) fn machines_with_a_batch(disk: &SimDisk) -> (Arc<Engine>, Machines) {
         engine.write_checkpoint(&genesis_checkpoint(group, &[NodeId(0)], &[GROUP])).unwrap();
     }
     let mut machines = Machines::open(Arc::clone(&engine), &[GroupId::META, GROUP]).unwrap();
-    let open = Command::OpenLogs { logs: vec![OpenLog { log: LOG, segment_bytes: 1 << 20, epoch_base: 0 }] };
+    let open = Command::OpenLogs { logs: vec![OpenLog::first(LOG, 1 << 20)] };
     let entries = vec![committed(2, open), append(3)];
     assert!(machines.apply(ApplyTask { group: GROUP, entries }).stopped.is_none());
     (engine, machines)

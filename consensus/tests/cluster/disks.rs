@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::Command;
+use tidelog_consensus::entry::{Command, LogCommand};
 use tidelog_consensus::outcome::Outcome;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{DirEntry, DirectoryLock, File, FileFacts, OpenMode, Position, Storage};
@@ -202,7 +202,9 @@ async fn one_full_disk_moves_leadership_and_two_stop_appends_until_space_is_free
     disks[(first + 1) % 3].full.store(true, Ordering::Relaxed);
     cluster.appends_until(log, |answer| matches!(answer, Err(ProposeError::DiskFull { .. }))).await;
     // Operations that free space still work.
-    let trimmed = cluster.propose(group, || Command::SetLogStart { log, start: Offset(1) }).await;
+    let trimmed = cluster
+        .propose(group, || Command::Log { log, command: LogCommand::SetLogStart { start: Offset(1) } })
+        .await;
     assert!(matches!(trimmed, Outcome::LogStartSet { .. }), "{trimmed:?}");
 
     for disk in &disks {

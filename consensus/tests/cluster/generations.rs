@@ -1,7 +1,7 @@
 //! An old generation of a channel never returns, whatever a follower has missed or lost. Each test
 //! is named for the failure that it prevents. docs/generations.md lists the checks.
 
-use tidelog_consensus::entry::{Command, MetaCommand};
+use tidelog_consensus::entry::{Command, LogCommand, MetaCommand};
 use tidelog_consensus::outcome::Outcome;
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
@@ -134,7 +134,9 @@ async fn records_purged_while_a_follower_was_away_do_not_return() {
     cluster.caught_up(AWAY, log, Offset(30)).await;
     cluster.kill(AWAY).await;
     let group = cluster.group_of(log);
-    let purged = cluster.propose(group, || Command::SetLogStart { log, start: Offset(30) }).await;
+    let purged = cluster
+        .propose(group, || Command::Log { log, command: LogCommand::SetLogStart { start: Offset(30) } })
+        .await;
     assert!(matches!(purged, Outcome::LogStartSet { .. }), "{purged:?}");
     cluster.until_compacted(log).await;
     cluster.start(AWAY).await;

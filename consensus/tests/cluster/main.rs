@@ -290,7 +290,7 @@ async fn a_second_channel_of_the_same_name_is_refused() {
         replicas: None,
         segment_bytes: 1 << 20,
     };
-    let command = || Command::Meta(MetaCommand::CreateChannels(vec![second.clone()]));
+    let command = || Command::Meta(MetaCommand::create(vec![second.clone()]));
     let outcome = cluster.propose(GroupId::META, command).await;
     let Outcome::ChannelsCreated(created) = outcome else { panic!("{outcome:?}") };
     assert!(matches!(created[..], [Err(Refusal::ChannelExists { .. })]), "{created:?}");

@@ -218,7 +218,7 @@ impl Cluster {
 
     /// Creates a channel, and waits until it is active for every running node.
     pub(crate) async fn create(&self, new: NewChannel) -> Generation {
-        let command = || Command::Meta(MetaCommand::CreateChannels(vec![new.clone()]));
+        let command = || Command::Meta(MetaCommand::create(vec![new.clone()]));
         let outcome = self.propose(GroupId::META, command).await;
         let Outcome::ChannelsCreated(created) = outcome else { panic!("{outcome:?}") };
         // It exists if the answer to an earlier attempt was lost.

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_consensus::entry::Command;
+use tidelog_consensus::entry::{Command, LogCommand};
 use tidelog_engine::replica::Checkpoint;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{OpenMode, Position, Storage, read_whole};
@@ -87,7 +87,12 @@ async fn damage_before_the_log_start_is_repaired_while_its_segment_is_kept() {
     for number in 0..6 {
         cluster.append(log, &format!("record {number} {large}")).await;
     }
-    cluster.propose(cluster.group_of(log), || Command::SetLogStart { log, start: Offset(2) }).await;
+    cluster
+        .propose(cluster.group_of(log), || Command::Log {
+            log,
+            command: LogCommand::SetLogStart { start: Offset(2) },
+        })
+        .await;
     let reader = || cluster.node(DAMAGED).reader(log);
     cluster.until("the log is trimmed", || reader().is_some_and(|reader| reader.start() == Offset(2))).await;
     let oldest = &cluster.segment_paths(DAMAGED, log)[0];

@@ -15,7 +15,9 @@ use tidelog_wire::kafka::{
     DeleteRecordsResponse, DeleteRecordsTopicResult, DeleteTopicState, DeleteTopicsRequest,
     DeleteTopicsResponse, ErrorCode,
 };
-use tidelog_wire::protocol::{CHANNELS_PER_REQUEST_MAX, CreatedChannel, NewChannel, OffsetSpec};
+use tidelog_wire::protocol::{
+    CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChannel, NewChannel, OffsetSpec,
+};
 
 use super::metadata::PARTITIONS_DEFAULT;
 use super::produce::offset;
@@ -112,7 +114,7 @@ async fn create_all(broker: &Broker, new: &[&Checked]) -> Vec<Result<CreatedChan
     for (settings, places) in by_settings {
         for places in places.chunks(CHANNELS_PER_REQUEST_MAX) {
             let channels = places.iter().filter_map(|place| new.get(*place)).map(|(new, _)| new.clone());
-            match broker.create_channels(channels.collect(), None, settings).await {
+            match broker.create_channels(channels.collect(), ChannelStart::Continue, settings).await {
                 Ok(created) => {
                     let created = created.into_iter().map(|one| one.map_err(|error| refused(&error)));
                     results.extend(places.iter().copied().zip(created));

@@ -11,15 +11,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{
-    Answer, ChannelOptions, CreatedChannel, ErrorCode, ErrorReply, FetchRequest, NewChannel, ProtocolError,
-    Request, Retry, SettingInfo,
+    Answer, ChannelOptions, CreatedChannel, ErrorCode, ErrorReply, FetchRequest, ProtocolError, Request,
+    Retry, SettingInfo,
 };
 
 use super::connection::Peer;
 use crate::budget::ResponseBudget;
-use tidelog_broker::{
-    Acknowledged, Balance, Broker, BrokerError, Checked, Fetched, NewSettings, SettingChange,
-};
+use tidelog_broker::{Acknowledged, Balance, Broker, BrokerError, Checked, Fetched, SettingChange};
 
 /// An answer, and the payload behind it.
 #[derive(Debug)]
@@ -102,23 +100,11 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
     let done = |()| Answer::Done;
     match request {
         Request::Metadata { channels } => broker.metadata(channels.as_deref()).map(Answer::Metadata),
-        Request::CreateChannel { name, partitions, replicas, segment_bytes } => {
-            let created =
-                broker.create_channel(NewChannel { name, partitions, replicas, segment_bytes }).await;
-            created.map(|CreatedChannel { generation, uuid }| Answer::ChannelCreated { generation, uuid })
-        }
-        Request::CreateChannels { channels } => {
-            broker.create_channels(channels, None, &NewSettings::default()).await.map(created)
-        }
-        Request::CreateChannelsWith { channels, options: ChannelOptions { start_offset, settings } } => {
+        Request::CreateChannels { channels, options: ChannelOptions { start, settings } } => {
             let replicas = channels.first().and_then(|channel| channel.replicas);
-            let settings = new_settings(broker, &settings, replicas)?;
-            broker.create_channels(channels, start_offset, &settings).await.map(created)
-        }
-        Request::RestoreChannel { channel, settings, begins } => {
-            let settings = new_settings(broker, &settings, channel.replicas)?;
-            let restored = broker.restore_channel(channel, &settings, begins).await;
-            restored.map(|CreatedChannel { generation, uuid }| Answer::ChannelCreated { generation, uuid })
+            let named = settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+            let settings = broker.new_settings(named, replicas)?;
+            broker.create_channels(channels, start, &settings).await.map(created)
         }
         Request::Archive => broker.archive().await.map(Answer::Archive),
         Request::Backup(step) => broker.back_up(step).await.map(Answer::Backup),
@@ -172,14 +158,6 @@ fn created(channels: Vec<Result<CreatedChannel, BrokerError>>) -> Answer {
     Answer::ChannelsCreated(channels.collect())
 }
 
-fn new_settings(
-    broker: &Broker,
-    named: &[(String, String)],
-    replicas: Option<u32>,
-) -> Result<NewSettings, BrokerError> {
-    broker.new_settings(named.iter().map(|(name, value)| (name.as_str(), value.as_str())), replicas)
-}
-
 async fn settings(broker: &Broker, channel: &str) -> Result<Vec<SettingInfo>, BrokerError> {
     broker.catch_up_catalogue().await;
     broker.settings(channel)
@@ -228,6 +206,8 @@ async fn fetch(peer: &Arc<Peer>, broker: &Broker, request: &FetchRequest) -> (Re
 mod tests {
     use tidelog_wire::access::Principal;
     use tidelog_wire::protocol::AccessRequest;
+
+    use tidelog_wire::protocol::NewChannel;
 
     use super::*;
     use tidelog_broker::test_node::{LIMITS, TestNode, acl, change_access};

@@ -11,8 +11,8 @@ use quinn::{Connection, ConnectionError, Endpoint, RecvStream, SendStream};
 use tidelog_tls::{Authority, Credentials, PemFile, Protocol};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, Partition};
 use tidelog_wire::protocol::{
-    Answer, AnswerFrame, ErrorCode, FetchRequest, Frame, FrameLimits, Hello, HelloAnswer, OffsetSpec,
-    Request, Retry, encode_request,
+    Answer, AnswerFrame, ChannelOptions, ErrorCode, FetchRequest, Frame, FrameLimits, Hello, HelloAnswer,
+    NewChannel, OffsetSpec, Request, Retry, encode_request,
 };
 
 use super::*;
@@ -158,14 +158,12 @@ impl Pipeline {
     }
 
     async fn create(&mut self, name: &str) -> LogId {
-        let request = Request::CreateChannel {
-            name: name.to_owned(),
-            partitions: 1,
-            replicas: None,
-            segment_bytes: None,
-        };
+        let new = NewChannel { name: name.to_owned(), partitions: 1, replicas: None, segment_bytes: None };
+        let request = Request::CreateChannels { channels: vec![new], options: ChannelOptions::default() };
         match self.ask(request, &[]).await.answer {
-            Ok(Answer::ChannelCreated { generation, .. }) => LogId { generation, partition: Partition(0) },
+            Ok(Answer::ChannelsCreated(mut created)) => {
+                LogId { generation: created.remove(0).unwrap().generation, partition: Partition(0) }
+            }
             other => panic!("{other:?}"),
         }
     }

@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tidelog_archive::remote;
-use tidelog_consensus::apply::APPLY_VERSION;
+use tidelog_consensus::apply::versions::{APPLY_VERSION, TEST_APPLY_VERSION};
 use tidelog_consensus::core::Ticks;
 use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::raft_log::open_engine_log;
@@ -471,7 +471,7 @@ fn tuning(settings: &Settings) -> NodeTuning {
             bytes: settings.checkpoint_bytes,
             interval: Duration::from_secs(settings.checkpoint_seconds),
         },
-        apply_version_max: known.unwrap_or(APPLY_VERSION).min(APPLY_VERSION),
+        apply_version_max: known.unwrap_or(APPLY_VERSION).min(TEST_APPLY_VERSION),
         scrub_interval: Duration::from_secs(settings.scrub_days.saturating_mul(86_400)),
         scrub_pace: ScrubPace {
             bytes_per_second_max: settings.scrub_bandwidth,

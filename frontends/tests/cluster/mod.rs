@@ -16,8 +16,8 @@ use tidelog_tls::{Authority, Credentials, PemFile, Protocol};
 use tidelog_wire::batch::{Batch, BatchLimits, Codec, ProducerStamp};
 use tidelog_wire::ids::{Chain, ClusterId, LogId, NodeId, Offset, Partition, ProducerId, TimestampMs};
 use tidelog_wire::protocol::{
-    Answer, AnswerFrame, ChannelState, ErrorReply, FetchRequest, Frame, FrameLimits, Hello, HelloAnswer,
-    MetadataInfo, NodeStatus, OffsetSpec, Request, Retry, encode_request,
+    Answer, AnswerFrame, ChannelOptions, ChannelState, ErrorReply, FetchRequest, Frame, FrameLimits, Hello,
+    HelloAnswer, MetadataInfo, NewChannel, NodeStatus, OffsetSpec, Request, Retry, encode_request,
 };
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -374,15 +374,16 @@ impl Client {
     }
 
     pub(crate) async fn create(&mut self, name: &str) -> Result<LogId, ErrorReply> {
-        let request = Request::CreateChannel {
+        let new = NewChannel {
             name: name.to_owned(),
             partitions: 1,
             replicas: None,
             segment_bytes: Some(64 << 10),
         };
+        let request = Request::CreateChannels { channels: vec![new], options: ChannelOptions::default() };
         let answer = self.ask(request, &[]).await.0?;
-        let Answer::ChannelCreated { generation, .. } = answer else { panic!("{answer:?}") };
-        Ok(LogId { generation, partition: Partition(0) })
+        let Answer::ChannelsCreated(mut created) = answer else { panic!("{answer:?}") };
+        Ok(LogId { generation: created.remove(0)?.generation, partition: Partition(0) })
     }
 
     pub(crate) async fn produce(&mut self, log: LogId, values: &[String]) -> Result<Offset, ErrorReply> {

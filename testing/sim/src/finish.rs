@@ -9,9 +9,10 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::apply::catalogue::group_placement::Replica;
 use tidelog_consensus::apply::catalogue::node_state::NodeState;
-use tidelog_consensus::apply::{APPLY_VERSION, Catalogue};
+use tidelog_consensus::apply::versions::TEST_APPLY_VERSION;
 use tidelog_consensus::entry::{Replication, Want};
 use tidelog_consensus::placement::{Step, next_step, plan};
 use tidelog_consensus::runtime::NodeHandle;
@@ -65,7 +66,8 @@ impl World {
             if let Some(state) = self.nodes.get(&node) {
                 state.disk.clear_faults();
             }
-            let is_old = self.nodes.get(&node).is_some_and(|state| state.apply_version_max < APPLY_VERSION);
+            let is_old =
+                self.nodes.get(&node).is_some_and(|state| state.apply_version_max < TEST_APPLY_VERSION);
             if self.doomed.contains_key(&node) || is_old {
                 self.kill(node, Crash::LoseUnsynced);
             }

@@ -16,7 +16,8 @@ use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_consensus::apply::{APPLY_VERSION, Catalogue, Machines};
+use tidelog_consensus::apply::versions::TEST_APPLY_VERSION;
+use tidelog_consensus::apply::{Catalogue, Machines};
 use tidelog_consensus::core::{Committed, CoreLimits, GroupStatus, Input, Persist};
 use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::outcome::Outcome;
@@ -185,7 +186,7 @@ impl SimNode {
             tick_micros: 25_000,
             forgot: BTreeSet::new(),
             looked_at: BTreeSet::new(),
-            apply_version_max: APPLY_VERSION,
+            apply_version_max: TEST_APPLY_VERSION,
             unfinished: Vec::new(),
             refuses: false,
             may_fail_to_start: false,

@@ -328,7 +328,7 @@ impl Settings {
         tombstones_ms.filter(|_| may_compact && chance.one_in(2))
     }
 
-    /// What some channels keep in half of the runs. Older releases do not know all of these settings.
+    /// What some channels keep in half of the runs.
     fn kept(&self, mut chance: Chance) -> Kept {
         if self.mixes_releases || chance.one_in(2) {
             return Kept::default();

@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use tidelog_consensus::apply::APPLY_VERSION;
+use tidelog_consensus::apply::versions::TEST_APPLY_VERSION;
 use tidelog_consensus::runtime::{NodeHandle, Start, StartError};
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_wire::ids::{ChannelUuid, GroupId, NodeId, Term};
@@ -125,8 +125,6 @@ pub(crate) struct World {
     pub(crate) copies: BTreeMap<NodeId, OldDisk>,
     /// Nodes that run on an old copy of their disk, and that the cluster has not informed yet.
     pub(crate) untold: BTreeSet<NodeId>,
-    /// The apply version to which each group was raised.
-    pub(crate) apply_versions: BTreeMap<GroupId, u16>,
     /// Nodes that were the only voter of a group at any time.
     pub(crate) alone: BTreeSet<NodeId>,
     pub(crate) calm: bool,
@@ -172,7 +170,6 @@ impl World {
             removed: BTreeMap::new(),
             copies: BTreeMap::new(),
             untold: BTreeSet::new(),
-            apply_versions: BTreeMap::new(),
             alone: BTreeSet::new(),
             calm: false,
             calm_since: Micros(0),
@@ -193,10 +190,10 @@ impl World {
         for node in &voters {
             let disk = SimDisk::new(world.chance.draw());
             let ahead = clock_error(&mut world.chance, clocks_far_off);
-            let oldest = if world.settings.mixes_releases { 1 } else { APPLY_VERSION.into() };
-            let release = world.chance.between(oldest, APPLY_VERSION.into());
+            let oldest = if world.settings.mixes_releases { 1 } else { TEST_APPLY_VERSION.into() };
+            let release = world.chance.between(oldest, TEST_APPLY_VERSION.into());
             let start = Start::Bootstrap { voters: voters.clone() };
-            world.add(*node, disk, start, ahead, u16::try_from(release).unwrap_or(APPLY_VERSION));
+            world.add(*node, disk, start, ahead, u16::try_from(release).unwrap_or(TEST_APPLY_VERSION));
         }
         for client in world.clients.ids() {
             let delay = world.chance.between(1_000, 500_000);
@@ -444,7 +441,7 @@ impl World {
             return self.throw_away(node);
         }
         if self.calm || self.chance.one_in(4) {
-            state.apply_version_max = APPLY_VERSION;
+            state.apply_version_max = TEST_APPLY_VERSION;
         }
         state.start(&self.settings, &self.processes, &self.links, &self.store);
         let session = state.sessions;

@@ -3,7 +3,8 @@
 use serde::Serialize;
 use serde_json::json;
 use tidelog_client::{
-    ChannelInfo, ChannelOptions, ChannelState, Client, NewChannel, Outcome, SettingInfo, channel_portions,
+    ChannelInfo, ChannelOptions, ChannelStart, ChannelState, Client, NewChannel, Outcome, SettingInfo,
+    channel_portions,
 };
 use tidelog_wire::ids::{Generation, Offset};
 use tokio::time::Instant;
@@ -69,7 +70,8 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
             set,
         } => {
             let settings = retention.with(set);
-            let options = ChannelOptions { start_offset: start_offset.map(Offset), settings };
+            let start = start_offset.map(Offset).map_or(ChannelStart::Continue, ChannelStart::At);
+            let options = ChannelOptions { start, settings };
             let new = |name| NewChannel { name, partitions, replicas, segment_bytes };
             match (names.as_slice(), count) {
                 ([name], None) => {

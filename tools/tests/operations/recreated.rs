@@ -2,8 +2,8 @@
 //! continue by name at the offset that they had reached.
 
 use tidelog_client::{
-    ChannelOptions, Client, ClientError, ClientOptions, Consumer, ConsumerOptions, NewChannel, NewRecord,
-    ProducerOptions, Profile, Start,
+    ChannelOptions, ChannelStart, Client, ClientError, ClientOptions, Consumer, ConsumerOptions, NewChannel,
+    NewRecord, ProducerOptions, Profile, Start,
 };
 use tidelog_wire::ids::Offset;
 
@@ -22,7 +22,8 @@ fn client(cluster: &Cluster) -> Client {
 
 async fn create(client: &Client, start_offset: Option<Offset>) {
     let new = NewChannel { name: CHANNEL.to_owned(), partitions: 1, replicas: None, segment_bytes: None };
-    let options = ChannelOptions { start_offset, ..ChannelOptions::default() };
+    let start = start_offset.map_or(ChannelStart::Continue, ChannelStart::At);
+    let options = ChannelOptions { start, ..ChannelOptions::default() };
     client.create_channel_with(new, options).await.unwrap();
 }
 

@@ -1,23 +1,25 @@
 //! docs/operations/upgrade.md: two releases run in one cluster during an upgrade, and records are
 //! written meanwhile.
 //!
-//! The old release is the current program with `raft.apply_version_max`: it supports no newer apply
-//! version than the previous release. It registers as such, and halts where that release would.
+//! The old release is the current program. The new one is the same program with `raft.apply_version_max` set to
+//! the apply version that only tests have. A release build does not have it.
+
+#![cfg(debug_assertions)]
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
-use tidelog_consensus::apply::APPLY_VERSION;
+use tidelog_consensus::apply::versions::{APPLY_VERSION, TEST_APPLY_VERSION, TEST_CURSOR};
 
 use super::{Stream, failed_with};
 use crate::cluster::{Cluster, output};
 
-/// A server program that supports only apply version 1.
-fn old_release(dir: &Path) -> PathBuf {
-    let (script, program) = (dir.join("script"), dir.join("tidelogd-old"));
+/// A server program that supports apply versions up to this one.
+fn release(dir: &Path, version: u16) -> PathBuf {
+    let (script, program) = (dir.join("script"), dir.join(format!("tidelogd-{version}")));
     let server = Path::new(env!("CARGO_BIN_EXE_tidelog")).with_file_name("tidelogd");
-    let text = format!("#!/bin/sh\nexec {} --raft-apply-version-max 1 \"$@\"\n", server.display());
+    let text = format!("#!/bin/sh\nexec {} --raft-apply-version-max {version} \"$@\"\n", server.display());
     std::fs::write(&script, text).unwrap();
     // Another process writes the program. If this one did, a command that another test starts at
     // the same time could keep the file open for a moment, and nothing could run it.
@@ -42,9 +44,9 @@ fn support(status: &Value, expected: [u64; 3]) -> bool {
 #[test]
 fn new_features_start_with_the_last_upgraded_node_and_old_releases_are_then_refused() {
     let programs = tempfile::tempdir().unwrap();
-    let old = old_release(programs.path());
+    let old = release(programs.path(), APPLY_VERSION);
     let old = old.to_str().unwrap();
-    let new = Path::new(env!("CARGO_BIN_EXE_tidelog")).with_file_name("tidelogd");
+    let new = release(programs.path(), TEST_APPLY_VERSION);
     let new = new.to_str().unwrap();
     let cluster = Cluster::with(3, &["--tidelogd", old]);
     let mut stream = Stream::begin(&cluster);
@@ -56,11 +58,11 @@ fn new_features_start_with_the_last_upgraded_node_and_old_releases_are_then_refu
         cluster.json(&["restart-node", "--dir", cluster.text(), "--node", &node, "--tidelogd", program]);
     };
     let look = ["cluster", "status"];
-    let set_cursor = ["cursor", "set", "flights", "reader", "0"];
-    let newest = u64::from(APPLY_VERSION);
+    let set_cursor = ["cursor", "set", "flights", TEST_CURSOR, "0"];
+    let newest = u64::from(TEST_APPLY_VERSION);
     for (node, knows) in [(0, [1, 1, 1]), (1, [newest, 1, 1]), (2, [newest, newest, 1])] {
         cluster.wait_for(&look, "the nodes' apply versions", |status| support(status, knows));
-        cluster.wait_for(&set_cursor, "cursors need the new apply version on all nodes", |answer| {
+        cluster.wait_for(&set_cursor, "the cursor needs the new apply version on all nodes", |answer| {
             failed_with(answer, "upgrade all nodes")
         });
         if node == 1 {

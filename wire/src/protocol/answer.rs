@@ -19,8 +19,6 @@ use crate::ids::{
 pub enum Answer {
     /// To `Metadata`.
     Metadata(MetadataInfo),
-    /// To `CreateChannel`: the logs of this generation of the channel are open.
-    ChannelCreated { generation: Generation, uuid: ChannelUuid },
     /// To `DeleteChannel`: the deleted generation.
     ChannelDeleted { generation: Generation },
     /// To `Trim`: the oldest offset kept.

@@ -14,9 +14,9 @@ pub enum Request {
     /// Returns nodes, channels and the leaders of their partitions. Any node answers. `None` asks for
     /// all channels. The answer omits names that do not exist.
     Metadata { channels: Option<Vec<String>> },
-    /// Creates a channel with the properties of [`NewChannel`]. The node answers when the channel's
-    /// logs are open.
-    CreateChannel { name: String, partitions: u32, replicas: Option<u32>, segment_bytes: Option<u64> },
+    /// Creates at most [`CHANNELS_PER_REQUEST_MAX`] channels with one command. The node answers when
+    /// the logs of all are open. Each channel has its own result.
+    CreateChannels { channels: Vec<NewChannel>, options: ChannelOptions },
     /// Deletes one generation of a channel; the current one if `None`. The node answers when the
     /// deletion is committed. Nodes delete the files later.
     DeleteChannel { name: String, generation: Option<Generation> },
@@ -39,9 +39,6 @@ pub enum Request {
     ChainAt { log: LogId, offset: Offset },
     /// Transfers the leadership of a group to another node.
     TransferLeader { group: GroupId, to: NodeId },
-    /// Creates at most [`CHANNELS_PER_REQUEST_MAX`] channels with one command. The node answers when
-    /// the logs of all are open. Each channel has its own result.
-    CreateChannels { channels: Vec<NewChannel> },
     /// Returns the nodes and groups with their membership. Any node answers.
     Cluster,
     /// Moves all replicas off a node, so that it can leave. The node answers when the drain is
@@ -70,8 +67,6 @@ pub enum Request {
     /// the log start if that is higher. To verify the whole log, repeat the request from `next` of
     /// each answer.
     Verify { log: LogId, from: Offset },
-    /// As `CreateChannels`, with options for all of the channels.
-    CreateChannelsWith { channels: Vec<NewChannel>, options: ChannelOptions },
     /// Returns the settings of a channel. Any node answers.
     Settings { channel: String },
     /// Changes a channel: its number of partitions unless `None`, and settings, by name. Those in
@@ -86,10 +81,6 @@ pub enum Request {
     Consumers(ConsumerRequest),
     /// Reads or changes users and the rules for access.
     Access(AccessRequest),
-    /// Creates a channel for records that are copied from elsewhere, with the names and values of its
-    /// settings. `begins` has the first offset of each partition and the chain before it, as in the
-    /// source. The node answers as to `CreateChannel`.
-    RestoreChannel { channel: NewChannel, settings: Vec<(String, String)>, begins: Vec<(Offset, Chain)> },
     /// Appends the batch in the payload, unchanged, if the log ends at `base` with `chain`. If the log
     /// has just this batch more, it was appended before, and nothing happens. The node answers as to
     /// `Produce`. If compaction has removed records of the batch in the source, `after` is the chain behind
@@ -121,11 +112,24 @@ pub struct NewChannel {
 /// What several new channels have in common.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct ChannelOptions {
-    /// First offset of each log. If `None`, a log begins where the log of the name's previous
-    /// generation ended.
-    pub start_offset: Option<Offset>,
+    /// Where the logs begin.
+    pub start: ChannelStart,
     /// Names and values of settings, as in Kafka: `retention.ms` and others.
     pub settings: Vec<(String, String)>,
+}
+
+/// Where the logs of a new channel begin.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub enum ChannelStart {
+    /// Where the logs of the name's previous generation ended, or at 0. So a consumer that continues by name
+    /// skips no record.
+    #[default]
+    Continue,
+    /// At this offset. An earlier generation leaves no cursors. Offset 0 is what Kafka does.
+    At(Offset),
+    /// For records that are copied from elsewhere: the first offset of each partition and the chain before it,
+    /// as in the source.
+    Restored(Vec<(Offset, Chain)>),
 }
 
 /// Parameters of a fetch.
@@ -166,7 +170,6 @@ impl Request {
     pub const fn name(&self) -> &'static str {
         match self {
             Self::Metadata { .. } => "Metadata",
-            Self::CreateChannel { .. } => "CreateChannel",
             Self::DeleteChannel { .. } => "DeleteChannel",
             Self::Trim { .. } => "Trim",
             Self::InitProducer => "InitProducer",
@@ -187,12 +190,10 @@ impl Request {
             Self::KeepNode { .. } => "KeepNode",
             Self::MoveVotes { .. } => "MoveVotes",
             Self::Verify { .. } => "Verify",
-            Self::CreateChannelsWith { .. } => "CreateChannelsWith",
             Self::Settings { .. } => "Settings",
             Self::ConfigureChannel { .. } => "ConfigureChannel",
             Self::Consumers(request) => request.name(),
             Self::Access(request) => request.name(),
-            Self::RestoreChannel { .. } => "RestoreChannel",
             Self::Copy { .. } => "Copy",
             Self::Archive => "Archive",
             Self::Backup(_) => "Backup",
@@ -204,20 +205,17 @@ impl Request {
     #[must_use]
     pub const fn has_side_effects(&self) -> bool {
         match self {
-            Self::CreateChannel { .. }
+            Self::CreateChannels { .. }
             | Self::DeleteChannel { .. }
             | Self::Trim { .. }
             | Self::Produce { .. }
             | Self::TransferLeader { .. }
-            | Self::CreateChannels { .. }
-            | Self::CreateChannelsWith { .. }
             | Self::ConfigureChannel { .. }
             | Self::DrainNode { .. }
             | Self::KeepNode { .. }
             | Self::MoveVotes { .. }
             | Self::ForgetNode { .. }
             | Self::SetCursor { .. }
-            | Self::RestoreChannel { .. }
             | Self::Copy { .. }
             | Self::Backup(_) => true,
             Self::Rebalance { dry_run } => !*dry_run,

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use tidelog_wire::ids::{Generation, GroupId};
 
 use super::{Catalogue, count};
-use crate::apply::catalogue::channel::{Channel, ChannelEvent, ChannelState, PARTITIONS_PER_CHANNEL_MAX};
+use crate::apply::catalogue::channel::{Channel, ChannelState, PARTITIONS_PER_CHANNEL_MAX};
 use crate::apply::data::closed::CLOSED_MAX;
 use crate::entry::items;
 use crate::entry::{ChannelChange, Replication, Setting, Settings};
@@ -109,25 +109,6 @@ impl Catalogue {
             let logs = self.load.entry(*group).or_insert(0);
             *logs = logs.saturating_add(1);
         }
-    }
-
-    /// Records that a group has opened the logs of added partitions. A report about another number
-    /// of partitions changes nothing.
-    pub(super) fn report_added_logs(
-        &mut self,
-        group: GroupId,
-        opened: &[(Generation, u32)],
-    ) -> Result<Outcome, Refusal> {
-        if !self.load.contains_key(&group) {
-            return Err(Refusal::UnknownGroup { group });
-        }
-        for (generation, partitions) in opened {
-            let present = self.channels.get(generation).map(|channel| count(channel.groups.len()));
-            if present == Some(*partitions) && self.pay(group, *generation, ChannelState::Active) {
-                self.move_on(*generation, ChannelEvent::LogsOpened);
-            }
-        }
-        Ok(Outcome::Noted)
     }
 }
 

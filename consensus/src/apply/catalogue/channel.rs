@@ -109,6 +109,12 @@ impl Channel {
         self.state == ChannelState::Active && !self.owing.is_empty()
     }
 
+    /// Its number of partitions.
+    #[must_use]
+    pub fn partitions(&self) -> u32 {
+        u32::try_from(self.groups.len()).unwrap_or(u32::MAX)
+    }
+
     /// Its logs and their groups, by partition.
     pub fn logs(&self) -> impl Iterator<Item = (LogId, GroupId)> {
         (0_u32..).zip(&self.groups).map(|(partition, group)| {

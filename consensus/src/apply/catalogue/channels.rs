@@ -10,6 +10,10 @@
 //! generation ended, unless the creation names an offset. So a consumer that continues by name
 //! skips nothing. `ends` has the ends of names that are not in use.
 //!
+//! **Restored channels.** A consumer that has read the source may continue here. It asks where its last leader
+//! epoch ends, to learn whether the log still has the records up to its position. Copied records have epoch 0,
+//! and new records have epochs above those of the source. So the answer is the end of the copied records.
+//!
 //! **Requests for an ended generation** get the current generation of its name. Every node can
 //! answer this, also after a restart, as long as the ended generation is stored.
 //!
@@ -21,7 +25,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidelog_engine::replica::LogConfig;
-use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, Offset, Partition};
+use tidelog_wire::ids::{Chain, ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, Offset, Partition};
 
 use super::changes::check_settings;
 use super::{Catalogue, count};
@@ -32,7 +36,7 @@ use crate::apply::catalogue::node_state::NodeState;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
 use crate::entry::items;
-use crate::entry::{ClosedLogs, Ends, LogEnd, NewChannel, Replication, Settings};
+use crate::entry::{ChannelStart, ClosedLogs, Ends, LogEnd, NewChannel, Replication, Settings};
 use crate::outcome::{Outcome, Refusal};
 
 /// Maximum number of replicas of a partition. A channel has 1, 3 or 5. An even number needs one
@@ -151,32 +155,23 @@ impl Catalogue {
         (!channel.chains.contains_key(&log.partition)).then(|| channel.first_offset(log.partition))
     }
 
-    /// Creates channels whose logs begin at `start`, or where the previous generation of each name
-    /// ended.
-    pub(super) fn create_channels(
-        &mut self,
-        channels: Vec<NewChannel>,
-        start: Option<Offset>,
-        settings: &Settings,
-    ) -> Outcome {
-        let create = |channel| self.create_channel(channel, start, settings.clone());
-        Outcome::ChannelsCreated(channels.into_iter().map(create).collect())
-    }
-
     pub(super) fn create_channel(
         &mut self,
         new: NewChannel,
-        start: Option<Offset>,
+        start: &ChannelStart,
         settings: Settings,
     ) -> Result<Generation, Refusal> {
         self.check_new(&new)?;
         check_settings(&settings)?;
-        if let Some(asked) = start.filter(|start| *start > START_OFFSET_MAX) {
-            return Err(Refusal::StartOffsetOutOfRange { asked, max: START_OFFSET_MAX });
-        }
+        check_start(start, new.partitions)?;
         let generation = self.next_generation;
         let next = generation.get().checked_add(1).ok_or(Refusal::Exhausted { counter: "generations" })?;
-        let last_epoch = self.last_epoch(&new.name);
+        let last_epoch = match start {
+            ChannelStart::Continue | ChannelStart::At(_) => self.last_epoch(&new.name),
+            ChannelStart::Restored { epoch_base, .. } => {
+                self.last_epoch(&new.name).max(LeaderEpoch(*epoch_base))
+            }
+        };
         let exhausted = Refusal::Exhausted { counter: "leader epochs of this name" };
         // An epoch is base + term, and terms start at 1. So the last epoch of the previous
         // generation can be the base.
@@ -187,7 +182,7 @@ impl Catalogue {
             return Err(Refusal::TooManyPartitions { asked: new.partitions, max: 0 });
         }
         self.next_generation = Generation(next);
-        let ends = self.begin_at(&new.name, start, new.partitions);
+        let (ends, chains) = self.begin_at(&new.name, start, new.partitions);
         self.insert(Channel {
             generation,
             inherits_below: self.producers_before(&new.name),
@@ -201,20 +196,32 @@ impl Catalogue {
             owing: groups.iter().copied().collect(),
             groups,
             ends,
-            chains: BTreeMap::new(),
+            chains,
         });
         Ok(generation)
     }
 
-    /// Where the logs of a new channel begin. The catalogue forgets the ends of the name.
-    fn begin_at(&mut self, name: &str, start: Option<Offset>, partitions: u32) -> Ends {
+    /// Where the logs of a new channel begin, and their chains there. The catalogue forgets the ends of the name.
+    fn begin_at(
+        &mut self,
+        name: &str,
+        start: &ChannelStart,
+        partitions: u32,
+    ) -> (Ends, BTreeMap<Partition, Chain>) {
         let name = name.to_owned();
         let known = self.ends.get(&name).is_some();
         let ended = if known { Arc::make_mut(&mut self.ends).remove(&name) } else { None };
+        let partitions = (0..partitions).map(Partition);
         match start {
-            None => ended.unwrap_or_default(),
-            Some(Offset::ZERO) => Ends::new(),
-            Some(start) => (0..partitions).map(|each| (Partition(each), LogEnd::at(start))).collect(),
+            ChannelStart::Continue => (ended.unwrap_or_default(), BTreeMap::new()),
+            ChannelStart::At(Offset::ZERO) => (Ends::new(), BTreeMap::new()),
+            ChannelStart::At(start) => {
+                (partitions.map(|each| (each, LogEnd::at(*start))).collect(), BTreeMap::new())
+            }
+            ChannelStart::Restored { begins, .. } => {
+                let moved = partitions.zip(begins).filter(|(_, begin)| begin.offset > Offset::ZERO);
+                moved.map(|(each, begin)| ((each, LogEnd::at(begin.offset)), (each, begin.chain))).unzip()
+            }
         }
     }
 
@@ -358,53 +365,36 @@ impl Catalogue {
     pub(super) fn report_logs(
         &mut self,
         group: GroupId,
-        opened: &[Generation],
-        closed: &[(Generation, LeaderEpoch)],
-    ) -> Result<Outcome, Refusal> {
-        if !self.load.contains_key(&group) {
-            return Err(Refusal::UnknownGroup { group });
-        }
-        for generation in opened {
-            if self.pay(group, *generation, ChannelState::Creating) {
-                self.move_on(*generation, ChannelEvent::LogsOpened);
-            }
-        }
-        for (generation, last_epoch) in closed {
-            if let Some(channel) = Arc::make_mut(&mut self.channels).get_mut(generation)
-                && channel.state == ChannelState::Deleting
-            {
-                channel.last_epoch = channel.last_epoch.max(*last_epoch);
-            }
-            if self.pay(group, *generation, ChannelState::Deleting) {
-                self.move_on(*generation, ChannelEvent::LogsClosed);
-            }
-        }
-        Ok(Outcome::Noted)
-    }
-
-    /// Records where the logs that a group has closed ended, and that they are closed.
-    pub(super) fn report_closed_logs(
-        &mut self,
-        group: GroupId,
+        opened: &[(Generation, u32)],
         closed: Vec<ClosedLogs>,
     ) -> Result<Outcome, Refusal> {
         if !self.load.contains_key(&group) {
             return Err(Refusal::UnknownGroup { group });
         }
-        let epochs: Vec<_> = closed.iter().map(|logs| (logs.generation, logs.last_epoch)).collect();
-        for ClosedLogs { generation, ends, .. } in closed {
+        for (generation, partitions) in opened {
+            let Some(channel) = self.channels.get(generation) else { continue };
+            let is_current = channel.partitions() == *partitions && channel.state != ChannelState::Deleting;
+            if is_current && self.pay(group, *generation, channel.state) {
+                self.move_on(*generation, ChannelEvent::LogsOpened);
+            }
+        }
+        for ClosedLogs { generation, last_epoch, ends } in closed {
             if let Some(channel) = Arc::make_mut(&mut self.channels).get_mut(&generation)
                 && channel.state == ChannelState::Deleting
             {
+                channel.last_epoch = channel.last_epoch.max(last_epoch);
                 channel.ends.extend(ends);
             }
+            if self.pay(group, generation, ChannelState::Deleting) {
+                self.move_on(generation, ChannelEvent::LogsClosed);
+            }
         }
-        self.report_logs(group, &[], &epochs)
+        Ok(Outcome::Noted)
     }
 
     /// Records the report of a group for a channel in `state`. Returns whether it was the last
     /// missing one.
-    pub(super) fn pay(&mut self, group: GroupId, generation: Generation, state: ChannelState) -> bool {
+    fn pay(&mut self, group: GroupId, generation: Generation, state: ChannelState) -> bool {
         let Some(channel) =
             Arc::make_mut(&mut self.channels).get_mut(&generation).filter(|channel| channel.state == state)
         else {
@@ -423,7 +413,7 @@ impl Catalogue {
         last
     }
 
-    pub(super) fn move_on(&mut self, generation: Generation, event: ChannelEvent) {
+    fn move_on(&mut self, generation: Generation, event: ChannelEvent) {
         let Some(channel) = Arc::make_mut(&mut self.channels).get_mut(&generation) else { return };
         match channel.state.after(event) {
             Some(ChannelState::Deleted) => self.finish(generation),
@@ -480,5 +470,20 @@ impl Catalogue {
                 Arc::make_mut(&mut self.last_generations).remove(&ended.name);
             }
         }
+    }
+}
+
+fn check_start(start: &ChannelStart, partitions: u32) -> Result<(), Refusal> {
+    let highest = match start {
+        ChannelStart::Continue => None,
+        ChannelStart::At(offset) => Some(*offset),
+        ChannelStart::Restored { begins, .. } if count(begins.len()) != partitions => {
+            return Err(Refusal::PartitionsOutOfRange { asked: count(begins.len()), max: partitions });
+        }
+        ChannelStart::Restored { begins, .. } => begins.iter().map(|begin| begin.offset).max(),
+    };
+    match highest.filter(|highest| *highest > START_OFFSET_MAX) {
+        Some(asked) => Err(Refusal::StartOffsetOutOfRange { asked, max: START_OFFSET_MAX }),
+        None => Ok(()),
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use tidelog_wire::access::{Acl, Operations, Principal, Resource, UserKeys};
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
-use tidelog_wire::ids::{Generation, GroupId, NodeId};
+use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
 use super::channel::{Channel, ChannelState};
@@ -19,17 +19,10 @@ use super::{
     ACLS_MAX, CHANNELS_MAX, Catalogue, ENDED_GENERATIONS_MAX, EndedGeneration, GROUPS_MAX,
     INCARNATIONS_RETIRED_MAX, NODES_MAX, Node, PARTITIONS_PER_CHANNEL_MAX, USERS_MAX, check_acl, check_user,
 };
-use crate::entry::{Ends, MEMBERS_MAX, Settings, items};
+use crate::entry::{MEMBERS_MAX, Settings, items};
 
 /// Format version of a machine's state in a checkpoint.
 pub(in crate::apply) const STATE_VERSION: u16 = 1;
-/// The format version of states that only apply version 3 and later produce. So an older release
-/// never sees it.
-pub(in crate::apply) const STATE_VERSION_ENDS: u16 = 2;
-/// The same for apply version 4.
-const STATE_VERSION_DEFAULTS: u16 = 3;
-/// The same for apply version 5.
-const STATE_VERSION_CHAINS: u16 = 4;
 /// Maximum number of replicas of one group in a checkpoint, including those that are to leave.
 const REPLICAS_MAX: usize = 4 * MEMBERS_MAX;
 
@@ -53,6 +46,21 @@ encode_struct! {
         learners: sorted MEMBERS_MAX,
     }
     EndedGeneration { name: text CHANNEL_NAME_BYTES_MAX, last_epoch }
+    Channel {
+        generation,
+        name: text CHANNEL_NAME_BYTES_MAX,
+        uuid,
+        state,
+        segment_bytes,
+        epoch_base,
+        last_epoch,
+        inherits_below,
+        groups: list items(PARTITIONS_PER_CHANNEL_MAX),
+        owing: set items(PARTITIONS_PER_CHANNEL_MAX),
+        settings,
+        ends,
+        chains,
+    }
 }
 
 impl Catalogue {
@@ -60,7 +68,7 @@ impl Catalogue {
     ///
     /// | field             | size | meaning                                                       |
     /// |-------------------|-----:|---------------------------------------------------------------|
-    /// | `version`         |    2 | 4 with all fields, 3 without `chains`, 2 also without `defaults`, 1 without the last seven; a reader refuses every value it does not know |
+    /// | `version`         |    2 | 1; a reader refuses every value it does not know |
     /// | `kind`            |    1 | 1, a catalogue                                                |
     /// | reserved          |    1 | zero, enforced                                                |
     /// | `next_generation` |    8 | never decreases                                               |
@@ -72,69 +80,28 @@ impl Catalogue {
     /// | `retired`         | list | incarnation (16), ascending                                   |
     /// | `nodes`           | list | node (8), state (1), incarnation (16), optional node record as in entries; ascending by node |
     /// | `groups`          | list | group (8), replication (4), first apply version (2), list genesis of: replica (8), node (8); list replicas of: replica (8), node (8), incarnation (16), want (1); optional report: index (8), lists of replica (8): voters, outgoing, learners; all ascending, the meta group first |
-    /// | `channels`        | list | generation (8), text name, uuid (16), state (1), segment bytes (8), epoch base (4), last epoch (4), end of inherited producer ids (8), list of groups (8) by partition, list owing of groups (8) ascending; ascending by generation |
+    /// | `channels`        | list | generation (8), text name, uuid (16), state (1), segment bytes (8), epoch base (4), last epoch (4), end of inherited producer ids (8), list of groups (8) by partition, list owing of groups (8) ascending, settings, ends, list chains of: partition (4), chain (8); ascending by generation |
     /// | `ended`           | list | generation (8), text name, last epoch (4); ascending by generation, no current channel |
-    /// | `channel_ends`    | list | since version 2: generation (8), list of: partition (4), end as in entries; ascending by generation |
-    /// | `ends`            | list | since version 2: order (8), text name, list of: partition (4), end as in entries; ascending by order |
-    /// | `settings`        | list | since version 2: generation (8), settings as in entries; ascending by generation |
-    /// | `users`           | list | since version 2: text name, keys as in entries; ascending by name |
-    /// | `acls`            | list | since version 2: rule as in entries; ascending by principal, then by resource |
-    /// | `defaults`        | list | since version 3: text beginning of names, settings as in entries, not empty; ascending by beginning |
-    /// | `chains`          | list | since version 4: generation (8), list of: partition (4), chain (8), not empty; ascending by generation |
+    /// | `ends`            | list | order (8), text name, ends; ascending by order |
+    /// | `users`           | list | text name, keys as in entries; ascending by name |
+    /// | `acls`            | list | rule as in entries; ascending by principal, then by resource |
+    /// | `defaults`        | list | text beginning of names, settings as in entries, not empty; ascending by beginning |
+    ///
+    /// `ends` are a list of: partition (4), offset (8), list of: text cursor name. `settings` are a list of:
+    /// setting (1), value (8). Both are ascending.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = FieldWriter::new();
-        let version = self.state_version();
-        out.put(&version).put(&[KIND_CATALOGUE, 0]);
+        out.put(&STATE_VERSION).put(&[KIND_CATALOGUE, 0]);
         out.put(&self.next_generation).put(&self.next_producer).put(&self.next_group).put(&self.next_replica);
         out.put(&self.epoch_floor).put(&self.origin.unwrap_or(UNBOUND));
         out.set(&self.retired, items(INCARNATIONS_RETIRED_MAX)).map(&self.nodes, items(NODES_MAX));
         out.map(&self.groups, items(GROUPS_MAX));
         out.each(self.channels.values(), items(CHANNELS_MAX), |out, channel| channel.write(out));
         out.map(&self.ended, ENDED_GENERATIONS_MAX);
-        if version >= STATE_VERSION_ENDS {
-            self.write_of_channels(&mut out, |channel| &channel.ends, Ends::is_empty);
-            out.put(self.ends.as_ref());
-            self.write_of_channels(&mut out, |channel| &channel.settings, Settings::is_empty);
-            out.map(&self.users, items(USERS_MAX));
-            out.map(&self.acls, items(ACLS_MAX));
-        }
-        if version >= STATE_VERSION_DEFAULTS {
-            out.map(&self.defaults, items(DEFAULTS_MAX));
-        }
-        if version >= STATE_VERSION_CHAINS {
-            self.write_of_channels(&mut out, |channel| &channel.chains, BTreeMap::is_empty);
-        }
+        out.put(self.ends.as_ref()).map(&self.users, items(USERS_MAX)).map(&self.acls, items(ACLS_MAX));
+        out.map(&self.defaults, items(DEFAULTS_MAX));
         out.into_bytes()
-    }
-
-    /// Writes one part of each channel that has it.
-    fn write_of_channels<T: Field>(
-        &self,
-        out: &mut FieldWriter,
-        part: impl Fn(&Channel) -> &T,
-        is_empty: impl Fn(&T) -> bool,
-    ) {
-        let all: Vec<_> = self.channels.values().filter(|channel| !is_empty(part(channel))).collect();
-        out.each(all.into_iter(), items(CHANNELS_MAX), |out, channel| {
-            out.put(&channel.generation).put(part(channel));
-        });
-    }
-
-    /// The oldest version that has all fields of this state.
-    fn state_version(&self) -> u16 {
-        if self.channels.values().any(|channel| !channel.chains.is_empty()) {
-            return STATE_VERSION_CHAINS;
-        }
-        if !self.defaults.is_empty() {
-            return STATE_VERSION_DEFAULTS;
-        }
-        let is_new = |channel: &Channel| {
-            !channel.ends.is_empty() || !channel.settings.is_empty() || channel.is_growing()
-        };
-        let has_access = !self.users.is_empty() || !self.acls.is_empty();
-        let newer = has_access || !self.ends.is_empty() || self.channels.values().any(is_new);
-        if newer { STATE_VERSION_ENDS } else { STATE_VERSION }
     }
 
     /// Decodes the bytes of [`Catalogue::encode`].
@@ -143,10 +110,7 @@ impl Catalogue {
     /// The invalid field. An unknown version is one.
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(bytes);
-        let version: u16 = from.get("version")?;
-        if !(STATE_VERSION..=STATE_VERSION_CHAINS).contains(&version) {
-            return Err(MalformedField { field: "version", problem: "not one that this release reads" });
-        }
+        from.only("version", STATE_VERSION)?;
         from.only("kind", [KIND_CATALOGUE, 0])?;
         let mut catalogue = Self::genesis(&[], &[]);
         catalogue.next_generation = from.get("next_generation")?;
@@ -172,37 +136,10 @@ impl Catalogue {
             }
             catalogue.remember(generation, channel);
         }
-        if version >= STATE_VERSION_ENDS {
-            catalogue.read_of_channels(
-                &mut from,
-                "channel_ends",
-                |channel| &mut channel.ends,
-                Ends::is_empty,
-            )?;
-            catalogue.ends = Arc::new(from.get("ends")?);
-            catalogue.read_of_channels(
-                &mut from,
-                "settings",
-                |channel| &mut channel.settings,
-                Settings::is_empty,
-            )?;
-            catalogue.read_access(&mut from)?;
-        }
-        if version >= STATE_VERSION_DEFAULTS {
-            catalogue.read_defaults(&mut from)?;
-        }
-        if version >= STATE_VERSION_CHAINS {
-            catalogue.read_of_channels(
-                &mut from,
-                "chains",
-                |channel| &mut channel.chains,
-                BTreeMap::is_empty,
-            )?;
-        }
+        catalogue.ends = Arc::new(from.get("ends")?);
+        catalogue.read_access(&mut from)?;
+        catalogue.read_defaults(&mut from)?;
         from.end()?;
-        if version != catalogue.state_version() {
-            return Err(MalformedField { field: "version", problem: "not the one that its fields need" });
-        }
         Ok(catalogue)
     }
 
@@ -229,24 +166,6 @@ impl Catalogue {
             }
         }
         self.load = self.data_groups().map(|group| (group, 0)).collect();
-        Ok(())
-    }
-
-    /// Reads one part of each channel that has it.
-    fn read_of_channels<T: Field>(
-        &mut self,
-        from: &mut FieldReader<'_>,
-        field: &'static str,
-        part: impl Fn(&mut Channel) -> &mut T,
-        is_empty: impl Fn(&T) -> bool,
-    ) -> Result<(), MalformedField> {
-        let channels = Arc::make_mut(&mut self.channels);
-        for (generation, value) in from.map::<Generation, T>(field, items(CHANNELS_MAX))? {
-            match channels.get_mut(&generation).filter(|_| !is_empty(&value)) {
-                Some(channel) => *part(channel) = value,
-                None => return Err(MalformedField { field, problem: "of an unknown channel, or empty" }),
-            }
-        }
         Ok(())
     }
 
@@ -304,33 +223,5 @@ impl Catalogue {
         }
         self.insert(channel);
         Ok(())
-    }
-}
-
-impl Field for Channel {
-    fn write(&self, out: &mut FieldWriter) {
-        let partitions = items(PARTITIONS_PER_CHANNEL_MAX);
-        out.put(&self.generation).text(&self.name, CHANNEL_NAME_BYTES_MAX).put(&self.uuid).put(&self.state);
-        out.put(&self.segment_bytes).put(&self.epoch_base).put(&self.last_epoch).put(&self.inherits_below);
-        out.list(&self.groups, partitions).set(&self.owing, partitions);
-    }
-
-    fn read(from: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
-        let partitions = items(PARTITIONS_PER_CHANNEL_MAX);
-        Ok(Self {
-            generation: from.get("generation")?,
-            name: from.text("name", CHANNEL_NAME_BYTES_MAX)?,
-            uuid: from.get("uuid")?,
-            state: from.get("state")?,
-            segment_bytes: from.get("segment_bytes")?,
-            epoch_base: from.get("epoch_base")?,
-            last_epoch: from.get("last_epoch")?,
-            inherits_below: from.get("inherits_below")?,
-            groups: from.list("groups", partitions)?,
-            owing: from.set("owing", partitions)?,
-            settings: Settings::new(),
-            ends: Ends::new(),
-            chains: BTreeMap::new(),
-        })
     }
 }

@@ -46,12 +46,7 @@ impl Catalogue {
     /// another node has sent the same.
     #[must_use]
     pub fn awaits(&self, report: &MetaCommand) -> bool {
-        let (MetaCommand::ReportLogs { group, .. }
-        | MetaCommand::ReportClosedLogs { group, .. }
-        | MetaCommand::ReportAddedLogs { group, .. }) = report
-        else {
-            return true;
-        };
+        let MetaCommand::ReportLogs { group, .. } = report else { return true };
         self.owing.contains_key(group)
     }
 

@@ -220,8 +220,8 @@ mod tests {
         let mut catalogue = Catalogue::genesis(&groups, &[here]);
         let (name, uuid) = ("orders".to_owned(), ChannelUuid(1));
         let new = NewChannel { name, uuid, partitions: 2, replicas: None, segment_bytes: 1 << 20 };
-        catalogue.apply(MetaCommand::CreateChannels(vec![new]));
-        let opened = vec![Generation(1)];
+        catalogue.apply(MetaCommand::create(vec![new]));
+        let opened = vec![(Generation(1), 2)];
         catalogue.apply(MetaCommand::ReportLogs { group: GroupId(1), opened, closed: Vec::new() });
         assert_eq!(catalogue.groups_owing(), [GroupId(2)].into());
         let alone = groups.map(|group| (group, BTreeSet::new())).into();

@@ -9,7 +9,7 @@ use tidelog_wire::ids::{BootEpoch, Incarnation, Offset, Partition, RaftIndex};
 
 use super::*;
 use crate::apply::catalogue::channel::ChannelState;
-use crate::entry::NewChannel;
+use crate::entry::{ChannelStart, ClosedLogs, Ends, NewChannel};
 
 fn catalogue() -> Catalogue {
     Catalogue::genesis(&[1, 2, 3, 4].map(GroupId), &[0, 1, 2].map(NodeId))
@@ -22,7 +22,7 @@ fn creation(name: &str, partitions: u32) -> NewChannel {
 }
 
 fn create(catalogue: &mut Catalogue, channel: NewChannel) -> Result<Generation, Refusal> {
-    let outcome = catalogue.apply(MetaCommand::CreateChannels(vec![channel]));
+    let outcome = catalogue.apply(MetaCommand::create(vec![channel]));
     let Outcome::ChannelsCreated(mut created) = outcome else { panic!("{outcome:?}") };
     created.pop().unwrap()
 }
@@ -39,8 +39,10 @@ fn delete(catalogue: &mut Catalogue, generation: Generation) -> Result<(), Refus
 
 /// All groups report that the channel's logs are open.
 fn opened(catalogue: &mut Catalogue, generation: Generation) {
+    let partitions = catalogue.channel_of(generation).map_or(0, Channel::partitions);
     for group in catalogue.data_groups().collect::<Vec<_>>() {
-        let report = MetaCommand::ReportLogs { group, opened: vec![generation], closed: Vec::new() };
+        let report =
+            MetaCommand::ReportLogs { group, opened: vec![(generation, partitions)], closed: Vec::new() };
         assert_eq!(catalogue.apply(report), Outcome::Noted);
     }
 }
@@ -48,7 +50,7 @@ fn opened(catalogue: &mut Catalogue, generation: Generation) {
 /// All groups report that the channel's logs are closed.
 fn closed(catalogue: &mut Catalogue, generation: Generation, last_epoch: i32) {
     for group in catalogue.data_groups().collect::<Vec<_>>() {
-        let closed = vec![(generation, LeaderEpoch(last_epoch))];
+        let closed = vec![ClosedLogs { generation, last_epoch: LeaderEpoch(last_epoch), ends: Ends::new() }];
         let report = MetaCommand::ReportLogs { group, opened: Vec::new(), closed };
         assert_eq!(catalogue.apply(report), Outcome::Noted);
     }
@@ -147,11 +149,11 @@ fn a_channel_waits_for_all_of_its_groups() {
     let generation = created(&mut catalogue, "orders", 2);
     let groups: Vec<GroupId> = catalogue.channel("orders").unwrap().owing.iter().copied().collect();
     assert_eq!(groups.len(), 2);
-    let open = |group| MetaCommand::ReportLogs { group, opened: vec![generation], closed: Vec::new() };
+    let open = |group| MetaCommand::ReportLogs { group, opened: vec![(generation, 2)], closed: Vec::new() };
     let close = |group, epoch| MetaCommand::ReportLogs {
         group,
         opened: Vec::new(),
-        closed: vec![(generation, LeaderEpoch(epoch))],
+        closed: vec![ClosedLogs { generation, last_epoch: LeaderEpoch(epoch), ends: Ends::new() }],
     };
     let state = |catalogue: &Catalogue| catalogue.channel_of(generation).map(|channel| channel.state);
     for report in [open(groups[0]), open(groups[0]), close(groups[1], 5)] {
@@ -256,7 +258,7 @@ fn thousands_of_channels_are_one_entry() {
     let mut channels: Vec<NewChannel> = (0..4000).map(|number| creation(&format!("c{number}"), 1)).collect();
     channels[7].name = "c3".to_owned();
     channels[8].partitions = 0;
-    let outcome = catalogue.apply(MetaCommand::CreateChannels(channels));
+    let outcome = catalogue.apply(MetaCommand::create(channels));
     let Outcome::ChannelsCreated(created) = outcome else { panic!("{outcome:?}") };
     assert_eq!(created.len(), 4000);
     assert_eq!(created[7], Err(Refusal::ChannelExists { generation: created[3].clone().unwrap() }));
@@ -264,7 +266,7 @@ fn thousands_of_channels_are_one_entry() {
     let generations: Vec<Generation> = created.into_iter().flatten().collect();
     assert_eq!(generations.len(), 3998);
     for group in catalogue.data_groups().collect::<Vec<_>>() {
-        let own: Vec<Generation> = catalogue.owed_by(group).map(|channel| channel.generation).collect();
+        let own: Vec<_> = catalogue.owed_by(group).map(|channel| (channel.generation, 1)).collect();
         assert!(own.len().abs_diff(1000) <= 1, "{}", own.len());
         catalogue.apply(MetaCommand::ReportLogs { group, opened: own, closed: Vec::new() });
     }

@@ -3,7 +3,7 @@ use std::collections::BTreeMap;
 use tidelog_wire::ids::{ChannelUuid, NodeId, Offset, Partition};
 
 use super::*;
-use crate::entry::{ChannelChange, NewChannel};
+use crate::entry::{ChannelChange, LogEnd, NewChannel};
 use crate::outcome::Outcome;
 
 #[derive(Default)]
@@ -21,12 +21,6 @@ impl Done {
                 Command::OpenLogs { logs } => {
                     self.open.extend(logs.into_iter().map(|open| (group, open.log)));
                 }
-                Command::ContinueLogs { logs } => {
-                    self.open.extend(logs.into_iter().map(|log| (group, log.open.log)));
-                }
-                Command::RestoreLogs { logs } => {
-                    self.open.extend(logs.into_iter().map(|log| (group, log.open.log)));
-                }
                 Command::CloseLogs { generations } => {
                     self.closed
                         .extend(generations.into_iter().map(|closed| ((group, closed), LeaderEpoch(5))));
@@ -35,15 +29,8 @@ impl Done {
                 Command::Append { .. }
                 | Command::Resume { .. }
                 | Command::Copy { .. }
-                | Command::SetLogStart { .. }
-                | Command::SetLocalStart { .. }
-                | Command::SkipArchive { .. }
+                | Command::Log { .. }
                 | Command::Checkpoint
-                | Command::Compact { .. }
-                | Command::EndSegment { .. }
-                | Command::ExpireProducers { .. }
-                | Command::SetCursor { .. }
-                | Command::DeleteCursor { .. }
                 | Command::Consumers(_)
                 | Command::RaiseApplyVersion { .. } => {
                     panic!("{command:?}")
@@ -60,8 +47,8 @@ impl GroupProgress for Done {
     fn closed(&self, group: GroupId, generation: Generation) -> Option<LeaderEpoch> {
         self.closed.get(&(group, generation)).copied()
     }
-    fn ends(&self, group: GroupId, generation: Generation) -> Option<Ends> {
-        self.ends.get(&(group, generation)).cloned()
+    fn ends(&self, group: GroupId, generation: Generation) -> Ends {
+        self.ends.get(&(group, generation)).cloned().unwrap_or_default()
     }
 }
 
@@ -71,7 +58,7 @@ fn leading(groups: impl IntoIterator<Item = u64>) -> BTreeSet<GroupId> {
 
 fn with_channel() -> (Catalogue, Generation) {
     let mut catalogue = Catalogue::genesis(&[GroupId(1), GroupId(2)], &[0, 1, 2].map(NodeId));
-    let created = catalogue.apply(MetaCommand::CreateChannels(vec![NewChannel {
+    let created = catalogue.apply(MetaCommand::create(vec![NewChannel {
         name: "orders".to_owned(),
         uuid: ChannelUuid(1),
         partitions: 3,
@@ -181,17 +168,15 @@ fn a_channel_that_is_created_again_continues_where_it_ended() {
     assert_eq!(catalogue.channel_of(generation), None);
     let (name, uuid) = ("orders".to_owned(), ChannelUuid(2));
     let new = NewChannel { name, uuid, partitions: 3, replicas: None, segment_bytes: 1 << 20 };
-    catalogue.apply(MetaCommand::CreateChannels(vec![new]));
+    catalogue.apply(MetaCommand::create(vec![new]));
     let next = catalogue.channel("orders").unwrap();
     for (partition, end) in &ends {
         assert_eq!(next.first_offset(*partition), end.offset);
     }
     let mut begun = Ends::new();
     for (_, command) in reconcile(&catalogue, &done, &leading([1, 2])) {
-        if let Command::ContinueLogs { logs } = command {
-            begun.extend(logs.into_iter().map(|log| (log.open.log.partition, log.begin)));
-        } else if let Command::OpenLogs { logs } = command {
-            begun.extend(logs.into_iter().map(|open| (open.log.partition, LogEnd::default())));
+        if let Command::OpenLogs { logs } = command {
+            begun.extend(logs.into_iter().map(|open| (open.log.partition, open.begin)));
         }
     }
     assert_eq!(begun, ends);

@@ -15,7 +15,7 @@ fn an_old_channel_with_records_gets_a_new_log() {
     world.register(APPLY_VERSION);
     let (name, uuid) = ("orders".to_owned(), ChannelUuid(1));
     let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 4096 };
-    world.apply_meta(Command::Meta(MetaCommand::CreateChannels(vec![new])));
+    world.apply_meta(Command::Meta(MetaCommand::create(vec![new])));
     world.reconcile();
     world.apply(plain(1, 5, 1));
     let others: Vec<Generation> =

@@ -1,8 +1,8 @@
 //! A channel that is created again continues the offsets and cursors of its name.
 
-use super::world::{World, close, log, open, plain};
+use super::world::{World, log, plain};
 use super::*;
-use crate::entry::{ContinuedLog, Ends, LogEnd, OpenLog, Settings};
+use crate::entry::Settings;
 use crate::outcome::Outcome;
 
 fn create(world: &mut World, command: impl Fn(Vec<NewChannel>) -> MetaCommand, uuid: u128) -> LogId {
@@ -21,7 +21,7 @@ fn delete(world: &mut World, log: LogId) {
 }
 
 fn set(log: LogId, name: &str, offset: u64) -> Command {
-    Command::SetCursor { log, name: name.to_owned(), offset: Offset(offset) }
+    Command::Log { log, command: LogCommand::SetCursor { name: name.to_owned(), offset: Offset(offset) } }
 }
 
 /// The end goes from the closed log through the catalogue to the new log. It survives a crash at
@@ -30,15 +30,15 @@ fn set(log: LogId, name: &str, offset: u64) -> Command {
 fn a_log_begins_where_the_one_of_the_previous_generation_ended() {
     let mut world = World::new(1);
     world.register(APPLY_VERSION);
-    let first = create(&mut world, MetaCommand::CreateChannels, 1);
+    let first = create(&mut world, MetaCommand::create, 1);
     world.apply(plain(first.generation.get(), 100, 1));
     world.apply(set(first, "billing", 40));
     delete(&mut world, first);
     // An empty generation in between changes nothing.
-    let empty = create(&mut world, MetaCommand::CreateChannels, 2);
+    let empty = create(&mut world, MetaCommand::create, 2);
     delete(&mut world, empty);
 
-    let next = create(&mut world, MetaCommand::CreateChannels, 3);
+    let next = create(&mut world, MetaCommand::create, 3);
     assert_eq!(world.machines.catalogue().first_offset(next), Some(Offset(100)));
     for crash in [Crash::ProcessOnly, Crash::LoseUnsynced] {
         world.crash_and_replay(crash);
@@ -60,13 +60,13 @@ fn a_log_begins_where_the_one_of_the_previous_generation_ended() {
 fn a_start_offset_replaces_the_end_of_the_previous_generation() {
     let mut world = World::new(1);
     world.register(APPLY_VERSION);
-    let mut before = create(&mut world, MetaCommand::CreateChannels, 1);
+    let mut before = create(&mut world, MetaCommand::create, 1);
     world.apply(set(before, "billing", 0));
     for (uuid, start) in [(2, 70), (3, 0)] {
         world.apply(plain(before.generation.get(), 10, 1));
         delete(&mut world, before);
-        let at = |channels| MetaCommand::CreateChannelsWith {
-            start: Some(Offset(start)),
+        let at = |channels| MetaCommand::CreateChannels {
+            start: ChannelStart::At(Offset(start)),
             settings: Settings::new(),
             channels,
         };
@@ -74,33 +74,4 @@ fn a_start_offset_replaces_the_end_of_the_previous_generation() {
         assert_eq!(world.machines.reader(before).unwrap().start(), Offset(start));
         assert!(world.machines.readers().cursors(before).unwrap().is_empty());
     }
-}
-
-/// An older release would not keep the ends, and would have another state.
-#[test]
-fn groups_keep_the_ends_only_since_apply_version_3() {
-    for version in [2, 3] {
-        let mut world = World::of_version(1, version);
-        world.apply(open(1));
-        world.apply(plain(1, 5, 1));
-        world.apply(close(1));
-        let ends = Ends::from([(tidelog_wire::ids::Partition(0), LogEnd::at(Offset(5)))]);
-        assert_eq!(world.machines.ends(DATA_GROUP, Generation(1)), (version == 3).then_some(ends));
-        let open = OpenLog { log: log(2), segment_bytes: 4096, epoch_base: 0 };
-        let next = ContinuedLog { open, begin: LogEnd::at(Offset(5)) };
-        let opened = world.apply(Command::ContinueLogs { logs: vec![next] });
-        assert_eq!(opened == Outcome::LogsOpened, version == 3, "{opened:?}");
-    }
-}
-
-/// The group is about to adopt version 3. Until then, it would lose the ends of the logs.
-#[test]
-fn a_deletion_waits_for_a_group_that_is_about_to_keep_the_ends() {
-    let mut world = World::of_version(1, 1);
-    let first = create(&mut world, MetaCommand::CreateChannels, 1);
-    world.apply(plain(first.generation.get(), 5, 1));
-    world.register(APPLY_VERSION);
-    delete(&mut world, first);
-    let next = create(&mut world, MetaCommand::CreateChannels, 2);
-    assert_eq!(world.machines.reader(next).unwrap().start(), Offset(5));
 }

@@ -1,14 +1,15 @@
-//! Cursors, apply versions, and the expiry of producers.
+//! Cursors, and the expiry of producers.
 
 use std::time::Duration;
-
-use tidelog_wire::ids::NodeId;
 
 use super::world::{World, append, close, log, open, plain};
 use super::*;
 
 fn set(generation: u64, name: &str, offset: u64) -> Command {
-    Command::SetCursor { log: log(generation), name: name.to_owned(), offset: Offset(offset) }
+    Command::Log {
+        log: log(generation),
+        command: LogCommand::SetCursor { name: name.to_owned(), offset: Offset(offset) },
+    }
 }
 
 fn at(world: &World, generation: u64, name: &str) -> Option<u64> {
@@ -29,7 +30,10 @@ fn a_cursor_survives_crashes_and_checkpoints() {
         world.crash_and_replay(crash);
         assert_eq!((at(&world, 1, "billing"), at(&world, 1, "audit")), (Some(7), Some(9)), "{crash:?}");
     }
-    let delete = |name: &str| Command::DeleteCursor { log: log(1), name: name.to_owned() };
+    let delete = |name: &str| Command::Log {
+        log: log(1),
+        command: LogCommand::DeleteCursor { name: name.to_owned() },
+    };
     assert_eq!(world.apply(delete("audit")), Outcome::CursorDeleted);
     assert_eq!(world.apply(delete("audit")), Outcome::CursorDeleted, "repeated");
     assert_eq!(world.machines.readers().cursors(log(1)).unwrap(), [("billing".to_owned(), Offset(7))].into());
@@ -42,7 +46,7 @@ fn a_cursor_returns_the_log_start_after_a_purge_and_ends_with_its_generation() {
     world.apply(open(1));
     world.apply(plain(1, 10, 1));
     world.apply(set(1, "billing", 4));
-    world.apply(Command::SetLogStart { log: log(1), start: Offset(10) });
+    world.apply(Command::Log { log: log(1), command: LogCommand::SetLogStart { start: Offset(10) } });
     assert_eq!(at(&world, 1, "billing"), Some(10));
     assert_eq!(world.apply(set(1, "billing", 3)), Outcome::CursorSet { offset: Offset(3) }, "a late command");
     assert_eq!(at(&world, 1, "billing"), Some(10));
@@ -70,83 +74,8 @@ fn cursors_are_bounded_in_number_name_and_place() {
     }
     assert!(matches!(world.apply(set(1, "more", 2)), Outcome::Refused(Refusal::TooManyCursors { .. })));
     assert_eq!(world.apply(set(1, "c0", 1)), Outcome::CursorSet { offset: Offset(1) }, "it is there already");
-    world.apply(Command::DeleteCursor { log: log(1), name: "c0".to_owned() });
+    world.apply(Command::Log { log: log(1), command: LogCommand::DeleteCursor { name: "c0".to_owned() } });
     assert_eq!(world.apply(set(1, "more", 2)), Outcome::CursorSet { offset: Offset(2) });
-}
-
-/// While a node has an older release, commands that it does not support are refused before they
-/// reach the log.
-#[test]
-fn a_group_of_old_rules_takes_no_cursors_until_all_nodes_know_them() {
-    let mut world = World::of_version(1, 1);
-    world.apply(open(1));
-    let refused = Refusal::ApplyVersionTooLow { group: DATA_GROUP, current: 1, needed: 2 };
-    assert_eq!(world.apply(set(1, "billing", 0)), Outcome::Refused(refused));
-    let raise = |world: &World| -> Vec<Command> {
-        let proposals = world.machines.reconcile(&[DATA_GROUP].into());
-        proposals.into_iter().map(|(_, command)| command).collect()
-    };
-    assert_eq!(raise(&world), [], "the node has not registered its version");
-    world.register(1);
-    assert_eq!(raise(&world), [], "the node supports only the old version");
-    world.register(APPLY_VERSION);
-    assert_eq!(raise(&world), [], "the meta group is first, so that no older node can join afterwards");
-    let proposed = world.machines.reconcile(&[GroupId::META].into());
-    assert_eq!(proposed, [(GroupId::META, Command::RaiseApplyVersion { version: APPLY_VERSION })]);
-    world.apply_meta(proposed[0].1.clone());
-    let proposed = raise(&world);
-    assert_eq!(proposed, [Command::RaiseApplyVersion { version: APPLY_VERSION }]);
-    let raised = Outcome::ApplyVersionRaised { version: APPLY_VERSION };
-    assert_eq!(world.apply(proposed[0].clone()), raised);
-    assert_eq!(world.apply(Command::RaiseApplyVersion { version: 1 }), raised, "it never decreases");
-    assert_eq!(raise(&world), []);
-    assert_eq!(world.apply(set(1, "billing", 0)), Outcome::CursorSet { offset: Offset(0) });
-    world.checkpoint();
-    world.crash_and_replay(Crash::ProcessOnly);
-    assert_eq!(world.apply(set(1, "billing", 0)), Outcome::CursorSet { offset: Offset(0) });
-}
-
-/// Past bug: a node with an older release got replicas of groups whose apply version it did not
-/// support, and apply of them stopped permanently. Such a node is refused.
-#[test]
-fn a_node_that_is_too_old_for_the_cluster_is_not_entered() {
-    let mut world = World::new(1);
-    let refused =
-        |known| Outcome::Refused(Refusal::NodeTooOld { node: NodeId(0), known, needed: APPLY_VERSION });
-    assert_eq!(world.register(1), refused(1));
-    assert_eq!(world.machines.catalogue().node(NodeId(0)), None);
-    assert_eq!(world.register(APPLY_VERSION), Outcome::NodeRegistered);
-    assert_eq!(world.register(1), refused(1), "a member cannot be downgraded either");
-    assert_eq!(world.register(APPLY_VERSION + 1), Outcome::NodeRegistered, "a newer release is accepted");
-}
-
-/// Entries and checkpoints with an unsupported apply version stop the group on a node with an older
-/// release.
-#[test]
-fn a_node_that_holds_to_older_rules_goes_no_further_than_an_older_release() {
-    let mut world = World::of_version(1, 1);
-    world.machines = Machines::open(Arc::clone(&world.machines.engine), &[]).unwrap().knowing(1);
-    world.machines.reopen(GroupId::META).unwrap();
-    world.machines.reopen(DATA_GROUP).unwrap();
-    world.apply(open(1));
-    for command in [set(1, "billing", 0), Command::RaiseApplyVersion { version: 2 }] {
-        let task = world.next_task(command);
-        let stopped = world.machines.apply(task).stopped;
-        let expected = Some(ApplyError::UnknownApplyVersion { group: DATA_GROUP, found: 2, known: 1 });
-        assert_eq!(format!("{stopped:?}"), format!("{expected:?}"));
-        world.machines.reopen(DATA_GROUP).unwrap();
-        world.apply(open(1));
-    }
-}
-
-/// An unsupported apply version stops the group here.
-#[test]
-fn unknown_rules_stop_apply() {
-    let mut world = World::new(1);
-    world.apply(open(1));
-    let task = world.next_task(Command::RaiseApplyVersion { version: APPLY_VERSION + 1 });
-    let stopped = world.machines.apply(task).stopped;
-    assert!(matches!(stopped, Some(ApplyError::UnknownApplyVersion { .. })), "{stopped:?}");
 }
 
 const HOUR: i64 = 3_600_000;
@@ -175,7 +104,8 @@ fn producers_that_were_silent_too_long_are_expired_by_an_entry() {
     assert_eq!(due(&world), [], "one entry removes the producers of an hour");
     world.apply(append_at(2, 2, 24 * 7 + 2));
     let proposed = due(&world);
-    let expire = Command::ExpireProducers { log: log(1), before: TimestampMs(2 * HOUR) };
+    let expire =
+        Command::Log { log: log(1), command: LogCommand::ExpireProducers { before: TimestampMs(2 * HOUR) } };
     assert_eq!(proposed, [(DATA_GROUP, expire.clone())]);
     world.checkpoint();
     world.crash_and_replay(Crash::ProcessOnly);
@@ -212,7 +142,13 @@ fn a_clock_jump_removes_no_producer_that_may_still_retry() {
     world.apply(append_at(3, 0, 24 * 38));
     assert_eq!(due(&world, 59), []);
     let expired = due(&world, 60);
-    assert_eq!(expired, [Command::ExpireProducers { log: log(1), before: TimestampMs(24 * HOUR) }]);
+    assert_eq!(
+        expired,
+        [Command::Log {
+            log: log(1),
+            command: LogCommand::ExpireProducers { before: TimestampMs(24 * HOUR) }
+        }]
+    );
     assert_eq!(due(&world, 61), [], "the proposal is in flight");
     world.apply(expired[0].clone());
     let retry = world.apply(append_at(2, 0, 24 * 38));

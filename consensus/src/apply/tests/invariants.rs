@@ -72,7 +72,7 @@ fn no_generation_is_assigned_twice() {
     let new = |name: &str, uuid| {
         let (name, uuid) = (name.to_owned(), ChannelUuid(uuid));
         let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 4096 };
-        Command::Meta(MetaCommand::CreateChannels(vec![new]))
+        Command::Meta(MetaCommand::create(vec![new]))
     };
     world.apply_meta(new("orders", 1));
     let good = world.machines.catalogue();
@@ -134,9 +134,12 @@ mod seeded {
     fn cursors_are_counted() {
         let mut world = world();
         let (log, name) = (log(1), "audit".to_owned());
-        world.apply(Command::SetCursor { log, name: name.clone(), offset: Offset(1) });
+        world.apply(Command::Log {
+            log,
+            command: LogCommand::SetCursor { name: name.clone(), offset: Offset(1) },
+        });
         play(Some(Defect::MiscountCursors));
-        world.apply(Command::DeleteCursor { log, name });
+        world.apply(Command::Log { log, command: LogCommand::DeleteCursor { name } });
         play(None);
         let job = world.machines.checkpoint_job(DATA_GROUP, EntryId::default()).unwrap();
         let failed = job.run().unwrap_err();
@@ -146,7 +149,8 @@ mod seeded {
 
     #[test]
     fn a_panic_stops_only_its_group() {
-        let delete = Command::DeleteCursor { log: log(1), name: "audit".to_owned() };
+        let delete =
+            Command::Log { log: log(1), command: LogCommand::DeleteCursor { name: "audit".to_owned() } };
         let (mut world, stopped) = with(Defect::PanicInApply, delete);
         assert!(matches!(stopped, Some(ApplyError::Panicked { group: DATA_GROUP })), "{stopped:?}");
         assert_eq!(world.apply_meta(mint()), Outcome::ProducerMinted(ProducerId(1)));

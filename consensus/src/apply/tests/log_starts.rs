@@ -4,11 +4,11 @@ use super::world::{World, log, open, plain};
 use super::*;
 
 fn local_start(start: u64) -> Command {
-    Command::SetLocalStart { log: log(1), start: Offset(start) }
+    Command::Log { log: log(1), command: LogCommand::SetLocalStart { start: Offset(start) } }
 }
 
 fn log_start(start: u64) -> Command {
-    Command::SetLogStart { log: log(1), start: Offset(start) }
+    Command::Log { log: log(1), command: LogCommand::SetLogStart { start: Offset(start) } }
 }
 
 /// The log start, and the first record on the node.
@@ -58,7 +58,8 @@ fn the_archive_keeps_its_records_before_a_gap_until_a_trim_names_them() {
     for _ in 0..6 {
         world.apply(plain(1, 10, 1));
     }
-    let skip = |start| Command::SkipArchive { log: log(1), start: Offset(start) };
+    let skip =
+        |start| Command::Log { log: log(1), command: LogCommand::SkipArchive { start: Offset(start) } };
     let kept_from = |world: &World| world.machines.readers().archive_start(log(1)).unwrap().get();
     world.apply(local_start(20));
     world.apply(skip(20));

@@ -17,9 +17,7 @@ fn syncs(world: &World) -> usize {
 fn a_checkpoint_syncs_only_what_changed() {
     const LOGS: u64 = 300;
     let mut world = World::new(1);
-    let logs = (1..=LOGS)
-        .map(|generation| entry::OpenLog { log: log(generation), segment_bytes: 1 << 20, epoch_base: 0 })
-        .collect();
+    let logs = (1..=LOGS).map(|generation| entry::OpenLog::first(log(generation), 1 << 20)).collect();
     world.apply(Command::OpenLogs { logs });
     for generation in 1..=LOGS {
         world.apply(append(generation, 7, 0, 0, 1));
@@ -40,9 +38,7 @@ fn a_checkpoint_syncs_only_what_changed() {
 #[test]
 fn batches_that_are_committed_together_share_one_write() {
     let mut world = World::new(1);
-    world.apply(Command::OpenLogs {
-        logs: vec![entry::OpenLog { log: log(1), segment_bytes: 1 << 20, epoch_base: 0 }],
-    });
+    world.apply(Command::OpenLogs { logs: vec![entry::OpenLog::first(log(1), 1 << 20)] });
     world.apply(plain(1, 1, 1));
     let batches = (0..64).map(|number| append(1, number % 16, 0, i32::try_from(number).unwrap() / 16, 1));
     world.disk.note_calls();

@@ -29,7 +29,10 @@ fn an_expired_producer_resumes_also_after_a_restart() {
     let mut world = World::new(1);
     world.apply(open(1));
     world.apply(append(1, 7, 0, 0, 3));
-    world.apply(Command::ExpireProducers { log: log(1), before: TimestampMs(i64::MAX) });
+    world.apply(Command::Log {
+        log: log(1),
+        command: LogCommand::ExpireProducers { before: TimestampMs(i64::MAX) },
+    });
     world.checkpoint();
     world.crash_and_replay(Crash::ProcessOnly);
     assert_eq!(world.apply(resume(8, 3, false)), out_of_order(8, 0, 3), "a newer producer");

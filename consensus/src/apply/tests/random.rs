@@ -34,13 +34,13 @@ fn any_step() -> impl Strategy<Value = Step> {
             ))
         ),
         2 => (generation.clone(), 0..40_u64).prop_map(|(generation, start)| Step::Apply(
-            Command::SetLogStart { log: log(generation), start: Offset(start) }
+            Command::Log { log: log(generation), command: LogCommand::SetLogStart { start: Offset(start) } }
         )),
         1 => (generation.clone(), 0..99_i64).prop_map(|(generation, before)| Step::Apply(
-            Command::ExpireProducers { log: log(generation), before: TimestampMs(before) }
+            Command::Log { log: log(generation), command: LogCommand::ExpireProducers { before: TimestampMs(before) } }
         )),
         2 => (generation.clone(), "[abc]", 0..40_u64).prop_map(|(generation, name, offset)| Step::Apply(
-            Command::SetCursor { log: log(generation), name, offset: Offset(offset) }
+            Command::Log { log: log(generation), command: LogCommand::SetCursor { name, offset: Offset(offset) } }
         )),
         3 => (generation.clone(), "[abc]", -1..4_i32, 0..40_u64).prop_map(
             |(generation, name, epoch, offset)| Step::Apply(commit(&name, epoch, &[(generation, offset)]))
@@ -49,7 +49,7 @@ fn any_step() -> impl Strategy<Value = Step> {
             Command::Consumers(ConsumerCommand::Age { hour, hours_kept, active: vec![name] })
         )),
         1 => (generation, "[abc]").prop_map(|(generation, name)| Step::Apply(
-            Command::DeleteCursor { log: log(generation), name }
+            Command::Log { log: log(generation), command: LogCommand::DeleteCursor { name } }
         )),
         1 => Just(Step::NewTerm),
         2 => Just(Step::Checkpoint),

@@ -41,7 +41,8 @@ fn restore(world: &mut World, first: &Copied) -> LogId {
         segment_bytes: 4096,
     };
     let begins = vec![Beginning { offset: first.base, chain: first.before }];
-    let command = MetaCommand::RestoreChannel { channel, settings: Settings::new(), begins, epoch_base: 0 };
+    let start = ChannelStart::Restored { begins, epoch_base: 0 };
+    let command = MetaCommand::CreateChannels { channels: vec![channel], settings: Settings::new(), start };
     let Outcome::ChannelsCreated(created) = world.apply_meta(Command::Meta(command)) else { panic!() };
     world.reconcile();
     log(created[0].as_ref().unwrap().get())
@@ -61,7 +62,7 @@ fn a_restored_log_has_the_offsets_and_chains_of_its_source() {
     for uuid in [1, 2] {
         let (name, uuid) = (format!("other-{uuid}"), ChannelUuid(uuid));
         let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 4096 };
-        world.apply_meta(Command::Meta(MetaCommand::CreateChannels(vec![new])));
+        world.apply_meta(Command::Meta(MetaCommand::create(vec![new])));
     }
     let target = restore(&mut world, &batches[0]);
     for crash in [Crash::ProcessOnly, Crash::LoseUnsynced] {
@@ -93,7 +94,7 @@ fn a_repeated_or_misplaced_copy_changes_nothing() {
         replicas: None,
         segment_bytes: 4096,
     };
-    world.apply_meta(Command::Meta(MetaCommand::CreateChannels(vec![create(1)])));
+    world.apply_meta(Command::Meta(MetaCommand::create(vec![create(1)])));
     let target = restore(&mut world, &batches[0]);
     let early = world.apply(copy(target, &batches[1]));
     assert!(matches!(early, Outcome::Refused(Refusal::OtherHistory { end: Offset(5), .. })), "{early:?}");

@@ -77,7 +77,7 @@ impl World {
 
     /// Applies the empty entry of a new leader.
     pub(super) fn apply_nothing(&mut self) {
-        let mut task = self.next_task(Command::Meta(MetaCommand::MintProducer));
+        let mut task = self.next_task(Command::Checkpoint);
         task.entries[0].entry.set_context(Bytes::new());
         self.raft_log.extend(task.entries.iter().cloned());
         let applied = self.machines.apply(task);
@@ -183,7 +183,7 @@ pub(super) fn log(generation: u64) -> LogId {
 }
 
 pub(super) fn open(generation: u64) -> Command {
-    Command::OpenLogs { logs: vec![OpenLog { log: log(generation), segment_bytes: 4096, epoch_base: 0 }] }
+    Command::OpenLogs { logs: vec![OpenLog::first(log(generation), 4096)] }
 }
 
 pub(super) fn close(generation: u64) -> Command {

@@ -78,7 +78,7 @@ fn entries_that_may_be_committed_are_kept() {
     let raft_log = open_raft_log(&storage, &engine).unwrap();
     let (name, uuid) = ("flights".to_owned(), ChannelUuid(9));
     let channel = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 1 << 20 };
-    let (context, bytes) = entry::encode(Command::Meta(MetaCommand::CreateChannels(vec![channel])));
+    let (context, bytes) = entry::encode(Command::Meta(MetaCommand::create(vec![channel])));
     let mut created = raft::eraftpb::Entry { index: 3, term: 1, ..raft::eraftpb::Entry::default() };
     (created.context, created.data) = (context.into(), bytes);
     let write = GroupWrite { entries: vec![created], ..GroupWrite::new(GroupId::META) };

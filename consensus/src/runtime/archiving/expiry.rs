@@ -14,7 +14,7 @@ use tidelog_wire::ids::{Offset, TimestampMs};
 
 use super::removal::ANSWER_MAX;
 use super::{Archiving, Led};
-use crate::entry::{Command, Setting};
+use crate::entry::{Command, LogCommand, Setting};
 use crate::outcome::Outcome;
 use crate::runtime::cluster::limits::{Limits, Removal};
 use crate::runtime::replicas::error::ReplicaError;
@@ -43,7 +43,13 @@ impl Archiving {
                 replaced.last().filter(|recorded| (start.plus(1)..=reader.start()).contains(recorded))
             {
                 drop(
-                    self.node.submit(group, Command::SetLogStart { log, start: *recorded }, ANSWER_MAX).await,
+                    self.node
+                        .submit(
+                            group,
+                            Command::Log { log, command: LogCommand::SetLogStart { start: *recorded } },
+                            ANSWER_MAX,
+                        )
+                        .await,
                 );
                 return Ok(());
             }
@@ -89,7 +95,14 @@ impl Archiving {
         // The limits may have changed a moment ago.
         let catalogue = self.node.catalogue();
         if catalogue.channel_of(log.generation).is_some_and(|now| Limits::of(&catalogue, now) == limits) {
-            let raised = self.node.submit(group, Command::SetLogStart { log, start: to }, ANSWER_MAX).await;
+            let raised = self
+                .node
+                .submit(
+                    group,
+                    Command::Log { log, command: LogCommand::SetLogStart { start: to } },
+                    ANSWER_MAX,
+                )
+                .await;
             if let Ok(Outcome::LogStartSet { .. }) = raised {
                 self.node.report_removal(
                     log,

@@ -14,8 +14,7 @@ use tidelog_archive::Check;
 use super::failures::Part;
 use super::uploading::UPLOADS_MAX;
 use super::{Archiving, Led, SEGMENTS_OF_LOG_MAX};
-use crate::apply::versions::refuse_new;
-use crate::entry::Command;
+use crate::entry::{Command, LogCommand};
 use crate::outcome::Outcome;
 use crate::runtime::cluster::limits::{Limits, Removal};
 use crate::runtime::replicas::error::ReplicaError;
@@ -77,11 +76,13 @@ impl Archiving {
         if removal.to <= from || !self.node.knows_settings().await {
             return Ok(());
         }
-        let (catalogue, command) = (self.node.catalogue(), Command::SetLocalStart { log, start: removal.to });
+        let (catalogue, command) = (
+            self.node.catalogue(),
+            Command::Log { log, command: LogCommand::SetLocalStart { start: removal.to } },
+        );
         let channel = catalogue.channel_of(log.generation);
         if channel.is_some_and(|channel| Limits::of(&catalogue, channel).is_locally_like(&limits))
             && removal.to >= least()
-            && refuse_new(&catalogue, group, &command).is_none()
             && let Ok(Outcome::LogStartSet { .. }) = self.node.submit(group, command, ANSWER_MAX).await
         {
             self.node.report_removal(log, removal, "from the nodes; the archive has them");

@@ -31,7 +31,7 @@ use tokio::sync::watch;
 use super::removal::ANSWER_MAX;
 use super::uploading::Uploader;
 use crate::archived::{ArchivedState, UnknownCheckpoint, is_live, is_wanted};
-use crate::entry::Command;
+use crate::entry::{Command, LogCommand};
 use crate::runtime::replicas::error::ReplicaError;
 use crate::runtime::threads::apply_thread::ApplyInput;
 
@@ -216,7 +216,10 @@ impl Saving {
                 "the disks of group {group} are too full to end a segment"
             )));
         }
-        let end = |log: &&LogCheckpoint| Command::EndSegment { log: log.log, base: log.state.active_base };
+        let end = |log: &&LogCheckpoint| Command::Log {
+            log: log.log,
+            command: LogCommand::EndSegment { base: log.state.active_base },
+        };
         let proposed: Vec<_> = logs.iter().map(|log| node.submit(group, end(log), ANSWER_MAX)).collect();
         for outcome in proposed {
             outcome.await.map_err(Setback::waiting)?;

@@ -12,7 +12,7 @@ use crate::apply::catalogue::channel::Channel;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
 use crate::entry::settings::{COMPACT, DELETE};
-use crate::entry::{Command, Setting};
+use crate::entry::{Command, LogCommand, Setting};
 
 /// A segment ends after this part of the time, or of the records, that the log keeps.
 const SEGMENTS_KEPT: u64 = 8;
@@ -55,10 +55,14 @@ pub(super) enum Due {
 impl Due {
     pub(super) const fn command(&self, log: LogId) -> Command {
         match *self {
-            Self::Start(Removal { to, .. }) => Command::SetLogStart { log, start: to },
-            Self::LocalStart(Removal { to, .. }) => Command::SetLocalStart { log, start: to },
-            Self::Gap { to, .. } => Command::SkipArchive { log, start: to },
-            Self::SegmentEnd { base } => Command::EndSegment { log, base },
+            Self::Start(Removal { to, .. }) => {
+                Command::Log { log, command: LogCommand::SetLogStart { start: to } }
+            }
+            Self::LocalStart(Removal { to, .. }) => {
+                Command::Log { log, command: LogCommand::SetLocalStart { start: to } }
+            }
+            Self::Gap { to, .. } => Command::Log { log, command: LogCommand::SkipArchive { start: to } },
+            Self::SegmentEnd { base } => Command::Log { log, command: LogCommand::EndSegment { base } },
         }
     }
 }

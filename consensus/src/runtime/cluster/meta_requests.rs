@@ -398,6 +398,7 @@ impl AskSource for Answers {
 
 /// Checks that the sender may send this command. It may change only its own data, and may report
 /// about groups if it is a member.
+#[expect(clippy::wildcard_enum_match_arm, reason = "a command that is not listed is refused")]
 fn check_sender(node: &NodeHandle, peer: &Asker, command: &MetaCommand) -> Result<(), AskRefusal> {
     let hello = &peer.hello;
     let refused = |what| Err(AskRefusal::NotAllowed { node: hello.node, what });
@@ -423,17 +424,12 @@ fn check_sender(node: &NodeHandle, peer: &Asker, command: &MetaCommand) -> Resul
             let own = replica.is_none_or(|known| known.node == hello.node && same(known.incarnation));
             if own { Ok(()) } else { refused("the replacement of another node's replica") }
         }
-        MetaCommand::ReportMembers { .. }
-        | MetaCommand::ReportLogs { .. }
-        | MetaCommand::ReportClosedLogs { .. }
-        | MetaCommand::ReportAddedLogs { .. } => match peer.member {
+        MetaCommand::ReportMembers { .. } | MetaCommand::ReportLogs { .. } => match peer.member {
             true => Ok(()),
             false => refused("a report before it has joined"),
         },
         // For clients that may send a request to any node, such as those of Kafka.
-        MetaCommand::CreateChannels(_)
-        | MetaCommand::CreateChannelsWith { .. }
-        | MetaCommand::RestoreChannel { .. }
+        MetaCommand::CreateChannels { .. }
         | MetaCommand::ChangeChannel { .. }
         | MetaCommand::ChangeDefaults { .. }
         | MetaCommand::DeleteChannels(_)
@@ -442,20 +438,7 @@ fn check_sender(node: &NodeHandle, peer: &Asker, command: &MetaCommand) -> Resul
         {
             Ok(())
         }
-        MetaCommand::DrainNode { .. }
-        | MetaCommand::KeepNode { .. }
-        | MetaCommand::ForgetNode { .. }
-        | MetaCommand::CreateGroup { .. }
-        | MetaCommand::PlaceReplica { .. }
-        | MetaCommand::RetireReplica { .. }
-        | MetaCommand::CreateChannels(_)
-        | MetaCommand::CreateChannelsWith { .. }
-        | MetaCommand::RestoreChannel { .. }
-        | MetaCommand::ChangeChannel { .. }
-        | MetaCommand::DeleteChannels(_)
-        | MetaCommand::ChangeAccess(_)
-        | MetaCommand::ChangeDefaults { .. }
-        | MetaCommand::MintProducer => refused("a command that nodes do not send"),
+        _ => refused("a command that nodes do not send"),
     }
 }
 

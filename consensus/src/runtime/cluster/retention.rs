@@ -43,7 +43,6 @@ use super::limits::{Due, Limits, Removal};
 use super::meta_requests::Question;
 use super::unused::Leading;
 use crate::apply::catalogue::channel::{Channel, ChannelState};
-use crate::apply::versions::refuse_new;
 use crate::apply::{Catalogue, LogReaders};
 use crate::core::{ProposeError, Role};
 #[cfg(feature = "defects")]
@@ -140,7 +139,7 @@ impl Retention {
         let statuses = self.node.group_status();
         let leads = || statuses.iter().filter(|status| status.role == Role::Leader && status.serves);
         self.full.count(&self.node.shared.full_disks, leads().map(Arc::as_ref));
-        self.request_checkpoints(&catalogue);
+        self.request_checkpoints();
         let led: BTreeSet<GroupId> = leads().map(|status| status.group).collect();
         let logs = self.limited(&catalogue, &led);
         if logs.is_empty() {
@@ -187,12 +186,10 @@ impl Retention {
     }
 
     /// Has the groups with a full disk take checkpoints. A later pass makes up for a lost proposal.
-    fn request_checkpoints(&self, catalogue: &Catalogue) {
+    fn request_checkpoints(&self) {
         for group in self.full.checkpoints_due() {
-            if refuse_new(catalogue, group, &Command::Checkpoint).is_none() {
-                let submitted = self.node.submit(group, Command::Checkpoint, ANSWER_MAX);
-                self.node.shared.executor.spawn(Box::pin(async move { drop(submitted.await) }));
-            }
+            let submitted = self.node.submit(group, Command::Checkpoint, ANSWER_MAX);
+            self.node.shared.executor.spawn(Box::pin(async move { drop(submitted.await) }));
         }
     }
 
@@ -230,9 +227,7 @@ impl Retention {
             let is_current = channel.is_some_and(|channel| self.limits(catalogue, channel) == limited.limits);
             // The end of a segment needs disk space, and the removals behind it would wait.
             let is_full = || self.node.shared.full_disks.refuses(self.node.status(limited.group).as_deref());
-            is_current
-                && refuse_new(catalogue, limited.group, &due.command(limited.log)).is_none()
-                && !(matches!(due, Due::SegmentEnd { .. }) && is_full())
+            is_current && !(matches!(due, Due::SegmentEnd { .. }) && is_full())
         });
         due.sort_by_key(|(limited, due)| {
             (matches!(due, Due::SegmentEnd { .. }), limited.log <= self.served, limited.log)

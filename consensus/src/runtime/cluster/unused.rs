@@ -193,8 +193,8 @@ mod tests {
             replicas: None,
             segment_bytes: 1 << 20,
         };
-        catalogue.apply(MetaCommand::CreateChannels(vec![new]));
-        let (group, opened) = (GroupId(1), vec![Generation(1)]);
+        catalogue.apply(MetaCommand::create(vec![new]));
+        let (group, opened) = (GroupId(1), vec![(Generation(1), 1)]);
         catalogue.apply(MetaCommand::ReportLogs { group, opened, closed: Vec::new() });
         set(&mut catalogue, Setting::DeleteUnusedMs, LIMIT);
         catalogue

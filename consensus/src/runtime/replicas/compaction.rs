@@ -42,13 +42,12 @@ use super::Replicas;
 use super::error::ReplicaError;
 use super::repair::group_of;
 use crate::apply::catalogue::channel::{Channel, ChannelState};
-use crate::apply::versions::refuse_new;
 use crate::apply::{Catalogue, LogReaders};
 use crate::core::Role;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
 use crate::entry::settings::{COMPACT, DELETE_RETENTION_MS, DIRTY_RATIO, RATIO_MAX};
-use crate::entry::{Command, Setting};
+use crate::entry::{Command, LogCommand, Setting};
 use crate::runtime::archiving::ArchivedLogs;
 use crate::runtime::config::NodeTuning;
 use crate::runtime::handle::NodeHandle;
@@ -231,7 +230,7 @@ impl CompactionTask {
             .start_blocking(async move { look(&led, known, (&readers, archived.as_deref()), now) });
         let Ok((segments, goals, stalled)) = looked.await else { return };
         self.segments = segments;
-        self.request_checkpoints(&catalogue, stalled);
+        self.request_checkpoints(stalled);
         if goals.is_empty() || !self.node.knows_settings().await {
             return;
         }
@@ -241,16 +240,14 @@ impl CompactionTask {
             if rules(&catalogue, log) != rules(&current, log) || !self.is_due(log, goal) {
                 continue;
             }
-            let command = Command::Compact { log, goal };
-            if refuse_new(&catalogue, group, &command).is_none() {
-                let outcome = self.node.submit(group, command, ANSWER_MAX).await;
-                tracing::debug!(%log, ?goal, ?outcome, "proposed a compaction");
-            }
+            let command = Command::Log { log, command: LogCommand::Compact { goal } };
+            let outcome = self.node.submit(group, command, ANSWER_MAX).await;
+            tracing::debug!(%log, ?goal, ?outcome, "proposed a compaction");
         }
     }
 
     /// Proposes a checkpoint for the logs that have waited for 1, 2, 4, 8 and so on passes. Two are usually enough.
-    fn request_checkpoints(&mut self, catalogue: &Catalogue, stalled: Vec<Stalled>) {
+    fn request_checkpoints(&mut self, stalled: Vec<Stalled>) {
         let (known, mut groups) = (std::mem::take(&mut self.stalled), BTreeSet::new());
         for (group, log, end) in stalled {
             let known = known.get(&log).filter(|(known, _)| *known == end);
@@ -259,10 +256,8 @@ impl CompactionTask {
             groups.extend(passes.is_power_of_two().then_some(group));
         }
         for group in groups {
-            if refuse_new(catalogue, group, &Command::Checkpoint).is_none() {
-                let submitted = self.node.submit(group, Command::Checkpoint, ANSWER_MAX);
-                self.node.shared.executor.spawn(Box::pin(async move { drop(submitted.await) }));
-            }
+            let submitted = self.node.submit(group, Command::Checkpoint, ANSWER_MAX);
+            self.node.shared.executor.spawn(Box::pin(async move { drop(submitted.await) }));
         }
     }
 

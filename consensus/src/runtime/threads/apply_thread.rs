@@ -26,7 +26,7 @@ use crossbeam_channel::Sender;
 use tidelog_wire::ids::{GroupId, LogId};
 use tokio::sync::{mpsc, oneshot};
 
-use changes::{changes_intent, leaves_several_voters};
+use changes::leaves_several_voters;
 use removals::Removals;
 
 use super::apply_queue::ApplyBox;
@@ -303,7 +303,7 @@ impl ApplyThread {
             self.checkpointer.send(CheckpointerInput::Sync(sync)).unwrap_or_default();
         }
         // Before the answers, so that a proposer finds the effect of its entry in the catalogue.
-        if applied.outcomes.iter().any(|(_, outcome)| changes_intent(outcome)) {
+        if applied.outcomes.iter().any(|(_, outcome)| outcome.changes_intent()) {
             self.state.reconcile_due = true;
             self.show_catalogue();
         }

@@ -1,6 +1,7 @@
 //! The store loses objects that the node had verified, or fails for one channel.
 
 use tidelog_archive::Check;
+use tidelog_consensus::entry::LogCommand;
 use tidelog_consensus::entry::settings::COMPACT;
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::TimestampMs;
@@ -80,7 +81,10 @@ async fn a_backup_names_records_that_only_the_archive_had_until_an_operator_acce
     assert!(refused.contains("E1256") && refused.contains(&format!("records 0..{}", first.end)), "{refused}");
 
     let group = archived.cluster.group_of(log);
-    archived.cluster.propose(group, || Command::SetLogStart { log, start: first.end }).await;
+    archived
+        .cluster
+        .propose(group, || Command::Log { log, command: LogCommand::SetLogStart { start: first.end } })
+        .await;
     archived.back_up().await;
 }
 

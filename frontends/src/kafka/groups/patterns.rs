@@ -180,7 +180,7 @@ mod tests {
         assert!(Arc::ptr_eq(&first, &second));
         let (name, uuid) = ("orders".to_owned(), ChannelUuid(1));
         let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 1 << 20 };
-        topics.apply(MetaCommand::CreateChannels(vec![new]));
+        topics.apply(MetaCommand::create(vec![new]));
         let third = patterns.matching(&pattern(".*"), &Arc::new(topics)).await.unwrap();
         assert!(!Arc::ptr_eq(&first, &third));
     }

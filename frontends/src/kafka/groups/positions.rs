@@ -116,14 +116,14 @@ pub(super) fn standing_for(
 
 #[cfg(test)]
 mod tests {
-    use tidelog_consensus::entry::{MetaCommand, NewChannel};
+    use tidelog_consensus::entry::{ClosedLogs, Ends, MetaCommand, NewChannel};
     use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LeaderEpoch, NodeId};
 
     use super::*;
 
     fn delete(catalogue: &mut Catalogue, generation: Generation) {
         catalogue.apply(MetaCommand::DeleteChannels(vec![generation]));
-        let closed = vec![(generation, LeaderEpoch(1))];
+        let closed = vec![ClosedLogs { generation, last_epoch: LeaderEpoch(1), ends: Ends::new() }];
         catalogue.apply(MetaCommand::ReportLogs { group: GroupId(1), opened: Vec::new(), closed });
     }
 
@@ -137,7 +137,7 @@ mod tests {
         for number in 1..=2 {
             let (name, uuid) = (format!("run-{number}"), ChannelUuid(number.into()));
             let new = NewChannel { name, uuid, partitions, replicas: None, segment_bytes: 1 << 20 };
-            catalogue.apply(MetaCommand::CreateChannels(vec![new]));
+            catalogue.apply(MetaCommand::create(vec![new]));
             let log = |partition| LogId { generation: Generation(number), partition: Partition(partition) };
             let offset = ConsumerOffset {
                 offset: Offset(7).into(),

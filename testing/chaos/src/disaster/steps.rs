@@ -225,7 +225,7 @@ impl World<'_> {
         let (client, known) = (&self.site.client, self.model.logs.keys().map(|log| log.generation).max());
         let generation = patiently("creates a channel", async || {
             let new = NewChannel { name: name.to_owned(), partitions, replicas: None, segment_bytes: None };
-            let options = ChannelOptions { start_offset: None, settings: settings.clone() };
+            let options = ChannelOptions { settings: settings.clone(), ..ChannelOptions::default() };
             match client.create_channel_with(new, options).await {
                 Ok((generation, _)) => Ok(generation),
                 // An earlier attempt may have created it.

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_consensus::apply::catalogue::channel::ChannelState;
 use tidelog_consensus::entry::settings::COMPACT;
-use tidelog_consensus::entry::{AccessChange, MetaCommand, NewChannel, Setting};
+use tidelog_consensus::entry::{AccessChange, ChannelStart, MetaCommand, NewChannel, Setting};
 use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_wire::access::{Acl, Operation, PasswordKeys, Principal, Resource, ResourceKind, UserKeys};
 use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LogId, NodeId, Offset, Partition};
@@ -203,9 +203,9 @@ impl Admin {
         let limits: BTreeMap<_, _> =
             limits.into_iter().filter_map(|(setting, limit)| Some((setting, limit?))).collect();
         if limits.is_empty() || self.calm || self.chance.one_in(3) {
-            return MetaCommand::CreateChannels(channels);
+            return MetaCommand::create(channels);
         }
-        MetaCommand::CreateChannelsWith { start: None, settings: limits, channels }
+        MetaCommand::CreateChannels { start: ChannelStart::Continue, settings: limits, channels }
     }
 
     /// A random change of a user or a permission.

@@ -4,6 +4,7 @@
 //! read.
 
 use tidelog_consensus::apply::catalogue::channel::ChannelState;
+use tidelog_consensus::apply::versions::TEST_CURSOR;
 use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, Partition};
 
@@ -65,7 +66,10 @@ impl Bookmarks {
             Some((log, group)) => {
                 let end = context.oracles.acknowledged_durability.end(log).get();
                 let place = (!self.chance.one_in(5)).then(|| Offset(self.chance.between(0, end)));
-                let name = format!("place-{}", self.chance.below(NAMES));
+                let name = match self.chance.below(NAMES) {
+                    0 => TEST_CURSOR.to_owned(),
+                    number => format!("place-{number}"),
+                };
                 context.oracles.cursors.tried(log, &name, place);
                 let request = Request::Cursor { log, group, name: name.clone(), place };
                 (self.leader.unwrap_or(any_node), request, Some((name, place)))
@@ -117,8 +121,13 @@ impl Bookmarks {
             self.target = None;
             return Ok(());
         }
-        // A new cluster starts with an apply version without cursors, and raises it automatically.
-        if matches!(outcome, Outcome::Refused(Refusal::ApplyVersionTooLow { .. })) {
+        // This cursor needs the next release on all nodes, and a group that has adopted its apply version.
+        if name == TEST_CURSOR
+            && matches!(
+                outcome,
+                Outcome::Refused(Refusal::ApplyVersionTooLow { .. } | Refusal::UpgradeIncomplete { .. })
+            )
+        {
             return Ok(());
         }
         if !matches!(outcome, Outcome::CursorSet { .. } | Outcome::CursorDeleted) {

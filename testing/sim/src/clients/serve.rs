@@ -9,10 +9,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_archive::ArchivedRead;
 use tidelog_consensus::apply::catalogue::channel::Channel;
-use tidelog_consensus::apply::versions;
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::{Command, MetaCommand};
-use tidelog_consensus::outcome::Outcome;
+use tidelog_consensus::entry::{Command, LogCommand, MetaCommand};
 use tidelog_consensus::runtime::{Executor, NodeHandle};
 use tidelog_engine::log::ReadError;
 use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, RaftIndex};
@@ -100,16 +98,16 @@ async fn execute(handle: &NodeHandle, request: Request, least: RaftIndex) -> Ans
             (group, Command::Append { log, append_time: handle.append_time(), batch })
         }
         Request::Change(command) => (GroupId::META, Command::Meta(command)),
-        Request::Trim { log, group, start } => (group, Command::SetLogStart { log, start }),
-        Request::Cursor { log, group, name, place: Some(offset) } => {
-            (group, Command::SetCursor { log, name, offset })
+        Request::Trim { log, group, start } => {
+            (group, Command::Log { log, command: LogCommand::SetLogStart { start } })
         }
-        Request::Cursor { log, group, name, place: None } => (group, Command::DeleteCursor { log, name }),
+        Request::Cursor { log, group, name, place: Some(offset) } => {
+            (group, Command::Log { log, command: LogCommand::SetCursor { name, offset } })
+        }
+        Request::Cursor { log, group, name, place: None } => {
+            (group, Command::Log { log, command: LogCommand::DeleteCursor { name } })
+        }
     };
-    // As every front-end does: a node with an older release would halt at the entry.
-    if let Some(refusal) = versions::refuse_new(&handle.catalogue(), group, &command) {
-        return Answer::Response(Response::Done(Outcome::Refused(refusal)));
-    }
     Answer::Response(match handle.submit(group, command, PATIENCE).await {
         Ok(outcome) => Response::Done(outcome),
         Err(error) => Response::Failed(error),

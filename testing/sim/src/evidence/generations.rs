@@ -2,16 +2,13 @@
 
 use tidelog_consensus::apply::catalogue::channel::Channel;
 use tidelog_consensus::core::Committed;
-use tidelog_consensus::entry::{Command, MetaCommand, decode};
+use tidelog_consensus::entry::{Command, LogCommand, MetaCommand, decode};
 use tidelog_consensus::outcome::Outcome;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 
 use crate::coverage::Seen;
 use crate::oracle::Result;
 use crate::world::World;
-
-/// First apply version with which a group keeps the ends of the logs that it closes.
-const CONTINUING: u16 = 3;
 
 impl World {
     /// Records a channel that the catalogue of a node contains.
@@ -30,7 +27,7 @@ impl World {
         self.oracles.log_start.is(node, log, start, first, now)
     }
 
-    /// An entry was applied: records which log it extended, or which logs it closed.
+    /// An entry was applied: records which log it extended or trimmed, and which channels have limits.
     pub(super) fn record_logs(&mut self, group: GroupId, committed: &Committed, outcome: &Outcome) {
         if let Outcome::Appended { last_offset, append_time, duplicate, .. } = outcome
             && let Ok(Some(Command::Append { log, .. } | Command::Resume { log, .. })) =
@@ -45,20 +42,17 @@ impl World {
                     committed.entry.data.len(),
                 );
             }
-        } else if let Outcome::ApplyVersionRaised { version } = outcome {
-            let known = self.apply_versions.entry(group).or_insert(*version);
-            *known = (*version).max(*known);
-        } else if *outcome == Outcome::LogsClosed {
-            self.record_closed(group, committed);
         } else if let Outcome::ChannelsCreated(created) = outcome
-            && let Ok(Some(Command::Meta(MetaCommand::CreateChannelsWith { .. }))) =
+            && let Ok(Some(Command::Meta(MetaCommand::CreateChannels { settings, .. }))) =
                 decode(group, &committed.entry)
+            && !settings.is_empty()
         {
             created.iter().flatten().for_each(|generation| self.oracles.log_start.limited(*generation));
         } else if *outcome == Outcome::SegmentEnded {
             self.coverage.note(Seen::SegmentEnded);
         } else if let Outcome::LogStartSet { start } = outcome
-            && let Ok(Some(Command::SetLogStart { log, .. })) = decode(group, &committed.entry)
+            && let Ok(Some(Command::Log { log, command: LogCommand::SetLogStart { .. } })) =
+                decode(group, &committed.entry)
         {
             let expired = !self.oracles.log_start.is_asked(log, *start);
             self.coverage.add(Seen::RecordsExpired, u64::from(expired));
@@ -77,11 +71,17 @@ impl World {
                 }
                 Ok(())
             }
-            (Some(Command::SetLogStart { log, .. }), Outcome::LogStartSet { start }) => {
+            (
+                Some(Command::Log { log, command: LogCommand::SetLogStart { .. } }),
+                Outcome::LogStartSet { start },
+            ) => {
                 self.oracles.compaction.trimmed(*log, *start);
                 Ok(())
             }
-            (Some(Command::Compact { log, .. }), Outcome::CompactionGoalSet(goal)) => {
+            (
+                Some(Command::Log { log, command: LogCommand::Compact { .. } }),
+                Outcome::CompactionGoalSet(goal),
+            ) => {
                 self.coverage.note(Seen::CompactionBegun);
                 self.coverage.add(Seen::TombstonesRemoved, u64::from(goal.tombstones > Offset::ZERO));
                 let words = format!(
@@ -92,21 +92,6 @@ impl World {
                 self.oracles.compaction.aims(*log, *goal, self.processes.wall())
             }
             (_, _) => Ok(()),
-        }
-    }
-
-    fn record_closed(&mut self, group: GroupId, committed: &Committed) {
-        let catalogue = self.newest_catalogue();
-        let placement = catalogue.as_ref().and_then(|catalogue| catalogue.group(group));
-        let begun = placement.map_or(0, |placement| placement.genesis_version);
-        let raised = self.apply_versions.get(&group).copied().unwrap_or(0);
-        if begun.max(raised) >= CONTINUING {
-            return;
-        }
-        if let Ok(Some(Command::CloseLogs { generations })) = decode(group, &committed.entry) {
-            for generation in generations {
-                self.oracles.continuation.unreported(generation);
-            }
         }
     }
 }

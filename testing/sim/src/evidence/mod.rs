@@ -428,7 +428,7 @@ impl World {
                 self.change_asked = self.schedule.now();
                 self.disturb_new_group(nodes);
             }
-            Some(Command::Meta(MetaCommand::CreateChannels(channels))) => {
+            Some(Command::Meta(MetaCommand::CreateChannels { channels, .. })) => {
                 let counts = channels.iter().filter_map(|channel| Some((channel.uuid, channel.replicas?)));
                 self.replica_counts.extend(counts);
             }

@@ -11,9 +11,10 @@ use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
 
+use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::apply::catalogue::group_placement::{GroupPlacement, UNBOUND};
 use tidelog_consensus::apply::catalogue::node_state::NodeState;
-use tidelog_consensus::apply::{APPLY_VERSION, Catalogue};
+use tidelog_consensus::apply::versions::TEST_APPLY_VERSION;
 use tidelog_consensus::entry::{MetaCommand, Replication};
 use tidelog_consensus::placement::refuse_removal;
 use tidelog_consensus::runtime::{Executor, GivenUp, NodeHandle, Readiness, Reformat, Start};
@@ -131,7 +132,7 @@ impl World {
     /// Gives a node an empty disk, and starts it so that it asks to join.
     pub(crate) fn join_with_new_disk(&mut self, node: NodeId) {
         let disk = SimDisk::new(self.chance.draw());
-        self.add(node, disk, Start::Join, 0, APPLY_VERSION);
+        self.add(node, disk, Start::Join, 0, TEST_APPLY_VERSION);
     }
 
     /// Drains a random node, unless the cluster refuses to remove it.

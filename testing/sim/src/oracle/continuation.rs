@@ -4,9 +4,6 @@
 //! Consumers continue by name, at the offset that they had reached (docs/generations.md). If the
 //! new log began below this offset, they would skip records. The checker gets every appended batch
 //! and every channel that a client sees. From these it computes the first offset of each log.
-//!
-//! A group with an apply version below 3 does not report the ends of the logs that it closes. The
-//! checker expects nothing of the generations after such a one.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,8 +17,6 @@ pub(crate) struct Continuation {
     ends: BTreeMap<LogId, Offset>,
     names: BTreeMap<String, BTreeSet<Generation>>,
     name_of: BTreeMap<Generation, String>,
-    /// Generations closed by a group that did not report the ends of their logs.
-    unreported: BTreeSet<Generation>,
 }
 
 impl Continuation {
@@ -29,11 +24,6 @@ impl Continuation {
     pub(crate) fn appended(&mut self, log: LogId, end: Offset) {
         let known = self.ends.entry(log).or_insert(end);
         *known = end.max(*known);
-    }
-
-    /// Records that a group closed a generation without reporting the ends of its logs.
-    pub(crate) fn unreported(&mut self, generation: Generation) {
-        self.unreported.insert(generation);
     }
 
     /// Records a generation of a channel. If it is new to the checker, returns the known generation
@@ -51,9 +41,6 @@ impl Continuation {
     pub(crate) fn first(&self, log: LogId) -> Option<Offset> {
         let earlier = self.names.get(self.name_of.get(&log.generation)?)?.range(..log.generation);
         for generation in earlier.rev() {
-            if self.unreported.contains(generation) {
-                return None;
-            }
             if let Some(end) = self.ends.get(&LogId { generation: *generation, ..log }) {
                 return Some(*end);
             }
@@ -95,7 +82,5 @@ mod tests {
         assert_eq!(checker.starts(NodeId(0), log(4), Offset(100)), Ok(()));
         assert!(checker.starts(NodeId(0), log(4), Offset(0)).is_err());
         assert_eq!(checker.starts(NodeId(0), log(2), Offset(0)), Ok(()), "another channel");
-        checker.unreported(Generation(3));
-        assert_eq!(checker.first(log(4)), None);
     }
 }

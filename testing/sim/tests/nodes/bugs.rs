@@ -1,6 +1,7 @@
 //! A bug in apply halts replicas. It never ends a process, and no acknowledged batch is lost.
 
 use tidelog_consensus::defects::{Defect, play, play_on};
+use tidelog_consensus::entry::LogCommand;
 use tidelog_consensus::runtime::Readiness;
 use tidelog_wire::ids::ReplicaId;
 
@@ -46,7 +47,10 @@ impl Cluster {
         for value in 0..3 {
             self.append(group, log, value).await;
         }
-        let cursor = Command::SetCursor { log, name: CURSOR.to_owned(), offset: Offset(1) };
+        let cursor = Command::Log {
+            log,
+            command: LogCommand::SetCursor { name: CURSOR.to_owned(), offset: Offset(1) },
+        };
         self.done(group, cursor, |outcome| matches!(outcome, Outcome::CursorSet { .. })).await;
         (group, log)
     }
@@ -59,7 +63,7 @@ impl Cluster {
 }
 
 fn delete(log: LogId) -> Command {
-    Command::DeleteCursor { log, name: CURSOR.to_owned() }
+    Command::Log { log, command: LogCommand::DeleteCursor { name: CURSOR.to_owned() } }
 }
 
 /// All replicas panic at the same entry, after each restart too. Then a release without the bug starts.

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use tidelog_consensus::entry::LogCommand;
 use tidelog_consensus::entry::settings::{COMPACT, DELETE};
 use tidelog_consensus::entry::{AccessChange, ChannelChange, Setting};
 use tidelog_consensus::runtime::{Confirmation, ForwardOutcome};
@@ -170,7 +171,7 @@ fn a_leader_behind_a_dead_link_compacts_nothing_with_its_old_settings() {
         let goal = |cluster: &Cluster| cluster.node(2).compaction_goal(log).unwrap().keys;
         set_policy(COMPACT).await;
         // A segment is compacted only after checkpoints have it, and a newer one has records.
-        let end = Command::EndSegment { log, base: Offset(0) };
+        let end = Command::Log { log, command: LogCommand::EndSegment { base: Offset(0) } };
         for command in [end, Command::Checkpoint, Command::Checkpoint] {
             cluster.done(group, command, |_| true).await;
             cluster.node(1).request_checkpoints();

@@ -136,7 +136,7 @@ impl Cluster {
                 return found;
             }
             assert!(self.now() < deadline, "no channel");
-            self.submit(GroupId::META, Command::Meta(MetaCommand::CreateChannels(vec![new()]))).await;
+            self.submit(GroupId::META, Command::Meta(MetaCommand::create(vec![new()]))).await;
             self.pause(Duration::from_millis(50)).await;
         }
     }

@@ -1,5 +1,6 @@
 //! Channels that nobody writes to any more: their records and files still disappear.
 
+use tidelog_consensus::entry::LogCommand;
 use tidelog_consensus::entry::{ChannelChange, Setting};
 
 use super::*;
@@ -14,7 +15,7 @@ impl Cluster {
     /// Ends the only segment of a log, and waits until the checkpoints of all nodes name it.
     async fn begin_with_a_sealed_segment(&mut self) -> (GroupId, LogId) {
         let (group, log) = self.begin().await;
-        let end = Command::EndSegment { log, base: Offset(0) };
+        let end = Command::Log { log, command: LogCommand::EndSegment { base: Offset(0) } };
         self.done(group, end, |outcome| *outcome == Outcome::SegmentEnded).await;
         self.pause(Duration::from_secs(10)).await;
         (group, log)
@@ -28,7 +29,7 @@ fn a_trim_frees_the_disks_without_further_appends() {
     Cluster::new(1).play(async |cluster| {
         let (group, log) = cluster.begin_with_a_sealed_segment().await;
         let before = cluster.segment_files();
-        let trim = Command::SetLogStart { log, start: Offset(3) };
+        let trim = Command::Log { log, command: LogCommand::SetLogStart { start: Offset(3) } };
         cluster.done(group, trim, |outcome| matches!(outcome, Outcome::LogStartSet { .. })).await;
         cluster.wait("each node deletes the segment", |cluster| cluster.segment_files() == before - 3).await;
 

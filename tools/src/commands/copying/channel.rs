@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Serialize;
-use tidelog_client::{ChannelState, Client, ClientError, ErrorCode, NewChannel};
+use tidelog_client::{
+    ChannelOptions, ChannelStart, ChannelState, Client, ClientError, ErrorCode, NewChannel,
+};
 use tidelog_consensus::apply::catalogue::CommittedLog;
-use tidelog_consensus::apply::{Catalogue, ConsumerGroup, Positions};
+use tidelog_consensus::apply::{Catalogue, ConsumerGroup, Marks, Positions};
 use tidelog_consensus::entry::{CommittedOffset, Replication, Settings};
 use tidelog_engine::replica::LogConfig;
 use tidelog_wire::ids::{Chain, Generation, LogId, Offset};
@@ -139,7 +141,11 @@ pub(in crate::commands) async fn create(
             error.may_have_committed()
                 || error.reply().is_some_and(|reply| reply.code == ErrorCode::ChannelExists)
         };
-        match client.restore_channel(new, template.settings.clone(), begins.clone()).await {
+        let options = ChannelOptions {
+            start: ChannelStart::Restored(begins.clone()),
+            settings: template.settings.clone(),
+        };
+        match client.create_channel_with(new, options).await {
             Ok((generation, _)) => return Ok(Created { generation, is_new: true }),
             Err(error) if tries < TRIES_MAX && may_exist(&error) => {
                 tokio::time::sleep(PAUSE).await;
@@ -177,7 +183,9 @@ pub(in crate::commands) async fn set_positions(
 ) -> Result<Positioned> {
     let mut set = Positioned::default();
     for positions in positions {
-        for (log, cursors) in &positions.cursors {
+        for (log, Marks { cursors, .. }) in
+            positions.marks.iter().filter(|(_, marks)| !marks.cursors.is_empty())
+        {
             let Some((channel, here, end)) = logs.get(log) else { continue };
             let known = client.cursors(channel, *here).await?;
             for (name, offset) in

@@ -170,7 +170,8 @@ impl Source {
             let offset = files.segments.first().map_or(Offset::ZERO, |first| first.base);
             return Ok((Begin { offset, chain: Chain(0), is_broken: true, ..begin }, None));
         };
-        let archived = self.positions.iter().find_map(|positions| positions.archived_from.get(&log));
+        let archived =
+            self.positions.iter().find_map(|positions| positions.marks.get(&log)?.archived_from.as_ref());
         let missing = match archived.filter(|from| **from < offset) {
             Some(from) => {
                 let why = "only the archive has its oldest records: copy the channel with `tidelog restore`";

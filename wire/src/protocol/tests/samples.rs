@@ -5,12 +5,7 @@ use super::*;
 pub(super) fn requests() -> Vec<Request> {
     let mut requests = vec![
         Request::Metadata { channels: Some(vec!["flights".to_owned()]) },
-        Request::CreateChannel {
-            name: "flights".to_owned(),
-            partitions: 4,
-            replicas: Some(3),
-            segment_bytes: None,
-        },
+        creation(ChannelStart::Continue),
         Request::DeleteChannel { name: "flights".to_owned(), generation: Some(Generation(3)) },
         Request::Trim { log: LOG, to: Offset(1000) },
         Request::InitProducer,
@@ -31,14 +26,6 @@ pub(super) fn requests() -> Vec<Request> {
         Request::NodeStatus { with_logs: true },
         Request::ChainAt { log: LOG, offset: Offset(9) },
         Request::TransferLeader { group: GroupId(2), to: NodeId(1) },
-        Request::CreateChannels {
-            channels: vec![NewChannel {
-                name: "flights".to_owned(),
-                partitions: 4,
-                replicas: Some(3),
-                segment_bytes: None,
-            }],
-        },
         Request::Cluster,
         Request::DrainNode { node: NodeId(2) },
         Request::ForgetNode { node: NodeId(2) },
@@ -56,15 +43,16 @@ pub(super) fn requests() -> Vec<Request> {
     requests
 }
 
+fn creation(start: ChannelStart) -> Request {
+    let (name, segment_bytes) = ("flights".to_owned(), Some(1 << 20));
+    let channels = vec![NewChannel { name, partitions: 1, replicas: Some(3), segment_bytes }];
+    let settings = vec![("retention.ms".to_owned(), "-1".to_owned())];
+    Request::CreateChannels { channels, options: ChannelOptions { start, settings } }
+}
+
 fn channel_requests() -> [Request; 7] {
     [
-        Request::CreateChannelsWith {
-            channels: Vec::new(),
-            options: ChannelOptions {
-                start_offset: Some(Offset(7)),
-                settings: vec![("retention.ms".to_owned(), "-1".to_owned())],
-            },
-        },
+        creation(ChannelStart::At(Offset(7))),
         Request::Settings { channel: "flights".to_owned() },
         Request::ConfigureChannel {
             channel: "flights".to_owned(),
@@ -72,16 +60,7 @@ fn channel_requests() -> [Request; 7] {
             set: vec![("retention.ms".to_owned(), "-1".to_owned())],
             reset: vec!["cleanup.policy".to_owned()],
         },
-        Request::RestoreChannel {
-            channel: NewChannel {
-                name: "flights".to_owned(),
-                partitions: 1,
-                replicas: None,
-                segment_bytes: Some(1 << 20),
-            },
-            settings: vec![("retention.ms".to_owned(), "-1".to_owned())],
-            begins: vec![(Offset(7), Chain(9))],
-        },
+        creation(ChannelStart::Restored(vec![(Offset(7), Chain(9))])),
         Request::Copy { log: LOG, base: Offset(7), chain: Chain(9), after: Some(Chain(5)) },
         Request::Archive,
         Request::Backup(BackupStep {
@@ -195,7 +174,6 @@ pub(super) fn cluster() -> Answer {
 pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
     let mut answers = vec![
         Ok(metadata()),
-        Ok(Answer::ChannelCreated { generation: Generation(3), uuid: ChannelUuid(9) }),
         Ok(Answer::ChannelDeleted { generation: Generation(3) }),
         Ok(Answer::Trimmed { log_start: Offset(1000) }),
         Ok(Answer::Producer { id: ProducerId(11), epoch: 0 }),

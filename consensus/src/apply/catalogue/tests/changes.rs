@@ -3,7 +3,7 @@
 use super::*;
 use crate::apply::data::closed::CLOSED_MAX;
 use crate::entry::settings::{COMPACT, DELETE};
-use crate::entry::{ChannelChange, ClosedLogs, Ends, LogEnd, Setting};
+use crate::entry::{ChannelChange, LogEnd, Setting};
 
 fn change(catalogue: &mut Catalogue, generation: Generation, change: ChannelChange) -> Outcome {
     catalogue.apply(MetaCommand::ChangeChannel { generation, change })
@@ -23,8 +23,8 @@ fn active(catalogue: &mut Catalogue, name: &str, partitions: u32) -> Generation 
 #[test]
 fn settings_belong_to_one_generation_and_survive_a_checkpoint() {
     let mut catalogue = catalogue();
-    catalogue.apply(MetaCommand::CreateChannelsWith {
-        start: None,
+    catalogue.apply(MetaCommand::CreateChannels {
+        start: ChannelStart::Continue,
         settings: [(Setting::CleanupPolicy, COMPACT)].into(),
         channels: vec![creation("orders", 1)],
     });
@@ -62,7 +62,11 @@ fn a_value_that_a_setting_cannot_have_changes_nothing() {
         change(&mut catalogue, generation, ChannelChange::Settings { set: set.clone(), reset: vec![] });
     assert_eq!(changed, Outcome::Refused(refused.clone()));
     let channels = vec![creation("other", 1)];
-    let created = catalogue.apply(MetaCommand::CreateChannelsWith { start: None, settings: set, channels });
+    let created = catalogue.apply(MetaCommand::CreateChannels {
+        start: ChannelStart::Continue,
+        settings: set,
+        channels,
+    });
     assert_eq!(created, Outcome::ChannelsCreated(vec![Err(refused)]));
     assert_eq!(catalogue, before);
 }
@@ -115,14 +119,17 @@ fn added_partitions_wait_for_reports_that_include_them() {
     assert_eq!((*most, catalogue.load.values().sum::<u32>()), (2, 7), "spread evenly");
     assert_eq!(Catalogue::decode(&catalogue.encode()).as_ref(), Ok(&catalogue));
 
-    opened(&mut catalogue, generation);
     let report = |catalogue: &mut Catalogue, partitions| {
         for group in channel.owing.clone() {
             let opened = vec![(generation, partitions)];
-            assert_eq!(catalogue.apply(MetaCommand::ReportAddedLogs { group, opened }), Outcome::Noted);
+            assert_eq!(
+                catalogue.apply(MetaCommand::ReportLogs { group, opened, closed: Vec::new() }),
+                Outcome::Noted
+            );
         }
         catalogue.channel("orders").unwrap().is_growing()
     };
+    assert!(report(&mut catalogue, 4), "the report of the creation is repeated");
     assert!(report(&mut catalogue, 6));
     assert!(!report(&mut catalogue, 7));
     assert!(catalogue.groups_owing().is_empty());
@@ -156,7 +163,7 @@ fn an_added_partition_continues_where_the_previous_generation_ended() {
         let offset = if log.partition == Partition(1) { 7 } else { 100 };
         let ends = Ends::from([(log.partition, end(offset))]);
         let closed = vec![ClosedLogs { generation: first, last_epoch: LeaderEpoch(1), ends }];
-        catalogue.apply(MetaCommand::ReportClosedLogs { group, closed });
+        catalogue.apply(MetaCommand::ReportLogs { group, opened: Vec::new(), closed });
     }
     let next = active(&mut catalogue, "orders", 1);
     grow(&mut catalogue, next, 2);

@@ -4,7 +4,7 @@ use super::access::{allow, set_user};
 use super::*;
 use crate::apply::catalogue::START_OFFSET_MAX;
 use crate::entry::settings::LOG_APPEND_TIME;
-use crate::entry::{Beginning, ClosedLogs, Ends, LogEnd, Setting};
+use crate::entry::{Beginning, LogEnd, Setting};
 
 fn ends(offsets: &[u64]) -> Ends {
     (0..).map(Partition).zip(offsets.iter().map(|offset| LogEnd::at(Offset(*offset)))).collect()
@@ -18,7 +18,10 @@ fn end_at(catalogue: &mut Catalogue, generation: Generation, offsets: &[u64]) {
         let mut ends = ends(offsets);
         ends.retain(|partition, _| *partition == log.partition);
         let closed = vec![ClosedLogs { generation, last_epoch: LeaderEpoch(1), ends }];
-        assert_eq!(catalogue.apply(MetaCommand::ReportClosedLogs { group, closed }), Outcome::Noted);
+        assert_eq!(
+            catalogue.apply(MetaCommand::ReportLogs { group, opened: Vec::new(), closed }),
+            Outcome::Noted
+        );
     }
     assert_eq!(catalogue.channel_of(generation), None);
 }
@@ -49,8 +52,8 @@ fn a_start_offset_is_bounded_and_a_refusal_keeps_the_ends() {
     let mut catalogue = catalogue();
     let first = created(&mut catalogue, "orders", 1);
     end_at(&mut catalogue, first, &[100]);
-    let create_at = |start| MetaCommand::CreateChannelsWith {
-        start: Some(start),
+    let create_at = |start| MetaCommand::CreateChannels {
+        start: ChannelStart::At(start),
         settings: Settings::new(),
         channels: vec![creation("orders", 2)],
     };
@@ -69,49 +72,31 @@ fn golden() -> Catalogue {
         let generation = created(&mut catalogue, name, 1);
         end_at(&mut catalogue, generation, &[offset]);
     }
-    catalogue.apply(MetaCommand::CreateChannelsWith {
-        start: None,
+    catalogue.apply(MetaCommand::CreateChannels {
+        start: ChannelStart::Continue,
         settings: [(Setting::TimestampType, LOG_APPEND_TIME)].into(),
         channels: vec![creation("active", 2)],
     });
     catalogue.apply(set_user("alice"));
     catalogue.apply(allow("user:alice", "read,write", "channel:orders-*"));
     catalogue.apply(allow("client:*", "describe", "cluster"));
+    let set = [(Setting::RetentionMs, 604_800_000)].into();
+    let change = MetaCommand::ChangeDefaults { beginning: "logs.".to_owned(), set, reset: Vec::new() };
+    assert_eq!(catalogue.apply(change), Outcome::Noted);
+    let begin =
+        |(offset, chain)| Beginning { offset: Offset(offset), chain: tidelog_wire::ids::Chain(chain) };
+    let restored = MetaCommand::CreateChannels {
+        channels: vec![creation("restored", 2)],
+        settings: Settings::new(),
+        start: ChannelStart::Restored { begins: [(70, 0xfeed), (0, 0)].map(begin).into(), epoch_base: 0 },
+    };
+    assert!(matches!(catalogue.apply(restored), Outcome::ChannelsCreated(created) if created[0].is_ok()));
     catalogue
 }
 
 #[test]
-fn format_2_catalogue_bytes_never_change() {
+fn format_1_bytes_of_ends_settings_and_access_never_change() {
     let bytes = include_bytes!("../../../../testdata/format-1/catalogue-ends.bin");
     assert_eq!(golden().encode(), bytes);
     assert_eq!(Catalogue::decode(bytes), Ok(golden()));
-}
-
-#[test]
-fn format_3_catalogue_bytes_never_change() {
-    let bytes = include_bytes!("../../../../testdata/format-1/catalogue-defaults.bin");
-    let mut catalogue = golden();
-    let set = [(Setting::RetentionMs, 604_800_000)].into();
-    let change = MetaCommand::ChangeDefaults { beginning: "logs.".to_owned(), set, reset: Vec::new() };
-    assert_eq!(catalogue.apply(change), Outcome::Noted);
-    assert_eq!(catalogue.encode(), bytes);
-    assert_eq!(Catalogue::decode(bytes), Ok(catalogue));
-}
-
-#[test]
-fn format_4_catalogue_bytes_never_change() {
-    let bytes = include_bytes!("../../../../testdata/format-1/catalogue-chains.bin");
-    let mut catalogue = golden();
-    let begins = [(70, 0xfeed), (0, 0)];
-    let begins = begins
-        .map(|(offset, chain)| Beginning { offset: Offset(offset), chain: tidelog_wire::ids::Chain(chain) });
-    let restored = MetaCommand::RestoreChannel {
-        channel: creation("restored", 2),
-        settings: Settings::new(),
-        begins: begins.into(),
-        epoch_base: 0,
-    };
-    assert!(matches!(catalogue.apply(restored), Outcome::ChannelsCreated(created) if created[0].is_ok()));
-    assert_eq!(catalogue.encode(), bytes);
-    assert_eq!(Catalogue::decode(bytes), Ok(catalogue));
 }

@@ -5,7 +5,7 @@ use proptest::prelude::*;
 
 use super::access::{allow, set_user, withdraw};
 use super::*;
-use crate::entry::{AccessChange, ChannelChange, ClosedLogs, Ends, LogEnd, Setting};
+use crate::entry::{AccessChange, ChannelChange, LogEnd, Setting};
 
 fn any_change_of_nodes_and_groups() -> impl Strategy<Value = MetaCommand> {
     let (group, id) = ((0_u64..7).prop_map(GroupId), (0_u64..4).prop_map(NodeId));
@@ -67,22 +67,26 @@ fn any_command() -> impl Strategy<Value = MetaCommand> {
         ("[abc]", 0_u32..4, any::<u128>(), 0_u64..3).prop_map(|(name, partitions, uuid, bytes)| {
             let uuid = ChannelUuid(uuid);
             let new = NewChannel { name, uuid, partitions, replicas: None, segment_bytes: bytes << 12 };
-            MetaCommand::CreateChannels(vec![new])
+            MetaCommand::create(vec![new])
         }),
-        (1_u64..6, generation.clone()).prop_map(|(group, generation)| {
-            MetaCommand::ReportLogs { group: GroupId(group), opened: vec![generation], closed: Vec::new() }
+        (1_u64..6, generation.clone(), 1_u32..4).prop_map(|(group, generation, partitions)| {
+            MetaCommand::ReportLogs {
+                group: GroupId(group),
+                opened: vec![(generation, partitions)],
+                closed: Vec::new(),
+            }
         }),
         generation.clone().prop_map(|generation| MetaCommand::DeleteChannels(vec![generation])),
         (1_u64..6, generation, 0_i32..50).prop_map(|(group, generation, epoch)| MetaCommand::ReportLogs {
             group: GroupId(group),
             opened: Vec::new(),
-            closed: vec![(generation, LeaderEpoch(epoch))],
+            closed: vec![ClosedLogs { generation, last_epoch: LeaderEpoch(epoch), ends: Ends::new() }],
         }),
         (1_u64..6, generation_number(), 0_u32..3, 0_u64..9).prop_map(
             |(group, generation, partition, offset)| {
                 let ends = Ends::from([(Partition(partition), LogEnd::at(Offset(offset)))]);
                 let closed = vec![ClosedLogs { generation, last_epoch: LeaderEpoch(1), ends }];
-                MetaCommand::ReportClosedLogs { group: GroupId(group), closed }
+                MetaCommand::ReportLogs { group: GroupId(group), opened: Vec::new(), closed }
             }
         ),
         (generation_number(), 0_u32..6).prop_map(|(generation, count)| {
@@ -95,7 +99,11 @@ fn any_command() -> impl Strategy<Value = MetaCommand> {
             MetaCommand::ChangeChannel { generation, change: ChannelChange::Settings { set, reset } }
         }),
         (1_u64..6, generation_number(), 0_u32..6).prop_map(|(group, generation, partitions)| {
-            MetaCommand::ReportAddedLogs { group: GroupId(group), opened: vec![(generation, partitions)] }
+            MetaCommand::ReportLogs {
+                group: GroupId(group),
+                opened: vec![(generation, partitions)],
+                closed: Vec::new(),
+            }
         }),
         any_change_of_nodes_and_groups(),
         any_change_of_access(),

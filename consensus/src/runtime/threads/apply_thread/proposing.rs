@@ -62,17 +62,19 @@ impl ApplyThread {
     /// Proposes the checkpoints that idle groups need to delete removed files.
     pub(super) fn free_space(&mut self) {
         for group in self.state.removals.due(&self.state.leading, self.clock.now()) {
-            let is_known = refuse_new(&self.machines.catalogue(), group, &Command::Checkpoint).is_none();
             // A stalled group would apply none of them.
-            let may_apply = is_known && !self.state.stalled.contains_key(&group);
+            let may_apply = !self.state.stalled.contains_key(&group);
             if may_apply && self.propose(group, Command::Checkpoint).is_none() {
                 tracing::debug!(%group, "removed files are deleted later, because the queue is full");
             }
         }
     }
 
-    /// Proposes a command of this node itself, unless the queue is full.
+    /// Proposes a command of this node itself, unless the queue is full or a node does not support it yet.
     fn propose(&self, group: GroupId, command: Command) -> Option<Token> {
+        if refuse_new(&command, || self.machines.catalogue()).is_some() {
+            return None;
+        }
         let token = self.waiters.token();
         let Some((context, data)) = entry::try_encode(command) else {
             tracing::error!(%group, "a command of this node is too long for an entry; report this as a bug");

@@ -11,7 +11,7 @@ use super::super::waiters::Told;
 use super::*;
 use crate::apply::{Catalogue, EarlySync};
 use crate::core::{Members, ProposeError};
-use crate::entry::{self, Command};
+use crate::entry::{self, Command, LogCommand};
 use crate::raft_log::InstallMark;
 use crate::runtime::config::NodeTuning;
 use crate::runtime::one_log::{GROUP, LOG, append, append_by, append_of, machines_with_a_batch};
@@ -289,7 +289,10 @@ fn producers_expire_although_nothing_else_changes() {
         let Input::Propose { group, entry, .. } = input else { return false };
         let (context, data) = (entry.context.clone(), entry.data.clone());
         let entry = raft::eraftpb::Entry { context, data, ..raft::eraftpb::Entry::default() };
-        matches!(entry::decode(*group, &entry), Ok(Some(Command::ExpireProducers { log: LOG, .. })))
+        matches!(
+            entry::decode(*group, &entry),
+            Ok(Some(Command::Log { log: LOG, command: LogCommand::ExpireProducers { .. } }))
+        )
     };
     let expiries = |world: &mut World, minutes: u64| {
         *world.clock.0.lock().unwrap() = Duration::from_secs(minutes * 60);

@@ -1,0 +1,164 @@
+//! Applies the commands of one open log ([`LogCommand`]).
+//!
+//! **Two starts.** The engine knows one start, that of the records on the nodes. If the archive has older
+//! records, the log start is below it. It is one of the log's marks, and readers get the older records from
+//! the archive.
+//!
+//! A log has no gaps. So if the nodes remove records that are not archived, the log start rises, too. The
+//! archive keeps its older records for a restore, until a trim or retention names an offset above them.
+//!
+//! Not here: compaction itself. A command only sets its goal, and each replica gets there by itself.
+
+use tidelog_engine::log::LogError;
+use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_engine::replica::EntryId;
+use tidelog_wire::ids::{LogId, Offset};
+
+use super::expiry::Expiry;
+use super::marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX};
+use super::{DataMachine, OpenedLog};
+use crate::apply::ApplyError;
+use crate::apply::catalogue::channel::check_name;
+#[cfg(feature = "defects")]
+use crate::defects::{Defect, plays_on};
+use crate::entry::{LogCommand, items};
+use crate::outcome::{Outcome, Refusal};
+
+impl DataMachine {
+    pub(super) fn apply_to_log(
+        &mut self,
+        at: EntryId,
+        log: LogId,
+        command: LogCommand,
+    ) -> Result<Outcome, ApplyError> {
+        let Some(opened) = self.logs.get_mut(&log) else { return Ok(self.not_open(log)) };
+        if let Some(refusal) = opened.refuse_beyond_end(log, &command) {
+            return Ok(Outcome::Refused(refusal));
+        }
+        let group = self.group;
+        let cannot = |action| move |source| ApplyError::CannotChange { group, log, action, source };
+        let not_trimmed = cannot("set the log's start");
+        Ok(match command {
+            LogCommand::SetLogStart { start } => opened.set_log_start(start).map_err(not_trimmed)?,
+            LogCommand::SetLocalStart { start } => opened.set_local_start(start).map_err(not_trimmed)?,
+            LogCommand::SkipArchive { start } => opened.skip_archive(start).map_err(not_trimmed)?,
+            LogCommand::Compact { goal } => opened.raise_goal(goal),
+            LogCommand::EndSegment { base } => {
+                opened.writer.end_segment(base).map_err(cannot("end a segment"))?;
+                Outcome::SegmentEnded
+            }
+            LogCommand::ExpireProducers { before } => {
+                opened.producers.expire(before);
+                opened.expiry = Expiry::of(&opened.producers);
+                self.expiring.remove(&log);
+                Outcome::ProducersExpired
+            }
+            LogCommand::SetCursor { name, offset } => opened.set_cursor(log, name, offset, &mut self.cursors),
+            LogCommand::DeleteCursor { name } => {
+                #[cfg(feature = "defects")]
+                assert!(!plays_on(Defect::PanicInApply, self.engine.identity().node), "a seeded bug");
+                let existed = opened.marks.change(|marks| marks.cursors.remove(&name)).is_some();
+                #[cfg(feature = "defects")]
+                let existed = existed && !plays_on(Defect::MiscountCursors, self.engine.identity().node);
+                self.uncount_cursors(at, usize::from(existed))?;
+                Outcome::CursorDeleted
+            }
+        })
+    }
+}
+
+impl OpenedLog {
+    /// The log start, and the start of the records on the nodes.
+    fn starts(&self) -> (Offset, Offset) {
+        let local = self.writer.state().start;
+        let first = self.marks.read(|marks| marks.archived_from).unwrap_or(local);
+        debug_assert!(first <= local, "the archive has the older records: {first}, {local}");
+        (first, local)
+    }
+
+    /// No command may name a position that the log has not reached.
+    fn refuse_beyond_end(&self, log: LogId, command: &LogCommand) -> Option<Refusal> {
+        let ((first, local), end) = (self.starts(), self.writer.state().end);
+        let (asked, start) = match *command {
+            LogCommand::SetLogStart { start } => (start, first),
+            LogCommand::SetLocalStart { start } | LogCommand::SkipArchive { start } => (start, local),
+            LogCommand::Compact { goal } => (goal.keys, first),
+            LogCommand::SetCursor { offset, .. } => (offset, first),
+            LogCommand::EndSegment { .. }
+            | LogCommand::ExpireProducers { .. }
+            | LogCommand::DeleteCursor { .. } => return None,
+        };
+        (asked > end).then_some(Refusal::OffsetOutOfRange { log, asked, start, end })
+    }
+
+    /// Raises the log start. All records below it are removed.
+    fn set_log_start(&mut self, start: Offset) -> Result<Outcome, LogError> {
+        let (first, local) = self.starts();
+        self.marks.change(|marks| {
+            marks.before_gap = marks.before_gap.filter(|_| start < first).map(|from| from.max(start));
+        });
+        if start <= first {
+            return Ok(Outcome::LogStartSet { start: first });
+        }
+        if start < local {
+            self.marks.change(|marks| marks.archived_from = Some(start));
+            return Ok(Outcome::LogStartSet { start });
+        }
+        self.raise_both_starts(start)
+    }
+
+    /// Removes the records below `start` from the nodes, although some of them are not archived. The log start
+    /// rises, and the archive keeps what it has.
+    fn skip_archive(&mut self, start: Offset) -> Result<Outcome, LogError> {
+        let (first, local) = self.starts();
+        if start <= local {
+            return Ok(Outcome::LogStartSet { start: first });
+        }
+        self.marks.change(|marks| marks.before_gap = marks.before_gap.or(Some(first)));
+        self.raise_both_starts(start)
+    }
+
+    /// Removes the records below `start` from the nodes. The log start stays.
+    fn set_local_start(&mut self, start: Offset) -> Result<Outcome, LogError> {
+        let (first, local) = self.starts();
+        if start <= local {
+            return Ok(Outcome::LogStartSet { start: local });
+        }
+        self.marks.change(|marks| marks.archived_from = Some(first));
+        self.writer.set_log_start(start)?;
+        Ok(Outcome::LogStartSet { start })
+    }
+
+    fn raise_both_starts(&mut self, start: Offset) -> Result<Outcome, LogError> {
+        self.writer.set_log_start(start)?;
+        self.marks.change(|marks| marks.archived_from = None);
+        Ok(Outcome::LogStartSet { start })
+    }
+
+    fn raise_goal(&self, goal: CompactionGoal) -> Outcome {
+        self.marks.change(|marks| {
+            let keys = marks.goal.keys.max(goal.keys);
+            let tombstones = marks.goal.tombstones.max(goal.tombstones).min(keys);
+            marks.goal = CompactionGoal { keys, tombstones };
+            Outcome::CompactionGoalSet(marks.goal)
+        })
+    }
+
+    /// `in_group` counts the cursors of all logs.
+    fn set_cursor(&self, log: LogId, name: String, offset: Offset, in_group: &mut usize) -> Outcome {
+        if let Err(reason) = check_name(&name) {
+            return Outcome::Refused(Refusal::InvalidName { reason });
+        }
+        self.marks.change(|marks| {
+            if !marks.cursors.contains_key(&name) {
+                let max = CURSORS_PER_LOG_MAX;
+                if marks.cursors.len() >= items(max) || *in_group >= items(CURSORS_PER_GROUP_MAX) {
+                    return Outcome::Refused(Refusal::TooManyCursors { log, max });
+                }
+                *in_group = in_group.saturating_add(1);
+            }
+            marks.cursors.insert(name, offset);
+            Outcome::CursorSet { offset }
+        })
+    }
+}

@@ -1,0 +1,54 @@
+//! The marks of a log: its replicated positions besides its start and end.
+//!
+//! They are one value, which a checkpoint stores by log, and which is deleted with the log. So a new mark is
+//! one more field here.
+//!
+//! **Cursors** are marks with names. A purge does not move them: if the log start is above a cursor, readers
+//! get the log start. The name's next generation gets only their names, at the first offset of the new log.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, PoisonError, RwLock};
+
+use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_wire::encode_struct;
+use tidelog_wire::ids::Offset;
+
+use crate::entry::items;
+
+/// Maximum number of cursors in one log.
+pub const CURSORS_PER_LOG_MAX: u32 = 1024;
+/// Maximum number of cursors in one group.
+pub const CURSORS_PER_GROUP_MAX: u32 = 65_536;
+
+/// The marks of one log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Marks {
+    /// The cursors, by name.
+    pub cursors: BTreeMap<String, Offset>,
+    /// The log start, if only the archive has the oldest records.
+    pub archived_from: Option<Offset>,
+    /// The first offset that the archive keeps before a gap. It is below the log start.
+    pub before_gap: Option<Offset>,
+    /// Up to where the replicas compact the log.
+    pub goal: CompactionGoal,
+}
+
+encode_struct!(Marks { cursors: map items(CURSORS_PER_LOG_MAX), archived_from, before_gap, goal });
+
+/// The marks of an open log. Clones share them with readers on other threads. Only apply changes them.
+#[derive(Clone, Debug)]
+pub(in crate::apply) struct SharedMarks(Arc<RwLock<Marks>>);
+
+impl SharedMarks {
+    pub(super) fn new(marks: Marks) -> Self {
+        Self(Arc::new(RwLock::new(marks)))
+    }
+
+    pub(in crate::apply) fn read<T>(&self, read: impl FnOnce(&Marks) -> T) -> T {
+        read(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    pub(super) fn change<T>(&self, change: impl FnOnce(&mut Marks) -> T) -> T {
+        change(&mut self.0.write().unwrap_or_else(PoisonError::into_inner))
+    }
+}
