@@ -5,6 +5,10 @@
 //!
 //! **Cursors** are marks with names. A purge does not move them: if the log start is above a cursor, readers
 //! get the log start. The name's next generation gets only their names, at the first offset of the new log.
+//!
+//! A cursor is not stored as a consumer group without members, because another raft group would have it then.
+//! That group could not compare it with the log end, nor delete it with the log, and it never expires. A list
+//! of a log's cursors would need an answer from every group.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
