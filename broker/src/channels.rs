@@ -23,7 +23,7 @@ use tidelog_wire::protocol::{CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChan
 use super::{Broker, BrokerError, Random};
 use crate::effects::Deadline;
 use lookup::{CHANGE_PAUSE, not_forwarded};
-use settings::{NewSettings, check_retention, existing};
+use settings::{NewSettings, existing};
 
 impl Broker {
     /// Creates a channel and returns once all its logs are open.
@@ -71,7 +71,7 @@ impl Broker {
         start: ChannelStart,
         settings: &NewSettings,
     ) -> Result<Vec<Result<CreatedChannel, BrokerError>>, BrokerError> {
-        let new = channels.into_iter().map(|channel| self.new_channel(channel, settings));
+        let new = channels.into_iter().map(|channel| self.new_channel(channel));
         let new = new.collect::<Result<Vec<_>, _>>()?;
         let named: Vec<_> = new.iter().map(|new| (new.name.clone(), new.uuid)).collect();
         let start = match start {
@@ -177,20 +177,14 @@ impl Broker {
     }
 
     /// The command for a channel that a client wants, with the defaults of this node.
-    pub(crate) fn new_channel(
-        &self,
-        channel: NewChannel,
-        settings: &NewSettings,
-    ) -> Result<entry::NewChannel, BrokerError> {
+    pub(crate) fn new_channel(&self, channel: NewChannel) -> Result<entry::NewChannel, BrokerError> {
         let NewChannel { name, partitions, replicas, segment_bytes } = channel;
         // A raft entry cannot hold a longer text. The exact rules for names are checked by apply.
         if name.len() > TEXT_BYTES_MAX {
             let reason = "channel name: at most 249 characters are allowed".to_owned();
             return Err(BrokerError::InvalidRequest { reason });
         }
-        let segment_bytes =
-            segment_bytes.or(settings.segment_bytes).unwrap_or(self.shared.limits.segment_bytes);
-        check_retention(&settings.stored, segment_bytes)?;
+        let segment_bytes = segment_bytes.unwrap_or(self.shared.limits.segment_bytes);
         Ok(entry::NewChannel {
             name,
             uuid: random_uuid(self.shared.effects.random.as_ref())?,

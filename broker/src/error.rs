@@ -10,7 +10,7 @@ use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_engine::log::ReadError;
 use tidelog_wire::access::{Operation, Principal, ResourceKind};
-use tidelog_wire::ids::{ClusterId, Generation, LogId, NodeId, Offset, ProducerId};
+use tidelog_wire::ids::{ClusterId, Generation, LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::protocol::{ErrorCode, ErrorReply, Retry};
 
 /// Pauses that clients are asked to make, in milliseconds.
@@ -45,7 +45,7 @@ pub enum BrokerError {
     OffsetOutOfRange { log: LogId, asked: Offset, start: Offset, end: Offset },
     #[error(
         "E2107 the batch has {bytes} bytes, the limit is {max}; nothing was appended: send smaller batches, or raise \
-         `max.message.bytes` of the channel and `limits.batch_bytes` on every node (16 MiB at most)"
+         `max.message.bytes` of the channel (16 MiB at most)"
     )]
     BatchTooLarge { bytes: u64, max: u64 },
     #[error("E2108 the batch was damaged in transit: {reason}; nothing was appended: send it again")]
@@ -61,6 +61,11 @@ pub enum BrokerError {
         /// The numbers of these records within the batch, not necessarily all.
         records: Vec<u32>,
     },
+    #[error(
+        "E2141 a record has the time {time}, the leader has {now}, and `{setting}` allows a difference of {max_ms} ms; \
+         nothing was appended: correct the times or the clock of the producer, or raise the setting"
+    )]
+    InvalidTimestamp { time: TimestampMs, now: TimestampMs, setting: &'static str, max_ms: u64 },
     #[error(
         "E2110 producer {producer}: sequence {found} does not follow its last batch; nothing was appended: an earlier batch \
          is missing, resend from there"
@@ -179,7 +184,9 @@ impl BrokerError {
                 (ErrorCode::BatchTooLarge { bytes: *bytes, max: *max }, Retry::Never)
             }
             Self::CorruptBatch { .. } => (ErrorCode::CorruptBatch, Retry::Here { after_ms: 0 }),
-            Self::InvalidBatch { .. } | Self::KeyMissing { .. } => (ErrorCode::InvalidBatch, Retry::Never),
+            Self::InvalidBatch { .. } | Self::KeyMissing { .. } | Self::InvalidTimestamp { .. } => {
+                (ErrorCode::InvalidBatch, Retry::Never)
+            }
             Self::OutOfOrderSequence { .. } => (ErrorCode::OutOfOrderSequence, Retry::Never),
             Self::UnknownProducer { .. } => (ErrorCode::UnknownProducer, Retry::Never),
             Self::ProducerFenced { .. } => (ErrorCode::ProducerFenced, Retry::Never),

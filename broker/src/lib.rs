@@ -65,7 +65,7 @@ use tokio::sync::{Semaphore, watch};
 use access::rules::Caller;
 pub use access::rules::OwnRules;
 pub use channels::lookup::ChannelRef;
-pub use channels::settings::{NewSettings, SettingChange};
+pub use channels::settings::{DescribedSetting, NewSettings, SettingChange, SettingSource};
 pub use cluster::members::Balance;
 pub use cluster::readiness::{Readiness, Stage};
 pub use cluster::views::ClusterView;
@@ -79,6 +79,7 @@ pub use records::batches::Checked;
 pub use records::fetch::{FetchLimits, Fetched, LogFetch, ResponseBudget};
 pub use records::produce::Acknowledged;
 pub use records::sizes::LogSize;
+pub use tidelog_consensus::entry::settings::{Setting, ValueType};
 
 /// Lookups by time that run at once. Each may decompress a batch, which takes up to
 /// [`tidelog_wire::limits::DECOMPRESSED_BYTES_MAX`] of memory.
@@ -90,7 +91,7 @@ pub type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 /// The limits of requests on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Largest batch in bytes.
+    /// Largest batch in bytes, for channels without `max.message.bytes`.
     pub batch_bytes: usize,
     /// Most bytes in the response to a fetch. A single larger batch is still served.
     pub fetch_bytes: usize,

@@ -43,11 +43,13 @@ struct Counted {
     bytes: usize,
     most: usize,
     full: bool,
+    /// A reservation of exactly this size never succeeds.
+    refused: Option<usize>,
 }
 
 impl ResponseBudget for Counted {
     async fn grow(&mut self, bytes: usize) {
-        if self.full {
+        if self.full || self.refused == Some(bytes) {
             std::future::pending::<()>().await;
         }
         (self.bytes, self.most) = (bytes, self.most.max(bytes));

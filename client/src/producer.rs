@@ -184,6 +184,8 @@ struct Shared {
     client: Client,
     channel: String,
     options: ProducerOptions,
+    /// The channel's own limit for batches, when the producer started.
+    batch_bytes_max: Option<usize>,
     /// Current partition for records without a key.
     sticky: AtomicUsize,
     partitions: usize,
@@ -250,7 +252,9 @@ impl Producer {
         mut options: ProducerOptions,
     ) -> Result<Self, ClientError> {
         options.check()?;
-        options.batch_bytes = options.batch_bytes.min(client.cluster.batch_bytes_max());
+        let batch_bytes_max = info.batch_bytes_max.and_then(|bytes| usize::try_from(bytes).ok());
+        options.batch_bytes =
+            options.batch_bytes.min(batch_bytes_max.unwrap_or_else(|| client.cluster.batch_bytes_max()));
         let partitions = info.partitions.len();
         if partitions == 0 {
             return Err(ClientError::UnknownPartition {
@@ -264,6 +268,7 @@ impl Producer {
         let shared = Arc::new(Shared {
             client,
             channel: info.name.clone(),
+            batch_bytes_max,
             sticky: AtomicUsize::new(0),
             partitions,
             summaries: (0..).take(partitions).map(summary).collect(),
@@ -309,7 +314,7 @@ impl Producer {
     }
 
     /// Checks that the record fits into a normal batch, or else into the largest batch that the
-    /// nodes accept.
+    /// channel accepts.
     fn check(&self, record: &NewRecord) -> Result<(), BuildError> {
         let (headers, shared) = (record.headers(), &self.shared);
         let fits = |lone_bytes_max| {
@@ -317,7 +322,9 @@ impl Producer {
             limits.check(record.key.as_deref(), record.value.as_deref(), &headers)
         };
         match fits(0) {
-            Err(BuildError::RecordTooLarge { .. }) => fits(shared.client.cluster.batch_bytes_max()),
+            Err(BuildError::RecordTooLarge { .. }) => {
+                fits(shared.batch_bytes_max.unwrap_or_else(|| shared.client.cluster.batch_bytes_max()))
+            }
             checked => checked,
         }
     }

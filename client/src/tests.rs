@@ -188,11 +188,23 @@ async fn a_record_may_be_as_large_as_the_nodes_allow() {
     all_delivered(send(&producer, &["before".to_owned(), large.clone(), "after".to_owned()]).await).await;
     assert_eq!(cluster.values(), ["before", &large, "after"]);
     let error = producer.send(NewRecord::value("x".repeat(1 << 20))).await.unwrap_err().to_string();
-    assert!(error.contains("1048515") && error.contains("`limits.batch_bytes`"), "{error}");
+    assert!(error.contains("1048515") && error.contains("`max.message.bytes`"), "{error}");
 }
 
 /// Regression: one error message said both that nothing was done and that the change may have been made. It
 /// quoted another error, and both stated an outcome.
+#[tokio::test]
+async fn the_limit_of_a_channel_replaces_that_of_the_nodes() {
+    for (limit, fits) in [(2 << 20, 1_500_000), (5_000, 4_000)] {
+        let cluster = FakeCluster::start().await;
+        cluster.with(|state| state.batch_bytes_max = Some(limit));
+        let producer = client(&cluster).producer(CHANNEL, ProducerOptions::default()).await.unwrap();
+        all_delivered(send(&producer, &["x".repeat(fits)]).await).await;
+        let error = producer.send(NewRecord::value("x".repeat(2 * fits))).await.unwrap_err();
+        assert!(matches!(error, ClientError::Record(_)), "{error}");
+    }
+}
+
 #[tokio::test]
 async fn a_timeout_after_a_sent_record_reports_an_unknown_outcome() {
     let cluster = FakeCluster::start().await;

@@ -150,7 +150,7 @@ impl Command {
     }
 }
 
-/// A log to open, with its fixed settings.
+/// A log to open, with its first configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenLog {
     /// The log.

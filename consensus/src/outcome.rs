@@ -50,7 +50,7 @@ pub enum Outcome {
     ApplyVersionRaised { version: u16 },
     /// The catalogue has the node's record.
     NodeRegistered,
-    /// The catalogue has the change, or already had it.
+    /// The group has the change, or already had it.
     Noted,
     /// The catalogue has the group.
     GroupCreated { group: GroupId },
@@ -241,9 +241,9 @@ pub enum Refusal {
     /// The catalogue has the maximum number of default settings.
     #[error("there are already default settings for {max} beginnings of channel names, the maximum")]
     TooManyDefaults { max: u32 },
-    /// A value that the setting cannot have, in its stored form.
+    /// A value that the setting cannot have.
     #[error("setting {name}: the value {value} is not allowed")]
-    SettingOutOfRange { name: &'static str, value: i64 },
+    SettingOutOfRange { name: &'static str, value: String },
     /// The cluster has the maximum number of channels.
     #[error("the cluster already has {max} channels, the maximum")]
     TooManyChannels { max: u32 },

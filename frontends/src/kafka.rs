@@ -78,6 +78,8 @@ const LINE_EVERY_MS: u64 = 1_000;
 pub(crate) struct KafkaSettings {
     /// Whether a client creates a topic by asking for its metadata.
     pub(crate) auto_create: bool,
+    /// Partitions of a topic that a client creates without a number.
+    pub(crate) default_partitions: u32,
     pub(crate) groups: GroupSettings,
     pub(crate) limits: NativeLimits,
 }

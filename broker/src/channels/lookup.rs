@@ -17,7 +17,6 @@ use tidelog_wire::ids::{
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 use tidelog_wire::protocol::NewChannel;
 
-use super::settings::NewSettings;
 use crate::effects::Deadline;
 use crate::{Broker, BrokerError, place};
 
@@ -142,7 +141,7 @@ impl Broker {
         self.check_creation(&new.name)?;
         let deadline = self.deadline();
         let name = new.name.clone();
-        let command = MetaCommand::create(vec![self.new_channel(new, &NewSettings::default())?]);
+        let command = MetaCommand::create(vec![self.new_channel(new)?]);
         match self.open()?.forward_to_meta(command).await {
             ForwardOutcome::Done(_) | ForwardOutcome::Producer(_) => {}
             other => return Err(not_forwarded(other)),

@@ -24,7 +24,7 @@ use tidelog_consensus::apply::catalogue::channel::Channel;
 use tidelog_consensus::apply::catalogue::group_placement::GroupPlacement;
 use tidelog_consensus::apply::catalogue::node_state;
 use tidelog_consensus::core::{GroupStatus, Role};
-use tidelog_consensus::entry::settings::RETENTION;
+use tidelog_consensus::entry::settings::{RETENTION, Setting};
 use tidelog_consensus::entry::{self, NodeRecord};
 use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::runtime::NodeHandle;
@@ -258,7 +258,8 @@ fn channel_info(handle: &NodeHandle, catalogue: &Catalogue, channel: &Channel) -
             channel::ChannelState::Deleting | channel::ChannelState::Deleted => ChannelState::Deleting,
         },
         replicas: catalogue.copies(channel),
-        segment_bytes: channel.segment_bytes,
+        segment_bytes: catalogue.segment_bytes(channel),
+        batch_bytes_max: catalogue.settings(channel).limit(Setting::MaxMessageBytes),
         partitions: channel.logs().map(partition).collect(),
     }
 }

@@ -14,7 +14,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidelog_consensus::entry::settings::{COMPACT, LOG_APPEND_TIME};
 use tidelog_consensus::entry::{Setting, Settings};
 use tidelog_wire::batch::{AnyBatch, Batch, BatchError, BatchHeader, BatchLimits, Codec, HEADER_BYTES};
 use tidelog_wire::ids::TimestampMs;
@@ -42,7 +41,7 @@ pub struct Checked(Result<Box<(Batch, Summary)>, BrokerError>);
 /// The rules for a batch. A copy may have what its source has accepted.
 #[derive(Clone, Copy, Debug)]
 enum Rules {
-    Producer(BatchLimits),
+    Producer,
     Copy,
     Compacted,
 }
@@ -50,12 +49,11 @@ enum Rules {
 impl Checked {
     fn of(bytes: Bytes, rules: Rules) -> Self {
         let batch = match rules {
-            Rules::Producer(limits) => Batch::parse(bytes, limits),
-            Rules::Copy => Batch::parse(bytes, BatchLimits::CAP),
+            Rules::Producer | Rules::Copy => Batch::parse(bytes, BatchLimits::CAP),
             Rules::Compacted => AnyBatch::parse(bytes, BatchLimits::CAP).map(Batch::copied),
         };
         Self(batch.map_err(refusal).and_then(|batch| match verify(&batch, DECOMPRESSED_BYTES_MAX) {
-            Ok(Summary { binary_header_key: Some(record), .. }) if matches!(rules, Rules::Producer(_)) => {
+            Ok(Summary { binary_header_key: Some(record), .. }) if matches!(rules, Rules::Producer) => {
                 let reason = format!("record {record} has a header key that is not UTF-8");
                 Err(BrokerError::InvalidBatch { reason })
             }
@@ -80,15 +78,14 @@ impl Checked {
 #[cfg(any(test, feature = "test-node"))]
 impl From<Bytes> for Checked {
     fn from(bytes: Bytes) -> Self {
-        Self::of(bytes, Rules::Producer(BatchLimits::CAP))
+        Self::of(bytes, Rules::Producer)
     }
 }
 
 impl Broker {
     /// Verifies the batches of one request for [`Broker::produce`]. Returns a result for each, in order.
     pub async fn check_batches(&self, batches: Vec<Bytes>) -> Vec<Checked> {
-        let limits = BatchLimits { batch_bytes_max: self.shared.limits.batch_bytes };
-        self.check_all(batches, Rules::Producer(limits)).await
+        self.check_all(batches, Rules::Producer).await
     }
 
     /// Verifies a batch for [`Broker::copy`]. In a compacted log, it may lack records.
@@ -145,7 +142,7 @@ fn take_turn(batches: &mut impl Iterator<Item = Bytes>, rules: Rules) -> Vec<Che
 }
 
 /// Checks that a channel with `settings` may store the batch. Returns the batch and its number of
-/// records.
+/// records. `bytes_max` is the limit of a channel that has none of its own.
 ///
 /// The records get the time `append_time` if the channel asks for that. This changes the batch.
 pub(super) fn validated(
@@ -154,24 +151,43 @@ pub(super) fn validated(
     settings: &Settings,
     append_time: TimestampMs,
 ) -> Result<(Bytes, u64), BrokerError> {
-    let (mut batch, Summary { latest, keyless, .. }) = *checked.0?;
-    let own_max = settings.get(&Setting::MaxMessageBytes).and_then(|max| usize::try_from(*max).ok());
-    let batch_bytes_max = own_max.map_or(bytes_max, |own| own.min(bytes_max));
+    let (mut batch, Summary { earliest, latest, keyless, .. }) = *checked.0?;
+    let own_max = settings.limit(Setting::MaxMessageBytes).and_then(|max| usize::try_from(max).ok());
+    let batch_bytes_max = own_max.unwrap_or(bytes_max);
     batch.header().total_bytes(BatchLimits { batch_bytes_max }).map_err(refusal)?;
     // Compaction keeps the last record of each key, so each record needs one.
-    if !keyless.is_empty()
-        && settings.get(&Setting::CleanupPolicy).is_some_and(|policy| policy & COMPACT != 0)
-    {
+    if !keyless.is_empty() && settings.compacts() {
         return Err(BrokerError::KeyMissing { records: keyless });
     }
-    if settings.get(&Setting::TimestampType) == Some(&LOG_APPEND_TIME) {
+    if settings.stamps_append_time() {
         batch = batch.with_append_time(append_time);
-    } else if let Some(latest) = latest.filter(|latest| *latest > batch.max_timestamp()) {
-        // Lookups by time skip batches by their headers.
-        batch = batch.with_max_timestamp(latest);
+    } else {
+        let (past, future) =
+            (earliest.filter(|time| *time < append_time), latest.filter(|time| *time > append_time));
+        check_time(past, append_time, settings, Setting::TimestampBeforeMaxMs)?;
+        check_time(future, append_time, settings, Setting::TimestampAfterMaxMs)?;
+        if let Some(latest) = latest.filter(|latest| *latest > batch.max_timestamp()) {
+            // Lookups by time skip batches by their headers.
+            batch = batch.with_max_timestamp(latest);
+        }
     }
     let records = u64::from(batch.count());
     Ok((batch.into_bytes(), records))
+}
+
+/// Refuses the `time` of a record if it is further from `now` than `setting` allows.
+fn check_time(
+    time: Option<TimestampMs>,
+    now: TimestampMs,
+    settings: &Settings,
+    setting: Setting,
+) -> Result<(), BrokerError> {
+    match time.zip(settings.limit(setting)) {
+        Some((time, max_ms)) if time.get().abs_diff(now.get()) > max_ms => {
+            Err(BrokerError::InvalidTimestamp { time, now, setting: setting.name(), max_ms })
+        }
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Returns a batch of a compacted log, unchanged, with its number of records.
@@ -216,7 +232,7 @@ mod tests {
     fn a_turn_ends_after_some_megabytes_and_after_a_refusal() {
         let (large, junk) = (inflating(), Bytes::from_static(b"junk"));
         let mut batches = [large.clone(), large.clone(), junk, large].into_iter();
-        let turns = [(); 4].map(|()| take_turn(&mut batches, Rules::Producer(BatchLimits::CAP)).len());
+        let turns = [(); 4].map(|()| take_turn(&mut batches, Rules::Producer).len());
         assert_eq!(turns, [2, 1, 1, 0]);
     }
 

@@ -8,7 +8,9 @@
 //!   fetch, so that no log starves behind a busy one.
 //!
 //! The front-end bounds the memory of all responses with a [`ResponseBudget`]. A fetch reserves
-//! budget before each read, and keeps what it has read.
+//! budget before each read, and keeps what it has read. A channel may have batches above the limit
+//! of the node. A fetch keeps such a batch only if the budget has the difference at once. Otherwise it
+//! drops the batch, and waits until the budget covers the largest one.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -22,6 +24,7 @@ use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tidelog_wire::protocol::FetchRequest;
 use tokio::sync::Notify;
 
@@ -136,7 +139,7 @@ impl Broker {
             return Err(BrokerError::OffsetOutOfRange { log, asked, start, end });
         }
         let (batches, gap_to) = (Vec::new(), Offset::ZERO);
-        Ok(Part { log, reader, may_lag, next: asked, gap_to, bytes_left: bytes_max, batches })
+        Ok(Part { log, reader, may_lag, first: asked, next: asked, gap_to, bytes_left: bytes_max, batches })
     }
 
     /// Reads all parts until that is enough, and returns what they have then.
@@ -211,19 +214,42 @@ impl Broker {
     }
 
     /// Reads what is there, within the budget.
-    ///
-    /// A fetch without batches waits for the budget up to the request limit, and then fails: an
-    /// empty response would say that there are no records.
     async fn read_more(
         &self,
         gathering: Gathering,
         deadline: Deadline,
         budget: &mut impl ResponseBudget,
     ) -> Gathering {
+        // A read returns at least one batch, even a larger one.
+        let reserved = gathering.bytes_max.max(self.shared.limits.batch_bytes);
+        let mut read = self.read_reserved(gathering, reserved, deadline, budget).await;
+        let is_covered = read.bytes <= reserved
+            || tokio::select! {
+                biased;
+                () = budget.grow(read.bytes) => true,
+                () = std::future::ready(()) => false,
+            };
+        if !is_covered {
+            budget.shrink(0);
+            read = self.read_reserved(read.unread(), BATCH_BYTES_CAP, deadline, budget).await;
+        }
+        budget.shrink(read.bytes);
+        read
+    }
+
+    /// Reserves `bytes`, and then reads.
+    ///
+    /// A fetch without batches waits for the budget up to the request limit, and then fails: an
+    /// empty response would say that there are no records.
+    async fn read_reserved(
+        &self,
+        gathering: Gathering,
+        bytes: usize,
+        deadline: Deadline,
+        budget: &mut impl ResponseBudget,
+    ) -> Gathering {
         let has_some = gathering.bytes > 0;
         let patience = if has_some { deadline } else { self.deadline() };
-        // A read returns at least one batch, even a larger one.
-        let bytes = gathering.bytes_max.max(self.shared.limits.batch_bytes);
         let error = tokio::select! {
             biased;
             () = budget.grow(bytes) => None,
@@ -246,9 +272,7 @@ impl Broker {
                 let parts = std::iter::repeat_with(lost).take(count).collect();
                 Gathering { parts, bytes: 0, bytes_max, full: true }
             });
-        let read = self.read_archived(read, deadline).await;
-        budget.shrink(read.bytes);
-        read
+        self.read_archived(read, deadline).await
     }
 }
 
@@ -258,6 +282,8 @@ pub(super) struct Part {
     pub(super) reader: LogReader,
     /// Whether the leader may have records beyond the end of this replica.
     may_lag: bool,
+    /// The offset at which the fetch began.
+    first: Offset,
     pub(super) next: Offset,
     /// The end of the last offsets without records.
     gap_to: Offset,
@@ -275,6 +301,15 @@ pub(super) struct Gathering {
 }
 
 impl Gathering {
+    /// Drops the batch that exceeds the limit of the response. It is the only one.
+    fn unread(mut self) -> Self {
+        for part in self.parts.iter_mut().flatten().filter(|part| !part.batches.is_empty()) {
+            part.batches.clear();
+            part.next = part.first;
+        }
+        Self { bytes: 0, full: false, ..self }
+    }
+
     fn is_behind(&self) -> bool {
         self.parts.iter().flatten().any(Part::is_behind)
     }
@@ -439,8 +474,16 @@ mod tests {
         for is_removed in [false, true] {
             let (writer, _) = engine.open_log(log, config, None).unwrap();
             let (reader, next, batches) = (writer.reader(), Offset(0), Vec::new());
-            let part =
-                Part { log, reader, may_lag: true, next, gap_to: Offset::ZERO, bytes_left: 1, batches };
+            let part = Part {
+                log,
+                reader,
+                may_lag: true,
+                first: next,
+                next,
+                gap_to: Offset::ZERO,
+                bytes_left: 1,
+                batches,
+            };
             let mut budget = Unlimited;
             let fetching = broker.gather(vec![Ok(part)], limits, &mut budget);
             let ending = async {

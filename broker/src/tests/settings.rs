@@ -1,6 +1,7 @@
 //! Settings and partitions of a channel that takes records.
 
 use tidelog_wire::batch::{Batch, BatchLimits, Codec};
+use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
 
 use super::*;
@@ -14,8 +15,8 @@ async fn set(broker: &Broker, name: &str, value: &str) -> Result<(), BrokerError
 async fn shown(broker: &Broker, name: &str) -> (String, bool, bool) {
     broker.catch_up_catalogue().await;
     let settings = broker.settings("orders").unwrap();
-    let found = settings.into_iter().find(|setting| setting.name == name).unwrap();
-    (found.value, found.is_set, found.is_enforced)
+    let found = settings.into_iter().find(|setting| setting.setting.name() == name).unwrap();
+    (found.value, found.source == SettingSource::Own, found.has_effect)
 }
 
 fn keyed(keys: &[Option<&str>]) -> Bytes {
@@ -87,58 +88,132 @@ async fn records_get_the_time_of_their_append_if_the_channel_asks_for_it() {
     assert_eq!(first, Some((Offset(0), acknowledged.append_time)));
 }
 
-/// A value that is accepted and then ignored would surprise its user later.
+/// A promise that is accepted and then not kept would surprise its user later.
 #[tokio::test]
-async fn what_the_nodes_cannot_honour_is_refused_by_name() {
+async fn a_value_whose_promise_the_nodes_do_not_keep_is_refused_by_name() {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
     channel(&broker, "orders").await;
     let refused = [
-        ("compression.type", "gzip"),
         ("min.insync.replicas", "2"),
-        ("segment.bytes", "1000000"),
+        ("remote.storage.enable", "true"),
+        ("remote.log.copy.disable", "true"),
+        ("max.message.bytes", "16777217"),
         ("retention.records", "many"),
-        ("retention.bytes", "1000"),
-        ("flush.ms", "1"),
-        ("max.message.bytes", "2000000"),
-        ("retention.ms", "7d"),
-        ("cleanup.policy", ""),
+        ("retention.minutes", "1"),
+        ("last.used.ms", "1"),
     ];
     for (name, value) in refused {
-        let error = set(&broker, name, value).await.unwrap_err();
-        assert!(matches!(error, BrokerError::InvalidRequest { .. }), "{error}");
-        assert!(error.to_string().contains(name), "{error}");
+        let of_prefix = [(name.to_owned(), SettingChange::Set(value.to_owned()))].into();
+        for error in [
+            set(&broker, name, value).await.unwrap_err(),
+            broker.new_settings([(name, value)], None).unwrap_err(),
+            broker.change_settings("ord*", &of_prefix, false).await.unwrap_err(),
+        ] {
+            assert!(matches!(error, BrokerError::InvalidRequest { .. }), "{error}");
+            assert!(error.to_string().contains(name), "{error}");
+        }
     }
+    broker.new_settings([("min.insync.replicas", "2")], Some(3)).unwrap();
     // Some clients send all settings to change one.
-    for setting in broker.settings("orders").unwrap() {
-        set(&broker, &setting.name, &setting.value).await.unwrap();
+    for described in broker.settings("orders").unwrap() {
+        set(&broker, described.setting.name(), &described.value).await.unwrap();
     }
-    let accepted = broker.new_settings([("segment.bytes", "1000000"), ("cleanup.policy", "compact")], None);
-    let created =
-        broker.create_channels(vec![new("other")], ChannelStart::Continue, &accepted.unwrap()).await.unwrap();
-    assert!(created[0].is_ok(), "{created:?}");
-    let settings = broker.settings("other").unwrap();
-    let own: Vec<_> =
-        settings.iter().filter(|setting| setting.is_set).map(|own| own.value.as_str()).collect();
-    assert_eq!(own, ["compact", "1000000"]);
 }
 
-/// A channel keeps less than one usual segment only if its segments are smaller.
 #[tokio::test]
-async fn a_new_channel_gets_segments_that_fit_what_it_keeps() {
+async fn a_setting_without_effect_is_stored_and_marked() {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
-    let keeping = |bytes: &str, more: Option<(&str, &str)>| {
-        let bytes = ("retention.bytes", bytes);
-        broker.new_settings([bytes].into_iter().chain(more), None).map(|new| new.segment_bytes)
-    };
-    assert_eq!(keeping("1000000", None), Ok(Some(125_000)));
-    assert_eq!(keeping("100000", None), Ok(Some(65_536)));
-    assert_eq!(keeping("-1", None), Ok(None));
-    for (kept, segment) in [("1000", None), ("1000000", Some(("segment.bytes", "2000000")))] {
-        let error = keeping(kept, segment).unwrap_err().to_string();
-        assert!(error.contains("retention.bytes") && error.contains("at least"), "{error}");
+    channel(&broker, "orders").await;
+    set(&broker, "compression.type", "lz4").await.unwrap();
+    assert_eq!(shown(&broker, "compression.type").await, ("lz4".to_owned(), true, false));
+
+    let name = "leader.replication.throttled.replicas";
+    set(&broker, name, "0:1, 1:2").await.unwrap();
+    for change in [SettingChange::Append("2:0,1:2".to_owned()), SettingChange::Subtract("0:1".to_owned())] {
+        broker.change_settings("orders", &[(name.to_owned(), change)].into(), false).await.unwrap();
     }
+    assert_eq!(shown(&broker, name).await, ("2:0,1:2".to_owned(), true, false));
+}
+
+/// MirrorMaker sends the settings of every topic in each round.
+#[tokio::test]
+async fn a_change_that_changes_nothing_needs_no_raft_entry() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    channel(&broker, "orders").await;
+    set(&broker, "retention.ms", "1000").await.unwrap();
+    let mut catalogue = node.handle().watch_catalogue();
+    catalogue.mark_unchanged();
+    set(&broker, "retention.ms", "1000").await.unwrap();
+    assert!(!catalogue.has_changed().unwrap());
+}
+
+#[tokio::test]
+async fn a_record_whose_time_is_too_far_from_the_clock_is_refused() {
+    const HOUR: i64 = 3_600_000;
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "orders").await;
+    let now = node.handle().append_time().get();
+    // The record in question is neither the first nor the last one.
+    let refused_by = async |time: i64| {
+        let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+        for time in [now, time, now] {
+            assert_eq!(builder.push(TimestampMs(time), None, None, &[]).unwrap(), Pushed::Taken);
+        }
+        let error = broker.produce(log, builder.build(None).unwrap().into_bytes()).await.err()?;
+        let BrokerError::InvalidTimestamp { setting, .. } = error else { panic!("{error}") };
+        Some(setting)
+    };
+    assert_eq!((refused_by(0).await, refused_by(now + 99 * HOUR).await), (None, None));
+
+    let (after, before) = ("message.timestamp.after.max.ms", "message.timestamp.before.max.ms");
+    set(&broker, after, &HOUR.to_string()).await.unwrap();
+    set(&broker, before, &(3 * HOUR).to_string()).await.unwrap();
+    assert_eq!(refused_by(now + 2 * HOUR).await, Some(after));
+    assert_eq!(refused_by(now - 4 * HOUR).await, Some(before));
+    for allowed in [now + HOUR / 2, now - 2 * HOUR, -1] {
+        assert_eq!(refused_by(allowed).await, None, "{allowed}");
+    }
+    set(&broker, "message.timestamp.type", "LogAppendTime").await.unwrap();
+    assert_eq!(refused_by(0).await, None);
+}
+
+/// Story: a topic could only lower the limit of the nodes, so one large record stopped MirrorMaker.
+#[tokio::test]
+async fn a_channel_raises_its_limit_for_batches_and_the_budget_covers_them() {
+    let node = TestNode::start().await;
+    let broker = node.broker(Limits { batch_bytes: 200, fetch_bytes: 200, ..LIMITS });
+    let (log, other) = (channel(&broker, "orders").await, channel(&broker, "other").await);
+    set(&broker, "max.message.bytes", "1000").await.unwrap();
+    let large = batch_of(&["x".repeat(300).as_str()]);
+    let checked = broker.check_batches(vec![large.clone()]).await.remove(0);
+    broker.produce(log, checked.clone()).await.unwrap();
+    assert!(matches!(broker.produce(other, checked).await, Err(BrokerError::BatchTooLarge { max: 200, .. })));
+
+    // The batch stays when the limit falls again.
+    set(&broker, "max.message.bytes", "100").await.unwrap();
+    for (refused, most) in [(None, large.len()), (Some(large.len()), BATCH_BYTES_CAP)] {
+        let mut budget = Counted { refused, ..Counted::default() };
+        let found = broker.fetch(&fetch(log, 0), &mut budget).await.unwrap();
+        assert_eq!((found.batches.len(), found.next_offset), (1, Offset(1)));
+        assert_eq!((budget.most, budget.bytes), (most, large.len()));
+    }
+}
+
+/// Story: a size limit below the size of one segment was refused, and that size could not change. So a channel
+/// with the defaults could never be limited to less than 128 MiB.
+#[tokio::test]
+async fn segments_follow_a_later_size_limit() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    channel(&broker, "orders").await;
+    set(&broker, "retention.bytes", "1000000").await.unwrap();
+    assert_eq!(shown(&broker, "segment.bytes").await, ("125000".to_owned(), false, true));
+    set(&broker, "segment.bytes", "2000000").await.unwrap();
+    assert_eq!(shown(&broker, "segment.bytes").await, ("2000000".to_owned(), true, true));
 }
 
 /// The defaults count for channels that exist, and for later ones. They need a permission for the cluster.
@@ -152,9 +227,9 @@ async fn the_settings_of_a_beginning_count_for_all_its_channels() {
     assert_eq!(shown(&broker, "max.message.bytes").await, ("200".to_owned(), false, true));
     let error = broker.produce(log, batch_of(&["x".repeat(300).as_str()])).await.unwrap_err();
     assert!(matches!(error, BrokerError::BatchTooLarge { max: 200, .. }), "{error}");
-    let fixed = [("segment.bytes".to_owned(), SettingChange::Set("1000000".to_owned()))].into();
-    let error = broker.change_settings("ord*", &fixed, false).await.unwrap_err();
-    assert!(error.to_string().contains("segment.bytes"), "{error}");
+    let described = broker.settings("orders").unwrap();
+    let inherited = described.iter().filter(|setting| setting.source == SettingSource::Prefix);
+    assert_eq!(inherited.map(|one| one.setting).collect::<Vec<_>>(), [Setting::MaxMessageBytes]);
     let client = broker.serve_as(Principal::User("alice".to_owned()));
     let denied = client.change_settings("ord*", &max("300"), false).await;
     assert!(matches!(denied, Err(BrokerError::Denied { .. })), "{denied:?}");

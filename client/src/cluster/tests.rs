@@ -26,6 +26,7 @@ fn of_generation(generation: u64, leaders: &[Option<u64>]) -> MetadataInfo {
             state: ChannelState::Active,
             replicas: 1,
             segment_bytes: 1,
+            batch_bytes_max: None,
             partitions: (0..).zip(leaders).map(partition).collect(),
         }],
     }

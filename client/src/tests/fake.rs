@@ -56,6 +56,8 @@ pub(crate) struct State {
     /// Node 1 becomes the leader when the log has this many records.
     pub(crate) move_at: Option<u64>,
     pub(crate) produced: u64,
+    /// The channel's own limit for batches.
+    pub(crate) batch_bytes_max: Option<u64>,
     /// Number of received fetches.
     pub(crate) fetched: u64,
     /// Number of received metadata requests.
@@ -342,7 +344,7 @@ impl Node {
         let mut state = self.state.lock().unwrap();
         state.looked += 1;
         let leader = NodeId(if state.stubborn && self.id == 0 { 0 } else { state.leader });
-        let orphan = state.orphan;
+        let (orphan, batch_bytes_max) = (state.orphan, state.batch_bytes_max);
         drop(state);
         let replicas = vec![NodeId(0), NodeId(1), NodeId(2)];
         let partition =
@@ -356,6 +358,7 @@ impl Node {
             state: ChannelState::Active,
             replicas: 3,
             segment_bytes: 1 << 20,
+            batch_bytes_max,
             partitions: std::iter::once(partition).chain(orphan.then_some(second)).collect(),
         };
         MetadataInfo { cluster: CLUSTER, nodes: vec![], channels: vec![channel] }
@@ -381,7 +384,7 @@ impl Node {
         if let Some(refused) = self.not_leader(state) {
             return Some(refused);
         }
-        let batch = Batch::parse(payload, BatchLimits::default()).unwrap();
+        let batch = Batch::parse(payload, BatchLimits::CAP).unwrap();
         match state.faults.pop_front() {
             None => {
                 if let Some(reply) = state.always.clone() {

@@ -41,9 +41,7 @@ use std::sync::Arc;
 
 pub(super) use appends::Append;
 use tidelog_engine::log::{LogError, LogWriter, SyncJob};
-use tidelog_engine::replica::{
-    Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, LogToOpen, ProducerTable,
-};
+use tidelog_engine::replica::{Checkpoint, Engine, EntryId, LogCheckpoint, LogToOpen, ProducerTable};
 use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, Offset, Partition, TimestampMs};
 
 use super::early_syncs::{EarlySync, Unsynced};
@@ -104,7 +102,6 @@ pub(super) struct DataMachine {
 #[derive(Debug)]
 struct OpenedLog {
     writer: LogWriter,
-    config: LogConfig,
     producers: ProducerTable,
     expiry: Expiry,
     marks: SharedMarks,
@@ -152,7 +149,7 @@ impl DataMachine {
             writer.restore_damage(&log.damage);
             writer.restore_compacted(log.compacted);
             let marks = marks.remove(&log.log).unwrap_or_default();
-            machine.admit(log.log, writer, log.config, (log.producers, log.state.append_time), marks);
+            machine.admit(log.log, writer, (log.producers, log.state.append_time), marks);
         }
         if marks.is_empty() {
             Ok(machine)
@@ -166,7 +163,6 @@ impl DataMachine {
         &mut self,
         log: LogId,
         writer: LogWriter,
-        config: LogConfig,
         (producers, append_time): (ProducerTable, TimestampMs),
         marks: Marks,
     ) {
@@ -178,7 +174,7 @@ impl DataMachine {
             self.expiring.insert(log);
         }
         let unsynced = Unsynced::default();
-        let opened = OpenedLog { writer, config, producers, expiry, marks, append_time, unsynced };
+        let opened = OpenedLog { writer, producers, expiry, marks, append_time, unsynced };
         self.logs.insert(log, opened);
     }
 
@@ -285,7 +281,7 @@ impl DataMachine {
     pub(super) fn checkpoint(&self) -> (Vec<LogCheckpoint>, Vec<(LogId, SyncJob)>) {
         let logs = self.logs.iter().map(|(log, opened)| LogCheckpoint {
             log: *log,
-            config: opened.config,
+            config: opened.writer.config(),
             state: opened.writer.state(),
             producers: opened.producers.clone(),
             damage: opened.writer.file_damage(),

@@ -52,7 +52,7 @@ pub fn reconcile(
         }
         let mut wanted = Wanted::default();
         for channel in catalogue.owed_by(group) {
-            wanted.see(group, channel, progress);
+            wanted.see(group, catalogue, channel, progress);
         }
         commands.extend(wanted.into_commands(group, leads));
     }
@@ -68,15 +68,29 @@ struct Wanted {
 }
 
 impl Wanted {
-    fn see(&mut self, group: GroupId, channel: &Channel, progress: &impl GroupProgress) {
+    fn see(
+        &mut self,
+        group: GroupId,
+        catalogue: &Catalogue,
+        channel: &Channel,
+        progress: &impl GroupProgress,
+    ) {
         match channel.state {
-            ChannelState::Creating | ChannelState::Active => self.see_opening(group, channel, progress),
+            ChannelState::Creating | ChannelState::Active => {
+                self.see_opening(group, catalogue, channel, progress);
+            }
             ChannelState::Deleting => self.see_deleting(group, channel.generation, progress),
             ChannelState::Deleted => {}
         }
     }
 
-    fn see_opening(&mut self, group: GroupId, channel: &Channel, progress: &impl GroupProgress) {
+    fn see_opening(
+        &mut self,
+        group: GroupId,
+        catalogue: &Catalogue,
+        channel: &Channel,
+        progress: &impl GroupProgress,
+    ) {
         // Only a catalogue that was restored from an older checkpoint wants closed logs. They stay
         // closed until the channel is deleted again.
         if progress.closed(group, channel.generation).is_some() {
@@ -87,7 +101,7 @@ impl Wanted {
             all_open = false;
             let begin = channel.ends.get(&log.partition).cloned().unwrap_or_default();
             let chain = channel.chains.get(&log.partition).copied().unwrap_or_default();
-            let (segment_bytes, epoch_base) = (channel.segment_bytes, channel.epoch_base);
+            let (segment_bytes, epoch_base) = (catalogue.segment_bytes(channel), channel.epoch_base);
             self.open.push(begin.weight(), OpenLog { log, segment_bytes, epoch_base, begin, chain });
         }
         if all_open {

@@ -32,6 +32,8 @@ pub enum LogCommand {
     SetCursor { name: String, offset: Offset },
     /// Deletes a cursor. A missing cursor is not an error.
     DeleteCursor { name: String },
+    /// Changes the size at which segments are sealed, from the next append on.
+    SetSegmentBytes { bytes: u64 },
 }
 
 encode_enum!(LogCommand {
@@ -43,4 +45,5 @@ encode_enum!(LogCommand {
     6 = ExpireProducers { before },
     7 = SetCursor { name, offset },
     8 = DeleteCursor { name },
+    9 = SetSegmentBytes { bytes },
 });

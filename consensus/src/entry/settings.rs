@@ -1,110 +1,30 @@
-//! The settings of a channel that can change. Names and values are those of Kafka's topic settings.
+//! The settings of a channel. Names and values are those of Kafka's topic settings.
 //!
-//! The table of [`Setting`] is the complete list. Every value is a number, so the settings of a
-//! channel are small and bounded. The catalogue stores only the values that somebody has set. The
-//! others have the defaults of the nodes, also after an upgrade that changes a default.
+//! `table` lists every [`Setting`], and `values` reads and writes their values. The catalogue stores
+//! only the values that somebody has set. The others have their defaults, also after an upgrade that
+//! changes a default.
 //!
-//! Not here: settings that are fixed when a channel is created, such as its segment size.
+//! Not here: defaults by name prefix (`crate::apply::catalogue`), and the checks that need to know the
+//! cluster (the broker).
+
+mod table;
+#[cfg(test)]
+mod tests;
+mod values;
 
 use std::collections::BTreeMap;
-use std::ops::RangeInclusive;
 
-use tidelog_wire::encode_enum;
-use tidelog_wire::limits::BATCH_BYTES_CAP;
+use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 
-/// The settings that a channel has instead of the defaults.
-pub type Settings = BTreeMap<Setting, i64>;
+pub use table::{Setting, Support, UNUSED_MS_MIN};
+pub use values::{RATIO_MAX, Value, ValueType};
 
-/// A setting of a channel. The numbers and the meaning of the stored values never change.
-///
-/// | number | name                     | values                        | stored value               |
-/// |-------:|--------------------------|-------------------------------|----------------------------|
-/// |      1 | `cleanup.policy`         | `delete`, `compact`, or both  | 1, 2 or 3                  |
-/// |      2 | `max.message.bytes`      | largest batch in bytes        | the same                   |
-/// |      3 | `message.timestamp.type` | `CreateTime`, `LogAppendTime` | 0 or 1                     |
-/// |      4 | `retention.bytes`        | bytes of a partition          | the same; -1 is no limit   |
-/// |      5 | `retention.ms`           | age of records                | the same; -1 is no limit   |
-/// |      6 | `retention.records`      | records of a partition        | the same; -1 is no limit   |
-/// |      7 | `segment.ms`             | age of a segment              | the same; -1 is no limit   |
-/// |      8 | `delete.unused.ms`       | time without use              | the same; -1 is no limit   |
-/// |      9 | `last.used.ms`           | set by the nodes              | ms since 1970              |
-/// |     10 | `local.retention.bytes`  | bytes of a partition on nodes | the same; -1 or -2: no limit |
-/// |     11 | `local.retention.ms`     | age of records on nodes       | the same; -1 or -2: no limit |
-/// |     12 | `delete.retention.ms`    | time for which tombstones stay | the same                    |
-/// |     13 | `min.cleanable.dirty.ratio` | part of a log, 0 to 1      | in thousandths               |
-/// |     14 | `min.compaction.lag.ms`  | age of records                | the same                     |
-/// |     15 | `max.compaction.lag.ms`  | age of records                | the same; the largest value is no limit |
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Setting {
-    /// Which old records are removed.
-    CleanupPolicy,
-    /// The largest batch that the channel accepts.
-    MaxMessageBytes,
-    /// Whether records keep their time or get the time of their append.
-    TimestampType,
-    /// The size above which old records are removed.
-    RetentionBytes,
-    /// The age above which records are removed.
-    RetentionMs,
-    /// The number of records above which old ones are removed.
-    RetentionRecords,
-    /// The age at which a segment ends, although it is not full.
-    SegmentMs,
-    /// The time after which a channel without appends and fetches is deleted.
-    DeleteUnusedMs,
-    /// The size above which the nodes remove old records that the archive has.
-    LocalRetentionBytes,
-    /// The age above which the nodes remove records that the archive has.
-    LocalRetentionMs,
-    /// How long readers can read a tombstone after the older records of its key are gone.
-    DeleteRetentionMs,
-    /// The part of a log that was not compacted yet, from which on it is compacted again.
-    DirtyRatio,
-    /// Younger records are not compacted.
-    MinCompactionLagMs,
-    /// Older records are compacted, however few they are.
-    MaxCompactionLagMs,
-    /// When the nodes last noticed an append or a fetch. Only channels with a value of
-    /// `DeleteUnusedMs` have it, and nobody else can set it.
-    LastUsedMs,
-}
-
-encode_enum!(Setting {
-    1 = CleanupPolicy,
-    2 = MaxMessageBytes,
-    3 = TimestampType,
-    4 = RetentionBytes,
-    5 = RetentionMs,
-    6 = RetentionRecords,
-    7 = SegmentMs,
-    8 = DeleteUnusedMs,
-    9 = LastUsedMs,
-    10 = LocalRetentionBytes,
-    11 = LocalRetentionMs,
-    12 = DeleteRetentionMs,
-    13 = DirtyRatio,
-    14 = MinCompactionLagMs,
-    15 = MaxCompactionLagMs,
-});
-
-/// Value of [`Setting::CleanupPolicy`]: remove old records.
+/// Bit of [`Setting::CleanupPolicy`]: remove old records.
 pub const DELETE: i64 = 1;
-/// Value of [`Setting::CleanupPolicy`]: keep the last record of each key.
+/// Bit of [`Setting::CleanupPolicy`]: keep the last record of each key.
 pub const COMPACT: i64 = 2;
-/// Value of [`Setting::TimestampType`]: records keep the time that their producer set.
-pub const CREATE_TIME: i64 = 0;
 /// Value of [`Setting::TimestampType`]: records get the time of their append.
 pub const LOG_APPEND_TIME: i64 = 1;
-/// Value of a retention without a limit.
-pub const UNLIMITED: i64 = -1;
-/// Default of [`Setting::DeleteRetentionMs`]: one day.
-pub const DELETE_RETENTION_MS: i64 = 86_400_000;
-/// Default of [`Setting::DirtyRatio`]: one half.
-pub const DIRTY_RATIO: i64 = 500;
-/// The ratio 1 of [`Setting::DirtyRatio`].
-pub const RATIO_MAX: i64 = 1_000;
-/// Smallest limit of [`Setting::DeleteUnusedMs`]: five minutes.
-pub const UNUSED_MS_MIN: i64 = 300_000;
 /// The settings that remove old records.
 pub const RETENTION: [Setting; 5] = [
     Setting::RetentionMs,
@@ -114,176 +34,134 @@ pub const RETENTION: [Setting; 5] = [
     Setting::LocalRetentionBytes,
 ];
 
-impl Setting {
-    /// All settings, by name.
-    pub const ALL: [Self; 15] = [
-        Self::CleanupPolicy,
-        Self::DeleteRetentionMs,
-        Self::DeleteUnusedMs,
-        Self::LastUsedMs,
-        Self::LocalRetentionBytes,
-        Self::LocalRetentionMs,
-        Self::MaxCompactionLagMs,
-        Self::MaxMessageBytes,
-        Self::TimestampType,
-        Self::DirtyRatio,
-        Self::MinCompactionLagMs,
-        Self::RetentionBytes,
-        Self::RetentionMs,
-        Self::RetentionRecords,
-        Self::SegmentMs,
-    ];
+/// A segment has at most this part of the bytes that its log keeps, unless somebody has set its size.
+const SEGMENTS_KEPT: u64 = 8;
+/// A size limit alone never makes segments smaller than this.
+const FITTED_SEGMENT_BYTES_MIN: u64 = 64 << 10;
 
-    /// Its name.
+/// The settings that a channel has instead of the defaults.
+///
+/// Encoded as a list, ascending by setting: its number (1), then a text for a ratio or a list of
+/// replicas, and a number (8) for every other value.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Settings(BTreeMap<Setting, Value>);
+
+impl Settings {
+    /// No values: every setting has its default.
     #[must_use]
-    pub const fn name(self) -> &'static str {
-        match self {
-            Self::CleanupPolicy => "cleanup.policy",
-            Self::MaxMessageBytes => "max.message.bytes",
-            Self::TimestampType => "message.timestamp.type",
-            Self::RetentionBytes => "retention.bytes",
-            Self::RetentionMs => "retention.ms",
-            Self::RetentionRecords => "retention.records",
-            Self::SegmentMs => "segment.ms",
-            Self::DeleteUnusedMs => "delete.unused.ms",
-            Self::LastUsedMs => "last.used.ms",
-            Self::LocalRetentionBytes => "local.retention.bytes",
-            Self::LocalRetentionMs => "local.retention.ms",
-            Self::DeleteRetentionMs => "delete.retention.ms",
-            Self::DirtyRatio => "min.cleanable.dirty.ratio",
-            Self::MinCompactionLagMs => "min.compaction.lag.ms",
-            Self::MaxCompactionLagMs => "max.compaction.lag.ms",
+    pub const fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    /// Whether every setting has its default.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// The values that were set.
+    pub fn iter(&self) -> impl Iterator<Item = (Setting, &Value)> {
+        self.0.iter().map(|(setting, value)| (*setting, value))
+    }
+
+    /// The value of `setting`, if it was set.
+    #[must_use]
+    pub fn get(&self, setting: Setting) -> Option<&Value> {
+        self.0.get(&setting)
+    }
+
+    /// Sets one value.
+    pub fn set(&mut self, setting: Setting, value: Value) {
+        self.0.insert(setting, value);
+    }
+
+    /// Returns the settings `reset` to their defaults, and then sets the values `set`.
+    pub fn change(&mut self, set: Self, reset: &[Setting]) {
+        self.0.retain(|setting, _| !reset.contains(setting));
+        self.0.extend(set.0);
+    }
+
+    /// Takes from `defaults` each value that was not set here.
+    pub fn inherit(&mut self, defaults: &Self) {
+        for (setting, value) in defaults.iter() {
+            self.0.entry(setting).or_insert_with(|| value.clone());
         }
     }
 
-    /// The setting with this name, if users can change it.
+    /// The value of `setting` as a number, or its default. A ratio counts in parts of [`RATIO_MAX`]. -1 if
+    /// it is no number, or if only a node knows the default.
     #[must_use]
-    pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|setting| setting.name() == name && setting.can_change())
-    }
-
-    /// Whether users can change it. The others show what the nodes have noticed.
-    #[must_use]
-    pub const fn can_change(self) -> bool {
-        !matches!(self, Self::LastUsedMs)
-    }
-
-    /// The values that can be stored.
-    #[must_use]
-    pub const fn range(self) -> RangeInclusive<i64> {
-        match self {
-            Self::CleanupPolicy => DELETE..=DELETE | COMPACT,
-            #[expect(clippy::as_conversions, reason = "a constant of 16 MiB")]
-            Self::MaxMessageBytes => 1..=BATCH_BYTES_CAP as i64,
-            Self::TimestampType => CREATE_TIME..=LOG_APPEND_TIME,
-            Self::DirtyRatio => 0..=RATIO_MAX,
-            Self::DeleteRetentionMs | Self::MinCompactionLagMs | Self::MaxCompactionLagMs => 0..=i64::MAX,
-            // -2 is Kafka's value for the limit that the whole log has.
-            Self::LocalRetentionBytes | Self::LocalRetentionMs => -2..=i64::MAX,
-            Self::RetentionBytes
-            | Self::RetentionMs
-            | Self::RetentionRecords
-            | Self::SegmentMs
-            | Self::DeleteUnusedMs
-            | Self::LastUsedMs => UNLIMITED..=i64::MAX,
-        }
-    }
-
-    /// Reads a value as Kafka writes it. `None` if it is not allowed.
-    #[must_use]
-    pub fn parse(self, text: &str) -> Option<i64> {
-        let policy = |policy: i64, part: &str| match part.trim() {
-            "delete" => Some(policy | DELETE),
-            "compact" => Some(policy | COMPACT),
-            _ => None,
+    pub fn number(&self, setting: Setting) -> i64 {
+        let number = match self.get(setting) {
+            Some(value) => value.number(),
+            None => setting.default().and_then(|value| value.number()),
         };
-        let value = match (self, text) {
-            (Self::CleanupPolicy, _) => text.split(',').try_fold(0, policy),
-            (Self::TimestampType, "CreateTime") => Some(CREATE_TIME),
-            (Self::TimestampType, "LogAppendTime") => Some(LOG_APPEND_TIME),
-            (Self::TimestampType, _) => None,
-            (Self::DirtyRatio, _) => thousandths(text.trim()),
-            _ => text.trim().parse().ok(),
-        };
-        let is_too_short = |value: &i64| self == Self::DeleteUnusedMs && (0..UNUSED_MS_MIN).contains(value);
-        value.filter(|value| self.range().contains(value) && !is_too_short(value))
+        number.unwrap_or(-1)
     }
 
-    /// A stored value as Kafka writes it.
+    /// The value of `setting` as a limit. `None`: there is none, which Kafka writes as a negative number
+    /// or as the largest one.
     #[must_use]
-    pub fn text(self, value: i64) -> String {
-        match (self, value) {
-            (Self::CleanupPolicy, DELETE) => "delete".to_owned(),
-            (Self::CleanupPolicy, COMPACT) => "compact".to_owned(),
-            (Self::CleanupPolicy, _) => "compact,delete".to_owned(),
-            (Self::TimestampType, LOG_APPEND_TIME) => "LogAppendTime".to_owned(),
-            (Self::TimestampType, _) => "CreateTime".to_owned(),
-            (Self::DirtyRatio, _) => ratio_text(value),
-            _ => value.to_string(),
-        }
+    pub fn limit(&self, setting: Setting) -> Option<u64> {
+        u64::try_from(self.number(setting)).ok().filter(|limit| *limit != i64::MAX.unsigned_abs())
+    }
+
+    /// Whether the retention limits remove old records.
+    #[must_use]
+    pub fn deletes(&self) -> bool {
+        self.number(Setting::CleanupPolicy) & DELETE != 0
+    }
+
+    /// Whether the nodes keep only the last record of each key.
+    #[must_use]
+    pub fn compacts(&self) -> bool {
+        self.number(Setting::CleanupPolicy) & COMPACT != 0
+    }
+
+    /// Whether records get the time of their append.
+    #[must_use]
+    pub fn stamps_append_time(&self) -> bool {
+        self.number(Setting::TimestampType) == LOG_APPEND_TIME
+    }
+
+    /// The size at which segments are sealed. Without `segment.bytes` it is `default`, or less in a log
+    /// that keeps few bytes, because retention removes whole segments.
+    #[must_use]
+    pub fn segment_bytes(&self, default: u64) -> u64 {
+        let limits = [Setting::RetentionBytes, Setting::LocalRetentionBytes];
+        let kept = limits.into_iter().filter_map(|limit| self.limit(limit)).min().filter(|_| self.deletes());
+        let fitted = kept.map_or(default, |kept| (kept / SEGMENTS_KEPT).max(FITTED_SEGMENT_BYTES_MIN));
+        self.limit(Setting::SegmentBytes).unwrap_or(fitted.min(default))
     }
 }
 
-/// Reads a number such as `0.25` in thousandths. `None` if it has other characters, or more than three digits
-/// after the point.
-fn thousandths(text: &str) -> Option<i64> {
-    let (whole, part) = text.split_once('.').unwrap_or((text, "0"));
-    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
-    if !is_number(whole) || !is_number(part) || part.len() > 3 {
-        return None;
+impl<V: Into<Value>> FromIterator<(Setting, V)> for Settings {
+    fn from_iter<I: IntoIterator<Item = (Setting, V)>>(values: I) -> Self {
+        Self(values.into_iter().map(|(setting, value)| (setting, value.into())).collect())
     }
-    whole.parse::<i64>().ok()?.checked_mul(RATIO_MAX)?.checked_add(format!("{part:0<3}").parse().ok()?)
 }
 
-fn ratio_text(value: i64) -> String {
-    let text = format!("{}.{:03}", value / RATIO_MAX, value % RATIO_MAX);
-    let text = text.trim_end_matches('0');
-    if text.ends_with('.') { format!("{text}0") } else { text.to_owned() }
+impl<const N: usize> From<[(Setting, i64); N]> for Settings {
+    fn from(numbers: [(Setting, i64); N]) -> Self {
+        numbers.into_iter().collect()
+    }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
+impl Field for Settings {
+    fn write(&self, out: &mut FieldWriter) {
+        out.each(self.0.iter(), Setting::ALL.len(), |out, (setting, value)| value.write(out.put(setting)));
+    }
 
-    #[test]
-    fn values_are_read_and_written_as_in_kafka() {
-        let same = [
-            ("cleanup.policy", "compact", COMPACT),
-            ("cleanup.policy", "compact,delete", COMPACT | DELETE),
-            ("max.message.bytes", "1048588", 1_048_588),
-            ("message.timestamp.type", "LogAppendTime", LOG_APPEND_TIME),
-            ("retention.bytes", "-1", UNLIMITED),
-            ("retention.ms", "604800000", 604_800_000),
-            ("min.cleanable.dirty.ratio", "0.5", 500),
-            ("min.cleanable.dirty.ratio", "0.05", 50),
-            ("min.cleanable.dirty.ratio", "1.0", 1_000),
-            ("delete.retention.ms", "86400000", 86_400_000),
-        ];
-        for (name, text, value) in same {
-            let setting = Setting::named(name).unwrap();
-            assert_eq!(setting.parse(text), Some(value), "{name}={text}");
-            assert_eq!(setting.text(value), text);
+    fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
+        let mut settings = BTreeMap::new();
+        // The order ends the loop after one round for each setting.
+        for _ in 0..from.get::<u32>(field)? {
+            let setting: Setting = from.get(field)?;
+            if settings.last_key_value().is_some_and(|(last, _)| *last >= setting) {
+                return Err(MalformedField { field, problem: "not in ascending order" });
+            }
+            settings.insert(setting, setting.values().read(from, field)?);
         }
-        assert_eq!(Setting::CleanupPolicy.parse("delete, compact"), Some(COMPACT | DELETE));
-        let refused = [
-            ("cleanup.policy", ""),
-            ("cleanup.policy", "archive"),
-            ("max.message.bytes", "0"),
-            ("max.message.bytes", "16777217"),
-            ("message.timestamp.type", "logappendtime"),
-            ("retention.ms", "-2"),
-            ("retention.ms", "7d"),
-            ("min.cleanable.dirty.ratio", "1.1"),
-            ("min.cleanable.dirty.ratio", ".5"),
-            ("min.cleanable.dirty.ratio", "-0.5"),
-            ("delete.retention.ms", "-1"),
-            ("retention.bytes", "9223372036854775808"),
-            ("delete.unused.ms", "299999"),
-        ];
-        for (name, text) in refused {
-            assert_eq!(Setting::named(name).unwrap().parse(text), None, "{name}={text}");
-        }
-        assert_eq!(Setting::named("retention.minutes"), None);
-        assert_eq!(Setting::named("last.used.ms"), None, "only nodes set it");
+        Ok(Self(settings))
     }
 }

@@ -313,6 +313,10 @@ fn golden_of_changes() -> Vec<Golden> {
     let generation = Generation(41);
     vec![
         case!(
+            "set-segment-bytes",
+            Command::Log { log: log(), command: LogCommand::SetSegmentBytes { bytes: 70 } }
+        ),
+        case!(
             "change-settings",
             Command::Meta(MetaCommand::ChangeChannel {
                 generation,

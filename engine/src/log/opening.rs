@@ -55,8 +55,8 @@ impl DataDirectory {
     fn give_writer(&self, log: LogId, config: LogConfig, recovered: Recovered) -> (LogWriter, LogRecovery) {
         let dir_made = !recovered.segments.is_empty();
         let Standing { start, end, chain, append_time, epochs } = recovered.standing;
-        let view =
-            View { start, end, durable_end: end, chain, epochs, segments: recovered.segments, ended: None };
+        let (segments, segment_bytes) = (recovered.segments, config.segment_bytes);
+        let view = View { start, end, durable_end: end, chain, epochs, segments, segment_bytes, ended: None };
         let shared = Arc::new(LogShared::new(Arc::clone(&self.core), log, view, recovered.damage));
         if recovered.report.read_only.is_some() {
             shared.fence();

@@ -32,6 +32,8 @@ pub(crate) struct View {
     /// Leader epochs with the first offset of each, both rising. Also those below `start`.
     pub(crate) epochs: Vec<(LeaderEpoch, Offset)>,
     pub(crate) segments: Segments,
+    /// The writer's segment size, for readers.
+    pub(crate) segment_bytes: u64,
     /// Why the session has ended.
     pub(crate) ended: Option<Ended>,
 }

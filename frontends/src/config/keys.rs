@@ -138,8 +138,10 @@ settings! {
     kafka_tls_key: Option<PathBuf> = "kafka.tls_key", "", Optional(FilePath);
     #[doc = "Certificates of the authorities that issue certificates for Kafka users (PEM), for listeners with `tls`. The common name in a certificate is the name of the user."]
     kafka_tls_client_ca: Option<PathBuf> = "kafka.tls_client_ca", "", Optional(FilePath);
-    #[doc = "Whether a Kafka client creates a topic by asking for it. Such a topic has 4 partitions."]
+    #[doc = "Whether a Kafka client creates a topic by asking for it."]
     kafka_auto_create: bool = "kafka.auto_create", "true", YES_NO;
+    #[doc = "Partitions of a topic that a Kafka client creates by asking for it, or with the number -1. Use the same on every node."]
+    kafka_default_partitions: u64 = "kafka.default_partitions", "4", Number { min: 1, max: 4096 };
     #[doc = "Hours until the offsets of a Kafka consumer group without members are deleted."]
     kafka_offsets_hours: u64 = "kafka.offsets_hours", "168", Number { min: 1, max: 1_000_000 };
     #[doc = "Allows Kafka clients of other machines to connect without encryption. With `plaintext`, everyone who reaches the port can read, write and delete all channels."]
@@ -182,7 +184,7 @@ settings! {
     scrub_bandwidth: u64 = "scrub.bandwidth", "16MiB", Bytes { min: 64 << 10, max: 1 << 40 };
     #[doc = "Largest share of the time in which a scrub keeps the disk and one processor busy, in percent."]
     scrub_busy_percent: u64 = "scrub.busy_percent", "5", Number { min: 1, max: 100 };
-    #[doc = "Size at which a segment is sealed, for channels created without a size."]
+    #[doc = "Size at which a segment is sealed, for channels that this node creates. Their settings can change it."]
     segment_bytes: u64 = "segment_bytes", "128MiB", Bytes { min: 64 << 10, max: 4 << 30 };
     #[doc = "Object store for a copy of all segments and checkpoints, from which `tidelog restore` restores a lost cluster: `s3://BUCKET/FOLDER`, `az://CONTAINER/FOLDER`, `gs://BUCKET/FOLDER` or `file:///DIRECTORY`. Credentials come from the environment. Use the same on every node. Empty: no archive."]
     archive_url: Option<String> = "archive.url", "", Optional(STORE_URL);
@@ -196,8 +198,8 @@ settings! {
     archive_drill_hours: u64 = "archive.drill_hours", "24", Number { min: 0, max: 8760 };
     #[doc = "What happens if the disks are full of records beyond the local limits of a channel, because the archive does not have them yet. `refuse`: the nodes refuse appends. `remove`: they remove these records for good, and report the gap. Use the same on every node."]
     archive_when_disk_full: WhenDiskFull = "archive.when_disk_full", "refuse", Choice(&[("refuse", WhenDiskFull::Refuse), ("remove", WhenDiskFull::Remove)]);
-    #[doc = "Largest accepted record batch."]
-    batch_bytes: u64 = "limits.batch_bytes", "1MiB", Bytes { min: 1 << 10, max: 16 << 20 };
+    #[doc = "Largest accepted record batch, for channels without the setting `max.message.bytes`. The default is Kafka's."]
+    batch_bytes: u64 = "limits.batch_bytes", "1048588", Bytes { min: 1 << 10, max: 16 << 20 };
     #[doc = "Most native connections at a time. Further ones are refused."]
     connections: u64 = "limits.connections", "1024", Number { min: 1, max: 100_000 };
     #[doc = "Most unanswered requests of one connection. The node reads no further request until one is answered."]

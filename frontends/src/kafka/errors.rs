@@ -88,6 +88,7 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         BrokerError::BatchTooLarge { .. } => ErrorCode::MESSAGE_TOO_LARGE,
         BrokerError::CorruptBatch { .. } => ErrorCode::CORRUPT_MESSAGE,
         BrokerError::InvalidBatch { .. } | BrokerError::KeyMissing { .. } => ErrorCode::INVALID_RECORD,
+        BrokerError::InvalidTimestamp { .. } => ErrorCode::INVALID_TIMESTAMP,
         BrokerError::OutOfOrderSequence { .. } => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
         // Every client sends the batch again. Most of them stop after `UNKNOWN_PRODUCER_ID`.
         BrokerError::UnknownProducer { .. } => ErrorCode::NOT_ENOUGH_REPLICAS,

@@ -19,12 +19,10 @@ use tidelog_wire::kafka::{
 use tidelog_wire::protocol::{ChannelInfo, ChannelState, MetadataInfo, NewChannel, NodeInfo, PartitionInfo};
 
 use super::connection::Client;
-use super::errors;
+use super::{KafkaSettings, errors};
 use crate::listeners::{ByListener, ListenerName};
 use tidelog_broker::{Broker, BrokerError, ChannelRef};
 
-/// Partitions of a topic that is created without a number.
-pub(super) const PARTITIONS_DEFAULT: u32 = 4;
 /// `endpoint_type` of brokers. Clients of controllers are not served.
 const BROKERS: i8 = 1;
 
@@ -60,8 +58,8 @@ pub(super) async fn metadata(client: &Client, version: i16, request: MetadataReq
         });
         names.collect()
     });
-    let (wants, creates) = (request.allow_auto_topic_creation, client.shared.settings.auto_create);
-    let (mut found, failed) = match look(broker, names.as_deref(), wants, creates).await {
+    let (wants, settings) = (request.allow_auto_topic_creation, &client.shared.settings);
+    let (mut found, failed) = match look(broker, names.as_deref(), wants, settings).await {
         Ok(found) => found,
         // Clients retry if there are no brokers in the answer.
         Err(_) => return MetadataResponse::default(),
@@ -168,13 +166,13 @@ fn by_name(found: &MetadataInfo) -> BTreeMap<&str, &ChannelInfo> {
 /// Names with the reason why there is no such topic.
 type Failed = Vec<(String, ErrorCode)>;
 
-/// Finds the topics, after creating the missing ones if the client `wants` that and the node `creates`
+/// Finds the topics, after creating the missing ones if the client `wants` that and the node creates
 /// topics.
 async fn look(
     broker: &Arc<Broker>,
     names: Option<&[String]>,
     wants: bool,
-    creates: bool,
+    settings: &KafkaSettings,
 ) -> Result<(MetadataInfo, Failed), BrokerError> {
     let found = broker.metadata(names)?;
     let known = by_name(&found);
@@ -186,10 +184,14 @@ async fn look(
         // look expect "unknown" for an internal topic, as from a new Kafka cluster.
         let code = if !Broker::is_channel_name(name) || wants && Broker::is_reserved_name(name) {
             ErrorCode::INVALID_TOPIC_EXCEPTION
-        } else if wants && creates {
+        } else if wants && settings.auto_create {
             let name = (*name).clone();
-            let new =
-                NewChannel { name, partitions: PARTITIONS_DEFAULT, replicas: None, segment_bytes: None };
+            let new = NewChannel {
+                name,
+                partitions: settings.default_partitions,
+                replicas: None,
+                segment_bytes: None,
+            };
             match broker.ensure_channel(new).await {
                 Ok(()) => continue,
                 Err(error @ (BrokerError::InvalidRequest { .. } | BrokerError::Denied { .. })) => {
@@ -396,6 +398,7 @@ mod tests {
             state,
             replicas: 3,
             segment_bytes: 1 << 20,
+            batch_bytes_max: None,
             partitions: Vec::new(),
         };
         let channels = [

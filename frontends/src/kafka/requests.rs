@@ -136,7 +136,9 @@ async fn answer(client: &Client, header: &RequestHeader, request: Request) -> Op
         Request::InitProducerId(request) => {
             Response::InitProducerId(init_producer_id(broker, &request).await)
         }
-        Request::CreateTopics(request) => Response::CreateTopics(topics::create(broker, request).await),
+        Request::CreateTopics(request) => Response::CreateTopics(
+            topics::create(broker, client.shared.settings.default_partitions, request).await,
+        ),
         Request::DeleteTopics(request) => {
             Response::DeleteTopics(topics::delete(broker, version, request).await)
         }
@@ -147,7 +149,7 @@ async fn answer(client: &Client, header: &RequestHeader, request: Request) -> Op
             Response::DeleteRecords(topics::delete_records(broker, request).await)
         }
         Request::DescribeConfigs(request) => {
-            Response::DescribeConfigs(settings::describe(broker, request).await)
+            Response::DescribeConfigs(settings::describe(client, request).await)
         }
         Request::AlterConfigs(request) => Response::AlterConfigs(settings::replace(broker, request).await),
         Request::IncrementalAlterConfigs(request) => {

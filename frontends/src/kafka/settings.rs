@@ -1,12 +1,11 @@
 //! Settings of topics: describe and change them.
 //!
-//! Every node answers these requests. The broker knows the settings and refuses those that it
-//! cannot honour. The settings of the nodes themselves are in their configuration files, so clients
+//! Every node answers these requests. The broker knows the settings and refuses the values whose
+//! promise it does not keep. The settings of the nodes themselves are in their configuration files, so clients
 //! can only read them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_consensus::entry::Setting;
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::kafka::{
     AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
@@ -14,22 +13,26 @@ use tidelog_wire::kafka::{
     DescribeConfigsResponse, DescribeConfigsResult, ErrorCode, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResource, IncrementalAlterConfigsResponse, IncrementalAlterableConfig,
 };
-use tidelog_wire::protocol::SettingInfo;
 
+use super::connection::Client;
 use super::errors;
-use super::metadata::PARTITIONS_DEFAULT;
 use super::topics::Refused;
-use tidelog_broker::{Broker, BrokerError, SettingChange};
+use tidelog_broker::{
+    Broker, BrokerError, DescribedSetting, Setting, SettingChange, SettingSource, ValueType,
+};
 
 /// Types of resources.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
-/// Sources of a value: set for the topic, from the configuration of the node, or a default.
+/// Sources of a value: set for the topic, set for many topics while the cluster runs, from the
+/// configuration of the node, or a default.
 const OF_TOPIC: i8 = 1;
+const OF_CLUSTER: i8 = 3;
 const OF_NODE: i8 = 4;
 const DEFAULT: i8 = 5;
 
-pub(super) async fn describe(broker: &Broker, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
+pub(super) async fn describe(client: &Client, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
+    let (broker, is_documented) = (&client.broker, request.include_documentation);
     broker.catch_up_catalogue().await;
     let (mut results, mut seen) = (Vec::with_capacity(request.resources.len()), BTreeSet::new());
     for resource in request.resources {
@@ -42,10 +45,10 @@ pub(super) async fn describe(broker: &Broker, request: DescribeConfigsRequest) -
             TOPIC => {
                 let settings = broker.settings(&resource_name);
                 settings
-                    .map(|settings| settings.into_iter().map(of_topic).collect())
+                    .map(|settings| settings.into_iter().map(|one| of_topic(one, is_documented)).collect())
                     .map_err(|error| (errors::of_settings(&error), error.to_string()))
             }
-            BROKER => of_broker(broker, &resource_name),
+            BROKER => of_broker(client, &resource_name),
             other => Err((ErrorCode::INVALID_REQUEST, format!("no settings of resource type {other}"))),
         };
         let (error, mut configs): (_, Vec<DescribeConfigsResourceResult>) = match found {
@@ -66,45 +69,52 @@ pub(super) async fn describe(broker: &Broker, request: DescribeConfigsRequest) -
     DescribeConfigsResponse { results, ..DescribeConfigsResponse::default() }
 }
 
-fn of_topic(setting: SettingInfo) -> DescribeConfigsResourceResult {
+fn of_topic(described: DescribedSetting, is_documented: bool) -> DescribeConfigsResourceResult {
+    let DescribedSetting { setting, value, source, has_effect } = described;
+    let mark = if has_effect { "" } else { "Stored without effect. " };
     DescribeConfigsResourceResult {
-        config_source: source(&setting),
-        config_type: kind(&setting.name),
-        read_only: !setting.can_change,
-        name: setting.name,
-        value: Some(setting.value),
+        name: setting.name().to_owned(),
+        value: Some(value),
+        read_only: !setting.can_change(),
+        config_source: source_number(source),
+        config_type: type_number(setting.value_type()),
+        documentation: is_documented.then(|| format!("{mark}{}", setting.description())),
         ..DescribeConfigsResourceResult::default()
     }
 }
 
 /// The settings of a topic that was just created.
-pub(super) fn of_created(settings: Vec<SettingInfo>) -> Vec<CreatableTopicConfigs> {
-    let created = settings.into_iter().map(|setting| CreatableTopicConfigs {
-        config_source: source(&setting),
-        read_only: !setting.can_change,
-        name: setting.name,
-        value: Some(setting.value),
-        ..CreatableTopicConfigs::default()
+pub(super) fn of_created(settings: Vec<DescribedSetting>) -> Vec<CreatableTopicConfigs> {
+    let created = settings.into_iter().map(|setting| {
+        let DescribeConfigsResourceResult { name, value, read_only, config_source, is_sensitive, .. } =
+            of_topic(setting, false);
+        CreatableTopicConfigs { name, value, read_only, config_source, is_sensitive }
     });
     created.collect()
 }
 
-const fn source(setting: &SettingInfo) -> i8 {
-    if setting.is_set { OF_TOPIC } else { DEFAULT }
+const fn source_number(source: SettingSource) -> i8 {
+    match source {
+        SettingSource::Own => OF_TOPIC,
+        SettingSource::Prefix => OF_CLUSTER,
+        SettingSource::Default => DEFAULT,
+    }
 }
 
-/// Kafka's number for the type of a value.
-fn kind(name: &str) -> i8 {
-    match name {
-        "max.message.bytes" | "min.insync.replicas" | "segment.bytes" => 3,
-        "retention.bytes" | "retention.ms" | "retention.records" | "segment.ms" => 5,
-        "cleanup.policy" => 7,
-        _ => 2,
+const fn type_number(value_type: ValueType) -> i8 {
+    match value_type {
+        ValueType::Boolean => 1,
+        ValueType::String => 2,
+        ValueType::Int => 3,
+        ValueType::Long => 5,
+        ValueType::Double => 6,
+        ValueType::List => 7,
     }
 }
 
 /// Settings of this node that clients ask for. An empty name stands for all nodes.
-fn of_broker(broker: &Broker, name: &str) -> Result<Vec<DescribeConfigsResourceResult>, Refused> {
+fn of_broker(client: &Client, name: &str) -> Result<Vec<DescribeConfigsResourceResult>, Refused> {
+    let (broker, settings) = (&client.broker, &client.shared.settings);
     if !name.is_empty() && name != broker.node().to_string() {
         let message = format!("node {} knows only its own settings, not those of `{name}`", broker.node());
         return Err((ErrorCode::INVALID_REQUEST, message));
@@ -114,16 +124,17 @@ fn of_broker(broker: &Broker, name: &str) -> Result<Vec<DescribeConfigsResourceR
         value: Some(value.to_string()),
         read_only: true,
         config_source: OF_NODE,
-        config_type: kind,
+        config_type: type_number(kind),
         ..DescribeConfigsResourceResult::default()
     };
     let allowed = broker.check(Operation::DescribeConfigs, ResourceKind::Cluster, "");
     allowed.map_err(|error| (errors::of_settings(&error), error.to_string()))?;
     let limits = broker.limits();
     Ok(vec![
-        setting("log.segment.bytes", 3, &limits.segment_bytes),
-        setting("message.max.bytes", 3, &limits.batch_bytes),
-        setting("num.partitions", 3, &PARTITIONS_DEFAULT),
+        setting("auto.create.topics.enable", ValueType::Boolean, &settings.auto_create),
+        setting("log.segment.bytes", ValueType::Int, &limits.segment_bytes),
+        setting("message.max.bytes", ValueType::Int, &limits.batch_bytes),
+        setting("num.partitions", ValueType::Int, &settings.default_partitions),
     ])
 }
 
@@ -131,15 +142,14 @@ fn of_broker(broker: &Broker, name: &str) -> Result<Vec<DescribeConfigsResourceR
 pub(super) async fn replace(broker: &Broker, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let mut responses = Vec::with_capacity(request.resources.len());
     for AlterConfigsResource { resource_type, resource_name, configs } in request.resources {
-        let others =
-            Setting::ALL.into_iter().filter(|setting| resource_type == TOPIC && setting.can_change());
+        let others = Setting::ALL.iter().filter(|setting| resource_type == TOPIC && setting.can_change());
         let others = others.map(|setting| (setting.name().to_owned(), SettingChange::Reset));
         let mut changes: BTreeMap<String, SettingChange> = others.collect();
         changes.extend(configs.into_iter().map(|config| {
             let change = config.value.map_or(SettingChange::Reset, SettingChange::Set);
             (config.name, change)
         }));
-        let changed = change(broker, resource_type, &resource_name, &changes, request.validate_only).await;
+        let changed = change(broker, resource_type, &resource_name, changes, request.validate_only).await;
         responses.push(response(resource_type, resource_name, changed));
     }
     AlterConfigsResponse { responses, ..AlterConfigsResponse::default() }
@@ -155,7 +165,7 @@ pub(super) async fn alter(
         let changes: Result<BTreeMap<_, _>, Refused> = configs.into_iter().map(operation).collect();
         let changed = match changes {
             Ok(changes) => {
-                change(broker, resource_type, &resource_name, &changes, request.validate_only).await
+                change(broker, resource_type, &resource_name, changes, request.validate_only).await
             }
             Err(refused) => Err(refused),
         };
@@ -183,7 +193,7 @@ async fn change(
     broker: &Broker,
     resource_type: i8,
     name: &str,
-    changes: &BTreeMap<String, SettingChange>,
+    mut changes: BTreeMap<String, SettingChange>,
     only_check: bool,
 ) -> Result<(), Refused> {
     if resource_type != TOPIC {
@@ -194,7 +204,9 @@ async fn change(
         );
         return Err((ErrorCode::INVALID_CONFIG, message));
     }
-    let changed = broker.change_settings(name, changes, only_check).await;
+    // MirrorMaker resets every setting that its source does not set, also those of a newer Kafka.
+    changes.retain(|name, change| *change != SettingChange::Reset || Setting::named(name).is_some());
+    let changed = broker.change_settings(name, &changes, only_check).await;
     changed.map_err(|error: BrokerError| (errors::of_settings(&error), error.to_string()))
 }
 

@@ -19,7 +19,6 @@ use tidelog_wire::protocol::{
     CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChannel, NewChannel, OffsetSpec,
 };
 
-use super::metadata::PARTITIONS_DEFAULT;
 use super::produce::offset;
 use super::{errors, settings};
 use tidelog_broker::{Broker, BrokerError, ChannelRef, NewSettings};
@@ -37,11 +36,16 @@ pub(super) type Refused = (ErrorCode, String);
 /// A topic that may be created.
 type Checked = (NewChannel, NewSettings);
 
-pub(super) async fn create(broker: &Arc<Broker>, request: CreateTopicsRequest) -> CreateTopicsResponse {
+/// A topic without a number of partitions gets `default_partitions`.
+pub(super) async fn create(
+    broker: &Arc<Broker>,
+    default_partitions: u32,
+    request: CreateTopicsRequest,
+) -> CreateTopicsResponse {
     let nodes = nodes(broker);
     let checked: Vec<(String, Result<Checked, Refused>)> = once_each(request.topics)
         .into_iter()
-        .map(|(name, topic)| (name, topic.and_then(|topic| check(broker, topic, &nodes))))
+        .map(|(name, topic)| (name, topic.and_then(|topic| check(broker, topic, &nodes, default_partitions))))
         .collect();
     let valid: Vec<&Checked> = checked.iter().filter_map(|(_, new)| new.as_ref().ok()).collect();
     let created: Vec<Result<CreatedChannel, Refused>> = if request.validate_only {
@@ -147,7 +151,12 @@ fn describe_created(
 }
 
 /// Translates a topic into a channel. The exact limits of the cluster are checked when it is created.
-fn check(broker: &Broker, topic: CreatableTopic, nodes: &BTreeSet<i32>) -> Result<Checked, Refused> {
+fn check(
+    broker: &Broker,
+    topic: CreatableTopic,
+    nodes: &BTreeSet<i32>,
+    default_partitions: u32,
+) -> Result<Checked, Refused> {
     if !Broker::is_channel_name(&topic.name) {
         let message = "1 to 249 letters, digits, `.`, `_` and `-` are allowed, but not `.` or `..`";
         return Err((ErrorCode::INVALID_TOPIC_EXCEPTION, message.to_owned()));
@@ -162,7 +171,7 @@ fn check(broker: &Broker, topic: CreatableTopic, nodes: &BTreeSet<i32>) -> Resul
         (partitions, check_assigned(is_complete, assigned.into_values(), nodes)?)
     };
     let partitions = match partitions {
-        -1 => PARTITIONS_DEFAULT,
+        -1 => default_partitions,
         number => match u32::try_from(number) {
             Ok(number) if number > 0 => number,
             _ => return Err((ErrorCode::INVALID_PARTITIONS, format!("{number} partitions"))),

@@ -11,13 +11,16 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{
-    Answer, ChannelOptions, CreatedChannel, ErrorCode, ErrorReply, FetchRequest, ProtocolError, Request,
-    Retry, SettingInfo,
+    Answer, ChannelOptions, ChannelStart, CreatedChannel, ErrorCode, ErrorReply, FetchRequest, ProtocolError,
+    Request, Retry, SettingInfo,
 };
 
 use super::connection::Peer;
 use crate::budget::ResponseBudget;
-use tidelog_broker::{Acknowledged, Balance, Broker, BrokerError, Checked, Fetched, SettingChange};
+use tidelog_broker::{
+    Acknowledged, Balance, Broker, BrokerError, Checked, DescribedSetting, Fetched, NewSettings,
+    SettingChange, SettingSource,
+};
 
 /// An answer, and the payload behind it.
 #[derive(Debug)]
@@ -103,7 +106,10 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::CreateChannels { channels, options: ChannelOptions { start, settings } } => {
             let replicas = channels.first().and_then(|channel| channel.replicas);
             let named = settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-            let settings = broker.new_settings(named, replicas)?;
+            let settings = match start {
+                ChannelStart::Restored(_) => NewSettings::restored(named)?,
+                ChannelStart::Continue | ChannelStart::At(_) => broker.new_settings(named, replicas)?,
+            };
             broker.create_channels(channels, start, &settings).await.map(created)
         }
         Request::Archive => broker.archive().await.map(Answer::Archive),
@@ -158,9 +164,16 @@ fn created(channels: Vec<Result<CreatedChannel, BrokerError>>) -> Answer {
     Answer::ChannelsCreated(channels.collect())
 }
 
+/// The settings that have an effect, or that somebody has set.
 async fn settings(broker: &Broker, channel: &str) -> Result<Vec<SettingInfo>, BrokerError> {
     broker.catch_up_catalogue().await;
-    broker.settings(channel)
+    let info = |DescribedSetting { setting, value, source, has_effect }| {
+        let (name, is_set) = (setting.name().to_owned(), source == SettingSource::Own);
+        let info =
+            SettingInfo { name, value, is_set, can_change: setting.can_change(), is_enforced: has_effect };
+        (has_effect || source != SettingSource::Default).then_some(info)
+    };
+    Ok(broker.settings(channel)?.into_iter().filter_map(info).collect())
 }
 
 /// Changes the settings of a channel, and then its number of partitions.

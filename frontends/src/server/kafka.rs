@@ -105,6 +105,7 @@ fn settings(settings: &Settings, limits: NativeLimits) -> KafkaSettings {
     let offsets_kept = hour.saturating_mul(u32::try_from(settings.kafka_offsets_hours).unwrap_or(u32::MAX));
     KafkaSettings {
         auto_create: settings.kafka_auto_create,
+        default_partitions: u32::try_from(settings.kafka_default_partitions).unwrap_or(u32::MAX),
         groups: GroupSettings { offsets_kept, ..GroupSettings::default() },
         limits,
     }

@@ -33,18 +33,26 @@ pub(super) async fn create(
     .await
 }
 
-/// The settings that a topic does not have by default.
-async fn own_settings(from: SocketAddr, topic: &str) -> Vec<(String, String)> {
+async fn described(from: SocketAddr, topic: &str) -> Vec<DescribeConfigsResourceResult> {
     let mut client = Client::connect(from).await;
     let resource = DescribeConfigsResource {
         resource_type: TOPIC_RESOURCE,
         resource_name: topic.to_owned(),
         configuration_keys: None,
     };
-    let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+    let request = DescribeConfigsRequest {
+        resources: vec![resource],
+        include_documentation: true,
+        ..Default::default()
+    };
     let found = ask!(client, 4, DescribeConfigs, request).results.remove(0);
     assert_eq!(found.error_code, ErrorCode::NONE, "{found:?}");
-    let own = found.configs.into_iter().filter(|config| config.config_source == 1);
+    found.configs
+}
+
+/// The settings that a topic does not have by default.
+async fn own_settings(from: SocketAddr, topic: &str) -> Vec<(String, String)> {
+    let own = described(from, topic).await.into_iter().filter(|config| config.config_source == 1);
     own.map(|config| (config.name, config.value.unwrap())).collect()
 }
 
@@ -83,13 +91,13 @@ async fn settings_are_stored_and_returned_by_every_node() {
         vec![
             topic(TOPIC, 2, &[("cleanup.policy", "compact"), ("segment.bytes", "1000000")]),
             topic("plain", 1, &[("retention.ms", "-1")]),
-            topic("refused", 1, &[("segment.jitter.ms", "5")]),
+            topic("refused", 1, &[("min.insync.replicas", "3")]),
         ],
     )
     .await;
     let codes: Vec<_> = created.iter().map(|topic| topic.error_code).collect();
     assert_eq!(codes, [ErrorCode::NONE, ErrorCode::NONE, ErrorCode::INVALID_CONFIG]);
-    assert!(created[2].error_message.as_ref().unwrap().contains("segment.jitter.ms"));
+    assert!(created[2].error_message.as_ref().unwrap().contains("min.insync.replicas"));
     for from in &addresses {
         let own = own_settings(*from, TOPIC).await;
         assert_eq!(own, texts(&[("cleanup.policy", "compact"), ("segment.bytes", "1000000")]));
@@ -103,9 +111,9 @@ async fn settings_are_stored_and_returned_by_every_node() {
         assert!(own.contains(&("retention.ms".to_owned(), value)), "{own:?}");
     }
     assert_eq!(alter(addresses[0], "cleanup.policy", 2, "delete").await.error_code, ErrorCode::NONE);
-    let refused = alter(addresses[0], "compression.type", 0, "zstd").await;
+    let refused = alter(addresses[0], "remote.log.copy.disable", 0, "true").await;
     assert_eq!(refused.error_code, ErrorCode::INVALID_CONFIG);
-    assert!(refused.error_message.unwrap().contains("compression.type"));
+    assert!(refused.error_message.unwrap().contains("remote.log.copy.disable"));
 
     // The older request replaces all settings.
     let mut client = Client::connect(addresses[1]).await;
@@ -117,7 +125,105 @@ async fn settings_are_stored_and_returned_by_every_node() {
     let replaced = ask!(client, 2, AlterConfigs, request);
     assert_eq!(replaced.responses[0].error_code, ErrorCode::NONE);
     let own = own_settings(addresses[2], TOPIC).await;
-    assert_eq!(own, texts(&[("retention.bytes", "1000000"), ("segment.bytes", "1000000")]));
+    assert_eq!(own, texts(&[("retention.bytes", "1000000")]));
+}
+
+/// The topic settings of Kafka 4.3.0, with their defaults and the numbers of their types.
+const KAFKA_DEFAULTS: [(&str, &str, i8); 33] = [
+    ("cleanup.policy", "delete", 7),
+    ("compression.gzip.level", "-1", 3),
+    ("compression.lz4.level", "9", 3),
+    ("compression.type", "producer", 2),
+    ("compression.zstd.level", "3", 3),
+    ("delete.retention.ms", "86400000", 5),
+    ("file.delete.delay.ms", "60000", 5),
+    ("flush.messages", "9223372036854775807", 5),
+    ("flush.ms", "9223372036854775807", 5),
+    ("follower.replication.throttled.replicas", "", 7),
+    ("index.interval.bytes", "4096", 3),
+    ("leader.replication.throttled.replicas", "", 7),
+    ("local.retention.bytes", "-2", 5),
+    ("local.retention.ms", "-2", 5),
+    ("max.compaction.lag.ms", "9223372036854775807", 5),
+    ("max.message.bytes", "1048588", 3),
+    ("message.timestamp.after.max.ms", "3600000", 5),
+    ("message.timestamp.before.max.ms", "9223372036854775807", 5),
+    ("message.timestamp.type", "CreateTime", 2),
+    ("min.cleanable.dirty.ratio", "0.5", 6),
+    ("min.compaction.lag.ms", "0", 5),
+    ("min.insync.replicas", "1", 3),
+    ("preallocate", "false", 1),
+    ("remote.log.copy.disable", "false", 1),
+    ("remote.log.delete.on.disable", "false", 1),
+    ("remote.storage.enable", "false", 1),
+    ("retention.bytes", "-1", 5),
+    ("retention.ms", "604800000", 5),
+    ("segment.bytes", "1073741824", 3),
+    ("segment.index.bytes", "10485760", 3),
+    ("segment.jitter.ms", "0", 5),
+    ("segment.ms", "604800000", 5),
+    ("unclean.leader.election.enable", "false", 1),
+];
+
+/// Story: the nodes refused 19 of these values. MirrorMaker only logs that and produces anyway, so its copy
+/// was created by use: with another number of partitions, and without compaction.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_is_created_with_all_settings_of_kafka_and_described_with_them() {
+    let (_cluster, addresses) = start().await;
+    let configs = KAFKA_DEFAULTS.map(|(name, value, _)| (name, value));
+    let created = create(&addresses, vec![topic(TOPIC, 1, &configs)]).await.remove(0);
+    assert_eq!((created.error_code, created.num_partitions), (ErrorCode::NONE, 1), "{created:?}");
+
+    let described = described(addresses[1], TOPIC).await;
+    let own = described.iter().filter(|config| config.config_source == 1);
+    let own = own.map(|config| (config.name.as_str(), config.value.as_deref().unwrap(), config.config_type));
+    assert_eq!(own.collect::<Vec<_>>(), KAFKA_DEFAULTS);
+    let marked = described
+        .iter()
+        .filter(|config| config.documentation.as_ref().unwrap().starts_with("Stored without effect"));
+    assert_eq!(marked.count(), 18);
+}
+
+/// Story: MirrorMaker resets each setting that its source does not set. The nodes refused the whole request for
+/// a name that they did not know, so the copy never got a new retention.
+#[tokio::test(flavor = "multi_thread")]
+async fn any_name_can_be_reset_together_with_a_change() {
+    let (_cluster, addresses) = start().await;
+    create(&addresses, vec![topic(TOPIC, 1, &[("retention.ms", "1"), ("segment.bytes", "1000000")])]).await;
+    let names = KAFKA_DEFAULTS.iter().map(|(name, ..)| *name).chain(["of.a.newer.kafka", "last.used.ms"]);
+    let configs = names.map(|name| IncrementalAlterableConfig {
+        name: name.to_owned(),
+        config_operation: i8::from(name != "retention.ms"),
+        value: Some("2592000000".to_owned()),
+    });
+    let resource = IncrementalAlterConfigsResource {
+        resource_type: TOPIC_RESOURCE,
+        resource_name: TOPIC.to_owned(),
+        configs: configs.collect(),
+    };
+    let request = IncrementalAlterConfigsRequest { resources: vec![resource], validate_only: false };
+    let mut client = Client::connect(addresses[0]).await;
+    let changed = ask!(client, 1, IncrementalAlterConfigs, request).responses.remove(0);
+    assert_eq!(changed.error_code, ErrorCode::NONE, "{changed:?}");
+    assert_eq!(own_settings(addresses[1], TOPIC).await, texts(&[("retention.ms", "2592000000")]));
+    assert_eq!(alter(addresses[0], "of.a.newer.kafka", 0, "1").await.error_code, ErrorCode::INVALID_CONFIG);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_topic_without_a_number_of_partitions_gets_the_configured_one() {
+    let cluster = Cluster::start_with(&["--kafka-default-partitions", "2"]).await;
+    let addresses: Vec<_> = (0..3).map(|node| cluster.kafka(node)).collect();
+    assert_eq!(create(&addresses, vec![topic(TOPIC, -1, &[])]).await[0].num_partitions, 2);
+    assert_eq!(leaders(addresses[0], "created-by-use").await.len(), 2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_old_record_is_refused_as_an_invalid_timestamp() {
+    let (_cluster, addresses) = start().await;
+    create(&addresses, vec![topic(TOPIC, 1, &[("message.timestamp.before.max.ms", "3600000")])]).await;
+    let mut client = Client::connect(leaders(addresses[0], TOPIC).await[0]).await;
+    let response = produced(client.ask(9, Request::Produce(produce(0, numbered(0..2), -1))).await);
+    assert_eq!(response.error_code, ErrorCode::INVALID_TIMESTAMP);
 }
 
 /// Compaction needs keys. The response lists the records without one, and librdkafka fails only

@@ -163,6 +163,11 @@ pub(crate) struct Cluster {
 impl Cluster {
     /// Creates certificates and starts three new nodes.
     pub(crate) async fn start() -> Self {
+        Self::start_with(&[]).await
+    }
+
+    /// Starts all nodes with `more` flags.
+    pub(crate) async fn start_with(more: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::create(ClusterId(0xabc)).unwrap();
         let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
@@ -177,7 +182,7 @@ impl Cluster {
         write("client.key", &pair.key);
         let mut made = Self { folder, ports: Ports::reserve(), nodes: BTreeMap::new() };
         for node in 0..3 {
-            made.start_node(node, &["--bootstrap"]).await;
+            made.start_node(node, &[&["--bootstrap"], more].concat()).await;
         }
         made.ready().await;
         made

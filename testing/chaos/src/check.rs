@@ -376,6 +376,7 @@ mod tests {
             state: ChannelState::Active,
             replicas: 3,
             segment_bytes: 0,
+            batch_bytes_max: None,
             partitions: Vec::new(),
         };
         let mut answers = vec![vec![channel], Vec::new()];

@@ -50,7 +50,7 @@ impl Answer for Defaults {
 
 fn setting_row(setting: &SettingInfo) -> Vec<String> {
     let note = match (setting.is_enforced, setting.is_set) {
-        (false, _) => "not enforced yet",
+        (false, _) => "no effect",
         (true, true) => "",
         (true, false) => "default",
     };
@@ -69,10 +69,11 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
             retention,
             set,
         } => {
-            let settings = retention.with(set);
+            let mut settings = retention.with(set);
+            settings.extend(segment_bytes.map(|bytes| ("segment.bytes".to_owned(), bytes.to_string())));
             let start = start_offset.map(Offset).map_or(ChannelStart::Continue, ChannelStart::At);
             let options = ChannelOptions { start, settings };
-            let new = |name| NewChannel { name, partitions, replicas, segment_bytes };
+            let new = |name| NewChannel { name, partitions, replicas, segment_bytes: None };
             match (names.as_slice(), count) {
                 ([name], None) => {
                     let name = name.clone();

@@ -24,8 +24,11 @@ fn a_channel_is_created_configured_and_described_with_settings() {
     assert_eq!(setting(&changed, "retention.ms"), ("-1".to_owned(), true));
     assert_eq!(changed["partitions"].as_array().unwrap().len(), 3);
 
-    let refused = cluster.refused(1, &["channel", "create", "other", "--set", "flush.ms=5"]);
-    assert!(refused.contains("flush.ms"), "{refused}");
+    let refused = cluster.refused(1, &["channel", "create", "other", "--set", "flush.minutes=5"]);
+    assert!(refused.contains("flush.minutes"), "{refused}");
+    cluster.refused(1, &["channel", "configure", "orders", "--reset", "flush.minutes"]);
+    let stored = cluster.json(&["channel", "configure", "orders", "--set", "flush.ms=5"]);
+    assert_eq!(setting(&stored, "flush.ms"), ("5".to_owned(), false));
     cluster.refused(2, &["channel", "create", "other", "--set", "segment.ms"]);
 }
 
@@ -51,12 +54,53 @@ fn old_records_are_removed_by_the_defaults_of_a_channel() {
     assert!(end - start >= 500, "{start}..{end}");
     assert!(cluster.log(0).contains("removed old records"), "{}", cluster.log(0));
 
-    // A limit that no log can meet is refused with the allowed range.
-    let refused = cluster.refused(1, &["channel", "configure", "orders", "--retention-bytes", "1MiB"]);
-    assert!(refused.contains("retention.bytes") && refused.contains("at least 134217728"), "{refused}");
-    let refused = cluster.refused(1, &["channel", "configure", "orders", "--local-retention-bytes", "1MiB"]);
-    assert!(refused.contains("local.retention.bytes") && refused.contains("at least 134217728"), "{refused}");
     let refused = cluster.refused(2, &["channel", "configure", "orders", "--retention-age", "-5d"]);
     assert!(["--retention-age", "-5d", "above 0"].iter().all(|part| refused.contains(part)), "{refused}");
-    cluster.json(&["channel", "create", "small", "--retention-bytes", "1MiB"]);
+}
+
+/// Story: a size limit below 128 MiB was refused for a channel that existed, because its segments had that size.
+#[test]
+fn a_later_size_limit_removes_old_records() {
+    let cluster = Cluster::of(1);
+    cluster.json(&["channel", "create", "orders"]);
+    cluster.json(&["channel", "configure", "orders", "--retention-bytes", "1"]);
+    let records = flights();
+    let (some, _) = split_lines(&records, 500);
+    cluster.wait_for(&["channel", "describe", "orders"], "records are removed", |described| {
+        cluster.send("orders", some);
+        number(described, "/partitions/0/log_start") > 0
+    });
+}
+
+/// The source has a promise that the new cluster cannot keep, and a batch above the limit of its nodes.
+#[test]
+fn a_smaller_cluster_imports_a_channel_with_all_its_settings() {
+    let (old, new) = (Cluster::of(3), Cluster::of(1));
+    let set = [
+        "min.insync.replicas=2",
+        "max.message.bytes=3000000",
+        "min.cleanable.dirty.ratio=1.0E-4",
+        "leader.replication.throttled.replicas=0:1,1:2",
+        "segment.bytes=100000",
+    ];
+    old.create("orders", &set.iter().flat_map(|one| ["--set", one]).collect::<Vec<_>>());
+    // A line of 2 MB that no codec makes much smaller.
+    let letters = (0..2_000_000_u64).scan(1_u64, |state, _| {
+        *state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        Some(b'0' + u8::try_from(*state >> 58).unwrap())
+    });
+    let large: Vec<u8> = letters.chain(*b",,,,,,,,,key\n").collect();
+    old.send("orders", &large);
+    let before = old.wait_for(&["channel", "describe", "orders"], "a leader", |described| {
+        described["partitions"][0]["leader"].is_u64()
+    });
+    let leader = number(&before, "/partitions/0/leader");
+    old.down();
+    let data = old.dir().join(format!("node-{leader}/data"));
+    new.json(&["import", "orders", "--data-dir", data.to_str().unwrap()]);
+    let after = new.json(&["channel", "describe", "orders"]);
+    assert_eq!(
+        (&after["settings"], number(&after, "/partitions/0/high_watermark")),
+        (&before["settings"], 1)
+    );
 }

@@ -25,7 +25,7 @@ pub enum BatchError {
     /// The batch exceeds the size limit.
     #[error(
         "E1504 batch: {bytes} bytes, the limit is {max}: send smaller batches, or raise \
-         `limits.batch_bytes`"
+         `max.message.bytes`"
     )]
     TooLarge { bytes: usize, max: usize },
     /// The batch has another format than 2.

@@ -143,9 +143,9 @@ pub struct SettingInfo {
     pub value: String,
     /// Whether the channel has this value of its own. Otherwise it is a default of the nodes.
     pub is_set: bool,
-    /// Whether the value can change after the creation of the channel.
+    /// Whether users can change the value. Otherwise the nodes set it.
     pub can_change: bool,
-    /// Whether the nodes act on the value. If `false`, they only store it so far.
+    /// Whether the nodes act on the value. If `false`, they only store it.
     pub is_enforced: bool,
 }
 
@@ -208,6 +208,8 @@ pub struct ChannelInfo {
     pub replicas: u32,
     /// Size at which a segment is sealed.
     pub segment_bytes: u64,
+    /// Largest batch in bytes. `None`: the limit in the welcome of the leader.
+    pub batch_bytes_max: Option<u64>,
     /// The partitions, ordered by number.
     pub partitions: Vec<PartitionInfo>,
 }

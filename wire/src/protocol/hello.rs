@@ -61,7 +61,7 @@ pub struct Welcome {
 /// Limits of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
 pub struct ServerLimits {
-    /// Largest batch in bytes.
+    /// Largest batch in bytes, for channels without a limit of their own.
     pub batch_bytes_max: u32,
     /// Largest answer to a fetch in bytes.
     pub fetch_bytes_max: u32,

@@ -105,7 +105,7 @@ pub struct NewChannel {
     pub partitions: u32,
     /// Replicas of each partition; the cluster's default if `None`.
     pub replicas: Option<u32>,
-    /// Size at which a segment is sealed; the cluster's default if `None`.
+    /// Size at which a segment is sealed unless a setting decides it; the node's default if `None`.
     pub segment_bytes: Option<u64>,
 }
 

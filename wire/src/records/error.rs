@@ -70,7 +70,7 @@ pub enum BuildError {
     /// The record is too large even for an empty batch. It was not added.
     #[error(
         "E1515 record: {bytes} bytes, the limit is {max}: send smaller records, or raise \
-         `limits.batch_bytes` on every node (16 MiB at most)"
+         `max.message.bytes` of the channel (16 MiB at most)"
     )]
     RecordTooLarge { bytes: usize, max: usize },
     /// The record has too many headers. It was not added.

@@ -285,6 +285,7 @@ proptest! {
             let batch = around(Codec::Snappy, count, &compress::raw_snappy(&body));
             let expected = read(&batch).ok().map(|read| Summary {
                 latest: read.iter().map(|record| TimestampMs(record.0)).max(),
+                earliest: read.iter().map(|record| record.0).filter(|time| *time != -1).min().map(TimestampMs),
                 keyless: (0..).zip(&read).filter(|(_, record)| record.1.is_none()).map(|(at, _)| at).collect(),
                 binary_header_key: (0..).zip(&read).find(|(_, record)| has_binary_key(&record.3)).map(|(at, _)| at),
                 bytes: body.len(),

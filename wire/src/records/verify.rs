@@ -16,6 +16,8 @@ use crate::limits;
 
 /// Most records without a key that a [`Summary`] lists.
 const KEYLESS_LISTED_MAX: usize = 1_000;
+/// The time of a record that has none.
+const NO_TIME: TimestampMs = TimestampMs(-1);
 /// Longest encoding of a 32-bit varint in bytes.
 const INT_BYTES_MAX: usize = 5;
 
@@ -25,6 +27,8 @@ pub struct Summary {
     /// The largest time of a record, if there is a record. Some producers write an earlier one into
     /// the header: kafkajs ignores records without an explicit time if others have one.
     pub latest: Option<TimestampMs>,
+    /// The smallest time of a record. The time -1 does not count: it stands for none.
+    pub earliest: Option<TimestampMs>,
     /// The numbers of the first 1,000 records without a key, from 0.
     pub keyless: Vec<u32>,
     /// The number of the first record with a header key that is not UTF-8. Some clients cannot read it.
@@ -49,8 +53,13 @@ pub fn verify(batch: impl AsRef<AnyBatch>, bytes_max: usize) -> Result<Summary, 
         check_lz4_frame(&batch.body()).map_err(failed)?;
     }
     let body = compress::decompress_strictly(codec, &batch.body(), bytes_max)?;
-    let mut summary =
-        Summary { latest: None, keyless: Vec::new(), binary_header_key: None, bytes: body.len() };
+    let mut summary = Summary {
+        latest: None,
+        earliest: None,
+        keyless: Vec::new(),
+        binary_header_key: None,
+        bytes: body.len(),
+    };
     let (mut rest, mut delta_before) = (body.as_ref(), -1);
     for record in 0..count {
         let at = body.len() - rest.len();
@@ -65,6 +74,9 @@ pub fn verify(batch: impl AsRef<AnyBatch>, bytes_max: usize) -> Result<Summary, 
         let time = header.base_timestamp.checked_add(fields.time_delta);
         let time = TimestampMs(time.ok_or_else(|| malformed("time delta"))?);
         summary.latest = summary.latest.max(Some(time));
+        if time != NO_TIME {
+            summary.earliest = Some(summary.earliest.map_or(time, |earliest| earliest.min(time)));
+        }
         if !fields.has_key && summary.keyless.len() < KEYLESS_LISTED_MAX {
             summary.keyless.push(record);
         }
@@ -77,6 +89,7 @@ pub fn verify(batch: impl AsRef<AnyBatch>, bytes_max: usize) -> Result<Summary, 
     }
     if header.attributes & LOG_APPEND_TIME != 0 {
         summary.latest = summary.latest.map(|_| batch.max_timestamp());
+        summary.earliest = summary.latest.filter(|time| *time != NO_TIME);
     }
     Ok(summary)
 }

@@ -43,8 +43,7 @@ impl Catalogue {
                 check_settings(&set)?;
                 let limits = self.unused_limits(|channel| channel.generation == generation);
                 if let Some(channel) = Arc::make_mut(&mut self.channels).get_mut(&generation) {
-                    channel.settings.retain(|setting, _| !reset.contains(setting));
-                    channel.settings.extend(set);
+                    channel.settings.change(set, &reset);
                 }
                 self.forget_uses(limits);
             }
@@ -57,22 +56,22 @@ impl Catalogue {
     }
 
     /// The limits of the time without use, for some of the channels with a recorded use.
-    pub(super) fn unused_limits(&self, some: impl Fn(&Channel) -> bool) -> Vec<(Generation, Option<i64>)> {
+    pub(super) fn unused_limits(&self, some: impl Fn(&Channel) -> bool) -> Vec<(Generation, i64)> {
         let used =
-            self.channels.values().filter(|channel| channel.settings.contains_key(&Setting::LastUsedMs));
-        let limit = |channel| self.settings(channel).get(&Setting::DeleteUnusedMs).copied();
+            self.channels.values().filter(|channel| channel.settings.get(Setting::LastUsedMs).is_some());
+        let limit = |channel| self.settings(channel).number(Setting::DeleteUnusedMs);
         used.filter(|channel| some(channel)).map(|channel| (channel.generation, limit(channel))).collect()
     }
 
     /// Removes the recorded use of each channel whose limit is not the one `before`. It was recorded only as
     /// often as the old limit needs.
-    pub(super) fn forget_uses(&mut self, before: Vec<(Generation, Option<i64>)>) {
+    pub(super) fn forget_uses(&mut self, before: Vec<(Generation, i64)>) {
         for (generation, limit) in before {
             let Some(channel) = self.channels.get(&generation) else { continue };
-            if self.settings(channel).get(&Setting::DeleteUnusedMs).copied() != limit
+            if self.settings(channel).number(Setting::DeleteUnusedMs) != limit
                 && let Some(channel) = Arc::make_mut(&mut self.channels).get_mut(&generation)
             {
-                channel.settings.remove(&Setting::LastUsedMs);
+                channel.settings.change(Settings::new(), &[Setting::LastUsedMs]);
             }
         }
     }
@@ -114,8 +113,10 @@ impl Catalogue {
 
 /// Checks the values. Nodes check them before, with the name of the setting.
 pub(super) fn check_settings(settings: &Settings) -> Result<(), Refusal> {
-    match settings.iter().find(|(setting, value)| !setting.range().contains(value)) {
-        Some((setting, value)) => Err(Refusal::SettingOutOfRange { name: setting.name(), value: *value }),
+    match settings.iter().find(|(setting, value)| !setting.allows(value)) {
+        Some((setting, value)) => {
+            Err(Refusal::SettingOutOfRange { name: setting.name(), value: setting.text(value) })
+        }
         None => Ok(()),
     }
 }

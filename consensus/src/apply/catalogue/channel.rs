@@ -77,7 +77,7 @@ pub struct Channel {
     pub uuid: ChannelUuid,
     /// Its state.
     pub state: ChannelState,
-    /// Size at which its segments are sealed, in bytes.
+    /// Size at which its segments are sealed unless a setting decides it, in bytes.
     pub segment_bytes: u64,
     /// The settings that differ from the defaults.
     pub settings: Settings,

@@ -25,6 +25,12 @@ impl Catalogue {
         self.settings_with(&channel.name, &channel.settings)
     }
 
+    /// The size at which the segments of `channel` are to be sealed.
+    #[must_use]
+    pub fn segment_bytes(&self, channel: &Channel) -> u64 {
+        self.settings(channel).segment_bytes(channel.segment_bytes)
+    }
+
     /// The settings that count for a channel with this name and its `own` values.
     #[must_use]
     pub fn settings_with<'a>(&self, name: &str, own: &'a Settings) -> Cow<'a, Settings> {
@@ -32,9 +38,7 @@ impl Catalogue {
         // The beginnings of a name are in order among themselves, so the longest one comes first.
         let up_to_name = self.defaults.range::<str, _>((Bound::Unbounded, Bound::Included(name))).rev();
         for (_, defaults) in up_to_name.filter(|(beginning, _)| name.starts_with(beginning.as_str())) {
-            for (setting, value) in defaults {
-                all.to_mut().entry(*setting).or_insert(*value);
-            }
+            all.to_mut().inherit(defaults);
         }
         all
     }
@@ -64,8 +68,7 @@ impl Catalogue {
         let limits = self.unused_limits(|channel| channel.name.starts_with(&beginning));
         let defaults = Arc::make_mut(&mut self.defaults);
         let mut settings = defaults.remove(&beginning).unwrap_or_default();
-        settings.retain(|setting, _| !reset.contains(setting));
-        settings.extend(set);
+        settings.change(set, reset);
         if !settings.is_empty() {
             defaults.insert(beginning, settings);
         }

@@ -73,7 +73,7 @@ impl DataMachine {
         };
         let mut together = Vec::with_capacity(appends.len().min(TOGETHER_MAX));
         for append in appends {
-            match judge(append, (group, log), opened.config, None) {
+            match judge(append, (group, log), opened.writer.config(), None) {
                 Ok(Judged::Valid(next)) if opened.joins(&together, &next) => together.push(next),
                 judged => {
                     opened.write((group, log), &mut together, &mut self.to_sync, outcomes)?;
@@ -110,7 +110,7 @@ impl DataMachine {
     ) -> Result<Outcome, ApplyError> {
         let (group, not_open) = (self.group, self.not_open(log));
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(not_open) };
-        let next = match judge(append, (group, log), opened.config, None)? {
+        let next = match judge(append, (group, log), opened.writer.config(), None)? {
             Judged::Valid(next) => Candidate { resumes: true, ..next },
             Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
         };
@@ -141,7 +141,7 @@ impl DataMachine {
     ) -> Result<Outcome, ApplyError> {
         let (group, not_open) = (self.group, self.not_open(log));
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(not_open) };
-        let next = match judge(append, (group, log), opened.config, after)? {
+        let next = match judge(append, (group, log), opened.writer.config(), after)? {
             Judged::Valid(next) => {
                 let stamp = AppendStamp { leader_epoch: LeaderEpoch::ZERO, ..next.stamp };
                 Candidate { producer: None, stamp, ..next }

@@ -47,6 +47,10 @@ impl DataMachine {
                 opened.writer.end_segment(base).map_err(cannot("end a segment"))?;
                 Outcome::SegmentEnded
             }
+            LogCommand::SetSegmentBytes { bytes } => {
+                opened.writer.set_segment_bytes(bytes);
+                Outcome::Noted
+            }
             LogCommand::ExpireProducers { before } => {
                 opened.producers.expire(before);
                 opened.expiry = Expiry::of(&opened.producers);
@@ -85,6 +89,7 @@ impl OpenedLog {
             LogCommand::Compact { goal } => (goal.keys, first),
             LogCommand::SetCursor { offset, .. } => (offset, first),
             LogCommand::EndSegment { .. }
+            | LogCommand::SetSegmentBytes { .. }
             | LogCommand::ExpireProducers { .. }
             | LogCommand::DeleteCursor { .. } => return None,
         };

@@ -38,7 +38,7 @@ impl DataMachine {
             let names = open.begin.cursors.iter().take(space.min(items(CURSORS_PER_LOG_MAX)));
             let cursors = names.map(|name| (name.clone(), open.begin.offset)).collect();
             let marks = Marks { cursors, ..Marks::default() };
-            self.admit(log, writer, config, (ProducerTable::new(), TimestampMs(0)), marks);
+            self.admit(log, writer, (ProducerTable::new(), TimestampMs(0)), marks);
         }
         Ok(Outcome::LogsOpened)
     }
@@ -62,7 +62,7 @@ impl DataMachine {
                     ends.insert(log.partition, end);
                     self.uncount_cursors(at, opened.marks.read(|marks| marks.cursors.len()))?;
                     self.expiring.remove(&log);
-                    let epoch = leader_epoch(opened.config, at).unwrap_or(LeaderEpoch(i32::MAX));
+                    let epoch = leader_epoch(opened.writer.config(), at).unwrap_or(LeaderEpoch(i32::MAX));
                     last_epoch = last_epoch.max(epoch);
                     self.leaving.insert(log);
                 }

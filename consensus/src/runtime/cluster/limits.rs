@@ -11,7 +11,6 @@ use crate::apply::Catalogue;
 use crate::apply::catalogue::channel::Channel;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
-use crate::entry::settings::{COMPACT, DELETE};
 use crate::entry::{Command, LogCommand, Setting};
 
 /// A segment ends after this part of the time, or of the records, that the log keeps.
@@ -70,13 +69,11 @@ impl Due {
 impl Limits {
     pub(in crate::runtime) fn of(catalogue: &Catalogue, channel: &Channel) -> Self {
         let settings = catalogue.settings(channel);
-        // A negative value is no limit.
-        let value = |setting| u64::try_from(*settings.get(&setting)?).ok();
-        let policy = settings.get(&Setting::CleanupPolicy).copied().unwrap_or(DELETE);
+        let value = |setting| settings.limit(setting);
         // The newest segment is never compacted, so it has to end in time.
-        let lag_ms = value(Setting::MaxCompactionLagMs).filter(|_| policy & COMPACT != 0);
+        let lag_ms = value(Setting::MaxCompactionLagMs).filter(|_| settings.compacts());
         let segment_ms = value(Setting::SegmentMs).into_iter().chain(lag_ms).min();
-        if policy & DELETE == 0 {
+        if !settings.deletes() {
             return Self { segment_ms, ..Self::default() };
         }
         let (local_age_ms, local_bytes) =
@@ -85,7 +82,7 @@ impl Limits {
             age_ms: value(Setting::RetentionMs),
             bytes: value(Setting::RetentionBytes),
             // After a compaction, a log has fewer records than offsets.
-            records: value(Setting::RetentionRecords).filter(|_| policy & COMPACT == 0),
+            records: value(Setting::RetentionRecords).filter(|_| !settings.compacts()),
             segment_ms,
             local_age_ms,
             local_bytes,

@@ -141,6 +141,7 @@ impl Retention {
         self.full.count(&self.node.shared.full_disks, leads().map(Arc::as_ref));
         self.request_checkpoints();
         let led: BTreeSet<GroupId> = leads().map(|status| status.group).collect();
+        self.resize_segments(&catalogue, &led);
         let logs = self.limited(&catalogue, &led);
         if logs.is_empty() {
             self.segments.clear();
@@ -189,6 +190,25 @@ impl Retention {
     fn request_checkpoints(&self) {
         for group in self.full.checkpoints_due() {
             let submitted = self.node.submit(group, Command::Checkpoint, ANSWER_MAX);
+            self.node.shared.executor.spawn(Box::pin(async move { drop(submitted.await) }));
+        }
+    }
+
+    /// Proposes the segment size of their channel for the led logs that have another one. It is an entry of
+    /// the log's own group, so every replica changes it between the same two appends.
+    fn resize_segments(&self, catalogue: &Catalogue, led: &BTreeSet<GroupId>) {
+        let sizes = catalogue.channels().flat_map(|channel| {
+            let bytes = catalogue.segment_bytes(channel);
+            channel
+                .logs()
+                .filter(|(_, group)| led.contains(group))
+                .map(move |(log, group)| (log, group, bytes))
+        });
+        let differs =
+            |log, bytes| self.node.reader(log).is_some_and(|reader| reader.segment_bytes() != bytes);
+        for (log, group, bytes) in sizes.filter(|(log, _, bytes)| differs(*log, *bytes)).take(PROPOSALS_MAX) {
+            let command = Command::Log { log, command: crate::entry::LogCommand::SetSegmentBytes { bytes } };
+            let submitted = self.node.submit(group, command, ANSWER_MAX);
             self.node.shared.executor.spawn(Box::pin(async move { drop(submitted.await) }));
         }
     }

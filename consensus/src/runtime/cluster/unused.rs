@@ -158,15 +158,15 @@ fn due_of(
     now: TimestampMs,
 ) -> Option<Due> {
     let settings = catalogue.settings(channel);
-    let limit = *settings.get(&Setting::DeleteUnusedMs).filter(|limit| **limit >= 0)?;
+    let limit = Some(settings.number(Setting::DeleteUnusedMs)).filter(|limit| *limit >= 0)?;
     if channel.state != ChannelState::Active {
         return None;
     }
     let is_used = used.contains(&channel.generation);
-    let Some(last) = channel.settings.get(&Setting::LastUsedMs) else {
+    if channel.settings.get(Setting::LastUsedMs).is_none() {
         return (is_used || led_ms.is_some()).then_some(Due::Record);
-    };
-    let unused = now.get().saturating_sub(*last);
+    }
+    let unused = now.get().saturating_sub(channel.settings.number(Setting::LastUsedMs));
     if is_used {
         return (unused > limit / RECORDED_AFTER).then_some(Due::Record);
     }

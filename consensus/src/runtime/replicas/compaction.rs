@@ -46,8 +46,8 @@ use crate::apply::{Catalogue, LogReaders};
 use crate::core::Role;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
-use crate::entry::settings::{COMPACT, DELETE_RETENTION_MS, DIRTY_RATIO, RATIO_MAX};
-use crate::entry::{Command, LogCommand, Setting};
+use crate::entry::settings::RATIO_MAX;
+use crate::entry::{Command, LogCommand, Setting, Settings};
 use crate::runtime::archiving::ArchivedLogs;
 use crate::runtime::config::NodeTuning;
 use crate::runtime::handle::NodeHandle;
@@ -281,7 +281,8 @@ impl CompactionTask {
     async fn compact(&self, reader: LogReader, goal: CompactionGoal) -> Result<bool, CompactionError> {
         let (log, catalogue) = (reader.log(), self.node.catalogue());
         let rules = catalogue.channel_of(log.generation).and_then(|channel| Rules::of(&catalogue, channel));
-        let tombstones_ms = rules.map_or(DELETE_RETENTION_MS.unsigned_abs(), |rules| rules.tombstones_ms);
+        let default_ms = || Settings::new().number(Setting::DeleteRetentionMs).unsigned_abs();
+        let tombstones_ms = rules.map_or_else(default_ms, |rules| rules.tombstones_ms);
         let due = reader.compacted().tombstones_due(tombstones_ms);
         #[cfg(feature = "defects")]
         let goal = match plays(Defect::CompactBeyondGoal) {
@@ -392,15 +393,13 @@ impl Rules {
     /// `None` if the channel is not compacted.
     fn of(catalogue: &Catalogue, channel: &Channel) -> Option<Self> {
         let settings = catalogue.settings(channel);
-        settings.get(&Setting::CleanupPolicy).filter(|policy| **policy & COMPACT != 0)?;
-        let value = |setting, default| settings.get(&setting).copied().unwrap_or(default);
-        Some(Self {
-            dirty_ratio: value(Setting::DirtyRatio, DIRTY_RATIO),
-            tombstones_ms: value(Setting::DeleteRetentionMs, DELETE_RETENTION_MS).unsigned_abs(),
-            keeps_tombstones: value(Setting::LocalRetentionMs, -1) >= 0
-                || value(Setting::LocalRetentionBytes, -1) >= 0,
-            lag_min_ms: value(Setting::MinCompactionLagMs, 0),
-            lag_max_ms: value(Setting::MaxCompactionLagMs, i64::MAX),
+        settings.compacts().then(|| Self {
+            dirty_ratio: settings.number(Setting::DirtyRatio),
+            tombstones_ms: settings.number(Setting::DeleteRetentionMs).unsigned_abs(),
+            keeps_tombstones: settings.number(Setting::LocalRetentionMs) >= 0
+                || settings.number(Setting::LocalRetentionBytes) >= 0,
+            lag_min_ms: settings.number(Setting::MinCompactionLagMs),
+            lag_max_ms: settings.number(Setting::MaxCompactionLagMs),
         })
     }
 

@@ -75,6 +75,12 @@ impl LogReader {
         self.segment_files().iter().fold(0, |sum, file| sum.saturating_add(file.bytes))
     }
 
+    /// The size at which the writer seals segments now.
+    #[must_use]
+    pub fn segment_bytes(&self) -> u64 {
+        self.shared.view().segment_bytes
+    }
+
     /// The log end and the chain at that offset, read atomically.
     #[must_use]
     pub fn end_and_chain(&self) -> (Offset, Chain) {

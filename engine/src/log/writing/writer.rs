@@ -131,7 +131,17 @@ impl LogWriter {
         self.shared.id
     }
 
-    /// The configuration, fixed when the log was opened.
+    /// Changes the size at which segments are sealed, from the next append on. Touches no file. `bytes`
+    /// is limited to the range of [`LogConfig::segment_bytes`].
+    ///
+    /// Not durable by itself: the next checkpoint has the new configuration, or the raft entry is applied
+    /// again.
+    pub fn set_segment_bytes(&mut self, bytes: u64) {
+        self.config.segment_bytes = bytes.clamp(LogConfig::SEGMENT_BYTES_MIN, LogConfig::SEGMENT_BYTES_MAX);
+        self.shared.view().segment_bytes = self.config.segment_bytes;
+    }
+
+    /// The configuration.
     #[must_use]
     pub const fn config(&self) -> LogConfig {
         self.config

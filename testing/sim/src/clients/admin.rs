@@ -1,7 +1,7 @@
 //! The admin: creates all missing channels. Now and then it also deletes a channel, trims or purges
 //! a log, or changes a user or a permission.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use tidelog_consensus::apply::catalogue::channel::ChannelState;
 use tidelog_consensus::entry::settings::COMPACT;
@@ -26,7 +26,7 @@ const MOST_PAUSE_MICROS: u64 = 3_000_000;
 const COPIES: [u32; 2] = [2, 3];
 
 /// Compacted channels are compacted again once 20 % of a log is new.
-const DIRTY_RATIO: i64 = 200;
+const DIRTY_RATIO: &str = "0.2";
 
 #[derive(Debug)]
 pub(super) struct Admin {
@@ -198,10 +198,12 @@ impl Admin {
             (Setting::LocalRetentionBytes, settings.archived_beyond),
             (Setting::CleanupPolicy, settings.tombstones_ms.map(|_| COMPACT)),
             (Setting::DeleteRetentionMs, settings.tombstones_ms),
-            (Setting::DirtyRatio, settings.tombstones_ms.map(|_| DIRTY_RATIO)),
         ];
-        let limits: BTreeMap<_, _> =
+        let mut limits: tidelog_consensus::entry::Settings =
             limits.into_iter().filter_map(|(setting, limit)| Some((setting, limit?))).collect();
+        if let Some(ratio) = settings.tombstones_ms.and(Setting::DirtyRatio.parse(DIRTY_RATIO)) {
+            limits.set(Setting::DirtyRatio, ratio);
+        }
         if limits.is_empty() || self.calm || self.chance.one_in(3) {
             return MetaCommand::create(channels);
         }

@@ -61,3 +61,42 @@ fn a_channel_is_deleted_with_its_files_once_nobody_has_used_it_for_the_set_time(
         cluster.wait("its files are deleted", |cluster| cluster.segment_files() == 0).await;
     });
 }
+
+/// One replica is down during the changes. Another one applies them again after a crash, or has them from its
+/// checkpoint.
+#[test]
+fn replicas_have_equal_segments_after_changes_of_their_size() {
+    Cluster::new(3).play(async |cluster| {
+        cluster.settings.archived_beyond = None;
+        let (group, log) = cluster.begin().await;
+        cluster.kill(2);
+        let mut end = 3;
+        // 80 frames have about 10,000 bytes.
+        for (bytes, segments) in [(4_096_u32, 3), (1 << 20, 3), (5_000, 6)] {
+            let set = [(Setting::SegmentBytes, bytes.into())].into();
+            let change = ChannelChange::Settings { set, reset: Vec::new() };
+            let change = Command::Meta(MetaCommand::ChangeChannel { generation: log.generation, change });
+            cluster.done(GroupId::META, change, |outcome| *outcome == Outcome::Noted).await;
+            let size = |cluster: &Cluster| cluster.node(1).reader(log).map(|reader| reader.segment_bytes());
+            cluster.wait("the log has the size", |cluster| size(cluster) == Some(bytes.into())).await;
+            for value in 0..80 {
+                cluster.append(group, log, value).await;
+            }
+            end += 80;
+            cluster.kill(1);
+            cluster.start(1).await;
+            cluster.wait_for_records(log, end).await;
+            let files = cluster.nodes[0].disk.files();
+            assert_eq!(
+                files.iter().filter(|path| path.starts_with("/data/logs")).count(),
+                segments,
+                "{bytes}"
+            );
+        }
+        cluster.start(2).await;
+        cluster.wait_for_records(log, end).await;
+        let of_logs = |node: &SimNode| node.disk.fingerprint_of(&|path| path.starts_with("/data/logs"));
+        let all: Vec<_> = cluster.nodes.iter().map(of_logs).collect();
+        assert_eq!(all, [all[0]; 3]);
+    });
+}

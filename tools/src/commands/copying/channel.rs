@@ -51,7 +51,7 @@ impl Template {
     }
 
     /// Compares the channel with this name, which existed before, with its source. Returns the settings that
-    /// differ. With `corrects`, it changes those that can change.
+    /// differ. With `corrects`, it changes them if the cluster allows that.
     pub(in crate::commands) async fn compare(&self, client: &Client, corrects: bool) -> Result<Vec<String>> {
         let (name, mut differences) = (&self.name, Vec::new());
         let own =
@@ -65,14 +65,21 @@ impl Template {
             .collect();
         let reset: Vec<_> =
             own.into_keys().filter(|own| !self.settings.iter().any(|(setting, _)| setting == own)).collect();
-        if !corrects {
+        let is_corrected = corrects
+            && (set.is_empty() && reset.is_empty()
+                || match configure(client, name, &set, &reset).await {
+                    Ok(()) => true,
+                    // This cluster may have fewer replicas than a setting asks for, or no archive.
+                    Err(error)
+                        if error.reply().is_some_and(|reply| reply.code == ErrorCode::InvalidRequest) =>
+                    {
+                        false
+                    }
+                    Err(error) => return Err(error.into()),
+                });
+        if !is_corrected {
             differences.extend(set.iter().map(|(setting, value)| format!("{setting}={value}")));
             differences.extend(reset.iter().map(|setting| format!("the default of {setting}")));
-        } else if !set.is_empty() || !reset.is_empty() {
-            configure(client, name, &set, &reset).await?;
-        }
-        if client.channel(name).await?.segment_bytes != self.segment_bytes {
-            differences.push(format!("segment.bytes={}", self.segment_bytes));
         }
         let line =
             |setting| format!("channel `{name}` existed, and keeps its own setting instead of {setting}");
@@ -90,7 +97,7 @@ pub(in crate::commands) struct Created {
 /// Settings by name, without those that only nodes set.
 pub(in crate::commands) fn as_text(settings: &Settings) -> Vec<(String, String)> {
     let own = settings.iter().filter(|(setting, _)| setting.can_change());
-    own.map(|(setting, value)| (setting.name().to_owned(), setting.text(*value))).collect()
+    own.map(|(setting, value)| (setting.name().to_owned(), setting.text(value))).collect()
 }
 
 /// Sets and resets settings. A second change has no further effect, so it repeats one whose answer is lost.
@@ -99,13 +106,13 @@ pub(in crate::commands) async fn configure(
     name: &str,
     set: &[(String, String)],
     reset: &[String],
-) -> Result<()> {
+) -> std::result::Result<(), ClientError> {
     let mut tries = 0;
     loop {
         tries += 1;
         match client.configure_channel(name, None, set.to_vec(), reset.to_vec()).await {
             Err(error) if tries < TRIES_MAX && error.may_have_committed() => tokio::time::sleep(PAUSE).await,
-            done => return Ok(done?),
+            done => return done,
         }
     }
 }

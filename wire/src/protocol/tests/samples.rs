@@ -95,6 +95,7 @@ pub(super) fn metadata() -> Answer {
             state: ChannelState::Active,
             replicas: 3,
             segment_bytes: 1 << 26,
+            batch_bytes_max: Some(2 << 20),
             partitions: vec![PartitionInfo {
                 log: LOG,
                 group: GroupId(2),

@@ -57,7 +57,7 @@ fn a_value_that_a_setting_cannot_have_changes_nothing() {
     let before = catalogue.clone();
     let value = DELETE + COMPACT + 1;
     let set: Settings = [(Setting::CleanupPolicy, value)].into();
-    let refused = Refusal::SettingOutOfRange { name: "cleanup.policy", value };
+    let refused = Refusal::SettingOutOfRange { name: "cleanup.policy", value: value.to_string() };
     let changed =
         change(&mut catalogue, generation, ChannelChange::Settings { set: set.clone(), reset: vec![] });
     assert_eq!(changed, Outcome::Refused(refused.clone()));
@@ -88,7 +88,7 @@ fn the_longest_beginning_of_a_name_decides() {
     let generation = active(&mut catalogue, "logs.app", 1);
     let counting = |catalogue: &Catalogue| {
         let settings = catalogue.settings(catalogue.channel("logs.app").unwrap()).into_owned();
-        [age, bytes].map(|setting| settings.get(&setting).copied())
+        [age, bytes].map(|setting| settings.limit(setting))
     };
     assert_eq!(counting(&catalogue), [Some(2), Some(1)]);
     let set = ChannelChange::Settings { set: [(bytes, 7)].into(), reset: Vec::new() };

@@ -1,0 +1,260 @@
+//! The table of all settings.
+//!
+//! A row has the description, the number in files and entries, the name, the allowed values, the
+//! default, and what the nodes do with the value. Parsing, checks, Kafka's description and the page
+//! `docs/operations/settings.md` all come from it.
+//!
+//! To add a setting, append a row with the next number, and read the value where it has its effect.
+//! A test then prints the new tables of the page. Numbers and the meaning of stored values never change.
+//!
+//! The rule for values: refuse one only if it promises something that the nodes do not keep. Tools that
+//! copy topics go on after a refusal, and then write to a topic without any of its settings.
+
+use tidelog_wire::encode_enum;
+use tidelog_wire::limits::BATCH_BYTES_CAP;
+
+use super::values::Values::{self, Boolean, Int, Limit, ListOf, Long, OneOf, OnlyFalse, Ratio, Replicas};
+use super::values::{Value, ValueType};
+use Preset::{Depends, Is};
+
+/// What the nodes do with the value of a setting.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Support {
+    /// They act on it.
+    Honoured,
+    /// They store and describe it. It has no effect.
+    Stored,
+    /// They set it themselves. Users cannot.
+    ReadOnly,
+}
+
+/// The default of a setting.
+#[derive(Clone, Copy, Debug)]
+enum Preset {
+    /// The same value everywhere.
+    Is(&'static str),
+    /// A value that depends on the node or the channel, in words.
+    Depends(&'static str),
+}
+
+/// One row of the table.
+struct Row {
+    name: &'static str,
+    values: Values,
+    default: Preset,
+    support: Support,
+    description: &'static str,
+}
+
+macro_rules! settings {
+    ($(
+        $(#[doc = $doc:literal])+
+        $number:literal $variant:ident $name:literal: $values:expr, $default:expr, $support:ident;
+    )+) => {
+        /// A setting of a channel.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+        pub enum Setting {
+            $($(#[doc = $doc])+ $variant,)+
+        }
+
+        encode_enum!(Setting { $($number = $variant),+ });
+
+        impl Setting {
+            /// All settings, by number.
+            pub const ALL: &[Self] = &[$(Self::$variant),+];
+
+            const fn row(self) -> &'static Row {
+                match self {
+                    $(Self::$variant => &Row {
+                        name: $name,
+                        values: $values,
+                        default: $default,
+                        support: Support::$support,
+                        description: concat!($($doc),+),
+                    },)+
+                }
+            }
+        }
+    };
+}
+
+const INT_MAX: i64 = 0x7fff_ffff;
+const NO_LIMIT: Preset = Is("-1");
+const LARGEST: Preset = Is("9223372036854775807");
+#[expect(clippy::as_conversions, reason = "a constant of 16 MiB")]
+const BATCH_BYTES_MAX: i64 = BATCH_BYTES_CAP as i64;
+/// Smallest limit of [`Setting::DeleteUnusedMs`]: five minutes.
+pub const UNUSED_MS_MIN: i64 = 300_000;
+
+settings! {
+    /// With `delete`, the retention limits remove old records. With `compact`, the nodes keep the last
+    /// record of each key, and take only records with a key.
+    1 CleanupPolicy "cleanup.policy": ListOf(&["delete", "compact"]), Is("delete"), Honoured;
+    /// Largest batch, in bytes. It may be above or below the default.
+    2 MaxMessageBytes "max.message.bytes":
+        Int(0, BATCH_BYTES_MAX), Depends("`limits.batch_bytes` of the node"), Honoured;
+    /// With `LogAppendTime`, the leader replaces the times of records by the time of their append.
+    3 TimestampType "message.timestamp.type":
+        OneOf(&["CreateTime", "LogAppendTime"]), Is("CreateTime"), Honoured;
+    /// Removes the oldest segments of a partition if the others have this many bytes.
+    4 RetentionBytes "retention.bytes": Limit(0), NO_LIMIT, Honoured;
+    /// Removes records at this time after their append.
+    5 RetentionMs "retention.ms": Limit(0), NO_LIMIT, Honoured;
+    /// Removes the oldest segments of a partition if the others have this many records. Kafka has no such
+    /// setting.
+    6 RetentionRecords "retention.records": Limit(0), NO_LIMIT, Honoured;
+    /// Seals a segment at this age. An eighth of `retention.ms` seals it, too.
+    7 SegmentMs "segment.ms": Limit(0), NO_LIMIT, Honoured;
+    /// Deletes the channel after this time without appends and fetches. Kafka has no such setting.
+    8 DeleteUnusedMs "delete.unused.ms": Limit(UNUSED_MS_MIN), NO_LIMIT, Honoured;
+    /// When the nodes last noticed an append or a fetch, in ms since 1970. Only channels with
+    /// `delete.unused.ms` have it.
+    9 LastUsedMs "last.used.ms": Long(-1), Depends("none"), ReadOnly;
+    /// As `retention.bytes`, for the records on the nodes. The archive keeps the others. No effect if
+    /// negative, or without an archive.
+    10 LocalRetentionBytes "local.retention.bytes": Long(-2), NO_LIMIT, Honoured;
+    /// As `retention.ms`, for the records on the nodes. The archive keeps the others. No effect if
+    /// negative, or without an archive.
+    11 LocalRetentionMs "local.retention.ms": Long(-2), NO_LIMIT, Honoured;
+    /// How long a tombstone stays after compaction has removed the older records of its key.
+    12 DeleteRetentionMs "delete.retention.ms": Long(0), Is("86400000"), Honoured;
+    /// Compacts a log again once this part of it is new. The nodes round it to thousandths.
+    13 DirtyRatio "min.cleanable.dirty.ratio": Ratio, Is("0.5"), Honoured;
+    /// Younger records are not compacted.
+    14 MinCompactionLagMs "min.compaction.lag.ms": Long(0), Is("0"), Honoured;
+    /// Older records are compacted, however few they are.
+    15 MaxCompactionLagMs "max.compaction.lag.ms": Long(0), LARGEST, Honoured;
+    /// Seals a segment at this size. A change takes effect within seconds, and rewrites no segment.
+    16 SegmentBytes "segment.bytes": Int(4 << 10, 4 << 30),
+        Depends("`segment_bytes` of the node, or an eighth of a size limit if that is less"), Honoured;
+    /// Refuses a batch with a record whose time is further ahead of the leader's clock. No effect with
+    /// `LogAppendTime`.
+    17 TimestampAfterMaxMs "message.timestamp.after.max.ms": Long(0), LARGEST, Honoured;
+    /// Refuses a batch with a record whose time is further behind the leader's clock. No effect with
+    /// `LogAppendTime`.
+    18 TimestampBeforeMaxMs "message.timestamp.before.max.ms": Long(0), LARGEST, Honoured;
+
+    /// A majority syncs each batch before the acknowledgement, which meets every value.
+    19 FlushMessages "flush.messages": Long(1), LARGEST, Stored;
+    /// A majority syncs each batch before the acknowledgement, which meets every value.
+    20 FlushMs "flush.ms": Long(0), LARGEST, Stored;
+    /// Raft never elects a replica that lacks acknowledged records.
+    21 UncleanLeaderElection "unclean.leader.election.enable": Boolean, Is("false"), Stored;
+    /// The leader always waits for a majority of the replicas. A higher number is refused.
+    22 MinInsyncReplicas "min.insync.replicas": Int(1, INT_MAX), Depends("the majority"), Stored;
+    /// Tunes Kafka's files. Clients read the same records.
+    23 IndexIntervalBytes "index.interval.bytes": Int(0, INT_MAX), Is("4096"), Stored;
+    /// Tunes Kafka's files. Clients read the same records.
+    24 SegmentIndexBytes "segment.index.bytes": Int(4, INT_MAX), Is("10485760"), Stored;
+    /// Tunes Kafka's files. Clients read the same records.
+    25 SegmentJitterMs "segment.jitter.ms": Long(0), Is("0"), Stored;
+    /// Tunes Kafka's files. Clients read the same records.
+    26 Preallocate "preallocate": Boolean, Is("false"), Stored;
+    /// Tunes Kafka's files. Clients read the same records.
+    27 FileDeleteDelayMs "file.delete.delay.ms": Long(0), Is("60000"), Stored;
+    /// Only slows down Kafka's moves of replicas.
+    28 LeaderThrottledReplicas "leader.replication.throttled.replicas": Replicas, Is(""), Stored;
+    /// Only slows down Kafka's moves of replicas.
+    29 FollowerThrottledReplicas "follower.replication.throttled.replicas": Replicas, Is(""), Stored;
+    /// The nodes store each batch as it was sent. So uncompressed batches take more disk space than in
+    /// Kafka, and consumers need the codec of the producer.
+    30 CompressionType "compression.type":
+        OneOf(&["producer", "uncompressed", "gzip", "snappy", "lz4", "zstd"]), Is("producer"), Stored;
+    /// The nodes store each batch as it was sent.
+    31 GzipLevel "compression.gzip.level": Int(-1, 9), Is("-1"), Stored;
+    /// The nodes store each batch as it was sent.
+    32 Lz4Level "compression.lz4.level": Int(1, 17), Is("9"), Stored;
+    /// The nodes store each batch as it was sent.
+    33 ZstdLevel "compression.zstd.level": Int(-131_072, 22), Is("3"), Stored;
+    /// An archive copies every channel, also with `false`. Without an archive, `true` is refused.
+    34 RemoteStorage "remote.storage.enable": Boolean, Is("false"), Stored;
+    /// An archive never stops copying a channel.
+    35 RemoteCopyDisable "remote.log.copy.disable": OnlyFalse, Is("false"), Stored;
+    /// An archive deletes no copies because of `remote.storage.enable`.
+    36 RemoteDeleteOnDisable "remote.log.delete.on.disable": OnlyFalse, Is("false"), Stored;
+}
+
+impl Setting {
+    /// The setting with this name, if users can change it.
+    #[must_use]
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.iter().copied().find(|setting| setting.name() == name && setting.can_change())
+    }
+
+    /// Its name.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        self.row().name
+    }
+
+    /// Its effect, or why it needs none, in sentences.
+    #[must_use]
+    pub fn description(self) -> &'static str {
+        self.row().description.trim()
+    }
+
+    /// What the nodes do with its value.
+    #[must_use]
+    pub const fn support(self) -> Support {
+        self.row().support
+    }
+
+    /// Whether users can change it.
+    #[must_use]
+    pub const fn can_change(self) -> bool {
+        !matches!(self.support(), Support::ReadOnly)
+    }
+
+    /// Its default. `None` if that depends on the node or the channel.
+    #[must_use]
+    pub fn default(self) -> Option<Value> {
+        match self.row().default {
+            Is(text) => self.parse(text),
+            Depends(_) => None,
+        }
+    }
+
+    /// Its default, in words.
+    #[must_use]
+    pub fn described_default(self) -> String {
+        match self.row().default {
+            Is("") => "empty".to_owned(),
+            Is(text) => format!("`{text}`"),
+            Depends(words) => words.to_owned(),
+        }
+    }
+
+    /// The type of its values in Kafka.
+    #[must_use]
+    pub const fn value_type(self) -> ValueType {
+        self.values().value_type()
+    }
+
+    /// Reads a value as Kafka writes it. `None` if it is not allowed.
+    #[must_use]
+    pub fn parse(self, text: &str) -> Option<Value> {
+        self.values().parse(text)
+    }
+
+    /// A stored value as Kafka writes it.
+    #[must_use]
+    pub fn text(self, value: &Value) -> String {
+        self.values().text(value)
+    }
+
+    /// Whether `value` can be stored.
+    #[must_use]
+    pub fn allows(self, value: &Value) -> bool {
+        self.parse(&self.text(value)).as_ref() == Some(value)
+    }
+
+    /// The allowed values, in words.
+    #[must_use]
+    pub fn allowed(self) -> String {
+        self.values().allowed()
+    }
+
+    pub(super) const fn values(self) -> Values {
+        self.row().values
+    }
+}
