@@ -104,11 +104,52 @@ impl Effects {
         self.timeout(deadline.0.saturating_sub(self.now()), work).await
     }
 
+    /// The output of `work`, or `None` after the deadline. Sets no timer once that has passed, because each takes a
+    /// millisecond, and a request may have thousands of parts.
+    pub(crate) async fn by<T>(&self, deadline: Deadline, work: impl Future<Output = T>) -> Option<T> {
+        let passed = async {
+            if !self.has_passed(deadline) {
+                self.sleep_until(deadline).await;
+            }
+        };
+        // Otherwise tokio could hide a result that is ready, to give other tasks a turn.
+        let work = tokio::task::unconstrained(work);
+        tokio::select! {
+            biased;
+            output = work => Some(output),
+            () = passed => None,
+        }
+    }
+
     /// Runs `work` where it may block its thread. It continues if the caller stops waiting.
     pub(crate) async fn blocking<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Result<T, NoResult> {
         self.executor.start_blocking(work).await.map_err(|_| NoResult)
+    }
+}
+
+/// The clock of tokio, which a test can pause.
+#[cfg(test)]
+#[derive(Debug)]
+struct TokioClock(tokio::time::Instant);
+
+#[cfg(test)]
+impl Clock for TokioClock {
+    fn now(&self) -> Duration {
+        self.0.elapsed()
+    }
+
+    fn wall(&self) -> tidelog_wire::ids::TimestampMs {
+        SystemClock::new().wall()
+    }
+}
+
+#[cfg(test)]
+impl Effects {
+    /// For a test with paused time.
+    pub(crate) fn paused() -> Self {
+        Self { clock: Arc::new(TokioClock(tokio::time::Instant::now())), ..Self::system() }
     }
 }

@@ -17,7 +17,7 @@
 //! | `access` | permissions of clients; users and rules |
 //! | `records` | appends, reads, lookups of offsets |
 //! | `channels` | create, change, delete and trim channels; settings, cursors, producer ids |
-//! | `consumers` | coordinators and offsets of consumer groups |
+//! | `groups` | consumer groups: members, assignments and offsets |
 //! | `cluster` | nodes, distribution of replicas and leaders, readiness |
 //! | `place` | which group carries a log |
 //! | `effects` | time, threads and random numbers |
@@ -36,10 +36,10 @@
 mod access;
 mod channels;
 mod cluster;
-mod consumers;
 mod counts;
 mod effects;
 mod error;
+mod groups;
 mod place;
 mod records;
 #[cfg(any(test, feature = "test-node"))]
@@ -50,10 +50,10 @@ mod tests;
 use std::collections::BTreeSet;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock, Weak};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use tidelog_consensus::core::ProposeError;
+pub use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::directory::identity::Identity;
@@ -63,22 +63,25 @@ use tidelog_wire::ids::{GroupId, Incarnation, LogId, NodeId, TimestampMs};
 use tokio::sync::{Semaphore, watch};
 
 use access::rules::Caller;
-pub use access::rules::OwnRules;
 pub use channels::lookup::ChannelRef;
 pub use channels::settings::{DescribedSetting, NewSettings, SettingChange, SettingSource};
 pub use cluster::members::Balance;
 pub use cluster::readiness::{Readiness, Stage};
 pub use cluster::views::ClusterView;
-pub use consumers::ConsumerCoordinator;
-pub use consumers::ConsumerHome;
 pub use counts::FrontEndCounts;
 use effects::Deadline;
 pub use effects::{Effects, Random, SystemRandom};
 pub use error::BrokerError;
+use groups::coordinator::Coordinator;
+pub use groups::{ClientInfo, ConsumerGroups, GroupSettings, JoinOptions};
 pub use records::batches::Checked;
 pub use records::fetch::{FetchLimits, Fetched, LogFetch, ResponseBudget};
+pub use records::offsets::{FoundOffset, OffsetQuery};
+pub use records::pipeline::{PartitionBatch, ProducePipeline, Produced};
 pub use records::produce::Acknowledged;
 pub use records::sizes::LogSize;
+pub use records::watch::LogWatch;
+pub use tidelog_consensus::apply::catalogue::{CHANNELS_MAX, PARTITIONS_MAX};
 pub use tidelog_consensus::entry::settings::{Setting, ValueType};
 
 /// Lookups by time that run at once. Each may decompress a batch, which takes up to
@@ -101,6 +104,8 @@ pub struct Limits {
     pub request: Duration,
     /// Segment size of channels that are created without one.
     pub segment_bytes: u64,
+    /// The limits of consumer groups.
+    pub groups: GroupSettings,
 }
 
 /// The API of a node for its front-ends.
@@ -120,7 +125,7 @@ struct Shared {
     metrics: Arc<NodeMetrics>,
     handle: OnceLock<NodeHandle>,
     credentials: OnceLock<(Credentials, Option<HostCredentials>)>,
-    coordinator: OnceLock<Weak<dyn ConsumerCoordinator>>,
+    coordinator: OnceLock<Arc<Coordinator>>,
     time_lookups: Arc<Semaphore>,
     batch_checks: Arc<Semaphore>,
     verifying: Arc<Semaphore>,
@@ -168,6 +173,11 @@ impl Broker {
 
     /// Starts to serve requests through the running node. A second call changes nothing.
     pub fn attach(&self, handle: NodeHandle) {
+        let Shared { effects, limits, stopping, coordinator, .. } = &*self.shared;
+        let settings = (limits.groups, limits.request);
+        coordinator.get_or_init(|| {
+            Coordinator::start(handle.clone(), effects.clone(), settings, stopping.subscribe())
+        });
         if self.shared.handle.set(handle).is_err() {
             tracing::warn!("a broker was attached twice");
         }

@@ -3,7 +3,9 @@
 //! | file | content |
 //! |---|---|
 //! | `produce`, `batches` | appends: one validation, then one proposal a batch |
+//! | `pipeline`, `retries` | requests with many batches, and their order on a connection |
 //! | `fetch` | reads from one or several logs, waiting for new records |
+//! | `watch` | which of many logs have new records |
 //! | `offsets` | ends of a log, and what its replica on this node lacks |
 //! | `history` | records by time, ends of leader epochs |
 //! | `verify` | reads that look for damage |
@@ -13,7 +15,10 @@ mod archive;
 pub(crate) mod batches;
 pub(crate) mod fetch;
 mod history;
-mod offsets;
+pub(crate) mod offsets;
+pub(crate) mod pipeline;
 pub(crate) mod produce;
+mod retries;
 pub(crate) mod sizes;
 mod verify;
+pub(crate) mod watch;

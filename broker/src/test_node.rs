@@ -21,7 +21,7 @@ use tidelog_wire::access::{Acl, Operation};
 use tidelog_wire::ids::{ClusterId, GroupId, Incarnation, NodeId, RaftIndex, ReplicaId, Term};
 use tidelog_wire::protocol::{AccessRequest, Answer};
 
-use crate::{Broker, BrokerError, Effects, Limits, Principal};
+use crate::{Broker, BrokerError, Effects, GroupSettings, Limits, Principal};
 
 /// The only data group of a [`TestNode`].
 pub const GROUP: GroupId = GroupId(1);
@@ -37,6 +37,7 @@ pub const LIMITS: Limits = Limits {
     fetch_wait: Duration::from_secs(30),
     request: Duration::from_secs(30),
     segment_bytes: 1 << 20,
+    groups: GroupSettings { initial_delay: Duration::ZERO, ..GroupSettings::DEFAULT },
 };
 
 /// A running node. When it is dropped it ends as if it had been killed.

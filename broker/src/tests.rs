@@ -433,3 +433,28 @@ async fn cursors_are_read_by_name_or_all() {
     let error = broker.set_cursor(log, String::new(), None).await.unwrap_err();
     assert!(matches!(error, BrokerError::InvalidRequest { .. }), "{error}");
 }
+
+/// Story: an idle node admitted 256 appends at a time, also from one request. It refused 740 of 1,000 partitions. And
+/// the end offsets of these partitions took one quorum round each.
+#[tokio::test]
+async fn an_idle_node_takes_a_request_for_many_partitions() {
+    const PARTITIONS: u32 = 1_000;
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let generation =
+        broker.create_channel(NewChannel { partitions: PARTITIONS, ..new("wide") }).await.unwrap().generation;
+    let batch = |partition| PartitionBatch {
+        channel: ChannelRef::Name("wide"),
+        partition,
+        records: batch_of(&["x"]),
+        refusal: None,
+    };
+    let batches = (0..PARTITIONS.cast_signed()).map(batch).collect();
+    let produced = ProducePipeline::new(Arc::clone(&broker)).produce(batches, Duration::MAX).await.await;
+    assert_eq!(produced.iter().find(|produced| !matches!(produced.result, Some(Ok(_)))), None);
+
+    let logs = (0..=PARTITIONS).map(|partition| LogId { generation, partition: Partition(partition) });
+    let mut ends = broker.list_offsets(&logs.map(|log| (log, OffsetQuery::Latest)).collect::<Vec<_>>()).await;
+    assert!(matches!(ends.pop(), Some(Err(BrokerError::UnknownLog { .. }))));
+    assert_eq!(ends, vec![Ok(Some((Offset(1), None))); produced.len()]);
+}

@@ -36,7 +36,9 @@ use tidelog_wire::{encode_enum, encode_struct};
 
 pub use access::AccessChange;
 pub use change::ChannelChange;
-pub use consumers::{CommittedOffset, ConsumerCommand, ConsumerOffset, METADATA_BYTES_MAX};
+pub use consumers::{
+    CommittedOffset, ConsumerCommand, ConsumerOffset, METADATA_BYTES_MAX, MembershipChange, Opaque,
+};
 pub(crate) use ends::weight;
 pub use ends::{Beginning, CURSORS_CONTINUED_MAX, ClosedLogs, Ends, LogEnd};
 pub use error::EntryError;
@@ -91,8 +93,9 @@ pub enum Command {
     Log { log: LogId, command: LogCommand },
     /// Changes nothing, but has every replica take a checkpoint. Data groups only.
     Checkpoint,
-    /// Changes the consumer groups whose offsets this group stores. Data groups only.
-    Consumers(ConsumerCommand),
+    /// Changes the consumer groups that this group stores. `term` is the one in which their coordinator has checked the
+    /// command. It is refused in any other, because another node may have coordinated them since. Data groups only.
+    Consumers { term: Term, command: ConsumerCommand },
     /// Raises the group's apply version for all later entries. The nodes of all members must
     /// support it. It never decreases. All groups.
     RaiseApplyVersion { version: u16 },
@@ -109,7 +112,7 @@ encode_enum!(Command {
     6 = Log { log, command },
     7 = Checkpoint,
     8 = RaiseApplyVersion { version },
-    9 = Consumers(command),
+    9 = Consumers { term, command },
     10 = Meta(command),
 });
 

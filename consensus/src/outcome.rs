@@ -190,13 +190,20 @@ pub enum Refusal {
     TooManyCursors { log: LogId, max: u32 },
     /// The raft group cannot store more consumer groups or offsets.
     #[error(
-        "the offsets of consumer groups reach a limit: {groups_max} groups or {bytes_max} bytes in one raft group; \
+        "consumer groups reach a limit: {groups_max} groups or {bytes_max} bytes in one raft group; \
          delete consumer groups that are not in use"
     )]
     ConsumersFull { groups_max: u32, bytes_max: u64 },
-    /// A newer epoch of the consumer group has already committed offsets.
-    #[error("consumer group `{name}`: epoch {found} is fenced by epoch {current}")]
-    ConsumerFenced { name: String, current: i32, found: i32 },
+    /// The catalogue has its maximum number of consumer groups.
+    #[error(
+        "the cluster has {max} consumer groups, which is the limit; delete unused ones, and wait for an hour"
+    )]
+    ClaimsFull { max: u32 },
+    /// The command comes from an earlier term, or its claim for a new consumer group has expired.
+    #[error(
+        "this node may no longer coordinate the consumer group; find its coordinator, then repeat the request"
+    )]
+    NotCoordinator,
     /// A node does not support this command yet, so it was not proposed.
     #[error(
         "a node supports only apply version {supported}, this command needs {needed}: upgrade all nodes and start them"

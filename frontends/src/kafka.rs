@@ -14,12 +14,9 @@
 //! | `frames` | reads requests, and writes answers |
 //! | `entrance` | limits for clients that have not logged in |
 //! | `login` | users and their passwords |
-//! | `requests` | which APIs are served, and by which function |
-//! | `produce`, `fetch`, `offsets` | records and offsets |
-//! | `metadata` | brokers, topics and their leaders |
-//! | `topics`, `settings` | create, change and delete topics |
-//! | `log_dirs` | sizes of partitions |
-//! | `groups` | consumer groups |
+//! | `apis` | one file for each API |
+//! | `brokers`, `partitions` | what several APIs share |
+//! | `sessions` | fetch sessions |
 //! | `errors` | error codes |
 //!
 //! The limits of connections, requests and memory are those of native clients. `docs/kafka.md` lists
@@ -27,21 +24,15 @@
 //!
 //! Not here: the encoding of requests and responses ([`tidelog_wire::kafka`]).
 
+mod apis;
+mod brokers;
 mod connection;
 mod entrance;
 mod errors;
-mod fetch;
 mod frames;
-mod groups;
-mod log_dirs;
 mod login;
-mod metadata;
-mod offsets;
-mod produce;
-mod requests;
-mod retries;
-mod settings;
-mod topics;
+mod partitions;
+mod sessions;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -51,9 +42,8 @@ use std::time::Duration;
 
 use connection::Arrival;
 use entrance::{Entrance, Place};
-use groups::GroupCoordinator;
-pub(crate) use groups::GroupSettings;
 use login::Hashing;
+use sessions::Sessions;
 use tidelog_tls::HostCredentials;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
@@ -80,7 +70,6 @@ pub(crate) struct KafkaSettings {
     pub(crate) auto_create: bool,
     /// Partitions of a topic that a client creates without a number.
     pub(crate) default_partitions: u32,
-    pub(crate) groups: GroupSettings,
     pub(crate) limits: NativeLimits,
 }
 
@@ -109,7 +98,6 @@ struct Listener {
 #[derive(Debug)]
 struct Shared {
     broker: Arc<Broker>,
-    groups: Arc<GroupCoordinator>,
     settings: KafkaSettings,
     /// True once the connections accept no more requests.
     finishing: watch::Sender<bool>,
@@ -123,6 +111,7 @@ struct Shared {
     /// of other listeners out.
     entrance: Arc<Entrance>,
     hashing: Hashing,
+    sessions: Sessions,
     /// Lines about broken connections.
     lines: Lines,
     /// Lines about failed logins.
@@ -171,13 +160,8 @@ impl FrontEnd for KafkaFrontEnd {
         let opened = std::mem::take(&mut self.sockets).into_iter().map(KafkaSocket::open);
         let opened: Vec<_> = opened.collect::<io::Result<_>>().map_err(failed)?;
         let first = opened.first().ok_or_else(|| failed(io::ErrorKind::NotConnected.into()))?.1;
-        let groups = GroupCoordinator::start(Arc::clone(&broker), self.settings.groups);
-        // The broker is part of the coordinator, so it must not keep it alive.
-        let coordinator = Arc::downgrade(&groups);
-        broker.attach_coordinator(coordinator);
         let connections = self.settings.limits.connections;
         let shared = Arc::new(Shared {
-            groups,
             broker,
             settings: self.settings,
             finishing: watch::Sender::new(false),
@@ -186,6 +170,7 @@ impl FrontEnd for KafkaFrontEnd {
             slots: Arc::new(Semaphore::new(connections)),
             entrance: Entrance::new(connections.div_ceil(2)),
             hashing: Hashing::default(),
+            sessions: Sessions::default(),
             lines: Lines::default(),
             denials: Lines::default(),
         });

@@ -11,6 +11,7 @@ mod isolation;
 mod kafka_client;
 mod producers;
 mod refusals;
+mod sessions;
 
 use std::net::SocketAddr;
 use std::ops::Range;

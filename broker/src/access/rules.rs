@@ -37,7 +37,7 @@ impl Caller {
 
 /// The rules for one principal.
 #[derive(Debug, Default)]
-pub struct OwnRules {
+pub(crate) struct OwnRules {
     /// The rules from which they were selected. As long as this reference exists, a change of the
     /// rules creates a new value at another address.
     selected_from: Weak<Acls>,
@@ -54,8 +54,7 @@ struct Names {
 
 impl OwnRules {
     /// Selects the rules of `all` that hold for `principal`.
-    #[must_use]
-    pub fn of(principal: &Principal, all: &Arc<Acls>) -> Self {
+    pub(crate) fn of(principal: &Principal, all: &Arc<Acls>) -> Self {
         let mut own = Self::default();
         own.follow(all, principal);
         own
@@ -81,8 +80,7 @@ impl OwnRules {
     }
 
     /// Whether a rule allows the operation on this resource, or without a `name`, on any of this kind.
-    #[must_use]
-    pub fn allow(&self, operation: Operation, kind: ResourceKind, name: Option<&str>) -> bool {
+    pub(crate) fn allow(&self, operation: Operation, kind: ResourceKind, name: Option<&str>) -> bool {
         let names = self.allowed.get(&(kind, operation));
         names.is_some_and(|names| name.is_none_or(|name| names.cover(name)))
     }

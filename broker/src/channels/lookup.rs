@@ -29,7 +29,7 @@ const RESERVED_NAMES: [&str; 4] =
     ["__consumer_offsets", "__transaction_state", "__share_group_state", "__cluster_metadata"];
 
 /// How a client names a channel.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ChannelRef<'a> {
     /// The current channel of this name.
     Name(&'a str),

@@ -1,13 +1,9 @@
 //! Lookups in the history of a log: records by time, and ends of leader epochs.
-//!
-//! Leader epochs never fall within a log, and each batch carries its own. So a binary search over
-//! the offsets finds where an epoch ends, without an index that could disagree with the log.
 
 use std::sync::Arc;
 
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_wire::access::Operation;
-use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, TimestampMs};
 
 use crate::{Broker, BrokerError};
@@ -78,10 +74,8 @@ impl Broker {
         log: LogId,
         epoch: LeaderEpoch,
     ) -> Result<(LeaderEpoch, Offset), BrokerError> {
-        self.look_up(log, false, move |reader| {
-            epoch_end(reader.start(), reader.end(), epoch, |offset| epoch_at(reader, offset))
-        })
-        .await
+        self.check_log(Operation::Describe, log)?;
+        Ok(self.reader(log, false).await?.0.epoch_end(epoch))
     }
 
     /// Runs a lookup that reads from disk. Their number is limited, because each may decompress a
@@ -136,35 +130,6 @@ fn newest<E>(
     }
 }
 
-/// Finds the end of `epoch` in `start..end`. `epoch_at` returns the leader epoch of the batch with an
-/// offset, or of the next one, and its first offset. Removed records may have been of `epoch`, so it ends
-/// where the next batch begins.
-fn epoch_end<E>(
-    start: Offset,
-    end: Offset,
-    epoch: LeaderEpoch,
-    epoch_at: impl Fn(Offset) -> Result<(LeaderEpoch, Offset), E>,
-) -> Result<(LeaderEpoch, Offset), E> {
-    let (mut known, mut newer) = (start.get(), end.get());
-    // Every record below `known` is of `epoch` or older, every record from `newer` on is newer.
-    while known < newer {
-        let middle = known + (newer - known) / 2;
-        if epoch_at(Offset(middle))?.0 > epoch { newer = middle } else { known = middle + 1 }
-    }
-    let last = known.checked_sub(1).filter(|last| *last >= start.get());
-    let found = last.map(|last| epoch_at(Offset(last))).transpose()?;
-    let next = if known < end.get() { epoch_at(Offset(known))?.1 } else { end };
-    Ok((found.map_or(epoch, |(found, _)| found), next.max(Offset(known))))
-}
-
-fn epoch_at(reader: &LogReader, offset: Offset) -> Result<(LeaderEpoch, Offset), ReadError> {
-    let read = reader.read(offset, 1)?;
-    let header = read.batches.first().and_then(|batch| BatchHeader::parse(batch).ok());
-    // Only the end of a restored log may have no batch. The engine has verified all others.
-    let found = header.map(|header| (header.leader_epoch, u64::try_from(header.base_offset).unwrap_or(0)));
-    Ok(found.map_or((LeaderEpoch(0), read.next), |(epoch, base)| (LeaderEpoch(epoch), Offset(base))))
-}
-
 #[cfg(test)]
 mod tests {
     use std::convert::Infallible;
@@ -184,27 +149,5 @@ mod tests {
             let expected = largest.and_then(|largest| at(largest).unwrap());
             assert_eq!(newest(at).unwrap(), expected, "{times:?}");
         }
-    }
-
-    /// Regression: after a compaction, Kafka clients were told that records they had read were lost.
-    #[test]
-    fn an_epoch_ends_where_the_next_one_begins() {
-        // Offsets 10 to 17.
-        let epochs = [2, 2, 5, 5, 5, 7, 7, 9];
-        let at = |offset: Offset| -> Result<_, Infallible> {
-            Ok((LeaderEpoch(epochs[usize::try_from(offset.get() - 10).unwrap()]), offset))
-        };
-        let end = |epoch| epoch_end(Offset(10), Offset(18), LeaderEpoch(epoch), at).unwrap();
-        assert_eq!(end(1), (LeaderEpoch(1), Offset(10)), "older than the log");
-        assert_eq!(end(2), (LeaderEpoch(2), Offset(12)));
-        assert_eq!(end(6), (LeaderEpoch(5), Offset(15)), "an epoch without records");
-        assert_eq!(end(9), (LeaderEpoch(9), Offset(18)));
-        // The records at 12 to 14 were removed.
-        let compacted =
-            |offset: Offset| at(if (12..15).contains(&offset.get()) { Offset(15) } else { offset });
-        let found = epoch_end(Offset(10), Offset(18), LeaderEpoch(5), compacted).unwrap();
-        assert_eq!(found, (LeaderEpoch(2), Offset(15)), "a client at offset 15 has lost nothing");
-        let empty = epoch_end(Offset(3), Offset(3), LeaderEpoch(4), at).unwrap();
-        assert_eq!(empty, (LeaderEpoch(4), Offset(3)));
     }
 }

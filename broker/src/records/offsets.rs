@@ -1,17 +1,71 @@
 //! Lookups of offsets, and the readers of logs.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use futures_util::future::join_all;
 use tidelog_consensus::core::{GroupStatus, ProposeError};
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset};
+use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, TimestampMs};
 use tidelog_wire::protocol::OffsetSpec;
 
 use super::produce::Statuses;
 use crate::{Broker, BrokerError, place, read_barrier};
 
+/// An offset that [`Broker::list_offsets`] finds.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OffsetQuery {
+    /// The oldest one that clients can read.
+    Earliest,
+    /// The oldest one on this node. Only the archive has those before it.
+    EarliestLocal,
+    /// The next one that the log assigns.
+    Latest,
+    /// That of the first record at or after this time.
+    Time(TimestampMs),
+    /// That of the first record with the largest time.
+    NewestRecord,
+}
+
+/// An offset, with the time of its record if the query was about times. `None` if there is no such record.
+pub type FoundOffset = Option<(Offset, Option<TimestampMs>)>;
+
 impl Broker {
+    /// Finds offsets in many logs, on any node with a replica. Returns one result for each, in order. They include
+    /// everything that was acknowledged before the call. That takes one quorum round for each raft group.
+    pub async fn list_offsets(
+        &self,
+        queries: &[(LogId, OffsetQuery)],
+    ) -> Vec<Result<FoundOffset, BrokerError>> {
+        let groups: Vec<_> = queries.iter().map(|(log, _)| self.visible_group(*log)).collect();
+        let distinct: BTreeSet<GroupId> = groups.iter().flatten().copied().collect();
+        let rounds =
+            distinct.into_iter().map(|group| async move { (group, self.catch_up_group(group).await) });
+        let rounds: BTreeMap<_, _> = join_all(rounds).await.into_iter().collect();
+        let mut found = Vec::with_capacity(queries.len());
+        for ((log, query), group) in queries.iter().zip(groups) {
+            let round = group.and_then(|group| rounds.get(&group).cloned().unwrap_or(Ok(())));
+            found.push(match round {
+                Ok(()) => self.find_offset(*log, *query).await,
+                Err(error) => Err(error),
+            });
+        }
+        found
+    }
+
+    async fn find_offset(&self, log: LogId, query: OffsetQuery) -> Result<FoundOffset, BrokerError> {
+        let with_time = |found: Option<_>| found.map(|(offset, time)| (offset, Some(time)));
+        let (reader, _) = self.reader(log, true).await?;
+        Ok(match query {
+            OffsetQuery::Earliest => Some((self.start_of(&reader), None)),
+            OffsetQuery::EarliestLocal => Some((reader.start(), None)),
+            OffsetQuery::Latest => Some((reader.end(), None)),
+            OffsetQuery::Time(time) => with_time(self.record_at_time(log, true, time).await?),
+            OffsetQuery::NewestRecord => with_time(self.newest_record(log).await?),
+        })
+    }
+
     /// Looks up an offset. With `any_replica` this node answers from its own replica, which may
     /// lag. Otherwise only the leader answers, and for [`OffsetSpec::Latest`] it asks a quorum
     /// first, so that a deposed leader cannot answer.
@@ -51,9 +105,17 @@ impl Broker {
     /// Waits until this node's replica of `log` has everything that was acknowledged before the call.
     /// After that, lookups with `any_replica` are exact, although another node may lead.
     pub async fn catch_up(&self, log: LogId) -> Result<(), BrokerError> {
+        self.catch_up_group(self.visible_group(log)?).await
+    }
+
+    /// The group of a log that the client may see.
+    fn visible_group(&self, log: LogId) -> Result<GroupId, BrokerError> {
         self.check_log(Operation::Describe, log)?;
+        place::group_of(&self.open()?.catalogue(), log)
+    }
+
+    async fn catch_up_group(&self, group: GroupId) -> Result<(), BrokerError> {
         let handle = self.open()?;
-        let group = place::group_of(&handle.catalogue(), log)?;
         if handle.status(group).is_none_or(|status| status.halted.is_some()) {
             return Err(ProposeError::not_leader(group, handle.leader(group)).into());
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tidelog_consensus::core::{GroupStatus, ProposeError};
 use tidelog_consensus::entry::{Command, Settings};
 use tidelog_consensus::outcome::Outcome;
+use tidelog_consensus::runtime::Admission;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
@@ -15,6 +16,7 @@ use tokio::sync::watch;
 
 use super::batches::{Checked, compacted, validated};
 use crate::counts::FrontEndCounts;
+use crate::effects::Deadline;
 use crate::{Broker, BrokerError, Effects, Later};
 
 /// Longest time for which a rejected batch waits for the name of the next leader.
@@ -56,20 +58,8 @@ impl Broker {
         batch: impl Into<Checked>,
     ) -> Later<Result<Acknowledged, BrokerError>> {
         let batch: Checked = batch.into();
-        let (bytes, submitted) = (batch.len(), self.submit_batch(log, batch, None));
-        self.acknowledge(log, bytes, submitted)
-    }
-
-    /// As [`Broker::produce`], for the oldest batch that `producer` still waits for. If the log may have
-    /// forgotten the producer, it continues with this batch.
-    pub fn resume(
-        self: &Arc<Self>,
-        log: LogId,
-        producer: ProducerId,
-        batch: impl Into<Checked>,
-    ) -> Later<Result<Acknowledged, BrokerError>> {
-        let batch: Checked = batch.into();
-        let (bytes, submitted) = (batch.len(), self.submit_batch(log, batch, Some(producer)));
+        let (bytes, submitted) =
+            (batch.len(), self.submit_batch(&mut Admission::default(), log, batch, None));
         self.acknowledge(log, bytes, submitted)
     }
 
@@ -92,26 +82,39 @@ impl Broker {
         bytes: usize,
         submitted: Result<Submitted, BrokerError>,
     ) -> Later<Result<Acknowledged, BrokerError>> {
-        let started = self.shared.effects.now();
-        let broker = Arc::clone(self);
+        let (broker, appended) = (Arc::clone(self), self.appended(log, bytes, submitted));
         Box::pin(async move {
-            let appended = async {
-                let (records, answer) = submitted?;
-                Ok((records, acknowledged(log, &answer.await?)?))
-            };
-            let (records, acknowledged) = match appended.await {
-                Ok(appended) => appended,
-                Err(error) => return Err(broker.with_next_leader(error).await),
-            };
-            broker.shared.counts.count_append(&acknowledged, records, bytes);
-            broker.shared.counts.append_latency.observe(broker.shared.effects.now().saturating_sub(started));
-            Ok(acknowledged)
+            match appended.await {
+                Ok(acknowledged) => Ok(acknowledged),
+                Err(error) => Err(broker.with_next_leader(error, broker.next_leader_deadline()).await),
+            }
         })
     }
 
-    /// Replaces "no leader" by the name of the next leader, if that is known soon. The client then
+    /// Waits for the outcome of a batch of so many `bytes`, and counts it.
+    pub(super) fn appended(
+        self: &Arc<Self>,
+        log: LogId,
+        bytes: usize,
+        submitted: Result<Submitted, BrokerError>,
+    ) -> impl Future<Output = Result<Acknowledged, BrokerError>> + use<> {
+        let (broker, started) = (Arc::clone(self), self.shared.effects.now());
+        async move {
+            let (records, answer) = submitted?;
+            let acknowledged = acknowledged(log, &answer.await?)?;
+            broker.shared.counts.count_append(&acknowledged, records, bytes);
+            broker.shared.counts.append_latency.observe(broker.shared.effects.now().saturating_sub(started));
+            Ok(acknowledged)
+        }
+    }
+
+    pub(super) fn next_leader_deadline(&self) -> Deadline {
+        self.shared.effects.after(NEXT_LEADER_WAIT)
+    }
+
+    /// Replaces "no leader" by the name of the next leader, if that is known by the `deadline`. The client then
     /// goes there at once instead of polling all nodes.
-    async fn with_next_leader(&self, error: BrokerError) -> BrokerError {
+    pub(super) async fn with_next_leader(&self, error: BrokerError, deadline: Deadline) -> BrokerError {
         let BrokerError::Propose(ProposeError::NoLeader { group } | ProposeError::Superseded { group }) =
             error
         else {
@@ -119,12 +122,16 @@ impl Broker {
         };
         let Ok(handle) = self.attached() else { return error };
         let leader =
-            next_leader(&self.shared.effects, self.shared.node, group, handle.watch_statuses()).await;
+            next_leader(&self.shared.effects, deadline, self.shared.node, group, handle.watch_statuses())
+                .await;
         leader.map_or(error, |leader| ProposeError::NotLeader { group, leader }.into())
     }
 
-    fn submit_batch(
+    /// Proposes a batch. `resuming`: it is the oldest one that this producer still waits for. If the log may have
+    /// forgotten the producer, it continues with this batch.
+    pub(super) fn submit_batch(
         &self,
+        admission: &mut Admission,
         log: LogId,
         batch: Checked,
         resuming: Option<ProducerId>,
@@ -145,7 +152,8 @@ impl Broker {
             Some(inherited) => Command::Resume { log, append_time, inherited, batch },
             None => Command::Append { log, append_time, batch },
         };
-        let answer: Later<_> = Box::pin(handle.submit(group, command, self.shared.limits.request));
+        let answer: Later<_> =
+            Box::pin(handle.submit_next(admission, group, command, self.shared.limits.request));
         Ok((records, answer))
     }
 
@@ -171,14 +179,15 @@ impl Broker {
 }
 
 /// Records in a batch, and the outcome to come.
-type Submitted = (u64, Later<Result<Outcome, ProposeError>>);
+pub(super) type Submitted = (u64, Later<Result<Outcome, ProposeError>>);
 
 /// The replicas of this node, to be watched.
 pub(super) type Statuses = watch::Receiver<Arc<Vec<Arc<GroupStatus>>>>;
 
-/// The other node that leads `group`, or that takes over within [`NEXT_LEADER_WAIT`].
+/// The other node that leads `group`, or that takes over by the `deadline`.
 async fn next_leader(
     effects: &Effects,
+    deadline: Deadline,
     here: NodeId,
     group: GroupId,
     mut statuses: Statuses,
@@ -186,13 +195,13 @@ async fn next_leader(
     let known = |statuses: &Statuses| leader_in(&statuses.borrow(), group);
     let before = known(&statuses);
     // Another node may have taken over between the rejection and this call.
-    if before.is_none_or(|leader| leader == here) {
+    if before.is_none_or(|leader| leader == here) && !effects.has_passed(deadline) {
         let changed = statuses.wait_for(|now| {
             let leader = leader_in(now, group);
             leader.is_some() && leader != before
         });
         // After the timeout the old answer is still true.
-        drop(effects.timeout(NEXT_LEADER_WAIT, changed).await);
+        drop(effects.timeout_at(deadline, changed).await);
     }
     known(&statuses).filter(|leader| *leader != here)
 }
@@ -229,7 +238,8 @@ mod tests {
     use crate::test_node::{GROUP, status};
 
     async fn ask(statuses: Statuses) -> Option<NodeId> {
-        next_leader(&Effects::system(), NodeId(0), GROUP, statuses).await
+        let effects = Effects::paused();
+        next_leader(&effects, effects.after(NEXT_LEADER_WAIT), NodeId(0), GROUP, statuses).await
     }
 
     fn led_by(leader: Option<u64>) -> Arc<Vec<Arc<GroupStatus>>> {

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::entry::{AccessChange, ConsumerCommand, MetaCommand};
+use tidelog_consensus::entry::{AccessChange, MetaCommand};
 use tidelog_consensus::outcome::Outcome;
 use tidelog_tls::scram::{self, ScramHash};
 use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{Chain, ChannelUuid, ClusterId, LeaderEpoch, ProducerId, Term};
+use tidelog_wire::ids::{Chain, ChannelUuid, ClusterId, LeaderEpoch};
 use tidelog_wire::protocol::{AccessRequest, Answer, BackupStep, ConsumerRequest};
 
 use super::*;
@@ -16,12 +16,13 @@ use crate::test_node::{CLUSTER as CLUSTER_ID, acl, change_access};
 /// Methods for front-ends that need no permission.
 const FREE: &[(&str, &str)] = &[
     ("compacted_to", "says nothing about the records"),
+    ("takes_batches", "only saves work: the append has the check"),
     ("new", "creates the node's own broker"),
     ("attach", "part of the start"),
     ("attach_credentials", "part of the start"),
     ("begin_stop", "part of the stop"),
     ("serve_as", "creates a broker with fewer permissions"),
-    ("attach_coordinator", "part of the start"),
+    ("consumer_groups", "each of its requests has a check, which the Kafka front-end tests"),
     ("stopped", "part of the stop"),
     ("limited_client", "says who calls"),
     ("is_cut_off", "state of this node"),
@@ -33,7 +34,6 @@ const FREE: &[(&str, &str)] = &[
     ("scram_keys", "needed before a client has any permission; never sent to one"),
     ("check", "is the check"),
     ("check_creation", "is the check"),
-    ("may_see_group", "is the check"),
     ("add_expected_leaders", "completes what the client may see"),
     ("connected", "state of this node"),
     ("is_stopping", "state of this node"),
@@ -53,7 +53,6 @@ const FREE: &[(&str, &str)] = &[
     ("is_channel_name", "a rule"),
     ("is_reserved_name", "a rule"),
     ("may_write", "is the check"),
-    ("takes_batches", "is the check"),
     ("check_batches", "reads only what the client sent"),
     ("check_copy", "reads only what the client sent"),
     ("copies", "a rule"),
@@ -89,12 +88,12 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
     let fetches = [LogFetch { log, offset: Offset(0), bytes_max: 1, any_replica: false }];
     let limits = FetchLimits { bytes_min: 0, bytes_max: 1, wait: Duration::ZERO };
     let fetched = broker.fetch_many(&fetches, limits, &mut Counted::default()).await.remove(0);
-    let home = ConsumerHome { group: GROUP, term: Term(1) };
     let earliest = broker.offset_at(log, OffsetSpec::Earliest, true).await;
     let described = broker.consumers(ConsumerRequest::Describe { name: "billing".to_owned() }).await;
     vec![
         denied("fetch", READ, &broker.fetch(&fetch(log, 0), &mut Counted::default()).await),
         denied("fetch_many", READ, &fetched),
+        denied("list_offsets", SEE, &broker.list_offsets(&[(log, OffsetQuery::Latest)]).await.remove(0)),
         denied("offset_at", SEE, &earliest),
         denied("keeps_every_key", SEE, &broker.keeps_every_key(log)),
         denied("catch_up", SEE, &broker.catch_up(log).await),
@@ -111,12 +110,6 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         denied("node_status", SEE_CLUSTER, &broker.node_status(true).await),
         denied("log_sizes", SEE_CLUSTER, &broker.log_sizes(|_, _| true).await),
         denied("consumers", SEE_GROUP, &described),
-        denied("consumer_coordinator", SEE_GROUP, &broker.consumer_coordinator("billing")),
-        denied("consumer_home", CHANGE_CLUSTER, &broker.consumer_home("billing")),
-        denied("consumer_catalogue", CHANGE_CLUSTER, &broker.consumer_catalogue()),
-        denied("read_applied_consumers", CHANGE_CLUSTER, &broker.read_applied_consumers(home, |_| ())),
-        denied("read_consumers", CHANGE_CLUSTER, &broker.read_consumers(home, |_| ()).await),
-        ("consumer_homes", CHANGE_CLUSTER, broker.consumer_homes().is_empty()),
         ("metadata", SEE, broker.metadata(None).unwrap().channels.is_empty()),
         ("channel_name", SEE, broker.channel_name(uuid).is_none()),
         ("log_start", SEE, broker.log_start(log).is_none()),
@@ -133,15 +126,12 @@ fn backup_step() -> BackupStep {
 /// Calls that change something, the deletion last.
 async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
     let node = NodeId(0);
-    let home = ConsumerHome { group: GROUP, term: Term(1) };
     let settings = BTreeMap::from([("retention.ms".to_owned(), SettingChange::Reset)]);
     let created =
         broker.create_channels(vec![new("other")], ChannelStart::Continue, &NewSettings::default()).await;
-    let commands = ConsumerCommand::Delete { names: Vec::new() };
     vec![
         denied("produce", WRITE, &broker.produce(log, batch_of(&["x"])).await),
         denied("copy", WRITE, &broker.copy(log, (Offset(0), Chain(0)), (batch_of(&["x"]), None)).await),
-        denied("resume", WRITE, &broker.resume(log, ProducerId(1), batch_of(&["x"])).await),
         denied("init_producer", WRITE, &broker.init_producer().await),
         denied("init_producer_from_any", WRITE, &broker.init_producer_from_any().await),
         denied("set_cursor", READ, &broker.set_cursor(log, "reader".to_owned(), None).await),
@@ -165,7 +155,6 @@ async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
             CHANGE_CLUSTER,
             &broker.access(AccessRequest::RemoveUser { name: "nobody".to_owned() }).await,
         ),
-        denied("change_consumers", CHANGE_CLUSTER, &broker.change_consumers(home, commands).await),
         denied("back_up", CHANGE_CLUSTER, &broker.back_up(backup_step()).await),
         denied("trim", DELETE, &broker.trim(log, Offset(0)).await),
         denied(

@@ -24,6 +24,7 @@ const LIMITS: Limits = Limits {
     fetch_wait: Duration::from_secs(30),
     request: Duration::from_secs(30),
     segment_bytes: 1 << 20,
+    groups: crate::GroupSettings::DEFAULT,
 };
 
 /// A budget without a limit.

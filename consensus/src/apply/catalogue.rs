@@ -17,7 +17,7 @@
 //! | `channels` | generations of channels, and reports about their logs |
 //! | `changes` | settings and more partitions for a channel |
 //! | `defaults` | settings of all channels whose names begin alike |
-//! | `consumers` | which group stores the offsets of a consumer group |
+//! | `consumers` | which group stores a consumer group |
 //! | `nodes` | joining, registering, draining, removing |
 //! | `groups` | groups, their replicas, and reports about their members |
 //! | `producers` | producer ids, and which of them may be older than a channel |
@@ -62,7 +62,7 @@ pub(super) use channels::EndedGeneration;
 pub use channels::{
     AUTO_COPIES, CHANNELS_MAX, ENDED_GENERATIONS_MAX, PARTITIONS_MAX, REPLICAS_MAX, START_OFFSET_MAX,
 };
-pub use consumers::CommittedLog;
+pub use consumers::{CLAIMS_MAX, Claim, CommittedLog};
 pub use defaults::DEFAULTS_MAX;
 use group_placement::{GENESIS_VERSION, GroupPlacement, Replica, UNBOUND};
 pub use groups::GROUPS_MAX;
@@ -105,6 +105,10 @@ pub struct Catalogue {
     pub(super) acls: Arc<Acls>,
     /// Default settings, by the beginning of names.
     pub(super) defaults: Arc<BTreeMap<String, Settings>>,
+    /// The coordinator group of each consumer group.
+    pub(super) claims: Arc<BTreeMap<String, Claim>>,
+    /// The number of the newest claim.
+    pub(super) last_claim: u64,
 }
 
 /// A node in the catalogue.
@@ -167,6 +171,8 @@ impl Catalogue {
             users: Arc::default(),
             acls: Arc::default(),
             defaults: Arc::default(),
+            claims: Arc::default(),
+            last_claim: 0,
         }
     }
 
@@ -207,6 +213,10 @@ impl Catalogue {
                 generations.into_iter().map(|generation| self.delete_channel(generation)).collect(),
             )),
             MetaCommand::MintProducer => self.mint_producer(),
+            MetaCommand::ClaimConsumerGroups { group, above, names } => {
+                self.claim_consumer_groups(group, above, names)
+            }
+            MetaCommand::ForgetConsumerGroups { claims } => Ok(self.forget_consumer_groups(claims)),
         }
     }
 

@@ -239,7 +239,10 @@ impl DataMachine {
             Command::CloseLogs { generations } => self.close_logs(at, &generations),
             Command::Log { log, command } => self.apply_to_log(at, log, command),
             Command::Checkpoint => Ok(Outcome::CheckpointDue),
-            Command::Consumers(command) => Ok(self.consumers.apply(command)),
+            Command::Consumers { term, .. } if term != at.term => {
+                Ok(Outcome::Refused(Refusal::NotCoordinator))
+            }
+            Command::Consumers { command, .. } => Ok(self.consumers.apply(command)),
             // `Machines` raises the apply version of every group itself.
             Command::Meta(_) | Command::RaiseApplyVersion { .. } => {
                 Ok(Outcome::Refused(Refusal::WrongGroup { group: self.group }))

@@ -47,12 +47,13 @@ use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, Members};
 use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, RaftIndex, TimestampMs};
 
-pub use catalogue::Catalogue;
 pub use catalogue::group_placement::GENESIS_VERSION;
+pub use catalogue::{Catalogue, Claim};
 pub(crate) use checkpoints::keep_logs;
 pub use checkpoints::{CheckpointDone, CheckpointJob};
 pub use data::consumers::{
-    CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, ConsumerGroup, ConsumerGroups, ConsumerState,
+    ALL_MEMBERSHIP_BYTES_MAX, CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, ConsumerGroup, ConsumerGroups,
+    ConsumerState, MEMBERSHIP_BYTES_MAX, Membership,
 };
 pub use data::encoding::LOGS_PER_GROUP_MAX;
 pub use data::encoding::Positions;

@@ -1,5 +1,7 @@
-//! Commands that change the offsets of consumer groups.
+//! Commands that change the offsets and the members of consumer groups.
 
+use bytes::Bytes;
+use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
 use tidelog_wire::{encode_enum, encode_newtype, encode_struct};
 
@@ -8,22 +10,53 @@ use super::{LOGS_PER_ENTRY_MAX, TEXT_BYTES_MAX};
 /// Maximum length of the metadata of one committed offset, in bytes.
 pub const METADATA_BYTES_MAX: usize = 4096;
 
-/// Changes the consumer groups whose offsets a data group stores.
+/// Changes the consumer groups that a data group stores.
+///
+/// A name has 1 to [`TEXT_BYTES_MAX`] bytes. `claim` is the number of its [`Claim`](crate::apply::Claim). It matters
+/// only if the command creates the consumer group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the comments of the commands explain the fields")]
 pub enum ConsumerCommand {
     /// Stores offsets of one consumer group, and removes others, at most [`LOGS_PER_ENTRY_MAX`]
-    /// each. A missing offset is not an error. `group_epoch` is the consumer group's own counter,
-    /// which each rebalance increases; -1 for a consumer that is not a member. The name has 1 to
-    /// [`TEXT_BYTES_MAX`] bytes.
-    Commit { name: String, group_epoch: i32, set: Vec<(LogId, ConsumerOffset)>, remove: Vec<LogId> },
-    /// Deletes consumer groups with all their offsets, at most [`LOGS_PER_ENTRY_MAX`]. A missing
+    /// each. A missing offset is not an error.
+    Commit { name: String, claim: u64, set: Vec<(LogId, ConsumerOffset)>, remove: Vec<LogId> },
+    /// Changes the members of one consumer group.
+    SetMembers { name: String, claim: u64, change: MembershipChange },
+    /// Deletes consumer groups with their offsets and members, at most [`LOGS_PER_ENTRY_MAX`]. A missing
     /// one is not an error.
     Delete { names: Vec<String> },
     /// Counts one more hour, and deletes the consumer groups that were inactive for `hours_kept`.
-    /// The number `hour` never decreases. `active` names those that were active since the last
-    /// hour, at most [`LOGS_PER_ENTRY_MAX`].
-    Age { hour: u64, hours_kept: u32, active: Vec<String> },
+    /// The number `hour` never decreases. `active` names those without members that were active since the last
+    /// hour, at most [`LOGS_PER_ENTRY_MAX`]. Claims up to the number `claims_expired` create no group any more.
+    Age { hour: u64, hours_kept: u32, active: Vec<String>, claims_expired: u64 },
+}
+
+/// A change of a [`Membership`](crate::apply::Membership).
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MembershipChange {
+    /// The new epoch.
+    pub epoch: i32,
+    /// The new state.
+    pub state: Opaque,
+    /// Whether `members` are all members. Otherwise the others stay as they are.
+    pub is_complete: bool,
+    /// Members by id, at most [`LOGS_PER_ENTRY_MAX`]. `None` removes one.
+    pub members: Vec<(String, Option<Opaque>)>,
+}
+
+/// Bytes that only the coordinator of consumer groups reads. Encoded as their length (4) and the bytes.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Opaque(pub Bytes);
+
+impl Field for Opaque {
+    fn write(&self, out: &mut FieldWriter) {
+        out.put(&u32::try_from(self.0.len()).unwrap_or(u32::MAX)).bytes(&self.0);
+    }
+
+    fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
+        let length = usize::try_from(from.get::<u32>(field)?).unwrap_or(usize::MAX);
+        Ok(Self(Bytes::copy_from_slice(from.bytes(field, length)?)))
+    }
 }
 
 /// The number that a client has committed. A negative one is no position in the log, and only clients
@@ -60,12 +93,14 @@ pub struct ConsumerOffset {
 encode_enum!(ConsumerCommand {
     1 = Commit {
         name: text TEXT_BYTES_MAX,
-        group_epoch,
+        claim,
         set: list LOGS_PER_ENTRY_MAX,
         remove: list LOGS_PER_ENTRY_MAX,
     },
     2 = Delete { names: list LOGS_PER_ENTRY_MAX },
-    3 = Age { hour, hours_kept, active: list LOGS_PER_ENTRY_MAX },
+    3 = Age { hour, hours_kept, active: list LOGS_PER_ENTRY_MAX, claims_expired },
+    4 = SetMembers { name: text TEXT_BYTES_MAX, claim, change },
 });
 encode_newtype!(CommittedOffset);
 encode_struct!(ConsumerOffset { offset, leader_epoch, metadata: text METADATA_BYTES_MAX });
+encode_struct!(MembershipChange { epoch, state, is_complete, members: list LOGS_PER_ENTRY_MAX });

@@ -73,6 +73,11 @@ pub enum MetaCommand {
     /// Changes the default settings of all channels whose names have this beginning. Those in `reset`
     /// are removed, unless `set` has them.
     ChangeDefaults { beginning: String, set: Settings, reset: Vec<Setting> },
+    /// Gives consumer groups to a raft group, unless they have one, and renews the claims that it has already. The
+    /// new claims have a number `above` this one. At most [`LOGS_PER_ENTRY_MAX`].
+    ClaimConsumerGroups { group: GroupId, above: u64, names: Vec<String> },
+    /// Removes the claims that still have these numbers. At most [`LOGS_PER_ENTRY_MAX`].
+    ForgetConsumerGroups { claims: Vec<(String, u64)> },
 }
 
 encode_enum!(MetaCommand {
@@ -99,6 +104,8 @@ encode_enum!(MetaCommand {
     15 = MintProducer,
     16 = ChangeAccess(change),
     17 = ChangeDefaults { beginning, set, reset: list Setting::ALL.len() },
+    18 = ClaimConsumerGroups { group, above, names },
+    19 = ForgetConsumerGroups { claims },
 });
 
 impl MetaCommand {

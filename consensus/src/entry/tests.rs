@@ -196,15 +196,25 @@ fn golden_of_consumers() -> Vec<Golden> {
     let other = LogId { generation: Generation(41), partition: Partition(0) };
     let commit = ConsumerCommand::Commit {
         name: name.clone(),
-        group_epoch: 7,
+        claim: 7,
         set: vec![(log(), offset)],
         remove: vec![other],
     };
-    let age = ConsumerCommand::Age { hour: 5, hours_kept: 168, active: vec![name.clone()] };
+    let age =
+        ConsumerCommand::Age { hour: 5, hours_kept: 168, active: vec![name.clone()], claims_expired: 6 };
+    let members = vec![("a".to_owned(), Some(Opaque("member".into()))), ("b".to_owned(), None)];
+    let change = MembershipChange { epoch: 2, state: Opaque("state".into()), is_complete: false, members };
+    let members = ConsumerCommand::SetMembers { name: name.clone(), claim: 7, change };
+    let claim = MetaCommand::ClaimConsumerGroups { group: GroupId(2), above: 6, names: vec![name.clone()] };
+    let forget = MetaCommand::ForgetConsumerGroups { claims: vec![(name.clone(), 7)] };
+    let in_term = |command| Command::Consumers { term: Term(3), command };
     vec![
-        case!("commit-offsets", Command::Consumers(commit)),
-        case!("delete-consumers", Command::Consumers(ConsumerCommand::Delete { names: vec![name] })),
-        case!("age-consumers", Command::Consumers(age)),
+        case!("commit-offsets", in_term(commit)),
+        case!("set-members", in_term(members)),
+        case!("delete-consumers", in_term(ConsumerCommand::Delete { names: vec![name] })),
+        case!("age-consumers", in_term(age)),
+        case!("claim-consumer-groups", Command::Meta(claim)),
+        case!("forget-consumer-groups", Command::Meta(forget)),
     ]
 }
 

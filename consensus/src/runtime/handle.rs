@@ -57,6 +57,16 @@ pub struct NodeHandle {
     pub(super) shared: Arc<Shared>,
 }
 
+/// Whether the node has had room for the appends of a request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Admission {
+    /// It has taken none of them yet.
+    #[default]
+    Open,
+    /// It has taken one.
+    Admitted,
+}
+
 /// State shared by all handles.
 pub(super) struct Shared {
     pub(super) identity: Identity,
@@ -143,7 +153,22 @@ impl NodeHandle {
         group: GroupId,
         command: Command,
         within: Duration,
-    ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send + 'static {
+    ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send + use<> {
+        self.submit_next(&mut Admission::default(), group, command, within)
+    }
+
+    /// As [`NodeHandle::submit`], for one of several commands that share `admission`. If one append is admitted, the
+    /// number of waiting ones refuses none of the rest. So a request is never too wide for an idle node.
+    ///
+    /// # Errors
+    /// As [`NodeHandle::submit`].
+    pub fn submit_next(
+        &self,
+        admission: &mut Admission,
+        group: GroupId,
+        command: Command,
+        within: Duration,
+    ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send + use<> {
         let mut append_bytes = None;
         if let Some((log, batch)) = command.batch() {
             self.note_use(log.generation);
@@ -155,8 +180,10 @@ impl NodeHandle {
             Some(_) if shared.full_disks.refuses(shared.board.status(group).as_deref()) => {
                 Err(ProposeError::DiskFull { group })
             }
-            Some(_) => shared.waiters.admit(group, begun),
-            None => Ok(()),
+            Some(_) if *admission == Admission::Open => {
+                shared.waiters.admit(group, begun).map(|()| *admission = Admission::Admitted)
+            }
+            Some(_) | None => Ok(()),
         };
         let too_new = versions::refuse_new(&command, || self.catalogue());
         let (context, data) = entry::encode(command);

@@ -88,7 +88,7 @@ pub use cluster::registration_step::{NextAction, NotRegistered, RegistrationStep
 pub use config::{Addresses, GivenUp, NodeConfig, NodeTuning, ScrubPace, Start, StartError};
 pub use executor::{Executor, Job, NextStep, NodeThread, TimedOut, TokioExecutor};
 pub use fatal::Fatal;
-pub use handle::NodeHandle;
+pub use handle::{Admission, NodeHandle};
 pub use observer::Observer;
 pub use replicas::beginning::{Beginning, Held};
 pub(crate) use start::ARCHIVE_CACHE;

@@ -1,11 +1,12 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use tidelog_engine::log::AppendStamp;
 use tidelog_engine::log::{AppendError, ReadError};
 use tidelog_engine::replica::LogConfig;
 use tidelog_engine::storage::sim_disk::Crash;
 use tidelog_engine::storage::{OpenMode, Position, Storage};
-use tidelog_wire::ids::{Chain, Offset, TimestampMs};
+use tidelog_wire::ids::{Chain, LeaderEpoch, Offset, TimestampMs};
 
 use crate::world::{
     CONFIG, LOG, append, batch, embedded_engine, engine, entry, formatted, log_files, make_checkpoint, open,
@@ -333,4 +334,26 @@ fn damage_begins_where_a_batch_begins_that_says_too_few_records() {
     let lost = Offset(2)..Offset(4);
     assert!(matches!(&error, ReadError::Damaged { range, .. } if *range == lost), "{error}");
     assert_eq!(log.reader().damage(), [lost]);
+}
+
+/// Story: the broker searched the batches on disk for the end of an epoch. kafka-python asks with each fetch, so the
+/// node read 17,000 bytes for each one that it sent.
+#[test]
+fn an_epoch_ends_where_the_next_one_begins() {
+    let engine = engine(&formatted(1));
+    let (mut writer, _) = open(&engine, None);
+    // Each batch has two records.
+    for (index, epoch) in (1..).zip([2, 5, 5, 7]) {
+        let (batch, stamp) = entry(index);
+        writer.append(&batch, AppendStamp { leader_epoch: LeaderEpoch(epoch), ..stamp }).unwrap();
+    }
+    let reader = writer.reader();
+    let ends = || {
+        [1, 2, 6, 7, 9]
+            .map(|epoch| reader.epoch_end(LeaderEpoch(epoch)))
+            .map(|(epoch, end)| (epoch.get(), end.get()))
+    };
+    assert_eq!(ends(), [(1, 0), (2, 2), (5, 6), (7, 8), (7, 8)]);
+    writer.set_log_start(Offset(4)).unwrap();
+    assert_eq!(ends(), [(1, 4), (2, 4), (5, 6), (7, 8), (7, 8)]);
 }

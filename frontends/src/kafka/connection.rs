@@ -31,17 +31,17 @@ use tidelog_tls::{ClientCertificate, HandshakeError, HostCredentials};
 use tidelog_wire::kafka::DecodeError;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::sync::mpsc;
+use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::entrance::Place;
 use super::frames::{FrameReader, Outbox};
 use super::login::{Denied, User, login};
-use super::retries::Retries;
-use super::{Listener, Shared, requests};
+use super::sessions::Session;
+use super::{Listener, Shared, apis};
 use crate::budget::{ConnectionBudget, ConnectionRequests, RequestShare, ResponseBudget, Stalled};
 use crate::listeners::Security;
-use tidelog_broker::{Broker, Later, Principal};
+use tidelog_broker::{Broker, Later, Principal, ProducePipeline};
 
 /// Longest time between two requests. Kafka's limit is the same.
 const IDLE_MAX: Duration = Duration::from_secs(600);
@@ -62,8 +62,10 @@ pub(super) struct Client {
     pub(super) budget: Arc<ConnectionBudget>,
     /// Number of fetches so far.
     pub(super) fetches: AtomicUsize,
-    /// The last refused batch of each of its producers.
-    pub(super) retries: Retries,
+    /// Its fetch session.
+    pub(super) session: Mutex<Option<Session>>,
+    /// Its produce requests.
+    pub(super) pipeline: Arc<ProducePipeline>,
 }
 
 /// What the node does after a request.
@@ -243,13 +245,15 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     let Arrival { from, listener, shared, entering, login_until: _ } = arrival;
     drop(entering);
     let memory = ConnectionRequests::new(&shared.request_budget, principal.clone(), limits.bytes);
+    let broker = shared.broker.serve_as(principal);
     let client = Arc::new(Client {
-        broker: shared.broker.serve_as(principal),
+        pipeline: ProducePipeline::new(Arc::clone(&broker)),
+        broker,
         listener,
         from,
         budget: ConnectionBudget::new(limits.bytes, &shared.budget),
         fetches: AtomicUsize::new(0),
-        retries: Retries::default(),
+        session: Mutex::default(),
         shared,
     });
     let (queue, unanswered) = mpsc::channel(limits.requests);
@@ -299,7 +303,7 @@ async fn read_requests<R: AsyncRead + Unpin>(
         };
         let frame = read.body(bytes, Some(&share)).await?;
         client.broker.counts().kafka_requests.add(1);
-        slot.send(Pending { reply: requests::begin(client, frame).await?, _share: share });
+        slot.send(Pending { reply: apis::begin(client, frame).await?, _share: share });
     }
 }
 

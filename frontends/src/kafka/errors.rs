@@ -6,11 +6,13 @@
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "other errors have the code of `of_any`")]
 
-use tidelog_consensus::core::ProposeError;
 use tidelog_wire::access::ResourceKind;
 use tidelog_wire::kafka::ErrorCode;
 
-use tidelog_broker::BrokerError;
+use tidelog_broker::{BrokerError, ProposeError};
+
+/// Why a request is refused.
+pub(super) type Refused = (ErrorCode, String);
 
 /// The code for a batch that was not acknowledged.
 pub(super) fn of_produce(error: &BrokerError) -> ErrorCode {
@@ -49,15 +51,6 @@ pub(super) fn of_settings(error: &BrokerError) -> ErrorCode {
     match error {
         BrokerError::InvalidRequest { .. } => ErrorCode::INVALID_CONFIG,
         error => of_change(error),
-    }
-}
-
-/// The code for a request about a consumer group that is not passed on.
-pub(super) fn of_access(error: &BrokerError) -> ErrorCode {
-    match error {
-        BrokerError::Denied { .. } => of_any(error),
-        // Clients retry after this code.
-        _ => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
     }
 }
 

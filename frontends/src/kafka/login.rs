@@ -38,9 +38,9 @@ use tidelog_wire::limits::KAFKA_FRAME_BYTES_BEFORE_LOGIN;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::sleep;
 
+use super::apis;
 use super::connection::{Arrival, Broken, End};
 use super::frames::{FrameReader, Outbox};
-use super::requests;
 use mechanism::Mechanism;
 use scram::{Challenge, ClientFirst};
 use users::{Found, Users};
@@ -168,7 +168,7 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         let header = decode_header(&frame).map_err(Broken::from)?;
         match allowed(&header, frame)? {
             Allowed::Versions => {
-                let versions = requests::api_versions(header.version);
+                let versions = apis::api_versions(header.version);
                 send(out, &header, &Response::ApiVersions(versions)).await?;
             }
             Allowed::Handshake(request) => {
@@ -219,7 +219,7 @@ enum Allowed {
 /// Decodes the request only if it is allowed.
 #[expect(clippy::wildcard_enum_match_arm, reason = "the list has no other request")]
 fn allowed(header: &RequestHeader, frame: Bytes) -> Result<Allowed, Broken> {
-    if !requests::BEFORE_LOGIN.contains(&header.api) {
+    if !apis::BEFORE_LOGIN.contains(&header.api) {
         return Err(Broken::BeforeLogin);
     }
     match decode_request(frame)? {

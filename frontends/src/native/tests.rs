@@ -55,6 +55,7 @@ async fn serve_with(limits: NativeLimits) -> Served {
         fetch_wait: Duration::from_secs(30),
         request: Duration::from_secs(60),
         segment_bytes: 1 << 20,
+        groups: tidelog_broker::GroupSettings::DEFAULT,
     };
     let node = TestNode::start().await;
     let broker = node.broker(broker_limits);

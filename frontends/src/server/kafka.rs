@@ -3,7 +3,6 @@
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use tidelog_engine::storage::Storage;
 use tidelog_tls::{HostCredentials, PemFile};
@@ -14,7 +13,7 @@ use super::credentials::read_text;
 use super::error::ServerError;
 use crate::budget::RequestBudget;
 use crate::config::{Configuration, Endpoints, Settings};
-use crate::kafka::{GroupSettings, KafkaFrontEnd, KafkaSettings, KafkaSocket};
+use crate::kafka::{KafkaFrontEnd, KafkaSettings, KafkaSocket};
 use crate::listeners::ByListener;
 use crate::native::NativeLimits;
 
@@ -101,12 +100,6 @@ pub(super) fn front_end(
 }
 
 fn settings(settings: &Settings, limits: NativeLimits) -> KafkaSettings {
-    let hour = Duration::from_secs(3_600);
-    let offsets_kept = hour.saturating_mul(u32::try_from(settings.kafka_offsets_hours).unwrap_or(u32::MAX));
-    KafkaSettings {
-        auto_create: settings.kafka_auto_create,
-        default_partitions: u32::try_from(settings.kafka_default_partitions).unwrap_or(u32::MAX),
-        groups: GroupSettings { offsets_kept, ..GroupSettings::default() },
-        limits,
-    }
+    let default_partitions = u32::try_from(settings.kafka_default_partitions).unwrap_or(u32::MAX);
+    KafkaSettings { auto_create: settings.kafka_auto_create, default_partitions, limits }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::budget::RequestBudget;
 use crate::config::Settings;
 use crate::native::NativeLimits;
-use tidelog_broker::Limits;
+use tidelog_broker::{GroupSettings, Limits};
 
 /// Most bytes of responses that are read and sent at a time, for all clients together.
 const ALL_ANSWER_BYTES_MAX: usize = 1 << 30;
@@ -21,12 +21,14 @@ const ANSWER_STALL: Duration = Duration::from_secs(30);
 const ANSWER_BYTES_PER_SECOND_MIN: usize = 256 << 10;
 
 pub(super) fn of_requests(settings: &Settings) -> Limits {
+    let offsets_kept = Duration::from_secs(settings.kafka_offsets_hours.saturating_mul(3_600));
     Limits {
         batch_bytes: size(settings.batch_bytes),
         fetch_bytes: size(settings.fetch_bytes),
         fetch_wait: Duration::from_millis(settings.fetch_wait_ms),
         request: Duration::from_millis(settings.request_ms),
         segment_bytes: settings.segment_bytes,
+        groups: GroupSettings { offsets_kept, ..GroupSettings::DEFAULT },
     }
 }
 

@@ -165,7 +165,7 @@ mod tests {
     use tidelog_wire::ids::ClusterId;
 
     use super::*;
-    use tidelog_broker::Limits;
+    use tidelog_broker::test_node::LIMITS;
 
     struct Scene {
         folder: tempfile::TempDir,
@@ -194,13 +194,7 @@ mod tests {
         replace_file(&OsStorage, &path.join("ca.pem"), authority.cert_pem().as_bytes()).unwrap();
         write(path, &authority.issue_node(NodeId(0)).unwrap());
         let paths = PemPaths { ca: path.join("ca.pem"), cert: path.join("n.pem"), key: path.join("n.key") };
-        let limits = Limits {
-            batch_bytes: 1,
-            fetch_bytes: 1,
-            fetch_wait: Duration::ZERO,
-            request: Duration::ZERO,
-            segment_bytes: 1,
-        };
+        let limits = LIMITS;
         let renewal = Renewal {
             storage: Arc::new(OsStorage),
             renewed: vec![Renewed::Node {
@@ -219,8 +213,8 @@ mod tests {
         (Scene { folder, renewal }, authority)
     }
 
-    #[test]
-    fn a_new_certificate_is_taken_and_a_broken_one_leaves_the_old_in_use() {
+    #[tokio::test]
+    async fn a_new_certificate_is_taken_and_a_broken_one_leaves_the_old_in_use() {
         let (scene, authority) = scene();
         let (folder, counts) = (scene.folder.path(), scene.renewal.broker.counts());
         assert_eq!(scene.check(Trigger::Signal, None), None);
@@ -250,8 +244,8 @@ mod tests {
 
     /// Story: a certificate was renewed for the wrong host, and another one expired. The node had checked
     /// both only when it started.
-    #[test]
-    fn a_certificate_that_kafka_clients_refuse_is_found_while_the_node_runs() {
+    #[tokio::test]
+    async fn a_certificate_that_kafka_clients_refuse_is_found_while_the_node_runs() {
         let (mut scene, folder) = (scene().0, tempfile::tempdir().unwrap());
         let end = TimestampMs(clock::wall().get() / 1000 * 1000 + 3_600_000);
         let authority = HostAuthority::create().unwrap().expiring(end);

@@ -88,12 +88,12 @@ async fn the_epoch_of_a_fetch_decides_whether_it_needs_a_session() {
         let request = FetchRequest { session_id, session_epoch, ..fetch(&[(0, 0, 1 << 20)], 1, 0) };
         let found = ask!(client, 10, Fetch, request);
         let read = found.responses.first().map(|topic| records(topic.partitions[0].records.clone().joined()));
-        (found.error_code, found.session_id, read.map(|read| read.len()))
+        (found.error_code, found.session_id > 0, read.map(|read| read.len()))
     };
-    for id in [-1, 0, 5] {
-        assert_eq!(in_session(id, -1).await, (ErrorCode::NONE, 0, Some(1)));
-        assert_eq!(in_session(id, 0).await, (ErrorCode::NONE, 0, Some(1)));
-        assert_eq!(in_session(id, 1).await, (ErrorCode::FETCH_SESSION_ID_NOT_FOUND, 0, None));
+    for id in [-1, 0, 500] {
+        assert_eq!(in_session(id, -1).await, (ErrorCode::NONE, false, Some(1)));
+        assert_eq!(in_session(id, 0).await, (ErrorCode::NONE, true, Some(1)));
+        assert_eq!(in_session(id, 1).await, (ErrorCode::FETCH_SESSION_ID_NOT_FOUND, false, None));
     }
 }
 

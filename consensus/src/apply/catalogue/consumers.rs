@@ -1,14 +1,37 @@
-//! Which raft group stores the offsets of a consumer group.
+//! Which raft group stores a consumer group: its *coordinator group*.
 //!
-//! The choice follows from the name, so nothing is stored for it. Only the data groups of the
-//! bootstrap take part: groups that are added later would change the result, and offsets do not
-//! move. If all replicas of a group are lost, only its own consumer groups get another one. If no replica of
-//! any such group is left, the oldest later group stores all offsets.
+//! A hash spreads new names over all raft groups of that moment. The catalogue then keeps the choice, so raft groups
+//! that are added later get new consumer groups, and take none away. If all replicas of a raft group are lost, only its
+//! own consumer groups get another one.
 
+use std::sync::Arc;
+
+use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, LogId};
 
 use super::Catalogue;
-use crate::entry::Replication;
+use crate::entry::{Replication, items};
+use crate::outcome::{Outcome, Refusal};
+
+/// Maximum number of consumer groups in a cluster, including those that were deleted in the last hour.
+pub const CLAIMS_MAX: u32 = 65_536;
+
+/// The right of a raft group to store a consumer group.
+///
+/// No entry changes two raft groups, and still a consumer group is only ever stored where the catalogue says:
+/// 1. A raft group creates a consumer group only with a claim that has not expired there.
+/// 2. It lets its claims expire once an hour. That does not affect the consumer groups that it stores.
+/// 3. The catalogue forgets a claim only if it has expired and its consumer group is not stored. That claim can never
+///    create the group, and a renewed one has another number.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Claim {
+    /// The coordinator group.
+    pub group: GroupId,
+    /// Above the numbers of all earlier claims.
+    pub number: u64,
+}
+
+encode_struct!(Claim { group, number });
 
 /// What became of a log for which a consumer group has committed an offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,32 +47,70 @@ pub enum CommittedLog {
 }
 
 impl Catalogue {
-    /// The raft group that stores the offsets of the consumer group `name`. Its leader coordinates
-    /// the consumer group. `None` only while all groups that could do that are lost.
+    /// The raft group that stores the consumer group `name`, or that would store a new one. Its leader is the
+    /// coordinator. `None` only while all raft groups that could do that are lost.
     #[must_use]
-    pub fn consumer_home(&self, name: &str) -> Option<GroupId> {
-        self.consumer_homes().max_by_key(|group| (weight(name, *group), *group))
+    pub fn coordinator_group(&self, name: &str) -> Option<GroupId> {
+        let candidates = self.data_groups().filter(|group| self.takes_consumer_groups(*group));
+        let new = || candidates.max_by_key(|group| (weight(name, *group), *group));
+        self.claim(name).map(|claim| claim.group).or_else(new)
     }
 
-    /// All raft groups that may store consumer groups.
-    pub fn consumer_homes(&self) -> impl Iterator<Item = GroupId> {
-        // All groups of the bootstrap have the same first replicas. Replica ids are never reused, so
-        // no later group has them.
-        let first = self.groups.get(&GroupId::META).map(|meta| &meta.genesis);
-        let of_bootstrap =
-            self.data_groups().filter(|group| self.groups.get(group).map(|known| &known.genesis) == first);
-        let mut homes: Vec<GroupId> = of_bootstrap.collect();
-        if homes.is_empty() {
-            let is_auto =
-                |group| self.groups.get(&group).is_some_and(|known| known.replication == Replication::Auto);
-            homes
-                .extend(self.data_groups().find(|group| is_auto(*group) && !self.is_group_abandoned(*group)));
+    /// The claim for a name, unless its raft group is lost.
+    #[must_use]
+    pub fn claim(&self, name: &str) -> Option<Claim> {
+        self.claims.get(name).copied().filter(|claim| !self.is_group_lost(claim.group))
+    }
+
+    /// The names and numbers of the claims of a raft group.
+    pub fn claims_of(&self, group: GroupId) -> impl Iterator<Item = (&str, u64)> {
+        let claims = self.claims.iter().filter(move |(_, claim)| claim.group == group);
+        claims.map(|(name, claim)| (name.as_str(), claim.number))
+    }
+
+    /// Whether `group` may be the coordinator group of any name.
+    #[must_use]
+    pub fn may_coordinate(&self, group: GroupId) -> bool {
+        self.takes_consumer_groups(group)
+            || !self.is_group_lost(group) && self.claims_of(group).next().is_some()
+    }
+
+    /// A raft group with a fixed number of replicas may have only one.
+    fn takes_consumer_groups(&self, group: GroupId) -> bool {
+        let is_auto = self.groups.get(&group).is_some_and(|known| known.replication == Replication::Auto);
+        group != GroupId::META && is_auto && !self.is_group_lost(group) && !self.is_group_abandoned(group)
+    }
+
+    pub(super) fn claim_consumer_groups(
+        &mut self,
+        group: GroupId,
+        above: u64,
+        mut names: Vec<String>,
+    ) -> Result<Outcome, Refusal> {
+        if group == GroupId::META || !self.groups.contains_key(&group) {
+            return Err(Refusal::UnknownGroup { group });
         }
-        homes.into_iter().filter(|group| !self.is_group_lost(*group))
+        names.retain(|name| self.claim(name).is_none_or(|claim| claim.group == group));
+        let new = names.iter().filter(|name| !self.claims.contains_key(*name)).count();
+        if self.claims.len() + new > items(CLAIMS_MAX) {
+            return Err(Refusal::ClaimsFull { max: CLAIMS_MAX });
+        }
+        let number =
+            self.last_claim.max(above).checked_add(1).ok_or(Refusal::Exhausted { counter: "claims" })?;
+        self.last_claim = number;
+        Arc::make_mut(&mut self.claims).extend(names.into_iter().map(|name| (name, Claim { group, number })));
+        Ok(Outcome::Noted)
     }
-}
 
-impl Catalogue {
+    pub(super) fn forget_consumer_groups(&mut self, claims: Vec<(String, u64)>) -> Outcome {
+        for (name, number) in claims {
+            if self.claims.get(&name).is_some_and(|claim| claim.number == number) {
+                Arc::make_mut(&mut self.claims).remove(&name);
+            }
+        }
+        Outcome::Noted
+    }
+
     /// What became of a log for which a consumer group has committed an offset.
     #[must_use]
     pub fn committed_log(&self, log: LogId) -> CommittedLog {
@@ -66,7 +127,7 @@ impl Catalogue {
     }
 }
 
-/// A number that spreads names evenly over groups. It must never change: it tells where offsets are.
+/// A number that spreads names evenly over groups.
 /// FNV-1a over the name, mixed with the group by the finalizer of `SplitMix64`.
 fn weight(name: &str, group: GroupId) -> u64 {
     const FNV_START: u64 = 0xcbf2_9ce4_8422_2325;
@@ -80,36 +141,54 @@ fn weight(name: &str, group: GroupId) -> u64 {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use tidelog_wire::ids::NodeId;
 
     use super::*;
     use crate::entry::MetaCommand;
 
-    fn homes(catalogue: &Catalogue) -> Vec<GroupId> {
-        (0..1000).map(|number| catalogue.consumer_home(&format!("group-{number}")).unwrap()).collect()
+    fn claim(catalogue: &mut Catalogue, name: &str, group: u64) -> Claim {
+        let (group, names) = (GroupId(group), vec![name.to_owned()]);
+        catalogue.apply(MetaCommand::ClaimConsumerGroups { group, above: 0, names });
+        catalogue.claim(name).unwrap()
     }
 
-    /// The home of a name is persisted state in disguise, so these results may never change.
+    /// Story: only the raft groups of the bootstrap coordinated. A cluster that had grown from one node had one
+    /// coordinator.
     #[test]
-    fn a_consumer_group_keeps_its_home_when_raft_groups_are_added() {
-        let mut catalogue = Catalogue::genesis(&[1, 2, 3, 4].map(GroupId), &[0, 1, 2].map(NodeId));
-        let before = homes(&catalogue);
-        let mut counts = BTreeMap::new();
-        for home in &before {
-            *counts.entry(*home).or_insert(0) += 1;
-        }
-        assert_eq!(counts.len(), 4);
-        assert!(counts.values().all(|count| (200..300).contains(count)), "{counts:?}");
-        catalogue.apply(MetaCommand::CreateGroup {
-            group: GroupId(5),
-            replication: Replication::Auto,
-            nodes: [0, 1, 2].map(NodeId).to_vec(),
+    fn a_later_raft_group_gets_new_consumer_groups_and_takes_none_away() {
+        let nodes = [0, 1, 2].map(NodeId);
+        let mut catalogue = Catalogue::genesis(&[GroupId(1)], &nodes);
+        let names = |prefix: &'static str| (0..1000).map(move |number| format!("{prefix}-{number}"));
+        catalogue.apply(MetaCommand::ClaimConsumerGroups {
+            group: GroupId(1),
+            above: 0,
+            names: names("old").collect(),
         });
-        assert!(catalogue.group(GroupId(5)).is_some());
-        assert_eq!(homes(&catalogue), before);
-        let fixed = ["", "billing", "audit"].map(|name| catalogue.consumer_home(name).unwrap().get());
-        assert_eq!(fixed, [4, 1, 4]);
+        let later = GroupId(2);
+        catalogue.apply(MetaCommand::CreateGroup {
+            group: later,
+            replication: Replication::Auto,
+            nodes: nodes.to_vec(),
+        });
+        let in_later =
+            |prefix| names(prefix).filter(|name| catalogue.coordinator_group(name) == Some(later)).count();
+        assert_eq!(in_later("old"), 0);
+        assert!((400..600).contains(&in_later("new")));
+        assert_eq!(Catalogue::decode(&catalogue.encode()), Ok(catalogue));
+    }
+
+    #[test]
+    fn the_first_claim_wins_and_a_renewed_one_is_not_forgotten() {
+        let mut catalogue = Catalogue::genesis(&[1, 2].map(GroupId), &[NodeId(0)]);
+        let first = claim(&mut catalogue, "billing", 1);
+        assert_eq!(claim(&mut catalogue, "billing", 2), first);
+        let renewed = claim(&mut catalogue, "billing", 1);
+        let forget = |claim: Claim| MetaCommand::ForgetConsumerGroups {
+            claims: vec![("billing".to_owned(), claim.number)],
+        };
+        catalogue.apply(forget(first));
+        assert_eq!(catalogue.claim("billing"), Some(renewed));
+        catalogue.apply(forget(renewed));
+        assert_eq!(claim(&mut catalogue, "billing", 2).group, GroupId(2));
     }
 }

@@ -16,7 +16,7 @@ use super::channel::{Channel, ChannelState};
 use super::defaults::{DEFAULTS_MAX, check_beginning};
 use super::group_placement::{GroupPlacement, Replica, ReportedMembers, UNBOUND};
 use super::{
-    ACLS_MAX, CHANNELS_MAX, Catalogue, ENDED_GENERATIONS_MAX, EndedGeneration, GROUPS_MAX,
+    ACLS_MAX, CHANNELS_MAX, CLAIMS_MAX, Catalogue, ENDED_GENERATIONS_MAX, EndedGeneration, GROUPS_MAX,
     INCARNATIONS_RETIRED_MAX, NODES_MAX, Node, PARTITIONS_PER_CHANNEL_MAX, USERS_MAX, check_acl, check_user,
 };
 use crate::entry::{MEMBERS_MAX, Settings, items};
@@ -86,6 +86,8 @@ impl Catalogue {
     /// | `users`           | list | text name, keys as in entries; ascending by name |
     /// | `acls`            | list | rule as in entries; ascending by principal, then by resource |
     /// | `defaults`        | list | text beginning of names, settings as in entries, not empty; ascending by beginning |
+    /// | `last_claim`      |    8 | number of the newest claim |
+    /// | `claims`          | list | text name of a consumer group, raft group (8), number (8); ascending by name |
     ///
     /// `ends` are a list of: partition (4), offset (8), list of: text cursor name. `settings` are a list of:
     /// setting (1), value (8). Both are ascending.
@@ -101,6 +103,7 @@ impl Catalogue {
         out.map(&self.ended, ENDED_GENERATIONS_MAX);
         out.put(self.ends.as_ref()).map(&self.users, items(USERS_MAX)).map(&self.acls, items(ACLS_MAX));
         out.map(&self.defaults, items(DEFAULTS_MAX));
+        out.put(&self.last_claim).map(&self.claims, items(CLAIMS_MAX));
         out.into_bytes()
     }
 
@@ -139,6 +142,8 @@ impl Catalogue {
         catalogue.ends = Arc::new(from.get("ends")?);
         catalogue.read_access(&mut from)?;
         catalogue.read_defaults(&mut from)?;
+        catalogue.last_claim = from.get("last_claim")?;
+        catalogue.claims = Arc::new(from.map("claims", items(CLAIMS_MAX))?);
         from.end()?;
         Ok(catalogue)
     }

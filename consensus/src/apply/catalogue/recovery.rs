@@ -164,9 +164,10 @@ mod tests {
         let mut catalogue = Catalogue::genesis(&[first, later], &[here, there]);
         catalogue.groups.get_mut(&first).unwrap().replicas.retain(|_, replica| replica.node == there);
         catalogue.groups.get_mut(&later).unwrap().genesis.retain(|(_, node)| *node == here);
-        assert_eq!(catalogue.consumer_home("billing"), Some(first));
+        catalogue.claim_consumer_groups(first, 0, vec!["billing".to_owned()]).unwrap();
+        assert_eq!(catalogue.coordinator_group("billing"), Some(first));
         catalogue.remove_lost_nodes(&BTreeSet::from([there]));
-        assert_eq!(catalogue.consumer_home("billing"), Some(later));
+        assert_eq!(catalogue.coordinator_group("billing"), Some(later));
     }
 
     /// After a recovery, only a new report of a group's leader shows that an older replica has

@@ -1,20 +1,21 @@
-//! Consumer groups: their committed offsets, stored by one raft group for each consumer group.
+//! Consumer groups: their committed offsets and their members, stored by one raft group for each consumer group.
 //!
 //! Why these are not cursors ([`super::cursors`]), although both are named offsets: a member commits
 //! the offsets of many partitions at one node, the coordinator. Their logs may be in several raft
 //! groups with different leaders. Cursors are stored with each log, so one commit would be several
 //! entries on several nodes, could succeed for some partitions only, and could not be fenced by the
-//! epoch of the consumer group.
+//! members of the consumer group.
 //!
-//! [`Catalogue::consumer_home`](crate::apply::Catalogue::consumer_home) names the raft group. Its
-//! leader coordinates the members, which are not replicated.
+//! [`Catalogue::coordinator_group`](crate::apply::Catalogue::coordinator_group) names the raft group. Its
+//! leader coordinates the members. It stores them here as bytes that only it reads. Offsets and members have limits
+//! of their own, so neither displaces the other.
 //!
 //! Each offset belongs to one log, so to one generation of the channel. This state machine does not
 //! know channels. The coordinator removes the offsets of ended generations with a later commit.
 //!
 //! **Expiry without a clock.** While a raft group stores consumer groups, its leader proposes one
 //! [`ConsumerCommand::Age`] an hour. It measures the hour with a clock that cannot jump, and names
-//! the active groups. So a wrong clock deletes nothing, and a change of the leader only extends the
+//! the active groups that have no members. So a wrong clock deletes nothing, and a change of the leader only extends the
 //! time that offsets are kept.
 //!
 //! Readers on other threads share the state. Only apply writes it.
@@ -26,16 +27,23 @@ use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::LogId;
 
-use crate::entry::{ConsumerCommand, ConsumerOffset, LOGS_PER_ENTRY_MAX, items};
+use crate::entry::{ConsumerCommand, ConsumerOffset, LOGS_PER_ENTRY_MAX, MembershipChange, Opaque, items};
 use crate::outcome::{Outcome, Refusal};
 
 /// Maximum number of consumer groups in one raft group. One entry can name all of them.
 pub const CONSUMER_GROUPS_MAX: u32 = 4096;
-/// Maximum size of all consumer groups in one raft group: names, metadata, and
-/// [`OFFSET_BYTES`] for each offset.
+/// Maximum size of the offsets in one raft group: their metadata, and [`OFFSET_BYTES`] for each.
 pub const CONSUMER_BYTES_MAX: u64 = 16 << 20;
+/// Maximum size of the members of one consumer group, in bytes. One entry can have all of them.
+pub const MEMBERSHIP_BYTES_MAX: usize = 8 << 20;
+/// Maximum size of the members of all consumer groups in one raft group.
+pub const ALL_MEMBERSHIP_BYTES_MAX: usize = 32 << 20;
+/// Hours for which a group without members and offsets is kept, so that tools can see and delete it.
+const EMPTY_HOURS: u64 = 1;
 /// The size that one offset without metadata counts.
 const OFFSET_BYTES: u64 = 64;
+const FULL: Refusal =
+    Refusal::ConsumersFull { groups_max: CONSUMER_GROUPS_MAX, bytes_max: CONSUMER_BYTES_MAX };
 const _: () = assert!(LOGS_PER_ENTRY_MAX == 4096);
 
 /// The consumer groups of one raft group. Clones share them.
@@ -48,23 +56,60 @@ pub struct ConsumerGroups {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConsumerState {
     hour: u64,
+    claims_expired: u64,
     groups: BTreeMap<String, ConsumerGroup>,
-    /// Size of `groups` as counted for [`CONSUMER_BYTES_MAX`].
+    /// Size of the offsets in `groups` as counted for [`CONSUMER_BYTES_MAX`].
     bytes: u64,
+    /// Size of the members in `groups`.
+    membership_bytes: usize,
 }
 
-/// The stored part of one consumer group. It has at least one offset.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The stored part of one consumer group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ConsumerGroup {
-    /// The newest epoch that committed offsets; -1 if no member has.
-    pub group_epoch: i32,
     /// The hour of the last activity.
     pub active: u64,
     /// The committed offsets.
     pub offsets: BTreeMap<LogId, ConsumerOffset>,
+    /// The members.
+    pub membership: Membership,
 }
 
-encode_struct!(ConsumerGroup { group_epoch, active, offsets: map offsets_max() });
+/// The members of a consumer group, as its coordinator has saved them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Membership {
+    /// The group's own counter, which each rebalance increases. 0 if it has never had members.
+    pub epoch: i32,
+    /// What belongs to no single member.
+    pub state: Opaque,
+    /// The members by id, at most [`LOGS_PER_ENTRY_MAX`].
+    pub members: BTreeMap<String, Opaque>,
+}
+
+encode_struct! {
+    ConsumerGroup { active, offsets: map offsets_max(), membership }
+    Membership { epoch, state, members: map LOGS_PER_ENTRY_MAX }
+}
+
+impl Membership {
+    /// Applies a change. Without members, only the epoch stays.
+    pub fn apply(&mut self, MembershipChange { epoch, state, is_complete, members }: MembershipChange) {
+        if is_complete {
+            self.members.clear();
+        }
+        for (id, member) in members {
+            match member {
+                Some(member) => drop(self.members.insert(id, member)),
+                None => drop(self.members.remove(&id)),
+            }
+        }
+        (self.epoch, self.state) = (epoch, if self.members.is_empty() { Opaque::default() } else { state });
+    }
+
+    fn bytes(&self) -> usize {
+        self.members.iter().map(|(id, member)| id.len() + member.0.len()).sum::<usize>() + self.state.0.len()
+    }
+}
 
 impl ConsumerGroups {
     pub(super) fn of(state: ConsumerState) -> Self {
@@ -97,82 +142,116 @@ impl ConsumerState {
         self.hour
     }
 
-    /// A consumer group with committed offsets.
+    /// No [`Claim`](crate::apply::Claim) up to this number creates a consumer group here any more.
+    #[must_use]
+    pub const fn claims_expired(&self) -> u64 {
+        self.claims_expired
+    }
+
+    /// One consumer group.
     #[must_use]
     pub fn group(&self, name: &str) -> Option<&ConsumerGroup> {
         self.groups.get(name)
     }
 
-    /// All consumer groups with committed offsets, by name.
+    /// Whether a new consumer group would be stored. At the limit, it replaces one without members and offsets.
+    #[must_use]
+    pub fn takes_another_group(&self) -> bool {
+        self.groups.len() < items(CONSUMER_GROUPS_MAX) || self.groups.values().any(ConsumerGroup::is_empty)
+    }
+
+    /// All consumer groups, by name.
     pub fn groups(&self) -> impl Iterator<Item = (&str, &ConsumerGroup)> {
         self.groups.iter().map(|(name, group)| (name.as_str(), group))
     }
 
     fn apply(&mut self, command: ConsumerCommand) -> Result<(), Refusal> {
         match command {
-            ConsumerCommand::Commit { name, group_epoch, set, remove } => {
-                self.commit(name, group_epoch, set, &remove)
-            }
+            ConsumerCommand::Commit { name, claim, set, remove } => self.commit(&name, claim, set, &remove),
+            ConsumerCommand::SetMembers { name, claim, change } => self.set_members(&name, claim, change),
             ConsumerCommand::Delete { names } => {
                 for name in names {
                     self.take(&name);
                 }
                 Ok(())
             }
-            ConsumerCommand::Age { hour, hours_kept, active } => {
+            ConsumerCommand::Age { hour, hours_kept, active, claims_expired } => {
+                self.claims_expired = self.claims_expired.max(claims_expired);
                 self.age(hour, hours_kept, &active);
                 Ok(())
             }
         }
     }
 
+    /// The group `name`, for a change that cannot be refused any more. Creates it if necessary. A group without
+    /// members and offsets may make way for it.
+    fn active_group(&mut self, name: &str, claim: u64) -> Result<&mut ConsumerGroup, Refusal> {
+        if !self.groups.contains_key(name) {
+            if claim <= self.claims_expired {
+                return Err(Refusal::NotCoordinator);
+            }
+            if self.groups.len() >= items(CONSUMER_GROUPS_MAX) {
+                let empty =
+                    self.groups.iter().find(|(_, group)| group.is_empty()).map(|(name, _)| name.clone());
+                self.take(&empty.ok_or(FULL)?);
+            }
+        }
+        let group = self.groups.entry(name.to_owned()).or_default();
+        group.active = self.hour;
+        Ok(group)
+    }
+
+    fn set_members(&mut self, name: &str, claim: u64, change: MembershipChange) -> Result<(), Refusal> {
+        let known = self.groups.get(name).map(|group| &group.membership);
+        let mut membership = known.cloned().unwrap_or_default();
+        let before = membership.bytes();
+        membership.apply(change);
+        if known.is_none() && membership.members.is_empty() {
+            return Ok(());
+        }
+        let all = self.membership_bytes - before + membership.bytes();
+        if membership.bytes() > MEMBERSHIP_BYTES_MAX
+            || all > ALL_MEMBERSHIP_BYTES_MAX
+            || membership.members.len() > LOGS_PER_ENTRY_MAX
+        {
+            return Err(FULL);
+        }
+        self.active_group(name, claim)?.membership = membership;
+        self.membership_bytes = all;
+        Ok(())
+    }
+
     /// Applies all of a commit or nothing.
     fn commit(
         &mut self,
-        name: String,
-        group_epoch: i32,
+        name: &str,
+        claim: u64,
         set: Vec<(LogId, ConsumerOffset)>,
         remove: &[LogId],
     ) -> Result<(), Refusal> {
-        let known = self.groups.get(&name);
-        let current = known.map_or(-1, |group| group.group_epoch);
-        if (0..current).contains(&group_epoch) {
-            return Err(Refusal::ConsumerFenced { name, current, found: group_epoch });
-        }
+        let known = self.groups.get(name);
         // The offset that each log has afterwards. Only these are looked at, because a group may have
         // very many.
         let mut changes: BTreeMap<LogId, Option<ConsumerOffset>> =
             remove.iter().map(|log| (*log, None)).collect();
         changes.extend(set.into_iter().map(|(log, offset)| (log, Some(offset))));
         let freed = offset_bytes(changes.keys().filter_map(|log| known?.offsets.get(log)));
-        let mut added = offset_bytes(changes.values().flatten());
-        if known.is_none() {
-            if added == 0 {
-                return Ok(());
-            }
-            added = added.saturating_add(size(&name));
+        let added = offset_bytes(changes.values().flatten());
+        if known.is_none() && added == 0 {
+            return Ok(());
         }
-        let bytes = self.bytes.saturating_sub(freed).saturating_add(added);
-        let is_full = known.is_none() && self.groups.len() >= items(CONSUMER_GROUPS_MAX);
-        if added > freed && (is_full || bytes > CONSUMER_BYTES_MAX) {
-            let (groups_max, bytes_max) = (CONSUMER_GROUPS_MAX, CONSUMER_BYTES_MAX);
-            return Err(Refusal::ConsumersFull { groups_max, bytes_max });
+        let bytes = self.bytes - freed + added;
+        if added > freed && bytes > CONSUMER_BYTES_MAX {
+            return Err(FULL);
         }
-        self.bytes = bytes;
-        let (offsets, active) = (BTreeMap::new(), self.hour);
-        let new = ConsumerGroup { group_epoch: -1, active, offsets };
-        let group = self.groups.entry(name.clone()).or_insert(new);
-        group.group_epoch = current.max(group_epoch);
-        group.active = active;
+        let group = self.active_group(name, claim)?;
         for (log, offset) in changes {
             match offset {
                 Some(offset) => drop(group.offsets.insert(log, offset)),
                 None => drop(group.offsets.remove(&log)),
             }
         }
-        if group.offsets.is_empty() {
-            self.take(&name);
-        }
+        self.bytes = bytes;
         Ok(())
     }
 
@@ -183,8 +262,10 @@ impl ConsumerState {
                 group.active = self.hour;
             }
         }
-        let oldest = self.hour.saturating_sub(u64::from(hours_kept));
-        let expired = self.groups.iter().filter(|(_, group)| group.active < oldest);
+        let expired = self.groups.iter().filter(|(_, group)| {
+            let hours = if group.is_empty() { EMPTY_HOURS } else { u64::from(hours_kept) };
+            group.membership.members.is_empty() && group.active < self.hour.saturating_sub(hours)
+        });
         let expired: Vec<String> = expired.map(|(name, _)| name.clone()).collect();
         for name in expired {
             self.take(&name);
@@ -193,28 +274,36 @@ impl ConsumerState {
 
     fn take(&mut self, name: &str) {
         if let Some(group) = self.groups.remove(name) {
-            self.bytes = self.bytes.saturating_sub(group.bytes(name));
+            self.bytes -= offset_bytes(group.offsets.values());
+            self.membership_bytes -= group.membership.bytes();
         }
     }
 }
 
-/// The hour, and the groups by name.
+/// The hour, the number of the last expired claim, and the groups by name.
 impl Field for ConsumerState {
     fn write(&self, out: &mut FieldWriter) {
-        out.put(&self.hour).map(&self.groups, items(CONSUMER_GROUPS_MAX));
+        out.put(&self.hour).put(&self.claims_expired).map(&self.groups, items(CONSUMER_GROUPS_MAX));
     }
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
-        let hour = from.get("hour")?;
+        let (hour, claims_expired) = (from.get("hour")?, from.get("claims_expired")?);
         let groups: BTreeMap<String, ConsumerGroup> = from.map(field, items(CONSUMER_GROUPS_MAX))?;
-        let bytes = groups.iter().fold(0_u64, |sum, (name, group)| sum.saturating_add(group.bytes(name)));
-        Ok(Self { hour, groups, bytes })
+        let bytes = offset_bytes(groups.values().flat_map(|group| group.offsets.values()));
+        let membership_bytes = groups.values().map(|group| group.membership.bytes()).sum();
+        Ok(Self { hour, claims_expired, groups, bytes, membership_bytes })
     }
 }
 
 impl ConsumerGroup {
-    fn bytes(&self, name: &str) -> u64 {
-        offset_bytes(self.offsets.values()).saturating_add(size(name))
+    /// A copy with the offsets only.
+    #[must_use]
+    pub fn without_members(&self) -> Self {
+        Self { active: self.active, offsets: self.offsets.clone(), membership: Membership::default() }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.offsets.is_empty() && self.membership.members.is_empty()
     }
 }
 
@@ -261,10 +350,9 @@ mod tests {
             ("b", set(&[(1, "")]), vec![log(1)]),
             ("b", set(&[]), vec![log(1)]),
         ] {
-            state.commit(name.to_owned(), 1, set, &remove).unwrap();
-            let known = state.groups.iter().map(|(name, group)| group.bytes(name)).sum::<u64>();
+            state.commit(name, 1, set, &remove).unwrap();
+            let known = offset_bytes(state.groups.values().flat_map(|group| group.offsets.values()));
             assert_eq!(state.bytes, known, "after a commit of {name}: {state:?}");
         }
-        assert_eq!(state.groups.keys().collect::<Vec<_>>(), ["a"]);
     }
 }

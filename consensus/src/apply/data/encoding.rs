@@ -87,7 +87,8 @@ impl DataState {
     /// | `closed`          | list | generation (8), last leader epoch (4), ascending           |
     /// | `ends`            | list | order (8), generation (8), list of: partition (4), offset (8), list of: text cursor name; ascending by order |
     /// | `hour`            |    8 | number of hours that leaders have counted                  |
-    /// | `consumers`       | list | text name, group epoch (4), hour of the last activity (8), list of: log, signed offset (8), leader epoch (4), text metadata; ascending by name and log |
+    /// | `claims_expired`  |    8 | number of the last claim that creates no consumer group    |
+    /// | `consumers`       | list | text name, hour of the last activity (8), list of: log, signed offset (8), leader epoch (4), text metadata; epoch (4), bytes of the state, list of: text member id, bytes of the member; ascending by name, log and id |
     /// | `marks`           | list | log: generation (8), partition (4); the fields of [`Marks`]; ascending by log |
     pub(in crate::apply) fn encode(&self) -> Vec<u8> {
         let mut out = FieldWriter::new();
@@ -113,7 +114,7 @@ mod tests {
 
     use super::*;
     use crate::apply::data::consumers::ConsumerGroups;
-    use crate::entry::{ConsumerCommand, ConsumerOffset, Ends, LogEnd};
+    use crate::entry::{ConsumerCommand, ConsumerOffset, Ends, LogEnd, MembershipChange, Opaque};
 
     const LOG: LogId = LogId { generation: Generation(4), partition: Partition(1) };
 
@@ -129,16 +130,24 @@ mod tests {
 
     fn consumers() -> ConsumerState {
         let consumers = ConsumerGroups::default();
-        consumers.apply(ConsumerCommand::Age { hour: 5, hours_kept: 168, active: Vec::new() });
+        consumers.apply(ConsumerCommand::Age {
+            hour: 5,
+            hours_kept: 168,
+            active: Vec::new(),
+            claims_expired: 8,
+        });
         let (offset, leader_epoch) = (Offset(77), LeaderEpoch(3));
         let offset = ConsumerOffset { offset: offset.into(), leader_epoch, metadata: "note".to_owned() };
         let name = "billing".to_owned();
         consumers.apply(ConsumerCommand::Commit {
             name,
-            group_epoch: 9,
+            claim: 9,
             set: vec![(LOG, offset)],
             remove: Vec::new(),
         });
+        let members = vec![("a".to_owned(), Some(Opaque("member".into())))];
+        let change = MembershipChange { epoch: 2, state: Opaque("state".into()), is_complete: true, members };
+        consumers.apply(ConsumerCommand::SetMembers { name: "billing".to_owned(), claim: 9, change });
         consumers.all()
     }
 

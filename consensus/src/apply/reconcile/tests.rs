@@ -31,7 +31,7 @@ impl Done {
                 | Command::Copy { .. }
                 | Command::Log { .. }
                 | Command::Checkpoint
-                | Command::Consumers(_)
+                | Command::Consumers { .. }
                 | Command::RaiseApplyVersion { .. } => {
                     panic!("{command:?}")
                 }

@@ -11,6 +11,7 @@ use crate::entry::ConsumerCommand;
 #[derive(Clone, Debug)]
 enum Step {
     Apply(Command),
+    Consumers(ConsumerCommand),
     NewTerm,
     Checkpoint,
     Crash(Crash),
@@ -42,11 +43,11 @@ fn any_step() -> impl Strategy<Value = Step> {
         2 => (generation.clone(), "[abc]", 0..40_u64).prop_map(|(generation, name, offset)| Step::Apply(
             Command::Log { log: log(generation), command: LogCommand::SetCursor { name, offset: Offset(offset) } }
         )),
-        3 => (generation.clone(), "[abc]", -1..4_i32, 0..40_u64).prop_map(
-            |(generation, name, epoch, offset)| Step::Apply(commit(&name, epoch, &[(generation, offset)]))
+        3 => (generation.clone(), "[abc]", 0..4_u64, 0..40_u64).prop_map(
+            |(generation, name, claim, offset)| Step::Consumers(commit(&name, claim, &[(generation, offset)]))
         ),
-        1 => ("[abc]", 0..9_u64, 0..4_u32).prop_map(|(name, hour, hours_kept)| Step::Apply(
-            Command::Consumers(ConsumerCommand::Age { hour, hours_kept, active: vec![name] })
+        1 => ("[abc]", 0..9_u64, 0..4_u32).prop_map(|(name, hour, hours_kept)| Step::Consumers(
+            ConsumerCommand::Age { hour, hours_kept, active: vec![name], claims_expired: hour / 4 }
         )),
         1 => (generation, "[abc]").prop_map(|(generation, name)| Step::Apply(
             Command::Log { log: log(generation), command: LogCommand::DeleteCursor { name } }
@@ -69,6 +70,10 @@ proptest! {
                 Step::Apply(command) => {
                     let outcome = straight.apply(command.clone());
                     prop_assert_eq!(outcome, troubled.apply(command));
+                }
+                Step::Consumers(command) => {
+                    let outcome = straight.consumers(command.clone());
+                    prop_assert_eq!(outcome, troubled.consumers(command));
                 }
                 Step::NewTerm => {
                     straight.term += 1;

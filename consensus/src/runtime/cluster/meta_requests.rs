@@ -433,6 +433,8 @@ fn check_sender(node: &NodeHandle, peer: &Asker, command: &MetaCommand) -> Resul
         | MetaCommand::ChangeChannel { .. }
         | MetaCommand::ChangeDefaults { .. }
         | MetaCommand::DeleteChannels(_)
+        | MetaCommand::ClaimConsumerGroups { .. }
+        | MetaCommand::ForgetConsumerGroups { .. }
         | MetaCommand::MintProducer
             if peer.member =>
         {

@@ -174,6 +174,8 @@ fn a_slow_transfer_keeps_its_export() {
     let leader = Leader::new();
     let follower = Site::format(1);
     let (mut fetcher, mut now_ms) = (leader.fetcher(&follower), 0);
+    let manifest = fetcher.next_step().unwrap();
+    leader.serve(&mut fetcher, &manifest, u64::MAX).unwrap();
     while let ask @ Next::Ask { .. } = fetcher.next_step().unwrap() {
         now_ms += 50_000;
         assert_eq!(leader.exports.expire(now_ms), []);

@@ -97,6 +97,18 @@ impl LogReader {
         view.epochs.get(place).filter(|_| offset < view.end).map(|(epoch, _)| *epoch)
     }
 
+    /// The largest leader epoch up to `epoch` that has had records, and the first offset of the next one, or else the
+    /// end of the log. If there is none, or if it has ended before the log start: `epoch` and the log start. Reads no
+    /// file.
+    #[must_use]
+    pub fn epoch_end(&self, epoch: LeaderEpoch) -> (LeaderEpoch, Offset) {
+        let view = self.shared.view();
+        let (older, newer) = view.epochs.split_at(view.epochs.partition_point(|(known, _)| *known <= epoch));
+        let end = newer.first().map_or(view.end, |(_, from)| *from);
+        let found = older.last().filter(|_| end > view.start).map_or(epoch, |(found, _)| *found);
+        (found, end.max(view.start))
+    }
+
     /// The ranges known to be damaged on this node, in rising order.
     #[must_use]
     pub fn damage(&self) -> Vec<std::ops::Range<Offset>> {

@@ -1,0 +1,207 @@
+//! One member of a consumer protocol group: its subscription, and its partitions.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tidelog_consensus::entry::Opaque;
+use tidelog_wire::access::Principal;
+use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
+use tidelog_wire::ids::LogId;
+
+use super::assignors::Assignor;
+use crate::groups::member::MEMBER_BYTES;
+use crate::groups::messages::Heartbeat;
+use crate::groups::patterns::Pattern;
+use crate::groups::stored::{ANY, millis, text, text_of};
+
+/// The epoch of a static member that has left and will restart. Its partitions wait for it.
+pub(super) const AWAY: i32 = Heartbeat::LEAVES_FOR_RESTART;
+
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(in crate::groups) struct ConsumerMember {
+    pub(in crate::groups) instance_id: Option<String>,
+    pub(in crate::groups) client_id: String,
+    pub(in crate::groups) client_host: String,
+    /// The topics that it subscribes to by name.
+    pub(in crate::groups) names: BTreeSet<String>,
+    names_bytes: usize,
+    /// It also subscribes to the topics that this selects.
+    pub(in crate::groups) pattern: Pattern,
+    pub(super) assignor: Assignor,
+    pub(super) rebalance_timeout: Duration,
+    /// The member is removed at this time, unless it sends a heartbeat before.
+    pub(super) session_end: Duration,
+    /// The epoch of the group that it has entered, or [`AWAY`].
+    pub(in crate::groups) epoch: i32,
+    /// The epoch before. The answer with the new one may have been lost.
+    pub(super) epoch_before: i32,
+    /// The partitions that it may read.
+    pub(in crate::groups) assigned: BTreeSet<LogId>,
+    /// The partitions that it must stop reading, and has not confirmed yet.
+    pub(super) releasing: BTreeSet<LogId>,
+    /// The member is removed if it still holds `releasing` at this time.
+    release_end: Duration,
+    /// The partitions that it will have.
+    pub(in crate::groups) target: BTreeSet<LogId>,
+}
+
+impl ConsumerMember {
+    /// A member that has no subscription and no partitions yet.
+    pub(super) fn new(instance_id: Option<String>) -> Self {
+        Self { instance_id, ..Self::default() }
+    }
+
+    pub(super) fn encode(&self, out: &mut FieldWriter) {
+        out.put(&self.instance_id.as_deref().map(text))
+            .put(&text(&self.client_id))
+            .put(&text(&self.client_host));
+        out.each(self.names.iter(), ANY, |out, name| {
+            out.put(&text(name));
+        });
+        let reader = self.pattern.reader.as_ref().map(|reader| match reader {
+            Principal::Anonymous => (0_u8, text("")),
+            Principal::Client(name) => (1, text(name)),
+            Principal::User(name) => (2, text(name)),
+        });
+        out.put(&text(&self.pattern.text)).put(&reader).put(&self.assignor);
+        out.put(&millis(self.rebalance_timeout)).put(&self.epoch).put(&self.epoch_before);
+        out.set(&self.assigned, ANY).set(&self.releasing, ANY).set(&self.target, ANY);
+    }
+
+    /// The member that [`ConsumerMember::encode`] has written. Its `session`, and its time to release partitions,
+    /// begin `now`.
+    pub(super) fn decode(
+        now: Duration,
+        session: Duration,
+        from: &mut FieldReader<'_>,
+    ) -> Result<Self, MalformedField> {
+        let reader = |(kind, name): (u8, Opaque)| match kind {
+            0 => Ok(Principal::Anonymous),
+            1 => text_of(name).map(Principal::Client),
+            2 => text_of(name).map(Principal::User),
+            _ => Err(MalformedField { field: "reader", problem: "no kind of principal" }),
+        };
+        let mut member = Self {
+            instance_id: from.get::<Option<Opaque>>("instance_id")?.map(text_of).transpose()?,
+            client_id: text_of(from.get("client_id")?)?,
+            client_host: text_of(from.get("client_host")?)?,
+            names: from.list("names", ANY)?.into_iter().map(text_of).collect::<Result<_, _>>()?,
+            pattern: Pattern {
+                text: text_of(from.get("pattern")?)?,
+                reader: from.get::<Option<_>>("reader")?.map(reader).transpose()?,
+            },
+            assignor: from.get("assignor")?,
+            rebalance_timeout: Duration::from_millis(from.get("rebalance_timeout")?),
+            epoch: from.get("epoch")?,
+            epoch_before: from.get("epoch_before")?,
+            assigned: from.set("assigned", ANY)?,
+            releasing: from.set("releasing", ANY)?,
+            target: from.set("target", ANY)?,
+            session_end: now.saturating_add(session),
+            ..Self::default()
+        };
+        member.release_end = now.saturating_add(member.rebalance_timeout);
+        member.count_names();
+        Ok(member)
+    }
+
+    /// Takes the subscription of a heartbeat. Returns whether it has changed.
+    pub(super) fn subscribe(&mut self, beat: &mut Heartbeat) -> bool {
+        let has_other_names = set(&mut self.names, beat.names.take());
+        if has_other_names {
+            self.count_names();
+        }
+        has_other_names | set(&mut self.assignor, beat.assignor) | set(&mut self.pattern, beat.pattern.take())
+    }
+
+    /// Takes what a heartbeat says about its client. Returns whether that has changed.
+    pub(super) fn describe(&mut self, beat: &mut Heartbeat) -> bool {
+        set(&mut self.client_id, Some(std::mem::take(&mut beat.client_id)))
+            | set(&mut self.client_host, Some(std::mem::take(&mut beat.client_host)))
+            | set(&mut self.rebalance_timeout, beat.rebalance_timeout)
+    }
+
+    fn count_names(&mut self) {
+        self.names_bytes = self.names.iter().map(|name| name.len() + size_of::<String>()).sum();
+    }
+
+    pub(super) const fn is_away(&self) -> bool {
+        self.epoch == AWAY
+    }
+
+    /// Whether partitions of its target are not free yet.
+    pub(super) fn waits(&self) -> bool {
+        self.assigned.len() < self.target.len()
+    }
+
+    /// Moves the member towards its target. `owned` is what it says to have, if it says so. `held` is
+    /// what all members hold. Returns whether the member must learn its assignment.
+    pub(super) fn reconcile(
+        &mut self,
+        now: Duration,
+        epoch: i32,
+        owned: Option<&BTreeSet<LogId>>,
+        held: &mut BTreeSet<LogId>,
+    ) -> bool {
+        let lost: BTreeSet<LogId> = self.assigned.difference(&self.target).copied().collect();
+        // An answer may have been lost.
+        let has_too_many = owned.is_some_and(|owned| !owned.is_subset(&self.assigned));
+        let mut has_changed = has_too_many || !lost.is_empty();
+        if !lost.is_empty() {
+            self.release_end = now.saturating_add(self.rebalance_timeout);
+            self.assigned.retain(|log| !lost.contains(log));
+            self.releasing.extend(lost);
+        }
+        if let Some(owned) = owned {
+            for log in self.releasing.difference(owned) {
+                held.remove(log);
+            }
+            self.releasing.retain(|log| owned.contains(log));
+        }
+        if self.releasing.is_empty() {
+            if self.epoch != epoch {
+                self.epoch_before = std::mem::replace(&mut self.epoch, epoch);
+            }
+            for log in &self.target {
+                if held.insert(*log) {
+                    self.assigned.insert(*log);
+                    has_changed = true;
+                }
+            }
+        }
+        has_changed
+    }
+
+    /// Releases what a member that is away will not get back.
+    pub(super) fn release_all_but_target(&mut self, held: &mut BTreeSet<LogId>) {
+        held.retain(|log| !self.releasing.contains(log));
+        self.releasing.clear();
+        held.retain(|log| !self.assigned.contains(log) || self.target.contains(log));
+        self.assigned.retain(|log| self.target.contains(log));
+    }
+
+    /// When the member is removed if it stays silent.
+    pub(super) fn expires(&self) -> Duration {
+        if self.releasing.is_empty() { self.session_end } else { self.session_end.min(self.release_end) }
+    }
+
+    /// About as many bytes as the client makes this node hold.
+    pub(super) fn bytes(&self) -> usize {
+        let texts =
+            [&self.client_id, &self.client_host, &self.pattern.text].into_iter().chain(&self.instance_id);
+        let texts = texts.map(String::len);
+        let logs = [&self.assigned, &self.releasing, &self.target].map(|logs| logs.len().saturating_mul(16));
+        texts.chain(logs).chain([self.names_bytes]).fold(MEMBER_BYTES, usize::saturating_add)
+    }
+}
+
+/// Sets a field if the heartbeat has it. Returns whether that changes it.
+fn set<T: PartialEq>(field: &mut T, new: Option<T>) -> bool {
+    match new {
+        Some(new) if new != *field => {
+            *field = new;
+            true
+        }
+        Some(_) | None => false,
+    }
+}

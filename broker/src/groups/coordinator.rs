@@ -1,0 +1,528 @@
+//! Connects the groups with time, raft and the requests that wait.
+//!
+//! One lock guards all shards. The coordinator checks a request and proposes its change while it holds the lock. So
+//! the raft log has the changes in the order of their checks. Each command names the term of its shard, and apply
+//! refuses it in another term. Nothing waits while the lock is held.
+//!
+//! Before a raft group stores a new consumer group, the coordinator claims the name in the catalogue. It gives up
+//! the claims of groups that are gone once an hour. [`Claim`](tidelog_consensus::apply::Claim) says why that is safe.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::time::Duration;
+
+use tidelog_consensus::apply::{Catalogue, ConsumerGroup, ConsumerState};
+use tidelog_consensus::core::{ProposeError, Role};
+use tidelog_consensus::entry::{Command, ConsumerCommand, LOGS_PER_ENTRY_MAX, MembershipChange, MetaCommand};
+use tidelog_consensus::outcome::{Outcome, Refusal};
+use tidelog_consensus::runtime::{Confirmation, NodeHandle};
+use tidelog_wire::ids::{GroupId, Term};
+use tidelog_wire::kafka::ErrorCode;
+use tokio::sync::{Notify, oneshot, watch};
+
+use super::GroupSettings;
+use super::group::Group;
+use super::messages::{Answers, Reply, Ticket};
+use super::patterns::Patterns;
+use super::shard::{HOUR, Output, Shard};
+use crate::effects::{Deadline, Effects};
+
+/// The coordinator checks this often which raft groups the node leads.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
+/// It compares the claims with the stored groups this often.
+const CLAIMS_EVERY: Duration = Duration::from_secs(10);
+/// Longest wait for the meta group. Clients ask again.
+const CATALOGUE_MAX: Duration = Duration::from_secs(3);
+/// Most bytes of subscriptions and assignments on one node.
+const BYTES_MAX: usize = 64 << 20;
+
+/// Coordinates the consumer groups of all raft groups that this node leads.
+#[derive(Debug)]
+pub(crate) struct Coordinator {
+    pub(super) node: NodeHandle,
+    pub(super) patterns: Patterns,
+    effects: Effects,
+    settings: GroupSettings,
+    /// Longest wait for a quorum.
+    timeout: Duration,
+    led: Mutex<BTreeMap<GroupId, Led>>,
+    /// A deadline is earlier than the running task knows.
+    sooner: Arc<Notify>,
+    stopping: watch::Receiver<bool>,
+}
+
+/// A raft group that this node leads. If it is dropped, its waiting members look for another coordinator.
+#[derive(Debug)]
+struct Led {
+    term: Term,
+    shard: Shard,
+    /// This node's catalogue is at least as new as that of the last coordinator.
+    is_caught_up: bool,
+    /// When the claims are compared with the stored groups again.
+    claims_due: Duration,
+    last_ticket: Ticket,
+    waiting: BTreeMap<Ticket, oneshot::Sender<Result<Reply, ErrorCode>>>,
+}
+
+/// Whether a request may create its group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Missing {
+    Create,
+    Leave,
+}
+
+/// A consumer group, and its coordinator group, which this node led a moment ago.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Located<'a> {
+    pub(super) coordinator: &'a Arc<Coordinator>,
+    pub(super) group: GroupId,
+    pub(super) name: &'a str,
+}
+
+impl Coordinator {
+    /// Starts to coordinate. The work ends when the coordinator is dropped, or once `stopping` is true.
+    pub(crate) fn start(
+        node: NodeHandle,
+        effects: Effects,
+        (settings, timeout): (GroupSettings, Duration),
+        stopping: watch::Receiver<bool>,
+    ) -> Arc<Self> {
+        let (patterns, led, sooner) = (Patterns::new(effects.clone()), Mutex::default(), Arc::default());
+        let coordinator =
+            Arc::new(Self { node, patterns, effects, settings, timeout, led, sooner, stopping });
+        coordinator.effects.executor.spawn(Box::pin(run(Arc::downgrade(&coordinator))));
+        coordinator
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<GroupId, Led>> {
+        self.led.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Finds a group that this node coordinates. If its raft group does not store it, this node's catalogue may be
+    /// too old to know where it is. So the meta group decides.
+    pub(super) async fn locate<'a>(
+        self: &'a Arc<Self>,
+        name: &'a str,
+        missing: Missing,
+    ) -> Result<Located<'a>, ErrorCode> {
+        let (group, is_certain) = self.find(name)?;
+        if is_certain {
+            return Ok(Located { coordinator: self, group, name });
+        }
+        if missing == Missing::Create {
+            self.claim(group, vec![name.to_owned()]).await?;
+        }
+        if !self.node.confirm_catalogue(CATALOGUE_MAX).await {
+            return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+        }
+        match self.find(name)? {
+            (_, false) if missing == Missing::Create => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
+            (group, _) => Ok(Located { coordinator: self, group, name }),
+        }
+    }
+
+    /// The coordinator group of `name`, which this node must lead, and whether no newer catalogue names another one.
+    fn find(&self, name: &str) -> Result<(GroupId, bool), ErrorCode> {
+        let catalogue = self.node.catalogue();
+        let group = catalogue.coordinator_group(name).ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
+        self.term(group)?;
+        let claim = claim_of(&catalogue, group, name);
+        self.read_applied(group, |state| {
+            (group, state.group(name).is_some() || claim > state.claims_expired())
+        })
+    }
+
+    async fn claim(&self, group: GroupId, names: Vec<String>) -> Result<(), ErrorCode> {
+        let above = self.read_applied(group, ConsumerState::claims_expired)?;
+        match self
+            .change_catalogue(MetaCommand::ClaimConsumerGroups { group, above, names }, CATALOGUE_MAX)
+            .await
+        {
+            Ok(Outcome::Refused(Refusal::ClaimsFull { .. })) => Err(ErrorCode::GROUP_MAX_SIZE_REACHED),
+            Ok(_) => Ok(()),
+            Err(_) => Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS),
+        }
+    }
+
+    /// The term in which this node leads `group` and has applied all earlier entries.
+    fn term(&self, group: GroupId) -> Result<Term, ErrorCode> {
+        match self.node.status(group).filter(|status| status.role == Role::Leader && !*self.stopping.borrow())
+        {
+            Some(status) if status.serves => Ok(status.term),
+            Some(_) => Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS),
+            None => Err(ErrorCode::NOT_COORDINATOR),
+        }
+    }
+
+    /// Reads the consumer groups of `group` as this node has applied them.
+    pub(super) fn read_applied<T>(
+        &self,
+        group: GroupId,
+        read: impl FnOnce(&ConsumerState) -> T,
+    ) -> Result<T, ErrorCode> {
+        Ok(self.node.consumer_groups(group).ok_or(ErrorCode::NOT_COORDINATOR)?.read(read))
+    }
+
+    /// Reads the shard of `group`.
+    pub(super) fn read_shard<T>(
+        self: &Arc<Self>,
+        group: GroupId,
+        read: impl FnOnce(&Shard) -> T,
+    ) -> Result<T, ErrorCode> {
+        self.change(group, |led, _, _| Ok(read(&led.shard)))
+    }
+
+    /// Changes the shard of `group` in the current term, which is loaded first if necessary.
+    fn change<T>(
+        self: &Arc<Self>,
+        group: GroupId,
+        change: impl FnOnce(&mut Led, Duration, &mut Output) -> Result<T, ErrorCode>,
+    ) -> Result<T, ErrorCode> {
+        let mut all = self.lock();
+        let (term, mut out) = (self.term(group)?, Output::default());
+        if all.get(&group).is_none_or(|led| led.term != term) {
+            let shard = self.read_applied(group, |state| {
+                let stored = state.groups().map(|(name, stored)| (name, &stored.membership));
+                Shard::load(self.settings, self.effects.now(), stored, &mut out)
+            })?;
+            let (claims_due, waiting) = (Duration::ZERO, BTreeMap::new());
+            all.insert(group, Led { term, shard, is_caught_up: false, claims_due, last_ticket: 0, waiting });
+        }
+        let led = all.get_mut(&group).ok_or(ErrorCode::NOT_COORDINATOR)?;
+        self.carry_out(group, led, out, change)
+    }
+
+    /// Changes the shard of `group` if it is still the one of `term`.
+    fn resume(
+        self: &Arc<Self>,
+        group: GroupId,
+        term: Term,
+        change: impl FnOnce(&mut Shard, Duration, &mut Output),
+    ) {
+        if let Some(led) = self.lock().get_mut(&group).filter(|led| led.term == term) {
+            self.carry_out(group, led, Output::default(), |led, now, out| change(&mut led.shard, now, out));
+        }
+    }
+
+    /// Changes a shard at the current time. Then sends its answers and proposes its writes.
+    fn carry_out<T>(
+        self: &Arc<Self>,
+        group: GroupId,
+        led: &mut Led,
+        mut out: Output,
+        change: impl FnOnce(&mut Led, Duration, &mut Output) -> T,
+    ) -> T {
+        let (term, before) = (led.term, led.shard.deadline());
+        let result = change(led, self.effects.now(), &mut out);
+        for (ticket, reply) in out.answers {
+            if let Some(waiting) = led.waiting.remove(&ticket) {
+                // The client may be gone.
+                drop(waiting.send(reply));
+            }
+        }
+        for (name, change) in out.writes {
+            self.save(group, term, name, change);
+        }
+        if led.shard.deadline().is_some_and(|after| before.is_none_or(|before| after < before)) {
+            self.sooner.notify_one();
+        }
+        result
+    }
+
+    /// Proposes a change of the members of `name`. The shard of `term` gets the result.
+    fn save(self: &Arc<Self>, group: GroupId, term: Term, name: String, change: MembershipChange) {
+        let claim = claim_of(&self.node.catalogue(), group, &name);
+        let proposed =
+            self.propose(group, term, ConsumerCommand::SetMembers { name: name.clone(), claim, change });
+        let coordinator = Arc::downgrade(self);
+        self.effects.executor.spawn(Box::pin(async move {
+            let result = code_of(&proposed.await, ErrorCode::COORDINATOR_NOT_AVAILABLE);
+            let Some(coordinator) = coordinator.upgrade() else { return };
+            coordinator.resume(group, term, |shard, now, out| shard.saved(now, &name, result, out));
+        }));
+    }
+
+    /// Proposes a command before it returns.
+    fn propose(
+        &self,
+        group: GroupId,
+        term: Term,
+        command: ConsumerCommand,
+    ) -> impl Future<Output = Result<Outcome, ProposeError>> + use<> {
+        self.node.submit(group, Command::Consumers { term, command }, self.timeout)
+    }
+
+    fn spawn<F: Future<Output = ()> + Send + 'static>(self: &Arc<Self>, work: impl FnOnce(Arc<Self>) -> F) {
+        self.effects.executor.spawn(Box::pin(work(Arc::clone(self))));
+    }
+
+    /// The raft groups that this node leads, and that may store consumer groups.
+    pub(super) fn led_groups(&self) -> Vec<GroupId> {
+        let statuses = self.node.group_status();
+        let led =
+            statuses.iter().filter(|status| status.role == Role::Leader && status.group != GroupId::META);
+        led.map(|status| status.group).collect()
+    }
+
+    /// Does what is due, and returns when the next thing is.
+    fn advance(self: &Arc<Self>) -> Deadline {
+        // A shard stays for its whole term. One that is loaded again could miss a write that is under way.
+        let is_current = |group: GroupId, term: Term| {
+            self.node.status(group).is_some_and(|status| status.role == Role::Leader && status.term == term)
+        };
+        self.lock().retain(|group, led| is_current(*group, led.term));
+        let deadlines = self.led_groups().into_iter().filter_map(|group| {
+            let advanced = self.change(group, |led, now, out| {
+                led.shard.advance(now, out);
+                if let Some(repeated) = led.shard.end_hour(now) {
+                    self.count_hour(group, led.term, repeated)?;
+                }
+                if led.claims_due <= now {
+                    led.claims_due = now.saturating_add(CLAIMS_EVERY);
+                    self.spawn(move |coordinator| async move { coordinator.update_claims(group).await });
+                }
+                Ok(led.shard.deadline())
+            });
+            advanced.ok().flatten().map(Deadline)
+        });
+        deadlines.fold(self.effects.after(CHECK_EVERY), Deadline::min)
+    }
+
+    /// Proposes to count one more hour, which deletes groups that were not in use for too long.
+    fn count_hour(&self, group: GroupId, term: Term, repeated: BTreeSet<String>) -> Result<(), ErrorCode> {
+        let (hour, is_empty) =
+            self.read_applied(group, |state| (state.hour(), state.groups().next().is_none()))?;
+        let claims_expired = self.node.catalogue().claims_of(group).map(|(_, number)| number).max();
+        // No member can connect to a node that is cut off, so every group would seem unused.
+        if is_empty && claims_expired.is_none() || self.node.confirmation() == Confirmation::Missing {
+            return Ok(());
+        }
+        // One more hour, because a group may have been active at any time of its last one.
+        let hours = self.settings.offsets_kept.as_secs().div_ceil(HOUR.as_secs()).saturating_add(1);
+        let command = ConsumerCommand::Age {
+            hour: hour.saturating_add(1),
+            hours_kept: u32::try_from(hours).unwrap_or(u32::MAX),
+            active: repeated.into_iter().take(LOGS_PER_ENTRY_MAX).collect(),
+            claims_expired: claims_expired.unwrap_or(0),
+        };
+        let counted = self.propose(group, term, command);
+        self.effects.executor.spawn(Box::pin(async move {
+            if let Err(error) = counted.await {
+                tracing::debug!(%error, "an hour of consumer groups was not counted; the next one will be");
+            }
+        }));
+        Ok(())
+    }
+
+    /// Gives up the expired claims of groups that are gone. Also claims the stored groups that the catalogue does
+    /// not know, which happens after an unsafe recovery of the meta group. The next call repeats what fails.
+    async fn update_claims(&self, group: GroupId) {
+        let catalogue = self.node.catalogue();
+        let found = self.read_applied(group, |state| {
+            let is_gone = |(name, number): &(&str, u64)| {
+                *number <= state.claims_expired() && state.group(name).is_none()
+            };
+            let gone =
+                catalogue.claims_of(group).filter(is_gone).map(|(name, number)| (name.to_owned(), number));
+            let unclaimed = state.groups().filter(|(name, _)| catalogue.claim(name).is_none());
+            (gone.collect::<Vec<_>>(), unclaimed.map(|(name, _)| name.to_owned()).collect::<Vec<_>>())
+        });
+        let (gone, unclaimed) = found.unwrap_or_default();
+        if !unclaimed.is_empty() && self.claim(group, unclaimed).await.is_err() {
+            return;
+        }
+        for claims in gone.chunks(LOGS_PER_ENTRY_MAX) {
+            let command = MetaCommand::ForgetConsumerGroups { claims: claims.to_vec() };
+            if self.change_catalogue(command, CATALOGUE_MAX).await.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn change_catalogue(&self, command: MetaCommand, _: Duration) -> Result<Outcome, ()> {
+        let done = matches!(
+            self.node.forward_to_meta(command).await,
+            tidelog_consensus::runtime::ForwardOutcome::Done(_)
+        );
+        if done { Ok(Outcome::Noted) } else { Err(()) }
+    }
+
+    async fn stopped(&self) {
+        // An error means that the broker was dropped.
+        drop(self.stopping.clone().wait_for(|stopping| *stopping).await);
+    }
+}
+
+impl Located<'_> {
+    /// The topics as this node knows them.
+    pub(super) fn catalogue(self) -> Arc<Catalogue> {
+        self.coordinator.node.catalogue()
+    }
+
+    /// Completes once this node knows all topics that the last coordinator has assigned. Otherwise it would take
+    /// their partitions for deleted, free them, and give them to a second member a moment later.
+    pub(super) async fn catch_up(self) -> Result<(), ErrorCode> {
+        let Self { coordinator, group, .. } = self;
+        let (term, is_caught_up) = coordinator.change(group, |led, _, _| Ok((led.term, led.is_caught_up)))?;
+        if is_caught_up {
+            return Ok(());
+        }
+        let is_confirmed = coordinator.node.confirm_catalogue(CATALOGUE_MAX).await;
+        coordinator.change(group, |led, _, _| {
+            led.is_caught_up |= is_confirmed && led.term == term;
+            if led.is_caught_up { Ok(()) } else { Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS) }
+        })
+    }
+
+    /// Checks a request against the members, or reads them. See [`Shard::check`].
+    pub(super) fn check<T>(
+        self,
+        check: impl FnOnce(&mut Group, Duration) -> Result<T, ErrorCode>,
+    ) -> Result<T, ErrorCode> {
+        self.coordinator
+            .change(self.group, |led, now, _| led.shard.check(self.name, |group| check(group, now)))
+    }
+
+    /// Reads the stored group, after every change that was acknowledged before the call.
+    pub(super) async fn read<T>(
+        self,
+        read: impl FnOnce(Option<&ConsumerGroup>) -> T,
+    ) -> Result<T, ErrorCode> {
+        self.confirm().await?;
+        self.coordinator.read_applied(self.group, |state| read(state.group(self.name)))
+    }
+
+    /// Completes once a quorum has confirmed that this node still leads, and all earlier entries are applied.
+    async fn confirm(self) -> Result<Term, ErrorCode> {
+        let (Coordinator { node, timeout, .. }, group) = (&**self.coordinator, self.group);
+        let index = node.read_index(group, *timeout).await.map_err(of_proposal)?;
+        node.wait_applied(group, index, *timeout).await.map_err(of_proposal)?;
+        self.coordinator.term(group)
+    }
+
+    /// Passes a request to the group, which must answer its ticket. Returns that answer once the changes before it
+    /// are durable. `bytes` is what the group has to keep of the request.
+    pub(super) async fn ask(
+        self,
+        bytes: usize,
+        request: impl FnOnce(&mut Group, Duration, Ticket, &mut Answers),
+    ) -> Result<Reply, ErrorCode> {
+        let Self { coordinator, group, name } = self;
+        let held: usize = coordinator.lock().values().map(|led| led.shard.bytes()).sum();
+        let answer = coordinator.change(group, |led, now, out| {
+            if bytes > 0 && (held.saturating_add(bytes) > BYTES_MAX || !led.shard.has_space(name, bytes)) {
+                return Err(ErrorCode::GROUP_MAX_SIZE_REACHED);
+            }
+            let epoch = coordinator.read_applied(group, |state| match state.group(name) {
+                Some(stored) => Ok(stored.membership.epoch),
+                None if state.takes_another_group() => Ok(0),
+                None => Err(ErrorCode::GROUP_MAX_SIZE_REACHED),
+            })??;
+            led.last_ticket += 1;
+            let ticket = led.last_ticket;
+            led.shard.change(now, (name, epoch), out, |group, out| request(group, now, ticket, out))?;
+            let (sender, receiver) = oneshot::channel();
+            led.waiting.insert(ticket, sender);
+            Ok(receiver)
+        })?;
+        tokio::select! {
+            biased;
+            reply = answer => reply.unwrap_or(Err(ErrorCode::NOT_COORDINATOR)),
+            () = coordinator.stopped() => Err(ErrorCode::NOT_COORDINATOR),
+        }
+    }
+
+    /// Changes the stored offsets, unless `check` refuses that. The arguments of `command` are the applied state of
+    /// the group, whether no other change is under way, and the claim for its name. It returns `None` if there is
+    /// nothing to change.
+    pub(super) async fn commit(
+        self,
+        check: impl FnOnce(&mut Group, Duration) -> Result<(), ErrorCode>,
+        command: impl FnOnce(Option<&ConsumerGroup>, bool, u64) -> Option<ConsumerCommand>,
+    ) -> Result<(), ErrorCode> {
+        let Self { coordinator, group, name } = self;
+        let (term, proposed) = coordinator.change(group, |Led { term, shard, .. }, now, _| {
+            shard.check(name, |group| check(group, now))?;
+            if shard.is_emptying(name) {
+                return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+            }
+            let (is_settled, claim) = (shard.is_settled(name), claim_of(&self.catalogue(), group, name));
+            let (is_stored, command) = coordinator.read_applied(group, |state| {
+                (state.group(name).is_some(), command(state.group(name), is_settled, claim))
+            })?;
+            if command.is_none() && is_stored {
+                shard.note_repeated(name);
+            }
+            Ok((
+                *term,
+                command.map(|command| (shard.begin_commit(name), coordinator.propose(group, *term, command))),
+            ))
+        })?;
+        let Some((number, proposed)) = proposed else {
+            // A deposed leader may have offsets that the new one has changed.
+            return if self.confirm().await? == term { Ok(()) } else { Err(ErrorCode::NOT_COORDINATOR) };
+        };
+        let mut settle = Settle { located: self, term, number, is_decided: false };
+        let result = proposed.await;
+        settle.is_decided = !matches!(result, Err(ProposeError::MayHaveCommitted { .. }));
+        code_of(&result, ErrorCode::INVALID_COMMIT_OFFSET_SIZE)
+    }
+}
+
+/// Reports the end of a commit, also if the client is gone before.
+struct Settle<'a> {
+    located: Located<'a>,
+    term: Term,
+    number: u64,
+    is_decided: bool,
+}
+
+impl Drop for Settle<'_> {
+    fn drop(&mut self) {
+        let Located { coordinator, group, name } = self.located;
+        coordinator.resume(group, self.term, |shard, _, _| shard.settle(name, self.number, self.is_decided));
+    }
+}
+
+async fn run(coordinator: Weak<Coordinator>) {
+    while let Some(current) = coordinator.upgrade().filter(|current| !*current.stopping.borrow()) {
+        let next = current.advance();
+        let (effects, sooner) = (current.effects.clone(), Arc::clone(&current.sooner));
+        // The coordinator ends when its last user is gone.
+        drop(current);
+        effects.timeout_at(next, sooner.notified()).await.unwrap_or_default();
+    }
+}
+
+/// The number of the claim of `group` for a name, or 0.
+fn claim_of(catalogue: &Catalogue, group: GroupId, name: &str) -> u64 {
+    catalogue.claim(name).filter(|claim| claim.group == group).map_or(0, |claim| claim.number)
+}
+
+/// What a client learns from a proposal. `too_large` is the code for a limit.
+fn code_of(result: &Result<Outcome, ProposeError>, too_large: ErrorCode) -> Result<(), ErrorCode> {
+    match result {
+        Ok(Outcome::ConsumersChanged) => Ok(()),
+        Ok(Outcome::Refused(Refusal::ConsumersFull { .. })) | Err(ProposeError::TooLarge { .. }) => {
+            Err(too_large)
+        }
+        Ok(Outcome::Refused(Refusal::NotCoordinator)) => Err(ErrorCode::NOT_COORDINATOR),
+        Ok(outcome) => {
+            tracing::warn!(?outcome, "a raft group has not changed its consumer groups");
+            Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)
+        }
+        Err(error) => Err(of_proposal(*error)),
+    }
+}
+
+/// Clients retry after each of these codes.
+const fn of_proposal(error: ProposeError) -> ErrorCode {
+    match error {
+        ProposeError::NotLeader { .. }
+        | ProposeError::NoLeader { .. }
+        | ProposeError::Superseded { .. }
+        | ProposeError::Stopping => ErrorCode::NOT_COORDINATOR,
+        ProposeError::NotReady { .. } => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
+        _ => ErrorCode::COORDINATOR_NOT_AVAILABLE,
+    }
+}

@@ -1,0 +1,205 @@
+//! Committed offsets: commit, fetch, delete.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_consensus::apply::{Catalogue, ConsumerGroup};
+use tidelog_consensus::entry::{
+    CommittedOffset, ConsumerCommand, ConsumerOffset, LOGS_PER_ENTRY_MAX, METADATA_BYTES_MAX,
+};
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{LeaderEpoch, LogId};
+use tidelog_wire::kafka::{
+    ErrorCode, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse,
+    OffsetCommitResponsePartition, OffsetCommitResponseTopic, OffsetFetchRequestGroup,
+    OffsetFetchRequestTopic, OffsetFetchResponseGroup, OffsetFetchResponsePartition,
+    OffsetFetchResponseTopic,
+};
+
+use super::coordinator::{Located, Missing};
+use super::group::Group;
+use super::messages::Sender;
+use super::positions;
+use super::requests::ConsumerGroups;
+
+/// Offsets to commit.
+type Offsets = Vec<(LogId, ConsumerOffset)>;
+
+impl ConsumerGroups<'_> {
+    /// Stores the offsets of a group. They are durable on a majority when the answer comes.
+    pub async fn commit_offsets(self, request: OffsetCommitRequest) -> OffsetCommitResponse {
+        let sender = Sender { member_id: request.member_id, instance_id: request.group_instance_id };
+        let epoch = request.generation_id_or_member_epoch;
+        let missing = if epoch < 0 { Missing::Create } else { Missing::Leave };
+        let located = self.locate(Operation::Read, &request.group_id, missing).await;
+        let known = located.map(Located::catalogue);
+        // If a partition appears twice, its last offset counts.
+        let mut set = BTreeMap::new();
+        let mut topics = Vec::with_capacity(request.topics.len());
+        for topic in request.topics {
+            let catalogue = known
+                .as_ref()
+                .map_err(|error_code| *error_code)
+                .and_then(|catalogue| self.check_topic(Operation::Read, &topic.name).map(|()| catalogue));
+            let checked = topic.partitions.into_iter().map(|partition| {
+                let partition_index = partition.partition_index;
+                let found = catalogue.and_then(|catalogue| check_offset(catalogue, &topic.name, partition));
+                let error_code = found.map(|(log, offset)| set.insert(log, offset)).err();
+                let error_code = error_code.unwrap_or(ErrorCode::NONE);
+                OffsetCommitResponsePartition { partition_index, error_code }
+            });
+            let partitions = checked.collect();
+            topics.push(OffsetCommitResponseTopic { name: topic.name, partitions });
+        }
+        if !set.is_empty()
+            && let Ok(located) = located
+            && let Err(error_code) = commit(located, (&sender, epoch), set.into_iter().collect()).await
+        {
+            for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+                if partition.error_code == ErrorCode::NONE {
+                    partition.error_code = error_code;
+                }
+            }
+        }
+        OffsetCommitResponse { topics, ..OffsetCommitResponse::default() }
+    }
+
+    /// Returns the committed offsets of a group. Includes every commit that was acknowledged before the call. An error
+    /// of the group is also that of each partition.
+    pub async fn fetch_offsets(self, request: OffsetFetchRequestGroup) -> OffsetFetchResponseGroup {
+        let OffsetFetchRequestGroup { group_id, member_id, member_epoch, topics } = request;
+        let member = member_id.map(|member_id| (Sender { member_id, instance_id: None }, member_epoch));
+        let asked = topics.map(partitions_of);
+        let committed = match self.committed(&group_id, member).await {
+            Ok(committed) => committed,
+            Err(error_code) => {
+                let failed = |(topic, partitions)| answer(topic, partitions, |_| Err(error_code));
+                let topics = asked.into_iter().flatten().map(failed).collect();
+                return OffsetFetchResponseGroup { group_id, topics, error_code };
+            }
+        };
+        let may_see = |topic: &String| self.check_topic(Operation::Describe, topic);
+        let all = || {
+            let topics = committed.iter().filter(|(topic, _)| may_see(topic).is_ok());
+            topics.map(|(topic, offsets)| (topic.clone(), offsets.keys().copied().collect())).collect()
+        };
+        let found = |(topic, partitions): (String, BTreeSet<i32>)| {
+            let offsets = may_see(&topic).map(|()| committed.get(&topic));
+            answer(topic, partitions, |partition| Ok(offsets?.and_then(|offsets| offsets.get(&partition))))
+        };
+        let topics = asked.unwrap_or_else(all).into_iter().map(found).collect();
+        OffsetFetchResponseGroup { group_id, topics, error_code: ErrorCode::NONE }
+    }
+
+    /// All committed offsets of a group, by topic and partition. If a `member` of a consumer protocol group asks, it
+    /// must know its epoch. Otherwise it could begin to read partitions that another member has.
+    async fn committed(
+        self,
+        name: &str,
+        member: Option<(Sender, i32)>,
+    ) -> Result<BTreeMap<String, BTreeMap<i32, ConsumerOffset>>, ErrorCode> {
+        let located = self.locate(Operation::Describe, name, Missing::Leave).await?;
+        if let Some((sender, epoch)) = member.filter(|(_, epoch)| *epoch >= 0) {
+            located.check(|group, _| match group {
+                Group::Classic(_) => Ok(()),
+                Group::Consumer(group) => group.check(&sender, epoch, &BTreeSet::new()),
+            })?;
+        }
+        let Some(stored) = located.read(|stored| stored.map(ConsumerGroup::without_members)).await? else {
+            return Ok(BTreeMap::new());
+        };
+        let mut catalogue = located.catalogue();
+        // Without its topic, an offset would read as "none", and the consumer could skip records.
+        if positions::current(&catalogue, &stored).len() < stored.offsets.len() {
+            if !self.client.catch_up_catalogue().await {
+                return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+            }
+            catalogue = located.catalogue();
+        }
+        Ok(positions::by_topic(&catalogue, &stored))
+    }
+}
+
+/// Commits all of `set`: with one raft entry, unless it exceeds the limit of an entry.
+async fn commit(
+    located: Located<'_>,
+    (sender, epoch): (&Sender, i32),
+    set: Offsets,
+) -> Result<(), ErrorCode> {
+    for part in set.chunks(LOGS_PER_ENTRY_MAX) {
+        let logs: BTreeSet<LogId> = part.iter().map(|(log, _)| *log).collect();
+        let check = |group: &mut Group, now| group.check_commit(now, sender, epoch, &logs);
+        located
+            .commit(check, |stored, is_settled, claim| {
+                command(located, (stored, is_settled, claim), part.to_vec())
+            })
+            .await?;
+    }
+    Ok(())
+}
+
+fn check_offset(
+    catalogue: &Catalogue,
+    topic: &str,
+    partition: OffsetCommitRequestPartition,
+) -> Result<(LogId, ConsumerOffset), ErrorCode> {
+    let log = positions::log_of(catalogue, topic, partition.partition_index);
+    let log = log.ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
+    let metadata = partition.committed_metadata.unwrap_or_default();
+    if metadata.len() > METADATA_BYTES_MAX {
+        return Err(ErrorCode::OFFSET_METADATA_TOO_LARGE);
+    }
+    let offset = CommittedOffset(partition.committed_offset);
+    let leader_epoch = LeaderEpoch(partition.committed_leader_epoch);
+    Ok((log, ConsumerOffset { offset, leader_epoch, metadata }))
+}
+
+/// The command that commits `set`, or `None` if it changes nothing. See [`Located::commit`].
+pub(super) fn command(
+    located: Located<'_>,
+    (stored, is_settled, claim): (Option<&ConsumerGroup>, bool, u64),
+    mut set: Offsets,
+) -> Option<ConsumerCommand> {
+    let logs: BTreeSet<LogId> = set.iter().map(|(log, _)| *log).collect();
+    let remove =
+        stored.map(|stored| positions::outdated(&located.catalogue(), stored, &logs)).unwrap_or_default();
+    if let Some(stored) = stored.filter(|_| is_settled) {
+        set.retain(|(log, offset)| stored.offsets.get(log) != Some(offset));
+    }
+    let is_needed = !set.is_empty() || !remove.is_empty();
+    is_needed.then(|| ConsumerCommand::Commit { name: located.name.to_owned(), claim, set, remove })
+}
+
+/// The partitions that a request names, each once. The answer has up to [`METADATA_BYTES_MAX`] bytes for
+/// each, so a small request that repeats one could have an answer of any size.
+fn partitions_of(topics: Vec<OffsetFetchRequestTopic>) -> BTreeMap<String, BTreeSet<i32>> {
+    let mut asked: BTreeMap<String, BTreeSet<i32>> = BTreeMap::new();
+    for topic in topics {
+        asked.entry(topic.name).or_default().extend(topic.partition_indexes);
+    }
+    asked
+}
+
+fn answer<'a>(
+    name: String,
+    partitions: BTreeSet<i32>,
+    find: impl Fn(i32) -> Result<Option<&'a ConsumerOffset>, ErrorCode>,
+) -> OffsetFetchResponseTopic {
+    let partitions = partitions.into_iter().map(|partition_index| {
+        let none = OffsetFetchResponsePartition {
+            partition_index,
+            metadata: Some(String::new()),
+            ..OffsetFetchResponsePartition::default()
+        };
+        match find(partition_index) {
+            Ok(Some(found)) => OffsetFetchResponsePartition {
+                committed_offset: found.offset.0,
+                committed_leader_epoch: found.leader_epoch.get(),
+                metadata: Some(found.metadata.clone()),
+                ..none
+            },
+            Ok(None) => none,
+            Err(error_code) => OffsetFetchResponsePartition { error_code, ..none },
+        }
+    });
+    OffsetFetchResponseTopic { name, partitions: partitions.collect() }
+}

@@ -1,0 +1,88 @@
+//! The entry for requests about consumer groups. Each checks the permissions of its client for the group and for the
+//! topics that it names. They are those of Kafka.
+
+use std::sync::Arc;
+
+use tidelog_consensus::entry::TEXT_BYTES_MAX;
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::ids::NodeId;
+use tidelog_wire::kafka::ErrorCode;
+
+use super::coordinator::{Coordinator, Located, Missing};
+use crate::{Broker, BrokerError, place};
+
+/// The consumer groups, for one client.
+///
+/// Only the [coordinator](ConsumerGroups::coordinator_of) of a group answers its requests. Other nodes answer
+/// [`ErrorCode::NOT_COORDINATOR`]. Joins and syncs wait for other members, up to the longest rebalance timeout. The
+/// caller may drop these futures. All of them end at once after [`Broker::begin_stop`].
+#[derive(Clone, Copy, Debug)]
+pub struct ConsumerGroups<'a> {
+    pub(super) client: &'a Broker,
+}
+
+impl Broker {
+    /// The requests about consumer groups, with the permissions of this broker's client.
+    #[must_use]
+    pub const fn consumer_groups(&self) -> ConsumerGroups<'_> {
+        ConsumerGroups { client: self }
+    }
+}
+
+impl<'a> ConsumerGroups<'a> {
+    /// The node that coordinates the group `name`, as far as this node knows.
+    pub fn coordinator_of(self, name: &str) -> Result<NodeId, ErrorCode> {
+        self.check_group(Operation::Describe, name)?;
+        let leader = self.client.open().ok().and_then(|handle| {
+            let group = handle.catalogue().coordinator_group(name)?;
+            match handle.status(group) {
+                Some(_) => handle.reported_leader(group),
+                // As in `Broker::add_expected_leaders`.
+                None => place::expected_leaders(handle).remove(&group),
+            }
+        });
+        leader.ok_or(ErrorCode::COORDINATOR_NOT_AVAILABLE)
+    }
+
+    pub(super) fn coordinator(self) -> Result<&'a Arc<Coordinator>, ErrorCode> {
+        self.client.shared.coordinator.get().ok_or(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
+    }
+
+    /// Finds a group that this node coordinates. Fails if the client may not do this with the group.
+    pub(super) async fn locate<'b>(
+        self,
+        operation: Operation,
+        name: &'b str,
+        missing: Missing,
+    ) -> Result<Located<'b>, ErrorCode>
+    where
+        'a: 'b,
+    {
+        self.check_group(operation, name)?;
+        self.coordinator()?.locate(name, missing).await
+    }
+
+    /// Checks the name of a group, and whether the client may do this with the group.
+    fn check_group(self, operation: Operation, name: &str) -> Result<(), ErrorCode> {
+        let checked = self.client.check(operation, ResourceKind::ConsumerGroup, name);
+        checked.map_err(|error| of_check(&error, ErrorCode::GROUP_AUTHORIZATION_FAILED))?;
+        // A raft entry cannot hold a longer name.
+        if name.is_empty() || name.len() > TEXT_BYTES_MAX { Err(ErrorCode::INVALID_GROUP_ID) } else { Ok(()) }
+    }
+
+    pub(super) fn check_topic(self, operation: Operation, name: &str) -> Result<(), ErrorCode> {
+        let checked = self.client.check(operation, ResourceKind::Channel, name);
+        checked.map_err(|error| of_check(&error, ErrorCode::TOPIC_AUTHORIZATION_FAILED))
+    }
+
+    /// Whether a list shows this group to the client. As in Kafka, the permission to see the cluster is enough.
+    pub(super) fn may_see(self, name: &str) -> bool {
+        self.client.may(Operation::Describe, ResourceKind::Cluster, "")
+            || self.client.may(Operation::Describe, ResourceKind::ConsumerGroup, name)
+    }
+}
+
+/// Clients give up after a denial, and retry after the other code.
+const fn of_check(error: &BrokerError, denied: ErrorCode) -> ErrorCode {
+    if matches!(error, BrokerError::Denied { .. }) { denied } else { ErrorCode::COORDINATOR_LOAD_IN_PROGRESS }
+}

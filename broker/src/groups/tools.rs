@@ -1,0 +1,220 @@
+//! Requests of `tidelog group`: list, describe, reset and delete consumer groups.
+//!
+//! They come from the native protocol. Its errors name the next step, so each
+//! [`ErrorCode`] becomes a [`BrokerError`] here.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_consensus::apply::{Catalogue, ConsumerGroup};
+use tidelog_consensus::core::ProposeError;
+use tidelog_consensus::entry::{CommittedOffset, ConsumerOffset, METADATA_BYTES_MAX, TEXT_BYTES_MAX};
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, Offset};
+use tidelog_wire::kafka::{DescribedGroupMember, ErrorCode, ListedGroup};
+use tidelog_wire::protocol::{
+    Answer, Commit, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo, ConsumerPartitionInfo,
+    ConsumerRequest, OFFSETS_PER_REQUEST_MAX,
+};
+
+use super::administration::members;
+use super::coordinator::Missing;
+use super::group::Group;
+use super::requests::ConsumerGroups;
+use super::state::GroupState;
+use super::{offsets, positions, subscriptions};
+use crate::{Broker, BrokerError, place};
+
+impl Broker {
+    /// Carries out a request of a tool about consumer groups.
+    ///
+    /// # Errors
+    /// [`BrokerError`]: only the coordinator of a consumer group answers;
+    /// [`BrokerError::ConsumersActive`]: its offsets cannot be changed now.
+    pub async fn consumers(&self, request: ConsumerRequest) -> Result<Answer, BrokerError> {
+        let (group, name) = self.check_request(&request)?;
+        if !self.open()?.catalogue().may_coordinate(group) {
+            return Ok(Answer::ConsumerGroups(Vec::new()));
+        }
+        self.check_leads(self.open()?, group)?;
+        let groups = self.consumer_groups();
+        let answer = match request {
+            ConsumerRequest::List { .. } => groups
+                .stored_by(group)
+                .map(|found| Answer::ConsumerGroups(found.into_iter().map(summary).collect())),
+            ConsumerRequest::Describe { .. } => {
+                groups.info(&name).await.map(|info| Answer::ConsumerGroup(info.map(Box::new)))
+            }
+            ConsumerRequest::SetOffsets { offsets, .. } => {
+                groups.set_offsets(&name, offsets).await.map(|()| Answer::Done)
+            }
+            ConsumerRequest::AddCommits { commits, .. } => {
+                groups.add_commits(&name, commits).await.map(|()| Answer::Done)
+            }
+            ConsumerRequest::Delete { .. } => match groups.delete(&name).await {
+                Ok(()) | Err(ErrorCode::GROUP_ID_NOT_FOUND) => Ok(Answer::Done),
+                Err(error) => Err(error),
+            },
+        };
+        answer.map_err(|error| of_group(error, group, name))
+    }
+
+    /// Checks permissions and limits. Returns the raft group that the request is for, and the name of its consumer group.
+    fn check_request(&self, request: &ConsumerRequest) -> Result<(GroupId, String), BrokerError> {
+        let (operation, name, logs) = match request {
+            // The list leaves out the groups that the client may not see.
+            ConsumerRequest::List { stored_by } => {
+                return self.check_lists().map(|()| (*stored_by, String::new()));
+            }
+            ConsumerRequest::Describe { name } => (Operation::Describe, name, Vec::new()),
+            ConsumerRequest::Delete { name } => (Operation::Delete, name, Vec::new()),
+            ConsumerRequest::SetOffsets { name, offsets } => {
+                (Operation::Read, name, offsets.iter().map(|(log, _)| *log).collect())
+            }
+            ConsumerRequest::AddCommits { commits, .. }
+                if commits.iter().any(|commit| commit.metadata.len() > METADATA_BYTES_MAX) =>
+            {
+                let reason = format!("the metadata of a commit has more than {METADATA_BYTES_MAX} bytes");
+                return Err(BrokerError::InvalidRequest { reason });
+            }
+            ConsumerRequest::AddCommits { name, commits } => {
+                (Operation::Read, name, commits.iter().map(|commit| commit.log).collect())
+            }
+        };
+        self.check(operation, ResourceKind::ConsumerGroup, name)?;
+        if logs.len() > OFFSETS_PER_REQUEST_MAX {
+            let reason = format!("{} offsets, at most {OFFSETS_PER_REQUEST_MAX} are allowed", logs.len());
+            return Err(BrokerError::InvalidRequest { reason });
+        }
+        let catalogue = self.open()?.catalogue();
+        for log in logs {
+            self.check_log(Operation::Read, log)?;
+            place::group_of(&catalogue, log)?;
+        }
+        let lost = || BrokerError::NotReady { what: format!("a raft group for consumer group `{name}`") };
+        Ok((catalogue.coordinator_group(name).ok_or_else(lost)?, name.clone()))
+    }
+}
+
+impl ConsumerGroups<'_> {
+    async fn info(self, name: &str) -> Result<Option<ConsumerGroupInfo>, ErrorCode> {
+        let located = self.locate(Operation::Describe, name, Missing::Leave).await?;
+        let stored = located.read(|stored| stored.map(ConsumerGroup::without_members)).await?;
+        let catalogue = located.catalogue();
+        let active = located.check(|group, _| {
+            Ok((group.members() > 0)
+                .then(|| (group.state(), group.assignor().to_owned(), members(&catalogue, group))))
+        })?;
+        if stored.is_none() && active.is_none() {
+            return Ok(None);
+        }
+        let committed = stored.map(|stored| positions::current(&catalogue, &stored)).unwrap_or_default();
+        let committed = committed.into_iter().map(|(log, offset)| {
+            (log, ConsumerPartitionInfo { log, committed: offset.offset.position(), member: None })
+        });
+        let mut partitions: BTreeMap<LogId, ConsumerPartitionInfo> = committed.collect();
+        let none = || (GroupState::Empty.name(), String::new(), Vec::new());
+        let (state, assignor, members) = active.unwrap_or_else(none);
+        for (place, member) in (0..).zip(&members) {
+            for log in assigned(&catalogue, member) {
+                let unread = ConsumerPartitionInfo { log, committed: None, member: None };
+                partitions.entry(log).or_insert(unread).member = Some(place);
+            }
+        }
+        Ok(Some(ConsumerGroupInfo {
+            state: state.to_owned(),
+            assignor,
+            members: members.into_iter().map(info).collect(),
+            partitions: partitions.into_values().collect(),
+        }))
+    }
+
+    async fn set_offsets(self, name: &str, offsets: Vec<(LogId, Offset)>) -> Result<(), ErrorCode> {
+        let located = self.locate(Operation::Read, name, Missing::Create).await?;
+        // No client has read a record there, so the leader epoch is unknown.
+        let offset = |at: Offset| ConsumerOffset {
+            offset: at.into(),
+            leader_epoch: LeaderEpoch(-1),
+            metadata: String::new(),
+        };
+        let set = offsets.into_iter().map(|(log, at)| (log, offset(at))).collect();
+        let command = |stored: Option<&_>, is_settled, claim| {
+            offsets::command(located, (stored, is_settled, claim), set)
+        };
+        located.commit(|group, _| group.check_empty(), command).await
+    }
+
+    /// Adds the commits for logs that have none. A commit for an earlier generation of the channel does not
+    /// count, because it only means "from the first record".
+    async fn add_commits(self, name: &str, mut commits: Vec<Commit>) -> Result<(), ErrorCode> {
+        let located = self.locate(Operation::Read, name, Missing::Create).await?;
+        let is_missing = |stored: Option<&ConsumerGroup>, log: LogId| {
+            stored.is_none_or(|stored| !stored.offsets.contains_key(&log))
+        };
+        located.read(|stored| commits.retain(|commit| is_missing(stored, commit.log))).await?;
+        if commits.is_empty() {
+            return Ok(());
+        }
+        let catalogue = located.catalogue();
+        let logs: BTreeSet<LogId> = commits.iter().map(|commit| commit.log).collect();
+        // A member that reads such a log has chosen another position, and would overwrite the commit.
+        let check = |group: &mut Group, _| {
+            let is_read = members(&catalogue, group)
+                .iter()
+                .flat_map(|member| assigned(&catalogue, member))
+                .any(|log| logs.contains(&log));
+            if is_read { Err(ErrorCode::NON_EMPTY_GROUP) } else { Ok(()) }
+        };
+        let command = |stored: Option<&ConsumerGroup>, is_settled, claim| {
+            let missing = commits.into_iter().filter(|commit| is_missing(stored, commit.log));
+            let set = missing.map(|Commit { log, offset, metadata }| {
+                let offset = CommittedOffset(offset);
+                (log, ConsumerOffset { offset, leader_epoch: LeaderEpoch(-1), metadata })
+            });
+            offsets::command(located, (stored, is_settled, claim), set.collect())
+        };
+        located.commit(check, command).await
+    }
+}
+
+fn summary((group, members): (ListedGroup, usize)) -> ConsumerGroupSummary {
+    let members = u32::try_from(members).unwrap_or(u32::MAX);
+    ConsumerGroupSummary { name: group.group_id, state: group.group_state, members }
+}
+
+/// The logs that a member reads.
+fn assigned(catalogue: &Catalogue, member: &DescribedGroupMember) -> Vec<LogId> {
+    let partitions = subscriptions::partitions(&member.member_assignment).into_iter().flatten();
+    let log_of = |(topic, partition)| positions::log_of(catalogue, topic, i32::try_from(partition).ok()?);
+    partitions.filter_map(log_of).collect()
+}
+
+fn info(member: DescribedGroupMember) -> ConsumerMemberInfo {
+    ConsumerMemberInfo {
+        id: member.member_id,
+        instance: member.group_instance_id,
+        client: member.client_id,
+        host: member.client_host.trim_start_matches('/').to_owned(),
+    }
+}
+
+fn of_group(error: ErrorCode, group: GroupId, name: String) -> BrokerError {
+    match error {
+        ErrorCode::NON_EMPTY_GROUP => BrokerError::ConsumersActive { name },
+        ErrorCode::NOT_COORDINATOR => ProposeError::NoLeader { group }.into(),
+        // A permission has ended since its check. The retry gets the denial.
+        ErrorCode::COORDINATOR_LOAD_IN_PROGRESS | ErrorCode::GROUP_AUTHORIZATION_FAILED => {
+            BrokerError::NotReady { what: format!("the coordinator of consumer group `{name}`") }
+        }
+        ErrorCode::COORDINATOR_NOT_AVAILABLE => ProposeError::MayHaveCommitted { group }.into(),
+        ErrorCode::INVALID_GROUP_ID => BrokerError::InvalidRequest {
+            reason: format!("the name of a consumer group has 1 to {TEXT_BYTES_MAX} bytes"),
+        },
+        ErrorCode::INVALID_COMMIT_OFFSET_SIZE | ErrorCode::GROUP_MAX_SIZE_REACHED => {
+            BrokerError::InvalidRequest {
+                reason: "the cluster stores no more offsets of consumer groups: delete unused groups"
+                    .to_owned(),
+            }
+        }
+        _ => BrokerError::Unexpected { outcome: error.to_string() },
+    }
+}

@@ -1,0 +1,182 @@
+//! Produce requests with batches for many partitions, on a connection that may have several of them in flight.
+//!
+//! 1. All batches of a request are verified, and then proposed together. The node has room for all or for none of them.
+//! 2. They share one deadline, and one wait for the name of a new leader.
+//! 3. If the sequence number of a batch does not fit, the result depends on the batches before it
+//!    ([`super::retries`]):
+//!
+//! | the batch | the log knows its producer | the log does not |
+//! |---|---|---|
+//! | is the oldest one of its producer | out of order | the producer resumes, if the log may have forgotten it |
+//! | comes after a refused one | retry | retry |
+//! | neither is known | out of order | retry |
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_consensus::runtime::Admission;
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{LogId, ProducerId};
+
+use super::batches::Checked;
+use super::produce::Acknowledged;
+use super::retries::{Attempt, Order, Retries};
+use crate::effects::Deadline;
+use crate::{Broker, BrokerError, ChannelRef, Later};
+
+/// The produce requests of one connection.
+#[derive(Debug)]
+pub struct ProducePipeline {
+    broker: Arc<Broker>,
+    retries: Retries,
+}
+
+/// The batch of a request for one partition.
+#[derive(Clone, Debug)]
+pub struct PartitionBatch<'a> {
+    /// The channel.
+    pub channel: ChannelRef<'a>,
+    /// The partition, which may not exist.
+    pub partition: i32,
+    /// The batch as it has arrived.
+    pub records: Bytes,
+    /// The reason if the front-end refuses the batch. Later batches of its producer must not overtake it.
+    pub refusal: Option<BrokerError>,
+}
+
+/// What became of a [`PartitionBatch`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Produced {
+    /// Its log, if there is one.
+    pub log: Option<LogId>,
+    /// `None` if the time of the request has passed. The batch may still be committed.
+    pub result: Option<Result<Acknowledged, BrokerError>>,
+    /// Whether an earlier batch of its producer was refused. After [`BrokerError::OutOfOrderSequence`], the producer
+    /// must then simply retry.
+    pub is_behind: bool,
+}
+
+/// A batch on its way.
+struct Pending {
+    log: Option<LogId>,
+    records: Bytes,
+    attempt: Option<Attempt>,
+    result: Later<Option<Result<Acknowledged, BrokerError>>>,
+    is_behind: bool,
+}
+
+impl ProducePipeline {
+    /// Begins a connection whose client has the permissions of `broker`.
+    #[must_use]
+    pub fn new(broker: Arc<Broker>) -> Arc<Self> {
+        Arc::new(Self { broker, retries: Retries::default() })
+    }
+
+    /// Verifies and proposes the batches of a request. The returned future gives a result for each, in order, after
+    /// `within` at the latest. The limit of the node applies, too.
+    ///
+    /// Complete each call before the next one, and the returned futures in the same order.
+    pub async fn produce(
+        self: &Arc<Self>,
+        batches: Vec<PartitionBatch<'_>>,
+        within: Duration,
+    ) -> Later<Vec<Produced>> {
+        let broker = &self.broker;
+        let deadline = broker.shared.effects.after(within).min(broker.deadline());
+        let mut seen = BTreeSet::new();
+        let routes: Vec<Route> = batches.iter().map(|batch| self.route(batch, &mut seen)).collect();
+        let to_verify = batches.iter().zip(&routes).filter(|(_, route)| matches!(route, Route::Verify(_)));
+        let to_verify = to_verify.map(|(batch, _)| batch.records.clone()).collect();
+        let (mut checked, mut admission) =
+            (broker.check_batches(to_verify).await.into_iter(), Admission::default());
+        let pending = batches.into_iter().zip(routes).map(|(batch, route)| {
+            let (log, result): (_, Later<_>) = match route {
+                Route::Verify(log) => {
+                    (Some(log), self.propose(&mut admission, (log, checked.next()), None, deadline))
+                }
+                Route::Skip(log) => (Some(log), self.propose(&mut admission, (log, None), None, deadline)),
+                Route::Refuse(log, error) => (log, Box::pin(std::future::ready(Some(Err(error))))),
+            };
+            let attempt = Attempt::of(batch.channel, batch.partition, &batch.records);
+            Pending { log, records: batch.records, attempt, result, is_behind: false }
+        });
+        Box::pin(Arc::clone(self).complete(pending.collect(), deadline))
+    }
+
+    /// Makes all checks that do not need the records of a batch. `seen` has the earlier logs of the request.
+    fn route(&self, batch: &PartitionBatch<'_>, seen: &mut BTreeSet<LogId>) -> Route {
+        match (self.broker.find_log(batch.channel, batch.partition, Operation::Write), &batch.refusal) {
+            (Err(error), _) => Route::Refuse(None, error),
+            (Ok(log), _) if !seen.insert(log) => {
+                let reason = "a partition appears twice in the request".to_owned();
+                Route::Refuse(Some(log), BrokerError::InvalidRequest { reason })
+            }
+            (Ok(log), Some(refusal)) => Route::Refuse(Some(log), refusal.clone()),
+            (Ok(log), None) if self.broker.takes_batches(log) => Route::Verify(log),
+            (Ok(log), None) => Route::Skip(log),
+        }
+    }
+
+    fn propose(
+        &self,
+        admission: &mut Admission,
+        (log, batch): (LogId, Option<Checked>),
+        resuming: Option<ProducerId>,
+        deadline: Deadline,
+    ) -> Later<Option<Result<Acknowledged, BrokerError>>> {
+        let (broker, batch) = (Arc::clone(&self.broker), batch.unwrap_or_else(Checked::skipped));
+        let appended =
+            broker.appended(log, batch.len(), broker.submit_batch(admission, log, batch, resuming));
+        Box::pin(async move { broker.shared.effects.by(deadline, appended).await })
+    }
+
+    async fn complete(self: Arc<Self>, mut batches: Vec<Pending>, deadline: Deadline) -> Vec<Produced> {
+        // All partitions resume at the same time.
+        let mut admission = Admission::default();
+        for batch in &mut batches {
+            self.settle(batch, &mut admission, deadline).await;
+        }
+        let (mut produced, mut leader_by) = (Vec::with_capacity(batches.len()), None);
+        for Pending { log, attempt, result, is_behind, .. } in batches {
+            let result = match result.await {
+                Some(Ok(acknowledged)) => {
+                    attempt.into_iter().for_each(|attempt| self.retries.acknowledged(attempt));
+                    Some(Ok(acknowledged))
+                }
+                Some(Err(error)) => {
+                    let leader_by = *leader_by.get_or_insert_with(|| self.broker.next_leader_deadline());
+                    Some(Err(self.broker.with_next_leader(error, leader_by).await))
+                }
+                None => None,
+            };
+            produced.push(Produced { log, result, is_behind });
+        }
+        produced
+    }
+
+    /// Waits for the result of an idempotent producer's batch. Proposes it again if the producer may resume with it.
+    async fn settle(&self, batch: &mut Pending, admission: &mut Admission, deadline: Deadline) {
+        let Some(attempt) = batch.attempt else { return };
+        let result = batch.result.as_mut().await;
+        let is_refused = !matches!(result, Some(Ok(_)));
+        let order = is_refused.then(|| self.retries.refused(attempt, self.broker.may_write()));
+        batch.is_behind = order == Some(Order::Behind);
+        batch.result = match (result, order, batch.log) {
+            (Some(Err(BrokerError::UnknownProducer { .. })), Some(Order::Oldest), Some(log)) => {
+                let checked = self.broker.check_batches(vec![batch.records.clone()]).await.pop();
+                self.propose(admission, (log, checked), Some(attempt.producer), deadline)
+            }
+            (result, _, _) => Box::pin(std::future::ready(result)),
+        };
+    }
+}
+
+/// What happens to a batch. Only one that may be appended is worth its verification.
+enum Route {
+    Verify(LogId),
+    /// The broker refuses it, and tells the reason.
+    Skip(LogId),
+    Refuse(Option<LogId>, BrokerError),
+}

@@ -1,0 +1,148 @@
+//! Tells a client that follows many logs which of them to read. So its cost follows the records, and not the number
+//! of its logs.
+//!
+//! 1. The client reads a log. If it is at the end, it hands the log to the watch, and stops reading it.
+//! 2. The watch hands the log back when it has new records.
+//! 3. It hands all logs back if a read could have another result for any other reason: channels, permissions or
+//!    leaders have changed. It also does that every few seconds, which covers the rest, such as a new log start.
+//!
+//! The watch reads no record. So each read still checks the permission and the leader.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::runtime::NodeHandle;
+use tidelog_engine::log::Subscription;
+use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, Term};
+use tokio::sync::Notify;
+
+use crate::Broker;
+use crate::effects::Deadline;
+
+/// Longest time for which a log is not read.
+const IDLE_MAX: Duration = Duration::from_secs(5);
+
+/// Logs without new records. The client names each with a key `K`.
+pub struct LogWatch<K> {
+    broker: Arc<Broker>,
+    idle: BTreeMap<K, Subscription>,
+    ready: Arc<Ready<K>>,
+    /// What the reads of the idle logs have seen.
+    catalogue: Option<Arc<Catalogue>>,
+    leaders: Vec<(GroupId, Term, Option<NodeId>)>,
+    idle_until: Deadline,
+    wait_until: Deadline,
+}
+
+/// The logs that have new records.
+struct Ready<K> {
+    keys: Mutex<BTreeSet<K>>,
+    added: Notify,
+}
+
+impl<K> Ready<K> {
+    fn keys(&self) -> MutexGuard<'_, BTreeSet<K>> {
+        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl<K> std::fmt::Debug for LogWatch<K> {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("LogWatch").field("idle", &self.idle.len()).finish_non_exhaustive()
+    }
+}
+
+impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
+    /// A watch without logs.
+    #[must_use]
+    pub fn new(broker: Arc<Broker>) -> Self {
+        let ready = Arc::new(Ready { keys: Mutex::default(), added: Notify::new() });
+        let (now, idle, leaders) = (broker.shared.effects.after(Duration::ZERO), BTreeMap::new(), Vec::new());
+        Self { broker, idle, ready, catalogue: None, leaders, idle_until: now, wait_until: now }
+    }
+
+    /// Takes a log that the client has read up to `end`. Returns `false` if this node has no replica of it any more.
+    pub fn add(&mut self, key: K, log: LogId, end: Offset) -> bool {
+        let Some(reader) = self.broker.attached().ok().and_then(|handle| handle.reader(log)) else {
+            return false;
+        };
+        let (ready, woken) = (Arc::clone(&self.ready), key.clone());
+        let wake = move || {
+            ready.keys().insert(woken);
+            ready.added.notify_one();
+        };
+        self.idle.insert(key, reader.on_advance(end, Box::new(wake)));
+        true
+    }
+
+    /// Stops watching a log.
+    pub fn remove(&mut self, key: &K) {
+        self.idle.remove(key);
+    }
+
+    /// Hands back the logs that must be read again. Call it before each round of reads.
+    pub fn take_due(&mut self) -> Vec<K> {
+        let ready = std::mem::take(&mut *self.ready.keys());
+        if self.has_changed() {
+            return std::mem::take(&mut self.idle).into_keys().collect();
+        }
+        ready.into_iter().filter(|key| self.idle.remove(key).is_some()).collect()
+    }
+
+    /// Makes all logs due.
+    pub fn expire(&mut self) {
+        self.catalogue = None;
+    }
+
+    /// Whether the reads of the idle logs have seen the same channels and permissions.
+    fn knows(&self, now: &Catalogue) -> bool {
+        let is_same =
+            |known: &Arc<Catalogue>| known.shares_channels(now) && Arc::ptr_eq(known.acls(), now.acls());
+        self.catalogue.as_ref().is_some_and(is_same)
+    }
+
+    fn has_changed(&mut self) -> bool {
+        let Ok(handle) = self.broker.open() else { return true };
+        let (catalogue, statuses, effects) =
+            (handle.catalogue(), handle.group_status(), &self.broker.shared.effects);
+        let leaders = || statuses.iter().map(|status| (status.group, status.term, status.leader));
+        if self.knows(&catalogue)
+            && leaders().eq(self.leaders.iter().copied())
+            && !effects.has_passed(self.idle_until)
+        {
+            return false;
+        }
+        (self.catalogue, self.leaders, self.idle_until) =
+            (Some(catalogue), leaders().collect(), effects.after(IDLE_MAX));
+        true
+    }
+
+    /// Begins the wait of a fetch. The limit of this node applies, too.
+    pub fn begin_wait(&mut self, wait: Duration) {
+        self.wait_until = self.broker.shared.effects.after(wait.min(self.broker.shared.limits.fetch_wait));
+    }
+
+    /// What is left of that wait.
+    #[must_use]
+    pub fn wait_left(&self) -> Duration {
+        self.wait_until.0.saturating_sub(self.broker.shared.effects.now())
+    }
+
+    /// Waits until a log may be due. Returns `false` if the wait is over, or if the node stops.
+    pub async fn wait(&mut self) -> bool {
+        let effects = &self.broker.shared.effects;
+        if effects.has_passed(self.wait_until) {
+            return false;
+        }
+        let Ok(mut catalogue) = self.broker.open().map(NodeHandle::watch_catalogue) else { return false };
+        let changed = async { catalogue.wait_for(|now| !self.knows(now)).await.is_ok() };
+        tokio::select! {
+            biased;
+            () = self.broker.stopped() => false,
+            woken = effects.by(self.wait_until, self.ready.added.notified()) => woken.is_some(),
+            has_changed = changed => has_changed,
+        }
+    }
+}

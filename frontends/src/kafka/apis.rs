@@ -1,0 +1,219 @@
+//! The served APIs. Each has a file that translates its requests into calls of the broker, and the results into its
+//! response. This file passes each request to its API. The two APIs of the login are in `super::login`.
+
+mod configs;
+mod create_partitions;
+mod create_topics;
+mod delete_records;
+mod delete_topics;
+mod describe_cluster;
+mod describe_log_dirs;
+mod fetch;
+mod groups;
+mod init_producer_id;
+mod list_offsets;
+mod metadata;
+mod offset_for_leader_epoch;
+mod produce;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tidelog_broker::{ClientInfo, Later, PARTITIONS_MAX};
+use tidelog_wire::kafka::{
+    ApiKey, ApiVersionsResponse, DecodeError, ErrorCode, Request, RequestHeader, Response,
+    SaslAuthenticateResponse, SaslHandshakeResponse, api_versions_response, decode_header, decode_request,
+    encode_response_parts,
+};
+
+use super::brokers;
+use super::connection::{Broken, Client, Reply};
+use crate::budget::ResponseBudget;
+
+/// The APIs that the node serves and advertises, besides those of consumer groups. A request of
+/// another API closes the connection, as in Kafka.
+const SERVED: &[ApiKey] = &[
+    ApiKey::Produce,
+    ApiKey::Fetch,
+    ApiKey::ListOffsets,
+    ApiKey::Metadata,
+    ApiKey::ApiVersions,
+    ApiKey::CreateTopics,
+    ApiKey::SaslHandshake,
+    ApiKey::SaslAuthenticate,
+    ApiKey::DeleteTopics,
+    ApiKey::InitProducerId,
+    ApiKey::OffsetForLeaderEpoch,
+    ApiKey::DeleteRecords,
+    ApiKey::DescribeConfigs,
+    ApiKey::AlterConfigs,
+    ApiKey::DescribeLogDirs,
+    ApiKey::CreatePartitions,
+    ApiKey::IncrementalAlterConfigs,
+    ApiKey::DescribeCluster,
+];
+
+/// The requests that a client may send before it has logged in.
+pub(super) const BEFORE_LOGIN: [ApiKey; 3] =
+    [ApiKey::ApiVersions, ApiKey::SaslHandshake, ApiKey::SaslAuthenticate];
+
+/// Decodes a request and starts it. Batches are verified and proposed before this function
+/// completes. Everything else happens in the returned future.
+///
+/// # Errors
+/// The bytes are no request of a served API, or the request names too much. The connection must be
+/// closed.
+pub(super) async fn begin(client: &Arc<Client>, frame: Bytes) -> Result<Later<Reply>, Broken> {
+    let header = decode_header(&frame)?;
+    let (api, version) = (header.api, header.version);
+    if !is_served(api) {
+        return Err(DecodeError::Unsupported { api: api.number(), version }.into());
+    }
+    let request = decode_request(frame)?;
+    let named = named(&request);
+    if !u32::try_from(named).is_ok_and(|named| named <= PARTITIONS_MAX) {
+        return Err(Broken::NamesTooMuch(named));
+    }
+    if let Request::Produce(request) = request {
+        let is_silent = request.acks == produce::ACKS_NONE;
+        let answer = produce::begin(client, version, request).await;
+        return Ok(Box::pin(async move {
+            let response = answer.await;
+            if !is_silent {
+                return reply(&header, &Response::Produce(response), None);
+            }
+            // A closed connection is the only way to report a failed batch.
+            let error = produce::first_error(&response);
+            error.map_or(Reply::Nothing, |error| Reply::Close(Broken::Unacknowledged(error)))
+        }));
+    }
+    let client = Arc::clone(client);
+    Ok(Box::pin(async move {
+        if let Request::Fetch(request) = request {
+            let (response, budget) = fetch::answer(&client, version, request).await;
+            return reply(&header, &Response::Fetch(response), budget);
+        }
+        match answer(&client, &header, request).await {
+            Some(response) => reply(&header, &response, None),
+            None => Reply::Close(DecodeError::Unsupported { api: api.number(), version }.into()),
+        }
+    }))
+}
+
+/// The number of topics or of partitions in a request, whichever is larger. Each takes a few bytes there,
+/// but some hundred in the answer, also for a client without any permission.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the decoder limits the elements of other requests")]
+fn named(request: &Request) -> usize {
+    fn most<T>(topics: &[T], partitions: impl Fn(&T) -> usize) -> usize {
+        topics.iter().map(partitions).sum::<usize>().max(topics.len())
+    }
+    match request {
+        Request::Produce(request) => most(&request.topic_data, |topic| topic.partition_data.len()),
+        Request::Fetch(request) => most(&request.topics, |topic| topic.partitions.len())
+            .max(most(&request.forgotten_topics_data, |topic| topic.partitions.len())),
+        Request::ListOffsets(request) => most(&request.topics, |topic| topic.partitions.len()),
+        Request::OffsetForLeaderEpoch(request) => most(&request.topics, |topic| topic.partitions.len()),
+        Request::DeleteRecords(request) => most(&request.topics, |topic| topic.partitions.len()),
+        Request::OffsetCommit(request) => most(&request.topics, |topic| topic.partitions.len()),
+        Request::Metadata(request) => request.topics.as_ref().map_or(0, Vec::len),
+        Request::CreateTopics(request) => request.topics.len(),
+        Request::CreatePartitions(request) => request.topics.len(),
+        Request::DeleteTopics(request) => request.topics.len() + request.topic_names.len(),
+        Request::DescribeConfigs(request) => request.resources.len(),
+        Request::AlterConfigs(request) => request.resources.len(),
+        Request::IncrementalAlterConfigs(request) => request.resources.len(),
+        _ => 0,
+    }
+}
+
+fn reply(header: &RequestHeader, response: &Response, budget: Option<ResponseBudget>) -> Reply {
+    let parts = encode_response_parts(header.api, header.version, header.correlation_id, response);
+    Reply::Send(parts, budget)
+}
+
+/// Answers every request without record batches. `None` if the API is not served.
+#[expect(clippy::wildcard_enum_match_arm, reason = "only the listed APIs are served")]
+async fn answer(client: &Client, header: &RequestHeader, request: Request) -> Option<Response> {
+    let (broker, version) = (&client.broker, header.version);
+    Some(match request {
+        Request::ApiVersions(_) => Response::ApiVersions(api_versions(version)),
+        Request::Metadata(request) => Response::Metadata(metadata::answer(client, version, request).await),
+        Request::DescribeCluster(request) => {
+            Response::DescribeCluster(describe_cluster::answer(client, &request))
+        }
+        Request::ListOffsets(request) => {
+            Response::ListOffsets(list_offsets::answer(broker, version, request).await)
+        }
+        Request::OffsetForLeaderEpoch(request) => {
+            Response::OffsetForLeaderEpoch(offset_for_leader_epoch::answer(broker, request).await)
+        }
+        Request::InitProducerId(request) => {
+            Response::InitProducerId(init_producer_id::answer(broker, &request).await)
+        }
+        Request::CreateTopics(request) => Response::CreateTopics(
+            create_topics::answer(broker, client.shared.settings.default_partitions, request).await,
+        ),
+        Request::DeleteTopics(request) => {
+            Response::DeleteTopics(delete_topics::answer(broker, version, request).await)
+        }
+        Request::CreatePartitions(request) => {
+            Response::CreatePartitions(create_partitions::answer(broker, request).await)
+        }
+        Request::DeleteRecords(request) => {
+            Response::DeleteRecords(delete_records::answer(broker, request).await)
+        }
+        Request::DescribeConfigs(request) => {
+            Response::DescribeConfigs(configs::describe(client, request).await)
+        }
+        Request::AlterConfigs(request) => Response::AlterConfigs(configs::replace(broker, request).await),
+        Request::IncrementalAlterConfigs(request) => {
+            Response::IncrementalAlterConfigs(configs::alter(broker, request).await)
+        }
+        Request::DescribeLogDirs(request) => {
+            Response::DescribeLogDirs(describe_log_dirs::answer(broker, request).await)
+        }
+        // The client has logged in, or the listener has no passwords.
+        Request::SaslHandshake(_) => Response::SaslHandshake(SaslHandshakeResponse {
+            error_code: ErrorCode::ILLEGAL_SASL_STATE,
+            ..SaslHandshakeResponse::default()
+        }),
+        Request::SaslAuthenticate(_) => Response::SaslAuthenticate(SaslAuthenticateResponse {
+            error_code: ErrorCode::ILLEGAL_SASL_STATE,
+            error_message: Some("this listener needs no password, or the client has logged in".to_owned()),
+            ..SaslAuthenticateResponse::default()
+        }),
+        other => {
+            let host = format!("/{}", client.from.ip());
+            let address_of = |node| brokers::address_of(client, node);
+            let info = ClientInfo { id: header.client_id.as_deref().unwrap_or_default(), host: &host };
+            return groups::answer(broker.consumer_groups(), version, other, info, address_of).await;
+        }
+    })
+}
+
+fn is_served(api: ApiKey) -> bool {
+    SERVED.contains(&api) || groups::APIS.contains(&api)
+}
+
+/// The APIs and versions that the node serves.
+pub(super) fn api_versions(version: i16) -> ApiVersionsResponse {
+    let mut response = api_versions_response(version);
+    response.api_keys.retain(|api| ApiKey::from_number(api.api_key).is_some_and(is_served));
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// librdkafka turns compression off unless Produce begins at version 0, and a client that finds
+    /// an API in the list uses it.
+    #[test]
+    fn exactly_the_served_apis_are_advertised() {
+        let advertised = api_versions(3).api_keys;
+        assert_eq!(advertised.len(), SERVED.len() + groups::APIS.len());
+        assert!(advertised.is_sorted_by_key(|api| api.api_key));
+        assert_eq!(advertised.first().map(|api| (api.api_key, api.min_version)), Some((0, 0)));
+        assert_eq!(api_versions(99).error_code, ErrorCode::UNSUPPORTED_VERSION);
+    }
+}

@@ -1,0 +1,222 @@
+//! Settings of topics: describe and change them.
+//!
+//! Every node answers these requests. The broker knows the settings and refuses the values whose
+//! promise it does not keep. The settings of the nodes themselves are in their configuration files, so clients
+//! can only read them.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::kafka::{
+    AlterConfigsRequest, AlterConfigsResource, AlterConfigsResourceResponse, AlterConfigsResponse,
+    CreatableTopicConfigs, DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
+    DescribeConfigsResponse, DescribeConfigsResult, ErrorCode, IncrementalAlterConfigsRequest,
+    IncrementalAlterConfigsResource, IncrementalAlterConfigsResponse, IncrementalAlterableConfig,
+};
+
+use crate::kafka::connection::Client;
+use crate::kafka::errors::{self, Refused};
+use tidelog_broker::{
+    Broker, BrokerError, DescribedSetting, Setting, SettingChange, SettingSource, ValueType,
+};
+
+/// Types of resources.
+const TOPIC: i8 = 2;
+const BROKER: i8 = 4;
+/// Sources of a value: set for the topic, set for many topics while the cluster runs, from the
+/// configuration of the node, or a default.
+const OF_TOPIC: i8 = 1;
+const OF_CLUSTER: i8 = 3;
+const OF_NODE: i8 = 4;
+const DEFAULT: i8 = 5;
+
+pub(super) async fn describe(client: &Client, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
+    let (broker, is_documented) = (&client.broker, request.include_documentation);
+    broker.catch_up_catalogue().await;
+    let (mut results, mut seen) = (Vec::with_capacity(request.resources.len()), BTreeSet::new());
+    for resource in request.resources {
+        // Each resource is described once, or a small request could have an answer of any size.
+        if !seen.insert((resource.resource_type, resource.resource_name.clone())) {
+            continue;
+        }
+        let DescribeConfigsResource { resource_type, resource_name, configuration_keys } = resource;
+        let found = match resource_type {
+            TOPIC => {
+                let settings = broker.settings(&resource_name);
+                settings
+                    .map(|settings| settings.into_iter().map(|one| of_topic(one, is_documented)).collect())
+                    .map_err(|error| (errors::of_settings(&error), error.to_string()))
+            }
+            BROKER => of_broker(client, &resource_name),
+            other => Err((ErrorCode::INVALID_REQUEST, format!("no settings of resource type {other}"))),
+        };
+        let (error, mut configs): (_, Vec<DescribeConfigsResourceResult>) = match found {
+            Ok(configs) => (None, configs),
+            Err(refused) => (Some(refused), Vec::new()),
+        };
+        if let Some(keys) = configuration_keys {
+            configs.retain(|config| keys.contains(&config.name));
+        }
+        results.push(DescribeConfigsResult {
+            configs,
+            error_code: error.as_ref().map_or(ErrorCode::NONE, |(code, _)| *code),
+            error_message: error.map(|(_, message)| message),
+            resource_type,
+            resource_name,
+        });
+    }
+    DescribeConfigsResponse { results, ..DescribeConfigsResponse::default() }
+}
+
+fn of_topic(described: DescribedSetting, is_documented: bool) -> DescribeConfigsResourceResult {
+    let DescribedSetting { setting, value, source, has_effect } = described;
+    let mark = if has_effect { "" } else { "Stored without effect. " };
+    DescribeConfigsResourceResult {
+        name: setting.name().to_owned(),
+        value: Some(value),
+        read_only: !setting.can_change(),
+        config_source: source_number(source),
+        config_type: type_number(setting.value_type()),
+        documentation: is_documented.then(|| format!("{mark}{}", setting.description())),
+        ..DescribeConfigsResourceResult::default()
+    }
+}
+
+/// The settings of a topic that was just created.
+pub(super) fn of_created(settings: Vec<DescribedSetting>) -> Vec<CreatableTopicConfigs> {
+    let created = settings.into_iter().map(|setting| {
+        let DescribeConfigsResourceResult { name, value, read_only, config_source, is_sensitive, .. } =
+            of_topic(setting, false);
+        CreatableTopicConfigs { name, value, read_only, config_source, is_sensitive }
+    });
+    created.collect()
+}
+
+const fn source_number(source: SettingSource) -> i8 {
+    match source {
+        SettingSource::Own => OF_TOPIC,
+        SettingSource::Prefix => OF_CLUSTER,
+        SettingSource::Default => DEFAULT,
+    }
+}
+
+const fn type_number(value_type: ValueType) -> i8 {
+    match value_type {
+        ValueType::Boolean => 1,
+        ValueType::String => 2,
+        ValueType::Int => 3,
+        ValueType::Long => 5,
+        ValueType::Double => 6,
+        ValueType::List => 7,
+    }
+}
+
+/// Settings of this node that clients ask for. An empty name stands for all nodes.
+fn of_broker(client: &Client, name: &str) -> Result<Vec<DescribeConfigsResourceResult>, Refused> {
+    let (broker, settings) = (&client.broker, &client.shared.settings);
+    if !name.is_empty() && name != broker.node().to_string() {
+        let message = format!("node {} knows only its own settings, not those of `{name}`", broker.node());
+        return Err((ErrorCode::INVALID_REQUEST, message));
+    }
+    let setting = |name: &str, kind, value: &dyn ToString| DescribeConfigsResourceResult {
+        name: name.to_owned(),
+        value: Some(value.to_string()),
+        read_only: true,
+        config_source: OF_NODE,
+        config_type: type_number(kind),
+        ..DescribeConfigsResourceResult::default()
+    };
+    let allowed = broker.check(Operation::DescribeConfigs, ResourceKind::Cluster, "");
+    allowed.map_err(|error| (errors::of_settings(&error), error.to_string()))?;
+    let limits = broker.limits();
+    Ok(vec![
+        setting("auto.create.topics.enable", ValueType::Boolean, &settings.auto_create),
+        setting("log.segment.bytes", ValueType::Int, &limits.segment_bytes),
+        setting("message.max.bytes", ValueType::Int, &limits.batch_bytes),
+        setting("num.partitions", ValueType::Int, &settings.default_partitions),
+    ])
+}
+
+/// Replaces all settings of topics. Settings that the client does not name get their defaults.
+pub(super) async fn replace(broker: &Broker, request: AlterConfigsRequest) -> AlterConfigsResponse {
+    let mut responses = Vec::with_capacity(request.resources.len());
+    for AlterConfigsResource { resource_type, resource_name, configs } in request.resources {
+        let others = Setting::ALL.iter().filter(|setting| resource_type == TOPIC && setting.can_change());
+        let others = others.map(|setting| (setting.name().to_owned(), SettingChange::Reset));
+        let mut changes: BTreeMap<String, SettingChange> = others.collect();
+        changes.extend(configs.into_iter().map(|config| {
+            let change = config.value.map_or(SettingChange::Reset, SettingChange::Set);
+            (config.name, change)
+        }));
+        let changed = change(broker, resource_type, &resource_name, changes, request.validate_only).await;
+        responses.push(response(resource_type, resource_name, changed));
+    }
+    AlterConfigsResponse { responses, ..AlterConfigsResponse::default() }
+}
+
+/// Changes single settings of topics.
+pub(super) async fn alter(
+    broker: &Broker,
+    request: IncrementalAlterConfigsRequest,
+) -> IncrementalAlterConfigsResponse {
+    let mut responses = Vec::with_capacity(request.resources.len());
+    for IncrementalAlterConfigsResource { resource_type, resource_name, configs } in request.resources {
+        let changes: Result<BTreeMap<_, _>, Refused> = configs.into_iter().map(operation).collect();
+        let changed = match changes {
+            Ok(changes) => {
+                change(broker, resource_type, &resource_name, changes, request.validate_only).await
+            }
+            Err(refused) => Err(refused),
+        };
+        responses.push(response(resource_type, resource_name, changed));
+    }
+    IncrementalAlterConfigsResponse { responses, ..IncrementalAlterConfigsResponse::default() }
+}
+
+fn operation(config: IncrementalAlterableConfig) -> Result<(String, SettingChange), Refused> {
+    let IncrementalAlterableConfig { name, config_operation, value } = config;
+    let change = match (config_operation, value) {
+        (1, _) => SettingChange::Reset,
+        (0, Some(value)) => SettingChange::Set(value),
+        (2, Some(value)) => SettingChange::Append(value),
+        (3, Some(value)) => SettingChange::Subtract(value),
+        (operation, _) => {
+            let message = format!("setting `{name}`: operation {operation} is unknown, or has no value");
+            return Err((ErrorCode::INVALID_REQUEST, message));
+        }
+    };
+    Ok((name, change))
+}
+
+async fn change(
+    broker: &Broker,
+    resource_type: i8,
+    name: &str,
+    mut changes: BTreeMap<String, SettingChange>,
+    only_check: bool,
+) -> Result<(), Refused> {
+    if resource_type != TOPIC {
+        let named: Vec<&str> = changes.keys().map(String::as_str).collect();
+        let message = format!(
+            "only settings of topics can be changed, not {}: use the configuration files of the nodes",
+            named.join(", ")
+        );
+        return Err((ErrorCode::INVALID_CONFIG, message));
+    }
+    // MirrorMaker resets every setting that its source does not set, also those of a newer Kafka.
+    changes.retain(|name, change| *change != SettingChange::Reset || Setting::named(name).is_some());
+    let changed = broker.change_settings(name, &changes, only_check).await;
+    changed.map_err(|error: BrokerError| (errors::of_settings(&error), error.to_string()))
+}
+
+fn response(
+    resource_type: i8,
+    resource_name: String,
+    changed: Result<(), Refused>,
+) -> AlterConfigsResourceResponse {
+    let (error_code, error_message) = match changed {
+        Ok(()) => (ErrorCode::NONE, None),
+        Err((code, message)) => (code, Some(message)),
+    };
+    AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
+}

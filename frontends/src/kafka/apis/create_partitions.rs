@@ -1,0 +1,54 @@
+//! `CreatePartitions`: adds partitions to topics.
+
+use tidelog_broker::{Broker, BrokerError};
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::kafka::{
+    CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult,
+    ErrorCode,
+};
+
+use super::create_topics::{check_assigned, nodes};
+use crate::kafka::errors::{self, Refused};
+
+pub(super) async fn answer(broker: &Broker, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
+    let mut results = Vec::with_capacity(request.topics.len());
+    for topic in request.topics {
+        let error = add_to_one(broker, &topic, request.validate_only).await.err();
+        results.push(CreatePartitionsTopicResult {
+            name: topic.name,
+            error_code: error.as_ref().map_or(ErrorCode::NONE, |(code, _)| *code),
+            error_message: error.map(|(_, message)| message),
+        });
+    }
+    CreatePartitionsResponse { results, ..CreatePartitionsResponse::default() }
+}
+
+async fn add_to_one(broker: &Broker, topic: &CreatePartitionsTopic, only_check: bool) -> Result<(), Refused> {
+    let refused = |error: &BrokerError| (errors::of_change(error), error.to_string());
+    let allowed = broker.check(Operation::Alter, ResourceKind::Channel, &topic.name);
+    allowed.map_err(|error| refused(&error))?;
+    let found = broker.metadata(Some(std::slice::from_ref(&topic.name))).map_err(|error| refused(&error))?;
+    let unknown = BrokerError::UnknownChannel { name: topic.name.clone() };
+    let channel = found.channels.first().ok_or_else(|| refused(&unknown))?;
+    let present = channel.partitions.len();
+    let wanted = u32::try_from(topic.count).ok();
+    let more = wanted.and_then(|wanted| usize::try_from(wanted).ok()?.checked_sub(present));
+    let (Some(wanted), Some(more @ 1..)) = (wanted, more) else {
+        let message = format!("{} partitions: the topic has {present}, and can only get more", topic.count);
+        return Err((ErrorCode::INVALID_PARTITIONS, message));
+    };
+    if let Some(assigned) = &topic.assignments {
+        let replicas = assigned.iter().map(|partition| partition.broker_ids.as_slice());
+        check_assigned(assigned.len() == more, replicas, &nodes(broker))?;
+    }
+    if only_check {
+        return Ok(());
+    }
+    broker.set_partitions(&topic.name, wanted).await.map_err(|error| {
+        if matches!(error, BrokerError::InvalidRequest { .. }) {
+            (ErrorCode::INVALID_PARTITIONS, error.to_string())
+        } else {
+            refused(&error)
+        }
+    })
+}

@@ -1,0 +1,223 @@
+//! `CreateTopics`.
+//!
+//! A client that asks for something that the cluster cannot keep gets an error with its name. It
+//! would surprise its user later if the cluster accepted and ignored it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{ChannelUuid, Generation};
+use tidelog_wire::kafka::{
+    CreatableTopic, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse, ErrorCode,
+};
+use tidelog_wire::protocol::{CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChannel, NewChannel};
+
+use super::configs;
+use crate::kafka::errors::{self, Refused};
+use tidelog_broker::{Broker, BrokerError, ChannelRef, NewSettings};
+
+/// A channel has 1, 3 or 5 replicas.
+const REPLICAS_MAX: i16 = 5;
+
+/// A topic that may be created.
+type Checked = (NewChannel, NewSettings);
+
+/// A topic without a number of partitions gets `default_partitions`.
+pub(super) async fn answer(
+    broker: &Arc<Broker>,
+    default_partitions: u32,
+    request: CreateTopicsRequest,
+) -> CreateTopicsResponse {
+    let nodes = nodes(broker);
+    let checked: Vec<(String, Result<Checked, Refused>)> = once_each(request.topics)
+        .into_iter()
+        .map(|(name, topic)| (name, topic.and_then(|topic| check(broker, topic, &nodes, default_partitions))))
+        .collect();
+    let valid: Vec<&Checked> = checked.iter().filter_map(|(_, new)| new.as_ref().ok()).collect();
+    let created: Vec<Result<CreatedChannel, Refused>> = if request.validate_only {
+        valid.iter().map(|(new, _)| only_check(broker, &new.name)).collect()
+    } else {
+        create_all(broker, &valid).await
+    };
+    let mut created = created.into_iter();
+    let topics = checked.into_iter().map(|(name, new)| {
+        let result = new.and_then(|new| Ok((created.next().unwrap_or_else(no_result)?, new)));
+        match result {
+            Ok((created, new)) => describe_created(broker, created.uuid, new),
+            Err((error_code, message)) => CreatableTopicResult {
+                name,
+                error_code,
+                error_message: Some(message),
+                ..CreatableTopicResult::default()
+            },
+        }
+    });
+    CreateTopicsResponse { topics: topics.collect(), ..CreateTopicsResponse::default() }
+}
+
+/// A topic that is named more than once is refused, and has one answer like every other.
+fn once_each(topics: Vec<CreatableTopic>) -> Vec<(String, Result<CreatableTopic, Refused>)> {
+    let names: Vec<String> = topics.iter().map(|topic| topic.name.clone()).collect();
+    let mut uses: BTreeMap<&str, usize> = BTreeMap::new();
+    for name in &names {
+        *uses.entry(name).or_default() += 1;
+    }
+    let once = topics.into_iter().filter_map(|topic| {
+        let repeated = uses.remove(topic.name.as_str())? > 1;
+        let message = || "the request names this topic more than once".to_owned();
+        let name = topic.name.clone();
+        Some((name, if repeated { Err((ErrorCode::INVALID_REQUEST, message())) } else { Ok(topic) }))
+    });
+    once.collect()
+}
+
+fn no_result<T>() -> Result<T, Refused> {
+    Err((ErrorCode::UNKNOWN_SERVER_ERROR, "the topic has no result".to_owned()))
+}
+
+/// The nodes of the cluster, by their numbers in Kafka's protocol.
+pub(super) fn nodes(broker: &Broker) -> BTreeSet<i32> {
+    let nodes = broker.metadata(Some(&[])).map(|found| found.nodes).unwrap_or_default();
+    nodes.iter().filter_map(|node| i32::try_from(node.node.get()).ok()).collect()
+}
+
+fn only_check(broker: &Broker, name: &str) -> Result<CreatedChannel, Refused> {
+    broker.check_creation(name).map_err(|error| (errors::of_change(&error), error.to_string()))?;
+    match broker.find_log(ChannelRef::Name(name), 0, Operation::Describe) {
+        Ok(_) => {
+            let error = BrokerError::ChannelExists { name: name.to_owned() };
+            Err((errors::of_change(&error), error.to_string()))
+        }
+        Err(_) => Ok(CreatedChannel { generation: Generation::ZERO, uuid: ChannelUuid(0) }),
+    }
+}
+
+/// Creates the topics with one command for all that have the same settings. Returns the results in
+/// order.
+async fn create_all(broker: &Broker, new: &[&Checked]) -> Vec<Result<CreatedChannel, Refused>> {
+    let refused = |error: &BrokerError| (errors::of_change(error), error.to_string());
+    let mut by_settings: BTreeMap<&NewSettings, Vec<usize>> = BTreeMap::new();
+    for (place, (_, settings)) in new.iter().enumerate() {
+        by_settings.entry(settings).or_default().push(place);
+    }
+    let mut results: BTreeMap<usize, Result<CreatedChannel, Refused>> = BTreeMap::new();
+    for (settings, places) in by_settings {
+        for places in places.chunks(CHANNELS_PER_REQUEST_MAX) {
+            let channels = places.iter().filter_map(|place| new.get(*place)).map(|(new, _)| new.clone());
+            match broker.create_channels(channels.collect(), ChannelStart::Continue, settings).await {
+                Ok(created) => {
+                    let created = created.into_iter().map(|one| one.map_err(|error| refused(&error)));
+                    results.extend(places.iter().copied().zip(created));
+                }
+                Err(error) => results.extend(places.iter().map(|place| (*place, Err(refused(&error))))),
+            }
+        }
+    }
+    (0..new.len()).map(|place| results.remove(&place).unwrap_or_else(no_result)).collect()
+}
+
+fn describe_created(
+    broker: &Broker,
+    topic_id: ChannelUuid,
+    (new, settings): Checked,
+) -> CreatableTopicResult {
+    // The number that the cluster chose is known once the topic exists.
+    let found = broker.metadata(Some(std::slice::from_ref(&new.name))).ok();
+    let info = found.and_then(|found| found.channels.into_iter().next());
+    let replicas = info.map_or_else(|| broker.copies(new.replicas), |info| info.replicas);
+    let configs = broker.settings_of_new(&new.name, &settings, replicas);
+    CreatableTopicResult {
+        name: new.name,
+        topic_id,
+        num_partitions: i32::try_from(new.partitions).unwrap_or(i32::MAX),
+        replication_factor: i16::try_from(replicas).unwrap_or(i16::MAX),
+        configs: configs.ok().map(configs::of_created),
+        ..CreatableTopicResult::default()
+    }
+}
+
+/// Translates a topic into a channel. The exact limits of the cluster are checked when it is created.
+fn check(
+    broker: &Broker,
+    topic: CreatableTopic,
+    nodes: &BTreeSet<i32>,
+    default_partitions: u32,
+) -> Result<Checked, Refused> {
+    if !Broker::is_channel_name(&topic.name) {
+        let message = "1 to 249 letters, digits, `.`, `_` and `-` are allowed, but not `.` or `..`";
+        return Err((ErrorCode::INVALID_TOPIC_EXCEPTION, message.to_owned()));
+    }
+    let (partitions, replicas) = if topic.assignments.is_empty() {
+        (topic.num_partitions, topic.replication_factor)
+    } else {
+        let assigned: BTreeMap<i32, &[i32]> =
+            topic.assignments.iter().map(|one| (one.partition_index, one.broker_ids.as_slice())).collect();
+        let partitions = i32::try_from(topic.assignments.len()).unwrap_or(i32::MAX);
+        let is_complete = assigned.keys().copied().eq(0..partitions);
+        (partitions, check_assigned(is_complete, assigned.into_values(), nodes)?)
+    };
+    let partitions = match partitions {
+        -1 => default_partitions,
+        number => match u32::try_from(number) {
+            Ok(number) if number > 0 => number,
+            _ => return Err((ErrorCode::INVALID_PARTITIONS, format!("{number} partitions"))),
+        },
+    };
+    let replicas = match replicas {
+        -1 => None,
+        number => {
+            // An even number is rounded up to the next odd one.
+            let needed = usize::try_from(number | 1).unwrap_or(usize::MAX);
+            if !(1..=REPLICAS_MAX).contains(&number) || needed > nodes.len() {
+                let message = format!(
+                    "{number} replicas: a topic has 1, 3 or 5, and the cluster has {} nodes",
+                    nodes.len()
+                );
+                return Err((ErrorCode::INVALID_REPLICATION_FACTOR, message));
+            }
+            u32::try_from(number).ok()
+        }
+    };
+    let wanted =
+        topic.configs.iter().filter_map(|config| Some((config.name.as_str(), config.value.as_deref()?)));
+    let settings = broker.new_settings(wanted, replicas);
+    let settings = settings.map_err(|error| (errors::of_settings(&error), error.to_string()))?;
+    Ok((NewChannel { name: topic.name, partitions, replicas, segment_bytes: None }, settings))
+}
+
+/// Accepts replicas that a client chose if they are the only possible ones: an odd number, and all
+/// nodes of the cluster. Returns their number. Otherwise the cluster would place them elsewhere.
+/// `is_complete`: each partition has an assignment.
+pub(super) fn check_assigned<'a>(
+    is_complete: bool,
+    mut assigned: impl Iterator<Item = &'a [i32]>,
+    nodes: &BTreeSet<i32>,
+) -> Result<i16, Refused> {
+    let is_all = |replicas: &[i32]| {
+        replicas.len() == nodes.len() && replicas.iter().collect::<BTreeSet<_>>() == nodes.iter().collect()
+    };
+    let number = i16::try_from(nodes.len()).unwrap_or(i16::MAX);
+    if is_complete && number % 2 == 1 && number <= REPLICAS_MAX && assigned.all(is_all) {
+        return Ok(number);
+    }
+    let message = "the cluster chooses the nodes of each partition; pass a number of replicas instead";
+    Err((ErrorCode::INVALID_REPLICA_ASSIGNMENT, message.to_owned()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Story: a request that only asked whether topics could be created got one answer for each
+    /// repetition of a name, so a small request had a large answer.
+    #[test]
+    fn a_topic_that_is_named_twice_is_refused_once() {
+        let named = |name: &str| CreatableTopic { name: name.to_owned(), ..CreatableTopic::default() };
+        let asked = once_each(vec![named("orders"), named("bills"), named("orders")]);
+        let code = |refused: Refused| refused.0;
+        let found: Vec<_> = asked.into_iter().map(|(name, topic)| (name, topic.map_err(code))).collect();
+        let refused = Err(ErrorCode::INVALID_REQUEST);
+        assert_eq!(found, [("orders".to_owned(), refused), ("bills".to_owned(), Ok(named("bills")))]);
+    }
+}

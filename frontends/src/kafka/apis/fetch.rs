@@ -1,0 +1,237 @@
+//! `Fetch`: committed batches of several partitions, with or without a [session](crate::kafka::sessions).
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
+use tidelog_wire::kafka::{
+    Batches, EpochEndOffset, ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchableTopicResponse,
+    PartitionData,
+};
+
+use crate::budget::ResponseBudget;
+use crate::kafka::brokers::{endpoints, leader_hint};
+use crate::kafka::connection::Client;
+use crate::kafka::errors;
+use crate::kafka::partitions::{check_epoch, offset, topic_ref};
+use crate::kafka::sessions::{self, FAILED_MAX, Key, Session};
+use tidelog_broker::{Broker, BrokerError, ChannelRef, FetchLimits, Fetched, LogFetch};
+
+/// First version that names topics by id.
+const TOPIC_IDS_FROM: i16 = 13;
+/// First version whose clients know [`ErrorCode::OFFSET_NOT_AVAILABLE`].
+const NOT_AVAILABLE_FROM: i16 = 11;
+
+/// With these two session epochs, a request names all of its partitions, whatever its session id.
+const NO_SESSION: i32 = -1;
+const NEW_SESSION: i32 = 0;
+
+/// What the node knows of a partition before it reads.
+enum Asked {
+    /// Read from here.
+    Read(LogFetch),
+    /// Answer this.
+    Known(PartitionData),
+}
+
+/// The answer for a partition, and its log if it was read without an error.
+type Read = (Key, Option<LogId>, PartitionData);
+
+/// Waits for records, and returns the response with the budget for its batches.
+pub(super) async fn answer(
+    client: &Client,
+    version: i16,
+    request: FetchRequest,
+) -> (FetchResponse, Option<ResponseBudget>) {
+    let size = |bytes: i32| usize::try_from(bytes).unwrap_or(0);
+    let wait = Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0));
+    let limits = FetchLimits { bytes_min: size(request.min_bytes), bytes_max: size(request.max_bytes), wait };
+    let mut budget = ResponseBudget::new(Arc::clone(&client.budget));
+    // The fetches of a connection run one after the other.
+    let mut slot = client.session.lock().await;
+    let (mut session, found) = if [NO_SESSION, NEW_SESSION].contains(&request.session_epoch) {
+        slot.take_if(|session| request.session_epoch == NEW_SESSION || session.id == request.session_id);
+        let open = || client.shared.sessions.open(&client.broker, version, &request);
+        let session = (request.session_epoch == NEW_SESSION).then(open).flatten();
+        (session, read(client, version, sessions::named(&request), limits, &mut budget).await)
+    } else {
+        let session = slot.take().ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
+        match session.and_then(|session| session.resume(version, &request)) {
+            Ok(mut session) => {
+                let found = read_changes(client, version, &mut session, limits, &mut budget).await;
+                (Some(session), found)
+            }
+            Err(error_code) => return (FetchResponse { error_code, ..FetchResponse::default() }, None),
+        }
+    };
+    session.take_if(|_| found.iter().filter(|(_, log, _)| log.is_none()).count() > FAILED_MAX);
+    let session_id = session.as_ref().map_or(0, |session| session.id);
+    if let Some(session) = session.as_mut().filter(|_| request.session_epoch == NEW_SESSION) {
+        for (key, log, data) in &found {
+            session.note(key, *log, data);
+        }
+    }
+    if session.is_some() {
+        *slot = session;
+    }
+    let node_endpoints = endpoints(client, found.iter().map(|(_, _, data)| &data.current_leader));
+    (
+        FetchResponse { session_id, responses: by_topic(found), node_endpoints, ..FetchResponse::default() },
+        Some(budget),
+    )
+}
+
+/// Waits until partitions of a session have changed, and returns those.
+async fn read_changes(
+    client: &Client,
+    version: i16,
+    session: &mut Session,
+    limits: FetchLimits,
+    budget: &mut ResponseBudget,
+) -> Vec<Read> {
+    session.watch.begin_wait(if limits.bytes_min == 0 { Duration::ZERO } else { limits.wait });
+    loop {
+        // This does not wait for new records, but it does wait for the archive.
+        let present = FetchLimits { bytes_min: 0, ..limits };
+        let mut found = read(client, version, session.due(), present, budget).await;
+        let bytes: usize =
+            found.iter().flat_map(|(_, _, data)| &data.records.0).map(|batch| batch.len()).sum();
+        let wait = session.watch.wait_left();
+        if (1..limits.bytes_min).contains(&bytes) && !wait.is_zero() {
+            // The client wants more, and any partition may bring it.
+            found.clear();
+            session.watch.expire();
+            found = read(client, version, session.due(), FetchLimits { wait, ..limits }, budget).await;
+        }
+        found.retain(|(key, log, data)| session.note(key, *log, data));
+        if !found.is_empty() || !session.watch.wait().await {
+            return found;
+        }
+    }
+}
+
+/// Keeps the order of the partitions.
+fn by_topic(found: Vec<Read>) -> Vec<FetchableTopicResponse> {
+    let mut topics: Vec<FetchableTopicResponse> = Vec::new();
+    for (Key { topic, topic_id, partition }, _, data) in found {
+        let data = PartitionData { partition_index: partition, ..data };
+        match topics.last_mut().filter(|last| last.topic_id == topic_id && *last.topic == *topic) {
+            Some(last) => last.partitions.push(data),
+            None => topics.push(FetchableTopicResponse {
+                topic: topic.to_string(),
+                topic_id,
+                partitions: vec![data],
+            }),
+        }
+    }
+    topics
+}
+
+/// Reads the partitions, each time beginning with another one. So a busy partition does not fill
+/// every response.
+async fn read(
+    client: &Client,
+    version: i16,
+    partitions: Vec<(Key, FetchPartition)>,
+    mut limits: FetchLimits,
+    budget: &mut ResponseBudget,
+) -> Vec<Read> {
+    let mut data: Vec<Read> = Vec::with_capacity(partitions.len());
+    let mut places = Vec::new();
+    for (place, (key, partition)) in partitions.into_iter().enumerate() {
+        let channel = topic_ref(&key.topic, key.topic_id, version >= TOPIC_IDS_FROM);
+        match resolve(&client.broker, version, channel, &partition).await {
+            Asked::Read(fetch) => {
+                places.push((place, fetch));
+                data.push((key, None, PartitionData::default()));
+            }
+            Asked::Known(known) => {
+                // An error is answered at once.
+                limits.wait = Duration::ZERO;
+                data.push((key, None, known));
+            }
+        }
+    }
+    let turn = client.fetches.fetch_add(1, Ordering::Relaxed);
+    let first = turn.checked_rem(places.len()).unwrap_or(0);
+    places.rotate_left(first);
+    let requests: Vec<LogFetch> = places.iter().map(|(_, fetch)| *fetch).collect();
+    let fetched = client.broker.fetch_many(&requests, limits, budget).await;
+    for ((place, LogFetch { log, .. }), fetched) in places.into_iter().zip(fetched) {
+        let Some((_, read, slot)) = data.get_mut(place) else { continue };
+        *read = fetched.is_ok().then_some(log);
+        *slot = fetched.map_or_else(
+            |error| PartitionData {
+                current_leader: leader_hint(&client.broker, Some(log), &error),
+                ..failed(errors::of_read(&error, version >= NOT_AVAILABLE_FROM))
+            },
+            found,
+        );
+    }
+    data
+}
+
+async fn resolve(
+    broker: &Broker,
+    version: i16,
+    channel: ChannelRef<'_>,
+    partition: &FetchPartition,
+) -> Asked {
+    let log = match broker.find_log(channel, partition.partition, Operation::Read) {
+        Ok(log) => log,
+        Err(BrokerError::UnknownChannel { .. }) if version >= TOPIC_IDS_FROM => {
+            return Asked::Known(failed(ErrorCode::UNKNOWN_TOPIC_ID));
+        }
+        Err(error) => return Asked::Known(failed(errors::of_read(&error, version >= NOT_AVAILABLE_FROM))),
+    };
+    if let Err(error_code) = check_epoch(broker, log, partition.current_leader_epoch) {
+        return Asked::Known(failed(error_code));
+    }
+    let Ok(from) = u64::try_from(partition.fetch_offset).map(Offset) else {
+        return Asked::Known(failed(ErrorCode::OFFSET_OUT_OF_RANGE));
+    };
+    match diverging(broker, log, from, partition.last_fetched_epoch).await {
+        Ok(None) => {}
+        Ok(Some(diverging_epoch)) => {
+            return Asked::Known(PartitionData { diverging_epoch, ..PartitionData::default() });
+        }
+        Err(error) => return Asked::Known(failed(errors::of_read(&error, true))),
+    }
+    let bytes_max = usize::try_from(partition.partition_max_bytes).unwrap_or(0);
+    Asked::Read(LogFetch { log, offset: from, bytes_max, any_replica: false })
+}
+
+/// Where the client's log and this one part, if the client has read records that this log does not
+/// have. That needs a lost disk or an unsafe recovery, because clients read committed records only.
+async fn diverging(
+    broker: &Broker,
+    log: LogId,
+    from: Offset,
+    last_epoch: i32,
+) -> Result<Option<EpochEndOffset>, BrokerError> {
+    if last_epoch < 0 {
+        return Ok(None);
+    }
+    let (epoch, end) = broker.epoch_end(log, LeaderEpoch(last_epoch)).await?;
+    // Compaction may have removed the records of the last epoch.
+    let parts = end < from || epoch.get() < last_epoch && from > broker.compacted_to(log)?;
+    Ok(parts.then(|| EpochEndOffset { epoch: epoch.get(), end_offset: offset(end.get()) }))
+}
+
+fn found(fetched: Fetched) -> PartitionData {
+    let Fetched { high_watermark, log_start, batches, .. } = fetched;
+    PartitionData {
+        high_watermark: offset(high_watermark.get()),
+        // Without transactions every committed record is stable.
+        last_stable_offset: offset(high_watermark.get()),
+        log_start_offset: offset(log_start.get()),
+        records: Batches(batches),
+        ..PartitionData::default()
+    }
+}
+
+fn failed(error_code: ErrorCode) -> PartitionData {
+    PartitionData { error_code, ..PartitionData::default() }
+}

@@ -1,0 +1,31 @@
+//! `ConsumerGroupDescribe`. Clients ask for other groups than consumer protocol groups with `DescribeGroups`.
+
+use std::collections::BTreeSet;
+
+use tidelog_broker::ConsumerGroups;
+use tidelog_wire::kafka::{
+    ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse, DescribedConsumerGroup, ErrorCode,
+};
+
+pub(super) async fn answer(
+    groups: ConsumerGroups<'_>,
+    request: ConsumerGroupDescribeRequest,
+) -> ConsumerGroupDescribeResponse {
+    let failed = |error_code| DescribedConsumerGroup { error_code, ..DescribedConsumerGroup::default() };
+    let mut response = ConsumerGroupDescribeResponse::default();
+    // Each group once. Otherwise a small request could have an answer of any size.
+    for group_id in BTreeSet::from_iter(request.group_ids) {
+        let described = match groups.describe_consumers(&group_id).await {
+            Ok(Some(described)) => described,
+            Ok(None) => DescribedConsumerGroup {
+                error_message: Some(format!(
+                    "no member of group `{group_id}` uses `group.protocol=consumer`"
+                )),
+                ..failed(ErrorCode::GROUP_ID_NOT_FOUND)
+            },
+            Err(error_code) => failed(error_code),
+        };
+        response.groups.push(DescribedConsumerGroup { group_id, ..described });
+    }
+    response
+}

@@ -1,0 +1,33 @@
+//! `DescribeGroups`: groups of both types, as classic ones.
+
+use std::collections::BTreeSet;
+
+use tidelog_broker::ConsumerGroups;
+use tidelog_wire::kafka::{DescribeGroupsRequest, DescribeGroupsResponse, DescribedGroup, ErrorCode};
+
+/// Since this version, an unknown group is an error, and not a dead group.
+const UNKNOWN_IS_ERROR: i16 = 6;
+
+pub(super) async fn answer(
+    groups: ConsumerGroups<'_>,
+    version: i16,
+    request: DescribeGroupsRequest,
+) -> DescribeGroupsResponse {
+    let dead = || DescribedGroup { group_state: "Dead".to_owned(), ..DescribedGroup::default() };
+    let mut response = DescribeGroupsResponse::default();
+    // Each group once. Otherwise a small request could have an answer of any size.
+    for group_id in BTreeSet::from_iter(request.groups) {
+        let described = match groups.describe(&group_id).await {
+            Ok(Some(described)) => described,
+            Ok(None) if version >= UNKNOWN_IS_ERROR => DescribedGroup {
+                error_code: ErrorCode::GROUP_ID_NOT_FOUND,
+                error_message: Some(format!("Group {group_id} not found.")),
+                ..dead()
+            },
+            Ok(None) => dead(),
+            Err(error_code) => DescribedGroup { error_code, ..DescribedGroup::default() },
+        };
+        response.groups.push(DescribedGroup { group_id, ..described });
+    }
+    response
+}

@@ -1,0 +1,59 @@
+//! `FindCoordinator`: the nodes that coordinate groups.
+
+use std::collections::BTreeSet;
+
+use tidelog_broker::ConsumerGroups;
+use tidelog_wire::ids::NodeId;
+use tidelog_wire::kafka::{Coordinator, ErrorCode, FindCoordinatorRequest, FindCoordinatorResponse};
+
+/// Since this version, one request asks for several coordinators.
+const FIND_MANY: i16 = 4;
+/// One answer names this many coordinators.
+const COORDINATORS_MAX: usize = 1_000;
+/// `key_type` of consumer groups, and of transactions.
+const KEY_GROUP: i8 = 0;
+const KEY_TRANSACTION: i8 = 1;
+
+/// `address_of` returns the host and port that the client uses for a node.
+pub(super) fn answer(
+    groups: ConsumerGroups<'_>,
+    version: i16,
+    request: &FindCoordinatorRequest,
+    address_of: impl Fn(NodeId) -> Option<(String, i32)>,
+) -> FindCoordinatorResponse {
+    let failed =
+        |key: &String, error_code| Coordinator { key: key.clone(), error_code, ..Coordinator::default() };
+    let find = |key: &String| match request.key_type {
+        KEY_GROUP => match groups.coordinator_of(key).map(|node| (node, address_of(node))) {
+            Ok((node, Some((host, port)))) => {
+                let node_id = i32::try_from(node.get()).unwrap_or(-1);
+                Coordinator { key: key.clone(), node_id, host, port, ..Coordinator::default() }
+            }
+            Ok((_, None)) => failed(key, ErrorCode::COORDINATOR_NOT_AVAILABLE),
+            Err(error_code) => failed(key, error_code),
+        },
+        // librdkafka gives up at this code. After any other, it asks again for ever.
+        KEY_TRANSACTION => Coordinator {
+            error_message: Some("tidelog does not support transactions".to_owned()),
+            ..failed(key, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+        },
+        _ => failed(key, ErrorCode::INVALID_REQUEST),
+    };
+    if version >= FIND_MANY {
+        // Each key once. Clients ask again for the rest.
+        let keys: BTreeSet<&String> = request.coordinator_keys.iter().collect();
+        let rest =
+            keys.iter().skip(COORDINATORS_MAX).map(|key| failed(key, ErrorCode::COORDINATOR_NOT_AVAILABLE));
+        let coordinators = keys.iter().take(COORDINATORS_MAX).map(|key| find(key)).chain(rest).collect();
+        return FindCoordinatorResponse { coordinators, ..FindCoordinatorResponse::default() };
+    }
+    let Coordinator { node_id, host, port, error_code, error_message, .. } = find(&request.key);
+    FindCoordinatorResponse {
+        error_code,
+        error_message,
+        node_id,
+        host,
+        port,
+        ..FindCoordinatorResponse::default()
+    }
+}

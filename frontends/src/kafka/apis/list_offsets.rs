@@ -1,0 +1,94 @@
+//! `ListOffsets`: offsets by time, and at the ends of a log.
+//!
+//! Every replica answers. Kafka refers clients to the leader instead, but aiokafka then
+//! asks the same node again for 5 minutes, and librdkafka reports an error to its user.
+
+use tidelog_broker::{Broker, BrokerError, ChannelRef, FoundOffset, OffsetQuery};
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{LogId, TimestampMs};
+use tidelog_wire::kafka::{
+    ErrorCode, ListOffsetsPartition, ListOffsetsPartitionResponse, ListOffsetsRequest, ListOffsetsResponse,
+    ListOffsetsTopicResponse,
+};
+
+use crate::kafka::errors;
+use crate::kafka::partitions::{check_epoch, offset};
+
+/// Times with a special meaning.
+const LATEST: i64 = -1;
+const EARLIEST: i64 = -2;
+const NEWEST_RECORD: i64 = -3;
+const EARLIEST_LOCAL: i64 = -4;
+/// The newest offset in tiered storage. The answer is "none", because only the leader knows what the archive has.
+const LATEST_TIERED: i64 = -5;
+/// First version whose clients know [`ErrorCode::OFFSET_NOT_AVAILABLE`].
+const NOT_AVAILABLE_FROM: i16 = 5;
+
+pub(super) async fn answer(
+    broker: &Broker,
+    version: i16,
+    request: ListOffsetsRequest,
+) -> ListOffsetsResponse {
+    let code = |error: BrokerError| errors::of_read(&error, version >= NOT_AVAILABLE_FROM);
+    let query = |topic: &str, asked: &ListOffsetsPartition| {
+        let log = broker
+            .find_log(ChannelRef::Name(topic), asked.partition_index, Operation::Describe)
+            .map_err(code)?;
+        check_epoch(broker, log, asked.current_leader_epoch)?;
+        Ok(query_of(asked.timestamp).map(|query| (log, query)))
+    };
+    let mut queries: Vec<Result<_, ErrorCode>> = Vec::new();
+    for topic in &request.topics {
+        queries.extend(topic.partitions.iter().map(|asked| query(&topic.name, asked)));
+    }
+    let valid: Vec<_> = queries.iter().flatten().flatten().copied().collect();
+    let mut found = broker.list_offsets(&valid).await.into_iter();
+    let mut responses = queries.into_iter().map(|query| match query? {
+        Some(query) => Ok(response(broker, query, found.next().unwrap_or(Ok(None)).map_err(code)?)),
+        None => Ok(nothing()),
+    });
+    let topics = request.topics.into_iter().map(|topic| {
+        let partitions = topic.partitions.iter().zip(&mut responses).map(|(asked, response)| {
+            let response = response
+                .unwrap_or_else(|error_code| ListOffsetsPartitionResponse { error_code, ..nothing() });
+            ListOffsetsPartitionResponse { partition_index: asked.partition_index, ..response }
+        });
+        ListOffsetsTopicResponse { partitions: partitions.collect(), name: topic.name }
+    });
+    ListOffsetsResponse { topics: topics.collect(), ..ListOffsetsResponse::default() }
+}
+
+const fn query_of(time: i64) -> Option<OffsetQuery> {
+    match time {
+        LATEST => Some(OffsetQuery::Latest),
+        EARLIEST => Some(OffsetQuery::Earliest),
+        NEWEST_RECORD => Some(OffsetQuery::NewestRecord),
+        EARLIEST_LOCAL => Some(OffsetQuery::EarliestLocal),
+        LATEST_TIERED => None,
+        time => Some(OffsetQuery::Time(TimestampMs(time))),
+    }
+}
+
+fn response(
+    broker: &Broker,
+    (log, query): (LogId, OffsetQuery),
+    found: FoundOffset,
+) -> ListOffsetsPartitionResponse {
+    let Some((at, time)) = found else { return nothing() };
+    let epoch = broker.leader_epoch(log).filter(|_| query == OffsetQuery::Latest);
+    ListOffsetsPartitionResponse {
+        offset: offset(at.get()),
+        timestamp: time.map_or(-1, TimestampMs::get),
+        leader_epoch: epoch.map_or(-1, |epoch| epoch.get()),
+        ..nothing()
+    }
+}
+
+fn nothing() -> ListOffsetsPartitionResponse {
+    ListOffsetsPartitionResponse {
+        offset: -1,
+        timestamp: -1,
+        leader_epoch: -1,
+        ..ListOffsetsPartitionResponse::default()
+    }
+}

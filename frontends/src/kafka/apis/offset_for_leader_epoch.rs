@@ -1,0 +1,55 @@
+//! `OffsetForLeaderEpoch`: where a leader epoch ends. Only the leader answers.
+
+use tidelog_broker::{Broker, BrokerError, ChannelRef};
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::LeaderEpoch;
+use tidelog_wire::kafka::{
+    ErrorCode, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderPartition,
+    OffsetForLeaderPartitionResult, OffsetForLeaderTopicResult,
+};
+
+use crate::kafka::errors;
+use crate::kafka::partitions::{check_epoch, offset};
+
+pub(super) async fn answer(
+    broker: &Broker,
+    request: OffsetForLeaderEpochRequest,
+) -> OffsetForLeaderEpochResponse {
+    let mut topics = Vec::with_capacity(request.topics.len());
+    for asked in request.topics {
+        let mut partitions = Vec::with_capacity(asked.partitions.len());
+        for partition in &asked.partitions {
+            let found = epoch_end(broker, &asked.topic, partition).await;
+            let result = found.unwrap_or_else(|error_code| OffsetForLeaderPartitionResult {
+                error_code,
+                ..OffsetForLeaderPartitionResult::default()
+            });
+            partitions.push(OffsetForLeaderPartitionResult { partition: partition.partition, ..result });
+        }
+        topics.push(OffsetForLeaderTopicResult { topic: asked.topic, partitions });
+    }
+    OffsetForLeaderEpochResponse { topics, ..OffsetForLeaderEpochResponse::default() }
+}
+
+async fn epoch_end(
+    broker: &Broker,
+    topic: &str,
+    asked: &OffsetForLeaderPartition,
+) -> Result<OffsetForLeaderPartitionResult, ErrorCode> {
+    let code = |error: BrokerError| errors::of_read(&error, true);
+    let log = broker.find_log(ChannelRef::Name(topic), asked.partition, Operation::Describe).map_err(code)?;
+    check_epoch(broker, log, asked.current_leader_epoch)?;
+    let epoch = LeaderEpoch(asked.leader_epoch);
+    let current = broker.leader_epoch(log);
+    if asked.leader_epoch < 0 || current.is_some_and(|current| epoch > current) {
+        return Ok(OffsetForLeaderPartitionResult::default());
+    }
+    let (found, end) = broker.epoch_end(log, epoch).await.map_err(code)?;
+    // The current epoch may have no records yet.
+    let leader_epoch = if current == Some(epoch) { epoch } else { found };
+    Ok(OffsetForLeaderPartitionResult {
+        leader_epoch: leader_epoch.get(),
+        end_offset: offset(end.get()),
+        ..OffsetForLeaderPartitionResult::default()
+    })
+}

@@ -1,0 +1,158 @@
+//! `Produce`: one batch for each partition.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_broker::{Broker, BrokerError, Later, PartitionBatch, Produced};
+use tidelog_wire::batch::{Codec, HEADER_BYTES, MAGIC};
+use tidelog_wire::kafka::{
+    BatchIndexAndErrorMessage, ErrorCode, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
+    ProduceResponse, TopicProduceData, TopicProduceResponse,
+};
+
+use crate::kafka::brokers::{endpoints, leader_hint};
+use crate::kafka::connection::Client;
+use crate::kafka::errors;
+use crate::kafka::partitions::{offset, topic_ref};
+
+/// `acks` of a client that wants no answer.
+pub(super) const ACKS_NONE: i16 = 0;
+/// First version that may contain batches compressed with zstd.
+const ZSTD_FROM: i16 = 7;
+/// First version that names topics by id.
+const TOPIC_IDS_FROM: i16 = 13;
+/// Byte of a batch with its magic, and the second byte of its attributes.
+const MAGIC_AT: usize = 16;
+const ATTRIBUTES_AT: usize = 22;
+const CODEC_MASK: u8 = 0b0111;
+
+/// Verifies and proposes all batches. The returned future waits until they are persisted.
+pub(super) async fn begin(
+    client: &Arc<Client>,
+    version: i16,
+    request: ProduceRequest,
+) -> Later<ProduceResponse> {
+    let ProduceRequest { acks, timeout_ms, topic_data, .. } = request;
+    if !(-1..=1).contains(&acks) {
+        return Box::pin(async move { refused(topic_data, ErrorCode::INVALID_REQUIRED_ACKS) });
+    }
+    // `acks=1` asks for the leader alone, which has no timeout in Kafka.
+    let within = u64::try_from(timeout_ms).ok().filter(|_| acks == -1).map(Duration::from_millis);
+    let batches = topic_data.iter().flat_map(|topic| {
+        let channel = topic_ref(&topic.name, topic.topic_id, version >= TOPIC_IDS_FROM);
+        topic.partition_data.iter().map(move |data| {
+            let records = data.records.clone().unwrap_or_default();
+            let is_too_new = version < ZSTD_FROM && codec(&records) == Some(Codec::Zstd.number());
+            let reason = || "zstd needs version 7 of produce requests".to_owned();
+            let refusal = is_too_new.then(|| BrokerError::InvalidBatch { reason: reason() });
+            PartitionBatch { channel, partition: data.index, records, refusal }
+        })
+    });
+    let batches = batches.collect();
+    let produced = client.pipeline.produce(batches, within.unwrap_or(Duration::MAX)).await;
+    let client = Arc::clone(client);
+    Box::pin(async move {
+        let mut produced = produced.await.into_iter();
+        let responses = topic_data.into_iter().map(|TopicProduceData { name, topic_id, partition_data }| {
+            // `zip` takes a result only after it has got a partition.
+            let partitions = partition_data.into_iter().zip(&mut produced);
+            let partitions =
+                partitions.map(|(data, produced)| answer(&client.broker, version, data, produced));
+            TopicProduceResponse { name, topic_id, partition_responses: partitions.collect() }
+        });
+        let responses: Vec<_> = responses.collect();
+        let hints = responses.iter().flat_map(|topic| &topic.partition_responses);
+        let node_endpoints = endpoints(&client, hints.map(|partition| &partition.current_leader));
+        ProduceResponse { responses, node_endpoints, ..ProduceResponse::default() }
+    })
+}
+
+fn answer(
+    broker: &Broker,
+    version: i16,
+    data: PartitionProduceData,
+    produced: Produced,
+) -> PartitionProduceResponse {
+    let (index, records, Produced { log, result, is_behind }) =
+        (data.index, data.records.unwrap_or_default(), produced);
+    let Some(acknowledged) = result else {
+        let error_code = ErrorCode::REQUEST_TIMED_OUT;
+        return PartitionProduceResponse { index, error_code, ..PartitionProduceResponse::default() };
+    };
+    match acknowledged {
+        Ok(acknowledged) => PartitionProduceResponse {
+            index,
+            base_offset: offset(acknowledged.base_offset.get()),
+            log_append_time_ms: log
+                .filter(|log| broker.stamps_append_time(*log))
+                .map_or(-1, |_| acknowledged.append_time.get()),
+            log_start_offset: log.and_then(|log| broker.log_start(log)).map_or(-1, |at| offset(at.get())),
+            ..PartitionProduceResponse::default()
+        },
+        Err(error) => PartitionProduceResponse {
+            index,
+            error_code: code(&error, version, &records, is_behind),
+            current_leader: leader_hint(broker, log, &error),
+            record_errors: record_errors(&error),
+            error_message: Some(error.to_string()),
+            ..PartitionProduceResponse::default()
+        },
+    }
+}
+
+/// The records that made the node refuse the batch. Some clients then send the others again.
+fn record_errors(error: &BrokerError) -> Vec<BatchIndexAndErrorMessage> {
+    let BrokerError::KeyMissing { records } = error else { return Vec::new() };
+    let numbers = records.iter().filter_map(|number| i32::try_from(*number).ok());
+    let error = |batch_index| BatchIndexAndErrorMessage {
+        batch_index,
+        batch_index_error_message: Some("the record has no key".to_owned()),
+    };
+    numbers.map(error).collect()
+}
+
+/// The code for a batch that was refused. Clients handle old formats and unknown codecs differently
+/// from other invalid batches.
+#[expect(clippy::wildcard_enum_match_arm, reason = "other errors do not depend on the batch")]
+fn code(error: &BrokerError, version: i16, records: &[u8], is_behind: bool) -> ErrorCode {
+    match error {
+        // After `OUT_OF_ORDER_SEQUENCE_NUMBER`, librdkafka numbers the batches of all partitions anew. A
+        // log then takes the retry of a stored batch for a new one.
+        BrokerError::OutOfOrderSequence { .. } if is_behind => ErrorCode::NOT_ENOUGH_REPLICAS,
+        BrokerError::UnknownChannel { .. } if version >= TOPIC_IDS_FROM => ErrorCode::UNKNOWN_TOPIC_ID,
+        BrokerError::InvalidBatch { .. } if records.len() >= HEADER_BYTES => {
+            let zstd_allowed = version >= ZSTD_FROM;
+            match (records.get(MAGIC_AT), codec(records)) {
+                (Some(magic), _) if *magic < MAGIC => ErrorCode::UNSUPPORTED_FOR_MESSAGE_FORMAT,
+                (_, Some(codec)) if codec > Codec::Zstd.number() => ErrorCode::UNSUPPORTED_COMPRESSION_TYPE,
+                (_, Some(codec)) if codec == Codec::Zstd.number() && !zstd_allowed => {
+                    ErrorCode::UNSUPPORTED_COMPRESSION_TYPE
+                }
+                (_, _) => ErrorCode::INVALID_RECORD,
+            }
+        }
+        error => errors::of_produce(error),
+    }
+}
+
+fn codec(records: &[u8]) -> Option<u16> {
+    records.get(ATTRIBUTES_AT).map(|attributes| u16::from(attributes & CODEC_MASK))
+}
+
+/// The first error in a response, if any.
+pub(super) fn first_error(response: &ProduceResponse) -> Option<String> {
+    let partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
+    let mut failed = partitions.filter(|partition| partition.error_code != ErrorCode::NONE);
+    failed.next().map(|partition| partition.error_message.clone().unwrap_or_default())
+}
+
+fn refused(topics: Vec<TopicProduceData>, error_code: ErrorCode) -> ProduceResponse {
+    let partition =
+        |index| PartitionProduceResponse { index, error_code, ..PartitionProduceResponse::default() };
+    let topic = |topic: TopicProduceData| TopicProduceResponse {
+        name: topic.name,
+        topic_id: topic.topic_id,
+        partition_responses: topic.partition_data.iter().map(|data| partition(data.index)).collect(),
+    };
+    ProduceResponse { responses: topics.into_iter().map(topic).collect(), ..ProduceResponse::default() }
+}

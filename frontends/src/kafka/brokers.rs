@@ -1,0 +1,81 @@
+//! The nodes as a Kafka client sees them: with the addresses of the listener that it uses.
+
+use std::collections::BTreeSet;
+
+use tidelog_broker::{Broker, BrokerError, ProposeError};
+use tidelog_wire::address::{Address, Host};
+use tidelog_wire::ids::{LogId, NodeId};
+use tidelog_wire::kafka::{LeaderIdAndEpoch, NodeEndpoint};
+use tidelog_wire::protocol::NodeInfo;
+
+use super::connection::Client;
+use crate::listeners::{ByListener, ListenerName};
+
+/// A broker that Kafka clients can reach.
+pub(super) struct Reachable {
+    pub(super) id: i32,
+    pub(super) host: String,
+    pub(super) port: i32,
+}
+
+/// The brokers that a client should use.
+pub(super) fn serving(client: &Client, nodes: &[NodeInfo]) -> Vec<Reachable> {
+    let gone = client.broker.gone_nodes();
+    let mut brokers = reachable(nodes, &client.listener.name);
+    brokers.retain(|broker| !u64::try_from(broker.id).is_ok_and(|id| gone.contains(&NodeId(id))));
+    brokers
+}
+
+/// The nodes that have this listener, with its addresses. Others cannot be reached the same way.
+fn reachable(nodes: &[NodeInfo], listener: &ListenerName) -> Vec<Reachable> {
+    let reachable = nodes.iter().filter_map(|node| {
+        let addresses: ByListener<Address> = node.kafka.as_deref()?.parse().ok()?;
+        let address = addresses.get(listener)?;
+        let host = match address.host() {
+            Host::Ip(ip) => ip.to_string(),
+            Host::Name(name) => name.as_str().to_owned(),
+        };
+        Some(Reachable { id: i32::try_from(node.node.get()).ok()?, host, port: i32::from(address.port()) })
+    });
+    reachable.collect()
+}
+
+/// The host and port of a node, as the client reaches it.
+pub(super) fn address_of(client: &Client, node: NodeId) -> Option<(String, i32)> {
+    let nodes = client.broker.metadata(Some(&[])).ok()?.nodes;
+    let id = i32::try_from(node.get()).ok()?;
+    let found = reachable(&nodes, &client.listener.name).into_iter().find(|node| node.id == id)?;
+    Some((found.host, found.port))
+}
+
+/// The leader that a client should use after `error`. Newer clients then need no metadata.
+pub(super) fn leader_hint(broker: &Broker, log: Option<LogId>, error: &BrokerError) -> LeaderIdAndEpoch {
+    let BrokerError::Propose(ProposeError::NotLeader { leader, .. }) = error else {
+        return LeaderIdAndEpoch::default();
+    };
+    let epoch = log.and_then(|log| broker.leader_epoch(log));
+    match (i32::try_from(leader.get()), epoch) {
+        (Ok(leader_id), Some(epoch)) => LeaderIdAndEpoch { leader_id, leader_epoch: epoch.get() },
+        (_, _) => LeaderIdAndEpoch::default(),
+    }
+}
+
+/// The addresses of the leaders in `hints`.
+pub(super) fn endpoints<'a>(
+    client: &Client,
+    hints: impl Iterator<Item = &'a LeaderIdAndEpoch>,
+) -> Vec<NodeEndpoint> {
+    let named: BTreeSet<i32> = hints.map(|hint| hint.leader_id).filter(|leader| *leader >= 0).collect();
+    if named.is_empty() {
+        return Vec::new();
+    }
+    let nodes = client.broker.metadata(Some(&[])).map(|found| found.nodes).unwrap_or_default();
+    let named = reachable(&nodes, &client.listener.name).into_iter().filter(|node| named.contains(&node.id));
+    named.map(|Reachable { id, host, port }| NodeEndpoint { node_id: id, host, port, rack: None }).collect()
+}
+
+/// The node that creates and deletes topics: the leader of the meta group. -1 if unknown.
+pub(super) fn controller(broker: &Broker, brokers: &[Reachable]) -> i32 {
+    let leader = broker.meta_leader().and_then(|node| i32::try_from(node.get()).ok());
+    leader.filter(|leader| brokers.iter().any(|broker| broker.id == *leader)).unwrap_or(-1)
+}
