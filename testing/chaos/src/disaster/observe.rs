@@ -63,10 +63,6 @@ impl Site {
         // Retention may overtake the reader. Then it begins again.
         let what = format!("serves all records of {channel}/{}", id.partition);
         let (mut log, records) = patiently(&what, async || self.read_records(channel, id).await).await?;
-        let cursors = patiently("lists cursors", async || self.client.cursors(channel, id).await).await?;
-        for cursor in cursors {
-            log.positions.insert(Reader::Cursor(cursor.name), (cursor.offset.get(), String::new()));
-        }
         for group in GROUPS {
             let commit = self.kafka.commits(group).await?.remove(&(channel.to_owned(), id.partition));
             log.positions.extend(commit.map(|commit| (Reader::Group(group.to_owned()), commit)));
@@ -74,6 +70,7 @@ impl Site {
         Ok((log, records))
     }
 
+    /// Reads the records and the cursors of a log.
     async fn read_records(&self, channel: &str, id: LogId) -> Result<(Log, Records), String> {
         let text = |error: ClientError| error.to_string();
         let start = self.client.offset_at(channel, id, OffsetSpec::Earliest).await.map_err(text)?;
@@ -92,6 +89,13 @@ impl Site {
                 return Err(format!("a consumer stays at offset {before}, and the log ends at {end}"));
             }
         }
-        Ok((Log { start: start.get(), end: end.get(), positions: BTreeMap::new() }, records))
+        let cursors = self.client.cursors(channel, id).await.map_err(text)?;
+        // A cursor before the log start reads as the log start. So the two must be of the same moment.
+        if self.client.offset_at(channel, id, OffsetSpec::Earliest).await.map_err(text)? != start {
+            return Err("the log start keeps moving".to_owned());
+        }
+        let positions =
+            cursors.into_iter().map(|at| (Reader::Cursor(at.name), (at.offset.get(), String::new())));
+        Ok((Log { start: start.get(), end: end.get(), positions: positions.collect() }, records))
     }
 }
