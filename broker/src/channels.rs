@@ -8,22 +8,25 @@ mod cursors;
 pub(crate) mod lookup;
 pub(crate) mod settings;
 
+use std::time::Duration;
+
 use tidelog_consensus::apply::Catalogue;
-use tidelog_consensus::apply::catalogue::channel::ChannelState;
+use tidelog_consensus::apply::catalogue::channel::{Channel, ChannelState};
 use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::entry::{
     self, Beginning, ChannelChange, Command, LOGS_PER_ENTRY_MAX, LogCommand, MetaCommand, TEXT_BYTES_MAX,
 };
 use tidelog_consensus::outcome::{Outcome, Refusal};
-use tidelog_consensus::runtime::ForwardOutcome;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::protocol::{CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChannel, NewChannel};
 
 use super::{Broker, BrokerError, Random};
 use crate::effects::Deadline;
-use lookup::{CHANGE_PAUSE, not_forwarded};
 use settings::{NewSettings, existing};
+
+/// Pause before this node asks again whether its catalogue is current.
+const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
 
 impl Broker {
     /// Creates a channel and returns once all its logs are open.
@@ -87,93 +90,40 @@ impl Broker {
             },
         };
         let command = MetaCommand::CreateChannels { channels: new, settings: settings.stored.clone(), start };
-        self.until_created(command, named).await
-    }
-
-    /// Has the meta group apply `command`, which creates the `named` channels, and waits until their logs
-    /// are open.
-    async fn until_created(
-        &self,
-        command: MetaCommand,
-        named: Vec<(String, ChannelUuid)>,
-    ) -> Result<Vec<Result<CreatedChannel, BrokerError>>, BrokerError> {
         let deadline = self.deadline();
-        let created = match self.propose_creation(command.clone(), &named).await {
-            // Another node leads the meta group, or will soon.
-            Err(BrokerError::Propose(ProposeError::NotLeader { .. } | ProposeError::NoLeader { .. })) => {
-                self.forward_creation(command, &named).await?
-            }
-            created => created?,
+        let created = match self.change_catalogue(command).await? {
+            Outcome::ChannelsCreated(created) if created.len() == named.len() => created,
+            outcome => return Err(BrokerError::unexpected(&outcome)),
         };
         let mut results = Vec::with_capacity(created.len());
-        for ((_, uuid), created) in named.into_iter().zip(created) {
+        for ((name, uuid), created) in named.into_iter().zip(created) {
             results.push(match created {
-                Ok(generation) => {
-                    let is_active = |catalogue: &Catalogue| {
-                        let channel = catalogue.channel_of(generation);
-                        channel.is_some_and(|channel| channel.state == ChannelState::Active)
-                    };
-                    let active = self.until(deadline, is_active).await;
-                    active.map(|()| CreatedChannel { generation, uuid })
-                }
-                Err(error) => Err(error),
+                Ok(generation) => self
+                    .until_active(generation, deadline)
+                    .await
+                    .map(|()| CreatedChannel { generation, uuid }),
+                Err(refusal) => Err(not_created(name, &refusal)),
             });
         }
         Ok(results)
     }
 
-    /// Creates channels on the leader of the meta group.
-    async fn propose_creation(
-        &self,
-        command: MetaCommand,
-        named: &[(String, ChannelUuid)],
-    ) -> Result<Vec<Result<Generation, BrokerError>>, BrokerError> {
-        let created = match self.meta(command).await? {
-            Outcome::ChannelsCreated(created) if created.len() == named.len() => created,
-            Outcome::Refused(refusal) => return Err((&refusal).into()),
-            outcome => return Err(BrokerError::unexpected(&outcome)),
-        };
-        let result = |(created, (name, _)): (Result<Generation, Refusal>, &(String, _))| {
-            created.map_err(|refusal| not_created(name.clone(), &refusal))
-        };
-        Ok(created.into_iter().zip(named).map(result).collect())
+    /// Creates a channel, unless one of the same name exists. Returns once this node knows the channel and all
+    /// its logs are open. Does not wait for an election.
+    pub async fn ensure_channel(&self, new: NewChannel) -> Result<(), BrokerError> {
+        self.check_creation(&new.name)?;
+        self.meta_leader().ok_or(ProposeError::NoLeader { group: GroupId::META })?;
+        let deadline = self.deadline();
+        match self.create_channel(new).await {
+            Err(BrokerError::ChannelExists { name }) => {
+                self.until(deadline, |catalogue| catalogue.channel(&name).is_some_and(is_active)).await
+            }
+            created => created.map(drop),
+        }
     }
 
-    /// Has another node create channels. The answer does not tell which ones it created, but their UUIDs in
-    /// the catalogue do. While there is no leader, nothing is created, so the command is repeated. After
-    /// any other failure this function does not repeat it, because somebody may have deleted the channels
-    /// since.
-    async fn forward_creation(
-        &self,
-        command: MetaCommand,
-        named: &[(String, ChannelUuid)],
-    ) -> Result<Vec<Result<Generation, BrokerError>>, BrokerError> {
-        // The client waits as long as a request may take, and should get the reason.
-        let deadline = self.shared.effects.after(self.shared.limits.request / 2);
-        let refused = loop {
-            match self.open()?.forward_to_meta(command.clone()).await {
-                ForwardOutcome::NotLeader(_) if !self.shared.effects.has_passed(deadline) => {
-                    self.shared.effects.sleep(CHANGE_PAUSE).await;
-                }
-                outcome @ ForwardOutcome::NotLeader(_) => return Err(not_forwarded(outcome)),
-                ForwardOutcome::Done(_) => break None,
-                outcome => break Some(not_forwarded(outcome)),
-            }
-        };
-        let unknown = || ProposeError::MayHaveCommitted { group: GroupId::META }.into();
-        if !self.catch_up_catalogue().await {
-            return Err(unknown());
-        }
-        let catalogue = self.open()?.catalogue();
-        let result = |(name, uuid): &(String, ChannelUuid)| match catalogue.channel(name) {
-            Some(channel) if channel.uuid == *uuid => Ok(channel.generation),
-            Some(channel) if channel.state == ChannelState::Deleting => Err(being_deleted(name)),
-            Some(channel) if channel.state != ChannelState::Deleted => {
-                Err(BrokerError::ChannelExists { name: name.clone() })
-            }
-            Some(_) | None => Err(refused.clone().unwrap_or_else(unknown)),
-        };
-        Ok(named.iter().map(result).collect())
+    async fn until_active(&self, generation: Generation, deadline: Deadline) -> Result<(), BrokerError> {
+        self.until(deadline, |catalogue| catalogue.channel_of(generation).is_some_and(is_active)).await
     }
 
     /// The command for a channel that a client wants, with the defaults of this node.
@@ -222,39 +172,55 @@ impl Broker {
         generation: Generation,
         change: ChannelChange,
     ) -> Result<(), BrokerError> {
-        let deadline = self.deadline();
-        let command = MetaCommand::ChangeChannel { generation, change };
-        self.forward_change(command, deadline).await
+        self.change_catalogue(MetaCommand::ChangeChannel { generation, change }).await.map(drop)
     }
 
-    /// Deletes the channel `name`, and returns its last generation once all its logs are closed.
-    /// With `generation`, only that generation is deleted.
+    /// As [`Broker::delete_channels`], for one channel.
     pub async fn delete_channel(
         &self,
         name: &str,
         generation: Option<Generation>,
     ) -> Result<Generation, BrokerError> {
-        let deadline = self.deadline();
-        let handle = self.open()?;
-        self.check_leads(handle, GroupId::META)?;
-        let generation = self.deletable(&handle.catalogue(), name, generation)?;
-        let outcome = self.meta(MetaCommand::DeleteChannels(vec![generation])).await?;
-        let Outcome::ChannelsDeleted(deleted) = &outcome else {
-            return Err(BrokerError::unexpected(&outcome));
-        };
-        match deleted.first() {
-            Some(Ok(())) => self.until_deleted(generation, deadline).await,
-            Some(Err(Refusal::UnknownGeneration { .. })) => {
-                Err(BrokerError::UnknownChannel { name: name.to_owned() })
+        let deleted = self.delete_channels(&[(name, generation)]).await?.pop();
+        deleted.unwrap_or_else(|| Err(BrokerError::Unexpected { outcome: "no channel".to_owned() }))
+    }
+
+    /// Deletes channels with one raft entry, from any node, and returns their last generations once all their
+    /// logs are closed. Each has a result of its own, in order. If a generation is given, only that one is
+    /// deleted. A channel that somebody else deletes at the same time counts as deleted.
+    pub async fn delete_channels(
+        &self,
+        wanted: &[(&str, Option<Generation>)],
+    ) -> Result<Vec<Result<Generation, BrokerError>>, BrokerError> {
+        let (deadline, patience) = (self.deadline(), self.shared.effects.after(self.retry_time()));
+        // An outdated catalogue would lack a new channel, or name a generation that is deleted already.
+        while !self.catch_up_catalogue().await {
+            self.open()?;
+            if self.shared.effects.has_passed(patience) {
+                return Err(ProposeError::NoLeader { group: GroupId::META }.into());
             }
-            Some(Err(refusal)) => Err(refusal.into()),
-            None => Err(BrokerError::unexpected(&outcome)),
+            self.shared.effects.sleep(CATCH_UP_PAUSE).await;
         }
+        let catalogue = self.open()?.catalogue();
+        let found = wanted.iter().map(|(name, generation)| self.deletable(&catalogue, name, *generation));
+        let found: Vec<_> = found.collect();
+        let generations: Vec<Generation> = found.iter().flatten().copied().collect();
+        if !generations.is_empty() {
+            self.change_catalogue(MetaCommand::DeleteChannels(generations)).await?;
+        }
+        let mut results = Vec::with_capacity(found.len());
+        for generation in found {
+            results.push(match generation {
+                Ok(generation) => self.until_deleted(generation, deadline).await,
+                Err(error) => Err(error),
+            });
+        }
+        Ok(results)
     }
 
     /// The generation of the channel `name`, which must be `asked` if that is given. Fails if the client
     /// may not delete the channel.
-    pub(crate) fn deletable(
+    fn deletable(
         &self,
         catalogue: &Catalogue,
         name: &str,
@@ -270,7 +236,7 @@ impl Broker {
     }
 
     /// Waits until all logs of a deleted channel are closed.
-    pub(crate) async fn until_deleted(
+    async fn until_deleted(
         &self,
         generation: Generation,
         deadline: Deadline,
@@ -296,13 +262,14 @@ impl Broker {
         }
     }
 
-    /// Returns a new id for an idempotent producer. Its first epoch is 0.
+    /// Returns a new id for an idempotent producer, from any node. Its first epoch is 0. Does not wait for an
+    /// election, because producers retry by themselves.
     ///
     /// # Errors
     /// [`BrokerError`]. An id that got lost on the way to its client is never given to another one.
     pub async fn init_producer(&self) -> Result<ProducerId, BrokerError> {
         self.check_producer()?;
-        match self.meta(MetaCommand::MintProducer).await? {
+        match self.open()?.change_catalogue(MetaCommand::MintProducer, Duration::ZERO).await? {
             Outcome::ProducerMinted(producer) => Ok(producer),
             Outcome::Refused(refusal) => Err((&refusal).into()),
             outcome => Err(BrokerError::unexpected(&outcome)),
@@ -329,7 +296,22 @@ impl Broker {
         Ok(handle.transfer(group, Some(to), self.shared.limits.request).await?)
     }
 
-    /// Proposes a command to the meta group. Fails unless this node leads it.
+    /// Changes the catalogue, from any node. A refusal of the whole command is an error.
+    pub(crate) async fn change_catalogue(&self, command: MetaCommand) -> Result<Outcome, BrokerError> {
+        match self.open()?.change_catalogue(command, self.retry_time()).await? {
+            Outcome::Refused(refusal) => Err((&refusal).into()),
+            outcome => Ok(outcome),
+        }
+    }
+
+    /// How long a change waits for the meta group. The client waits as long as a request may take, and should get
+    /// the reason of a failure.
+    fn retry_time(&self) -> Duration {
+        self.shared.limits.request / 2
+    }
+
+    /// Proposes a change of members or of access to the meta group. Fails unless this node leads it: the checks
+    /// before such a change need the leader's view.
     pub(crate) async fn meta(&self, command: MetaCommand) -> Result<Outcome, BrokerError> {
         let handle = self.open()?;
         self.check_leads(handle, GroupId::META)?;
@@ -356,17 +338,19 @@ impl Broker {
     }
 }
 
+fn is_active(channel: &Channel) -> bool {
+    channel.state == ChannelState::Active
+}
+
 #[expect(clippy::wildcard_enum_match_arm, reason = "every other refusal keeps its own text")]
 fn not_created(name: String, refusal: &Refusal) -> BrokerError {
     match refusal {
         Refusal::ChannelExists { .. } => BrokerError::ChannelExists { name },
-        Refusal::ChannelBeingDeleted { .. } => being_deleted(&name),
+        Refusal::ChannelBeingDeleted { .. } => {
+            BrokerError::NotReady { what: format!("the name `{name}`, whose channel is being deleted,") }
+        }
         refusal => refusal.into(),
     }
-}
-
-fn being_deleted(name: &str) -> BrokerError {
-    BrokerError::NotReady { what: format!("the name `{name}`, whose channel is being deleted,") }
 }
 
 /// The epoch base of a channel that is restored at `now`: the seconds since 2026. Nobody knows the last

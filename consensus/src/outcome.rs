@@ -4,8 +4,11 @@
 //! A [`Refusal`] is an outcome too: the command was committed, and applying it changed nothing. The
 //! reason depends only on the group's log and state. A local failure, such as a full disk, is not
 //! an outcome. It stops apply, see [`crate::apply::ApplyError`].
+//!
+//! Outcomes are never stored. They have an encoding, because a node that forwards a command gets its outcome.
 
 use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_wire::encode_enum;
 use tidelog_wire::ids::{
     BootEpoch, Chain, Generation, GroupId, Incarnation, LogId, NodeId, Offset, ProducerId, ReplicaId,
     TimestampMs,
@@ -65,6 +68,29 @@ pub enum Outcome {
     /// The command was committed and changed nothing.
     Refused(Refusal),
 }
+
+encode_enum!(Outcome {
+    1 = Appended { base_offset, last_offset, chain, append_time, duplicate },
+    2 = LogsOpened,
+    3 = LogsClosed,
+    4 = LogStartSet { start },
+    5 = CompactionGoalSet(goal),
+    6 = SegmentEnded,
+    7 = CheckpointDue,
+    8 = ProducersExpired,
+    9 = CursorSet { offset },
+    10 = CursorDeleted,
+    11 = ConsumersChanged,
+    12 = ApplyVersionRaised { version },
+    13 = NodeRegistered,
+    14 = Noted,
+    15 = GroupCreated { group },
+    16 = ReplicaPlaced { replica },
+    17 = ChannelsCreated(results),
+    18 = ChannelsDeleted(results),
+    19 = ProducerMinted(producer),
+    20 = Refused(refusal),
+});
 
 impl Outcome {
     /// Whether the command may have changed the catalogue, or the work that remains for its intent.
@@ -250,7 +276,7 @@ pub enum Refusal {
     TooManyDefaults { max: u32 },
     /// A value that the setting cannot have.
     #[error("setting {name}: the value {value} is not allowed")]
-    SettingOutOfRange { name: &'static str, value: String },
+    SettingOutOfRange { name: String, value: String },
     /// The cluster has the maximum number of channels.
     #[error("the cluster already has {max} channels, the maximum")]
     TooManyChannels { max: u32 },
@@ -269,14 +295,68 @@ pub enum Refusal {
     StartOffsetOutOfRange { asked: Offset, max: Offset },
     /// A user or a rule that cannot be stored.
     #[error("{problem}")]
-    InvalidAccess { problem: &'static str },
+    InvalidAccess { problem: String },
     /// The cluster has the maximum number of users or rules.
     #[error("the cluster already has {max} {what}, the maximum: remove some that are not in use")]
-    TooMuchAccess { what: &'static str, max: u32 },
+    TooMuchAccess { what: String, max: u32 },
     /// No more ids of this kind are left.
     #[error("the maximum number of {counter} is reached")]
-    Exhausted { counter: &'static str },
+    Exhausted { counter: String },
 }
+
+encode_enum!(Refusal {
+    1 = LogUnknown { log },
+    2 = LogClosed { log },
+    3 = InvalidBatch { reason },
+    4 = OutOfOrderSequence { producer, expected, found },
+    5 = UnknownProducer { producer, found },
+    6 = ProducerFenced { producer, current, found },
+    7 = EpochExhausted { log },
+    8 = OffsetOutOfRange { log, asked, start, end },
+    9 = OtherHistory { log, asked, end, chain },
+    10 = TooManyLogs { max },
+    11 = WrongGroup { group },
+    12 = StaleNode { node, found, known },
+    13 = OtherIncarnation { node, found, known },
+    14 = IncarnationRetired { node, incarnation },
+    15 = UnknownNode { node },
+    16 = NodeState { node, state },
+    17 = NodeLeaves { node },
+    18 = NodeNotEmpty { node, replicas },
+    19 = TooFewNodes { nodes, needed },
+    20 = TooFewNodesForReplicas { asked, needed, nodes },
+    21 = UnknownGroup { group },
+    22 = GroupOutOfTurn { asked, next },
+    23 = TooManyGroups { max },
+    24 = UnknownReplica { group, replica },
+    25 = LastVoter { group, replica },
+    26 = TooManyCursors { log, max },
+    27 = ConsumersFull { groups_max, bytes_max },
+    28 = ClaimsFull { max },
+    29 = UpgradeIncomplete { supported, needed },
+    30 = ApplyVersionTooLow { group, current, needed },
+    31 = NodeTooOld { node, known, needed },
+    32 = TooManyNodes { max },
+    33 = InvalidName { reason },
+    34 = ChannelExists { generation },
+    35 = ChannelBeingDeleted { generation },
+    36 = UuidTaken { generation },
+    37 = UnknownGeneration { generation },
+    38 = PartitionsOutOfRange { asked, max },
+    39 = FewerPartitions { asked, present },
+    40 = ChannelNotOpen { generation },
+    41 = TooManyDefaults { max },
+    42 = SettingOutOfRange { name, value },
+    43 = TooManyChannels { max },
+    44 = TooManyPartitions { asked, max },
+    45 = ReplicasOutOfRange { asked, max },
+    46 = SegmentBytesOutOfRange { asked, min, max },
+    47 = StartOffsetOutOfRange { asked, max },
+    48 = InvalidAccess { problem },
+    49 = TooMuchAccess { what, max },
+    50 = Exhausted { counter },
+    51 = NotCoordinator,
+});
 
 /// The rule that a name breaks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -294,3 +374,10 @@ pub enum NameProblem {
     #[error("it is `.` or `..`")]
     Dots,
 }
+
+encode_enum!(NameProblem {
+    1 = Empty,
+    2 = TooLong,
+    3 = Character,
+    4 = Dots,
+});

@@ -2,7 +2,8 @@
 //!
 //! Numbers are little-endian. A text is its length (2 bytes) and UTF-8. A list is its length (4
 //! bytes) and its items. A set or a map is a list in ascending order without duplicates, so equal
-//! values have equal bytes. An optional value is one byte, 0 or 1, and the value.
+//! values have equal bytes. An optional value is one byte, 0 or 1, and the value. A result is one
+//! byte, 1 for success, and the value or the error.
 //!
 //! 1. A [`Field`] is a type with such an encoding. [`encode_struct`](crate::encode_struct) and
 //!    [`encode_enum`](crate::encode_enum) declare it for a struct or an enum. One declaration serves
@@ -311,6 +312,27 @@ impl<T: Field> Field for Option<T> {
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
         Ok(if from.get(field)? { Some(from.get(field)?) } else { None })
+    }
+}
+
+impl<T: Field, E: Field> Field for Result<T, E> {
+    fn write(&self, out: &mut FieldWriter) {
+        match self {
+            Ok(value) => out.put(&true).put(value),
+            Err(error) => out.put(&false).put(error),
+        };
+    }
+
+    fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
+        Ok(if from.get(field)? { Ok(from.get(field)?) } else { Err(from.get(field)?) })
+    }
+}
+
+impl Field for () {
+    fn write(&self, _: &mut FieldWriter) {}
+
+    fn read(_: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
+        Ok(())
     }
 }
 

@@ -1,27 +1,12 @@
 //! Looks up channels by name or by UUID, for protocols whose clients know no generations.
-//!
-//! Their clients may also ask any node for a deletion or a producer id. This node then forwards the request
-//! to the leader of the meta group.
-
-use std::time::Duration;
 
 use tidelog_consensus::apply::catalogue::channel;
 use tidelog_consensus::apply::catalogue::channel::ChannelState;
-use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::MetaCommand;
-use tidelog_consensus::runtime::ForwardOutcome;
 use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{
-    ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, NodeId, Offset, Partition, ProducerId,
-};
+use tidelog_wire::ids::{ChannelUuid, GroupId, LeaderEpoch, LogId, NodeId, Offset, Partition};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
-use tidelog_wire::protocol::NewChannel;
 
-use crate::effects::Deadline;
 use crate::{Broker, BrokerError, place};
-
-/// Pause before a change is sent again, because the meta group has no leader.
-pub(super) const CHANGE_PAUSE: Duration = Duration::from_millis(50);
 
 /// The topics in which Kafka keeps its own state. Tools read them, and would take an empty channel of
 /// such a name for a cluster without commits or transactions.
@@ -133,97 +118,5 @@ impl Broker {
     /// Returns the leader of the meta group, if this node knows it. Kafka calls it the controller.
     pub fn meta_leader(&self) -> Option<NodeId> {
         self.attached().ok()?.reported_leader(GroupId::META)
-    }
-
-    /// Creates a channel from any node, unless one of the same name exists. Returns once this node
-    /// knows the channel and all its logs are open.
-    pub async fn ensure_channel(&self, new: NewChannel) -> Result<(), BrokerError> {
-        self.check_creation(&new.name)?;
-        let deadline = self.deadline();
-        let name = new.name.clone();
-        let command = MetaCommand::create(vec![self.new_channel(new)?]);
-        match self.open()?.forward_to_meta(command).await {
-            ForwardOutcome::Done(_) | ForwardOutcome::Producer(_) => {}
-            other => return Err(not_forwarded(other)),
-        }
-        self.until(deadline, |catalogue| {
-            catalogue.channel(&name).is_some_and(|channel| channel.state == ChannelState::Active)
-        })
-        .await
-    }
-
-    /// As [`Broker::delete_channel`], for many channels with one raft entry, and from any node. Each has
-    /// a result of its own, in order. A channel that somebody else deletes at the same time counts as
-    /// deleted.
-    pub async fn delete_channels(
-        &self,
-        wanted: &[(&str, Option<Generation>)],
-    ) -> Result<Vec<Result<Generation, BrokerError>>, BrokerError> {
-        let deadline = self.deadline();
-        let catalogue = self.open()?.catalogue();
-        let found = wanted.iter().map(|(name, generation)| self.deletable(&catalogue, name, *generation));
-        let found: Vec<_> = found.collect();
-        let generations: Vec<Generation> = found.iter().flatten().copied().collect();
-        if !generations.is_empty() {
-            self.forward_change(MetaCommand::DeleteChannels(generations), deadline).await?;
-        }
-        let mut results = Vec::with_capacity(found.len());
-        for generation in found {
-            results.push(match generation {
-                Ok(generation) => self.until_deleted(generation, deadline).await,
-                Err(error) => Err(error),
-            });
-        }
-        Ok(results)
-    }
-
-    /// Sends a change to the leader of the meta group. Repeats it while the group elects a leader, so a
-    /// repeated change must have no further effect.
-    pub(super) async fn forward_change(
-        &self,
-        command: MetaCommand,
-        deadline: Deadline,
-    ) -> Result<(), BrokerError> {
-        loop {
-            match self.open()?.forward_to_meta(command.clone()).await {
-                ForwardOutcome::Done(_) => return Ok(()),
-                ForwardOutcome::NotLeader(_) | ForwardOutcome::NotNow(_)
-                    if !self.shared.effects.has_passed(deadline) =>
-                {
-                    self.shared.effects.sleep(CHANGE_PAUSE).await;
-                }
-                other => return Err(not_forwarded(other)),
-            }
-        }
-    }
-
-    /// As [`Broker::init_producer`], from any node.
-    ///
-    /// # Errors
-    /// [`BrokerError`]. An id that got lost on the way to its client is never given to another one.
-    pub async fn init_producer_from_any(&self) -> Result<ProducerId, BrokerError> {
-        self.check_producer()?;
-        match self.open()?.forward_to_meta(MetaCommand::MintProducer).await {
-            ForwardOutcome::Producer(producer) => Ok(producer),
-            other => Err(not_forwarded(other)),
-        }
-    }
-}
-
-pub(super) fn not_forwarded(outcome: ForwardOutcome) -> BrokerError {
-    let group = GroupId::META;
-    match outcome {
-        ForwardOutcome::Refused(reason) | ForwardOutcome::Stale(reason) | ForwardOutcome::Retired(reason) => {
-            BrokerError::InvalidRequest { reason }
-        }
-        ForwardOutcome::NotLeader(leader) => ProposeError::not_leader(group, leader).into(),
-        // The leader may have carried the request out, and its answer may have got lost.
-        ForwardOutcome::NotNow(reason) => {
-            tracing::debug!(%reason, "the leader of the meta group did not answer a forwarded request");
-            ProposeError::MayHaveCommitted { group }.into()
-        }
-        ForwardOutcome::Done(_) | ForwardOutcome::Producer(_) => {
-            BrokerError::Unexpected { outcome: format!("{outcome:?}") }
-        }
     }
 }

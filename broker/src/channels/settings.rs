@@ -168,7 +168,7 @@ impl Broker {
         match name.strip_suffix(ANY) {
             Some(prefix) => {
                 let command = MetaCommand::ChangeDefaults { beginning: prefix.to_owned(), set, reset };
-                self.forward_change(command, self.deadline()).await
+                self.change_catalogue(command).await.map(drop)
             }
             None => {
                 let generation = existing(&catalogue, name)?.generation;

@@ -134,8 +134,7 @@ impl Coordinator {
 
     async fn claim(&self, group: GroupId, names: Vec<String>) -> Result<(), ErrorCode> {
         let above = self.read_applied(group, ConsumerState::claims_expired)?;
-        match self
-            .change_catalogue(MetaCommand::ClaimConsumerGroups { group, above, names }, CATALOGUE_MAX)
+        match self.node.change_catalogue(MetaCommand::ClaimConsumerGroups { group, above, names }, CATALOGUE_MAX)
             .await
         {
             Ok(Outcome::Refused(Refusal::ClaimsFull { .. })) => Err(ErrorCode::GROUP_MAX_SIZE_REACHED),
@@ -333,18 +332,10 @@ impl Coordinator {
         }
         for claims in gone.chunks(LOGS_PER_ENTRY_MAX) {
             let command = MetaCommand::ForgetConsumerGroups { claims: claims.to_vec() };
-            if self.change_catalogue(command, CATALOGUE_MAX).await.is_err() {
+            if self.node.change_catalogue(command, CATALOGUE_MAX).await.is_err() {
                 return;
             }
         }
-    }
-
-    async fn change_catalogue(&self, command: MetaCommand, _: Duration) -> Result<Outcome, ()> {
-        let done = matches!(
-            self.node.forward_to_meta(command).await,
-            tidelog_consensus::runtime::ForwardOutcome::Done(_)
-        );
-        if done { Ok(Outcome::Noted) } else { Err(()) }
     }
 
     async fn stopped(&self) {

@@ -133,7 +133,6 @@ async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
         denied("produce", WRITE, &broker.produce(log, batch_of(&["x"])).await),
         denied("copy", WRITE, &broker.copy(log, (Offset(0), Chain(0)), (batch_of(&["x"]), None)).await),
         denied("init_producer", WRITE, &broker.init_producer().await),
-        denied("init_producer_from_any", WRITE, &broker.init_producer_from_any().await),
         denied("set_cursor", READ, &broker.set_cursor(log, "reader".to_owned(), None).await),
         denied("create_channel", CREATE, &broker.create_channel(new("another")).await),
         denied("create_channels", CREATE, &created.unwrap().remove(0)),

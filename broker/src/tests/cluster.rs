@@ -13,10 +13,10 @@ use nodes::{Cluster, PATIENCE};
 use tidelog_consensus::core::ProposeError;
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{LogId, NodeId, Offset, ProducerId, TimestampMs};
-use tidelog_wire::protocol::{FetchRequest, OffsetSpec};
+use tidelog_wire::protocol::{ChannelStart, FetchRequest, NewChannel, OffsetSpec};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
-use crate::{Broker, BrokerError, Limits, ResponseBudget};
+use crate::{Broker, BrokerError, Limits, NewSettings, ResponseBudget};
 
 const LIMITS: Limits = Limits {
     batch_bytes: 1 << 20,
@@ -120,6 +120,31 @@ async fn a_request_to_a_node_that_does_not_lead_names_the_leader() {
         broker.produce(log, first()).await
     })
     .await;
+}
+
+/// Regression: a node that forwarded a creation got only the first refusal, as text, and gave it to every
+/// channel that it did not find afterwards.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_node_changes_the_catalogue_and_gets_the_result_of_each_channel() {
+    let cluster = Cluster::bootstrap(3).await;
+    cluster.create_channel("flights", 1).await;
+    let new = |name: &str, partitions| NewChannel {
+        name: name.to_owned(),
+        partitions,
+        replicas: None,
+        segment_bytes: None,
+    };
+    for number in 0..3 {
+        let (broker, next) = (broker(&cluster, number), broker(&cluster, (number + 1) % 3));
+        let channels = vec![new("a/b", 1), new("empty", 0), new("flights", 1), new("hotels", 1)];
+        let created =
+            broker.create_channels(channels, ChannelStart::Continue, &NewSettings::default()).await.unwrap();
+        let text = |at: usize| created[at].as_ref().unwrap_err().to_string();
+        assert!(text(0).contains("character") && text(1).contains("0 partitions"), "{created:?}");
+        assert_eq!(created[2], Err(BrokerError::ChannelExists { name: "flights".to_owned() }));
+        assert_eq!(next.delete_channel("hotels", None).await, Ok(created[3].as_ref().unwrap().generation));
+        until(&cluster, "a producer id", async || broker.init_producer().await.ok()).await;
+    }
 }
 
 /// Any replica answers for what it has. It may still receive an offset beyond its end, so that is

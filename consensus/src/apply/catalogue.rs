@@ -86,7 +86,7 @@ pub struct Catalogue {
     /// Channels by UUID. Derived from `channels`.
     pub(super) uuids: Arc<BTreeMap<ChannelUuid, Generation>>,
     /// Channels whose report from a group is missing, by group. Derived from `channels`.
-    pub(super) owing: BTreeMap<GroupId, BTreeSet<Generation>>,
+    pub(super) pending_reports: BTreeMap<GroupId, BTreeSet<Generation>>,
     /// Number of logs on each data group. Derived from `channels`.
     pub(super) load: BTreeMap<GroupId, u32>,
     pub(super) next_generation: Generation,
@@ -161,7 +161,7 @@ impl Catalogue {
             channels: Arc::default(),
             names: Arc::default(),
             uuids: Arc::default(),
-            owing: BTreeMap::new(),
+            pending_reports: BTreeMap::new(),
             next_generation: Generation(1),
             next_producer: ProducerId(1),
             ended: Arc::default(),
@@ -241,7 +241,10 @@ impl Catalogue {
 
     fn mint_replica(&mut self) -> Result<ReplicaId, Refusal> {
         let minted = self.next_replica;
-        let next = minted.get().checked_add(1).ok_or(Refusal::Exhausted { counter: "replica ids" })?;
+        let next = minted
+            .get()
+            .checked_add(1)
+            .ok_or_else(|| Refusal::Exhausted { counter: "replica ids".to_owned() })?;
         self.next_replica = ReplicaId(next);
         Ok(minted)
     }

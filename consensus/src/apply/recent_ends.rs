@@ -54,6 +54,10 @@ impl<K: Clone + Ord> RecentEnds<K> {
     pub(super) fn remove(&mut self, key: &K) -> Option<Ends> {
         let (at, ends) = self.by_key.remove(key)?;
         self.order.remove(&at);
+        debug_assert!(
+            self.weight >= weight(&ends) && self.order.len() == self.by_key.len(),
+            "both are derived"
+        );
         self.weight = self.weight.saturating_sub(weight(&ends));
         Some(ends)
     }

@@ -45,13 +45,13 @@ pub fn reconcile(
 ) -> Vec<(GroupId, Command)> {
     let leads_meta = leading.contains(&GroupId::META);
     let mut commands = Vec::new();
-    for group in catalogue.groups_owing() {
+    for group in catalogue.groups_pending() {
         let leads = leading.contains(&group);
         if !leads && !leads_meta {
             continue;
         }
         let mut wanted = Wanted::default();
-        for channel in catalogue.owed_by(group) {
+        for channel in catalogue.pending_on(group) {
             wanted.see(group, catalogue, channel, progress);
         }
         commands.extend(wanted.into_commands(group, leads));

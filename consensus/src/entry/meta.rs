@@ -114,6 +114,13 @@ impl MetaCommand {
     pub const fn create(channels: Vec<NewChannel>) -> Self {
         Self::CreateChannels { channels, settings: Settings::new(), start: ChannelStart::Continue }
     }
+
+    /// Whether the command may be sent again if its outcome is unknown. A creation may not: somebody may have
+    /// deleted the channel since. Changes and deletions name a generation, so they never reach a newer channel.
+    #[must_use]
+    pub const fn is_repeatable(&self) -> bool {
+        !matches!(self, Self::CreateChannels { .. })
+    }
 }
 
 /// Where the logs of a new channel begin.

@@ -95,13 +95,13 @@ impl<'a> View<'a> {
             reported.voters == voters && reported.learners == learners && reported.outgoing.is_empty()
         });
         // Also report a replica that has left while the catalogue still lists it as leaving.
-        let owed = self
+        let pending = self
             .placement
             .replicas
             .iter()
             .any(|(id, replica)| replica.want == Want::Gone && !members.contains(*id));
         let index = self.status.applied;
-        (!known || owed).then_some(MetaCommand::ReportMembers {
+        (!known || pending).then_some(MetaCommand::ReportMembers {
             group,
             index,
             voters,

@@ -62,8 +62,9 @@ fn checkpoint(
     (group, placement): (GroupId, &GroupPlacement),
     newest: EntryId,
 ) -> Result<Checkpoint, LogError> {
-    let is_closed =
-        |channel: &Channel| channel.state == ChannelState::Deleting && !channel.owing.contains(&group);
+    let is_closed = |channel: &Channel| {
+        channel.state == ChannelState::Deleting && !channel.pending_reports.contains(&group)
+    };
     let has_archive = engine.storage().list(&engine.dir().join(ARCHIVE_CACHE)).is_ok();
     let (mut logs, mut archived_from) = (Vec::new(), BTreeMap::new());
     for (channel, log, config) in channel_logs(catalogue, group) {

@@ -28,7 +28,6 @@ use super::archiving::NodeArchive;
 use super::clock::Clock;
 use super::cluster::cluster_time::ClusterTime;
 use super::cluster::confirmation::Confirmed;
-use super::cluster::meta_requests::{self, ForwardOutcome};
 use super::cluster::peer_views::PeerViews;
 use super::cluster::readiness::LastReadiness;
 use super::cluster::recent_peers::RecentPeers;
@@ -46,7 +45,7 @@ use super::threads::raft_thread::Inbox;
 use super::threads::waiters::{Told, Waiters};
 use crate::apply::{Catalogue, ConsumerGroups, LogReaders, versions};
 use crate::core::{GroupStatus, Input, Proposal, ProposeError, Token};
-use crate::entry::{self, Command, MetaCommand};
+use crate::entry::{self, Command};
 use crate::metrics::NodeMetrics;
 use crate::outcome::Outcome;
 use crate::transport::Network;
@@ -224,13 +223,6 @@ impl NodeHandle {
     /// already.
     pub fn note_use(&self, generation: Generation) {
         self.shared.uses.add(generation);
-    }
-
-    /// Has the meta group apply `command`, even if another node leads that group. Members can use
-    /// this to create, change and delete channels, and to get producer ids. Makes one attempt of at
-    /// most 3 s.
-    pub async fn forward_to_meta(&self, command: MetaCommand) -> ForwardOutcome {
-        meta_requests::forward(self, command).await
     }
 
     /// Registers a waiter and queues its input for the core.

@@ -170,7 +170,7 @@ impl World {
     /// Describes a group that still has to open or close logs of a channel, if there is one. Its
     /// leader may have learned of the channel a moment ago.
     fn unfinished_channel(&self) -> Option<String> {
-        let group = self.newest_catalogue()?.groups_owing().into_iter().next()?;
+        let group = self.newest_catalogue()?.groups_pending().into_iter().next()?;
         Some(format!("group {group} still has to open or close channels"))
     }
 

@@ -71,11 +71,12 @@ impl Catalogue {
                 check_user(&name, &keys)?;
                 if !self.users.is_empty() && keys.salt_cluster() != self.salt_cluster() {
                     return Err(Refusal::InvalidAccess {
-                        problem: "the salt belongs to another cluster than those of the other users",
+                        problem: "the salt belongs to another cluster than those of the other users"
+                            .to_owned(),
                     });
                 }
                 if count(self.users.len()) >= USERS_MAX && !self.users.contains_key(&name) {
-                    return Err(Refusal::TooMuchAccess { what: "users", max: USERS_MAX });
+                    return Err(Refusal::TooMuchAccess { what: "users".to_owned(), max: USERS_MAX });
                 }
                 Arc::make_mut(&mut self.users).insert(name, keys);
             }
@@ -94,7 +95,7 @@ impl Catalogue {
                 let Acl { principal, resource, operations } = acl;
                 let rule = (principal, resource);
                 if count(self.acls.len()) >= ACLS_MAX && !self.acls.contains_key(&rule) {
-                    return Err(Refusal::TooMuchAccess { what: "rules", max: ACLS_MAX });
+                    return Err(Refusal::TooMuchAccess { what: "rules".to_owned(), max: ACLS_MAX });
                 }
                 Arc::make_mut(&mut self.acls).entry(rule).or_default().extend(operations);
             }
@@ -117,10 +118,12 @@ impl Catalogue {
 /// Checks a user. Nodes check names and keys before, with better messages.
 pub(in crate::apply) fn check_user(name: &str, keys: &UserKeys) -> Result<(), Refusal> {
     if !Principal::is_name(name) {
-        return Err(Refusal::InvalidAccess { problem: "the name of the user is not allowed" });
+        return Err(Refusal::InvalidAccess { problem: "the name of the user is not allowed".to_owned() });
     }
     if !keys.is_valid() {
-        return Err(Refusal::InvalidAccess { problem: "the keys of the password have wrong sizes" });
+        return Err(Refusal::InvalidAccess {
+            problem: "the keys of the password have wrong sizes".to_owned(),
+        });
     }
     Ok(())
 }
@@ -130,5 +133,7 @@ pub(in crate::apply) fn check_acl(acl: &Acl) -> Result<(), Refusal> {
     if acl.principal.is_valid_in_rule() && acl.resource.is_valid_in_rule() && !acl.operations.is_empty() {
         return Ok(());
     }
-    Err(Refusal::InvalidAccess { problem: "the rule has a name that is not allowed, or no operation" })
+    Err(Refusal::InvalidAccess {
+        problem: "the rule has a name that is not allowed, or no operation".to_owned(),
+    })
 }

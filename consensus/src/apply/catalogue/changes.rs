@@ -103,8 +103,8 @@ impl Catalogue {
         let Some(channel) = Arc::make_mut(&mut self.channels).get_mut(&generation) else { return };
         for group in groups {
             channel.groups.push(*group);
-            channel.owing.insert(*group);
-            self.owing.entry(*group).or_default().insert(generation);
+            channel.pending_reports.insert(*group);
+            self.pending_reports.entry(*group).or_default().insert(generation);
             let logs = self.load.entry(*group).or_insert(0);
             *logs = logs.saturating_add(1);
         }
@@ -115,7 +115,7 @@ impl Catalogue {
 pub(super) fn check_settings(settings: &Settings) -> Result<(), Refusal> {
     match settings.iter().find(|(setting, value)| !setting.allows(value)) {
         Some((setting, value)) => {
-            Err(Refusal::SettingOutOfRange { name: setting.name(), value: setting.text(value) })
+            Err(Refusal::SettingOutOfRange { name: setting.name().to_owned(), value: setting.text(value) })
         }
         None => Ok(()),
     }

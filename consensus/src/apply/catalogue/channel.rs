@@ -93,7 +93,7 @@ pub struct Channel {
     pub groups: Vec<GroupId>,
     /// The groups that have not reported yet: during deletion that its logs are closed, otherwise
     /// that they are open.
-    pub owing: BTreeSet<GroupId>,
+    pub pending_reports: BTreeSet<GroupId>,
     /// Where its logs begin: at the ends of the name's previous generation. This includes
     /// partitions that may be added later. During deletion, the groups replace them by the ends of
     /// its own logs.
@@ -106,7 +106,7 @@ impl Channel {
     /// Whether its groups are still opening the logs of added partitions.
     #[must_use]
     pub fn is_growing(&self) -> bool {
-        self.state == ChannelState::Active && !self.owing.is_empty()
+        self.state == ChannelState::Active && !self.pending_reports.is_empty()
     }
 
     /// Its number of partitions.

@@ -121,9 +121,9 @@ impl Catalogue {
     }
 
     /// The channels that are being created or deleted and still need a report from `group`.
-    pub fn owed_by(&self, group: GroupId) -> impl Iterator<Item = &Channel> {
-        let owing = self.owing.get(&group).into_iter().flatten();
-        owing.filter_map(|generation| self.channels.get(generation))
+    pub fn pending_on(&self, group: GroupId) -> impl Iterator<Item = &Channel> {
+        let pending_reports = self.pending_reports.get(&group).into_iter().flatten();
+        pending_reports.filter_map(|generation| self.channels.get(generation))
     }
 
     /// The intended number of copies of a channel's logs.
@@ -165,14 +165,17 @@ impl Catalogue {
         check_settings(&settings)?;
         check_start(start, new.partitions)?;
         let generation = self.next_generation;
-        let next = generation.get().checked_add(1).ok_or(Refusal::Exhausted { counter: "generations" })?;
+        let next = generation
+            .get()
+            .checked_add(1)
+            .ok_or_else(|| Refusal::Exhausted { counter: "generations".to_owned() })?;
         let last_epoch = match start {
             ChannelStart::Continue | ChannelStart::At(_) => self.last_epoch(&new.name),
             ChannelStart::Restored { epoch_base, .. } => {
                 self.last_epoch(&new.name).max(LeaderEpoch(*epoch_base))
             }
         };
-        let exhausted = Refusal::Exhausted { counter: "leader epochs of this name" };
+        let exhausted = Refusal::Exhausted { counter: "leader epochs of this name".to_owned() };
         // An epoch is base + term, and terms start at 1. So the last epoch of the previous
         // generation can be the base.
         let epoch_base = if last_epoch.get() < i32::MAX { last_epoch.get() } else { return Err(exhausted) };
@@ -193,7 +196,7 @@ impl Catalogue {
             settings,
             epoch_base,
             last_epoch: LeaderEpoch(epoch_base),
-            owing: groups.iter().copied().collect(),
+            pending_reports: groups.iter().copied().collect(),
             groups,
             ends,
             chains,
@@ -325,9 +328,10 @@ impl Catalogue {
             let logs = self.load.entry(*group).or_insert(0);
             *logs = logs.saturating_add(1);
         }
-        for group in &channel.owing {
-            self.owing.entry(*group).or_default().insert(channel.generation);
+        for group in &channel.pending_reports {
+            self.pending_reports.entry(*group).or_default().insert(channel.generation);
         }
+        debug_assert!(!self.names.contains_key(&channel.name), "a name has one generation at a time");
         Arc::make_mut(&mut self.names).insert(channel.name.clone(), channel.generation);
         Arc::make_mut(&mut self.uuids).insert(channel.uuid, channel.generation);
         Arc::make_mut(&mut self.channels).insert(channel.generation, channel);
@@ -341,9 +345,9 @@ impl Catalogue {
         channel.state =
             before.after(ChannelEvent::DeletionAsked).ok_or(Refusal::UnknownGeneration { generation })?;
         if before != channel.state {
-            channel.owing = channel.groups.iter().copied().collect();
-            for group in &channel.owing {
-                self.owing.entry(*group).or_default().insert(generation);
+            channel.pending_reports = channel.groups.iter().copied().collect();
+            for group in &channel.pending_reports {
+                self.pending_reports.entry(*group).or_default().insert(generation);
             }
         }
         Ok(())
@@ -351,11 +355,11 @@ impl Catalogue {
 
     /// Lets deletions go on without the groups that can never report. The ends of their logs stay unknown.
     pub(super) fn skip_abandoned_groups(&mut self) {
-        let abandoned = self.owing.iter().filter(|(group, _)| self.is_group_abandoned(**group));
-        let owed: Vec<_> =
-            abandoned.flat_map(|(group, owed)| owed.iter().map(|one| (*group, *one))).collect();
-        for (group, generation) in owed {
-            if self.pay(group, generation, ChannelState::Deleting) {
+        let abandoned = self.pending_reports.iter().filter(|(group, _)| self.is_group_abandoned(**group));
+        let pending: Vec<_> =
+            abandoned.flat_map(|(group, pending)| pending.iter().map(|one| (*group, *one))).collect();
+        for (group, generation) in pending {
+            if self.record_report(group, generation, ChannelState::Deleting) {
                 self.move_on(generation, ChannelEvent::LogsClosed);
             }
         }
@@ -374,7 +378,7 @@ impl Catalogue {
         for (generation, partitions) in opened {
             let Some(channel) = self.channels.get(generation) else { continue };
             let is_current = channel.partitions() == *partitions && channel.state != ChannelState::Deleting;
-            if is_current && self.pay(group, *generation, channel.state) {
+            if is_current && self.record_report(group, *generation, channel.state) {
                 self.move_on(*generation, ChannelEvent::LogsOpened);
             }
         }
@@ -385,7 +389,7 @@ impl Catalogue {
                 channel.last_epoch = channel.last_epoch.max(last_epoch);
                 channel.ends.extend(ends);
             }
-            if self.pay(group, generation, ChannelState::Deleting) {
+            if self.record_report(group, generation, ChannelState::Deleting) {
                 self.move_on(generation, ChannelEvent::LogsClosed);
             }
         }
@@ -394,20 +398,20 @@ impl Catalogue {
 
     /// Records the report of a group for a channel in `state`. Returns whether it was the last
     /// missing one.
-    fn pay(&mut self, group: GroupId, generation: Generation, state: ChannelState) -> bool {
+    fn record_report(&mut self, group: GroupId, generation: Generation, state: ChannelState) -> bool {
         let Some(channel) =
             Arc::make_mut(&mut self.channels).get_mut(&generation).filter(|channel| channel.state == state)
         else {
             return false;
         };
-        if !channel.owing.remove(&group) {
+        if !channel.pending_reports.remove(&group) {
             return false;
         }
-        let last = channel.owing.is_empty();
-        if let Some(owing) = self.owing.get_mut(&group) {
-            owing.remove(&generation);
-            if owing.is_empty() {
-                self.owing.remove(&group);
+        let last = channel.pending_reports.is_empty();
+        if let Some(pending_reports) = self.pending_reports.get_mut(&group) {
+            pending_reports.remove(&generation);
+            if pending_reports.is_empty() {
+                self.pending_reports.remove(&group);
             }
         }
         last
@@ -435,8 +439,10 @@ impl Catalogue {
 
     fn finish(&mut self, generation: Generation) {
         if let Some(channel) = Arc::make_mut(&mut self.channels).remove(&generation) {
+            debug_assert!(channel.pending_reports.is_empty(), "a channel is deleted with its last report");
             for group in &channel.groups {
                 if let Some(logs) = self.load.get_mut(group) {
+                    debug_assert!(*logs > 0, "group {group} counts each log of generation {generation}");
                     *logs = logs.saturating_sub(1);
                 }
             }

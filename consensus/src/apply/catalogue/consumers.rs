@@ -96,7 +96,7 @@ impl Catalogue {
             return Err(Refusal::ClaimsFull { max: CLAIMS_MAX });
         }
         let number =
-            self.last_claim.max(above).checked_add(1).ok_or(Refusal::Exhausted { counter: "claims" })?;
+            self.last_claim.max(above).checked_add(1).ok_or(Refusal::Exhausted { counter: "claims".to_owned() })?;
         self.last_claim = number;
         Arc::make_mut(&mut self.claims).extend(names.into_iter().map(|name| (name, Claim { group, number })));
         Ok(Outcome::Noted)

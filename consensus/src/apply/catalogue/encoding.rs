@@ -56,7 +56,7 @@ encode_struct! {
         last_epoch,
         inherits_below,
         groups: list items(PARTITIONS_PER_CHANNEL_MAX),
-        owing: set items(PARTITIONS_PER_CHANNEL_MAX),
+        pending_reports: set items(PARTITIONS_PER_CHANNEL_MAX),
         settings,
         ends,
         chains,
@@ -80,7 +80,7 @@ impl Catalogue {
     /// | `retired`         | list | incarnation (16), ascending                                   |
     /// | `nodes`           | list | node (8), state (1), incarnation (16), optional node record as in entries; ascending by node |
     /// | `groups`          | list | group (8), replication (4), first apply version (2), list genesis of: replica (8), node (8); list replicas of: replica (8), node (8), incarnation (16), want (1); optional report: index (8), lists of replica (8): voters, outgoing, learners; all ascending, the meta group first |
-    /// | `channels`        | list | generation (8), text name, uuid (16), state (1), segment bytes (8), epoch base (4), last epoch (4), end of inherited producer ids (8), list of groups (8) by partition, list owing of groups (8) ascending, settings, ends, list chains of: partition (4), chain (8); ascending by generation |
+    /// | `channels`        | list | generation (8), text name, uuid (16), state (1), segment bytes (8), epoch base (4), last epoch (4), end of inherited producer ids (8), list of groups (8) by partition, list of groups with a pending report (8) ascending, settings, ends, list chains of: partition (4), chain (8); ascending by generation |
     /// | `ended`           | list | generation (8), text name, last epoch (4); ascending by generation, no current channel |
     /// | `ends`            | list | order (8), text name, ends; ascending by order |
     /// | `users`           | list | text name, keys as in entries; ascending by name |
@@ -217,13 +217,13 @@ impl Catalogue {
         if channel.groups.is_empty() || channel.groups.iter().any(|group| !self.load.contains_key(group)) {
             return wrong("a log on an unknown group");
         }
-        if channel.owing.iter().any(|group| !channel.groups.contains(group)) {
+        if channel.pending_reports.iter().any(|group| !channel.groups.contains(group)) {
             return wrong("a missing report from a group that has none of its logs");
         }
         if channel.state == ChannelState::Deleted {
             return wrong("a deleted channel");
         }
-        if channel.owing.is_empty() && channel.state != ChannelState::Active {
+        if channel.pending_reports.is_empty() && channel.state != ChannelState::Active {
             return wrong("no missing report, but not active");
         }
         self.insert(channel);

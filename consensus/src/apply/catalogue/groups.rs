@@ -38,8 +38,8 @@ impl Catalogue {
 
     /// The groups whose report about the logs of a channel is missing.
     #[must_use]
-    pub fn groups_owing(&self) -> BTreeSet<GroupId> {
-        self.owing.keys().copied().collect()
+    pub fn groups_pending(&self) -> BTreeSet<GroupId> {
+        self.pending_reports.keys().copied().collect()
     }
 
     /// Whether the report can still change the catalogue. A report about logs may be late, after
@@ -47,7 +47,7 @@ impl Catalogue {
     #[must_use]
     pub fn awaits(&self, report: &MetaCommand) -> bool {
         let MetaCommand::ReportLogs { group, .. } = report else { return true };
-        self.owing.contains_key(group)
+        self.pending_reports.contains_key(group)
     }
 
     /// The groups that have logs, ascending.
@@ -160,7 +160,10 @@ impl Catalogue {
             return Err(Refusal::TooManyGroups { max: GROUPS_MAX });
         }
         let group = self.next_group;
-        let next = group.get().checked_add(1).ok_or(Refusal::Exhausted { counter: "group ids" })?;
+        let next = group
+            .get()
+            .checked_add(1)
+            .ok_or_else(|| Refusal::Exhausted { counter: "group ids".to_owned() })?;
         let count = nodes.len();
         let on: Vec<(NodeId, Incarnation)> = nodes
             .into_iter()

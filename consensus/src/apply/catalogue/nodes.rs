@@ -131,7 +131,7 @@ impl Catalogue {
             return Err(Refusal::TooManyNodes { max: NODES_AT_A_TIME_MAX });
         }
         if count(self.retired.len()) >= INCARNATIONS_RETIRED_MAX {
-            return Err(Refusal::Exhausted { counter: "retired data directories" });
+            return Err(Refusal::Exhausted { counter: "retired data directories".to_owned() });
         }
         let state = known.map_or(NodeState::Removed, |(_, state)| state);
         let state = state.after(NodeEvent::Joined).ok_or(Refusal::NodeState { node, state })?;
@@ -243,7 +243,7 @@ impl Catalogue {
             return Err(Refusal::NodeNotEmpty { node, replicas: count(replicas) });
         }
         if count(self.retired.len()) >= INCARNATIONS_RETIRED_MAX {
-            return Err(Refusal::Exhausted { counter: "retired data directories" });
+            return Err(Refusal::Exhausted { counter: "retired data directories".to_owned() });
         }
         let outcome = self.move_node(node, NodeEvent::Forgotten)?;
         if let Some(known) = self.nodes.get_mut(&node) {

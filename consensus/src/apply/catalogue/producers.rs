@@ -42,7 +42,10 @@ impl Catalogue {
 
     pub(super) fn mint_producer(&mut self) -> Result<Outcome, Refusal> {
         let minted = self.next_producer;
-        let next = minted.get().checked_add(1).ok_or(Refusal::Exhausted { counter: "producer ids" })?;
+        let next = minted
+            .get()
+            .checked_add(1)
+            .ok_or_else(|| Refusal::Exhausted { counter: "producer ids".to_owned() })?;
         self.next_producer = ProducerId(next);
         Ok(Outcome::ProducerMinted(minted))
     }

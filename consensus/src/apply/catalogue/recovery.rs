@@ -123,10 +123,10 @@ impl Catalogue {
                 continue;
             }
             for group in &lacking {
-                self.owing.entry(*group).or_default().insert(channel.generation);
+                self.pending_reports.entry(*group).or_default().insert(channel.generation);
             }
             channel.state = ChannelState::Creating;
-            channel.owing.extend(lacking);
+            channel.pending_reports.extend(lacking);
         }
     }
 }
@@ -224,9 +224,9 @@ mod tests {
         catalogue.apply(MetaCommand::create(vec![new]));
         let opened = vec![(Generation(1), 2)];
         catalogue.apply(MetaCommand::ReportLogs { group: GroupId(1), opened, closed: Vec::new() });
-        assert_eq!(catalogue.groups_owing(), [GroupId(2)].into());
+        assert_eq!(catalogue.groups_pending(), [GroupId(2)].into());
         let alone = groups.map(|group| (group, BTreeSet::new())).into();
         catalogue.recover_on((here, Incarnation(1)), None, &alone);
-        assert_eq!(catalogue.groups_owing(), groups.into());
+        assert_eq!(catalogue.groups_pending(), groups.into());
     }
 }

@@ -147,7 +147,7 @@ fn dropped_names_start_above_the_epoch_floor() {
 fn a_channel_waits_for_all_of_its_groups() {
     let mut catalogue = catalogue();
     let generation = created(&mut catalogue, "orders", 2);
-    let groups: Vec<GroupId> = catalogue.channel("orders").unwrap().owing.iter().copied().collect();
+    let groups: Vec<GroupId> = catalogue.channel("orders").unwrap().pending_reports.iter().copied().collect();
     assert_eq!(groups.len(), 2);
     let open = |group| MetaCommand::ReportLogs { group, opened: vec![(generation, 2)], closed: Vec::new() };
     let close = |group, epoch| MetaCommand::ReportLogs {
@@ -160,14 +160,14 @@ fn a_channel_waits_for_all_of_its_groups() {
         catalogue.apply(report);
         assert_eq!(state(&catalogue), Some(ChannelState::Creating));
     }
-    assert_eq!(catalogue.groups_owing(), [groups[1]].into());
+    assert_eq!(catalogue.groups_pending(), [groups[1]].into());
     assert!(
         catalogue.awaits(&open(groups[1])) && !catalogue.awaits(&open(groups[0])),
         "the first one has reported"
     );
     catalogue.apply(open(groups[1]));
     assert_eq!(state(&catalogue), Some(ChannelState::Active));
-    assert!(catalogue.groups_owing().is_empty());
+    assert!(catalogue.groups_pending().is_empty());
     delete(&mut catalogue, generation).unwrap();
     for report in [open(groups[0]), close(groups[1], 9), close(groups[1], 90)] {
         catalogue.apply(report);
@@ -266,7 +266,7 @@ fn thousands_of_channels_are_one_entry() {
     let generations: Vec<Generation> = created.into_iter().flatten().collect();
     assert_eq!(generations.len(), 3998);
     for group in catalogue.data_groups().collect::<Vec<_>>() {
-        let own: Vec<_> = catalogue.owed_by(group).map(|channel| (channel.generation, 1)).collect();
+        let own: Vec<_> = catalogue.pending_on(group).map(|channel| (channel.generation, 1)).collect();
         assert!(own.len().abs_diff(1000) <= 1, "{}", own.len());
         catalogue.apply(MetaCommand::ReportLogs { group, opened: own, closed: Vec::new() });
     }

@@ -7,8 +7,8 @@
 //! 3. The receiver checks that the sender may send the command, and proposes it. Commands about a
 //!    node must come from that node. Only members may report about groups.
 //!
-//! Each attempt has a time limit. Nothing is retried here, because every caller checks again later
-//! what is still to be done.
+//! Each attempt has a time limit. The node's own tasks make one attempt, because they check again later what
+//! is still to be done. [`NodeHandle::change_catalogue`] repeats the attempts for a client.
 //!
 //! A request is one byte for its kind, then its content:
 //!
@@ -23,18 +23,7 @@
 //! | 6 | a set of groups whose leaders the sender does not know | see [`super::peer_views`] |
 //! | 7 | as 0; the receiver sends the command on to the leader, which the sender cannot reach | as below |
 //!
-//! The answer to a command is one byte for its status, then its content. Numbers have 8 bytes,
-//! little-endian:
-//!
-//! | status | meaning | content |
-//! |---:|---|---|
-//! | 0 | done | the sender's replica of the meta group if it was registered or replaced, else nothing |
-//! | 1 | refused | reason, as text |
-//! | 2 | refused, because the sender's data is outdated | reason, as text |
-//! | 3 | the receiver does not lead the meta group | node id of the leader; all ones if unknown |
-//! | 4 | not possible now | reason, as text |
-//! | 5 | refused permanently | reason, as text |
-//! | 6 | done | the new producer id |
+//! The answer to a command is a [`ForwardOutcome`], in the encoding of [`tidelog_wire::fields`].
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, OnceLock};
@@ -42,21 +31,23 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft::eraftpb::Entry;
+use tidelog_wire::encode_enum;
 use tidelog_wire::fields::{FieldReader, FieldWriter};
-use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ProducerId, ReplicaId};
+use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 
 use super::peer_views::LISTED_MAX;
 use super::readiness;
 use super::register::meta_replica_of;
 use crate::apply::catalogue::group_placement::{LOST_STATE, UNBOUND};
 use crate::apply::catalogue::node_state::NodeState;
+use crate::apply::versions::refuse_new;
 use crate::core::ProposeError;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
 use crate::entry::{self, Command, EntryError, MetaCommand, NodeRecord};
 use crate::outcome::{Outcome, Refusal};
 use crate::runtime::handle::{NodeHandle, WeakHandle};
-use crate::transport::{AskSource, Asker, LaterAnswer, Network, TransportError};
+use crate::transport::{ANSWER_BYTES_MAX, AskSource, Asker, LaterAnswer, Network, TransportError};
 
 /// How long the leader waits until a command is applied.
 const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
@@ -66,100 +57,114 @@ const PATIENCE: Duration = Duration::from_secs(3);
 const HOPS_MAX: usize = 4;
 /// Bytes of an entry's context for a meta command.
 const CONTEXT_BYTES: usize = 4;
-/// Stands for an unknown leader in an answer.
-const UNKNOWN_LEADER: u64 = u64::MAX;
+/// Pause between two attempts of [`NodeHandle::change_catalogue`].
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// Longest reason in an answer.
+const REASON_BYTES_MAX: usize = 4096;
 
 /// Result of a command that was sent to the leader of the meta group.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the comments of the variants explain the fields")]
 pub enum ForwardOutcome {
-    /// The command was applied. A node that registered or replaced its replica of the meta group
-    /// gets the id of that replica.
-    Done(Option<ReplicaId>),
-    /// A new producer id, which no other producer has.
-    Producer(ProducerId),
-    /// The command was refused.
-    Refused(String),
-    /// The command was refused, because the cluster knows newer data about the sender.
-    Stale(String),
-    /// The command was refused, because the cluster has retired the sender's data directory.
-    Retired(String),
-    /// Another node leads the meta group; `None` if it is unknown.
+    /// The leader applied the command. A node that registered, or replaced its replica of the meta group, gets
+    /// the id of that replica.
+    Applied { outcome: Outcome, replica: Option<ReplicaId> },
+    /// The sender may not join. The command was not proposed.
+    Refused { reason: String },
+    /// Another node leads the meta group; `None` if it is unknown. The command was not proposed.
     NotLeader(Option<NodeId>),
-    /// The command may have been applied or not: send it again.
-    NotNow(String),
+    /// The command was not applied, and never will be. Send it again.
+    NotNow { reason: String },
+    /// The command may have been applied, or may still be.
+    Unknown { reason: String },
 }
+
+encode_enum!(ForwardOutcome {
+    1 = Applied { outcome, replica },
+    2 = Refused { reason: text REASON_BYTES_MAX },
+    3 = NotLeader(leader),
+    4 = NotNow { reason: text REASON_BYTES_MAX },
+    5 = Unknown { reason: text REASON_BYTES_MAX },
+});
 
 impl ForwardOutcome {
     /// Translates the result of the proposal.
     #[must_use]
     pub fn of(result: Result<Outcome, ProposeError>) -> Self {
-        #[cfg(feature = "defects")]
-        if let Ok(Outcome::Refused(unknown @ Refusal::UnknownReplica { .. })) = &result
-            && plays(Defect::RefuseRepeatedReplacement)
-        {
-            return Self::Refused(unknown.to_string());
-        }
         match result {
-            Ok(Outcome::Refused(stale @ (Refusal::StaleNode { .. } | Refusal::OtherIncarnation { .. }))) => {
-                Self::Stale(stale.to_string())
-            }
-            Ok(Outcome::Refused(retired @ Refusal::IncarnationRetired { .. })) => {
-                Self::Retired(retired.to_string())
-            }
-            // The replica was already replaced, and the old one has been forgotten since. The
-            // sender has not received the first answer.
-            Ok(Outcome::Refused(Refusal::UnknownReplica { .. })) => Self::Done(None),
             // The group soon switches to the newest apply version that all nodes support.
             Ok(Outcome::Refused(early @ Refusal::ApplyVersionTooLow { .. })) => {
-                Self::NotNow(early.to_string())
+                Self::NotNow { reason: early.to_string() }
             }
-            Ok(Outcome::Refused(refusal)) => Self::Refused(refusal.to_string()),
-            Ok(Outcome::ProducerMinted(producer)) => Self::Producer(producer),
-            // Another client may have created the channel at the same time.
-            Ok(Outcome::ChannelsCreated(created)) => {
-                let refusals = created.into_iter().filter_map(Result::err);
-                let mut others = refusals.filter(|why| !matches!(why, Refusal::ChannelExists { .. }));
-                others.next().map_or(Self::Done(None), |refusal| Self::Refused(refusal.to_string()))
-            }
-            Ok(_) => Self::Done(None),
+            Ok(outcome) => Self::Applied { outcome, replica: None },
             Err(error @ (ProposeError::NotLeader { .. } | ProposeError::NoLeader { .. })) => {
                 Self::NotLeader(error.leader())
             }
-            Err(error) => Self::NotNow(error.to_string()),
+            Err(error @ ProposeError::MayHaveCommitted { .. }) => Self::Unknown { reason: error.to_string() },
+            Err(error) => Self::NotNow { reason: error.to_string() },
         }
+    }
+
+    /// Translates the answer of another node.
+    fn of_answer(answer: Result<Bytes, TransportError>) -> Self {
+        match answer {
+            Ok(bytes) => {
+                let mut from = FieldReader::new(&bytes);
+                let read = from.get("answer").and_then(|answer| from.end().map(|()| answer));
+                read.unwrap_or_else(|error| Self::Unknown {
+                    reason: format!("the answer is not valid: {error}"),
+                })
+            }
+            // The request was not sent, or the receiver refused it before a proposal.
+            Err(
+                error @ (TransportError::NotConnected { .. }
+                | TransportError::UnknownNode { .. }
+                | TransportError::BulkRefused { .. }),
+            ) => Self::NotNow { reason: error.to_string() },
+            Err(error) => Self::Unknown { reason: error.to_string() },
+        }
+    }
+
+    fn timed_out() -> Self {
+        Self::Unknown { reason: "no response in time".to_owned() }
     }
 
     fn encode(&self) -> Bytes {
-        let (status, rest) = match self {
-            Self::Done(None) => (0, Vec::new()),
-            Self::Done(Some(replica)) => (0, replica.get().to_le_bytes().to_vec()),
-            Self::Refused(text) => (1, text.clone().into_bytes()),
-            Self::Stale(text) => (2, text.clone().into_bytes()),
-            Self::NotLeader(leader) => (3, leader.map_or(UNKNOWN_LEADER, NodeId::get).to_le_bytes().to_vec()),
-            Self::NotNow(text) => (4, text.clone().into_bytes()),
-            Self::Retired(text) => (5, text.clone().into_bytes()),
-            Self::Producer(producer) => (6, producer.get().to_le_bytes().to_vec()),
-        };
-        [vec![status], rest].concat().into()
+        let mut out = FieldWriter::new();
+        out.put(self);
+        // The transport would refuse a longer answer, and a refusal means that nothing was proposed.
+        if out.as_slice().len() > ANSWER_BYTES_MAX {
+            out = FieldWriter::new();
+            out.put(&Self::Unknown { reason: "the outcome is too long for an answer".to_owned() });
+        }
+        out.into_bytes().into()
     }
 
-    fn decode(bytes: &[u8]) -> Self {
-        let unread = || Self::NotNow("the response cannot be decoded".to_owned());
-        let Some((status, rest)) = bytes.split_first() else { return unread() };
-        let text = || String::from_utf8_lossy(rest).into_owned();
-        match (status, rest.first_chunk()) {
-            (0, replica) => Self::Done(replica.map(|replica| ReplicaId(u64::from_le_bytes(*replica)))),
-            (1, _) => Self::Refused(text()),
-            (2, _) => Self::Stale(text()),
-            (3, Some(leader)) => Self::NotLeader(
-                Some(NodeId(u64::from_le_bytes(*leader))).filter(|node| node.get() != UNKNOWN_LEADER),
-            ),
-            (4, _) => Self::NotNow(text()),
-            (5, _) => Self::Retired(text()),
-            (6, Some(producer)) => Self::Producer(ProducerId(i64::from_le_bytes(*producer))),
-            (_, _) => unread(),
+    fn into_result(self) -> Result<Outcome, ProposeError> {
+        let group = GroupId::META;
+        match self {
+            Self::Applied { outcome, .. } => Ok(outcome),
+            Self::NotLeader(leader) => Err(ProposeError::not_leader(group, leader)),
+            Self::Refused { reason } | Self::NotNow { reason } => {
+                tracing::debug!(%reason, "the meta group did not get a forwarded command");
+                Err(ProposeError::NotReady { group })
+            }
+            Self::Unknown { reason } => {
+                tracing::debug!(%reason, "the outcome of a forwarded command is unknown");
+                Err(ProposeError::MayHaveCommitted { group })
+            }
         }
     }
+}
+
+/// Whether the sender of a registration or replacement has a replica of the meta group after this outcome.
+fn grants_replica(outcome: &Outcome) -> bool {
+    // The replica was already replaced, and the old one has been forgotten since. The sender has not received
+    // the first answer.
+    let is_repeated = matches!(outcome, Outcome::Refused(Refusal::UnknownReplica { .. }));
+    #[cfg(feature = "defects")]
+    let is_repeated = is_repeated && !plays(Defect::RefuseRepeatedReplacement);
+    is_repeated || !matches!(outcome, Outcome::Refused(_))
 }
 
 /// Why this node refuses a request of another node. The other node gets the text.
@@ -278,12 +283,12 @@ impl Question {
 /// Has the leader of the meta group apply `command`. Makes one attempt with a time limit.
 pub(in crate::runtime) async fn ask_leader(node: &NodeHandle, command: MetaCommand) -> ForwardOutcome {
     let within = node.shared.executor.timeout(PATIENCE, attempt(node, command));
-    within.await.unwrap_or_else(|_| ForwardOutcome::NotNow("no response in time".to_owned()))
+    within.await.unwrap_or_else(|_| ForwardOutcome::timed_out())
 }
 
 /// As [`ask_leader`], for a command of a client. If the link to the leader is dead, a peer relays the
 /// command. The client may be connected to no other node than this one.
-pub(in crate::runtime) async fn forward(node: &NodeHandle, command: MetaCommand) -> ForwardOutcome {
+async fn forward(node: &NodeHandle, command: MetaCommand) -> ForwardOutcome {
     let route = node.shared.peer_views.leader(GroupId::META).filter(|(_, leader)| {
         node.leader(GroupId::META).is_none() && !node.connected_peers().contains(leader)
     });
@@ -291,11 +296,8 @@ pub(in crate::runtime) async fn forward(node: &NodeHandle, command: MetaCommand)
         return ask_leader(node, command).await;
     };
     let asked = transport.ask(peer, Question::Relay(command).encode());
-    match node.shared.executor.timeout(PATIENCE, asked).await {
-        Ok(Ok(answer)) => ForwardOutcome::decode(&answer),
-        Ok(Err(error)) => ForwardOutcome::NotNow(error.to_string()),
-        Err(_) => ForwardOutcome::NotNow("no response in time".to_owned()),
-    }
+    let answer = node.shared.executor.timeout(PATIENCE, asked).await;
+    answer.map_or_else(|_| ForwardOutcome::timed_out(), ForwardOutcome::of_answer)
 }
 
 async fn attempt(node: &NodeHandle, command: MetaCommand) -> ForwardOutcome {
@@ -306,14 +308,20 @@ async fn attempt(node: &NodeHandle, command: MetaCommand) -> ForwardOutcome {
         return ForwardOutcome::of(submitted.await);
     }
     match node.transport() {
-        Some(transport) => follow_hints(transport, leader, &Question::Propose(command).encode()).await,
+        Some(transport) => follow_hints(transport, leader, command).await,
         None => ForwardOutcome::NotLeader(None),
     }
 }
 
 /// Asks the leader if it is known, otherwise any reachable node. Then asks the nodes that the
 /// answers name.
-async fn follow_hints(transport: &dyn Network, leader: Option<NodeId>, question: &Bytes) -> ForwardOutcome {
+async fn follow_hints(
+    transport: &dyn Network,
+    leader: Option<NodeId>,
+    command: MetaCommand,
+) -> ForwardOutcome {
+    let is_repeatable = command.is_repeatable();
+    let question = Question::Propose(command).encode();
     // Members first, because guests know less about the cluster.
     let mut reachable = transport.reachable();
     reachable.sort_by_key(|(_, member)| !member);
@@ -322,21 +330,67 @@ async fn follow_hints(transport: &dyn Network, leader: Option<NodeId>, question:
     let mut last = ForwardOutcome::NotLeader(None);
     for _ in 0..HOPS_MAX {
         let Some(node) = next else { return last };
-        last = match transport.ask(node, question.clone()).await {
-            Ok(answer) => ForwardOutcome::decode(&answer),
-            Err(error) => ForwardOutcome::NotNow(error.to_string()),
-        };
-        next = match &last {
-            ForwardOutcome::Done(_)
-            | ForwardOutcome::Producer(_)
-            | ForwardOutcome::Refused(_)
-            | ForwardOutcome::Stale(_)
-            | ForwardOutcome::Retired(_) => return last,
+        let answer = ForwardOutcome::of_answer(transport.ask(node, question.clone()).await);
+        next = match &answer {
+            ForwardOutcome::Applied { .. } | ForwardOutcome::Refused { .. } => return answer,
+            ForwardOutcome::Unknown { .. } if !is_repeatable => return answer,
             ForwardOutcome::NotLeader(Some(leader)) if *leader != node => Some(*leader),
-            ForwardOutcome::NotLeader(_) | ForwardOutcome::NotNow(_) => others.find(|other| *other != node),
+            ForwardOutcome::NotLeader(_) | ForwardOutcome::NotNow { .. } | ForwardOutcome::Unknown { .. } => {
+                others.find(|other| *other != node)
+            }
         };
+        // That a later node did nothing does not undo what an earlier one may have done.
+        if !matches!(last, ForwardOutcome::Unknown { .. }) {
+            last = answer;
+        }
     }
     last
+}
+
+impl NodeHandle {
+    /// Has the meta group apply `command`, whichever node leads it, and returns the outcome. Members can create,
+    /// change and delete channels this way, and get producer ids. This node's catalogue may lack the change for a
+    /// moment longer.
+    ///
+    /// Retries for the time `within`, for example during an election. An attempt that has begun may take 3 s more.
+    ///
+    /// # Errors
+    /// [`ProposeError::MayHaveCommitted`] if any attempt has an unknown outcome. A command that is not
+    /// [repeatable](MetaCommand::is_repeatable) gets no attempt after that. After other errors, nothing was changed.
+    pub async fn change_catalogue(
+        &self,
+        command: MetaCommand,
+        within: Duration,
+    ) -> Result<Outcome, ProposeError> {
+        let (group, clock) = (GroupId::META, self.clock());
+        if let Some(refusal) = refuse_new(&Command::Meta(command.clone()), || self.catalogue()) {
+            return Ok(Outcome::Refused(refusal));
+        }
+        let (deadline, mut unknown) = (clock.now().saturating_add(within), None);
+        loop {
+            let result = if self.leader(group) == Some(self.identity().node) {
+                let left = deadline.saturating_sub(clock.now()).max(ANSWER_PATIENCE);
+                self.submit(group, Command::Meta(command.clone()), left).await
+            } else {
+                forward(self, command.clone()).await.into_result()
+            };
+            let error = match result {
+                Ok(Outcome::Refused(Refusal::ApplyVersionTooLow { .. })) => ProposeError::NotReady { group },
+                Ok(outcome) => return Ok(outcome),
+                Err(error) => error,
+            };
+            if matches!(error, ProposeError::MayHaveCommitted { .. }) {
+                unknown = Some(error);
+            }
+            let is_final = matches!(error, ProposeError::TooLarge { .. })
+                || unknown.is_some() && !command.is_repeatable()
+                || *self.watch_stopping().borrow();
+            if is_final || clock.now() >= deadline {
+                return Err(unknown.unwrap_or(error));
+            }
+            self.shared.executor.sleep(RETRY_PAUSE).await;
+        }
+    }
 }
 
 /// Answers the requests of other nodes.
@@ -376,7 +430,7 @@ impl AskSource for Answers {
             };
             check_sender(&node, &peer, &command)?;
             if let Some(taken) = node_id_taken(&node, &command) {
-                return Ok(ForwardOutcome::Refused(taken.to_string()).encode());
+                return Ok(ForwardOutcome::Refused { reason: taken.to_string() }.encode());
             }
             // Without a working replica of the meta group, the sender has no catalogue that lists
             // its new replica.
@@ -388,7 +442,10 @@ impl AskSource for Answers {
             );
             let submitted = node.submit(GroupId::META, Command::Meta(command), ANSWER_PATIENCE);
             let mut asked = ForwardOutcome::of(submitted.await);
-            if let (ForwardOutcome::Done(replica), true) = (&mut asked, needs_replica) {
+            if let ForwardOutcome::Applied { outcome, replica } = &mut asked
+                && needs_replica
+                && grants_replica(outcome)
+            {
                 *replica = meta_replica_of(&node, peer.hello.node, peer.hello.incarnation).await;
             }
             Ok(asked.encode())

@@ -25,6 +25,7 @@ use super::meta_requests::{ForwardOutcome, ask_leader};
 use super::registration_step::{NextAction, NotRegistered, RegistrationStep};
 use crate::apply::Catalogue;
 use crate::entry::NodeRecord;
+use crate::outcome::{Outcome, Refusal};
 use crate::placement::may_start;
 use crate::runtime::config::GivenUp;
 use crate::runtime::handle::NodeHandle;
@@ -129,7 +130,17 @@ impl Registration {
         let command = step.command(&self.record, &self.node.catalogue());
         let asked = ask_leader(&self.node, command).await;
         // Otherwise the cluster has given up the replicas of this directory already.
-        let still_counts = !matches!(asked, ForwardOutcome::Stale(_) | ForwardOutcome::Retired(_));
+        let still_counts = !matches!(
+            asked,
+            ForwardOutcome::Applied {
+                outcome: Outcome::Refused(
+                    Refusal::StaleNode { .. }
+                        | Refusal::OtherIncarnation { .. }
+                        | Refusal::IncarnationRetired { .. }
+                ),
+                ..
+            }
+        );
         match step.next_action(asked) {
             NextAction::Entered => Ok(()),
             NextAction::BeginMeta(replica) => self.begin_meta(replica).await,

@@ -23,6 +23,7 @@ use crate::apply::Catalogue;
 use crate::apply::catalogue::group_placement::UNBOUND;
 use crate::core::GroupStatus;
 use crate::entry::{MetaCommand, NodeRecord};
+use crate::outcome::{Outcome, Refusal};
 
 /// A request of the node to the leader of the meta group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -125,45 +126,54 @@ impl RegistrationStep {
     /// Decides what to do after the answer.
     #[must_use]
     pub fn next_action(self, asked: ForwardOutcome) -> NextAction {
-        match (self, asked) {
-            (Self::BeginAnew(_), ForwardOutcome::NotNow(reason)) => {
-                NextAction::NotYet(NotRegistered::Refused { reason })
+        let (refusal, replica) = match asked {
+            ForwardOutcome::NotLeader(_) => return NextAction::NotYet(NotRegistered::NoLeader),
+            ForwardOutcome::NotNow { reason } | ForwardOutcome::Unknown { reason } => {
+                return self.not_yet(reason);
             }
-            (_, ForwardOutcome::NotLeader(_)) => NextAction::NotYet(NotRegistered::NoLeader),
-            (
-                Self::BeginAnew(why),
-                ForwardOutcome::Done(_)
-                | ForwardOutcome::Producer(_)
-                | ForwardOutcome::Stale(_)
-                | ForwardOutcome::Retired(_)
-                | ForwardOutcome::Refused(_),
-            ) => NextAction::Reformat(why),
-            (Self::ReplaceReplica(lost), ForwardOutcome::Done(Some(successor))) if successor > lost => {
+            ForwardOutcome::Refused { reason } => {
+                return if let Self::BeginAnew(why) = self {
+                    NextAction::Reformat(why)
+                } else {
+                    self.not_yet(reason)
+                };
+            }
+            ForwardOutcome::Applied { outcome: Outcome::Refused(refusal), replica } => {
+                (Some(refusal), replica)
+            }
+            ForwardOutcome::Applied { replica, .. } => (None, replica),
+        };
+        match (self, refusal, replica) {
+            (Self::BeginAnew(why), _, _) => NextAction::Reformat(why),
+            (Self::ReplaceReplica(lost), _, Some(successor)) if successor > lost => {
                 NextAction::BeginMeta(successor)
             }
-            (Self::ReplaceReplica(lost), asked) => {
-                let answer = format!("{asked:?}");
-                NextAction::NotYet(NotRegistered::NotReplaced { replica: lost, answer })
+            (step @ Self::ReplaceReplica(_), None, _) => {
+                step.not_yet("its successor may not start yet".to_owned())
             }
             // Usually the replica that the node already has. It is a new one if the cluster has
             // removed the old one in the meantime.
-            (Self::Join | Self::Register, ForwardOutcome::Done(Some(replica))) => {
-                NextAction::BeginMeta(replica)
-            }
-            (Self::Join | Self::Register, ForwardOutcome::Done(_) | ForwardOutcome::Producer(_)) => {
-                NextAction::Entered
-            }
-            (Self::Join | Self::Register, ForwardOutcome::Stale(why)) => NextAction::Reformat(format!(
-                "E1126 the data directory does not match the node's registration in the cluster: {why}"
-            )),
-            (Self::Join | Self::Register, ForwardOutcome::Retired(reason)) => {
-                NextAction::NotYet(NotRegistered::Retired { reason })
-            }
+            (Self::Join | Self::Register, None, Some(replica)) => NextAction::BeginMeta(replica),
+            (Self::Join | Self::Register, None, None) => NextAction::Entered,
             (
                 Self::Join | Self::Register,
-                ForwardOutcome::Refused(reason) | ForwardOutcome::NotNow(reason),
-            ) => NextAction::NotYet(NotRegistered::Refused { reason }),
+                Some(why @ (Refusal::StaleNode { .. } | Refusal::OtherIncarnation { .. })),
+                _,
+            ) => NextAction::Reformat(format!(
+                "E1126 the data directory does not match the node's registration in the cluster: {why}"
+            )),
+            (Self::Join | Self::Register, Some(why @ Refusal::IncarnationRetired { .. }), _) => {
+                NextAction::NotYet(NotRegistered::Retired { reason: why.to_string() })
+            }
+            (step, Some(refusal), _) => step.not_yet(refusal.to_string()),
         }
+    }
+
+    fn not_yet(&self, reason: String) -> NextAction {
+        NextAction::NotYet(match *self {
+            Self::ReplaceReplica(replica) => NotRegistered::NotReplaced { replica, answer: reason },
+            Self::BeginAnew(_) | Self::Join | Self::Register => NotRegistered::Refused { reason },
+        })
     }
 }
 
@@ -180,7 +190,6 @@ mod tests {
 
     use super::*;
     use crate::core::HaltReason;
-    use crate::outcome::{Outcome, Refusal};
 
     const NODE: NodeId = NodeId(1);
 
@@ -197,6 +206,10 @@ mod tests {
             version: String::new(),
             apply_version_max: 1,
         }
+    }
+
+    fn done(replica: Option<ReplicaId>) -> ForwardOutcome {
+        ForwardOutcome::Applied { outcome: Outcome::Noted, replica }
     }
 
     fn refused(refusal: Refusal) -> ForwardOutcome {
@@ -225,10 +238,14 @@ mod tests {
     fn a_directory_with_lost_replicas_gets_a_new_incarnation_only_after_a_quorum_answers() {
         let nothing = Catalogue::genesis(&[], &[]);
         let step = RegistrationStep::next(&record(5), &nothing, None, Some("lost")).unwrap();
-        for silence in [ForwardOutcome::NotLeader(None), ForwardOutcome::NotNow(String::new())] {
+        for silence in [
+            ForwardOutcome::NotLeader(None),
+            ForwardOutcome::NotNow { reason: String::new() },
+            ForwardOutcome::Unknown { reason: String::new() },
+        ] {
             assert!(matches!(step.clone().next_action(silence), NextAction::NotYet(_)));
         }
-        for answer in [ForwardOutcome::Done(None), refused(Refusal::UnknownNode { node: NODE })] {
+        for answer in [done(None), refused(Refusal::UnknownNode { node: NODE })] {
             assert_eq!(step.clone().next_action(answer), NextAction::Reformat("lost".to_owned()));
         }
     }
@@ -253,8 +270,8 @@ mod tests {
         let step =
             RegistrationStep::next(&record(5), &Catalogue::genesis(&[], &[]), Some(&meta), None).unwrap();
         assert_eq!(step, RegistrationStep::ReplaceReplica(lost));
-        assert!(matches!(step.clone().next_action(ForwardOutcome::Done(Some(lost))), NextAction::NotYet(_)));
+        assert!(matches!(step.clone().next_action(done(Some(lost))), NextAction::NotYet(_)));
         let successor = ReplicaId(8);
-        assert_eq!(step.next_action(ForwardOutcome::Done(Some(successor))), NextAction::BeginMeta(successor));
+        assert_eq!(step.next_action(done(Some(successor))), NextAction::BeginMeta(successor));
     }
 }

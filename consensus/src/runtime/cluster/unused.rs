@@ -25,12 +25,12 @@ use std::time::Duration;
 
 use tidelog_wire::ids::{Generation, GroupId, TimestampMs};
 
-use super::meta_requests::{ForwardOutcome, ask_leader};
 use super::retention::Retention;
 use crate::apply::Catalogue;
 use crate::apply::catalogue::channel::{Channel, ChannelState};
 use crate::core::Role;
 use crate::entry::{ChannelChange, MetaCommand, Setting, Settings};
+use crate::outcome::Outcome;
 
 /// A node records a use again after this part of the limit.
 const RECORDED_AFTER: i64 = 16;
@@ -125,14 +125,16 @@ impl Retention {
             }
             Due::Delete => MetaCommand::DeleteChannels(vec![generation]),
         };
-        let outcome = ask_leader(&self.node, command).await;
-        if let (Due::Delete, ForwardOutcome::Done(_)) = (due, &outcome) {
+        let outcome = self.node.change_catalogue(command, Duration::ZERO).await;
+        if let Ok(Outcome::ChannelsDeleted(deleted)) = &outcome
+            && deleted.iter().all(Result::is_ok)
+        {
             let channel = catalogue.name_of(generation);
             tracing::warn!(%generation, channel, "deleted a channel that nobody has used");
             self.node.shared.metrics.unused_channels_deleted.add(1);
         }
         tracing::debug!(%generation, ?due, ?outcome, "the meta group answered");
-        !matches!(outcome, ForwardOutcome::NotNow(_) | ForwardOutcome::NotLeader(_))
+        outcome.is_ok()
     }
 }
 

@@ -12,7 +12,7 @@ pub(super) async fn answer(broker: &Broker, request: &InitProducerIdRequest) -> 
     if request.transactional_id.is_some() {
         return failed(ErrorCode::UNSUPPORTED_VERSION);
     }
-    match broker.init_producer_from_any().await {
+    match broker.init_producer().await {
         Ok(producer) => InitProducerIdResponse {
             producer_id: producer.get(),
             producer_epoch: 0,

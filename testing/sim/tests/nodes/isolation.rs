@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tidelog_consensus::entry::LogCommand;
 use tidelog_consensus::entry::settings::{COMPACT, DELETE};
 use tidelog_consensus::entry::{AccessChange, ChannelChange, Setting};
-use tidelog_consensus::runtime::{Confirmation, ForwardOutcome};
+use tidelog_consensus::runtime::Confirmation;
 
 use super::*;
 
@@ -136,8 +136,8 @@ fn one_dead_link_alone_cuts_no_node_off_and_hides_no_leader() {
                     && cluster.node(1).reported_leader(GroupId::META) == Some(NodeId(0))
             })
             .await;
-        let minted = cluster.node(1).forward_to_meta(MetaCommand::MintProducer).await;
-        assert!(matches!(minted, ForwardOutcome::Producer(_)), "{minted:?}");
+        let minted = cluster.node(1).change_catalogue(MetaCommand::MintProducer, Duration::ZERO).await;
+        assert!(matches!(minted, Ok(Outcome::ProducerMinted(_))), "{minted:?}");
     });
 }
 

@@ -7,6 +7,7 @@
 #![cfg(feature = "defects")]
 
 mod bugs;
+mod forwarding;
 mod isolation;
 mod lost_replicas;
 mod retention;

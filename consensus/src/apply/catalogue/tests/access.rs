@@ -126,7 +126,7 @@ fn users_and_rules_are_limited() {
         assert_eq!(catalogue.apply(allow("user:alice", "read", &channel)), Outcome::Noted);
     }
     let before = catalogue.clone();
-    let refused = |what, max| Outcome::Refused(Refusal::TooMuchAccess { what, max });
+    let refused = |what: &str, max| Outcome::Refused(Refusal::TooMuchAccess { what: what.to_owned(), max });
     assert_eq!(catalogue.apply(set_user("one-more")), refused("users", USERS_MAX));
     assert_eq!(catalogue.apply(allow("user:alice", "read", "cluster")), refused("rules", ACLS_MAX));
     assert_eq!(catalogue, before);

@@ -57,7 +57,7 @@ fn a_value_that_a_setting_cannot_have_changes_nothing() {
     let before = catalogue.clone();
     let value = DELETE + COMPACT + 1;
     let set: Settings = [(Setting::CleanupPolicy, value)].into();
-    let refused = Refusal::SettingOutOfRange { name: "cleanup.policy", value: value.to_string() };
+    let refused = Refusal::SettingOutOfRange { name: "cleanup.policy".to_owned(), value: value.to_string() };
     let changed =
         change(&mut catalogue, generation, ChannelChange::Settings { set: set.clone(), reset: vec![] });
     assert_eq!(changed, Outcome::Refused(refused.clone()));
@@ -120,7 +120,7 @@ fn added_partitions_wait_for_reports_that_include_them() {
     assert_eq!(Catalogue::decode(&catalogue.encode()).as_ref(), Ok(&catalogue));
 
     let report = |catalogue: &mut Catalogue, partitions| {
-        for group in channel.owing.clone() {
+        for group in channel.pending_reports.clone() {
             let opened = vec![(generation, partitions)];
             assert_eq!(
                 catalogue.apply(MetaCommand::ReportLogs { group, opened, closed: Vec::new() }),
@@ -132,7 +132,7 @@ fn added_partitions_wait_for_reports_that_include_them() {
     assert!(report(&mut catalogue, 4), "the report of the creation is repeated");
     assert!(report(&mut catalogue, 6));
     assert!(!report(&mut catalogue, 7));
-    assert!(catalogue.groups_owing().is_empty());
+    assert!(catalogue.groups_pending().is_empty());
     assert_eq!(grow(&mut catalogue, generation, 7), Outcome::Noted, "repeated");
     assert!(!catalogue.channel("orders").unwrap().is_growing());
 }

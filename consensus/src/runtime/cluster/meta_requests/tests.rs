@@ -4,23 +4,31 @@ use super::*;
 
 #[test]
 fn answers_survive_encoding_and_invalid_bytes_do_not_panic() {
-    let text = || "why".to_owned();
+    let (reason, generation) = (|| "why".to_owned(), tidelog_wire::ids::Generation(4));
+    let applied = |outcome| ForwardOutcome::Applied { outcome, replica: None };
     let all = [
-        ForwardOutcome::Done(None),
-        ForwardOutcome::Done(Some(ReplicaId(9))),
-        ForwardOutcome::Producer(ProducerId(8)),
-        ForwardOutcome::Retired(text()),
-        ForwardOutcome::Refused(text()),
-        ForwardOutcome::Stale(text()),
+        ForwardOutcome::Applied { outcome: Outcome::NodeRegistered, replica: Some(ReplicaId(9)) },
+        applied(Outcome::ProducerMinted(tidelog_wire::ids::ProducerId(8))),
+        applied(Outcome::ChannelsCreated(vec![Ok(generation), Err(Refusal::ChannelExists { generation })])),
+        applied(Outcome::ChannelsDeleted(vec![Ok(()), Err(Refusal::UnknownGeneration { generation })])),
+        applied(Outcome::Refused(Refusal::Exhausted { counter: reason() })),
+        ForwardOutcome::Refused { reason: reason() },
         ForwardOutcome::NotLeader(None),
         ForwardOutcome::NotLeader(Some(NodeId(7))),
-        ForwardOutcome::NotNow(text()),
+        ForwardOutcome::NotNow { reason: reason() },
+        ForwardOutcome::Unknown { reason: reason() },
     ];
     for asked in all {
-        assert_eq!(ForwardOutcome::decode(&asked.encode()), asked);
+        assert_eq!(ForwardOutcome::of_answer(Ok(asked.encode())), asked);
     }
-    for bytes in [&[][..], &[3], &[3, 0], &[9, 9], &[255; 40]] {
-        assert!(matches!(ForwardOutcome::decode(bytes), ForwardOutcome::NotNow(_)), "{bytes:?}");
+    for bytes in [&[][..], &[3], &[3, 0, 0], &[9, 9], &[255; 40]] {
+        assert!(
+            matches!(
+                ForwardOutcome::of_answer(Ok(Bytes::copy_from_slice(bytes))),
+                ForwardOutcome::Unknown { .. }
+            ),
+            "{bytes:?}"
+        );
     }
 }
 
@@ -30,8 +38,8 @@ fn answers_survive_encoding_and_invalid_bytes_do_not_panic() {
 #[test]
 fn a_repeated_request_for_a_replacement_replica_returns_its_id() {
     let (group, replica) = (GroupId::META, ReplicaId(3));
-    let forgotten = ForwardOutcome::of(Ok(Outcome::Refused(Refusal::UnknownReplica { group, replica })));
-    assert_eq!(forgotten, ForwardOutcome::Done(None), "`Answers` adds the id of the new replica");
+    assert!(grants_replica(&Outcome::Refused(Refusal::UnknownReplica { group, replica })));
+    assert!(!grants_replica(&Outcome::Refused(Refusal::LastVoter { group, replica })));
 }
 
 #[test]

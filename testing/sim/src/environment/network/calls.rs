@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_consensus::runtime::Executor;
-use tidelog_consensus::transport::{Asker, BulkObject, Later, Receivers, Transfer, TransportError};
+use tidelog_consensus::transport::{Asker, BulkObject, Later, Receivers, Remote, Transfer, TransportError};
 use tidelog_wire::ids::NodeId;
 use tokio::sync::oneshot;
 
@@ -72,12 +72,18 @@ impl Link {
             // The caller may have given up.
             drop(done.send(answer.map_err(|reason| reason.to_string())));
         }));
+        // From here on the peer may have executed the request, which `NotConnected` would deny.
+        let unanswered = || TransportError::Timeout {
+            peer: Remote::Node(node),
+            action: "answer a request",
+            limit: GIVE_UP,
+        };
         let answer = answer.await;
         let Some(answer) = answer.ok().filter(|_| !self.loses_answer()) else {
             self.process.sleep(GIVE_UP).await;
-            return Err(TransportError::NotConnected { node });
+            return Err(unanswered());
         };
-        self.travel(node, self.node, serial).await?;
+        self.travel(node, self.node, serial).await.map_err(|_| unanswered())?;
         answer.map_err(|reason| TransportError::BulkRefused { node, reason })
     }
 

@@ -1,0 +1,35 @@
+//! Changes of the catalogue through a node that does not lead the meta group.
+
+use tidelog_consensus::core::ProposeError;
+
+use super::*;
+
+/// Regression: after a lost answer, a node sent the creation to the next node, which named the leader again. If
+/// somebody had deleted the channel in between, it came back.
+#[test]
+fn a_creation_whose_answer_is_lost_is_not_sent_again() {
+    let mut cluster = Cluster::new(1);
+    cluster.settings.network.answer_loss_permille = 300;
+    cluster.links = Links::new(Chance::new(1), cluster.settings.network);
+    cluster.play(async |cluster| {
+        cluster.begin().await;
+        let (mut unknown, mut created) = (0, 0);
+        for number in 2..30 {
+            let follows = |node: &NodeHandle| node.leader(GroupId::META) != Some(node.identity().node);
+            let follower = cluster.handles().into_iter().find(follows).unwrap();
+            let (name, uuid) = (format!("channel-{number}"), ChannelUuid(number));
+            let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes: 1 << 20 };
+            match follower.change_catalogue(MetaCommand::create(vec![new]), PATIENCE).await {
+                Ok(Outcome::ChannelsCreated(results)) if results[0].is_ok() => created += 1,
+                Err(ProposeError::MayHaveCommitted { .. }) => unknown += 1,
+                other => panic!("channel {number}: {other:?}"),
+            }
+            let minted = follower.change_catalogue(MetaCommand::MintProducer, PATIENCE).await;
+            assert!(
+                matches!(minted, Ok(Outcome::ProducerMinted(_))),
+                "other commands are repeated: {minted:?}"
+            );
+        }
+        assert!(unknown > 0 && created > 0, "{unknown} unknown, {created} created");
+    });
+}
