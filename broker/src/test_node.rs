@@ -8,12 +8,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tempfile::TempDir;
+use tidelog_consensus::Node;
 use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::core::{EntryId, GroupStatus, Members, Role, SnapshotPhase};
 use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::raft_log::open_engine_log;
 use tidelog_consensus::runtime::{
-    Addresses, Fatal, Node, NodeConfig, NodeHandle, NodeTuning, Start, SystemClock, TokioExecutor,
+    Addresses, Fatal, NodeConfig, NodeHandle, NodeTuning, Start, SystemClock, TokioExecutor,
 };
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_tls::{Authority, Credentials, PemFile};

@@ -4,7 +4,7 @@
 //! The groups take their checkpoints at different moments. So a checkpoint of a data group may have logs that
 //! the catalogue does not know yet, and the catalogue may have logs that no checkpoint has.
 //!
-//! Not here: writing the checkpoints (`crate::runtime`), and the objects (`tidelog-archive`).
+//! Not here: writing the checkpoints (`crate::maintenance`), and the objects (`tidelog-archive`).
 
 use std::collections::BTreeMap;
 
@@ -15,6 +15,9 @@ use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, LogId, Offset};
 
 use crate::apply::catalogue::channel::{Channel, ChannelState};
 use crate::apply::{Catalogue, Positions};
+
+/// Folder of the data directory for pieces of archived segments.
+pub(crate) const ARCHIVE_CACHE: &str = "cache";
 
 /// A checkpoint has its digest, but this version cannot read it.
 #[derive(Clone, Debug, thiserror::Error)]

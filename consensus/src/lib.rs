@@ -7,7 +7,9 @@ pub mod core;
 pub mod defects;
 pub mod entry;
 pub mod invariants;
+mod maintenance;
 pub mod metrics;
+mod node;
 pub mod outcome;
 pub mod placement;
 pub mod raft_log;
@@ -16,3 +18,5 @@ pub mod runtime;
 pub mod snapshot;
 pub mod transport;
 pub mod votes;
+
+pub use node::Node;

@@ -24,7 +24,7 @@ use super::{RecoverError, WHY};
 use crate::apply::catalogue::channel::{Channel, ChannelState};
 use crate::apply::catalogue::group_placement::GroupPlacement;
 use crate::apply::{Catalogue, EXPIRY_MS, group_genesis, rebuilt_state};
-use crate::runtime::ARCHIVE_CACHE;
+use crate::archived::ARCHIVE_CACHE;
 
 /// The replica on `node`, if it is the only surviving voter of the group.
 pub(crate) fn only_voter(catalogue: &Catalogue, group: GroupId, node: NodeId) -> Option<ReplicaId> {

@@ -6,16 +6,15 @@
 //! | `register`, `registration_step` | joins the cluster and keeps the node registered |
 //! | `membership` | brings replicas and members of groups closer to the catalogue's intent |
 //! | `lost_replicas` | shows what replicas that have lost state still have, and requests their replacement |
+//! | `question` | the format of requests to other nodes |
 //! | `meta_requests` | requests to the leader of the meta group, and its answers |
 //! | `confirmation` | confirms that the catalogue is current, or finds that the node is cut off |
 //! | `peer_views` | which nodes serve clients and which lead, also beyond a dead link |
-//! | `retention` | removes old records, within the settings of their channels |
-//! | `unused` | deletes channels that nobody has used for the time in their settings |
-//! | `cluster_time` | the time that decides how old records are |
+//! | `cluster_time`, `time_sync` | the time that decides how old records are |
 //! | `readiness` | whether other nodes may be stopped |
 //! | `peers` | passes messages between the raft thread and the transport |
 //! | `recent_peers` | prevents two machines from using one node id |
-//! | `full_groups` | counts for how long groups have had full disks |
+//! | `member_state` | what the node remembers of confirmations, views and readiness |
 //! | `echo` | measures round-trip times |
 //!
 //! Not here: connections (`crate::transport`), and where replicas belong (`crate::placement`).
@@ -23,16 +22,15 @@
 pub(super) mod cluster_time;
 pub(super) mod confirmation;
 mod echo;
-mod full_groups;
-pub(super) mod limits;
 pub(super) mod lost_replicas;
+pub(super) mod member_state;
 pub(super) mod membership;
 pub(super) mod meta_requests;
-pub(super) mod peer_views;
+mod peer_views;
 pub(super) mod peers;
+pub(super) mod question;
 pub(super) mod readiness;
 pub(super) mod recent_peers;
 pub(super) mod register;
 pub(super) mod registration_step;
-pub(super) mod retention;
-pub(super) mod unused;
+mod time_sync;

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_archive::Objects;
 use tidelog_engine::directory::identity::IdentityError;
 use tidelog_engine::directory::quarantine::QuarantineError;
 use tidelog_engine::directory::{OPEN_THREADS_DEFAULT, OpenError, RESERVE_BYTES_DEFAULT};
@@ -17,7 +18,6 @@ use tidelog_tls::Credentials;
 use tidelog_wire::address::Address;
 use tidelog_wire::ids::{ClusterId, Incarnation, NodeId};
 
-use super::archiving::ArchiveConfig;
 use super::clock::Clock;
 use super::executor::Executor;
 use super::fatal::Fatal;
@@ -108,6 +108,15 @@ pub enum GivenUp {
     Everything,
 }
 
+/// Why a node must start again with a new incarnation, and what it then gives up.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Reformat {
+    /// What is given up.
+    pub given_up: GivenUp,
+    /// The evidence for it.
+    pub why: String,
+}
+
 /// Addresses and version of a node, for the catalogue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addresses {
@@ -142,7 +151,7 @@ pub struct NodeTuning {
     pub apply_version_max: u16,
     /// How long a leader waits before it removes idle producers. Clients must give up a batch earlier.
     pub producer_patience: Duration,
-    /// How often a leader looks for records that the settings of their channel no longer keep.
+    /// Time between two passes of retention and compaction, and between two updates of the cluster's time.
     pub retention_pause: Duration,
     /// The node verifies all of its data once in this time. Zero: it only verifies what it reads.
     pub scrub_interval: Duration,
@@ -190,6 +199,36 @@ impl Default for NodeTuning {
             open_threads: OPEN_THREADS_DEFAULT,
         }
     }
+}
+
+/// Where and how to archive.
+#[derive(Clone, Debug)]
+pub struct ArchiveConfig {
+    /// The URL of the store, for tools.
+    pub url: String,
+    /// The store.
+    pub objects: Arc<dyn Objects>,
+    /// A segment ends at this age, so that its records get into the archive.
+    pub segment_age: Duration,
+    /// Limit of this node in bytes per second. `None`: there is none.
+    pub bytes_per_second: Option<u64>,
+    /// Time between two passes.
+    pub pause: Duration,
+    /// Limit of the disk space for pieces of segments that clients read from the archive.
+    pub cache_bytes: u64,
+    /// Time between two restore drills. `None`: there are none.
+    pub drill_every: Option<Duration>,
+    /// What happens if records that are not archived fill the disks.
+    pub when_disk_full: WhenDiskFull,
+}
+
+/// What a leader does if the disks of its group are full, and the local limits of a log wait for the archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WhenDiskFull {
+    /// It refuses appends until the archive has the records. Nothing is lost.
+    Refuse,
+    /// It removes the records beyond the local limits, and reports the gap in the archive. They are lost.
+    Remove,
 }
 
 /// Why a node did not start.

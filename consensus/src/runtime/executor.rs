@@ -9,6 +9,7 @@
 //!
 //! Not here: what time it is (`super::clock`).
 
+use std::convert::Infallible;
 use std::fmt;
 use std::future::Future;
 use std::io;
@@ -54,7 +55,7 @@ pub struct TimedOut;
 impl dyn Executor {
     /// Runs `work` as a task. Dropping the receiver cancels the task. The receiver gets an error if
     /// the task panicked or the executor has ended.
-    pub(super) fn start<T: Send + 'static>(
+    pub fn start<T: Send + 'static>(
         &self,
         work: impl Future<Output = T> + Send + 'static,
     ) -> oneshot::Receiver<T> {
@@ -110,6 +111,9 @@ pub trait NodeThread: Send + 'static {
     /// limit of zero it only checks, and may overlook that the thread should end.
     fn wait(&mut self, limit: Duration) -> bool;
 }
+
+/// Tells a thread that the node ends: the channel gets disconnected. Nothing is ever sent.
+pub(super) type Ending = Receiver<Infallible>;
 
 /// When a thread makes its next step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

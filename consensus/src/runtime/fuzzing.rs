@@ -5,5 +5,5 @@ use bytes::Bytes;
 /// Whether a request decodes.
 #[must_use]
 pub fn question(request: Bytes) -> bool {
-    super::cluster::meta_requests::Question::decode(request).is_ok()
+    super::cluster::question::Question::decode(request).is_ok()
 }

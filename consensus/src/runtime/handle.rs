@@ -9,12 +9,14 @@
 //!
 //! Not here: how a node starts (`super::start`).
 
+mod archive;
+mod files;
 mod reads;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::future::Future;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
@@ -24,29 +26,23 @@ use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, RaftIndex, TimestampMs};
 use tokio::sync::{oneshot, watch};
 
-use super::archiving::NodeArchive;
+use super::archive_link::ArchiveLink;
 use super::clock::Clock;
 use super::cluster::cluster_time::ClusterTime;
-use super::cluster::confirmation::Confirmed;
-use super::cluster::meta_requests::{self, ForwardOutcome};
-use super::cluster::peer_views::PeerViews;
-use super::cluster::readiness::LastReadiness;
+use super::cluster::member_state::{Confirmed, LastReadiness, PeerViews};
 use super::cluster::recent_peers::RecentPeers;
-use super::cluster::register::Reformat;
-use super::cluster::unused::Uses;
-use super::executor::Executor;
+use super::config::Reformat;
+use super::executor::{Executor, Job};
 use super::full_disks::FullDisks;
 use super::snapshots::SnapshotManager;
-use super::start::Threads;
-use super::threads::apply_queue::ApplyBox;
-use super::threads::apply_thread::ApplyInput;
+use super::threads::apply_queue::{ApplyBox, ApplyInput};
 use super::threads::board::Board;
 use super::threads::combining_queue::NotTaken;
-use super::threads::raft_thread::Inbox;
+use super::threads::inbox::Inbox;
 use super::threads::waiters::{Told, Waiters};
 use crate::apply::{Catalogue, ConsumerGroups, LogReaders, versions};
 use crate::core::{GroupStatus, Input, Proposal, ProposeError, Token};
-use crate::entry::{self, Command, MetaCommand};
+use crate::entry::{self, Command};
 use crate::metrics::NodeMetrics;
 use crate::outcome::Outcome;
 use crate::transport::Network;
@@ -70,8 +66,12 @@ pub(super) struct Shared {
     pub(super) metrics: Arc<NodeMetrics>,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) time: ClusterTime,
-    pub(super) uses: Uses,
-    pub(super) archive: Option<Arc<NodeArchive>>,
+    /// The channels that clients have used since the last [`NodeHandle::take_uses`].
+    pub(super) uses: Mutex<BTreeSet<Generation>>,
+    pub(super) archive: Option<ArchiveLink>,
+    pub(super) snapshots: Arc<SnapshotManager>,
+    /// See [`NodeHandle::scan_turn`].
+    pub(super) scan_turn: Arc<tokio::sync::Mutex<()>>,
     pub(super) executor: Arc<dyn Executor>,
     pub(super) transport: Option<Arc<dyn Network>>,
     pub(super) notes: Vec<String>,
@@ -91,12 +91,19 @@ pub(super) struct Shared {
 /// Threads, tasks and resources that end with the node.
 pub(super) struct Running {
     pub(super) threads: Threads,
-    /// Dropped once the raft thread has ended: see [`Ending`](super::stop::Ending).
+    /// Dropped once the raft thread has ended: see [`Ending`](super::executor::Ending).
     pub(super) ending: Sender<Infallible>,
-    /// They keep the node registered, its replicas as intended and its logs within their limits, and
-    /// verify its data. They end by themselves when the node stops.
+    /// They end by themselves when the node stops.
     pub(super) tasks: Vec<oneshot::Receiver<()>>,
-    pub(super) snapshots: Arc<SnapshotManager>,
+}
+
+/// The threads of a node. Each future ends with its thread.
+pub(super) struct Threads {
+    pub(super) raft: Job,
+    pub(super) writer: Job,
+    pub(super) apply: Job,
+    pub(super) checkpointer: Job,
+    pub(super) log_reader: Job,
 }
 
 impl std::fmt::Debug for Shared {
@@ -196,14 +203,26 @@ impl NodeHandle {
     /// Notes that a client uses a channel, so that it is not deleted as unused. Appends are noted
     /// already.
     pub fn note_use(&self, generation: Generation) {
-        self.shared.uses.add(generation);
+        self.shared.uses.lock().unwrap_or_else(PoisonError::into_inner).insert(generation);
     }
 
-    /// Has the meta group apply `command`, even if another node leads that group. Members can use
-    /// this to create, change and delete channels, and to get producer ids. Makes one attempt of at
-    /// most 3 s.
-    pub async fn forward_to_meta(&self, command: MetaCommand) -> ForwardOutcome {
-        meta_requests::forward(self, command).await
+    /// The channels that clients have used since the last call.
+    pub(crate) fn take_uses(&self) -> BTreeSet<Generation> {
+        std::mem::take(&mut *self.shared.uses.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Runs `task` until it ends or the node stops. The stop waits until the task is dropped.
+    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        let (mut stopping, task) = (self.watch_stopping(), Box::pin(task));
+        let mut running = self.shared.running.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(Running { tasks, .. }) = running.as_mut() else { return };
+        tasks.push(self.shared.executor.start(async move {
+            tokio::select! {
+                biased;
+                _ = stopping.wait_for(|stopping| *stopping) => {}
+                () = task => {}
+            }
+        }));
     }
 
     /// Registers a waiter and queues its input for the core.
@@ -309,7 +328,8 @@ impl NodeHandle {
         self.shared.reformat.send_replace(Some(reformat));
     }
 
-    pub(super) fn needs_rejoin(&self) -> bool {
+    /// Whether this node has lost replicas, and starts none before it has a new incarnation.
+    pub(crate) fn needs_rejoin(&self) -> bool {
         self.shared.lost_state
     }
 
@@ -342,6 +362,11 @@ impl NodeHandle {
     #[must_use]
     pub fn append_time(&self) -> TimestampMs {
         self.shared.time.of_append()
+    }
+
+    /// The median of the nodes' clocks. `None` before half of the nodes have told their time.
+    pub(crate) fn cluster_time(&self) -> Option<TimestampMs> {
+        self.shared.time.now()
     }
 
     /// The latest published status of every replica of this node.
@@ -378,6 +403,12 @@ impl NodeHandle {
     #[must_use]
     pub fn clock(&self) -> Arc<dyn Clock> {
         Arc::clone(&self.shared.clock)
+    }
+
+    /// The executor that the node was started with.
+    #[must_use]
+    pub fn executor(&self) -> Arc<dyn Executor> {
+        Arc::clone(&self.shared.executor)
     }
 
     /// The connections to other nodes; `None` if the node was started without a certificate.

@@ -6,9 +6,9 @@
 //! | `handle` | what all other code calls |
 //! | `threads` | the threads, and the queues between them |
 //! | `cluster` | the node as a member: registration, its replicas and groups, readiness |
-//! | `replicas` | starts, restarts, repairs, compacts and removes replicas |
+//! | `replicas` | starts, restarts, repairs and removes replicas |
 //! | `snapshots` | sends and receives the data of replicas |
-//! | `archiving` | copies segments and checkpoints to an object store |
+//! | `archive_link` | passes requests for backups from the handle to maintenance |
 //! | `config`, `executor`, `clock` | what the caller provides: settings, threads and tasks, time |
 //! | `full_disks`, `disk_forecast` | full disks, and when a disk will be full |
 //! | `fatal` | errors after which the process must end |
@@ -40,19 +40,18 @@
 //! of the whole raft log. After an error that leaves the durable state unknown, the process ends
 //! (`fatal`).
 //!
-//! Four tasks of `cluster` run beside the threads. `register` keeps the node registered in the catalogue.
+//! The tasks of `cluster` run beside the threads. `register` keeps the node registered in the catalogue.
 //! `membership` brings the actual state to the intended one: it starts and stops replicas
 //! (`replicas`), changes the members of groups, and reports them. Requests to the leader of the
-//! meta group go through `meta_requests`. `retention` removes old records. `replicas::compaction` keeps only
-//! the last record of each key, and `replicas::scrubbing` verifies all data once per interval. If an archive
-//! is configured, `archiving` copies segments there. `confirmation` finds out whether the node is cut off.
+//! meta group go through `meta_requests`. `confirmation` finds out whether the node is cut off.
 //!
 //! The caller of `Node::start` chooses what runs its tasks and threads (`executor`).
 //!
 //! Not here: consensus itself (`crate::core`), the meaning of entries (`crate::apply`), connections
-//! between nodes (`crate::transport`).
+//! between nodes (`crate::transport`), and retention, compaction, archiving and regular scrubs
+//! (`crate::maintenance`).
 
-mod archiving;
+mod archive_link;
 mod clock;
 mod cluster;
 mod config;
@@ -76,21 +75,25 @@ mod stop;
 mod tests;
 mod threads;
 
-pub use archiving::{ArchiveConfig, WhenDiskFull};
+pub(crate) use archive_link::{ArchiveLink, BackupRequest};
 pub use clock::{Clock, SystemClock};
 pub use cluster::confirmation::Confirmation;
 pub use cluster::lost_replicas::succession;
+pub use cluster::member_state::Readiness;
 pub use cluster::membership::directory;
 pub use cluster::meta_requests::ForwardOutcome;
-pub use cluster::readiness::Readiness;
-pub use cluster::register::Reformat;
 pub use cluster::registration_step::{NextAction, NotRegistered, RegistrationStep};
-pub use config::{Addresses, GivenUp, NodeConfig, NodeTuning, ScrubPace, Start, StartError};
+pub use config::{
+    Addresses, ArchiveConfig, GivenUp, NodeConfig, NodeTuning, Reformat, ScrubPace, Start, StartError,
+    WhenDiskFull,
+};
 pub use executor::{Executor, Job, NextStep, NodeThread, TimedOut, TokioExecutor};
 pub use fatal::Fatal;
 pub use handle::NodeHandle;
 pub use observer::Observer;
 pub use replicas::beginning::{Beginning, Held};
-pub(crate) use start::ARCHIVE_CACHE;
-pub use start::{Disk, Found, Node, votes_behind};
+pub(crate) use replicas::error::ReplicaError;
+pub(crate) use replicas::scrubbing::new_damage;
+pub(crate) use start::start;
+pub use start::{Disk, Found, votes_behind};
 pub use threads::checkpoint_pace::CheckpointPace;

@@ -22,14 +22,13 @@
 //! | `beginning` | with which data a replica starts |
 //! | `resuming` | when a halted replica restarts |
 //! | `repair` | when a damaged replica is repaired |
-//! | `scrubbing` | finds damage: all of it in a damaged log, and once per interval in all data |
+//! | `scrubbing` | finds all damage in a damaged log |
 //! | `error` | why an operation failed, and whether a restart can help |
 //!
 //! Not here: which replicas this node should have (`crate::placement`), and when to start them
 //! (`super::cluster::membership`).
 
 pub(super) mod beginning;
-pub(super) mod compaction;
 pub(super) mod error;
 pub(super) mod repair;
 pub(super) mod resuming;
@@ -47,13 +46,13 @@ use tidelog_wire::ids::{GroupId, LogId, RaftIndex, ReplicaId};
 use tokio::sync::oneshot;
 
 use super::executor::Executor;
-use super::snapshots::{Repair, SnapshotManager};
-use super::threads::apply_queue::ApplyBox;
-use super::threads::apply_thread::ApplyInput;
+use super::snapshots::SnapshotManager;
+use super::snapshots::repair::Repair;
+use super::threads::apply_queue::{ApplyBox, ApplyInput};
 use super::threads::board::{Board, Statuses};
 use super::threads::checkpointer::CheckpointerInput;
-use super::threads::raft_thread::Inbox;
-use super::threads::writer::{ToWriter, WriterInput};
+use super::threads::inbox::Inbox;
+use super::threads::writer_queue::{ToWriter, WriterInput};
 use crate::apply::Catalogue;
 use crate::apply::catalogue::group_placement::GroupPlacement;
 use crate::core::{GroupStatus, Input, ReplicaStart, Role, vouch};
@@ -85,8 +84,8 @@ pub(super) struct Replicas {
     pub(super) apply: Arc<ApplyBox>,
     pub(super) checkpointer: Sender<CheckpointerInput>,
     pub(super) snapshots: Arc<SnapshotManager>,
-    /// Locked by the scrub that reads now.
-    pub(super) scrub_turn: Arc<tokio::sync::Mutex<()>>,
+    /// Locked by the scrub or the compaction that reads now.
+    pub(super) scan_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Replicas {

@@ -20,7 +20,7 @@
 
 mod exporting;
 mod fetching;
-mod repair;
+pub(super) mod repair;
 mod sweeping;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,9 +38,8 @@ use super::clock::Clock;
 use super::executor::{Executor, is_running};
 use super::fatal::Fatal;
 use super::replicas::error::ReplicaError;
-use super::threads::apply_queue::ApplyBox;
-use super::threads::apply_thread::ApplyInput;
-use super::threads::raft_thread::Inbox;
+use super::threads::apply_queue::{ApplyBox, ApplyInput};
+use super::threads::inbox::Inbox;
 use crate::core::{ExportRequest, FetchSnapshot, Input, InstallSnapshot};
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
@@ -48,10 +47,13 @@ use crate::metrics::NodeMetrics;
 use crate::raft_log::{RaftLog, RaftLogError};
 use crate::snapshot::{
     ExportLimits, Exports, SnapshotError, SnapshotPart, SnapshotRequest, finish_repair, install,
+    staged_groups,
 };
 use crate::transport::{BulkObject, BulkSource, Network, ServeError};
-use exporting::WantedExports;
-pub(super) use repair::Repair;
+
+/// Groups whose next checkpoint must be exported: the entry that it must include, and since when
+/// the export waits.
+type WantedExports = BTreeMap<GroupId, (RaftIndex, Option<Duration>)>;
 
 /// Exports, fetches and installs the snapshots of this node.
 pub(super) struct SnapshotManager {
@@ -111,7 +113,9 @@ impl SnapshotManager {
     pub(super) fn new(engine: Arc<Engine>, raft_log: Arc<dyn RaftLog>, wiring: SnapshotWiring) -> Arc<Self> {
         let SnapshotWiring { inbox, apply, metrics, executor, clock, fatal } = wiring;
         let exports = Exports::new(Arc::clone(engine.storage()), engine.dir(), ExportLimits::default());
-        let fetches = sweeping::left_behind(&engine);
+        // The cleanup must know the files that an earlier run has staged.
+        let staged = staged_groups(engine.storage().as_ref(), engine.dir());
+        let fetches = staged.into_iter().map(|group| (group, Fetch::default())).collect();
         let open = Open { engine, raft_log, exports: Arc::new(exports), transport: None };
         Arc::new(Self {
             inbox,
@@ -137,11 +141,6 @@ impl SnapshotManager {
 
     fn files(&self) -> Option<Open> {
         locked(&self.open).clone()
-    }
-
-    /// The engine, unless the node has ended.
-    pub(super) fn engine(&self) -> Result<Arc<Engine>, ReplicaError> {
-        self.files().map(|open| open.engine).ok_or(ReplicaError::Stopping)
     }
 
     /// The engine and the raft log. `None` once the node has ended.

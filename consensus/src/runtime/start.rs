@@ -25,35 +25,30 @@ use tidelog_wire::ids::{GroupId, NodeId};
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 
-use super::archiving::{Archiving, NodeArchive};
+use super::archive_link::ArchiveLink;
 use super::cluster::cluster_time::ClusterTime;
-use super::cluster::confirmation::Confirmed;
+use super::cluster::member_state::{Confirmed, LastReadiness, PeerViews};
 use super::cluster::membership::{Membership, State, directory};
 use super::cluster::meta_requests::Answers;
-use super::cluster::peer_views::PeerViews;
 use super::cluster::peers::{FromPeers, ToPeers};
-use super::cluster::readiness::LastReadiness;
 use super::cluster::recent_peers::RecentPeers;
 use super::cluster::register::Registration;
-use super::cluster::retention::Retention;
-use super::cluster::unused::Uses;
 use super::config::{NodeConfig, Start, StartError};
-use super::executor::{Executor, Job, NodeThread};
+use super::executor::{Ending, Executor, NodeThread};
 use super::full_disks::FullDisks;
-use super::handle::{NodeHandle, Running, Shared, WeakHandle};
+use super::handle::{NodeHandle, Running, Shared, Threads, WeakHandle};
 use super::replicas::Replicas;
-use super::replicas::compaction::CompactionTask;
-use super::replicas::scrubbing::regular::RegularScrubs;
 use super::snapshots::{SnapshotManager, SnapshotWiring};
-use super::stop::Ending;
-use super::threads::apply_queue::{ApplyBox, ApplyLoop};
-use super::threads::apply_thread::{ApplyState, ApplyThread};
+use super::threads::apply_queue::ApplyBox;
+use super::threads::apply_thread::{ApplyLoop, ApplyState, ApplyThread};
 use super::threads::board::Board;
 use super::threads::checkpointer::{Checkpointer, CheckpointerInput, Measured};
+use super::threads::inbox::Inbox;
 use super::threads::log_reader::LogReader;
-use super::threads::raft_thread::{Inbox, RaftLoop, RaftThread};
+use super::threads::raft_thread::{RaftLoop, RaftThread};
 use super::threads::waiters::Waiters;
-use super::threads::writer::{ToWriter, Writer, WriterInputs};
+use super::threads::writer::Writer;
+use super::threads::writer_queue::{ToWriter, WriterInputs};
 use crate::apply::Machines;
 use crate::core::{GroupStatus, LogRead, NodeCore};
 use crate::entry::{MetaCommand, NodeRecord};
@@ -74,33 +69,6 @@ use recover::{Recovered, recover};
 
 /// Limit of reports of the apply thread that wait for the leader of the meta group.
 const REPORTS_MAX: usize = 256;
-/// Folder of the data directory for pieces of archived segments.
-pub(crate) const ARCHIVE_CACHE: &str = "cache";
-
-/// Starts nodes.
-#[derive(Debug)]
-pub struct Node;
-
-impl Node {
-    /// Recovers the data directory and starts the node.
-    ///
-    /// On return, the replicas that have lost nothing take part in their groups: see
-    /// [`NodeHandle::readiness`].
-    ///
-    /// # Errors
-    /// [`StartError`]: the node does not run.
-    pub async fn start(config: NodeConfig) -> Result<NodeHandle, StartError> {
-        let executor = Arc::clone(&config.executor);
-        let started = executor.start_blocking(async move {
-            let recovered = recover(&config)?;
-            run(config, recovered)
-        });
-        started.await.unwrap_or_else(|_| {
-            let reason = "it panicked, or the process is stopping".to_owned();
-            Err(StartError::Interrupted { reason })
-        })
-    }
-}
 
 /// The queues and the shared state that connect the threads.
 struct Wiring {
@@ -139,22 +107,22 @@ impl Wiring {
     }
 }
 
-/// Starts transport, threads and tasks.
-fn run(config: NodeConfig, recovered: Recovered) -> Result<NodeHandle, StartError> {
+/// Recovers the data directory, and starts transport, threads and tasks. Blocks its thread.
+pub(crate) fn start(config: &NodeConfig, archive: Option<ArchiveLink>) -> Result<NodeHandle, StartError> {
     let Recovered { engine, identity, raft_log, votes, found, machines, core, absent, loss, notes } =
-        recovered;
-    let wiring = Wiring::new(&machines, absent, identity.node, &config);
+        recover(config)?;
+    let wiring = Wiring::new(&machines, absent, identity.node, config);
     // The handle shows all replicas from the beginning, including those that did not start.
     wiring.board.show(core.statuses());
     let readers = machines.readers();
     let this = Arc::new(OnceLock::new());
     let snapshots =
-        SnapshotManager::new(Arc::clone(&engine), Arc::clone(&raft_log), wiring.snapshots(&config));
+        SnapshotManager::new(Arc::clone(&engine), Arc::clone(&raft_log), wiring.snapshots(config));
     // The transport needs the catalogue before the first message. Otherwise it would treat nodes as
     // members that the catalogue does not list.
     let as_of = machines.applied(GroupId::META).map(|applied| applied.index).unwrap_or_default();
     let known = directory(identity, as_of, &machines.catalogue());
-    let transport = start_transport(&config, (identity, known), &wiring, &this, &snapshots)?;
+    let transport = start_transport(config, (identity, known), &wiring, &this, &snapshots)?;
     if let Some(transport) = &transport {
         snapshots.connect(Arc::clone(transport));
     }
@@ -162,8 +130,8 @@ fn run(config: NodeConfig, recovered: Recovered) -> Result<NodeHandle, StartErro
         wiring.replicas(&config.executor, Arc::clone(&engine), Arc::clone(&raft_log), found, &snapshots);
     let (reports, reported) = mpsc::channel(REPORTS_MAX);
     let work = Work { engine, raft_log, votes, machines, core };
-    let threads = start_threads(&config, work, &wiring, reports, &snapshots, transport.clone())?;
-    let record = record(identity, &config);
+    let threads = start_threads(config, work, &wiring, reports, &snapshots, transport.clone())?;
+    let record = record(identity, config);
     let shared = Shared {
         identity,
         board: wiring.board,
@@ -173,12 +141,14 @@ fn run(config: NodeConfig, recovered: Recovered) -> Result<NodeHandle, StartErro
         waiters: wiring.waiters,
         readers,
         full_disks: wiring.full_disks,
-        metrics: config.metrics,
+        metrics: Arc::clone(&config.metrics),
         time: ClusterTime::new(Arc::clone(&config.clock)),
-        uses: Uses::default(),
-        archive: config.archive.clone().map(NodeArchive::new),
-        clock: config.clock,
-        executor: config.executor,
+        uses: Mutex::default(),
+        archive,
+        snapshots,
+        scan_turn: Arc::clone(&replicas.scan_turn),
+        clock: Arc::clone(&config.clock),
+        executor: Arc::clone(&config.executor),
         transport: transport.clone(),
         notes,
         lost_state: loss.is_some(),
@@ -191,28 +161,16 @@ fn run(config: NodeConfig, recovered: Recovered) -> Result<NodeHandle, StartErro
     };
     let node = NodeHandle { shared: Arc::new(shared) };
     assert!(this.set(node.downgrade()).is_ok(), "the handle is set only once");
-    let scrubs = RegularScrubs::new(node.clone(), &replicas, &config.tuning);
-    let compaction = CompactionTask::new(node.clone(), &replicas, &config.tuning);
     let replicas = Arc::new(tokio::sync::Mutex::new(replicas));
     let registration = Registration { node: node.clone(), replicas: Arc::clone(&replicas), record, loss };
     let state = State::default();
     let membership = Membership { node: node.clone(), replicas, transport, reports: reported, state };
-    let executor = &node.shared.executor;
-    let retention = Retention::new(node.clone(), config.tuning.retention_pause, config.archive.as_ref());
-    let mut tasks = vec![
-        executor.start(registration.keep()),
-        executor.start(membership.keep()),
-        executor.start(node.clone().keep_contact()),
-        executor.start(retention.keep()),
-        executor.start(scrubs.keep()),
-        executor.start(compaction.keep()),
-    ];
-    if let Some(archive) = node.shared.archive.clone() {
-        let cache = (config.storage, config.data_dir.join(ARCHIVE_CACHE));
-        tasks.push(executor.start(Archiving::keep(node.clone(), Arc::clone(&snapshots), archive, cache)));
-    }
-    let running = Running { threads, ending: wiring.ending.0, tasks, snapshots };
+    let tasks = vec![config.executor.start(registration.run()), config.executor.start(membership.run())];
+    let running = Running { threads, ending: wiring.ending.0, tasks };
     *node.shared.running.lock().unwrap_or_else(PoisonError::into_inner) = Some(running);
+    node.spawn(node.clone().confirm_regularly());
+    node.spawn(node.clone().exchange_views());
+    node.spawn(node.clone().sync_time(config.tuning.retention_pause));
     Ok(node)
 }
 
@@ -248,7 +206,7 @@ impl Wiring {
             apply: Arc::clone(&self.apply),
             checkpointer: self.checkpointer.0.clone(),
             snapshots: Arc::clone(snapshots),
-            scrub_turn: Arc::default(),
+            scan_turn: Arc::default(),
         }
     }
 }
@@ -260,15 +218,6 @@ struct Work {
     votes: Votes,
     machines: Machines,
     core: NodeCore,
-}
-
-/// The threads of a node. Each future ends with its thread.
-pub(super) struct Threads {
-    pub(super) raft: Job,
-    pub(super) writer: Job,
-    pub(super) apply: Job,
-    pub(super) checkpointer: Job,
-    pub(super) log_reader: Job,
 }
 
 fn start_threads(

@@ -12,16 +12,14 @@
 //! Not here: what a handle does while the node runs (`super::handle`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::convert::Infallible;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use crossbeam_channel::Receiver;
 use tidelog_wire::ids::{GroupId, NodeId, Term};
 use tokio::sync::oneshot;
 
 use super::handle::{NodeHandle, Running};
-use super::threads::apply_thread::ApplyInput;
+use super::threads::apply_queue::ApplyInput;
 use super::threads::board::Statuses;
 use crate::core::{GroupStatus, Input, ProposeError, Role};
 
@@ -36,9 +34,6 @@ const ASK_AGAIN: Duration = Duration::from_millis(500);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// How long a stop waits for the last checkpoints.
 const LAST_CHECKPOINTS: Duration = Duration::from_secs(10);
-
-/// Tells a thread that the node ends: the channel gets disconnected. Nothing is ever sent.
-pub(super) type Ending = Receiver<Infallible>;
 
 impl NodeHandle {
     /// Transfers the leadership of `group` from this node to `to`, or without `to` to any suitable
@@ -178,13 +173,13 @@ impl NodeHandle {
     /// and threads that end earlier hold such senders.
     async fn end(&self) {
         let running = self.shared.running.lock().unwrap_or_else(PoisonError::into_inner).take();
-        let Some(Running { threads, ending, tasks, snapshots }) = running else { return };
+        let Some(Running { threads, ending, tasks }) = running else { return };
         for task in tasks {
             if task.await.is_err() {
                 tracing::error!("a task of the node has panicked");
             }
         }
-        snapshots.close().await;
+        self.shared.snapshots.close().await;
         let shared = Arc::clone(&self.shared);
         // This continues if the caller stops waiting. Otherwise some threads would keep running.
         let joined = self.shared.executor.start_blocking(async move {

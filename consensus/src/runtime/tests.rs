@@ -19,13 +19,15 @@ use super::clock::{Clock, SystemClock};
 use super::executor::run;
 use super::fatal::Fatal;
 use super::one_node::executor;
-use super::threads::apply_queue::ApplyBox;
-use super::threads::apply_thread::ApplyInput;
+use super::threads::apply_queue::{ApplyBox, ApplyInput};
 use super::threads::board::Board;
+use super::threads::deferred::Peers;
+use super::threads::inbox::Inbox;
 use super::threads::log_reader::LogReader;
-use super::threads::raft_thread::{Inbox, Peers, RaftLoop, RaftThread};
+use super::threads::raft_thread::{RaftLoop, RaftThread};
 use super::threads::waiters::Waiters;
-use super::threads::writer::{ToWriter, Writer};
+use super::threads::writer::Writer;
+use super::threads::writer_queue::ToWriter;
 use crate::apply::Catalogue;
 use crate::core::{
     CheckpointFacts, CoreConfig, CoreLimits, ExportRequest, FetchSnapshot, GroupStatus, Input, Lane, Members,

@@ -3,8 +3,8 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `raft_thread` | the queue of the raft core, and the executor of its effects |
-//! | `writer` | writes the raft log and the votes |
+//! | `inbox`, `raft_thread`, `deferred` | the queue of the raft core, and the executor of its effects |
+//! | `writer_queue`, `writer` | write the raft log and the votes |
 //! | `apply_queue`, `apply_thread` | apply committed entries to logs and catalogue |
 //! | `checkpoint_pace`, `checkpointer` | when a group takes a checkpoint; writing it |
 //! | `log_reader` | reads old entries for lagging followers |
@@ -18,8 +18,11 @@ pub(super) mod board;
 pub(super) mod checkpoint_pace;
 pub(super) mod checkpointer;
 pub(super) mod combining_queue;
+pub(super) mod deferred;
+pub(super) mod inbox;
 mod locks;
 pub(super) mod log_reader;
 pub(super) mod raft_thread;
 pub(super) mod waiters;
 pub(super) mod writer;
+pub(super) mod writer_queue;

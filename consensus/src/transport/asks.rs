@@ -6,43 +6,14 @@
 //!
 //! Not here: the content of RPCs (`crate::runtime`), and their encoding (`bulk`).
 
-use std::future::Future;
-use std::pin::Pin;
-
 use bytes::{Bytes, BytesMut};
-use tidelog_wire::ids::{Incarnation, NodeId};
-use tidelog_wire::limits::KIB;
+use tidelog_wire::ids::NodeId;
 use tokio::time::timeout;
 
 use super::bulk::{BulkReader, Kind, open_request, read_answer};
-use super::error::{Remote, ServeError};
-use super::{Identity, Shared, TransportError};
-
-/// Limit of open RPCs to one peer, and from all peers.
-pub(super) const ASKS_MAX: usize = 8;
-pub(super) const ANSWERED_MAX: usize = 64;
-/// Largest response in bytes.
-pub const ANSWER_BYTES_MAX: usize = 64 * KIB;
-
-/// The future response, or the reason for a refusal.
-pub type LaterAnswer = Pin<Box<dyn Future<Output = Result<Bytes, ServeError>> + Send>>;
-
-/// The sender of an RPC.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Asker {
-    /// From the peer's hello. Its certificate proves the node id.
-    pub hello: Identity,
-    /// The cluster origin that the peer knows, if any.
-    pub origin: Option<Incarnation>,
-    /// Whether the peer is a member.
-    pub member: bool,
-}
-
-/// Handles RPCs.
-pub trait AskSource: Send + Sync + 'static {
-    /// Handles `request`. The response has at most [`ANSWER_BYTES_MAX`] bytes.
-    fn ask(&self, asker: Asker, request: Bytes) -> LaterAnswer;
-}
+use super::error::{Remote, TransportError};
+use super::network::ANSWER_BYTES_MAX;
+use super::shared::Shared;
 
 impl Shared {
     /// Sends an RPC: see [`Network::ask`](super::Network::ask).

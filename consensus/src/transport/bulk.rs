@@ -16,7 +16,6 @@
 //! |  8 |    8 | `position`; zero for an RPC           |   |  8 |    8 | `total` length of object or response      |
 //! | 16 |   .. | `request`                             |   | 16 |   .. | the reason, or the bytes from `position` to `total` |
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -27,14 +26,14 @@ use tidelog_wire::ids::NodeId;
 use tidelog_wire::limits::{KIB, TEXT_BYTES_MAX};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
-use super::asks::{ANSWER_BYTES_MAX, Asker};
-use super::error::{Remote, ServeError};
+use super::error::{Remote, TransportError};
 use super::frames::{broken_off, read_bytes};
 use super::link::LinkFacts;
 use super::metrics::TransportMetrics;
-use super::{Shared, TransportError};
+use super::network::{ANSWER_BYTES_MAX, Asker};
+use super::shared::Shared;
 
 /// Largest request in bytes. A report of closed logs has up to 8,192 offsets and cursor names.
 pub const BULK_REQUEST_BYTES_MAX: usize = 4096 * KIB;
@@ -69,51 +68,6 @@ impl Kind {
             Self::Transfer => -10,
             Self::Rpc => -5,
         }
-    }
-}
-
-/// Serves bulk transfers.
-pub trait BulkSource: Send + Sync + 'static {
-    /// Opens the object that `request` names. This function and the returned object run on threads
-    /// that may block.
-    ///
-    /// # Errors
-    /// The reason. The peer gets its text.
-    fn open(&self, peer: NodeId, request: Bytes) -> Result<Box<dyn BulkObject>, ServeError>;
-}
-
-/// An object of fixed length that peers can read.
-pub trait BulkObject: Send + 'static {
-    /// Length in bytes.
-    fn total(&self) -> u64;
-
-    /// Reads 1..=`bytes_max` bytes at `position`, which is less than [`BulkObject::total`].
-    ///
-    /// # Errors
-    /// The transfer ends at this position.
-    fn read(&mut self, position: u64, bytes_max: usize) -> io::Result<Bytes>;
-}
-
-/// Rate limiter for all served transfers.
-#[derive(Debug)]
-pub(super) struct Pace {
-    bytes_per_second: Option<u64>,
-    free_at: tokio::sync::Mutex<Option<Instant>>,
-}
-
-impl Pace {
-    pub(super) fn new(bytes_per_second: Option<u64>) -> Self {
-        Self { bytes_per_second, free_at: tokio::sync::Mutex::new(None) }
-    }
-
-    async fn wait(&self, bytes: usize) {
-        let Some(rate) = self.bytes_per_second else { return };
-        let micros = u64::try_from(bytes).unwrap_or(u64::MAX).saturating_mul(1_000_000) / rate.max(1);
-        let mut free_at = self.free_at.lock().await;
-        let start = free_at.map_or_else(Instant::now, |at| at.max(Instant::now()));
-        *free_at = start.checked_add(Duration::from_micros(micros));
-        drop(free_at);
-        tokio::time::sleep_until(start).await;
     }
 }
 
@@ -347,8 +301,28 @@ impl BulkReader {
     }
 }
 
+impl Shared {
+    /// Requests an object: see [`Network::fetch`](super::Network::fetch).
+    pub(super) async fn fetch(
+        &self,
+        from: NodeId,
+        request: Bytes,
+        position: u64,
+    ) -> Result<BulkReader, TransportError> {
+        let peer = self.peer(from).ok_or(TransportError::UnknownNode { node: from })?;
+        let limit = self.tuning.bulk_stall;
+        let slot = timeout(limit, peer.fetches().acquire_owned()).await.map_err(|_| {
+            TransportError::Timeout { peer: Remote::Node(from), action: "finish other bulk transfers", limit }
+        })?;
+        // The semaphore is never closed.
+        let slot = slot.map_err(|_| TransportError::Stopped)?;
+        let connection = peer.connection().ok_or(TransportError::NotConnected { node: from })?;
+        fetch(self, &connection, from, request, position, slot).await
+    }
+}
+
 /// Sends the request for a bulk transfer, and reads the head of the response.
-pub(super) async fn fetch(
+async fn fetch(
     shared: &Shared,
     connection: &quinn::Connection,
     node: NodeId,

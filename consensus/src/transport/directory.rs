@@ -21,14 +21,10 @@
 //!
 //! Not here: the rules for each connection (`link`), and the source of this data (the runtime).
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, PoisonError};
+use std::collections::BTreeMap;
 
 use tidelog_wire::address::Address;
 use tidelog_wire::ids::{BootEpoch, Incarnation, NodeId, RaftIndex};
-
-use super::Shared;
-use super::pairing::{Route, keep_connected};
 
 /// What a node knows about its cluster.
 ///
@@ -75,27 +71,4 @@ pub struct Seen {
     pub boot_epoch: BootEpoch,
     /// Random number of the process. It distinguishes two processes with the same boot epoch.
     pub session: u64,
-}
-
-impl Shared {
-    /// Replaces the known data: adds, moves and removes peers, and checks all connections again.
-    pub(super) fn know(self: &Arc<Self>, directory: Directory) {
-        let nodes: BTreeSet<_> = self.seeds.keys().chain(directory.nodes.keys()).copied().collect();
-        *self.directory.write().unwrap_or_else(PoisonError::into_inner) = directory;
-        for node in nodes.iter().copied().filter(|node| *node != self.hello.node) {
-            let Some(peer) = self.peer_or_guest(node) else { continue };
-            peer.set_route(self.route(node));
-            if peer.begins_dialling() {
-                self.runtime.spawn(keep_connected(Arc::clone(self), peer));
-            }
-        }
-        let peers: Vec<_> = self.peers().values().cloned().collect();
-        for peer in peers {
-            if !nodes.contains(&peer.node()) {
-                peer.set_route(Route::Wait);
-                self.forget_guest(&peer);
-            }
-            self.runtime.spawn(peer.judge_again(Arc::clone(self)));
-        }
-    }
 }

@@ -10,77 +10,20 @@
 //!
 //! Like any other message, an echo is lost if a queue is full.
 
-use std::collections::BTreeMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::limits::KIB;
-use tokio::sync::oneshot;
 
-use super::error::Remote;
+use super::error::{Remote, TransportError};
 use super::frames::Kind;
-use super::{Shared, TransportError};
+use super::shared::Shared;
 use crate::core::Lane;
 
 /// Largest payload of an echo.
 pub const ECHO_BYTES_MAX: usize = 64 * KIB;
-/// Limit of open echoes of one node.
-const UNDER_WAY_MAX: usize = 64;
 const HEAD: usize = 8;
-
-/// The open echoes of this node.
-#[derive(Debug, Default)]
-pub(super) struct Echoes {
-    state: Mutex<State>,
-}
-
-#[derive(Debug, Default)]
-struct State {
-    next: u64,
-    waiting: BTreeMap<u64, (NodeId, oneshot::Sender<()>)>,
-}
-
-/// An open echo. Dropping it cancels the wait.
-struct Waiting<'a> {
-    echoes: &'a Echoes,
-    number: u64,
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.echoes.locked().waiting.remove(&self.number);
-    }
-}
-
-impl Echoes {
-    fn locked(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    fn begin(&self, to: NodeId) -> Option<(Waiting<'_>, oneshot::Receiver<()>)> {
-        let mut state = self.locked();
-        if state.waiting.len() >= UNDER_WAY_MAX {
-            return None;
-        }
-        let (tell, told) = oneshot::channel();
-        let number = state.next;
-        state.next = state.next.wrapping_add(1);
-        state.waiting.insert(number, (to, tell));
-        Some((Waiting { echoes: self, number }, told))
-    }
-
-    fn answered(&self, from: NodeId, number: u64) {
-        let mut state = self.locked();
-        if state.waiting.get(&number).is_some_and(|(to, _)| *to == from)
-            && let Some((_, tell)) = state.waiting.remove(&number)
-        {
-            // The caller may have stopped waiting.
-            tell.send(()).unwrap_or_default();
-        }
-    }
-}
 
 fn encode(number: u64, payload: &[u8]) -> Bytes {
     let mut message = BytesMut::with_capacity(HEAD.saturating_add(payload.len()));

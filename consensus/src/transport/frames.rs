@@ -27,8 +27,7 @@ use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::limits::{KIB, MESSAGE_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use tokio::sync::mpsc;
 
-use super::TransportError;
-use super::error::Remote;
+use super::error::{Remote, TransportError};
 use super::metrics::TransportMetrics;
 use crate::core::Lane;
 

@@ -8,16 +8,18 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use tidelog_engine::directory::identity::Identity;
 use tidelog_tls::{expect_node, first_success, node_name};
 use tidelog_wire::ids::{Incarnation, NodeId};
 use tokio::time::timeout;
 
-use super::error::Remote;
+use super::error::{Remote, TransportError};
 use super::frames::broken_off;
 use super::hello::{HELLO_LEN, HelloFrame, VERSIONS, common_version};
 use super::link::LinkFacts;
+use super::peer::close;
 use super::resolve::DialTarget;
-use super::{Identity, Shared, TransportError};
+use super::shared::Shared;
 
 /// Action in timeout errors. The timeout
 /// [`TransportTuning::handshake`](super::TransportTuning::handshake) applies twice: to TLS and to
@@ -94,10 +96,6 @@ fn all_failed(node: NodeId, mut tried: Vec<TransportError>) -> TransportError {
             TransportError::Nowhere { node, tried }
         }
     }
-}
-
-pub(super) fn close(connection: &quinn::Connection, cause: &TransportError) {
-    connection.close(cause.close_code().number(), cause.to_string().as_bytes());
 }
 
 async fn exchange(

@@ -14,11 +14,12 @@
 //! 4. Of two connections dialled by the same node the later one wins, because the node has given up
 //!    the first.
 
+use tidelog_engine::directory::identity::Identity;
 use tidelog_wire::ids::{Incarnation, NodeId, RaftIndex};
 
 use super::directory::{Directory, KnownIncarnation, Seen};
+use super::error::TransportError;
 use super::hello::HelloFrame;
-use super::{Identity, TransportError};
 
 /// The facts about a connection that the rules need.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

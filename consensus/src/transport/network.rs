@@ -1,27 +1,24 @@
 //! The connections of a node, as its runtime uses them.
 //!
-//! Servers use [`Transport`]. The runtime knows only the trait, so the simulator can put a network with
-//! faults in its place.
+//! Servers use [`Transport`](super::Transport). The runtime knows only the traits, so the simulator can
+//! put a network with faults in its place.
 
-use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use bytes::Bytes;
-use tidelog_wire::ids::{GroupId, NodeId};
-use tokio::time::timeout;
+use tidelog_engine::directory::identity::Identity;
+use tidelog_wire::ids::{GroupId, Incarnation, NodeId};
+use tidelog_wire::limits::KIB;
 
-use super::frames::Kind;
-use super::{
-    AskSource, BulkReader, BulkSource, Directory, Dropped, Identity, PeerEvents, Transport, TransportError,
-    TransportMetrics,
-};
+use super::directory::Directory;
+use super::error::{ServeError, TransportError};
+use super::metrics::TransportMetrics;
+use super::settings::PeerEvents;
 use crate::core::Lane;
-
-/// How long a stopping node waits for its peers to notice.
-const GOODBYE: Duration = Duration::from_millis(300);
 
 /// A future on the heap, so that a trait object can return it.
 pub type Later<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -133,75 +130,62 @@ pub trait Transfer: Send {
     fn next(&mut self) -> Later<'_, Result<Option<Bytes>, TransportError>>;
 }
 
-impl Network for Transport {
-    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Bytes) -> Result<(), Dropped> {
-        self.shared.push(to, lane, Kind::Raft(group), message)
-    }
-
-    fn report_full_disk(&self) {
-        for peer in self.connected() {
-            if let Err(dropped) = self.shared.push(peer.node, Lane::Control, Kind::DiskFull, Bytes::new()) {
-                tracing::trace!(to = %peer.node, ?dropped, "dropped the report of a full disk");
-            }
-        }
-    }
-
-    fn ask(&self, node: NodeId, request: Bytes) -> Later<'_, Result<Bytes, TransportError>> {
-        Box::pin(self.shared.ask(node, request))
-    }
-
-    fn fetch(
-        &self,
-        from: NodeId,
-        request: Bytes,
-        position: u64,
-    ) -> Later<'_, Result<Box<dyn Transfer>, TransportError>> {
-        Box::pin(async move {
-            let transfer: Box<dyn Transfer> = Box::new(self.shared.fetch(from, request, position).await?);
-            Ok(transfer)
-        })
-    }
-
-    fn echo<'a>(
-        &'a self,
-        to: NodeId,
-        payload: &'a [u8],
-        within: Duration,
-    ) -> Later<'a, Result<(), TransportError>> {
-        Box::pin(self.shared.echo(to, payload, within))
-    }
-
-    fn know(&self, directory: Directory) {
-        self.shared.know(directory);
-    }
-
-    fn introduce_anew(&self) {
-        let peers: Vec<_> = self.shared.peers().values().cloned().collect();
-        for peer in peers {
-            peer.disconnect(&TransportError::Introduced { node: self.shared.hello.node });
-        }
-    }
-
-    fn reachable(&self) -> Vec<(Identity, bool)> {
-        self.shared.peers().values().filter_map(|peer| peer.hello()).collect()
-    }
-
-    fn metrics(&self) -> Arc<TransportMetrics> {
-        Arc::clone(&self.shared.metrics)
-    }
-
-    fn stop(&self) -> Later<'_, ()> {
-        Box::pin(async move {
-            self.shared.close();
-            if timeout(GOODBYE, self.shared.endpoint.wait_idle()).await.is_err() {
-                tracing::debug!("a peer did not confirm the end of its connection");
-            }
-        })
-    }
+/// Why a message was not queued. It will not arrive; raft sends it again if necessary.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Dropped {
+    /// The peer's queue for this lane is full.
+    Full,
+    /// The peer is not connected.
+    NotConnected,
+    /// The peer is a guest.
+    Guest,
+    /// The peer is unknown.
+    Unknown,
+    /// The message exceeds the limit of a frame. This is a bug in the caller.
+    TooLarge,
 }
 
-impl Transfer for BulkReader {
-    fn next(&mut self) -> Later<'_, Result<Option<Bytes>, TransportError>> {
-        Box::pin(self.next())
-    }
+/// Largest response in bytes.
+pub const ANSWER_BYTES_MAX: usize = 64 * KIB;
+
+/// The future response, or the reason for a refusal.
+pub type LaterAnswer = Pin<Box<dyn Future<Output = Result<Bytes, ServeError>> + Send>>;
+
+/// The sender of an RPC.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Asker {
+    /// From the peer's hello. Its certificate proves the node id.
+    pub hello: Identity,
+    /// The cluster origin that the peer knows, if any.
+    pub origin: Option<Incarnation>,
+    /// Whether the peer is a member.
+    pub member: bool,
+}
+
+/// Handles RPCs.
+pub trait AskSource: Send + Sync + 'static {
+    /// Handles `request`. The response has at most [`ANSWER_BYTES_MAX`] bytes.
+    fn ask(&self, asker: Asker, request: Bytes) -> LaterAnswer;
+}
+
+/// Serves bulk transfers.
+pub trait BulkSource: Send + Sync + 'static {
+    /// Opens the object that `request` names. This function and the returned object run on threads
+    /// that may block.
+    ///
+    /// # Errors
+    /// The reason. The peer gets its text.
+    fn open(&self, peer: NodeId, request: Bytes) -> Result<Box<dyn BulkObject>, ServeError>;
+}
+
+/// An object of fixed length that peers can read.
+pub trait BulkObject: Send + 'static {
+    /// Length in bytes.
+    fn total(&self) -> u64;
+
+    /// Reads 1..=`bytes_max` bytes at `position`, which is less than [`BulkObject::total`].
+    ///
+    /// # Errors
+    /// The transfer ends at this position.
+    fn read(&mut self, position: u64, bytes_max: usize) -> io::Result<Bytes>;
 }

@@ -6,25 +6,24 @@
 //! connections are checked again. A guest can become a member without a new connection, and a
 //! member whose incarnation was replaced becomes a guest.
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tidelog_wire::address::Address;
-use tidelog_wire::ids::NodeId;
-use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
 
-use super::directory::Seen;
-use super::frames::{Queue, queue};
-use super::handshake::{Greeted, check_origin, close, dial, greet};
-use super::link::{LinkFacts, admit, judge};
+use super::directory::Directory;
+use super::error::TransportError;
+use super::frames::queue;
+use super::handshake::{Greeted, check_origin, dial, greet};
+use super::link::{LinkFacts, judge};
+use super::peer::{Link, Peer, Route, close};
 use super::resolve::DialTarget;
 use super::session::{self, Drains};
-use super::{ASKS_MAX, Dropped, HANDSHAKES_MAX, Identity, Shared, TransportError};
-use crate::core::Lane;
+use super::shared::{HANDSHAKES_MAX, Shared};
 
 /// The node with the higher id waits this long before it dials, so that both rarely dial at the
 /// same time.
@@ -33,191 +32,56 @@ const COURTESY: Duration = Duration::from_millis(60);
 /// Minimum time between two warnings about failed accepted connections.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// What to do while a peer is not connected.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Route {
-    /// Dial it at all these addresses.
-    Dial(Vec<Address>),
-    /// Wait until it dials.
-    Wait,
-    /// The peer was removed.
-    Gone,
-}
-
-/// State of one peer.
-#[derive(Debug)]
-pub(super) struct Peer {
-    node: NodeId,
-    route: watch::Sender<Route>,
-    /// Whether a task keeps it connected.
-    kept: AtomicBool,
-    state: Mutex<PeerState>,
-    /// Held while a connection is taken into use, checked or dropped, and while the events are
-    /// reported. So the events come in order.
-    turn: tokio::sync::Mutex<()>,
-    connected: watch::Sender<bool>,
-    /// Limits concurrent bulk transfers from this peer.
-    fetches: Arc<Semaphore>,
-    /// Limits open RPCs to this peer.
-    asks: Semaphore,
-}
-
-#[derive(Debug, Default)]
-struct PeerState {
-    link: Option<Link>,
-    seen: Option<Seen>,
-    /// Number of the newest connection.
-    serial: u64,
-    /// The last logged reason why the peer is a guest.
-    logged: String,
-}
-
-/// The connection in use.
-#[derive(Debug)]
-struct Link {
-    serial: u64,
-    facts: LinkFacts,
-    connection: quinn::Connection,
-    control: Queue,
-    append: Queue,
-    member: Arc<AtomicBool>,
-}
-
-impl Link {
-    fn is_member(&self) -> bool {
-        self.member.load(Ordering::Acquire)
+/// Replaces the known data: adds, moves and removes peers, and checks all connections again.
+pub(super) fn know(shared: &Arc<Shared>, directory: Directory) {
+    let nodes: BTreeSet<_> = shared.seeds.keys().chain(directory.nodes.keys()).copied().collect();
+    *shared.directory.write().unwrap_or_else(PoisonError::into_inner) = directory;
+    for node in nodes.iter().copied().filter(|node| *node != shared.hello.node) {
+        let Some(peer) = shared.peer_or_guest(node) else { continue };
+        peer.set_route(shared.route(node));
+        if peer.begins_dialling() {
+            shared.runtime.spawn(keep_connected(Arc::clone(shared), peer));
+        }
+    }
+    let peers: Vec<_> = shared.peers().values().cloned().collect();
+    for peer in peers {
+        if !nodes.contains(&peer.node()) {
+            peer.set_route(Route::Wait);
+            shared.forget_guest(&peer);
+        }
+        shared.runtime.spawn(judge_again(Arc::clone(shared), peer));
     }
 }
 
-impl Peer {
-    pub(super) fn new(node: NodeId, fetched_max: usize) -> Self {
-        Self {
-            node,
-            route: watch::Sender::new(Route::Wait),
-            kept: AtomicBool::new(false),
-            state: Mutex::default(),
-            turn: tokio::sync::Mutex::new(()),
-            connected: watch::Sender::new(false),
-            fetches: Arc::new(Semaphore::new(fetched_max)),
-            asks: Semaphore::new(ASKS_MAX),
+/// Checks the connection to a peer again, and reports a change.
+async fn judge_again(shared: Arc<Shared>, peer: Arc<Peer>) {
+    let turn = peer.turn.lock().await;
+    let directory = shared.directory().clone();
+    let changed = {
+        let mut state = peer.state();
+        let seen = state.seen;
+        let Some(link) = &state.link else { return };
+        let facts = link.facts;
+        if let Err(foreign) = check_origin(peer.node, directory.origin, facts.origin) {
+            close(&link.connection, &foreign);
+            return;
         }
-    }
-
-    pub(super) const fn node(&self) -> NodeId {
-        self.node
-    }
-
-    pub(super) fn fetches(&self) -> Arc<Semaphore> {
-        Arc::clone(&self.fetches)
-    }
-
-    pub(super) const fn asks(&self) -> &Semaphore {
-        &self.asks
-    }
-
-    /// Sets where the peer can be dialled.
-    pub(super) fn set_route(&self, route: Route) {
-        self.route.send_if_modified(|now| {
-            let is_new = *now != route;
-            *now = route;
-            is_new
-        });
-    }
-
-    /// Whether the caller must start the task that keeps the peer connected. Returns true once.
-    pub(super) fn begins_dialling(&self) -> bool {
-        !self.kept.swap(true, Ordering::AcqRel)
-    }
-
-    pub(super) fn is_connected(&self) -> bool {
-        *self.connected.borrow()
-    }
-
-    fn state(&self) -> MutexGuard<'_, PeerState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn push(&self, lane: Lane, head: Bytes, message: Bytes) -> Result<(), Dropped> {
-        let state = self.state();
-        let link = state.link.as_ref().ok_or(Dropped::NotConnected)?;
-        if !link.is_member() {
-            return Err(Dropped::Guest);
+        let standing = judge(&facts, &directory, seen.as_ref());
+        let was = link.member.swap(standing.is_ok(), Ordering::AcqRel);
+        if standing.is_ok() {
+            state.seen = Some(facts.seen());
         }
-        let queue = match lane {
-            Lane::Control => &link.control,
-            Lane::Append => &link.append,
-        };
-        if queue.push(head, message) { Ok(()) } else { Err(Dropped::Full) }
-    }
-
-    pub(super) fn connection(&self) -> Option<quinn::Connection> {
-        self.state().link.as_ref().map(|link| link.connection.clone())
-    }
-
-    /// The connected peer, and whether it is a member.
-    pub(super) fn hello(&self) -> Option<(Identity, bool)> {
-        self.state().link.as_ref().map(|link| (link.facts.peer, link.is_member()))
-    }
-
-    /// Closes the connection, so that new hellos are exchanged.
-    pub(super) fn disconnect(&self, cause: &TransportError) {
-        if let Some(connection) = self.connection() {
-            close(&connection, cause);
+        (was != standing.is_ok()).then_some((facts, standing))
+    };
+    match changed {
+        Some((facts, Ok(()))) => shared.events.up(&facts.peer),
+        Some((_, Err(cause))) => {
+            peer.log_guest(&cause);
+            shared.events.down(peer.node, &cause);
         }
+        None => {}
     }
-
-    /// Whether to use this connection, and whether its peer is a member.
-    fn admits(
-        &self,
-        shared: &Shared,
-        facts: &LinkFacts,
-    ) -> Result<Result<(), TransportError>, TransportError> {
-        let state = self.state();
-        let standing = judge(facts, &shared.directory(), state.seen.as_ref());
-        let current = state.link.as_ref().map(|link| (&link.facts, link.is_member()));
-        admit((facts, standing.is_ok()), current)?;
-        Ok(standing)
-    }
-
-    /// Checks the connection again, and reports a change.
-    pub(super) async fn judge_again(self: Arc<Self>, shared: Arc<Shared>) {
-        let turn = self.turn.lock().await;
-        let directory = shared.directory().clone();
-        let changed = {
-            let mut state = self.state();
-            let seen = state.seen;
-            let Some(link) = &state.link else { return };
-            let facts = link.facts;
-            if let Err(foreign) = check_origin(self.node, directory.origin, facts.origin) {
-                close(&link.connection, &foreign);
-                return;
-            }
-            let standing = judge(&facts, &directory, seen.as_ref());
-            let was = link.member.swap(standing.is_ok(), Ordering::AcqRel);
-            if standing.is_ok() {
-                state.seen = Some(facts.seen());
-            }
-            (was != standing.is_ok()).then_some((facts, standing))
-        };
-        match changed {
-            Some((facts, Ok(()))) => shared.events.up(&facts.peer),
-            Some((_, Err(cause))) => {
-                self.log_guest(&cause);
-                shared.events.down(self.node, &cause);
-            }
-            None => {}
-        }
-        drop(turn);
-    }
-
-    fn log_guest(&self, cause: &TransportError) {
-        let text = cause.to_string();
-        let mut state = self.state();
-        if state.logged != text {
-            tracing::warn!(node = %self.node, "treating a peer as a guest: {text}");
-            state.logged = text;
-        }
-    }
+    drop(turn);
 }
 
 /// Accepts connections until the endpoint is closed.
@@ -280,7 +144,8 @@ async fn use_accepted(shared: &Arc<Shared>, greeted: Greeted) -> Result<(), Tran
     let peer =
         shared.peer_or_guest(node).ok_or(unknown).inspect_err(|error| close(&greeted.connection, error))?;
     let turn = peer.turn.lock().await;
-    let standing = peer.admits(shared, &facts).inspect_err(|error| close(&greeted.connection, error))?;
+    let standing =
+        peer.admits(&shared.directory(), &facts).inspect_err(|error| close(&greeted.connection, error))?;
     let connection = greeted.answer(shared).await?;
     use_connection(shared, &peer, connection, facts, standing);
     drop(turn);
@@ -294,7 +159,7 @@ async fn use_dialled(
     facts: LinkFacts,
 ) -> Result<(), TransportError> {
     let turn = peer.turn.lock().await;
-    let standing = peer.admits(shared, &facts).inspect_err(|error| close(&connection, error))?;
+    let standing = peer.admits(&shared.directory(), &facts).inspect_err(|error| close(&connection, error))?;
     use_connection(shared, peer, connection, facts, standing);
     drop(turn);
     Ok(())
@@ -370,7 +235,7 @@ async fn session_ended(shared: &Arc<Shared>, peer: &Arc<Peer>, serial: u64, caus
 
 /// Dials a peer while it has an address and no connection. Ends when the peer is removed or the
 /// transport stops.
-pub(super) async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>) {
+async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>) {
     let node = peer.node;
     let (first, longest) = shared.tuning.redial;
     let courtesy = if shared.hello.node > node { COURTESY } else { Duration::ZERO };

@@ -12,10 +12,10 @@ use tidelog_wire::ids::NodeId;
 use tokio::task::JoinSet;
 
 use super::ended_process::process_ended;
-use super::error::Remote;
+use super::error::{Remote, TransportError};
 use super::frames::{Drain, FRAME_HEAD, Kind, broken_off, lane_of, read_frame, send_lane};
 use super::link::LinkFacts;
-use super::{Shared, TransportError};
+use super::shared::Shared;
 use super::{bulk, echo};
 use crate::core::Lane;
 

@@ -7,12 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quinn::VarInt;
+use tidelog_engine::directory::identity::Identity;
 use tidelog_tls::Credentials;
 use tidelog_wire::address::Address;
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::limits::{MIB, PEER_FRAME_BYTES_MAX, STREAM_WINDOW_BYTES};
 
-use super::{Directory, Identity, Resolver, TransportError};
+use super::directory::Directory;
+use super::error::TransportError;
+use super::resolve::Resolver;
 use crate::core::Lane;
 
 /// Configuration of a transport.

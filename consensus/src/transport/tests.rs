@@ -20,8 +20,9 @@ use tidelog_wire::ids::{BootEpoch, ClusterId, GroupId, Incarnation, NodeId, Raft
 use tidelog_wire::limits::MESSAGE_BYTES_MAX;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
+use super::bulk::BulkReader;
 use super::*;
 use crate::core::Lane;
 

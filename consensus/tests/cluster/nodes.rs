@@ -17,13 +17,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use clock::TestClock;
 use tempfile::TempDir;
+use tidelog_consensus::Node;
 use tidelog_consensus::apply::catalogue::channel::ChannelState;
 use tidelog_consensus::entry::{Command, MetaCommand, NewChannel};
 use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_consensus::raft_log::{EngineLogOptions, open_engine_log};
 use tidelog_consensus::runtime::{
-    Addresses, CheckpointPace, Fatal, Node, NodeConfig, NodeHandle, NodeTuning, Reformat, Start, StartError,
+    Addresses, CheckpointPace, Fatal, NodeConfig, NodeHandle, NodeTuning, Reformat, Start, StartError,
     TokioExecutor,
 };
 use tidelog_engine::directory::OpenError;

@@ -23,13 +23,14 @@ use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tidelog_archive::remote;
+use tidelog_consensus::Node;
 use tidelog_consensus::apply::versions::{APPLY_VERSION, TEST_APPLY_VERSION};
 use tidelog_consensus::core::Ticks;
 use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::raft_log::open_engine_log;
 use tidelog_consensus::runtime::{
-    Addresses, ArchiveConfig, CheckpointPace, Fatal, Node, NodeConfig, NodeHandle, NodeTuning, Reformat,
-    ScrubPace, Start, SystemClock, TokioExecutor,
+    Addresses, ArchiveConfig, CheckpointPace, Fatal, NodeConfig, NodeHandle, NodeTuning, Reformat, ScrubPace,
+    Start, SystemClock, TokioExecutor,
 };
 use tidelog_engine::directory::lock::{self, LockError};
 use tidelog_engine::storage::Storage;

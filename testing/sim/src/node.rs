@@ -16,6 +16,7 @@ use std::sync::atomic::AtomicI64;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_consensus::Node;
 use tidelog_consensus::apply::versions::TEST_APPLY_VERSION;
 use tidelog_consensus::apply::{Catalogue, Machines};
 use tidelog_consensus::core::{Committed, CoreLimits, GroupStatus, Input, Persist};
@@ -23,8 +24,8 @@ use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::outcome::Outcome;
 use tidelog_consensus::raft_log::{RaftLog, RaftLogError, SimLog, SimLogOptions};
 use tidelog_consensus::runtime::{
-    Addresses, ArchiveConfig, CheckpointPace, Executor, Fatal, Node, NodeConfig, NodeHandle, NodeTuning,
-    Readiness, Reformat, Start, StartError, WhenDiskFull,
+    Addresses, ArchiveConfig, CheckpointPace, Executor, Fatal, NodeConfig, NodeHandle, NodeTuning, Readiness,
+    Reformat, Start, StartError, WhenDiskFull,
 };
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::{Checkpoint, Engine};

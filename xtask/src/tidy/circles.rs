@@ -9,7 +9,15 @@ use super::{Report, is_test, without_inline_tests};
 use crate::tree::Tree;
 
 /// Folders without such circles.
-const FREE: [&str; 4] = ["consensus/src/apply", "consensus/src/core", "broker/src", "tools/src"];
+const FREE: [&str; 7] = [
+    "consensus/src/apply",
+    "consensus/src/core",
+    "consensus/src/maintenance",
+    "consensus/src/runtime",
+    "consensus/src/transport",
+    "broker/src",
+    "tools/src",
+];
 
 /// Modules, and those that each of them imports.
 type Imports = BTreeMap<String, BTreeSet<String>>;

@@ -8,7 +8,7 @@
 //!
 //! If the leader's clock is ahead, the records of its logs stay longer.
 //!
-//! Not here: asking the nodes, and what is removed (`super::retention`).
+//! Not here: asking the nodes (`super::time_sync`), and what is removed (`crate::maintenance`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};

@@ -16,19 +16,18 @@
 //! (`super::peer_views`), and what clients notice (the front-ends).
 
 use std::collections::VecDeque;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_wire::ids::{GroupId, RaftIndex};
 
-use super::meta_requests::Question;
+use super::member_state::RECENT;
+use super::question::Question;
 use crate::apply::Catalogue;
 use crate::apply::catalogue::node_state::NodeState;
 use crate::runtime::handle::NodeHandle;
 
-/// A confirmation is recent for this time.
-pub(super) const RECENT: Duration = Duration::from_secs(2);
 /// A confirmation expires after this time. It is ten times as long as an election may take.
 const VALID: Duration = Duration::from_secs(10);
 /// Time between two confirmations.
@@ -52,31 +51,6 @@ pub enum Confirmation {
     /// The node is cut off, or has just started. It may know users and permissions that were removed
     /// long ago.
     Missing,
-}
-
-/// The last confirmation of a node.
-#[derive(Debug, Default)]
-pub(in crate::runtime) struct Confirmed {
-    /// Its time on the node's clock in microseconds, plus one. 0 before the first one.
-    at: AtomicU64,
-    /// Whether the node has run without a confirmation for [`VALID`].
-    gives_up_leadership: AtomicBool,
-}
-
-impl Confirmed {
-    /// The catalogue has all changes from before this time.
-    pub(super) fn at(&self) -> Option<Duration> {
-        self.at.load(Ordering::Acquire).checked_sub(1).map(Duration::from_micros)
-    }
-
-    fn raise(&self, at: Duration) {
-        let micros = u64::try_from(at.as_micros()).unwrap_or(u64::MAX);
-        self.at.fetch_max(micros.saturating_add(1), Ordering::AcqRel);
-    }
-
-    pub(super) fn gives_up_leadership(&self) -> bool {
-        self.gives_up_leadership.load(Ordering::Relaxed)
-    }
 }
 
 impl NodeHandle {
@@ -122,7 +96,8 @@ impl NodeHandle {
 
     fn note_confirmation(&self, at: Duration) {
         if self.is_registered(&self.catalogue()) {
-            self.restart_absences_after_gap(at);
+            let before = self.shared.confirmed.at().unwrap_or_default();
+            self.shared.peer_views.restart_absences_after_gap(before, at);
             self.shared.confirmed.raise(at);
         }
     }
@@ -182,18 +157,8 @@ impl NodeHandle {
         index.map(|index| Bytes::copy_from_slice(&index.get().to_le_bytes())).unwrap_or_default()
     }
 
-    /// Confirms the catalogue and exchanges views with the peers, until the node stops.
-    pub(in crate::runtime) async fn keep_contact(self) {
-        let mut stopping = self.watch_stopping();
-        tokio::select! {
-            biased;
-            _ = stopping.wait_for(|stopping| *stopping) => {}
-            () = self.keep_confirming() => {}
-            () = self.keep_views() => {}
-        }
-    }
-
-    async fn keep_confirming(&self) {
+    /// Confirms the catalogue regularly, for ever.
+    pub(in crate::runtime) async fn confirm_regularly(self) {
         let (executor, clock) = (&self.shared.executor, &self.shared.clock);
         let started = clock.now();
         // Indexes that are not applied yet, with the times of their questions. On a busy node, apply

@@ -30,7 +30,8 @@ use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::lost_replicas::LostReplicas;
-use super::meta_requests::{Question, ask_leader};
+use super::meta_requests::ask_leader;
+use super::question::Question;
 use crate::apply::Catalogue;
 use crate::apply::catalogue::group_placement::UNBOUND;
 use crate::apply::catalogue::node_state::NodeState;
@@ -105,7 +106,7 @@ struct Acted {
 
 impl Membership {
     /// Works until the node stops.
-    pub(in crate::runtime) async fn keep(mut self) {
+    pub(in crate::runtime) async fn run(mut self) {
         let mut catalogue = self.node.watch_catalogue();
         let mut statuses = self.node.watch_statuses();
         let mut stopping = self.node.watch_stopping();

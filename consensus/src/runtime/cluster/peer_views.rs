@@ -14,17 +14,14 @@
 //! Views are hints for clients and for the choice of a leader. No decision about data uses them.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::poll_fn;
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_wire::fields::{FieldReader, FieldWriter};
-use tidelog_wire::ids::{BootEpoch, GroupId, NodeId};
+use tidelog_wire::ids::{GroupId, NodeId};
 
-use super::confirmation::{Confirmation, RECENT};
-use super::meta_requests::Question;
+use super::confirmation::Confirmation;
+use super::member_state::{GONE, LISTED_MAX, View};
+use super::question::Question;
 use crate::core::GroupStatus;
 use crate::runtime::handle::NodeHandle;
 
@@ -32,61 +29,6 @@ use crate::runtime::handle::NodeHandle;
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How long a node waits for the views of its peers.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
-/// An absent node is gone after this time. A restart is usually faster.
-const GONE: Duration = Duration::from_secs(5);
-/// Most nodes, and most groups, in a view. So it fits into the answer to an RPC.
-pub(super) const LISTED_MAX: usize = 2_048;
-
-/// What one peer has told.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct View {
-    serving: BTreeSet<NodeId>,
-    leaders: BTreeMap<GroupId, NodeId>,
-}
-
-impl View {
-    fn encode(&self) -> Bytes {
-        let mut out = FieldWriter::new();
-        out.set(&self.serving, LISTED_MAX).map(&self.leaders, LISTED_MAX);
-        out.into_bytes().into()
-    }
-
-    fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut from = FieldReader::new(bytes);
-        let serving = from.set("serving", LISTED_MAX).ok()?;
-        let leaders = from.map("leaders", LISTED_MAX).ok()?;
-        from.end().ok().map(|()| Self { serving, leaders })
-    }
-}
-
-/// What a node knows about the others.
-#[derive(Debug, Default)]
-pub(in crate::runtime) struct PeerViews(Mutex<Known>);
-
-#[derive(Debug, Default)]
-struct Known {
-    /// The answers to the last question.
-    views: BTreeMap<NodeId, View>,
-    /// Which start of each node is absent, and since when.
-    absent: BTreeMap<NodeId, (BootEpoch, Duration)>,
-}
-
-impl PeerViews {
-    fn known(&self) -> MutexGuard<'_, Known> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Whether `node` has told that it serves. `None` if it did not answer the last question.
-    pub(super) fn serves(&self, node: NodeId) -> Option<bool> {
-        self.known().views.get(&node).map(|view| view.serving.contains(&node))
-    }
-
-    /// A peer that knows the leader of `group`, and that leader.
-    pub(super) fn leader(&self, group: GroupId) -> Option<(NodeId, NodeId)> {
-        self.known().views.iter().find_map(|(peer, view)| Some((*peer, *view.leaders.get(&group)?)))
-    }
-}
-
 impl NodeHandle {
     /// The nodes that serve clients, as far as this node and its peers know.
     #[must_use]
@@ -139,11 +81,6 @@ impl NodeHandle {
             .find(|node| shared.peer_views.serves(*node) == Some(true) && !shared.full_disks.is_full(*node))
     }
 
-    pub(super) fn connected_peers(&self) -> BTreeSet<NodeId> {
-        let peers = self.transport().into_iter().flat_map(|transport| transport.connected());
-        peers.map(|hello| hello.node).collect()
-    }
-
     /// This node and the connected members, without those that are cut off.
     fn serving_neighbours(&self) -> BTreeSet<NodeId> {
         let mut serving = self.connected_peers();
@@ -162,18 +99,8 @@ impl NodeHandle {
         View { serving, leaders }.encode()
     }
 
-    /// Call it before the node records a confirmation of the time `at`. If the previous one is old, this
-    /// node may have been the one that was away. Then the absences since prove nothing.
-    pub(super) fn restart_absences_after_gap(&self, at: Duration) {
-        let before = self.shared.confirmed.at().unwrap_or_default();
-        if at.saturating_sub(before) >= RECENT {
-            let mut known = self.shared.peer_views.known();
-            known.absent.retain(|_, (_, since)| before.saturating_sub(*since) >= GONE);
-        }
-    }
-
     /// Asks the peers for their views, for ever.
-    pub(super) async fn keep_views(&self) {
+    pub(in crate::runtime) async fn exchange_views(self) {
         loop {
             let statuses = self.group_status();
             let unled = statuses.iter().filter(|status| status.leader.is_none()).take(LISTED_MAX);
@@ -200,28 +127,6 @@ impl NodeHandle {
             (record.node, before.copied().unwrap_or((record.boot_epoch, now)))
         });
         known.absent = absent.collect();
-    }
-
-    /// Asks all connected members at once, and passes each answer to `take` until that returns
-    /// something. Starts no tasks, so nothing holds the node after the caller has stopped waiting.
-    pub(super) async fn ask_peers<T>(
-        &self,
-        question: Question,
-        mut take: impl FnMut(NodeId, &[u8]) -> Option<T>,
-    ) -> Option<T> {
-        let (transport, question) = (self.transport()?, question.encode());
-        let peers = self.connected_peers().into_iter();
-        let mut open: Vec<_> = peers.map(|peer| (peer, transport.ask(peer, question.clone()))).collect();
-        poll_fn(|context| {
-            let mut found = None;
-            open.retain_mut(|(peer, asked)| {
-                let Poll::Ready(answer) = asked.as_mut().poll(context) else { return true };
-                found = found.take().or_else(|| take(*peer, &answer.ok()?));
-                false
-            });
-            if found.is_some() || open.is_empty() { Poll::Ready(found) } else { Poll::Pending }
-        })
-        .await
     }
 }
 

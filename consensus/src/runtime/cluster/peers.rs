@@ -19,7 +19,8 @@ use crate::core::{ENTRIES_MAX, ExportRequest, FetchSnapshot, Input, Lane};
 use crate::metrics::NodeMetrics;
 use crate::runtime::full_disks::FullDisks;
 use crate::runtime::snapshots::SnapshotManager;
-use crate::runtime::threads::raft_thread::{Inbox, Peers};
+use crate::runtime::threads::deferred::Peers;
+use crate::runtime::threads::inbox::Inbox;
 use crate::transport::{Identity, Network, PeerEvents, TransportError};
 
 /// Smaller messages are decoded without a check of their fields.

@@ -28,7 +28,8 @@ use tidelog_wire::fields::{FieldReader, FieldWriter};
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::confirmation::Confirmation;
-use super::meta_requests::Question;
+use super::member_state::Readiness;
+use super::question::Question;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
 use crate::placement::{LeaderReport, Missing, ReplicaReadiness, replicas_ready, reports};
@@ -43,23 +44,6 @@ const CONFIRM_MAX: Duration = Duration::from_millis(500);
 const VOTER: u8 = 1;
 const SETTLED: u8 = 2;
 const NEEDED: u8 = 4;
-
-/// Whether a node is ready, and what it waits for.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Readiness {
-    /// The catalogue lists this start of the node, each intended replica counts, and the node is not cut
-    /// off.
-    pub ready: bool,
-    /// Whether the catalogue lists this start of the node, so that clients can find it.
-    pub registered: bool,
-    /// The intended replicas of the node, by group, and what each lacks.
-    pub replicas: Vec<ReplicaReadiness>,
-    /// Halted replicas, each with the error code and the next step.
-    pub halted: Vec<(GroupId, String)>,
-}
-
-/// The newest result, and the time at which its check began.
-pub(in crate::runtime) type LastReadiness = tokio::sync::Mutex<Option<(Duration, Readiness)>>;
 
 impl NodeHandle {
     /// Checks with the leaders of this node's groups whether its replicas count. Takes up to 1.3 s

@@ -18,15 +18,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ReplicaId};
+use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 use tokio::sync::Mutex;
 
 use super::meta_requests::{ForwardOutcome, ask_leader};
 use super::registration_step::{NextAction, NotRegistered, RegistrationStep};
-use crate::apply::Catalogue;
 use crate::entry::NodeRecord;
-use crate::placement::may_start;
-use crate::runtime::config::GivenUp;
+use crate::runtime::config::{GivenUp, Reformat};
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::replicas::Replicas;
 
@@ -34,15 +32,6 @@ use crate::runtime::replicas::Replicas;
 const IDLE: Duration = Duration::from_secs(1);
 /// First and longest pause after an attempt.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
-
-/// Why a node must start again with a new incarnation, and what it then gives up.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reformat {
-    /// What is given up.
-    pub given_up: GivenUp,
-    /// The evidence for it.
-    pub why: String,
-}
 
 /// The task that keeps the node registered.
 pub(in crate::runtime) struct Registration {
@@ -56,7 +45,7 @@ pub(in crate::runtime) struct Registration {
 
 impl Registration {
     /// Runs until the node stops or needs a new incarnation.
-    pub(in crate::runtime) async fn keep(self) {
+    pub(in crate::runtime) async fn run(self) {
         let mut catalogue = self.node.watch_catalogue();
         let mut stopping = self.node.watch_stopping();
         let mut told = String::new();
@@ -169,19 +158,4 @@ impl Registration {
             }
         }
     }
-}
-
-/// The replica of the meta group that a node may start. Waits up to 1 s until the catalogue on this node
-/// lists it, and until its predecessor is not needed any more.
-pub(super) async fn meta_replica_of(
-    node: &NodeHandle,
-    asking: NodeId,
-    incarnation: Incarnation,
-) -> Option<ReplicaId> {
-    const PATIENCE: Duration = Duration::from_secs(1);
-    let mut catalogue = node.watch_catalogue();
-    let replica = |catalogue: &Catalogue| may_start(catalogue, GroupId::META, asking, incarnation);
-    let there = catalogue.wait_for(|catalogue| replica(catalogue).is_some());
-    let there = node.shared.executor.timeout(PATIENCE, there).await.ok()?.ok()?;
-    replica(&there)
 }

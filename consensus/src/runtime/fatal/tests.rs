@@ -8,9 +8,10 @@ use tidelog_wire::ids::{GroupId, TimestampMs};
 use tokio::sync::watch;
 
 use super::*;
+use crate::Node;
 use crate::entry::{Command, MetaCommand};
+use crate::runtime::SystemClock;
 use crate::runtime::one_node::{PATIENCE, config, serves};
-use crate::runtime::{Node, SystemClock};
 
 /// A clock that panics on the thread with the given name. All threads of a node use it.
 #[derive(Debug)]

@@ -18,7 +18,7 @@ use crate::transport::TransportError;
 
 /// Why an operation on a replica of this node failed.
 #[derive(Debug, thiserror::Error)]
-pub(in crate::runtime) enum ReplicaError {
+pub(crate) enum ReplicaError {
     /// Apply cannot restore or continue the group's state.
     #[error(transparent)]
     Apply(#[from] ApplyError),

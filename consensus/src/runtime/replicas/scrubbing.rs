@@ -16,22 +16,10 @@
 //! | disk | half of the time, and 128 MiB/s; 4 MiB at a time, on a blocking thread |
 //! | scrubs of one log | one per hour, and only for damage that the previous one did not see |
 //!
-//! Damage that no read has found is found by the regular scrubs. They wait while a scrub of this file
-//! runs.
-//!
-//! | file | content |
-//! |---|---|
-//! | `regular` | the task that verifies all data once per interval |
-//! | `schedule` | the order and the pace of the regular scrubs |
-//! | `reading` | how they read each kind of data, and what follows from damage |
-//! | `progress` | their progress on the disk |
+//! Damage that no read has found is found by the regular scrubs (`crate::maintenance`). They wait while a
+//! scrub of this file runs.
 //!
 //! Not here: the verification itself (the engine), and the repair (`super::repair`).
-
-mod progress;
-mod reading;
-pub(in crate::runtime) mod regular;
-mod schedule;
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -133,7 +121,7 @@ impl Scrubs {
         self.task = Some(executor.start(async move {
             let (snapshots, turn) = {
                 let replicas = replicas.lock().await;
-                (Arc::clone(&replicas.snapshots), Arc::clone(&replicas.scrub_turn))
+                (Arc::clone(&replicas.snapshots), Arc::clone(&replicas.scan_turn))
             };
             let _turn = turn.lock().await;
             (log, scrub(&snapshots, &readers, log).await)
@@ -207,7 +195,7 @@ async fn scrub(snapshots: &Arc<SnapshotManager>, readers: &LogReaders, log: LogI
             Ok(Some(piece)) if piece.next > next => {
                 let metrics = &snapshots.metrics;
                 metrics.scrubbed_bytes.add(piece.bytes);
-                metrics.scrub_damage.add_len(unknown(&known, &piece).count());
+                metrics.scrub_damage.add_len(new_damage(&known, &piece).count());
                 (next, misses) = (piece.next, 0);
             }
             Ok(_) => {
@@ -223,7 +211,10 @@ async fn scrub(snapshots: &Arc<SnapshotManager>, readers: &LogReaders, log: LogI
 }
 
 /// The bad ranges of a piece that were not among the `known` damage before.
-fn unknown<'a>(known: &'a [Range<Offset>], piece: &'a Verified) -> impl Iterator<Item = &'a BadRange> {
+pub(crate) fn new_damage<'a>(
+    known: &'a [Range<Offset>],
+    piece: &'a Verified,
+) -> impl Iterator<Item = &'a BadRange> {
     let covers = |bad: &BadRange, known: &Range<Offset>| {
         known.start <= bad.offsets.start && bad.offsets.end <= known.end
     };

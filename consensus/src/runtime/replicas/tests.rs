@@ -48,7 +48,7 @@ async fn a_replaced_replica_never_starts_again() {
         writer: ToWriter::new().0,
         apply,
         checkpointer: crossbeam_channel::unbounded().0,
-        scrub_turn: Arc::default(),
+        scan_turn: Arc::default(),
     };
     let refused = replicas.begin(GROUP, ReplicaId(3), None).await.unwrap_err();
     assert!(matches!(refused, ReplicaError::Replaced { successor: ReplicaId(5), .. }), "{refused}");

@@ -5,7 +5,7 @@
 //! it is durable. The request is repeated about every second and dropped after 30 s. If a follower
 //! still needs the snapshot, the core requests it again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,15 +14,11 @@ use tidelog_wire::ids::{GroupId, RaftIndex};
 use super::{Open, SnapshotManager, locked};
 use crate::core::{ExportRequest, Input};
 use crate::runtime::replicas::error::ReplicaError;
-use crate::runtime::threads::apply_thread::ApplyInput;
+use crate::runtime::threads::apply_queue::ApplyInput;
 use crate::snapshot::{SnapshotError, build_manifest};
 
 /// How long an export waits for a new checkpoint.
 const PATIENCE: Duration = Duration::from_secs(30);
-
-/// Groups whose next checkpoint must be exported: the entry that it must include, and since when
-/// the export waits.
-pub(super) type WantedExports = BTreeMap<GroupId, (RaftIndex, Option<Duration>)>;
 
 impl SnapshotManager {
     /// Exports the group's newest checkpoint, or requests a newer one.

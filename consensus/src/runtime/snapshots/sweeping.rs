@@ -4,11 +4,9 @@
 //! Files that an installation needs are never removed. Before the installation ends, they are
 //! pinned. After a crash, the install mark in the raft log protects them.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_engine::replica::Engine;
 use tidelog_wire::ids::GroupId;
 
 use super::{Fetch, Open, SnapshotManager, locked};
@@ -16,12 +14,6 @@ use crate::snapshot::{discard_staged, staged_groups};
 
 /// How long staged files are kept although no fetch needs them.
 const KEPT: Duration = Duration::from_secs(600);
-
-/// The groups that already had staged files when the node started.
-pub(super) fn left_behind(engine: &Engine) -> BTreeMap<GroupId, Fetch> {
-    let groups = staged_groups(engine.storage().as_ref(), engine.dir());
-    groups.into_iter().map(|group| (group, Fetch::default())).collect()
-}
 
 impl SnapshotManager {
     /// Removes staged files that were not needed for a long time.

@@ -15,7 +15,7 @@ use super::*;
 use crate::apply::Machines;
 use crate::core::EntryId;
 use crate::raft_log::{GroupWrite, InstallChange, InstallMark, SimLog, SimLogOptions};
-use crate::runtime::threads::apply_thread::ApplyInput;
+use crate::runtime::threads::apply_queue::ApplyInput;
 use crate::snapshot::{FetchLimits, Fetcher, Manifest, staged_groups};
 
 const PATIENCE: Duration = Duration::from_secs(30);

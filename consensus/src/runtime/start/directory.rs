@@ -15,15 +15,29 @@
 
 use std::io::ErrorKind;
 use std::path::Path;
+use std::sync::Arc;
 
 use tidelog_engine::directory::identity::{Identity, IdentityError};
-use tidelog_engine::directory::{NewIdentity, OpenError};
+use tidelog_engine::directory::{NewIdentity, OpenError, Options};
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::{Storage, parent};
 use tidelog_wire::ids::{GroupId, Incarnation};
 
-use super::recover::engine_options;
+use crate::runtime::clock::EngineClock;
 use crate::runtime::config::{GivenUp, NodeConfig, Start, StartError};
+
+/// The options with which a node opens its engine.
+pub(super) fn engine_options(config: &NodeConfig) -> Options {
+    Options {
+        progress: Some(config.metrics.clone()),
+        clock: Some(Arc::new(EngineClock(Arc::clone(&config.clock)))),
+        reserve_bytes: config.tuning.reserve_bytes,
+        open_threads: config.tuning.open_threads,
+        #[cfg(feature = "defects")]
+        defects: crate::defects::of_engine(),
+        ..Options::new(config.clock.wall())
+    }
+}
 
 /// Formats a new directory if the configuration allows it. Otherwise checks that the directory
 /// belongs to this node, and gives it a new incarnation if the configuration requires that.

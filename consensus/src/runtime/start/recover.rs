@@ -31,7 +31,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use raft::eraftpb::HardState;
-use tidelog_engine::directory::Options;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::replica::{Checkpoint, Engine};
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, ReplicaId, Term};
@@ -48,7 +47,6 @@ use crate::defects::{Defect, plays};
 use crate::raft_log::GroupLog;
 use crate::raft_log::{GroupWrite, RaftLog};
 use crate::recover::only_voter;
-use crate::runtime::clock::EngineClock;
 use crate::runtime::config::{NodeConfig, Start, StartError};
 use crate::runtime::replicas::beginning::{Beginning, Held};
 use crate::runtime::replicas::error::ReplicaError;
@@ -176,7 +174,7 @@ fn core(
 /// it first gets a new incarnation.
 fn open(config: &NodeConfig, notes: &mut Vec<String>) -> Result<(Arc<Engine>, Arc<dyn RaftLog>), StartError> {
     let open = |notes: &mut Vec<String>| -> Result<_, StartError> {
-        let options = engine_options(config);
+        let options = directory::engine_options(config);
         let engine = Engine::open(Arc::clone(&config.storage), &config.data_dir, options)?;
         let raft_log = raft_log::open(config, &engine, notes)?;
         Ok((engine, raft_log))
@@ -195,18 +193,6 @@ fn open(config: &NodeConfig, notes: &mut Vec<String>) -> Result<(Arc<Engine>, Ar
         config.incarnation
     ));
     open(notes)
-}
-
-pub(super) fn engine_options(config: &NodeConfig) -> Options {
-    Options {
-        progress: Some(config.metrics.clone()),
-        clock: Some(Arc::new(EngineClock(Arc::clone(&config.clock)))),
-        reserve_bytes: config.tuning.reserve_bytes,
-        open_threads: config.tuning.open_threads,
-        #[cfg(feature = "defects")]
-        defects: crate::defects::of_engine(),
-        ..Options::new(config.clock.wall())
-    }
 }
 
 /// All groups on the disk. The meta group comes first, because its catalogue is needed for the

@@ -15,27 +15,64 @@
 //! Not here: how entries are applied (`super::apply_thread`), and the lock
 //! (`super::combining_queue`).
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use super::apply_thread::{ApplyInput, ApplyThread};
-use super::combining_queue::{CombiningQueue, Worked};
-use crate::runtime::executor::{NextStep, NodeThread};
+use tidelog_wire::ids::{GroupId, LogId};
+use tokio::sync::oneshot;
+
+use super::combining_queue::{CombiningQueue, Worked, Worker};
+use crate::apply::{ApplyError, CheckpointDone};
+use crate::core::{ApplyTask, InstallSnapshot};
+use crate::runtime::replicas::error::ReplicaError;
 
 /// Maximum bytes of entries that a thread other than the apply thread applies at once.
 const HERE_BYTES_MAX: usize = 256 << 10;
 /// Rounds that such a thread works before it wakes the apply thread.
-const ROUNDS_MAX: u32 = 4;
-/// Interval of the apply thread's rounds if there are no inputs.
-const IDLE_WAIT: Duration = Duration::from_millis(100);
+pub(super) const ROUNDS_MAX: u32 = 4;
 /// Rounds of the apply thread without a delay, after which it trusts the disk again.
 const DOUBT_ROUNDS: u32 = 16;
 
-/// The inputs of apply, and the [`ApplyThread`] that processes them.
+/// An input of apply.
+pub(in crate::runtime) enum ApplyInput {
+    /// Apply these entries.
+    Apply(ApplyTask),
+    /// Whether this node leads the group.
+    Leads { group: GroupId, here: bool },
+    /// A checkpoint is durable.
+    Checkpointed(CheckpointDone),
+    /// A checkpoint could not be written. The older ones are still valid. A bug halts the replica.
+    CheckpointFailed(GroupId, Option<Box<ApplyError>>),
+    /// The raft log cannot delete old files until these groups have new checkpoints.
+    CheckpointSoon(Vec<GroupId>),
+    /// A kept checkpoint of the group is damaged: write a new one.
+    RenewCheckpoint(GroupId),
+    /// Stop (`true`) or allow (`false`) checkpoints of the group.
+    HoldCheckpoints(GroupId, bool, oneshot::Sender<()>),
+    /// Install a staged snapshot.
+    Install(InstallSnapshot),
+    /// The result of installing the snapshot's files and checkpoint.
+    Installed(InstallSnapshot, Result<(), ReplicaError>),
+    /// Restore the state machine of a group whose replica starts.
+    Open(GroupId, oneshot::Sender<Result<(), ApplyError>>),
+    /// Close the state machine and the logs of a group. The answer lists these logs.
+    Close(GroupId, oneshot::Sender<Vec<LogId>>),
+    /// Take a last checkpoint of every group, then answer.
+    Finish(oneshot::Sender<()>),
+    /// Do everything that is due.
+    Round,
+}
+
+/// Processes the inputs of apply.
+pub(super) trait Applier: Worker<ApplyInput, After = ()> + Send {
+    /// Whether these entries only append, and fit into existing segments.
+    fn is_quick(&self, task: &ApplyTask) -> bool;
+}
+
+/// The inputs of apply, and the worker that processes them.
 #[derive(Debug)]
 pub(in crate::runtime) struct ApplyBox {
-    queue: CombiningQueue<ApplyInput, ApplyThread>,
+    pub(super) queue: CombiningQueue<ApplyInput, Box<dyn Applier>>,
     /// Rounds until the disk is trusted again.
     doubt: AtomicU32,
     /// Number of running syncs of segments.
@@ -61,13 +98,14 @@ impl ApplyBox {
 
     /// Processes the queued inputs if that is quick. Otherwise wakes the apply thread.
     pub(super) fn work_here(&self) {
-        let may = |thread: &ApplyThread, items: &[ApplyInput]| self.is_quick(thread, items);
-        if self.queue.work_if(ROUNDS_MAX, may, |()| {}) == Worked::Left {
+        let worked =
+            self.queue.work_if(ROUNDS_MAX, |thread, items| self.is_quick(thread.as_ref(), items), |()| {});
+        if worked == Worked::Left {
             self.queue.call();
         }
     }
 
-    fn is_quick(&self, thread: &ApplyThread, items: &[ApplyInput]) -> bool {
+    fn is_quick(&self, thread: &dyn Applier, items: &[ApplyInput]) -> bool {
         if self.is_in_doubt() {
             return false;
         }
@@ -128,44 +166,5 @@ impl ApplyBox {
     /// Waits for inputs like the apply thread.
     pub(in crate::runtime) fn wait(&self, limit: Duration) -> bool {
         self.queue.wait(limit)
-    }
-}
-
-/// The loop of the apply thread: processes the inputs that no other thread processes.
-pub(in crate::runtime) struct ApplyLoop {
-    mailbox: Arc<ApplyBox>,
-}
-
-impl ApplyLoop {
-    /// Makes `thread` the worker of its queue.
-    pub(in crate::runtime) fn new(thread: ApplyThread) -> Self {
-        let mailbox = Arc::clone(&thread.mailbox);
-        mailbox.queue.set_worker(thread);
-        Self { mailbox }
-    }
-}
-
-impl NodeThread for ApplyLoop {
-    fn step(&mut self) -> NextStep {
-        if self.mailbox.has_ended() {
-            return NextStep::Never;
-        }
-        // A round is needed even without inputs: it starts due checkpoints and retries stalled
-        // groups.
-        self.mailbox.queue.put(ApplyInput::Round);
-        let worked = self.mailbox.queue.work(ROUNDS_MAX, |()| {});
-        assert!(worked != Worked::Broken, "a thread panicked while it applied entries");
-        if worked == Worked::Left { NextStep::Now } else { NextStep::Within(IDLE_WAIT) }
-    }
-
-    fn wait(&mut self, limit: Duration) -> bool {
-        self.mailbox.wait(limit)
-    }
-}
-
-/// Removes apply from its queue when the apply thread ends, even if it panicked.
-impl Drop for ApplyLoop {
-    fn drop(&mut self) {
-        drop(self.mailbox.queue.leave());
     }
 }

@@ -29,12 +29,12 @@ use tokio::sync::{mpsc, oneshot};
 use changes::leaves_several_voters;
 use removals::Removals;
 
-use super::apply_queue::ApplyBox;
+use super::apply_queue::{Applier, ApplyBox, ApplyInput, ROUNDS_MAX};
 use super::board::Board;
 use super::checkpoint_pace::Pacer;
 use super::checkpointer::CheckpointerInput;
-use super::combining_queue::Worker;
-use super::raft_thread::Inbox;
+use super::combining_queue::{Worked, Worker};
+use super::inbox::Inbox;
 use super::waiters::Waiters;
 use crate::apply::{ApplyError, CheckpointDone, Expiries, Machines};
 use crate::core::{ApplyTask, Committed, Input, InstallSnapshot, Token};
@@ -42,43 +42,16 @@ use crate::entry::MetaCommand;
 use crate::outcome::Outcome;
 use crate::runtime::clock::Clock;
 use crate::runtime::config::NodeTuning;
+use crate::runtime::executor::{NextStep, NodeThread};
 use crate::runtime::observer::Observer;
 use crate::runtime::replicas::error::ReplicaError;
 
 /// Entries that did not fit on the disk are applied again after this time.
 const STALL_PATIENCE: Duration = Duration::from_millis(250);
+/// Interval of the apply thread's rounds if there are no inputs.
+const IDLE_WAIT: Duration = Duration::from_millis(100);
 /// If the inputs take this long, the disk counts as slow.
 const SLOW: Duration = Duration::from_millis(2);
-
-/// An input of apply.
-pub(in crate::runtime) enum ApplyInput {
-    /// Apply these entries.
-    Apply(ApplyTask),
-    /// Whether this node leads the group.
-    Leads { group: GroupId, here: bool },
-    /// A checkpoint is durable.
-    Checkpointed(CheckpointDone),
-    /// A checkpoint could not be written. The older ones are still valid. A bug halts the replica.
-    CheckpointFailed(GroupId, Option<Box<ApplyError>>),
-    /// The raft log cannot delete old files until these groups have new checkpoints.
-    CheckpointSoon(Vec<GroupId>),
-    /// A kept checkpoint of the group is damaged: write a new one.
-    RenewCheckpoint(GroupId),
-    /// Stop (`true`) or allow (`false`) checkpoints of the group.
-    HoldCheckpoints(GroupId, bool, oneshot::Sender<()>),
-    /// Install a staged snapshot.
-    Install(InstallSnapshot),
-    /// The result of installing the snapshot's files and checkpoint.
-    Installed(InstallSnapshot, Result<(), ReplicaError>),
-    /// Restore the state machine of a group whose replica starts.
-    Open(GroupId, oneshot::Sender<Result<(), ApplyError>>),
-    /// Close the state machine and the logs of a group. The answer lists these logs.
-    Close(GroupId, oneshot::Sender<Vec<LogId>>),
-    /// Take a last checkpoint of every group, then answer.
-    Finish(oneshot::Sender<()>),
-    /// Do everything that is due.
-    Round,
-}
 
 /// The state and the connections of apply.
 pub(in crate::runtime) struct ApplyThread {
@@ -142,6 +115,51 @@ impl ApplyState {
     }
 }
 
+/// The loop of the apply thread: processes the inputs that no other thread processes.
+pub(in crate::runtime) struct ApplyLoop {
+    mailbox: Arc<ApplyBox>,
+}
+
+impl ApplyLoop {
+    /// Makes `thread` the worker of its queue.
+    pub(in crate::runtime) fn new(thread: ApplyThread) -> Self {
+        let mailbox = Arc::clone(&thread.mailbox);
+        mailbox.queue.set_worker(Box::new(thread));
+        Self { mailbox }
+    }
+}
+
+impl NodeThread for ApplyLoop {
+    fn step(&mut self) -> NextStep {
+        if self.mailbox.has_ended() {
+            return NextStep::Never;
+        }
+        // A round is needed even without inputs: it starts due checkpoints and retries stalled
+        // groups.
+        self.mailbox.queue.put(ApplyInput::Round);
+        let worked = self.mailbox.queue.work(ROUNDS_MAX, |()| {});
+        assert!(worked != Worked::Broken, "a thread panicked while it applied entries");
+        if worked == Worked::Left { NextStep::Now } else { NextStep::Within(IDLE_WAIT) }
+    }
+
+    fn wait(&mut self, limit: Duration) -> bool {
+        self.mailbox.wait(limit)
+    }
+}
+
+/// Removes apply from its queue when the apply thread ends, even if it panicked.
+impl Drop for ApplyLoop {
+    fn drop(&mut self) {
+        drop(self.mailbox.queue.leave());
+    }
+}
+
+impl Applier for ApplyThread {
+    fn is_quick(&self, task: &ApplyTask) -> bool {
+        !self.state.stalled.contains_key(&task.group) && self.machines.is_quick(task)
+    }
+}
+
 impl Worker<ApplyInput> for ApplyThread {
     type After = ();
 
@@ -170,11 +188,6 @@ impl Worker<ApplyInput> for ApplyThread {
 }
 
 impl ApplyThread {
-    /// Whether the task only writes to existing segments that have enough space.
-    pub(super) fn is_quick(&self, task: &ApplyTask) -> bool {
-        !self.state.stalled.contains_key(&task.group) && self.machines.is_quick(task)
-    }
-
     fn take(&mut self, input: ApplyInput) {
         match input {
             ApplyInput::Apply(task) => self.apply(task),

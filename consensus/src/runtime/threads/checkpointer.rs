@@ -25,8 +25,7 @@ use tidelog_engine::storage::bytes_below;
 use tidelog_wire::ids::LogId;
 use tokio::sync::oneshot;
 
-use super::apply_queue::ApplyBox;
-use super::apply_thread::ApplyInput;
+use super::apply_queue::{ApplyBox, ApplyInput};
 use crate::apply::{ApplyError, CheckpointJob, EarlySync};
 use crate::core::{Compaction, InstallSnapshot};
 use crate::metrics::NodeMetrics;

@@ -46,6 +46,15 @@ pub(super) trait Worker<I> {
     fn work(&mut self, items: &mut Vec<I>) -> Self::After;
 }
 
+/// So a queue need not name the type of its worker, which may hold other queues.
+impl<I, W: Worker<I> + ?Sized> Worker<I> for Box<W> {
+    type After = W::After;
+
+    fn work(&mut self, items: &mut Vec<I>) -> Self::After {
+        W::work(self, items)
+    }
+}
+
 /// A queue, and the worker that processes its items.
 pub(super) struct CombiningQueue<I, W> {
     items_max: usize,

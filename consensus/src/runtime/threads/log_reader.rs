@@ -13,11 +13,10 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, TryRecvError};
 
-use super::raft_thread::Inbox;
+use super::inbox::Inbox;
 use crate::core::{Input, LogRead};
 use crate::raft_log::RaftLog;
-use crate::runtime::executor::{NextStep, NodeThread, wait_for_input};
-use crate::runtime::stop::Ending;
+use crate::runtime::executor::{Ending, NextStep, NodeThread, wait_for_input};
 
 /// The connections of the log reader.
 pub(in crate::runtime) struct LogReader {

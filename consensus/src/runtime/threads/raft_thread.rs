@@ -19,34 +19,26 @@
 //!
 //! Not here: what the effects mean (`crate::core`), and the work of the other threads.
 
-mod inbox;
-
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use crossbeam_channel::Sender;
-use protobuf::Message as _;
 use raft::eraftpb::MessageType;
-use tidelog_wire::ids::{GroupId, NodeId};
+use tidelog_wire::ids::GroupId;
 
-pub(in crate::runtime) use inbox::Inbox;
-
-use super::apply_queue::ApplyBox;
-use super::apply_thread::ApplyInput;
+use super::apply_queue::{ApplyBox, ApplyInput};
 use super::board::Board;
 use super::checkpointer::CheckpointerInput;
 use super::combining_queue::{Worked, Worker};
+use super::deferred::{Last, Peers, Rest, send};
+use super::inbox::Inbox;
 use super::waiters::{Told, Waiters};
-use super::writer::{ToWriter, WriterInput};
-use crate::core::{
-    Answer, Effects, ExportRequest, FetchSnapshot, Input, InstallSnapshot, Lane, LogRead, NodeCore, Outgoing,
-    Role,
-};
+use super::writer_queue::{ToWriter, WriterInput};
+use crate::core::{Answer, Effects, Input, InstallSnapshot, LogRead, NodeCore, Outgoing, Role};
 use crate::metrics::NodeMetrics;
 use crate::runtime::clock::Clock;
-use crate::runtime::executor::{Executor, NextStep, NodeThread};
+use crate::runtime::executor::{NextStep, NodeThread};
 use crate::runtime::observer::Observer;
 
 /// Inputs that are fed to the core before its effects are collected.
@@ -54,69 +46,6 @@ const FEED_MAX: usize = 1024;
 /// Maximum number of missed ticks that a delayed thread makes up for. More would only cause
 /// elections.
 const TICKS_MADE_UP_MAX: u32 = 4;
-
-/// The work that remains after the core's lock is released.
-struct Rest {
-    /// Apply, if it got inputs.
-    apply: Option<Arc<ApplyBox>>,
-    last: Option<Last>,
-}
-
-/// Work that must wait until the runtime has run all tasks that are ready now, because callers wait
-/// for their results. With few processors, a thread or node that is woken earlier would take the
-/// processor from them.
-///
-/// The work is done on drop. So it is done even if the task that owns it never runs.
-struct Last {
-    /// Woken for new entries after the messages with the same entries were sent to the followers.
-    writer: Option<ToWriter>,
-    /// Commit notices, sent to the followers after the proposers got their answers.
-    notices: Vec<Outgoing>,
-    peers: Arc<dyn Peers>,
-}
-
-impl Drop for Last {
-    fn drop(&mut self) {
-        if let Some(writer) = &self.writer {
-            writer.wake();
-        }
-        self.notices.drain(..).for_each(|notice| send(self.peers.as_ref(), &notice));
-    }
-}
-
-/// Applies the new committed entries. Does the last work after all tasks that are ready now.
-fn after(executor: &dyn Executor, rest: Rest) {
-    if let Some(apply) = rest.apply {
-        apply.work_here();
-    }
-    let Some(last) = rest.last else { return };
-    if executor.defers_work() {
-        executor.spawn(Box::pin(async move {
-            let last = last;
-            tokio::task::yield_now().await;
-            drop(last);
-        }));
-    }
-}
-
-fn send(peers: &dyn Peers, outgoing: &Outgoing) {
-    match outgoing.message.write_to_bytes() {
-        Ok(bytes) => peers.send(outgoing.to, outgoing.lane, outgoing.group, bytes.into()),
-        Err(error) => tracing::error!("a message could not be encoded: {error}; report this as a bug"),
-    }
-}
-
-/// Sends messages to other nodes. Never blocks, and drops what cannot be sent.
-pub(in crate::runtime) trait Peers: Send + Sync + 'static {
-    /// Sends an encoded message.
-    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Bytes);
-    /// Starts to fetch a snapshot into staging. The raft thread gets the result.
-    fn fetch(&self, fetch: FetchSnapshot);
-    /// Releases what the fetch of the group holds, because its snapshot will not be installed.
-    fn abandon(&self, group: GroupId);
-    /// Starts to export the group's newest checkpoint, so that other nodes can fetch it.
-    fn export(&self, request: ExportRequest);
-}
 
 /// The core and its connections.
 pub(in crate::runtime) struct RaftThread {
@@ -211,7 +140,7 @@ impl RaftLoop {
         executor.thread.writer.wake();
         executor.publish();
         executor.thread.apply.call();
-        inbox.queue.set_worker(executor);
+        inbox.queue.set_worker(Box::new(executor));
         let next_tick = clock.now().saturating_add(tick);
         Self { inbox, clock, tick, next_tick }
     }

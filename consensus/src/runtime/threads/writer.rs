@@ -9,95 +9,22 @@
 //!
 //! The raft thread continues while the log writer waits for the disk, so heartbeats never wait.
 //!
-//! Sending on a channel wakes the thread that receives from it. So inputs and wake-ups have separate
-//! channels. The core sends all inputs of a pass, and one wake-up after the messages to followers
-//! have left. So one sync covers the pass.
-//!
-//! Wake-ups use the channel of the standard library, whose receiver sleeps at once. That of `crossbeam`
-//! first yields its processor, and on a busy machine it then misses the wake-up by up to 2 ms.
-//!
 //! Not here: what has to be persisted (`crate::core`).
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
-use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TryRecvError, unbounded};
+use crossbeam_channel::{RecvTimeoutError, TryRecvError};
 use tokio::sync::oneshot;
 
-use super::raft_thread::Inbox;
-use crate::core::{Input, Persist};
+use super::inbox::Inbox;
+use super::writer_queue::{WriterInput, WriterInputs};
+use crate::core::Input;
 use crate::metrics::NodeMetrics;
 use crate::raft_log::{GroupWrite, RaftLog, RaftLogError};
-use crate::runtime::executor::{NextStep, NodeThread};
+use crate::runtime::executor::{Ending, NextStep, NodeThread};
 use crate::runtime::fatal::Fatal;
-use crate::runtime::stop::Ending;
 use crate::votes::{Vote, Votes};
-
-/// Sends inputs to the log writer. The core limits the bytes of entries that are not durable.
-#[derive(Clone, Debug)]
-pub(in crate::runtime) struct ToWriter {
-    inputs: Sender<WriterInput>,
-    wakes: mpsc::SyncSender<()>,
-}
-
-impl ToWriter {
-    /// The two ends of the log writer's queue.
-    pub(in crate::runtime) fn new() -> (Self, WriterInputs) {
-        let (inputs, inputs_received) = unbounded();
-        let (wakes, wakes_received) = mpsc::sync_channel(1);
-        let wakes_received = Arc::new(Mutex::new(wakes_received));
-        (Self { inputs, wakes }, WriterInputs { inputs: inputs_received, wakes: wakes_received })
-    }
-
-    /// Queues `input` without waking the log writer: call [`ToWriter::wake`] afterwards. Drops `input`
-    /// if the log writer has ended.
-    pub(in crate::runtime) fn put(&self, input: WriterInput) {
-        self.inputs.send(input).unwrap_or_default();
-    }
-
-    /// Wakes the log writer for all queued inputs.
-    pub(in crate::runtime) fn wake(&self) {
-        // If the channel is full, the log writer has yet to receive an earlier wake-up. It will then
-        // take these inputs too.
-        self.wakes.try_send(()).unwrap_or_default();
-    }
-}
-
-/// The log writer's end of its queue.
-#[derive(Clone, Debug)]
-pub(in crate::runtime) struct WriterInputs {
-    inputs: Receiver<WriterInput>,
-    wakes: Arc<Mutex<mpsc::Receiver<()>>>,
-}
-
-impl WriterInputs {
-    fn wakes(&self) -> MutexGuard<'_, mpsc::Receiver<()>> {
-        self.wakes.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Takes all inputs. Returns `None` if there are none and all senders are gone.
-    fn take_all(&self) -> Option<Batch> {
-        // Checked first, because the last sender may add inputs before it is gone.
-        let open = self.wakes().try_recv() != Err(mpsc::TryRecvError::Disconnected);
-        let mut batch = Batch::default();
-        self.inputs.try_iter().for_each(|input| batch.add(input));
-        (open || !batch.is_empty()).then_some(batch)
-    }
-
-    /// Takes the wake-up that waits for the log writer, if there is one.
-    #[cfg(test)]
-    pub(super) fn is_woken(&self) -> bool {
-        self.wakes().try_recv().is_ok()
-    }
-}
-
-/// An input of the log writer.
-pub(in crate::runtime) enum WriterInput {
-    /// A persist of the core.
-    Persist(Persist),
-    /// A write of the runtime for a group without a running replica, with a request for an answer.
-    Note(GroupWrite, oneshot::Sender<()>),
-}
 
 /// Pause before a write to a full disk is retried.
 const FULL_PAUSE: Duration = Duration::from_millis(200);
@@ -115,6 +42,15 @@ pub(in crate::runtime) struct Batch {
 }
 
 impl Batch {
+    /// Takes all inputs. Returns `None` if there are none and all senders are gone.
+    fn take_from(queue: &WriterInputs) -> Option<Self> {
+        // Checked first, because the last sender may add inputs before it is gone.
+        let open = queue.wakes().try_recv() != Err(mpsc::TryRecvError::Disconnected);
+        let mut batch = Self::default();
+        queue.inputs.try_iter().for_each(|input| batch.add(input));
+        (open || !batch.is_empty()).then_some(batch)
+    }
+
     fn add(&mut self, input: WriterInput) {
         match input {
             WriterInput::Persist(persist) => {
@@ -159,7 +95,7 @@ impl NodeThread for Writer {
             // answered, as after a kill.
             return NextStep::Never;
         }
-        let Some(batch) = refused.or_else(|| self.inputs.take_all()) else { return NextStep::Never };
+        let Some(batch) = refused.or_else(|| Batch::take_from(&self.inputs)) else { return NextStep::Never };
         if batch.is_empty() {
             return NextStep::Within(Duration::MAX);
         }
@@ -215,12 +151,14 @@ mod tests {
     use std::io;
     use std::path::Path;
 
-    use crossbeam_channel::bounded;
+    use crossbeam_channel::{Sender, bounded};
     use raft::eraftpb::Entry;
     use tidelog_engine::storage::sim_disk::SimDisk;
     use tidelog_wire::ids::{GroupId, RaftIndex};
 
+    use super::super::writer_queue::ToWriter;
     use super::*;
+    use crate::core::Persist;
     use crate::raft_log::{GroupLog, SimLog, SimLogOptions};
     use crate::runtime::executor::run;
     use crate::runtime::one_node::executor;

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io;
+use std::sync::Mutex;
 
 use tidelog_wire::address::{Address, HostName};
 use tidelog_wire::ids::TimestampMs;

@@ -8,13 +8,14 @@ use tidelog_engine::replica::Checkpoint;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{OpenMode, Position, Storage};
 
-use super::super::recover::engine_options;
+use super::super::directory::engine_options;
 use super::*;
+use crate::Node;
 use crate::apply::genesis_checkpoint;
 use crate::core::Role;
 use crate::entry::{Command, MetaCommand};
+use crate::runtime::NodeHandle;
 use crate::runtime::one_node::{PATIENCE, config, serves};
-use crate::runtime::{Node, NodeHandle};
 
 const GROUP: GroupId = GroupId(1);
 

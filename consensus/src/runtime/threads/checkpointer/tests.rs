@@ -7,7 +7,7 @@ use tidelog_engine::storage::OpenMode;
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, SimDisk};
 use tidelog_wire::ids::{NodeId, RaftIndex, Term};
 
-use super::super::raft_thread::Inbox;
+use super::super::inbox::Inbox;
 use super::*;
 use crate::core::{ApplyTask, EntryId};
 use crate::raft_log::{SimLog, SimLogOptions};

@@ -1,9 +1,13 @@
 use std::sync::Mutex;
 
+use bytes::Bytes;
 use raft::eraftpb::Message;
+use tidelog_wire::ids::NodeId;
 
-use super::inbox::BURST_MIN;
+use super::super::deferred::after;
+use super::super::inbox::BURST_MIN;
 use super::*;
+use crate::core::{ExportRequest, FetchSnapshot, Lane};
 use crate::outcome::Outcome;
 use crate::runtime::TokioExecutor;
 

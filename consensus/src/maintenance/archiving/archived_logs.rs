@@ -16,12 +16,12 @@ use tidelog_engine::log::{LogReader, OldSegments};
 use tidelog_wire::ids::{LogId, Offset, Term, TimestampMs};
 use tokio::sync::Notify;
 
-use crate::runtime::cluster::limits::{Limits, Removal};
+use crate::maintenance::limits::{Limits, Removal};
 
 /// The archived segments of each log. Shared by the task that archives and the one that removes old
 /// records.
 #[derive(Debug, Default)]
-pub(in crate::runtime) struct ArchivedLogs {
+pub(in crate::maintenance) struct ArchivedLogs {
     logs: Mutex<BTreeMap<LogId, Known>>,
     asked: Notify,
 }
@@ -33,6 +33,14 @@ pub(super) struct Copied {
     pub(super) bytes: u64,
     /// It has no record that a compaction up to this offset removes.
     pub(super) compacted_to: Offset,
+}
+
+/// What a manifest says of an archived segment.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Details {
+    pub(super) bytes: u64,
+    /// Append time of the last record. `None` if the manifest is lost: then the segment expires with the next.
+    pub(super) appended: Option<TimestampMs>,
 }
 
 #[derive(Debug, Default)]
@@ -65,7 +73,7 @@ impl ArchivedLogs {
     }
 
     /// Has records removed from the nodes soon, after their copies were read back.
-    pub(in crate::runtime) fn ask_removal(&self, log: LogId, limits: Limits, removal: Removal) {
+    pub(in crate::maintenance) fn ask_removal(&self, log: LogId, limits: Limits, removal: Removal) {
         if self.logs().entry(log).or_default().removal.replace((limits, removal)).is_none() {
             self.ask();
         }
@@ -114,9 +122,9 @@ impl ArchivedLogs {
         });
     }
 
-    /// Forgets all other logs.
-    pub(super) fn retain(&self, led: &BTreeSet<LogId>) {
-        self.logs().retain(|log, _| led.contains(log));
+    /// Forgets the logs that this node no longer leads.
+    pub(super) fn retain(&self, is_led: impl Fn(LogId) -> bool) {
+        self.logs().retain(|log, _| is_led(*log));
     }
 
     pub(super) fn add(&self, copied: Copied) {
@@ -180,7 +188,7 @@ impl ArchivedLogs {
     }
 
     /// The append time of the oldest record of a log that only the nodes have. May block on a file.
-    pub(in crate::runtime) fn waits_since(
+    pub(in crate::maintenance) fn waits_since(
         &self,
         reader: &LogReader,
         segments: &mut OldSegments,
@@ -189,7 +197,7 @@ impl ArchivedLogs {
     }
 
     /// The offset up to which the archive had all records of a log from `start` on.
-    pub(in crate::runtime) fn safe_until(&self, log: LogId, start: Offset) -> Offset {
+    pub(in crate::maintenance) fn safe_until(&self, log: LogId, start: Offset) -> Offset {
         let logs = self.logs();
         let Some(known) = logs.get(&log) else { return start };
         let first = known.copied.range(..=start).next_back().map_or(start, |(base, _)| *base);

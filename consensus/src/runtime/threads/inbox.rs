@@ -3,14 +3,14 @@
 //! A thread of the node that adds an input processes the queue at once. A task adds its input and
 //! schedules another task, which waits for the rest of a burst and then processes everything together.
 //!
-//! Not here: the limits and races of such a queue (`super::super::combining_queue`).
+//! Not here: the limits and races of such a queue (`super::combining_queue`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::super::combining_queue::{CombiningQueue, NotTaken, Worked};
-use super::super::waiters::Waiters;
-use super::{EffectExecutor, after};
+use super::combining_queue::{CombiningQueue, NotTaken, Worked, Worker};
+use super::deferred::{Rest, after};
+use super::waiters::Waiters;
 use crate::core::{Input, Token};
 use crate::outcome::Outcome;
 use crate::runtime::executor::Executor;
@@ -30,7 +30,7 @@ const BURST_PAUSES_MAX: u32 = 3;
 /// The inputs of the core, and the core that processes them.
 #[derive(Debug)]
 pub(in crate::runtime) struct Inbox {
-    pub(super) queue: CombiningQueue<Input, EffectExecutor>,
+    pub(super) queue: CombiningQueue<Input, Box<dyn Worker<Input, After = Rest> + Send>>,
     executor: Arc<dyn Executor>,
     /// Whether a task that processes the queue is scheduled.
     scheduled: AtomicBool,
@@ -62,11 +62,7 @@ impl Inbox {
     /// Answers the proposers of these outcomes. A thread of the node lets one task wake all of them, so
     /// that their responses leave together. If it woke them itself, the first response would leave
     /// alone, and the next request of that client would take a sync of its own.
-    pub(in crate::runtime::threads) fn answer(
-        &self,
-        waiters: &Arc<Waiters>,
-        outcomes: Vec<(Token, Outcome)>,
-    ) {
+    pub(super) fn answer(&self, waiters: &Arc<Waiters>, outcomes: Vec<(Token, Outcome)>) {
         let answers = Answers { waiters: Arc::clone(waiters), outcomes };
         if answers.outcomes.len() > 1 && !self.executor.defers_work() {
             self.executor.spawn(Box::pin(async move { drop(answers) }));

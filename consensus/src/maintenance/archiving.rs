@@ -19,14 +19,13 @@
 //! removal nor a backup relies on it.
 //!
 //! If the store is unavailable, the archive falls behind, and nothing else happens. If the disks of the nodes
-//! become full, [`WhenDiskFull`] decides. Any other failure delays only its own step of one log ([`failures`]).
+//! become full, [`WhenDiskFull`](crate::runtime::WhenDiskFull) decides. Any other failure delays only its own step of one log ([`failures`]).
 //!
 //! Not here: the objects (`tidelog-archive`), the age at which a segment ends, and the lag
-//! (`super::cluster::retention`).
+//! (`super::retention`).
 
-mod archived_logs;
+pub(super) mod archived_logs;
 mod backups;
-mod config;
 mod drill;
 mod expiry;
 mod failures;
@@ -34,30 +33,24 @@ mod removal;
 mod saving;
 mod uploading;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_archive::{
-    Archive, ArchiveError, ArchiveId, ArchiveReader, ArchivedSegment, Check, history_up_to,
-};
-use tidelog_engine::log::{LogReader, OldSegments};
+use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, Check, history_up_to};
+use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::EntryId;
 use tidelog_engine::storage::Storage;
-use tidelog_wire::ids::{GroupId, LogId, Offset, Term};
+use tidelog_wire::ids::{GroupId, LogId, Offset};
+use tokio::sync::mpsc;
 
-use super::handle::NodeHandle;
-use super::replicas::error::ReplicaError;
-use super::snapshots::SnapshotManager;
-use crate::apply::catalogue::channel::{Channel, ChannelState};
-use crate::core::Role;
-pub(super) use archived_logs::ArchivedLogs;
+use super::scheduler::{Led, Scheduler};
+use crate::runtime::{ArchiveConfig, BackupRequest, NodeHandle, ReplicaError};
+use archived_logs::{ArchivedLogs, Details};
 use backups::Backups;
-pub use config::{ArchiveConfig, WhenDiskFull};
-use expiry::Details;
 use failures::{Failures, PAUSE_MAX, Part};
-use uploading::{Turns, UPLOADS_MAX, Uploader};
+use uploading::{UPLOADS_MAX, Uploader};
 
 /// Minimum time between two checkpoints of a group in the archive.
 const CHECKPOINT_EVERY: Duration = Duration::from_secs(30);
@@ -70,34 +63,37 @@ const SEGMENTS_MAX: usize = 48;
 /// Segments of one log among them.
 const SEGMENTS_OF_LOG_MAX: usize = 12;
 
-/// What the tasks of a node with an archive share.
-#[derive(Debug)]
-pub(super) struct NodeArchive {
+/// Starts the passes and the backups. Both begin when the node knows the origin of its cluster, because that
+/// names the archive. `cache` is the directory for pieces that clients read.
+pub(super) fn start(
+    scheduler: &Scheduler,
     config: ArchiveConfig,
-    logs: Arc<ArchivedLogs>,
-    /// Set once the node knows the origin of its cluster.
-    reader: OnceLock<ArchiveReader>,
-    turns: Turns,
-    backups: Backups,
-}
-
-impl NodeArchive {
-    pub(super) fn new(config: ArchiveConfig) -> Arc<Self> {
-        let (turns, backups) = (Turns::default(), Backups::default());
-        Arc::new(Self { config, logs: Arc::default(), reader: OnceLock::new(), turns, backups })
-    }
+    cache: (Arc<dyn Storage>, PathBuf),
+    requests: mpsc::Receiver<BackupRequest>,
+) -> Arc<ArchivedLogs> {
+    let archived = Arc::new(ArchivedLogs::default());
+    let (tasks, logs) = (scheduler.clone(), Arc::clone(&archived));
+    scheduler.spawn(async move {
+        let mut catalogue = tasks.node.watch_catalogue();
+        drop(catalogue.wait_for(|catalogue| catalogue.origin().is_some()).await);
+        let Some(uploader) = Uploader::new(tasks.node.clone(), config, logs) else { return };
+        // A task of their own, because one pass may take hours.
+        tasks.spawn(Backups::new(uploader.clone()).run(requests));
+        uploader.open_reader(cache).await;
+        Archiving::new(tasks, uploader).run().await;
+    });
+    archived
 }
 
 /// The task and its memory.
-pub(super) struct Archiving {
+struct Archiving {
     node: NodeHandle,
+    scheduler: Scheduler,
     uploader: Uploader,
     archive: Archive,
     archived: Arc<ArchivedLogs>,
-    config: ArchiveConfig,
+    config: Arc<ArchiveConfig>,
     failures: Failures,
-    /// The segment files of the logs that this node leads.
-    segments: BTreeMap<LogId, OldSegments>,
     /// The newest archived checkpoint of each group, and when the store had it.
     checkpoints: BTreeMap<GroupId, (EntryId, Duration)>,
     /// Sizes and times of archived segments.
@@ -112,48 +108,16 @@ pub(super) struct Archiving {
     is_checked: bool,
 }
 
-/// A log that this node leads.
-#[derive(Clone, Copy, Debug)]
-struct Led {
-    group: GroupId,
-    term: Term,
-    log: LogId,
-}
-
 impl Archiving {
-    /// Works until the node stops. Begins when the node knows the origin of its cluster, because that names the
-    /// archive. `cache` is the directory for pieces that clients read.
-    pub(super) async fn keep(
-        node: NodeHandle,
-        snapshots: Arc<SnapshotManager>,
-        shared: Arc<NodeArchive>,
-        cache: (Arc<dyn Storage>, PathBuf),
-    ) {
-        let (mut stopping, mut catalogue) = (node.watch_stopping(), node.watch_catalogue());
-        let abandoned = shared.backups.end_abandoned(&node, shared.config.pause);
-        let work = async {
-            drop(catalogue.wait_for(|catalogue| catalogue.origin().is_some()).await);
-            let Some(uploader) = Uploader::new(node.clone(), snapshots, Arc::clone(&shared)) else { return };
-            uploader.open_reader(cache).await;
-            Self::new(uploader).run_passes().await;
-        };
-        tokio::select! {
-            biased;
-            _ = stopping.wait_for(|stopping| *stopping) => {}
-            () = Box::pin(work) => {}
-            () = abandoned => {}
-        }
-    }
-
-    fn new(uploader: Uploader) -> Self {
+    fn new(scheduler: Scheduler, uploader: Uploader) -> Self {
         Self {
             node: uploader.node.clone(),
             archive: uploader.archive.clone(),
-            archived: Arc::clone(&uploader.shared.logs),
-            config: uploader.shared.config.clone(),
-            failures: Failures::new(uploader.shared.config.pause),
+            archived: Arc::clone(&uploader.archived),
+            config: Arc::clone(&uploader.config),
+            failures: Failures::new(uploader.config.pause),
             uploader,
-            segments: BTreeMap::new(),
+            scheduler,
             checkpoints: BTreeMap::new(),
             details: BTreeMap::new(),
             drill_at: None,
@@ -163,8 +127,8 @@ impl Archiving {
         }
     }
 
-    async fn run_passes(mut self) {
-        let executor = Arc::clone(&self.node.shared.executor);
+    async fn run(mut self) {
+        let executor = self.node.executor();
         let mut pause = self.config.pause;
         loop {
             match Box::pin(self.run_pass()).await {
@@ -178,7 +142,7 @@ impl Archiving {
                 }
                 Err(error) => {
                     self.is_checked = false;
-                    self.node.shared.metrics.archive_failures.add(1);
+                    self.node.metrics().archive_failures.add(1);
                     pause = pause.saturating_mul(2).min(PAUSE_MAX);
                     tracing::warn!(%error, ?pause, "cannot archive now; retrying after a pause");
                     executor.sleep(pause).await;
@@ -189,11 +153,10 @@ impl Archiving {
 
     /// Copies what is missing. Only a failure of the whole store ends the pass.
     async fn run_pass(&mut self) -> Result<(), ReplicaError> {
-        let led = self.led_logs();
-        let logs: BTreeSet<LogId> = led.iter().map(|led| led.log).collect();
-        self.segments.retain(|log, _| logs.contains(log));
-        self.details.retain(|segment, _| logs.contains(&segment.log));
-        self.archived.retain(&logs);
+        let listed = self.scheduler.led_logs();
+        self.details.retain(|segment, _| listed.contains(segment.log));
+        self.archived.retain(|log| listed.contains(log));
+        let led = beginning_after(self.served, &listed.logs);
         self.failures.forget_old(self.node.clock().now());
         if !self.is_checked {
             self.archive.check().await?;
@@ -203,18 +166,19 @@ impl Archiving {
         let mut due = Vec::new();
         for led in &led {
             self.served = Some(led.log);
-            due.extend(self.look_at(*led).await?.into_iter().map(|base| (led.log, base)));
+            due.extend(self.inspect(*led).await?.into_iter().map(|base| (led.log, base)));
             if due.len() >= SEGMENTS_MAX {
                 break;
             }
         }
         self.upload(&due).await?;
-        self.remove_some(&led).await?;
-        let groups = self.node.group_status();
-        for status in groups.iter().filter(|status| status.role == Role::Leader && status.serves) {
-            if self.may_try(Part::Checkpoint(status.group)) {
-                let copied = self.copy_checkpoint(status.group).await;
-                self.note(Part::Checkpoint(status.group), copied).await?;
+        self.remove_some(&listed.logs).await?;
+        // The uploads may have taken long, so other nodes may lead by now.
+        let groups: Vec<GroupId> = self.scheduler.led_logs().groups.keys().copied().collect();
+        for group in groups {
+            if self.may_try(Part::Checkpoint(group)) {
+                let copied = self.copy_checkpoint(group).await;
+                self.note(Part::Checkpoint(group), copied).await?;
             }
         }
         if self.may_try(Part::Drill) {
@@ -246,13 +210,13 @@ impl Archiving {
             self.archive.check().await?;
         }
         let pause = self.failures.rest(part, self.node.clock().now());
-        self.node.shared.metrics.archive_failures.add(1);
+        self.node.metrics().archive_failures.add(1);
         tracing::warn!(?part, %error, ?pause, "cannot archive this part now; the others continue");
         Ok(None)
     }
 
     /// Removes what has expired. Returns the next segments that are missing in the archive.
-    async fn look_at(&mut self, led: Led) -> Result<Vec<Offset>, ReplicaError> {
+    async fn inspect(&mut self, led: Led) -> Result<Vec<Offset>, ReplicaError> {
         let mut missing = None;
         if self.may_try(Part::Upload(led.log)) {
             let found = self.missing(led).await;
@@ -298,27 +262,12 @@ impl Archiving {
         Some(history_up_to(self.archived.below(reader.log(), local), (local, chain)))
     }
 
-    /// The logs of the groups that this node leads, beginning after the last one of the previous pass.
-    fn led_logs(&self) -> Vec<Led> {
-        let catalogue = self.node.catalogue();
-        let term_of = |group: GroupId| {
-            let status = self.node.status(group);
-            status.filter(|status| status.role == Role::Leader && status.serves).map(|status| status.term)
-        };
-        let active = catalogue.channels().filter(|channel| channel.state == ChannelState::Active);
-        let led = active.flat_map(Channel::logs);
-        let led = led.filter_map(|(log, group)| Some(Led { group, term: term_of(group)?, log }));
-        let mut led: Vec<_> = led.collect();
-        led.sort_by_key(|led| (Some(led.log) <= self.served, led.log));
-        led
-    }
-
     /// The oldest sealed segments of a log that are not archived. Leaves out those that must wait for their
     /// repair, or for a compaction, so that they do not delay the others.
     async fn missing(&mut self, led: Led) -> Result<Vec<Offset>, ReplicaError> {
         let log = led.log;
         let Some(reader) = self.node.reader(log) else { return Ok(Vec::new()) };
-        let sealed = self.segments.entry(log).or_default().sealed(&reader, Offset::ZERO);
+        let sealed = self.scheduler.with_segments(log, |segments| segments.sealed(&reader, Offset::ZERO));
         if sealed.is_empty() {
             return Ok(Vec::new());
         }
@@ -377,26 +326,8 @@ impl Archiving {
     }
 }
 
-impl NodeHandle {
-    /// The name of this cluster in an archive. `None` until the node knows the origin of its cluster.
-    #[must_use]
-    pub fn archive_id(&self) -> Option<ArchiveId> {
-        Some(ArchiveId { cluster: self.identity().cluster, origin: self.catalogue().origin()? })
-    }
-
-    /// The store that this node archives to. `None` without an archive.
-    #[must_use]
-    pub fn archive_url(&self) -> Option<&str> {
-        self.shared.archive.as_ref().map(|archive| archive.config.url.as_str())
-    }
-
-    /// Reads records that only the archive has. `None` without an archive, and for a moment after the start.
-    #[must_use]
-    pub fn archive_reader(&self) -> Option<&ArchiveReader> {
-        self.shared.archive.as_ref()?.reader.get()
-    }
-
-    pub(super) fn archived_logs(&self) -> Option<Arc<ArchivedLogs>> {
-        self.shared.archive.as_ref().map(|archive| Arc::clone(&archive.logs))
-    }
+/// The sorted logs in the order of their turns, after `last` has had its turn.
+fn beginning_after(last: Option<LogId>, logs: &[Led]) -> Vec<Led> {
+    let (served, waiting) = logs.split_at(logs.partition_point(|led| Some(led.log) <= last));
+    [waiting, served].concat()
 }

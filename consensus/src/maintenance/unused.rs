@@ -13,24 +13,24 @@
 //! While the cluster is down, nobody can use a channel. So a leader deletes nothing before it has led for a
 //! while ([`patience_ms`]), and clients had the time to connect again. It waits again after a jump of the
 //! cluster's time. As for the age of records, one wrong clock among three or more nodes does not matter
-//! (`super::cluster_time`).
+//! ([`NodeHandle::cluster_time`]).
 //!
 //! # Limits
 //! If a node cannot reach the leader of the meta group for the whole time, nobody else learns what its
 //! clients read.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_wire::ids::{Generation, GroupId, TimestampMs};
 
-use super::meta_requests::{ForwardOutcome, ask_leader};
-use super::retention::Retention;
+use super::scheduler::{ANSWER_MAX, Task};
 use crate::apply::Catalogue;
 use crate::apply::catalogue::channel::{Channel, ChannelState};
 use crate::core::Role;
 use crate::entry::{ChannelChange, MetaCommand, Setting, Settings};
+use crate::runtime::{ForwardOutcome, NodeHandle};
 
 /// A node records a use again after this part of the limit.
 const RECORDED_AFTER: i64 = 16;
@@ -41,23 +41,18 @@ const COMMANDS_MAX: usize = 64;
 /// A larger difference between the cluster's time and the time since the start is a jump.
 const JUMP_MS: u64 = 60_000;
 
-/// The channels that clients of this node have used since the last pass.
-#[derive(Debug, Default)]
-pub(in crate::runtime) struct Uses(Mutex<BTreeSet<Generation>>);
-
-impl Uses {
-    pub(in crate::runtime) fn add(&self, generation: Generation) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).insert(generation);
-    }
-
-    fn take(&self) -> BTreeSet<Generation> {
-        std::mem::take(&mut *self.0.lock().unwrap_or_else(PoisonError::into_inner))
-    }
+/// The task and its memory.
+pub(super) struct UnusedChannels {
+    node: NodeHandle,
+    /// Set while this node leads the meta group.
+    leading: Option<Leading>,
+    /// The channels that have a limit in this catalogue.
+    limited: Option<(Arc<Catalogue>, Vec<Generation>)>,
 }
 
 /// Since when this node leads the meta group, and the cluster's time is steady.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Leading {
+struct Leading {
     since: Duration,
     /// The cluster's time at the start of this node, as of the last pass.
     started_ms: i64,
@@ -78,14 +73,18 @@ fn patience_ms(limit: i64) -> i64 {
     (limit / DELETED_AFTER).clamp(300_000, 3_600_000)
 }
 
-impl Retention {
+impl Task for UnusedChannels {
     /// Records uses, and deletes unused channels if this node leads the meta group.
-    pub(super) async fn delete_unused(&mut self, now: TimestampMs) {
-        let used = self.node.shared.uses.take();
+    async fn run_pass(&mut self) {
+        let Some(now) = self.node.cluster_time() else { return };
+        let used = self.node.take_uses();
         let led_ms = self.led_ms(now);
-        let mut all_due = all_due(&self.node.catalogue(), &used, led_ms, now);
+        let catalogue = self.node.catalogue();
+        let mut all_due = all_due(&catalogue, self.limited(&catalogue), &used, led_ms, now);
         // The limit may have been removed a moment ago.
-        if all_due.iter().any(|(_, due)| *due == Due::Delete) && !self.node.knows_settings().await {
+        if all_due.iter().any(|(_, due)| *due == Due::Delete)
+            && !self.node.confirm_catalogue(ANSWER_MAX).await
+        {
             all_due.retain(|(_, due)| *due != Due::Delete);
         }
         let mut is_late = false;
@@ -98,9 +97,25 @@ impl Retention {
             }
             is_late = is_late || sent >= COMMANDS_MAX || !self.send(&catalogue, generation, due, now).await;
             if is_late && used.contains(&generation) {
-                self.node.shared.uses.add(generation);
+                self.node.note_use(generation);
             }
         }
+    }
+}
+
+impl UnusedChannels {
+    pub(super) const fn new(node: NodeHandle) -> Self {
+        Self { node, leading: None, limited: None }
+    }
+
+    /// The channels with a limit. Lists them again only after a change of the catalogue.
+    fn limited(&mut self, catalogue: &Arc<Catalogue>) -> &[Generation] {
+        self.limited.take_if(|(known, _)| !Arc::ptr_eq(known, catalogue));
+        let list = || {
+            let limited = catalogue.channels().filter(|channel| limit_ms(catalogue, channel).is_some());
+            (Arc::clone(catalogue), limited.map(|channel| channel.generation).collect())
+        };
+        &self.limited.get_or_insert_with(list).1
     }
 
     /// For how long this node has led the meta group, while the cluster's time did not jump.
@@ -125,26 +140,33 @@ impl Retention {
             }
             Due::Delete => MetaCommand::DeleteChannels(vec![generation]),
         };
-        let outcome = ask_leader(&self.node, command).await;
+        let outcome = self.node.forward_to_meta(command).await;
         if let (Due::Delete, ForwardOutcome::Done(_)) = (due, &outcome) {
             let channel = catalogue.name_of(generation);
             tracing::warn!(%generation, channel, "deleted a channel that nobody has used");
-            self.node.shared.metrics.unused_channels_deleted.add(1);
+            self.node.metrics().unused_channels_deleted.add(1);
         }
         tracing::debug!(%generation, ?due, ?outcome, "the meta group answered");
         !matches!(outcome, ForwardOutcome::NotNow(_) | ForwardOutcome::NotLeader(_))
     }
 }
 
-/// What the channels need, deletions last.
+/// After which time without a use the channel is deleted, if ever.
+fn limit_ms(catalogue: &Catalogue, channel: &Channel) -> Option<i64> {
+    catalogue.settings(channel).get(&Setting::DeleteUnusedMs).copied().filter(|limit| *limit >= 0)
+}
+
+/// What these channels need, deletions last.
 fn all_due(
     catalogue: &Catalogue,
+    channels: &[Generation],
     used: &BTreeSet<Generation>,
     led_ms: Option<i64>,
     now: TimestampMs,
 ) -> Vec<(Generation, Due)> {
     let due = |channel: &Channel| Some((channel.generation, due_of(catalogue, channel, used, led_ms, now)?));
-    let mut all_due: Vec<_> = catalogue.channels().filter_map(due).collect();
+    let channels = channels.iter().filter_map(|generation| catalogue.channel_of(*generation));
+    let mut all_due: Vec<_> = channels.filter_map(due).collect();
     all_due.sort_by_key(|(_, due)| *due == Due::Delete);
     all_due
 }
@@ -157,8 +179,7 @@ fn due_of(
     led_ms: Option<i64>,
     now: TimestampMs,
 ) -> Option<Due> {
-    let settings = catalogue.settings(channel);
-    let limit = *settings.get(&Setting::DeleteUnusedMs).filter(|limit| **limit >= 0)?;
+    let limit = limit_ms(catalogue, channel)?;
     if channel.state != ChannelState::Active {
         return None;
     }
@@ -176,26 +197,14 @@ fn due_of(
 
 #[cfg(test)]
 mod tests {
-    use tidelog_wire::ids::{ChannelUuid, NodeId};
-
+    use super::super::test_catalogue::with_one_channel;
     use super::*;
-    use crate::entry::NewChannel;
 
     const LIMIT: i64 = 1_600_000;
 
     /// A cluster with one active channel, whose unused time is limited.
     fn catalogue() -> Catalogue {
-        let mut catalogue = Catalogue::genesis(&[GroupId(1)], &[NodeId(0)]);
-        let new = NewChannel {
-            name: "clicks".to_owned(),
-            uuid: ChannelUuid(1),
-            partitions: 1,
-            replicas: None,
-            segment_bytes: 1 << 20,
-        };
-        catalogue.apply(MetaCommand::create(vec![new]));
-        let (group, opened) = (GroupId(1), vec![(Generation(1), 1)]);
-        catalogue.apply(MetaCommand::ReportLogs { group, opened, closed: Vec::new() });
+        let mut catalogue = with_one_channel(1);
         set(&mut catalogue, Setting::DeleteUnusedMs, LIMIT);
         catalogue
     }
@@ -212,7 +221,9 @@ mod tests {
         let mut catalogue = catalogue();
         let due = |catalogue: &Catalogue, used: &[u64], leads: bool, now| {
             let used = used.iter().copied().map(Generation).collect();
-            all_due(catalogue, &used, leads.then_some(LIMIT), TimestampMs(now)).pop().map(|(_, due)| due)
+            all_due(catalogue, &[Generation(1)], &used, leads.then_some(LIMIT), TimestampMs(now))
+                .pop()
+                .map(|(_, due)| due)
         };
         let begin = 5_000_000_000;
         assert_eq!(due(&catalogue, &[], true, begin), Some(Due::Record), "the time begins with the limit");
@@ -241,7 +252,9 @@ mod tests {
     fn a_new_leader_gives_clients_time_to_connect() {
         let mut catalogue = catalogue();
         set(&mut catalogue, Setting::LastUsedMs, 5_000_000_000);
-        let due = |led_ms| all_due(&catalogue, &BTreeSet::new(), Some(led_ms), TimestampMs(9_000_000_000));
+        let due = |led_ms| {
+            all_due(&catalogue, &[Generation(1)], &BTreeSet::new(), Some(led_ms), TimestampMs(9_000_000_000))
+        };
         assert_eq!(due(299_999), []);
         assert_eq!(due(300_000), [(Generation(1), Due::Delete)]);
     }

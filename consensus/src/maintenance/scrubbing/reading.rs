@@ -14,24 +14,15 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
-use std::sync::Arc;
 
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::{OpenMode, Storage};
 use tidelog_wire::ids::{GroupId, LogId, Offset, RaftIndex};
-use tokio::sync::Mutex;
 
 use super::schedule::{Outcome, Part, rest};
-use super::unknown;
-use crate::core::Input;
 use crate::raft_log::{RaftLog, RaftLogError};
-use crate::runtime::config::ScrubPace;
-use crate::runtime::handle::NodeHandle;
-use crate::runtime::replicas::error::ReplicaError;
-use crate::runtime::replicas::repair::group_of;
-use crate::runtime::snapshots::SnapshotManager;
-use crate::runtime::threads::apply_thread::ApplyInput;
+use crate::runtime::{NodeHandle, ReplicaError, ScrubPace, new_damage};
 
 /// Bytes that are read and verified at once.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -39,9 +30,6 @@ const PIECE_BYTES: u64 = 1 << 20;
 /// What reading the parts of a node needs.
 pub(super) struct PartReader {
     pub(super) node: NodeHandle,
-    pub(super) snapshots: Arc<SnapshotManager>,
-    /// Locked while a piece is read. The scrub of a damaged log keeps it locked.
-    pub(super) turn: Arc<Mutex<()>>,
     pub(super) pace: ScrubPace,
 }
 
@@ -66,18 +54,13 @@ impl PartReader {
         &self,
         read: impl FnOnce(&Engine, &dyn RaftLog) -> (T, u64) + Send + 'static,
     ) -> Result<T, ReplicaError> {
-        let shared = &self.node.shared;
-        let turn = self.turn.lock().await;
-        let begun = shared.clock.now();
-        let read = self.snapshots.run(move |snapshots| async move {
-            let (engine, raft_log) = snapshots.open_files().ok_or(ReplicaError::Stopping)?;
-            Ok(read(&engine, raft_log.as_ref()))
-        });
-        let (found, bytes) = read.await?;
+        let (turn, clock) = (self.node.scan_turn().await, self.node.clock());
+        let begun = clock.now();
+        let (found, bytes) = self.node.with_files(read).await?;
         drop(turn);
-        shared.metrics.scrubbed_bytes.add(bytes);
-        let took = shared.clock.now().saturating_sub(begun);
-        shared.executor.sleep(rest(self.pace, bytes, took)).await;
+        self.node.metrics().scrubbed_bytes.add(bytes);
+        let took = clock.now().saturating_sub(begun);
+        self.node.executor().sleep(rest(self.pace, bytes, took)).await;
         Ok(found)
     }
 
@@ -95,7 +78,7 @@ impl PartReader {
             let Some(piece) = piece.await.ok().filter(|piece| piece.next > next) else {
                 return (Outcome::Closed, bytes);
             };
-            for bad in unknown(&known, &piece) {
+            for bad in new_damage(&known, &piece) {
                 let is_settled = match &bad.refused {
                     Some(_) if again => self.give_up(&reader, bad.offsets.start).await,
                     refused => self.report_records(&reader, base, &bad.offsets, refused.as_deref()),
@@ -126,7 +109,7 @@ impl PartReader {
                 tracing::warn!(%log, %from, %to, %file, error, "the disk refuses these records to a scrub");
             }
         }
-        self.node.shared.metrics.scrub_damage.add(1);
+        self.node.metrics().scrub_damage.add(1);
         refused.is_none()
     }
 
@@ -141,7 +124,7 @@ impl PartReader {
 
     /// Whether other nodes have replicas of the log.
     fn is_elsewhere(&self, log: LogId) -> bool {
-        let status = group_of(log, &self.node.catalogue()).and_then(|group| self.node.status(group));
+        let status = self.node.group_of(log).and_then(|group| self.node.status(group));
         status.is_some_and(|status| status.members.replicas.len() > 1)
     }
 
@@ -155,10 +138,10 @@ impl PartReader {
         for (file, fault) in &verified.bad {
             let file = file.display();
             tracing::warn!(%group, %file, %fault, "a scrub has found a damaged checkpoint; writing a new one");
-            self.node.shared.metrics.scrub_damage.add(1);
+            self.node.metrics().scrub_damage.add(1);
         }
         if !verified.bad.is_empty() {
-            self.node.shared.apply.push(ApplyInput::RenewCheckpoint(group));
+            self.node.renew_checkpoint(group);
         }
         Ok(verified.bytes)
     }
@@ -200,9 +183,8 @@ impl PartReader {
     /// Reports entries that cannot be read, and lets the replica do without them.
     fn report_entries(&self, group: GroupId, error: &RaftLogError) {
         tracing::warn!(%group, "a scrub has found damage in the raft log; a checkpoint replaces it: {error}");
-        self.node.shared.metrics.scrub_damage.add(1);
-        self.node.push_input(Input::LogDamaged { group });
-        self.node.shared.apply.push(ApplyInput::CheckpointSoon(vec![group]));
+        self.node.metrics().scrub_damage.add(1);
+        self.node.drop_damaged_entries(group);
     }
 }
 

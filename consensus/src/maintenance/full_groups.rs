@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use tidelog_wire::ids::GroupId;
 
 use crate::core::GroupStatus;
-use crate::runtime::full_disks::FullDisks;
+use crate::runtime::NodeHandle;
 
 /// Passes without a majority before a group counts as stopped. A running upload or another removal may still
 /// free the space.
@@ -30,12 +30,14 @@ struct Passes {
 
 impl FullGroups {
     /// Counts a pass. `led` are the groups that this node leads now.
-    pub(super) fn count<'a>(&mut self, disks: &FullDisks, led: impl Iterator<Item = &'a GroupStatus>) {
+    pub(super) fn count(&mut self, node: &NodeHandle, led: impl Iterator<Item = GroupId>) {
         let before = std::mem::take(&mut self.0);
-        for GroupStatus { group, members, .. } in led.filter(|status| status.group != GroupId::META) {
-            if members.replicas.iter().any(|(_, node)| disks.is_full(*node)) {
+        for status in led.filter(|group| *group != GroupId::META).filter_map(|group| node.status(group)) {
+            let GroupStatus { group, members, .. } = status.as_ref();
+            if members.replicas.iter().any(|(_, member)| node.is_disk_full(*member)) {
                 let Passes { any_full, no_majority } = before.get(group).copied().unwrap_or_default();
-                let no_majority = if disks.has_majority(members) { 0 } else { no_majority.saturating_add(1) };
+                let no_majority =
+                    if node.has_space_on_majority(members) { 0 } else { no_majority.saturating_add(1) };
                 self.0.insert(*group, Passes { any_full: any_full.saturating_add(1), no_majority });
             }
         }

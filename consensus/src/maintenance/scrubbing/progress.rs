@@ -145,7 +145,7 @@ mod tests {
 
     #[test]
     fn format_1_bytes_never_change() {
-        let bytes = include_bytes!("../../../../testdata/format-1/scrubs.bin");
+        let bytes = include_bytes!("../../../testdata/format-1/scrubs.bin");
         assert_eq!(progress().encode(), bytes);
         assert_eq!(Progress::decode(bytes), Ok(progress()));
         assert_eq!(bytes.len(), HEAD_BYTES + 2 * PART_BYTES);

@@ -1,7 +1,7 @@
 //! Removes old records that only the archive has, once the settings of their channel no longer keep them.
 //!
 //! As long as all records of a log are on the nodes, retention decides by their segments
-//! (`crate::runtime::cluster::retention`). Here the same limits count for the archived segments below them,
+//! (`crate::maintenance::retention`). Here the same limits count for the archived segments below them,
 //! the oldest first. The proposal names an offset, so the log start rises on all replicas.
 //!
 //! Whatever has raised the log start, the leader records it in the archive, and then removes the objects below it.
@@ -10,22 +10,15 @@
 //! records on the nodes count, and those that the archive keeps before a gap.
 
 use tidelog_archive::ArchivedSegment;
-use tidelog_wire::ids::{Offset, TimestampMs};
+use tidelog_wire::ids::Offset;
 
-use super::removal::ANSWER_MAX;
-use super::{Archiving, Led};
+use super::Archiving;
+use super::archived_logs::Details;
 use crate::entry::{Command, LogCommand, Setting};
+use crate::maintenance::limits::{Limits, Removal};
+use crate::maintenance::scheduler::Led;
 use crate::outcome::Outcome;
-use crate::runtime::cluster::limits::{Limits, Removal};
-use crate::runtime::replicas::error::ReplicaError;
-
-/// What a manifest says of an archived segment.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Details {
-    bytes: u64,
-    /// Append time of the last record. `None` if the manifest is lost: then the segment expires with the next.
-    appended: Option<TimestampMs>,
-}
+use crate::runtime::ReplicaError;
 
 impl Archiving {
     /// Removes the expired records of a log from the archive.
@@ -33,7 +26,7 @@ impl Archiving {
         self.raise_start(led).await?;
         let Led { group, term, log } = led;
         // A closed log has no start here. The one of its reader may be above records that only the archive has.
-        let start = self.node.shared.readers.archive_start(log);
+        let start = self.node.archive_start(log);
         let start = start.filter(|start| *start > Offset::ZERO || self.archived.knows(log, term));
         let (Some(start), Some(reader)) = (start, self.node.reader(log)) else { return Ok(()) };
         self.learn(led).await?;
@@ -42,15 +35,12 @@ impl Archiving {
             if let Some(recorded) =
                 replaced.last().filter(|recorded| (start.plus(1)..=reader.start()).contains(recorded))
             {
-                drop(
-                    self.node
-                        .submit(
-                            group,
-                            Command::Log { log, command: LogCommand::SetLogStart { start: *recorded } },
-                            ANSWER_MAX,
-                        )
-                        .await,
-                );
+                self.scheduler
+                    .propose(
+                        group,
+                        Command::Log { log, command: LogCommand::SetLogStart { start: *recorded } },
+                    )
+                    .await;
                 return Ok(());
             }
             self.archive.record_start(log, start, &replaced).await?;
@@ -66,7 +56,7 @@ impl Archiving {
     /// Raises the start of a log whose oldest archived records have expired.
     async fn raise_start(&mut self, led: Led) -> Result<(), ReplicaError> {
         let Led { group, log, .. } = led;
-        let (start, first) = (self.node.log_start(log), self.node.shared.readers.archive_start(log));
+        let (start, first) = (self.node.log_start(log), self.node.archive_start(log));
         let (Some(reader), Some(start), Some(first)) = (self.node.reader(log), start, first) else {
             return Ok(());
         };
@@ -82,33 +72,22 @@ impl Archiving {
         let mut old = self.archived.below(log, start);
         old.extend(readable.into_iter().filter(|segment| segment.end > start));
         old.retain(|segment| segment.end > first);
-        let on_nodes = self.segments.entry(log).or_default().bytes_below(&reader, end);
+        let on_nodes = self.scheduler.with_segments(log, |segments| segments.bytes_below(&reader, end));
         let kept = self.first_kept(&old, limits, (on_nodes, end)).await?;
         let Some((to, setting)) = kept.filter(|(to, _)| *to > first) else { return Ok(()) };
         let mut bytes = 0_u64;
         for segment in old.iter().filter(|segment| segment.end <= to) {
             bytes = bytes.saturating_add(self.details(segment).await?.bytes);
         }
-        if !self.node.knows_settings().await {
-            return Ok(());
-        }
         // The limits may have changed a moment ago.
-        let catalogue = self.node.catalogue();
+        let Some(catalogue) = self.scheduler.current_catalogue().await else { return Ok(()) };
         if catalogue.channel_of(log.generation).is_some_and(|now| Limits::of(&catalogue, now) == limits) {
             let raised = self
-                .node
-                .submit(
-                    group,
-                    Command::Log { log, command: LogCommand::SetLogStart { start: to } },
-                    ANSWER_MAX,
-                )
+                .scheduler
+                .propose(group, Command::Log { log, command: LogCommand::SetLogStart { start: to } })
                 .await;
-            if let Ok(Outcome::LogStartSet { .. }) = raised {
-                self.node.report_removal(
-                    log,
-                    Removal { from: first, to, setting, bytes },
-                    "from the archive",
-                );
+            if let Some(Outcome::LogStartSet { .. }) = raised {
+                Removal { from: first, to, setting, bytes }.report(&self.node, log, "from the archive");
             }
         }
         Ok(())
@@ -128,7 +107,7 @@ impl Archiving {
             let expired = old.iter().take_while(|segment| segment.end <= boundary);
             kept = expired.last().map(|segment| (segment.end, Setting::RetentionRecords));
         }
-        if let (Some(age_ms), Some(now)) = (limits.age_ms, self.node.shared.time.now()) {
+        if let (Some(age_ms), Some(now)) = (limits.age_ms, self.node.cluster_time()) {
             let since = now.get().saturating_sub(i64::try_from(age_ms).unwrap_or(i64::MAX));
             for segment in old {
                 match self.details(segment).await?.appended {

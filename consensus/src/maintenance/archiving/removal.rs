@@ -7,30 +7,25 @@
 //!
 //! So no removal relies on an upload that was verified long ago.
 
-use std::time::Duration;
-
 use tidelog_archive::Check;
 
 use super::failures::Part;
 use super::uploading::UPLOADS_MAX;
-use super::{Archiving, Led, SEGMENTS_OF_LOG_MAX};
+use super::{Archiving, SEGMENTS_OF_LOG_MAX, beginning_after};
 use crate::entry::{Command, LogCommand};
+use crate::maintenance::limits::{Limits, Removal};
+use crate::maintenance::scheduler::Led;
 use crate::outcome::Outcome;
-use crate::runtime::cluster::limits::{Limits, Removal};
-use crate::runtime::replicas::error::ReplicaError;
+use crate::runtime::ReplicaError;
 
-/// How long the task waits for the outcome of a proposal.
-pub(super) const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// Logs from which one pass removes records.
 const REMOVALS_MAX: usize = 16;
 
 impl Archiving {
     /// Carries out the removals of a few logs, in turn. So uploads and checkpoints do not wait for all of them.
     pub(super) async fn remove_some(&mut self, led: &[Led]) -> Result<(), ReplicaError> {
-        let mut led = led.to_vec();
-        led.sort_by_key(|led| (Some(led.log) <= self.removed, led.log));
         let mut left = REMOVALS_MAX;
-        for led in led {
+        for led in beginning_after(self.removed, led) {
             let part = Part::Removal(led.log);
             let Some(asked) = self.may_try(part).then(|| self.archived.take_removal(led.log)).flatten()
             else {
@@ -73,19 +68,17 @@ impl Archiving {
                 removal.bytes = removal.bytes.saturating_add(copy.bytes);
             }
         }
-        if removal.to <= from || !self.node.knows_settings().await {
+        if removal.to <= from {
             return Ok(());
         }
-        let (catalogue, command) = (
-            self.node.catalogue(),
-            Command::Log { log, command: LogCommand::SetLocalStart { start: removal.to } },
-        );
+        let Some(catalogue) = self.scheduler.current_catalogue().await else { return Ok(()) };
+        let command = Command::Log { log, command: LogCommand::SetLocalStart { start: removal.to } };
         let channel = catalogue.channel_of(log.generation);
         if channel.is_some_and(|channel| Limits::of(&catalogue, channel).is_locally_like(&limits))
             && removal.to >= least()
-            && let Ok(Outcome::LogStartSet { .. }) = self.node.submit(group, command, ANSWER_MAX).await
+            && let Some(Outcome::LogStartSet { .. }) = self.scheduler.propose(group, command).await
         {
-            self.node.report_removal(log, removal, "from the nodes; the archive has them");
+            removal.report(&self.node, log, "from the nodes; the archive has them");
             if removal.to < wanted.to {
                 self.archived.ask_removal(log, limits, wanted);
             }

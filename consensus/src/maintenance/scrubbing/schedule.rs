@@ -9,14 +9,14 @@
 //! No part counts as verified before it was read. A part that is found for the first time counts as
 //! written now.
 //!
-//! Not here: reading the parts (`super::regular`), and the file with the schedule (`super::progress`).
+//! Not here: reading the parts (`super::reading`), and the file with the schedule (`super::progress`).
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 
-use crate::runtime::config::ScrubPace;
+use crate::runtime::ScrubPace;
 
 /// A part counts as this many bytes at least, because reading it also takes a seek.
 const PART_BYTES_MIN: u64 = 64 << 10;

@@ -23,11 +23,8 @@ use tidelog_engine::storage::{File, Position, Storage};
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tokio::sync::watch;
 
-use super::NodeArchive;
-use super::archived_logs::Copied;
-use crate::runtime::handle::NodeHandle;
-use crate::runtime::replicas::error::ReplicaError;
-use crate::runtime::snapshots::SnapshotManager;
+use super::archived_logs::{ArchivedLogs, Copied};
+use crate::runtime::{ArchiveConfig, NodeHandle, ReplicaError};
 
 /// Segments that one node copies or reads back at the same time. Each needs about 32 MiB of memory.
 pub(super) const UPLOADS_MAX: usize = 3;
@@ -35,7 +32,7 @@ pub(super) const UPLOADS_MAX: usize = 3;
 /// The segments that this node works on. Limits their number, and keeps a backup and a pass from doing the
 /// same work.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Turns(watch::Sender<BTreeSet<(LogId, Offset)>>);
+struct Turns(watch::Sender<BTreeSet<(LogId, Offset)>>);
 
 struct Turn(Turns, (LogId, Offset));
 
@@ -57,8 +54,8 @@ impl Drop for Turn {
     }
 }
 
-/// The result of one look at a segment.
-enum Looked {
+/// The result of inspecting a segment.
+enum Inspected {
     Archived(Copied),
     /// The node has no such sealed segment, or is compacting it.
     NotNow,
@@ -70,20 +67,17 @@ enum Looked {
 #[derive(Clone)]
 pub(super) struct Uploader {
     pub(super) node: NodeHandle,
-    pub(super) snapshots: Arc<SnapshotManager>,
-    pub(super) shared: Arc<NodeArchive>,
+    pub(super) config: Arc<ArchiveConfig>,
     pub(super) archive: Archive,
+    pub(super) archived: Arc<ArchivedLogs>,
+    turns: Turns,
 }
 
 impl Uploader {
     /// `None` until the node knows the origin of its cluster.
-    pub(super) fn new(
-        node: NodeHandle,
-        snapshots: Arc<SnapshotManager>,
-        shared: Arc<NodeArchive>,
-    ) -> Option<Self> {
-        let archive = Archive::new(Arc::clone(&shared.config.objects), node.archive_id()?);
-        Some(Self { node, snapshots, shared, archive })
+    pub(super) fn new(node: NodeHandle, config: ArchiveConfig, archived: Arc<ArchivedLogs>) -> Option<Self> {
+        let archive = Archive::new(Arc::clone(&config.objects), node.archive_id()?);
+        Some(Self { node, config: Arc::new(config), archive, archived, turns: Turns::default() })
     }
 
     /// Runs `work` where it may block its thread, until the node stops.
@@ -92,21 +86,21 @@ impl Uploader {
         work: impl Future<Output = Result<T, ReplicaError>> + Send + 'static,
     ) -> Result<T, ReplicaError> {
         let (mut stopping, work) = (self.node.watch_stopping(), Box::pin(work));
-        let until_stop = move |_| async move {
+        let until_stop = async move {
             tokio::select! {
                 biased;
                 _ = stopping.wait_for(|stopping| *stopping) => Err(ReplicaError::Stopping),
                 done = work => done,
             }
         };
-        self.snapshots.run(until_stop).await
+        self.node.run_blocking(until_stop).await
     }
 
     /// Lets clients read from the archive. Without its cache the node still serves all other records.
     pub(super) async fn open_reader(&self, (storage, cache): (Arc<dyn Storage>, PathBuf)) {
-        let (archive, bytes) = (self.archive.clone(), self.shared.config.cache_bytes);
+        let (archive, bytes) = (self.archive.clone(), self.config.cache_bytes);
         match self.blocking(async move { Ok(ArchiveReader::new(archive, storage, cache, bytes)?) }).await {
-            Ok(reader) => drop(self.shared.reader.set(reader)),
+            Ok(reader) => self.node.set_archive_reader(reader),
             Err(ReplicaError::Stopping) => {}
             Err(error) => {
                 tracing::error!(%error, "this node cannot read records from the archive until its next start");
@@ -115,11 +109,8 @@ impl Uploader {
     }
 
     pub(super) async fn newest_checkpoint(&self, group: GroupId) -> Result<Option<Checkpoint>, ReplicaError> {
-        let snapshots = Arc::clone(&self.snapshots);
-        self.blocking(
-            async move { Ok(snapshots.engine()?.load_checkpoint(group)?.map(|loaded| loaded.newest)) },
-        )
-        .await
+        let loaded = self.node.with_files(move |engine, _| engine.load_checkpoint(group)).await??;
+        Ok(loaded.map(|loaded| loaded.newest))
     }
 
     /// The first offsets of the sealed segments of a log.
@@ -141,8 +132,7 @@ impl Uploader {
         segment: ArchivedSegment,
         check: Check,
     ) -> Result<Manifest, ReplicaError> {
-        let (turn, archive) =
-            (self.shared.turns.wait((segment.log, segment.base)).await, self.archive.clone());
+        let (turn, archive) = (self.turns.wait((segment.log, segment.base)).await, self.archive.clone());
         self.blocking(async move {
             let _turn = turn;
             Ok(archive.verify(&segment, check).await?)
@@ -158,7 +148,7 @@ impl Uploader {
     ) -> Vec<Result<Option<Copied>, ReplicaError>> {
         let start = |(log, base): (LogId, Offset)| {
             let this = self.clone();
-            self.node.shared.executor.start(async move { this.secure(log, base, check).await })
+            self.node.executor().start(async move { this.secure(log, base, check).await })
         };
         let mut ended = Vec::new();
         for copy in segments.iter().copied().map(start).collect::<Vec<_>>() {
@@ -175,55 +165,55 @@ impl Uploader {
         base: Offset,
         check: Check,
     ) -> Result<Option<Copied>, ReplicaError> {
-        let compacted_to = match self.look((log, base), check, Offset::ZERO).await? {
-            Looked::Archived(copied) => return Ok(Some(copied)),
-            Looked::NotNow => return Ok(None),
-            Looked::OlderFirst(compacted_to) => compacted_to,
+        let compacted_to = match self.inspect((log, base), check, Offset::ZERO).await? {
+            Inspected::Archived(copied) => return Ok(Some(copied)),
+            Inspected::NotNow => return Ok(None),
+            Inspected::OlderFirst(compacted_to) => compacted_to,
         };
         for older in self.sealed(log).await?.into_iter().filter(|older| *older < base) {
             let is_compacted =
-                self.shared.logs.copy(log, older).is_some_and(|copy| copy.compacted_to >= compacted_to);
+                self.archived.copy(log, older).is_some_and(|copy| copy.compacted_to >= compacted_to);
             if !is_compacted
-                && !matches!(self.look((log, older), check, compacted_to).await?, Looked::Archived(_))
+                && !matches!(self.inspect((log, older), check, compacted_to).await?, Inspected::Archived(_))
             {
                 return Ok(None);
             }
         }
-        Ok(match self.look((log, base), check, compacted_to).await? {
-            Looked::Archived(copied) => Some(copied),
-            Looked::NotNow | Looked::OlderFirst(_) => None,
+        Ok(match self.inspect((log, base), check, compacted_to).await? {
+            Inspected::Archived(copied) => Some(copied),
+            Inspected::NotNow | Inspected::OlderFirst(_) => None,
         })
     }
 
     /// Makes sure that the archive has the segment, compacted at least up to `compacted_to`, as all older ones are.
-    async fn look(
+    async fn inspect(
         &self,
         (log, base): (LogId, Offset),
         check: Check,
         compacted_to: Offset,
-    ) -> Result<Looked, ReplicaError> {
-        let (turn, this) = (self.shared.turns.wait((log, base)).await, self.clone());
-        let looked = self.blocking(async move {
-            let (_turn, engine) = (turn, this.snapshots.engine()?);
-            let Some(_pin) = engine.pin_existing(vec![(log, base)]) else { return Ok(Looked::NotNow) };
+    ) -> Result<Inspected, ReplicaError> {
+        let (turn, this) = (self.turns.wait((log, base)).await, self.clone());
+        let inspected = self.blocking(async move {
+            let (_turn, (engine, _)) = (turn, this.node.files()?);
+            let Some(_pin) = engine.pin_existing(vec![(log, base)]) else { return Ok(Inspected::NotNow) };
             let sealed = match engine.sealed_segment(log, base)? {
                 // Recovery can write a damaged index or footer again.
                 None if engine.look_again(log, base) => engine.sealed_segment(log, base)?,
                 sealed => sealed,
             };
             drop(engine);
-            let Some(sealed) = sealed else { return Ok(Looked::NotNow) };
+            let Some(sealed) = sealed else { return Ok(Inspected::NotNow) };
             this.check_or_upload(sealed, check, compacted_to).await
         });
-        let looked = looked.await;
-        match &looked {
-            Ok(Looked::Archived(copied)) => self.shared.logs.add(*copied),
+        let inspected = inspected.await;
+        match &inspected {
+            Ok(Inspected::Archived(copied)) => self.archived.add(*copied),
             Err(ReplicaError::Archive(ArchiveError::Unfit { .. } | ArchiveError::Unreadable { .. })) => {
                 self.mark_damage(log, base).await;
             }
-            Ok(Looked::NotNow | Looked::OlderFirst(_)) | Err(_) => {}
+            Ok(Inspected::NotNow | Inspected::OlderFirst(_)) | Err(_) => {}
         }
-        looked
+        inspected
     }
 
     async fn check_or_upload(
@@ -231,10 +221,10 @@ impl Uploader {
         (file, bytes): (SegmentFile, Arc<dyn File>),
         check: Check,
         needed: Offset,
-    ) -> Result<Looked, ReplicaError> {
+    ) -> Result<Inspected, ReplicaError> {
         let (segment, SegmentFile { log, base, .. }) = (ArchivedSegment::from(&file), file);
         let (Some(reader), Some(goal)) = (self.node.reader(log), self.node.compaction_goal(log)) else {
-            return Ok(Looked::NotNow);
+            return Ok(Inspected::NotNow);
         };
         let is_stable = base >= self.first_stable(&reader);
         let here = if is_stable && base < goal.keys { goal.keys } else { Offset::ZERO };
@@ -243,42 +233,42 @@ impl Uploader {
                 let like_here = if found.frames == file.digest { here } else { Offset::ZERO };
                 let compacted_to = found.compacted_to.max(like_here);
                 if compacted_to >= needed {
-                    return Ok(Looked::Archived(Copied { segment, bytes: found.len, compacted_to }));
+                    return Ok(Inspected::Archived(Copied { segment, bytes: found.len, compacted_to }));
                 }
             }
             Err(loss) if loss.is_loss() => {
-                if self.shared.logs.discard(&segment) {
+                if self.archived.discard(&segment) {
                     tracing::warn!(%log, %base, %loss, "the archive has lost a segment; copying it again");
                 }
             }
             Err(error) => return Err(error.into()),
         }
         if !is_stable {
-            return Ok(Looked::NotNow);
+            return Ok(Inspected::NotNow);
         }
         if file.digest.is_some() && base < goal.tombstones && needed < goal.tombstones {
-            return Ok(Looked::OlderFirst(goal.tombstones));
+            return Ok(Inspected::OlderFirst(goal.tombstones));
         }
         let read = |range| self.read(Arc::clone(&bytes), range);
         Box::pin(self.archive.upload(&file, here, read)).await?;
-        self.node.shared.metrics.archived_bytes.add(file.len);
+        self.node.metrics().archived_bytes.add(file.len);
         tracing::debug!(%log, %base, bytes = file.len, "archived a segment");
-        Ok(Looked::Archived(Copied { segment, bytes: file.len, compacted_to: here }))
+        Ok(Inspected::Archived(Copied { segment, bytes: file.len, compacted_to: here }))
     }
 
     /// Reads a part of a segment file, and takes at least the time that the limit of bandwidth demands.
     async fn read(&self, file: Arc<dyn File>, range: Range<u64>) -> io::Result<Bytes> {
         // After the node has ended, no file may be accessed.
-        if self.snapshots.is_closed() {
+        if self.node.files().is_err() {
             return Err(io::Error::other("the node is stopping"));
         }
         let bytes = range.end.saturating_sub(range.start);
         let len = usize::try_from(bytes).map_err(|_| io::ErrorKind::FileTooLarge)?;
         let read = file.read(Position(range.start), len)?;
         let share = u64::try_from(UPLOADS_MAX).unwrap_or(1);
-        let limit = self.shared.config.bytes_per_second.and_then(|all| all.checked_div(share));
+        let limit = self.config.bytes_per_second.and_then(|all| all.checked_div(share));
         let time = limit.and_then(|limit| bytes.saturating_mul(1_000_000).checked_div(limit));
-        self.node.shared.executor.sleep(Duration::from_micros(time.unwrap_or(0))).await;
+        self.node.executor().sleep(Duration::from_micros(time.unwrap_or(0))).await;
         Ok(read.into())
     }
 

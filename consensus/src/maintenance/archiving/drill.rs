@@ -20,9 +20,9 @@ use tidelog_archive::{ArchiveError, ArchivedSegment, Check, download};
 use tidelog_engine::log::LogError;
 use tidelog_wire::ids::{Chain, LogId};
 
-use super::{Archiving, Led};
-use crate::runtime::replicas::error::ReplicaError;
-use crate::runtime::snapshots::SnapshotManager;
+use super::Archiving;
+use crate::maintenance::scheduler::Led;
+use crate::runtime::ReplicaError;
 
 /// Folder of the data directory for the restored segment.
 const FOLDER: &str = "drill";
@@ -46,7 +46,7 @@ impl Archiving {
                 // The listing of this log has failed.
                 Err(_) if !self.archived.knows(log, term) => continue,
                 Err(error) => {
-                    self.node.shared.metrics.drills_failed.add(1);
+                    self.node.metrics().drills_failed.add(1);
                     tracing::error!(%log, %error, "a restore drill has failed: the archive has lost segments");
                     self.drill_at = Some(now.saturating_add(every));
                     continue;
@@ -60,7 +60,7 @@ impl Archiving {
         let place = usize::try_from(choice).ok().and_then(|choice| choice.checked_rem(segments.len()));
         let Some(segment) = place.and_then(|place| segments.get(place)).copied() else { return Ok(()) };
         let now = self.node.clock().now();
-        let metrics = Arc::clone(&self.node.shared.metrics);
+        let metrics = self.node.metrics();
         match self.drill(segment).await {
             Ok(bytes) => {
                 let took = self.node.clock().now().saturating_sub(now);
@@ -106,8 +106,9 @@ impl Archiving {
     /// Restores a segment into a folder of its own, and compares it with the running log. Returns its size.
     async fn drill(&self, segment: ArchivedSegment) -> Result<u64, ReplicaError> {
         let (archive, reader) = (self.archive.clone(), self.node.reader(segment.log));
-        let work = move |snapshots: Arc<SnapshotManager>| async move {
-            let engine = snapshots.engine()?;
+        let node = self.node.clone();
+        let work = async move {
+            let (engine, _) = node.files()?;
             let (storage, folder) = (Arc::clone(engine.storage()), engine.dir().join(FOLDER));
             drop(engine);
             let manifest = archive.manifest(&segment).await?;
@@ -122,7 +123,7 @@ impl Archiving {
                 Some(_) | None => Ok(manifest.len),
             }
         };
-        self.uploader.snapshots.run(work).await
+        self.node.run_blocking(Box::pin(work)).await
     }
 }
 

@@ -1,6 +1,6 @@
 //! The retention limits of a channel, and what they make due in one of its logs.
 //!
-//! Not here: proposing it (`super::retention`, `crate::runtime::archiving`).
+//! Not here: proposing it (`super::retention`, `super::archiving`).
 
 use std::ops::Range;
 
@@ -13,16 +13,17 @@ use crate::apply::catalogue::channel::Channel;
 use crate::defects::{Defect, plays};
 use crate::entry::settings::{COMPACT, DELETE};
 use crate::entry::{Command, LogCommand, Setting};
+use crate::runtime::NodeHandle;
 
 /// A segment ends after this part of the time, or of the records, that the log keeps.
 const SEGMENTS_KEPT: u64 = 8;
 
 /// The limits of one channel. `None`: there is none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::runtime) struct Limits {
-    pub(in crate::runtime) age_ms: Option<u64>,
-    pub(in crate::runtime) bytes: Option<u64>,
-    pub(in crate::runtime) records: Option<u64>,
+pub(super) struct Limits {
+    pub(super) age_ms: Option<u64>,
+    pub(super) bytes: Option<u64>,
+    pub(super) records: Option<u64>,
     segment_ms: Option<u64>,
     /// For the records on the nodes.
     local_age_ms: Option<u64>,
@@ -31,12 +32,26 @@ pub(in crate::runtime) struct Limits {
 
 /// The records `from..to`, which `setting` no longer keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::runtime) struct Removal {
-    pub(in crate::runtime) from: Offset,
-    pub(in crate::runtime) to: Offset,
-    pub(in crate::runtime) setting: Setting,
+pub(super) struct Removal {
+    pub(super) from: Offset,
+    pub(super) to: Offset,
+    pub(super) setting: Setting,
     /// Bytes of their segments.
-    pub(in crate::runtime) bytes: u64,
+    pub(super) bytes: u64,
+}
+
+impl Removal {
+    /// Reports the removed records in the log of the node and in its metrics.
+    pub(super) fn report(self, node: &NodeHandle, log: LogId, place: &str) {
+        let (Self { from, to, setting, bytes }, catalogue) = (self, node.catalogue());
+        let (channel, records) = (catalogue.name_of(log.generation), to.get().saturating_sub(from.get()));
+        let name = setting.name();
+        tracing::info!(%log, channel, setting = name, %from, %to, records, bytes, "removed old records {place}");
+        if let Some(removed) = node.metrics().removed_by(setting) {
+            removed.records.add(records);
+            removed.bytes.add(bytes);
+        }
+    }
 }
 
 /// What a log needs now.
@@ -68,7 +83,7 @@ impl Due {
 }
 
 impl Limits {
-    pub(in crate::runtime) fn of(catalogue: &Catalogue, channel: &Channel) -> Self {
+    pub(super) fn of(catalogue: &Catalogue, channel: &Channel) -> Self {
         let settings = catalogue.settings(channel);
         // A negative value is no limit.
         let value = |setting| u64::try_from(*settings.get(&setting)?).ok();
@@ -98,7 +113,7 @@ impl Limits {
     }
 
     /// Whether both keep the same records on the nodes.
-    pub(in crate::runtime) fn is_locally_like(&self, other: &Self) -> bool {
+    pub(super) fn is_locally_like(&self, other: &Self) -> bool {
         (self.local_age_ms, self.local_bytes) == (other.local_age_ms, other.local_bytes)
     }
 

@@ -18,7 +18,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::ops::Range;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tidelog_archive::{Archive, ArchiveError, Backup, BackupLog, BackupName, Check, ObjectError};
@@ -28,18 +28,15 @@ use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 use tidelog_wire::protocol::{BackupProgress, BackupStep};
 use tokio::sync::watch;
 
-use super::removal::ANSWER_MAX;
 use super::uploading::Uploader;
 use crate::archived::{ArchivedState, UnknownCheckpoint, is_live, is_wanted};
 use crate::entry::{Command, LogCommand};
-use crate::runtime::replicas::error::ReplicaError;
-use crate::runtime::threads::apply_thread::ApplyInput;
+use crate::maintenance::scheduler::{ANSWER_MAX, PROPOSALS_MAX};
+use crate::runtime::ReplicaError;
 
 /// Pause before the second attempt. It doubles up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Segments that the step proposes to end at once.
-const PROPOSALS_MAX: usize = 256;
 
 /// Why a step did not get further.
 #[derive(Debug, thiserror::Error)]
@@ -98,6 +95,8 @@ impl From<ReplicaError> for Setback {
 /// A running step.
 pub(super) struct Saving {
     uploader: Uploader,
+    /// Held while a backup is completed.
+    completing: Arc<tokio::sync::Mutex<()>>,
     step: BackupStep,
     name: BackupName,
     shown: watch::Sender<BackupProgress>,
@@ -105,9 +104,14 @@ pub(super) struct Saving {
 
 impl Saving {
     /// Carries out a step, and shows its progress and its result in `shown`.
-    pub(super) async fn run(uploader: Uploader, step: BackupStep, shown: watch::Sender<BackupProgress>) {
+    pub(super) async fn run(
+        uploader: Uploader,
+        completing: Arc<tokio::sync::Mutex<()>>,
+        step: BackupStep,
+        shown: watch::Sender<BackupProgress>,
+    ) {
         let ended = match step.name.parse() {
-            Ok(name) => Self { uploader, step, name, shown: shown.clone() }.save().await,
+            Ok(name) => Self { uploader, completing, step, name, shown: shown.clone() }.save().await,
             Err(why) => Err(Setback::Name { name: step.name, why }),
         };
         shown
@@ -145,7 +149,7 @@ impl Saving {
                 Err(Setback::Waiting(reason)) => self.show(0, Some(reason)),
                 ended => return ended,
             }
-            self.uploader.node.shared.executor.sleep(pause).await;
+            self.uploader.node.executor().sleep(pause).await;
             pause = pause.saturating_mul(2).min(PAUSE_MAX);
         }
     }
@@ -159,7 +163,7 @@ impl Saving {
     }
 
     fn request_checkpoint(&self) {
-        self.uploader.node.shared.apply.push(ApplyInput::CheckpointSoon(vec![self.step.group]));
+        self.uploader.node.request_checkpoint(self.step.group);
     }
 
     fn needs_checkpoint(&self) -> Setback {
@@ -171,7 +175,10 @@ impl Saving {
         let (node, at) = (&self.uploader.node, checkpoint.applied);
         // The catalogue must know every log of the checkpoint.
         let no_catalogue = || Setback::waiting("the meta group does not answer");
-        self.retry(|| async { node.knows_settings().await.then_some(()).ok_or_else(no_catalogue) }).await?;
+        self.retry(|| async {
+            node.confirm_catalogue(ANSWER_MAX).await.then_some(()).ok_or_else(no_catalogue)
+        })
+        .await?;
         let logs: Vec<&LogCheckpoint> =
             checkpoint.logs.iter().filter(|log| self.name_of(log.log).is_some()).collect();
         let active: Vec<_> =
@@ -211,7 +218,7 @@ impl Saving {
 
     async fn end_segments(&self, logs: &[&LogCheckpoint]) -> Result<(), Setback> {
         let (node, group) = (&self.uploader.node, self.step.group);
-        if node.shared.full_disks.refuses(node.status(group).as_deref()) {
+        if node.is_out_of_space(group) {
             return Err(Setback::waiting(format_args!(
                 "the disks of group {group} are too full to end a segment"
             )));
@@ -262,7 +269,7 @@ impl Saving {
             return Err(self.needs_checkpoint());
         }
         // Retention may have removed records since the checkpoint, and a restore must not take them for lost.
-        let start = node.shared.readers.archive_start(log).unwrap_or_default();
+        let start = node.archive_start(log).unwrap_or_default();
         Ok(self.uploader.archive.record_start(log, start, &[]).await?)
     }
 
@@ -314,7 +321,7 @@ impl Saving {
     }
 
     async fn complete(&self, catalogue: &Checkpoint) -> Result<BackupProgress, Setback> {
-        let _only = self.uploader.shared.backups.completing.lock().await;
+        let _only = self.completing.lock().await;
         let backup = self
             .retry(|| async {
                 let (archive, name, step) =

@@ -1,0 +1,57 @@
+//! Maintenance: the work on stored data that no client waits for.
+//!
+//! | task | runs on | work |
+//! |---|---|---|
+//! | `retention` | leaders | removes old records, within the `limits` of their channel |
+//! | `unused` | all nodes | records which channels are in use, and deletes the others |
+//! | `compaction` | leaders | decides up to where logs are compacted |
+//! | `compactor` | all replicas | keeps only the last record of each key, up to there |
+//! | `archiving` | leaders | copies segments and checkpoints to an object store, and makes backups |
+//! | `scrubbing` | all nodes | verifies all data once per interval |
+//!
+//! One `scheduler` runs them, each as a task of its own. So a slow store or a long compaction delays no other
+//! kind of work.
+//!
+//! Maintenance uses a node only through the methods of [`NodeHandle`]. The state behind them is private to the
+//! runtime, and the runtime knows nothing of this module.
+
+mod archiving;
+mod compaction;
+mod compactor;
+mod full_groups;
+mod limits;
+mod retention;
+mod scheduler;
+mod scrubbing;
+#[cfg(test)]
+mod test_catalogue;
+mod unused;
+
+use tokio::sync::mpsc;
+
+use crate::archived::ARCHIVE_CACHE;
+use crate::runtime::{BackupRequest, NodeConfig, NodeHandle};
+use compaction::CompactionGoals;
+use compactor::Compactor;
+use retention::Retention;
+use scheduler::Scheduler;
+use scrubbing::RegularScrubs;
+use unused::UnusedChannels;
+
+/// Starts all tasks. They end with the node. `backups` has the requests of a node with an archive.
+pub(crate) fn start(node: &NodeHandle, config: &NodeConfig, backups: Option<mpsc::Receiver<BackupRequest>>) {
+    let (scheduler, tuning) = (Scheduler::new(node.clone()), &config.tuning);
+    let archive = config.archive.as_ref();
+    let archived = archive.zip(backups).map(|(archive, backups)| {
+        let cache = (config.storage.clone(), config.data_dir.join(ARCHIVE_CACHE));
+        archiving::start(&scheduler, archive.clone(), cache, backups)
+    });
+    let pause = tuning.retention_pause;
+    scheduler.repeat(pause, Retention::new(scheduler.clone(), archive, archived.clone()));
+    scheduler.repeat(pause, UnusedChannels::new(node.clone()));
+    scheduler.repeat(pause, CompactionGoals::new(scheduler.clone(), pause, archived));
+    scheduler.repeat(pause, Compactor::new(node.clone(), tuning));
+    if !tuning.scrub_interval.is_zero() && !node.needs_rejoin() {
+        scheduler.spawn(RegularScrubs::new(node.clone(), tuning).run());
+    }
+}

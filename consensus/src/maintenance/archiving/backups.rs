@@ -1,0 +1,80 @@
+//! The steps of backups that run on this node.
+//!
+//! A step may take hours, so it runs as a task, and each request for it only returns how far it is. A step
+//! ends when its tool stops asking. It has no durable state: a new leader begins it again.
+//!
+//! Not here: what a step does (`super::saving`).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_wire::ids::GroupId;
+use tidelog_wire::protocol::{BackupProgress, BackupStep};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
+
+use super::saving::Saving;
+use super::uploading::Uploader;
+use crate::runtime::BackupRequest;
+
+/// A step ends after this time without a request.
+const ABANDONED_AFTER: Duration = Duration::from_secs(60);
+/// Steps that a node remembers. Further ones wait.
+const STEPS_MAX: usize = 4096;
+
+/// The task and its memory.
+pub(super) struct Backups {
+    uploader: Uploader,
+    /// By token and group.
+    steps: BTreeMap<(u64, GroupId), Step>,
+    /// Held while a backup is completed, so that two with the same name cannot both succeed.
+    completing: Arc<Mutex<()>>,
+}
+
+struct Step {
+    progress: watch::Receiver<BackupProgress>,
+    asked_at: Duration,
+    /// Dropping it ends the task.
+    _task: oneshot::Receiver<()>,
+}
+
+impl Backups {
+    pub(super) fn new(uploader: Uploader) -> Self {
+        Self { uploader, steps: BTreeMap::new(), completing: Arc::default() }
+    }
+
+    /// Answers `requests`, and ends the steps whose tools have stopped asking. Dropping the future ends all steps.
+    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<BackupRequest>) {
+        let (clock, executor) = (self.uploader.node.clock(), self.uploader.node.executor());
+        loop {
+            let request = executor.timeout(self.uploader.config.pause, requests.recv()).await;
+            let now = clock.now();
+            self.steps.retain(|_, step| now.saturating_sub(step.asked_at) < ABANDONED_AFTER);
+            match request {
+                Ok(Some(BackupRequest { step, reply })) => {
+                    // The caller may have stopped waiting. It asks again.
+                    drop(self.watch(step, now).map(|progress| reply.send(progress)));
+                }
+                Ok(None) => return,
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// The progress of a step. Begins it if it is new. `None` if there are too many.
+    fn watch(&mut self, step: BackupStep, asked_at: Duration) -> Option<watch::Receiver<BackupProgress>> {
+        let key = (step.token, step.group);
+        if let Some(known) = self.steps.get_mut(&key) {
+            known.asked_at = asked_at;
+            return Some(known.progress.clone());
+        }
+        if self.steps.len() >= STEPS_MAX {
+            return None;
+        }
+        let (shown, progress) = watch::channel(BackupProgress::Working { segments: 0, waits_for: None });
+        let saving = Saving::run(self.uploader.clone(), Arc::clone(&self.completing), step, shown);
+        let task = self.uploader.node.executor().start(Box::pin(saving));
+        self.steps.insert(key, Step { progress: progress.clone(), asked_at, _task: task });
+        Some(progress)
+    }
+}

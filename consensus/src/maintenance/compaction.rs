@@ -1,0 +1,220 @@
+//! Compaction: keeps only the last record of each key, in the channels whose `cleanup.policy` has `compact`.
+//!
+//! | setting | effect |
+//! |---|---|
+//! | `min.cleanable.dirty.ratio` | a log is compacted once this part of it is new |
+//! | `min.compaction.lag.ms`, `max.compaction.lag.ms` | younger records wait, and older ones do not |
+//! | `delete.retention.ms` | how long readers can read a tombstone after the older records of its key are gone |
+//!
+//! In each pass, a task proposes up to where the logs that this node leads are compacted. So all replicas have
+//! the same goal. It first confirms that the settings are current, because a goal cannot be taken back.
+//!
+//! A goal ends at segments that both kept checkpoints have as sealed ones. An idle group writes no checkpoints,
+//! so the task proposes them.
+//!
+//! With an archive, a segment is compacted only after it was copied. So the archive has all records as they
+//! were written.
+//!
+//! Not here: the work on the segments of each replica (`super::compactor`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_engine::log::{Limit, LogReader, OldSegments};
+use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
+
+use super::archiving::archived_logs::ArchivedLogs;
+use super::scheduler::{Led, Rotation, Scheduler, Selection, Task};
+use crate::apply::Catalogue;
+use crate::apply::catalogue::channel::Channel;
+#[cfg(feature = "defects")]
+use crate::defects::{Defect, plays};
+use crate::entry::settings::{COMPACT, DELETE_RETENTION_MS, DIRTY_RATIO, RATIO_MAX};
+use crate::entry::{Command, LogCommand, Setting};
+
+/// Number of passes before the second proposal of a goal.
+const REST: u32 = 12;
+
+/// The task and its memory.
+pub(super) struct CompactionGoals {
+    scheduler: Scheduler,
+    archived: Option<Arc<ArchivedLogs>>,
+    /// Time between two passes.
+    pause: Duration,
+    compacted: Selection<Rules>,
+    rotation: Rotation,
+    /// The goals that this node has proposed: the time until the next proposal, and the time of the last one.
+    proposed: BTreeMap<LogId, (CompactionGoal, Duration, Duration)>,
+    /// The logs whose next goal waits for checkpoints: its end, and for how many passes it has waited.
+    stalled: BTreeMap<LogId, (Offset, u64)>,
+}
+
+/// The settings of one channel.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Rules {
+    /// In thousandths.
+    dirty_ratio: i64,
+    pub(super) tombstones_ms: u64,
+    /// The nodes remove records that the archive keeps. Its readers need the tombstones.
+    keeps_tombstones: bool,
+    lag_min_ms: i64,
+    lag_max_ms: i64,
+}
+
+/// The goal that a log should have under these rules.
+type Goal = (Led, Rules, CompactionGoal);
+
+/// A log that would be compacted up to this offset, if its group had newer checkpoints.
+type Stalled = (GroupId, LogId, Offset);
+
+impl Task for CompactionGoals {
+    /// Proposes new goals for the logs that this node leads.
+    async fn run_pass(&mut self) {
+        let node = self.scheduler.node.clone();
+        let Some(now) = node.cluster_time() else { return };
+        let logs = self.compacted.of(&self.scheduler.led_logs(), Rules::of);
+        self.proposed.retain(|log, _| logs.binary_search_by_key(log, |(led, _)| led.log).is_ok());
+        if logs.is_empty() {
+            self.stalled.clear();
+            return;
+        }
+        let (scheduler, archived) = (self.scheduler.clone(), self.archived.clone());
+        let scanned = node.with_files(move |_, _| scan(&logs, &scheduler, archived.as_deref(), now));
+        let Ok((mut goals, stalled)) = scanned.await else { return };
+        self.request_checkpoints(stalled);
+        let clock_now = node.clock().now();
+        goals.retain(|(led, _, goal)| self.is_due(led.log, *goal, clock_now));
+        if goals.is_empty() {
+            return;
+        }
+        let Some(catalogue) = self.scheduler.current_catalogue().await else { return };
+        let current = |log: LogId| Rules::of(&catalogue, catalogue.channel_of(log.generation)?);
+        goals.retain(|(led, rules, _)| current(led.log) == Some(*rules));
+        self.rotation.limit(&mut goals, |(led, ..)| ((), led.log));
+        let mut outcomes = Vec::new();
+        for (Led { group, log, .. }, _, goal) in goals {
+            self.note_proposal(log, goal, clock_now);
+            outcomes.push(
+                self.scheduler.propose(group, Command::Log { log, command: LogCommand::Compact { goal } }),
+            );
+        }
+        for outcome in outcomes {
+            outcome.await;
+        }
+    }
+}
+
+impl CompactionGoals {
+    pub(super) fn new(scheduler: Scheduler, pause: Duration, archived: Option<Arc<ArchivedLogs>>) -> Self {
+        Self {
+            scheduler,
+            archived,
+            pause,
+            compacted: Selection::new(),
+            rotation: Rotation::default(),
+            proposed: BTreeMap::new(),
+            stalled: BTreeMap::new(),
+        }
+    }
+
+    /// Proposes a checkpoint for the logs that have waited for 1, 2, 4, 8 and so on passes. Two are usually enough.
+    fn request_checkpoints(&mut self, stalled: Vec<Stalled>) {
+        let (known, mut groups) = (std::mem::take(&mut self.stalled), BTreeSet::new());
+        for (group, log, end) in stalled {
+            let known = known.get(&log).filter(|(known, _)| *known == end);
+            let passes = known.map_or(0, |(_, passes)| passes.saturating_add(1));
+            self.stalled.insert(log, (end, passes));
+            groups.extend(passes.is_power_of_two().then_some(group));
+        }
+        groups.into_iter().for_each(|group| self.scheduler.propose_checkpoint(group));
+    }
+
+    /// Whether to propose the goal now. A goal is proposed again and again, after twice the time of the one
+    /// before: a replica begins when two checkpoints have the sealed segments, and it writes a checkpoint only
+    /// after a new entry.
+    fn is_due(&self, log: LogId, goal: CompactionGoal, now: Duration) -> bool {
+        let known = self.proposed.get(&log).filter(|(known, ..)| *known == goal);
+        known.is_none_or(|(_, rest, last)| now.saturating_sub(*last) >= *rest)
+    }
+
+    fn note_proposal(&mut self, log: LogId, goal: CompactionGoal, now: Duration) {
+        let known = self.proposed.get(&log).filter(|(known, ..)| *known == goal);
+        let rest = known.map_or(self.pause.saturating_mul(REST), |(_, rest, _)| rest.saturating_mul(2));
+        self.proposed.insert(log, (goal, rest, now));
+    }
+}
+
+impl Rules {
+    /// `None` if the channel is not compacted.
+    pub(super) fn of(catalogue: &Catalogue, channel: &Channel) -> Option<Self> {
+        let settings = catalogue.settings(channel);
+        settings.get(&Setting::CleanupPolicy).filter(|policy| **policy & COMPACT != 0)?;
+        let value = |setting, default| settings.get(&setting).copied().unwrap_or(default);
+        Some(Self {
+            dirty_ratio: value(Setting::DirtyRatio, DIRTY_RATIO),
+            tombstones_ms: value(Setting::DeleteRetentionMs, DELETE_RETENTION_MS).unsigned_abs(),
+            keeps_tombstones: value(Setting::LocalRetentionMs, -1) >= 0
+                || value(Setting::LocalRetentionBytes, -1) >= 0,
+            lag_min_ms: value(Setting::MinCompactionLagMs, 0),
+            lag_max_ms: value(Setting::MaxCompactionLagMs, i64::MAX),
+        })
+    }
+
+    /// The goal of a log now, or `None` if it is not compacted yet. Also the end of its next goal, if only checkpoints
+    /// are missing for that.
+    fn due(
+        &self,
+        reader: &LogReader,
+        segments: &mut OldSegments,
+        goal: CompactionGoal,
+        (now, archived, log_start): (TimestampMs, Option<Offset>, Offset),
+    ) -> (Option<CompactionGoal>, Option<Offset>) {
+        let before = |ms: i64| TimestampMs(now.get().saturating_sub(ms));
+        let mut end = archived.unwrap_or_else(|| reader.end());
+        if self.lag_min_ms > 0 {
+            let old = segments.first_kept(reader, Limit::AppendedSince(before(self.lag_min_ms)));
+            end = end.min(old.unwrap_or_default());
+        }
+        let part = |bytes: u64, of: i64| u128::from(bytes).saturating_mul(u128::from(of.unsigned_abs()));
+        let mut is_due = |end: &Offset| {
+            let (clean, all) = (segments.bytes_below(reader, goal.keys), segments.bytes_below(reader, *end));
+            part(all.saturating_sub(clean), RATIO_MAX) >= part(all, self.dirty_ratio)
+                || segments.appended_at(reader, goal.keys).is_some_and(|at| at < before(self.lag_max_ms))
+        };
+        let next = Some(reader.compactable_end(end)).filter(|end| *end > goal.keys && is_due(end));
+        let stalled =
+            Some(reader.complete_end(end)).filter(|end| next.is_none() && *end > goal.keys && is_due(end));
+        let keys = next.unwrap_or(goal.keys);
+        let done = reader.compacted();
+        let due = done.tombstones_due(self.tombstones_ms);
+        #[cfg(feature = "defects")]
+        let due = if plays(Defect::RemoveTombstonesEarly) { done.keys } else { due };
+        let needs_tombstones = archived.is_some() && self.keeps_tombstones || log_start < reader.start();
+        let due = if needs_tombstones { Offset::ZERO } else { due };
+        let tombstones = due.min(done.keys).max(goal.tombstones);
+        let new = CompactionGoal { keys, tombstones: tombstones.min(keys) };
+        ((new != CompactionGoal::default()).then_some(new), stalled)
+    }
+}
+
+/// The goals of all logs, and the logs that wait for checkpoints. May block on files.
+fn scan(
+    logs: &[(Led, Rules)],
+    scheduler: &Scheduler,
+    archived: Option<&ArchivedLogs>,
+    now: TimestampMs,
+) -> (Vec<Goal>, Vec<Stalled>) {
+    let (node, mut all_due, mut all_stalled) = (&scheduler.node, Vec::new(), Vec::new());
+    for &(led @ Led { group, log, .. }, rules) in logs {
+        let (Some(reader), Some(goal)) = (node.reader(log), node.compaction_goal(log)) else { continue };
+        let archived = archived.map(|known| known.safe_until(log, reader.start()));
+        let log_start = node.log_start(log).unwrap_or_default();
+        let (due, stalled) = scheduler
+            .with_segments(log, |segments| rules.due(&reader, segments, goal, (now, archived, log_start)));
+        all_due.extend(due.map(|due| (led, rules, due)));
+        all_stalled.extend(stalled.map(|end| (group, log, end)));
+    }
+    (all_due, all_stalled)
+}

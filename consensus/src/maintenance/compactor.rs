@@ -1,0 +1,219 @@
+//! Compacts the segments of this node toward the goals of their logs, one log after the other. Each replica
+//! does that at its own pace.
+//!
+//! # Limits
+//! | resource | limit |
+//! |---|---|
+//! | disk and processor | half of the time of one thread, and 8 MiB/s for logs up to 9 GiB. Scrubs wait meanwhile |
+//! | memory | [`KEYS_MAX`] keys, about 52 MiB |
+//! | disk space | one more segment |
+//!
+//! Not here: the goals (`super::compaction`), and which records stay ([`tidelog_engine::log::compaction`]).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidelog_engine::log::compaction::{
+    Compacted, Compaction, CompactionError, CompactionGoal, CompactionStep, KEYS_MAX,
+};
+use tidelog_engine::log::{LogReader, ReadError};
+use tidelog_engine::replica::LogConfig;
+use tidelog_wire::ids::{LogId, Offset};
+
+use super::compaction::Rules;
+use super::scheduler::Task;
+#[cfg(feature = "defects")]
+use crate::defects::{Defect, plays};
+use crate::entry::settings::DELETE_RETENTION_MS;
+use crate::runtime::{NodeHandle, NodeTuning, ReplicaError};
+
+/// Bytes that are read at once. With 2 MiB, an append on a busy processor waited for several milliseconds.
+const PIECE_BYTES: u64 = 256 << 10;
+/// Bytes that are read and written in a second. So appends wait little longer than without a compaction.
+const BYTES_PER_SECOND: u64 = 8 << 20;
+/// A run takes about this time at most: a longer log is read faster. If one run is not enough, each further one
+/// has twice the pace of the one before. Otherwise a channel with many new keys would grow without a limit.
+const RUN_MAX: Duration = Duration::from_secs(60 * 60);
+/// How often a run reads a log: the keys, the headers and the records. If most records stay, writing them takes
+/// longer than [`RUN_MAX`].
+const READS: u64 = 3;
+/// How often the pace can double.
+const DOUBLINGS_MAX: u32 = 10;
+/// Number of passes for which a log rests after a failure.
+const REST: u32 = 12;
+/// How often a run waits until a segment can be replaced, before it gives up.
+const WAITS_MAX: u32 = 12;
+/// How much longer a log then rests than after a failure.
+const BUSY: u32 = 5;
+
+/// The task and its memory.
+pub(super) struct Compactor {
+    node: NodeHandle,
+    /// Time between two passes.
+    pause: Duration,
+    /// Most keys in memory.
+    keys_max: usize,
+    /// The tombstones of each log that wait for their removal, and up to when that time was counted.
+    waiting: BTreeMap<LogId, (Offset, Duration)>,
+    /// Logs that cannot be compacted before this time.
+    again_at: BTreeMap<LogId, Duration>,
+}
+
+impl Task for Compactor {
+    async fn run_pass(&mut self) {
+        // A log keeps its goal after its channel has got another policy. So the catalogue cannot tell these logs.
+        let logs = self.node.logs();
+        self.count_waiting(&logs);
+        for log in logs {
+            let goal = self.node.compaction_goal(log).filter(|goal| *goal != CompactionGoal::default());
+            let (clock_now, pause) = (self.node.clock().now(), self.pause.saturating_mul(REST));
+            if self.again_at.get(&log).is_some_and(|again_at| clock_now < *again_at) {
+                continue;
+            }
+            if let (Some(goal), Some(reader)) = (goal, self.node.reader(log)) {
+                match self.compact(reader, goal).await {
+                    Ok(true) => drop(self.again_at.remove(&log)),
+                    // A snapshot may need the segments for long. Every attempt reads the keys again.
+                    Ok(false) => {
+                        self.again_at.insert(log, clock_now.saturating_add(pause.saturating_mul(BUSY)));
+                    }
+                    Err(error) => {
+                        tracing::warn!(%log, %error, "cannot compact a log now; it stays as it is");
+                        self.again_at.insert(log, clock_now.saturating_add(pause));
+                    }
+                }
+            }
+        }
+        self.again_at.retain(|log, _| self.node.reader(*log).is_some());
+    }
+}
+
+impl Compactor {
+    pub(super) fn new(node: NodeHandle, tuning: &NodeTuning) -> Self {
+        let (pause, keys_max) = (tuning.retention_pause, tuning.compaction_keys_max.min(KEYS_MAX));
+        Self { node, pause, keys_max, waiting: BTreeMap::new(), again_at: BTreeMap::new() }
+    }
+
+    /// Counts for how long tombstones have waited. Uses the time since the start, which never jumps.
+    fn count_waiting(&mut self, logs: &[LogId]) {
+        let (now, known) = (self.node.clock().now(), std::mem::take(&mut self.waiting));
+        for reader in logs.iter().filter_map(|log| self.node.reader(*log)) {
+            let Compacted { waiting, tombstones, .. } = reader.compacted();
+            if waiting <= tombstones {
+                continue;
+            }
+            if let Some((_, counted_to)) = known.get(&reader.log()).filter(|(known, _)| *known == waiting) {
+                let waited_ms = now.saturating_sub(*counted_to).as_millis();
+                reader.add_waited(u64::try_from(waited_ms).unwrap_or(u64::MAX));
+            }
+            self.waiting.insert(reader.log(), (waiting, now));
+        }
+    }
+
+    /// Compacts the segments of a log on this node, as far as that is possible now. Returns `false` if something
+    /// still needs the old ones.
+    async fn compact(&self, reader: LogReader, goal: CompactionGoal) -> Result<bool, CompactionError> {
+        let (log, catalogue) = (reader.log(), self.node.catalogue());
+        let rules = catalogue.channel_of(log.generation).and_then(|channel| Rules::of(&catalogue, channel));
+        let tombstones_ms = rules.map_or(DELETE_RETENTION_MS.unsigned_abs(), |rules| rules.tombstones_ms);
+        let due = reader.compacted().tombstones_due(tombstones_ms);
+        #[cfg(feature = "defects")]
+        let goal = match plays(Defect::CompactBeyondGoal) {
+            true => CompactionGoal { keys: goal.keys.max(reader.compactable_end(reader.end())), ..goal },
+            false => goal,
+        };
+        let group = self.node.group_of(log);
+        let mut runs = 0_u32;
+        while let Some(run) = Compaction::new(reader.clone(), goal, due, self.keys_max) {
+            if reader.compactable_end(goal.keys) < goal.keys && reader.start() < goal.keys {
+                // The older checkpoint of this replica does not have all of these segments as sealed ones.
+                group.into_iter().for_each(|group| self.node.request_checkpoint(group));
+                return Ok(true);
+            }
+            let files = reader.clone();
+            let measured = self
+                .node
+                .with_files(move |_, _| files.segment_files().iter().map(|file| file.bytes).sum::<u64>());
+            // The node is stopping.
+            let Ok(bytes) = measured.await else { return Ok(false) };
+            let pace = BYTES_PER_SECOND.max(bytes.saturating_mul(READS) / RUN_MAX.as_secs());
+            let pace = pace << runs.min(DOUBLINGS_MAX);
+            if !self.complete(&reader, run, pace).await? {
+                return Ok(false);
+            }
+            runs += 1;
+        }
+        if runs > 0 {
+            self.node.metrics().compactions.add(u64::from(runs));
+            let Compacted { keys, tombstones, .. } = reader.compacted();
+            tracing::info!(%log, %keys, %tombstones, runs, "compacted a log");
+            // The checkpoint has the progress. Without it, a restart would read the log again.
+            group.into_iter().for_each(|group| self.node.renew_checkpoint(group));
+        }
+        Ok(true)
+    }
+
+    /// Completes one run over a log. Returns `false` if that is not possible now.
+    async fn complete(
+        &self,
+        reader: &LogReader,
+        mut run: Compaction,
+        pace: u64,
+    ) -> Result<bool, CompactionError> {
+        let mut waits = 0;
+        loop {
+            // The node is stopping.
+            let Ok((next, step)) = self.piece(run, pace).await else { return Ok(false) };
+            run = next;
+            match step {
+                Ok(CompactionStep::Working { .. }) => {}
+                Ok(CompactionStep::Done) => return Ok(true),
+                Ok(CompactionStep::Waiting) if waits < WAITS_MAX => {
+                    waits += 1;
+                    self.node.executor().sleep(self.pause).await;
+                }
+                // The replica restarts.
+                Ok(CompactionStep::Waiting)
+                | Err(CompactionError::Read(ReadError::Reopened { .. } | ReadError::Removed { .. })) => {
+                    return Ok(false);
+                }
+                Err(CompactionError::Read(ReadError::Damaged { log, range })) => {
+                    // Marks the damage, so that it is repaired.
+                    let reader = reader.clone();
+                    let verified = self.node.with_files(move |_, _| {
+                        reader.scrub(range.start, LogConfig::SEGMENT_BYTES_MAX).is_ok()
+                    });
+                    let is_marked = verified.await.unwrap_or(false);
+                    tracing::warn!(%log, is_marked, "a damaged log is compacted after its repair");
+                    return Ok(false);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Does the next part of a run where it may block, then rests. `pace` is in bytes per second.
+    async fn piece(
+        &self,
+        mut run: Compaction,
+        pace: u64,
+    ) -> Result<(Compaction, Result<CompactionStep, CompactionError>), ReplicaError> {
+        let (turn, clock) = (self.node.scan_turn().await, self.node.clock());
+        let begun = clock.now();
+        let done = self.node.with_files(move |_, _| {
+            let step = run.step(PIECE_BYTES);
+            (run, step)
+        });
+        let (run, step) = done.await?;
+        drop(turn);
+        let (read, written) = match step {
+            Ok(CompactionStep::Working { read, written }) => (read, written),
+            _ => (0, 0),
+        };
+        self.node.metrics().compaction_bytes.add(read);
+        let took = clock.now().saturating_sub(begun);
+        let least = Duration::from_micros(read.saturating_add(written).saturating_mul(1_000_000) / pace);
+        self.node.executor().sleep(took.max(least.saturating_sub(took))).await;
+        Ok((run, step))
+    }
+}

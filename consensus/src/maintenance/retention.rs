@@ -1,0 +1,232 @@
+//! Retention: removes the old records of each channel, within the limits of its settings.
+//!
+//! | setting | keeps |
+//! |---|---|
+//! | `retention.ms` | the records that were appended within this time |
+//! | `retention.bytes` | the newest segment files of a partition that have this many bytes |
+//! | `retention.records` | this many of the newest records of a partition |
+//! | `local.retention.ms`, `local.retention.bytes` | the same on the nodes; the archive keeps the others |
+//!
+//! If several are set, a record is removed as soon as one of them no longer keeps it. In each pass, a
+//! task does this for the logs of the groups that this node leads:
+//! 1. It reads the sizes and times of the segment files, on a thread that may block.
+//! 2. It proposes the new log start. So every replica removes the same segments, in the same order with
+//!    all other entries.
+//! 3. It proposes the end of a segment that is not full, but has an eighth of the time or of the records
+//!    to keep, or has reached `segment.ms`. So records expire even if nobody appends more.
+//!
+//! A proposal names offsets, not ages. If it is late or repeated, it removes nothing more. The task
+//! keeps no state that a new leader would need.
+//!
+//! Before it proposes anything, it reads the settings again. So a limit that was removed removes no more
+//! records a moment later.
+//!
+//! With an archive, every segment ends at some age. This task only finds what the local limits no longer keep.
+//! `super::archiving` reads those copies back and proposes the removal, because that waits for the store.
+//! The exception is [`WhenDiskFull::Remove`], after full disks have stopped the group for three passes. This task
+//! also measures the lag of the archive.
+//!
+//! Not here: which segments a limit keeps (`super::limits`), and whose clock counts
+//! ([`NodeHandle::cluster_time`]).
+
+use std::sync::Arc;
+
+use tidelog_engine::log::{LogReader, OldSegments};
+use tidelog_wire::ids::{GroupId, LogId, TimestampMs};
+
+use super::archiving::archived_logs::ArchivedLogs;
+use super::full_groups::FullGroups;
+use super::limits::{Due, Limits};
+use super::scheduler::{Led, Rotation, Scheduler, Selection, Task};
+use crate::apply::Catalogue;
+use crate::apply::catalogue::channel::Channel;
+#[cfg(feature = "defects")]
+use crate::defects::{Defect, plays};
+use crate::outcome::Outcome;
+use crate::runtime::{ArchiveConfig, NodeHandle, WhenDiskFull};
+
+/// The task and its memory.
+pub(super) struct Retention {
+    scheduler: Scheduler,
+    archived: Option<Arc<ArchivedLogs>>,
+    limited: Selection<Limits>,
+    rotation: Rotation,
+    /// With an archive, every segment ends at this age.
+    archive_ms: Option<u64>,
+    when_disk_full: WhenDiskFull,
+    full: FullGroups,
+}
+
+/// A log with limits.
+struct Limited {
+    group: GroupId,
+    log: LogId,
+    limits: Limits,
+    /// Whether the local limits no longer wait for the archive.
+    skips_archive: bool,
+}
+
+impl Task for Retention {
+    async fn run_pass(&mut self) {
+        let logs = self.limited();
+        let node = self.scheduler.node.clone();
+        if logs.is_empty() {
+            node.metrics().archive_lag_s.set(0);
+            return;
+        }
+        let now = node.cluster_time();
+        #[cfg(feature = "defects")]
+        let now = if plays(Defect::ExpireByOwnClock) { Some(node.clock().wall()) } else { now };
+        let (scheduler, archived) = (self.scheduler.clone(), self.archived.clone());
+        let scanned = node.with_files(move |_, _| scan(logs, &scheduler, archived.as_deref(), now));
+        let Ok(Scanned { due, unarchived_since }) = scanned.await else { return };
+        if let Some(now) = now {
+            let lag_ms = unarchived_since.map_or(0, |since| now.get().saturating_sub(since.get()));
+            node.metrics().archive_lag_s.set(u64::try_from(lag_ms / 1000).unwrap_or(0));
+        }
+        if due.is_empty() {
+            return;
+        }
+        let Some(catalogue) = self.scheduler.current_catalogue().await else { return };
+        let selected = self.selected(&catalogue, due).into_iter();
+        let proposed: Vec<_> =
+            selected.map(|(limited, due)| (limited.log, due, self.propose(&limited, due))).collect();
+        for (log, due, outcome) in proposed {
+            if let Some(Outcome::LogStartSet { .. }) = outcome.await {
+                report(&node, log, due);
+            }
+        }
+    }
+}
+
+impl Retention {
+    pub(super) fn new(
+        scheduler: Scheduler,
+        archive: Option<&ArchiveConfig>,
+        archived: Option<Arc<ArchivedLogs>>,
+    ) -> Self {
+        let segment_ms = |archive: &ArchiveConfig| u64::try_from(archive.segment_age.as_millis()).ok();
+        Self {
+            scheduler,
+            archived,
+            limited: Selection::new(),
+            rotation: Rotation::default(),
+            archive_ms: archive.and_then(segment_ms),
+            when_disk_full: archive.map_or(WhenDiskFull::Refuse, |archive| archive.when_disk_full),
+            full: FullGroups::default(),
+        }
+    }
+
+    /// Begins a pass: has the groups with a full disk take checkpoints, and returns the led logs with limits.
+    fn limited(&mut self) -> Vec<Limited> {
+        let led = self.scheduler.led_logs();
+        self.full.count(&self.scheduler.node, led.groups.keys().copied());
+        self.full.checkpoints_due().for_each(|group| self.scheduler.propose_checkpoint(group));
+        let logs = self.limited.of(&led, |catalogue, channel| limits(catalogue, channel, self.archive_ms));
+        let limited = |&(Led { group, log, .. }, limits): &(Led, Limits)| {
+            let skips_archive = self.when_disk_full == WhenDiskFull::Remove && self.full.is_stopped(group);
+            Limited { group, log, limits, skips_archive }
+        };
+        logs.iter().map(limited).collect()
+    }
+
+    /// Selects what to propose in this pass, removals first. Leaves out what other limits had made due.
+    fn selected(&mut self, catalogue: &Catalogue, mut due: Vec<(Limited, Due)>) -> Vec<(Limited, Due)> {
+        let ends_segment = |due: &Due| matches!(due, Due::SegmentEnd { .. });
+        due.retain(|(limited, due)| {
+            let channel = catalogue.channel_of(limited.log.generation);
+            let current = channel.and_then(|channel| limits(catalogue, channel, self.archive_ms));
+            // The end of a segment needs disk space, and the removals behind it would wait.
+            let must_wait = ends_segment(due) && self.scheduler.node.is_out_of_space(limited.group);
+            current == Some(limited.limits) && !must_wait
+        });
+        self.rotation.limit(&mut due, |(limited, due)| (ends_segment(due), limited.log));
+        due
+    }
+
+    fn propose(&self, limited: &Limited, due: Due) -> impl Future<Output = Option<Outcome>> + use<> {
+        if let Due::Gap { from, to } = due {
+            // Before the proposal, because its outcome may get lost.
+            let (log, catalogue) = (limited.log, self.scheduler.node.catalogue());
+            tracing::error!(
+                %log, channel = catalogue.name_of(log.generation), %from, %to,
+                "E1254 log {log}: removing the records {from}..{to}, although they may not be archived: the disks \
+                 are full, and `archive.when_disk_full` is `remove`; make the archive available or add disk space"
+            );
+        }
+        self.scheduler.propose(limited.group, due.command(limited.log))
+    }
+}
+
+/// The limits of a channel, if it has any. With an archive, every segment ends after `archive_ms`.
+fn limits(catalogue: &Catalogue, channel: &Channel, archive_ms: Option<u64>) -> Option<Limits> {
+    Some(Limits::of(catalogue, channel).with_segment_age(archive_ms))
+        .filter(|limits| *limits != Limits::default())
+}
+
+/// Reports that the start of a log has risen.
+fn report(node: &NodeHandle, log: LogId, due: Due) {
+    match due {
+        Due::Start(removal) => removal.report(node, log, "from the log"),
+        Due::LocalStart(removal) => removal.report(node, log, "from the nodes; the archive has them"),
+        Due::Gap { from, to } => {
+            node.metrics().archive_skipped_records.add(to.get().saturating_sub(from.get()));
+        }
+        Due::SegmentEnd { .. } => {}
+    }
+}
+
+/// What the segment files of the logs show.
+#[derive(Default)]
+struct Scanned {
+    due: Vec<(Limited, Due)>,
+    /// The append time of the oldest record that waits for the archive.
+    unarchived_since: Option<TimestampMs>,
+}
+
+/// Scans the segment files of `logs`. May block on them.
+fn scan(
+    logs: Vec<Limited>,
+    scheduler: &Scheduler,
+    archived: Option<&ArchivedLogs>,
+    now: Option<TimestampMs>,
+) -> Scanned {
+    let mut scanned = Scanned::default();
+    for limited in logs {
+        let Some(reader) = scheduler.node.reader(limited.log) else { continue };
+        let (since, due) = scheduler.with_segments(limited.log, |segments| {
+            let since = archived.and_then(|known| known.waits_since(&reader, segments));
+            (since, limited.due(&scheduler.node, (&reader, segments), archived, now))
+        });
+        scanned.unarchived_since = scanned.unarchived_since.into_iter().chain(since).min();
+        scanned.due.extend(due.map(|due| (limited, due)));
+    }
+    scanned
+}
+
+impl Limited {
+    /// What this task must propose for the log. Passes on to archiving what has to be read back first.
+    fn due(
+        &self,
+        node: &NodeHandle,
+        (reader, segments): (&LogReader, &mut OldSegments),
+        archived: Option<&ArchivedLogs>,
+        now: Option<TimestampMs>,
+    ) -> Option<Due> {
+        let Self { log, limits, skips_archive, .. } = *self;
+        let until = archived.map(|known| known.safe_until(log, reader.start()));
+        let tombstones = node.compaction_goal(log).unwrap_or_default().tombstones;
+        let kept = (until.map(|until| tombstones..until), skips_archive);
+        let reads_back = !skips_archive;
+        #[cfg(feature = "defects")]
+        let reads_back = reads_back && !plays(Defect::RemoveUnarchived);
+        let due = match (limits.removal(reader, segments, now, kept), archived) {
+            (Some(Due::LocalStart(removal)), Some(archived)) if reads_back => {
+                archived.ask_removal(log, limits, removal);
+                None
+            }
+            (due, _) => due,
+        };
+        due.or_else(|| limits.segment_end(reader, segments, now))
+    }
+}

@@ -1,0 +1,280 @@
+//! Runs the tasks of maintenance, and has what they share.
+//!
+//! - **The led logs.** The list is built once for all tasks, and again only after the catalogue or a leader
+//!   has changed. A task keeps the logs whose settings concern it in a [`Selection`]. So a pass costs nothing
+//!   for the other logs.
+//! - **The segments** of these logs: their sizes and times. Each file is examined once.
+//! - **Proposals.** One pass makes at most [`PROPOSALS_MAX`], and the logs take turns ([`Rotation`]).
+//!
+//! The tasks never wait for each other, except while one of them reads the segments of the same log.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tidelog_engine::log::OldSegments;
+use tidelog_wire::ids::{GroupId, LogId, Term};
+
+use crate::apply::Catalogue;
+use crate::apply::catalogue::channel::{Channel, ChannelState};
+use crate::core::Role;
+use crate::entry::Command;
+use crate::outcome::Outcome;
+use crate::runtime::NodeHandle;
+
+/// How long a task waits for the newest settings, and for the outcome of a proposal.
+pub(super) const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// Maximum number of proposals that a task makes at once.
+pub(super) const PROPOSALS_MAX: usize = 256;
+
+/// Work that is repeated after a pause.
+pub(super) trait Task: Send + 'static {
+    /// Does what is due now. The end of the node may drop the future at any point.
+    fn run_pass(&mut self) -> impl Future<Output = ()> + Send;
+}
+
+/// A log that this node leads.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Led {
+    pub(super) group: GroupId,
+    pub(super) term: Term,
+    pub(super) log: LogId,
+}
+
+/// The groups that this node leads, and their logs in active channels.
+#[derive(Debug)]
+pub(super) struct LedLogs {
+    catalogue: Arc<Catalogue>,
+    pub(super) groups: BTreeMap<GroupId, Term>,
+    /// Sorted by log.
+    pub(super) logs: Vec<Led>,
+}
+
+impl LedLogs {
+    fn new(catalogue: Arc<Catalogue>, groups: BTreeMap<GroupId, Term>) -> Self {
+        let active = catalogue.channels().filter(|channel| channel.state == ChannelState::Active);
+        let led = |(log, group)| Some(Led { group, term: *groups.get(&group)?, log });
+        let mut logs: Vec<Led> = active.flat_map(Channel::logs).filter_map(led).collect();
+        logs.sort_unstable_by_key(|led| led.log);
+        Self { catalogue, groups, logs }
+    }
+
+    pub(super) fn contains(&self, log: LogId) -> bool {
+        self.logs.binary_search_by_key(&log, |led| led.log).is_ok()
+    }
+}
+
+/// What the tasks share.
+#[derive(Debug, Default)]
+struct Cache {
+    /// `None` before the first pass.
+    led: Option<Arc<LedLogs>>,
+    /// Only of led logs. Each has a lock of its own, because reading its files may take long.
+    segments: BTreeMap<LogId, Arc<Mutex<OldSegments>>>,
+}
+
+impl Cache {
+    /// The led logs. Builds the list only if the catalogue or the led groups have changed.
+    fn led_logs(&mut self, catalogue: Arc<Catalogue>, groups: BTreeMap<GroupId, Term>) -> Arc<LedLogs> {
+        let is_current =
+            |led: &&Arc<LedLogs>| Arc::ptr_eq(&led.catalogue, &catalogue) && led.groups == groups;
+        if let Some(led) = self.led.as_ref().filter(is_current) {
+            return Arc::clone(led);
+        }
+        let led = Arc::new(LedLogs::new(catalogue, groups));
+        self.segments.retain(|log, _| led.contains(*log));
+        Arc::clone(self.led.insert(led))
+    }
+
+    fn segments(&mut self, log: LogId) -> Arc<Mutex<OldSegments>> {
+        // A long pass may still work on a log that this node no longer leads.
+        if !self.led.as_ref().is_some_and(|led| led.contains(log)) {
+            return Arc::default();
+        }
+        Arc::clone(self.segments.entry(log).or_default())
+    }
+}
+
+/// The scheduler of one node. Clones share it.
+#[derive(Clone, Debug)]
+pub(super) struct Scheduler {
+    pub(super) node: NodeHandle,
+    cache: Arc<Mutex<Cache>>,
+}
+
+impl Scheduler {
+    pub(super) fn new(node: NodeHandle) -> Self {
+        Self { node, cache: Arc::default() }
+    }
+
+    fn cache(&self) -> MutexGuard<'_, Cache> {
+        self.cache.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Runs a task that sets its own pace, until the node stops.
+    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.node.spawn(task);
+    }
+
+    /// Runs the passes of `task` with a `pause` between them, until the node stops.
+    pub(super) fn repeat(&self, pause: Duration, mut task: impl Task) {
+        let executor = self.node.executor();
+        self.spawn(async move {
+            loop {
+                task.run_pass().await;
+                executor.sleep(pause).await;
+            }
+        });
+    }
+
+    /// The groups and logs that this node leads now.
+    pub(super) fn led_logs(&self) -> Arc<LedLogs> {
+        let statuses = self.node.group_status();
+        let led = statuses.iter().filter(|status| status.role == Role::Leader && status.serves);
+        let groups = led.map(|status| (status.group, status.term)).collect();
+        self.cache().led_logs(self.node.catalogue(), groups)
+    }
+
+    /// Calls `read` with what is known about the segment files of a led log.
+    pub(super) fn with_segments<T>(&self, log: LogId, read: impl FnOnce(&mut OldSegments) -> T) -> T {
+        let segments = self.cache().segments(log);
+        read(&mut segments.lock().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// The catalogue with all settings that were committed before the call. `None` if that takes too long,
+    /// for example because the meta group has no leader.
+    pub(super) async fn current_catalogue(&self) -> Option<Arc<Catalogue>> {
+        self.node.confirm_catalogue(ANSWER_MAX).await.then(|| self.node.catalogue())
+    }
+
+    /// Proposes `command` before it returns. The future has the outcome
+    /// after [`ANSWER_MAX`] at the latest, or `None`. A later pass makes up for a lost proposal.
+    pub(super) fn propose(
+        &self,
+        group: GroupId,
+        command: Command,
+    ) -> impl Future<Output = Option<Outcome>> + Send + use<> {
+        // As a task, so that the time limits of many proposals run at the same time.
+        let answer = self.node.executor().start(self.node.submit(group, command, ANSWER_MAX));
+        async move {
+            let answer = answer.await.ok()?;
+            tracing::debug!(%group, ?answer, "the group answered a proposal of maintenance");
+            answer.ok()
+        }
+    }
+
+    /// Makes all replicas of the group take a checkpoint. Does not wait for it.
+    pub(super) fn propose_checkpoint(&self, group: GroupId) {
+        let outcome = self.propose(group, Command::Checkpoint);
+        self.node.executor().spawn(Box::pin(async move { drop(outcome.await) }));
+    }
+}
+
+/// The led logs whose settings concern one task, each with these settings.
+#[derive(Debug)]
+pub(super) struct Selection<T>(Option<(Arc<LedLogs>, Selected<T>)>);
+
+/// Sorted by log.
+pub(super) type Selected<T> = Arc<[(Led, T)]>;
+
+impl<T: Copy> Selection<T> {
+    pub(super) const fn new() -> Self {
+        Self(None)
+    }
+
+    /// The logs of `led` for whose channel `settings` returns something. Calls it once for each channel, and
+    /// only if `led` is another list than at the last call.
+    pub(super) fn of(
+        &mut self,
+        led: &Arc<LedLogs>,
+        settings: impl Fn(&Catalogue, &Channel) -> Option<T>,
+    ) -> Selected<T> {
+        if let Some((_, selected)) = self.0.as_ref().filter(|(known, _)| Arc::ptr_eq(known, led)) {
+            return Arc::clone(selected);
+        }
+        let channels = led.logs.chunk_by(|left, right| left.log.generation == right.log.generation);
+        let with_settings = channels.filter_map(|logs| {
+            let found = settings(&led.catalogue, led.catalogue.channel_of(logs.first()?.log.generation)?)?;
+            Some(logs.iter().map(move |led| (*led, found)))
+        });
+        let selected: Selected<T> = with_settings.flatten().collect();
+        self.0 = Some((Arc::clone(led), Arc::clone(&selected)));
+        selected
+    }
+}
+
+/// Lets logs take turns if more of them need a proposal than one pass makes.
+#[derive(Debug, Default)]
+pub(super) struct Rotation {
+    /// The last log with a proposal. The next pass begins after it.
+    last: Option<LogId>,
+}
+
+impl Rotation {
+    /// Leaves the proposals of this pass in `due`: the lowest rank first, then the logs that have waited
+    /// longest. `order` returns the rank and the log.
+    pub(super) fn limit<T, R: Ord>(&mut self, due: &mut Vec<T>, order: impl Fn(&T) -> (R, LogId)) {
+        due.sort_by_key(|due| {
+            let (rank, log) = order(due);
+            (rank, Some(log) <= self.last, log)
+        });
+        due.truncate(PROPOSALS_MAX);
+        self.last = due.last().map(|due| order(due).1).or(self.last);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::collections::BTreeSet;
+
+    use tidelog_wire::ids::{Generation, Partition};
+
+    use super::super::test_catalogue::with_one_channel;
+    use super::*;
+
+    const GROUP: GroupId = GroupId(1);
+
+    fn log(partition: u32) -> LogId {
+        LogId { generation: Generation(1), partition: Partition(partition) }
+    }
+
+    #[test]
+    fn logs_and_settings_are_listed_again_only_after_a_change() {
+        let (catalogue, mut cache) = (Arc::new(with_one_channel(3)), Cache::default());
+        let (mut selection, calls) = (Selection::new(), Cell::new(0));
+        let mut pass = |catalogue: &Arc<Catalogue>, groups: &[(GroupId, Term)]| {
+            let led = cache.led_logs(Arc::clone(catalogue), groups.iter().copied().collect());
+            let selected = selection.of(&led, |_, _| Some(calls.replace(calls.get() + 1)));
+            (selected.len(), selected.first().map(|(led, _)| led.term), calls.get())
+        };
+        assert_eq!(pass(&catalogue, &[(GROUP, Term(2))]), (3, Some(Term(2)), 1), "once for each channel");
+        assert_eq!(pass(&catalogue, &[(GROUP, Term(2))]), (3, Some(Term(2)), 1), "nothing has changed");
+        assert_eq!(pass(&catalogue, &[(GROUP, Term(3))]), (3, Some(Term(3)), 2), "a new term");
+        let other = Arc::new(with_one_channel(4));
+        assert_eq!(pass(&other, &[(GROUP, Term(3))]), (4, Some(Term(3)), 3), "another catalogue");
+        assert_eq!(pass(&other, &[]), (0, None, 3), "another node leads");
+    }
+
+    #[test]
+    fn segments_are_remembered_only_while_this_node_leads_their_log() {
+        let (catalogue, mut cache) = (Arc::new(with_one_channel(1)), Cache::default());
+        cache.led_logs(Arc::clone(&catalogue), [(GROUP, Term(2))].into());
+        assert!(Arc::ptr_eq(&cache.segments(log(0)), &cache.segments(log(0))));
+        cache.led_logs(catalogue, BTreeMap::new());
+        cache.segments(log(0));
+        assert!(cache.segments.is_empty());
+    }
+
+    #[test]
+    fn every_log_gets_its_turn_although_all_stay_due() {
+        let (mut rotation, mut served) = (Rotation::default(), BTreeSet::new());
+        for _ in 0..3 {
+            let mut due: Vec<LogId> = (0..700).map(log).collect();
+            rotation.limit(&mut due, |due| (*due != log(699), *due));
+            assert_eq!((due.len(), due[0]), (PROPOSALS_MAX, log(699)), "the lowest rank is always first");
+            served.extend(due);
+        }
+        assert_eq!(served.len(), 700);
+    }
+}

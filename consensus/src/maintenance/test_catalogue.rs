@@ -1,0 +1,22 @@
+//! For tests: the catalogue of a small cluster.
+
+use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, NodeId};
+
+use crate::apply::Catalogue;
+use crate::entry::{MetaCommand, NewChannel};
+
+/// One node, group 1, and one active channel of generation 1.
+pub(super) fn with_one_channel(partitions: u32) -> Catalogue {
+    let mut catalogue = Catalogue::genesis(&[GroupId(1)], &[NodeId(0)]);
+    let new = NewChannel {
+        name: "clicks".to_owned(),
+        uuid: ChannelUuid(1),
+        partitions,
+        replicas: None,
+        segment_bytes: 1 << 20,
+    };
+    catalogue.apply(MetaCommand::create(vec![new]));
+    let (group, opened) = (GroupId(1), vec![(Generation(1), partitions)]);
+    catalogue.apply(MetaCommand::ReportLogs { group, opened, closed: Vec::new() });
+    catalogue
+}

@@ -1,0 +1,34 @@
+//! Starts a node: first its runtime, then its maintenance, which needs only the handle.
+
+use std::sync::Arc;
+
+use crate::maintenance;
+use crate::runtime::{self, ArchiveLink, NodeConfig, NodeHandle, StartError};
+
+/// Starts nodes.
+#[derive(Debug)]
+pub struct Node;
+
+impl Node {
+    /// Recovers the data directory and starts the node.
+    ///
+    /// On return, the replicas that have lost nothing take part in their groups: see
+    /// [`NodeHandle::readiness`].
+    ///
+    /// # Errors
+    /// [`StartError`]: the node does not run.
+    pub async fn start(config: NodeConfig) -> Result<NodeHandle, StartError> {
+        let executor = Arc::clone(&config.executor);
+        let started = executor.start_blocking(async move {
+            let linked = config.archive.as_ref().map(|archive| ArchiveLink::new(archive.url.clone()));
+            let (link, backups) = linked.unzip();
+            let node = runtime::start(&config, link)?;
+            maintenance::start(&node, &config, backups);
+            Ok(node)
+        });
+        started.await.unwrap_or_else(|_| {
+            let reason = "it panicked, or the process is stopping".to_owned();
+            Err(StartError::Interrupted { reason })
+        })
+    }
+}

@@ -1,0 +1,122 @@
+//! What a node remembers about itself as a member: its last confirmation, the views of its peers, and its
+//! readiness. The handle of the node owns all of it.
+//!
+//! Not here: how the node finds that out (`super::confirmation`, `super::peer_views`, `super::readiness`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_wire::fields::{FieldReader, FieldWriter};
+use tidelog_wire::ids::{BootEpoch, GroupId, NodeId};
+
+use crate::placement::ReplicaReadiness;
+
+/// A confirmation is recent for this time.
+pub(super) const RECENT: Duration = Duration::from_secs(2);
+/// An absent node is gone after this time. A restart is usually faster.
+pub(super) const GONE: Duration = Duration::from_secs(5);
+/// Most nodes, and most groups, in a view. So it fits into the answer to an RPC.
+pub(super) const LISTED_MAX: usize = 2_048;
+
+/// The last confirmation of a node.
+#[derive(Debug, Default)]
+pub(in crate::runtime) struct Confirmed {
+    /// Its time on the node's clock in microseconds, plus one. 0 before the first one.
+    at: AtomicU64,
+    /// Whether the node has run without a confirmation for so long that it is cut off.
+    pub(super) gives_up_leadership: AtomicBool,
+}
+
+impl Confirmed {
+    /// The catalogue has all changes from before this time.
+    pub(super) fn at(&self) -> Option<Duration> {
+        self.at.load(Ordering::Acquire).checked_sub(1).map(Duration::from_micros)
+    }
+
+    pub(super) fn raise(&self, at: Duration) {
+        let micros = u64::try_from(at.as_micros()).unwrap_or(u64::MAX);
+        self.at.fetch_max(micros.saturating_add(1), Ordering::AcqRel);
+    }
+
+    pub(super) fn gives_up_leadership(&self) -> bool {
+        self.gives_up_leadership.load(Ordering::Relaxed)
+    }
+}
+
+/// What one peer has told.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct View {
+    pub(super) serving: BTreeSet<NodeId>,
+    pub(super) leaders: BTreeMap<GroupId, NodeId>,
+}
+
+impl View {
+    pub(super) fn encode(&self) -> Bytes {
+        let mut out = FieldWriter::new();
+        out.set(&self.serving, LISTED_MAX).map(&self.leaders, LISTED_MAX);
+        out.into_bytes().into()
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let mut from = FieldReader::new(bytes);
+        let serving = from.set("serving", LISTED_MAX).ok()?;
+        let leaders = from.map("leaders", LISTED_MAX).ok()?;
+        from.end().ok().map(|()| Self { serving, leaders })
+    }
+}
+
+/// What a node knows about the others.
+#[derive(Debug, Default)]
+pub(in crate::runtime) struct PeerViews(Mutex<Known>);
+
+#[derive(Debug, Default)]
+pub(super) struct Known {
+    /// The answers to the last question.
+    pub(super) views: BTreeMap<NodeId, View>,
+    /// Which start of each node is absent, and since when.
+    pub(super) absent: BTreeMap<NodeId, (BootEpoch, Duration)>,
+}
+
+impl PeerViews {
+    pub(super) fn known(&self) -> MutexGuard<'_, Known> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether `node` has told that it serves. `None` if it did not answer the last question.
+    pub(super) fn serves(&self, node: NodeId) -> Option<bool> {
+        self.known().views.get(&node).map(|view| view.serving.contains(&node))
+    }
+
+    /// A peer that knows the leader of `group`, and that leader.
+    pub(super) fn leader(&self, group: GroupId) -> Option<(NodeId, NodeId)> {
+        self.known().views.iter().find_map(|(peer, view)| Some((*peer, *view.leaders.get(&group)?)))
+    }
+
+    /// Call it before the node records a confirmation of the time `at`. If the one `before` is old, this
+    /// node may have been the one that was away. Then the absences since prove nothing.
+    pub(super) fn restart_absences_after_gap(&self, before: Duration, at: Duration) {
+        if at.saturating_sub(before) >= RECENT {
+            self.known().absent.retain(|_, (_, since)| before.saturating_sub(*since) >= GONE);
+        }
+    }
+}
+
+/// Whether a node is ready, and what it waits for.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Readiness {
+    /// The catalogue lists this start of the node, each intended replica counts, and the node is not cut
+    /// off.
+    pub ready: bool,
+    /// Whether the catalogue lists this start of the node, so that clients can find it.
+    pub registered: bool,
+    /// The intended replicas of the node, by group, and what each lacks.
+    pub replicas: Vec<ReplicaReadiness>,
+    /// Halted replicas, each with the error code and the next step.
+    pub halted: Vec<(GroupId, String)>,
+}
+
+/// The newest result, and the time at which its check began.
+pub(in crate::runtime) type LastReadiness = tokio::sync::Mutex<Option<(Duration, Readiness)>>;

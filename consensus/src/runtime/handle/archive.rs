@@ -1,0 +1,69 @@
+//! The archive of a node, as its clients use it: old records, and backups.
+//!
+//! Not here: the work on the archive (`crate::maintenance`).
+
+use std::time::Duration;
+
+use tidelog_archive::{ArchiveId, ArchiveReader};
+use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::protocol::{BackupProgress, BackupStep};
+use tokio::sync::oneshot;
+
+use super::NodeHandle;
+use crate::runtime::archive_link::BackupRequest;
+
+/// How long a request waits for the end of its step.
+const ANSWER_AFTER: Duration = Duration::from_millis(500);
+
+impl NodeHandle {
+    /// The name of this cluster in an archive. `None` until the node knows the origin of its cluster.
+    #[must_use]
+    pub fn archive_id(&self) -> Option<ArchiveId> {
+        Some(ArchiveId { cluster: self.identity().cluster, origin: self.catalogue().origin()? })
+    }
+
+    /// The store that this node archives to. `None` without an archive.
+    #[must_use]
+    pub fn archive_url(&self) -> Option<&str> {
+        self.shared.archive.as_ref().map(|archive| archive.url.as_str())
+    }
+
+    /// Reads records that only the archive has. `None` without an archive, and for a moment after the start.
+    #[must_use]
+    pub fn archive_reader(&self) -> Option<&ArchiveReader> {
+        self.shared.archive.as_ref()?.reader.get()
+    }
+
+    /// Lets clients read from the archive.
+    pub(crate) fn set_archive_reader(&self, reader: ArchiveReader) {
+        let is_first = self.shared.archive.as_ref().is_some_and(|archive| archive.reader.set(reader).is_ok());
+        debug_assert!(is_first, "a node with an archive opens one reader");
+    }
+
+    /// The oldest offset of a log that the archive must keep. `None` if the log is not open on this node.
+    pub(crate) fn archive_start(&self, log: LogId) -> Option<Offset> {
+        self.shared.readers.archive_start(log)
+    }
+
+    /// Begins or continues the part of one group in a backup, and returns how far it is. This node must lead
+    /// the group. Repeat the call while the step is working. `None` if the node has no archive.
+    pub async fn back_up(&self, step: BackupStep) -> Option<BackupProgress> {
+        let (archive, executor) = (self.shared.archive.as_ref()?, &self.shared.executor);
+        let (reply, replied) = oneshot::channel();
+        let begun = async {
+            archive.backups.send(BackupRequest { step, reply }).await.ok()?;
+            replied.await.ok()
+        };
+        let Ok(Some(mut progress)) = executor.timeout(ANSWER_AFTER, begun).await else {
+            executor.sleep(ANSWER_AFTER).await;
+            let waits_for = Some("the node is starting, stopping, or busy with other backups".to_owned());
+            return Some(BackupProgress::Working { segments: 0, waits_for });
+        };
+        let ended = async {
+            drop(progress.wait_for(|progress| !matches!(progress, BackupProgress::Working { .. })).await);
+        };
+        executor.timeout(ANSWER_AFTER, ended).await.unwrap_or_default();
+        let now = progress.borrow().clone();
+        Some(now)
+    }
+}

@@ -1,0 +1,96 @@
+//! The disk of a node, as maintenance uses it: its files, its free space, and checkpoints.
+//!
+//! No thread may access a file after the node has ended, because another process may have the directory by
+//! then. So work on files runs through [`NodeHandle::run_blocking`], and the end of the node waits for it.
+
+use std::sync::Arc;
+
+use tidelog_engine::replica::Engine;
+use tidelog_wire::ids::{GroupId, LogId, NodeId};
+use tokio::sync::MutexGuard;
+
+use super::NodeHandle;
+use crate::core::{Input, Members};
+use crate::raft_log::RaftLog;
+use crate::runtime::replicas::error::ReplicaError;
+use crate::runtime::replicas::repair::group_of;
+use crate::runtime::threads::apply_queue::ApplyInput;
+
+impl NodeHandle {
+    /// Runs `work` where it may block its thread. It continues if the caller stops waiting, and the end of the
+    /// node waits for it.
+    ///
+    /// # Errors
+    /// The error of `work`, or [`ReplicaError::Stopping`] if it did not complete.
+    pub(crate) async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl Future<Output = Result<T, ReplicaError>> + Send + 'static,
+    ) -> Result<T, ReplicaError> {
+        self.shared.snapshots.run(|_| work).await
+    }
+
+    /// The engine and the raft log. Use them inside [`NodeHandle::run_blocking`].
+    ///
+    /// # Errors
+    /// [`ReplicaError::Stopping`]: the node has ended.
+    pub(crate) fn files(&self) -> Result<(Arc<Engine>, Arc<dyn RaftLog>), ReplicaError> {
+        self.shared.snapshots.open_files().ok_or(ReplicaError::Stopping)
+    }
+
+    /// Runs `work` with the files of the node, where it may block its thread.
+    ///
+    /// # Errors
+    /// [`ReplicaError::Stopping`]: the node has ended.
+    pub(crate) async fn with_files<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Engine, &dyn RaftLog) -> T + Send + 'static,
+    ) -> Result<T, ReplicaError> {
+        let done = self.shared.snapshots.run(|snapshots| async move {
+            let (engine, raft_log) = snapshots.open_files().ok_or(ReplicaError::Stopping)?;
+            Ok(work(&engine, raft_log.as_ref()))
+        });
+        done.await
+    }
+
+    /// Waits until no other scrub or compaction reads. Hold the result while you read one piece. The scrub of
+    /// a damaged log holds it until it ends.
+    pub(crate) async fn scan_turn(&self) -> MutexGuard<'_, ()> {
+        self.shared.scan_turn.lock().await
+    }
+
+    /// The group of a log, if the catalogue has it.
+    pub(crate) fn group_of(&self, log: LogId) -> Option<GroupId> {
+        group_of(log, &self.catalogue())
+    }
+
+    /// Requests a checkpoint of this node's replica, if it has applied entries since its last one.
+    pub(crate) fn request_checkpoint(&self, group: GroupId) {
+        self.shared.apply.push(ApplyInput::CheckpointSoon(vec![group]));
+    }
+
+    /// Requests a checkpoint of this node's replica, even if it has applied nothing since its last one.
+    pub(crate) fn renew_checkpoint(&self, group: GroupId) {
+        self.shared.apply.push(ApplyInput::RenewCheckpoint(group));
+    }
+
+    /// Lets a replica do without its damaged entries: it takes a checkpoint, and the raft log drops them.
+    pub(crate) fn drop_damaged_entries(&self, group: GroupId) {
+        self.push_input(Input::LogDamaged { group });
+        self.request_checkpoint(group);
+    }
+
+    /// Whether the disk of `node` is full, as far as this node knows.
+    pub(crate) fn is_disk_full(&self, node: NodeId) -> bool {
+        self.shared.full_disks.is_full(node)
+    }
+
+    /// Whether a majority of the voters has free disk space.
+    pub(crate) fn has_space_on_majority(&self, members: &Members) -> bool {
+        self.shared.full_disks.has_majority(members)
+    }
+
+    /// Whether full disks make the group refuse appends.
+    pub(crate) fn is_out_of_space(&self, group: GroupId) -> bool {
+        self.shared.full_disks.refuses(self.status(group).as_deref())
+    }
+}

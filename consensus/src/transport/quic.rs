@@ -1,0 +1,183 @@
+//! The [`Network`] of a server: starts the QUIC endpoint and its tasks, and ends them.
+
+use std::sync::{Arc, Mutex, RwLock};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_engine::directory::identity::Identity;
+use tidelog_tls::Protocol;
+use tidelog_wire::ids::{GroupId, NodeId};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::timeout;
+
+use super::bulk::BulkReader;
+use super::directory::Directory;
+use super::error::TransportError;
+use super::frames::Kind;
+use super::metrics::TransportMetrics;
+use super::network::{AskSource, BulkSource, Dropped, Later, Network, Transfer};
+use super::open_echoes::Echoes;
+use super::pairing;
+use super::settings::{PeerEvents, TransportConfig};
+use super::shared::{HANDSHAKES_MAX, Pace, Shared};
+use crate::core::Lane;
+
+/// Limit of open RPCs from all peers.
+const ANSWERED_MAX: usize = 64;
+/// How long a stopping node waits for its peers to notice.
+const GOODBYE: Duration = Duration::from_millis(300);
+
+/// The connections of one node to all others. Clones share the same connections. They are closed
+/// when the last clone is dropped, or by [`Network::stop`].
+#[derive(Clone, Debug)]
+pub struct Transport {
+    pub(super) shared: Arc<Shared>,
+    _owner: Arc<Owner>,
+}
+
+/// Stops the tasks when the last handle is dropped. The tasks themselves keep `Shared` alive.
+#[derive(Debug)]
+struct Owner {
+    shared: Arc<Shared>,
+}
+
+impl Drop for Owner {
+    fn drop(&mut self) {
+        self.shared.close();
+    }
+}
+
+impl Transport {
+    /// Binds the address for peers, and starts to dial and accept connections on `runtime`.
+    ///
+    /// Returns at once. [`PeerEvents::up`] reports each connection.
+    ///
+    /// # Errors
+    /// - [`TransportError::Listen`]: the address cannot be bound, or the system has no randomness.
+    /// - [`TransportError::Tls`]: the credentials cannot be used.
+    ///
+    /// Nothing runs after an error.
+    pub fn start(
+        config: TransportConfig,
+        events: Arc<dyn PeerEvents>,
+        (bulk, asks): (Arc<dyn BulkSource>, Arc<dyn AskSource>),
+        runtime: &tokio::runtime::Handle,
+    ) -> Result<Self, TransportError> {
+        let TransportConfig { listen, hello, session, credentials, peers, resolver, directory, tuning } =
+            config;
+        let quic = tuning.quic();
+        let mut server = tidelog_tls::server_config(&credentials, Protocol::Peer)?;
+        server.transport_config(Arc::clone(&quic));
+        let mut client = tidelog_tls::client_config(&credentials, Protocol::Peer)?;
+        client.transport_config(quic);
+        let failed = |source| TransportError::Listen { address: listen, source };
+        let socket = tidelog_tls::udp_socket(listen).map_err(failed)?;
+        let entered = runtime.enter();
+        let endpoint_config = tidelog_tls::endpoint_config(&credentials);
+        let quinn_runtime = Arc::new(quinn::TokioRuntime);
+        let mut endpoint =
+            quinn::Endpoint::new(endpoint_config, Some(server), socket, quinn_runtime).map_err(failed)?;
+        drop(entered);
+        endpoint.set_default_client_config(client);
+        let seeds = peers.into_iter().filter(|(node, _)| *node != hello.node).collect();
+        let shared = Arc::new(Shared {
+            hello,
+            session,
+            endpoint,
+            tuning,
+            events,
+            bulk,
+            asks,
+            seeds,
+            resolver,
+            directory: RwLock::default(),
+            peers: RwLock::default(),
+            metrics: Arc::new(TransportMetrics::default()),
+            bulk_slots: Semaphore::new(tuning.bulk_served_max),
+            ask_slots: Semaphore::new(ANSWERED_MAX),
+            handshake_slots: Arc::new(Semaphore::new(HANDSHAKES_MAX)),
+            no_warning_before: Mutex::default(),
+            pace: Pace::new(tuning.bulk_bytes_per_second),
+            runtime: runtime.clone(),
+            echoes: Echoes::default(),
+            stopping: watch::Sender::new(false),
+        });
+        pairing::know(&shared, directory);
+        runtime.spawn(pairing::accept(Arc::clone(&shared)));
+        let owner = Arc::new(Owner { shared: Arc::clone(&shared) });
+        Ok(Self { shared, _owner: owner })
+    }
+}
+
+impl Network for Transport {
+    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Bytes) -> Result<(), Dropped> {
+        self.shared.push(to, lane, Kind::Raft(group), message)
+    }
+
+    fn report_full_disk(&self) {
+        for peer in self.connected() {
+            if let Err(dropped) = self.shared.push(peer.node, Lane::Control, Kind::DiskFull, Bytes::new()) {
+                tracing::trace!(to = %peer.node, ?dropped, "dropped the report of a full disk");
+            }
+        }
+    }
+
+    fn ask(&self, node: NodeId, request: Bytes) -> Later<'_, Result<Bytes, TransportError>> {
+        Box::pin(self.shared.ask(node, request))
+    }
+
+    fn fetch(
+        &self,
+        from: NodeId,
+        request: Bytes,
+        position: u64,
+    ) -> Later<'_, Result<Box<dyn Transfer>, TransportError>> {
+        Box::pin(async move {
+            let transfer: Box<dyn Transfer> = Box::new(self.shared.fetch(from, request, position).await?);
+            Ok(transfer)
+        })
+    }
+
+    fn echo<'a>(
+        &'a self,
+        to: NodeId,
+        payload: &'a [u8],
+        within: Duration,
+    ) -> Later<'a, Result<(), TransportError>> {
+        Box::pin(self.shared.echo(to, payload, within))
+    }
+
+    fn know(&self, directory: Directory) {
+        pairing::know(&self.shared, directory);
+    }
+
+    fn introduce_anew(&self) {
+        let peers: Vec<_> = self.shared.peers().values().cloned().collect();
+        for peer in peers {
+            peer.disconnect(&TransportError::Introduced { node: self.shared.hello.node });
+        }
+    }
+
+    fn reachable(&self) -> Vec<(Identity, bool)> {
+        self.shared.peers().values().filter_map(|peer| peer.hello()).collect()
+    }
+
+    fn metrics(&self) -> Arc<TransportMetrics> {
+        Arc::clone(&self.shared.metrics)
+    }
+
+    fn stop(&self) -> Later<'_, ()> {
+        Box::pin(async move {
+            self.shared.close();
+            if timeout(GOODBYE, self.shared.endpoint.wait_idle()).await.is_err() {
+                tracing::debug!("a peer did not confirm the end of its connection");
+            }
+        })
+    }
+}
+
+impl Transfer for BulkReader {
+    fn next(&mut self) -> Later<'_, Result<Option<Bytes>, TransportError>> {
+        Box::pin(self.next())
+    }
+}

@@ -1,0 +1,176 @@
+//! The state that all tasks of a transport share: its endpoint, its peers, and its limits.
+//!
+//! Not here: the tasks (`super::pairing`, `super::session`), and the start (`super::quic`).
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_engine::directory::identity::Identity;
+use tidelog_wire::address::Address;
+use tidelog_wire::ids::NodeId;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::Instant;
+
+use super::directory::{Directory, KnownIncarnation};
+use super::error::CloseCode;
+use super::frames::{Kind, encode_head};
+use super::hello::HelloFrame;
+use super::metrics::TransportMetrics;
+use super::network::{AskSource, BulkSource, Dropped};
+use super::open_echoes::Echoes;
+use super::peer::{Peer, Route};
+use super::resolve::Resolver;
+use super::settings::{PeerEvents, TransportTuning};
+use crate::core::Lane;
+
+/// Limit of concurrent handshakes for accepted connections. More connections are refused.
+pub(super) const HANDSHAKES_MAX: usize = 64;
+/// Limit of known nodes and guests. More guests are refused.
+const PEERS_MAX: usize = 2048;
+
+/// State shared by all tasks of a transport.
+pub(super) struct Shared {
+    pub(super) hello: Identity,
+    /// Random number of this process. It is part of the hello.
+    pub(super) session: u64,
+    pub(super) endpoint: quinn::Endpoint,
+    pub(super) tuning: TransportTuning,
+    pub(super) events: Arc<dyn PeerEvents>,
+    pub(super) bulk: Arc<dyn BulkSource>,
+    pub(super) asks: Arc<dyn AskSource>,
+    /// Configured addresses.
+    pub(super) seeds: BTreeMap<NodeId, Address>,
+    pub(super) resolver: Arc<dyn Resolver>,
+    pub(super) directory: RwLock<Directory>,
+    pub(super) peers: RwLock<BTreeMap<NodeId, Arc<Peer>>>,
+    pub(super) metrics: Arc<TransportMetrics>,
+    pub(super) bulk_slots: Semaphore,
+    pub(super) ask_slots: Semaphore,
+    pub(super) handshake_slots: Arc<Semaphore>,
+    /// Until this time, failures of accepted connections are logged at debug level only.
+    pub(super) no_warning_before: Mutex<Option<Instant>>,
+    pub(super) pace: Pace,
+    pub(super) runtime: tokio::runtime::Handle,
+    pub(super) echoes: Echoes,
+    pub(super) stopping: watch::Sender<bool>,
+}
+
+impl std::fmt::Debug for Shared {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("Transport").field("hello", &self.hello).finish_non_exhaustive()
+    }
+}
+
+impl Shared {
+    pub(super) fn directory(&self) -> RwLockReadGuard<'_, Directory> {
+        self.directory.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn peers(&self) -> RwLockReadGuard<'_, BTreeMap<NodeId, Arc<Peer>>> {
+        self.peers.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn peers_mut(&self) -> RwLockWriteGuard<'_, BTreeMap<NodeId, Arc<Peer>>> {
+        self.peers.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn peer(&self, node: NodeId) -> Option<Arc<Peer>> {
+        self.peers().get(&node).cloned()
+    }
+
+    /// The peer with this node id. Adds an unknown node as a guest; `None` if there are too many.
+    pub(super) fn peer_or_guest(&self, node: NodeId) -> Option<Arc<Peer>> {
+        let mut peers = self.peers_mut();
+        if !peers.contains_key(&node) && peers.len() >= PEERS_MAX {
+            return None;
+        }
+        let fetched_max = self.tuning.bulk_fetched_max;
+        let peer = peers.entry(node).or_insert_with(|| Arc::new(Peer::new(node, fetched_max)));
+        Some(Arc::clone(peer))
+    }
+
+    /// Removes an unknown peer after its connection has ended.
+    pub(super) fn forget_guest(&self, peer: &Arc<Peer>) {
+        let mut peers = self.peers_mut();
+        let node = peer.node();
+        let known = self.seeds.contains_key(&node) || self.directory().nodes.contains_key(&node);
+        if !known && !peer.is_connected() && peers.get(&node).is_some_and(|kept| Arc::ptr_eq(kept, peer)) {
+            peers.remove(&node);
+            peer.set_route(Route::Gone);
+        }
+    }
+
+    /// Decides where to dial a node.
+    pub(super) fn route(&self, node: NodeId) -> Route {
+        let directory = self.directory();
+        let known = directory.nodes.get(&node);
+        if known.is_some_and(|known| matches!(known.registration, KnownIncarnation::Removed(_))) {
+            return Route::Wait;
+        }
+        let remembered = known.and_then(|known| known.address.as_ref());
+        let configured = self.seeds.get(&node).filter(|address| Some(*address) != remembered);
+        let addresses: Vec<_> = remembered.into_iter().chain(configured).cloned().collect();
+        if addresses.is_empty() { Route::Wait } else { Route::Dial(addresses) }
+    }
+
+    /// The hello of this node.
+    pub(super) fn introduction(&self, versions: (u16, u16)) -> HelloFrame {
+        let directory = self.directory();
+        let (origin, named_at) = (directory.origin, directory.named_at);
+        HelloFrame { versions, hello: self.hello, session: self.session, origin, named_at }
+    }
+
+    pub(super) fn close(&self) {
+        self.stopping.send_replace(true);
+        self.endpoint.close(CloseCode::Stopping.number(), b"this node is stopping");
+    }
+
+    /// Queues a message for a peer. Counts dropped messages.
+    pub(super) fn push(&self, to: NodeId, lane: Lane, kind: Kind, message: Bytes) -> Result<(), Dropped> {
+        let head = encode_head(kind, &message).ok_or(Dropped::TooLarge)?;
+        let pushed = self.peers().get(&to).ok_or(Dropped::Unknown)?.push(lane, head, message);
+        match pushed {
+            Ok(()) => {}
+            Err(Dropped::Full) => self.metrics.dropped_full.add(1),
+            Err(Dropped::Guest) => self.metrics.dropped_guest.add(1),
+            Err(Dropped::NotConnected | Dropped::Unknown | Dropped::TooLarge) => {
+                self.metrics.dropped_down.add(1);
+            }
+        }
+        pushed
+    }
+
+    /// Returns when the transport stops.
+    pub(super) async fn stopped(&self) {
+        let mut stopping = self.stopping.subscribe();
+        // The sender is in `self`, so waiting cannot fail.
+        if stopping.wait_for(|stopping| *stopping).await.is_err() {
+            tracing::debug!("the stop signal was dropped");
+        }
+    }
+}
+
+/// Rate limiter for all served transfers.
+#[derive(Debug)]
+pub(super) struct Pace {
+    bytes_per_second: Option<u64>,
+    free_at: tokio::sync::Mutex<Option<Instant>>,
+}
+
+impl Pace {
+    pub(super) fn new(bytes_per_second: Option<u64>) -> Self {
+        Self { bytes_per_second, free_at: tokio::sync::Mutex::new(None) }
+    }
+
+    pub(super) async fn wait(&self, bytes: usize) {
+        let Some(rate) = self.bytes_per_second else { return };
+        let micros = u64::try_from(bytes).unwrap_or(u64::MAX).saturating_mul(1_000_000) / rate.max(1);
+        let mut free_at = self.free_at.lock().await;
+        let start = free_at.map_or_else(Instant::now, |at| at.max(Instant::now()));
+        *free_at = start.checked_add(Duration::from_micros(micros));
+        drop(free_at);
+        tokio::time::sleep_until(start).await;
+    }
+}
