@@ -208,7 +208,7 @@ impl Broker {
                 if self.confirmation() != Confirmation::Recent {
                     return Err(unconfirmed());
                 }
-                self.shared.counts.denied.add(1);
+                self.shared.counts.denied.inc();
                 let principal = principal.clone();
                 Err(BrokerError::Denied { principal, operation, kind, resource: resource() })
             }

@@ -87,7 +87,7 @@ async fn an_acknowledged_batch_is_fetched_as_it_was_sent() {
     let found = fetched(&broker, fetch(log, 0)).await.unwrap();
     assert_eq!(found.batches.iter().map(sent).collect::<Vec<_>>(), [sent(&batch)]);
     assert_eq!((found.next_offset, found.high_watermark), (Offset(2), Offset(2)));
-    assert_eq!(broker.counts().append_records.value(), 2);
+    assert_eq!(broker.counts().append_records.get(), 2);
 }
 
 /// A producer with several batches in flight must not see them swapped, even if it awaits the

@@ -1,112 +1,113 @@
-//! Counters and measurements of a node below its front-ends.
+//! The metrics of a node below its broker, and the way to declare metrics.
 //!
-//! All values are plain atomics, so counting never blocks. Histograms have fixed buckets, the same
-//! on every node, so histograms of several nodes can be added.
+//! [`metrics!`](crate::metrics!) declares a metric with its field, its name and its help text in one place.
+//! The types and the text format are those of the crate `prometheus-client`. Histograms have the same buckets
+//! on every node, so those of several nodes can be added.
 //!
-//! Not here: raft's own values, which are in the status of each group, and the metrics page.
+//! Not here: values that are read when the page is requested, such as raft's, and the page (the broker).
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+pub use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+pub use prometheus_client::metrics::histogram::Histogram;
+use prometheus_client::registry::Metric;
+pub use prometheus_client::registry::Registry;
 use tidelog_engine::directory::{OpenProgress, Progress, RecoveryCounts};
 
 use crate::entry::settings::{RETENTION, Setting};
 
-/// Upper bounds of the histogram buckets, in microseconds.
-pub const BOUNDS_US: [u64; 22] = [
+/// Upper bounds of the buckets of all histograms, in microseconds.
+const BOUNDS_US: [u32; 22] = [
     50, 75, 100, 150, 200, 300, 500, 750, 1_000, 1_500, 2_000, 3_000, 5_000, 7_500, 10_000, 20_000, 50_000,
     100_000, 250_000, 500_000, 1_000_000, 5_000_000,
 ];
 
-/// A value that only increases.
-#[derive(Debug, Default)]
-pub struct Counter(AtomicU64);
+/// A value that rises and falls.
+pub type Gauge = prometheus_client::metrics::gauge::Gauge<u64, AtomicU64>;
 
-impl Counter {
-    /// Adds `count`.
-    pub fn add(&self, count: u64) {
-        self.0.fetch_add(count, Ordering::Relaxed);
-    }
+/// One counter for each value of a label.
+pub type Counters = Family<[(&'static str, &'static str); 1], Counter>;
 
-    pub(crate) fn add_len(&self, len: usize) {
-        self.add(u64::try_from(len).unwrap_or(u64::MAX));
-    }
+/// A type that [`metrics!`](crate::metrics!) can declare. Clones share their value.
+pub trait Declarable: Metric + Clone {
+    /// The metric before its first use.
+    fn unused() -> Self;
+}
 
-    /// The current value.
-    #[must_use]
-    pub fn value(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+impl Declarable for Counter {
+    fn unused() -> Self {
+        Self::default()
     }
 }
 
-/// A value that increases and decreases.
-#[derive(Debug, Default)]
-pub struct Gauge(AtomicU64);
-
-impl Gauge {
-    /// Sets the value.
-    pub fn set(&self, value: u64) {
-        self.0.store(value, Ordering::Relaxed);
-    }
-
-    pub(crate) fn change(&self, by: i64) {
-        self.0.fetch_add(by.cast_unsigned(), Ordering::Relaxed);
-    }
-
-    /// Raises the value to `value`, if it is lower.
-    pub fn raise(&self, value: u64) {
-        self.0.fetch_max(value, Ordering::Relaxed);
-    }
-
-    /// The current value.
-    #[must_use]
-    pub fn value(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+impl Declarable for Counters {
+    fn unused() -> Self {
+        Self::default()
     }
 }
 
-/// A histogram of durations with fixed buckets.
-#[derive(Debug, Default)]
-pub struct Histogram {
-    buckets: [AtomicU64; BOUNDS_US.len()],
-    above: AtomicU64,
-    sum_us: AtomicU64,
-}
-
-/// The content of a histogram at one moment.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Distribution {
-    /// Upper bound in microseconds, and the number of observations at or below it. The bounds are
-    /// [`BOUNDS_US`].
-    pub cumulative: Vec<(u64, u64)>,
-    /// Number of observations.
-    pub count: u64,
-    /// Sum of all observations, in microseconds.
-    pub sum_us: u64,
-}
-
-impl Histogram {
-    /// Adds one observation.
-    pub fn observe(&self, took: Duration) {
-        let us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        let bucket = BOUNDS_US.iter().zip(&self.buckets).find(|(bound, _)| us <= **bound);
-        bucket.map_or(&self.above, |(_, bucket)| bucket).fetch_add(1, Ordering::Relaxed);
-        self.sum_us.fetch_add(us, Ordering::Relaxed);
+impl Declarable for Gauge {
+    fn unused() -> Self {
+        Self::default()
     }
+}
 
-    /// The current content.
-    #[must_use]
-    pub fn read(&self) -> Distribution {
-        let mut count: u64 = 0;
-        let mut cumulative = Vec::with_capacity(BOUNDS_US.len());
-        for (bound, bucket) in BOUNDS_US.iter().zip(&self.buckets) {
-            count = count.saturating_add(bucket.load(Ordering::Relaxed));
-            cumulative.push((*bound, count));
+/// Of durations in seconds.
+impl Declarable for Histogram {
+    fn unused() -> Self {
+        Self::new(BOUNDS_US.map(|bound| f64::from(bound) / 1e6))
+    }
+}
+
+/// Adds a metric to a page, with `name` and `help` as the page shows them.
+pub fn register(page: &mut Registry, name: &str, help: &str, metric: impl Metric) {
+    // The library adds the suffix of a counter, and the last full stop.
+    page.register(name.trim_end_matches("_total"), help.trim_start().trim_end_matches('.'), metric);
+}
+
+/// The number for a counter of bytes or items.
+#[must_use]
+pub fn amount(len: usize) -> u64 {
+    u64::try_from(len).unwrap_or(u64::MAX)
+}
+
+/// Declares a struct of metrics. The comment of a field is its help text. The fields after `private` are no
+/// metrics.
+#[macro_export]
+macro_rules! metrics {
+    (
+        $(#[$about:meta])*
+        pub struct $set:ident {
+            $( $(#[doc = $help:literal])+ $field:ident: $kind:ty = $name:literal, )+
         }
-        count = count.saturating_add(self.above.load(Ordering::Relaxed));
-        Distribution { cumulative, count, sum_us: self.sum_us.load(Ordering::Relaxed) }
-    }
+        $( private { $( $(#[$purpose:meta])* $private:ident: $type:ty, )+ } )?
+    ) => {
+        $(#[$about])*
+        #[derive(Debug)]
+        pub struct $set {
+            $( $(#[doc = $help])+ pub $field: $kind, )+
+            $($( $(#[$purpose])* $private: $type, )+)?
+        }
+
+        impl Default for $set {
+            fn default() -> Self {
+                Self {
+                    $( $field: $crate::metrics::Declarable::unused(), )+
+                    $($( $private: Default::default(), )+)?
+                }
+            }
+        }
+
+        impl $set {
+            /// Adds the declared metrics to a page.
+            pub(crate) fn register(&self, page: &mut $crate::metrics::Registry) {
+                $( $crate::metrics::register(page, $name, concat!($($help),+), self.$field.clone()); )+
+            }
+        }
+    };
 }
 
 /// Progress of recovery at the start of a node.
@@ -120,95 +121,99 @@ pub struct RecoveryProgress {
     pub opening: OpenProgress,
 }
 
-/// All metrics of a node.
-#[derive(Debug, Default)]
-pub struct NodeMetrics {
-    /// Batches that this node appended and acknowledged.
-    pub appends: Counter,
-    /// Bytes of these batches.
-    pub append_bytes: Counter,
-    /// Time from the proposal to the outcome.
-    pub append_time: Histogram,
-    /// Time since this node last confirmed that its catalogue is current, in seconds.
-    pub catalogue_age_s: Gauge,
-    /// Proposals without an outcome.
-    pub proposals_failed: Counter,
-    /// Duration of raft log syncs.
-    pub raft_log_sync_time: Histogram,
-    /// Writes to the raft log. One write may have entries of many groups.
-    pub raft_log_writes: Counter,
-    /// Size of the raft log on disk, in bytes.
-    pub raft_log_bytes: Gauge,
-    /// Duration of checkpoints, including the syncs of their segments.
-    pub checkpoint_time: Histogram,
-    /// Checkpoints in progress.
-    pub checkpoints_running: Gauge,
-    /// Rejected messages from peers.
-    pub messages_refused: Counter,
-    /// Messages and proposals that were dropped because the node's queue was full.
-    pub inputs_dropped: Counter,
-    /// Old records that this node has removed, as the leader of their log.
-    removed: [Removed; RETENTION.len()],
-    /// Bytes of segments that this node has copied into the archive.
-    pub archived_bytes: Counter,
-    /// Passes that ended because the archive could not be used.
-    pub archive_failures: Counter,
-    /// Records that this node has removed before they were archived, because disks were full.
-    pub archive_skipped_records: Counter,
-    /// Age of the oldest record that is not in the archive, in seconds, of the logs that this node leads.
-    pub archive_lag_s: Gauge,
-    /// Restore drills that succeeded.
-    pub drills: Counter,
-    /// Restore drills that failed: the archive could not restore a segment.
-    pub drills_failed: Counter,
-    /// Time to restore the logs that this node leads at the speed of the last drill, in seconds.
-    pub restore_s: Gauge,
-    /// Channels that this node deleted as the leader of the meta group, because nobody had used them.
-    pub unused_channels_deleted: Counter,
-    /// Bytes that compaction has read.
-    pub compaction_bytes: Counter,
-    /// Runs over a log that compaction has completed.
-    pub compactions: Counter,
-    /// Bytes that scrubs have verified.
-    pub scrubbed_bytes: Counter,
-    /// Damaged ranges and files that scrubs have found.
-    pub scrub_damage: Counter,
-    /// Time since the last verification of the oldest unverified data, in seconds.
-    pub unverified_seconds: Gauge,
-    /// Snapshots that this node offered to followers.
-    pub snapshots_offered: Counter,
-    /// Snapshots that this node installed.
-    pub snapshots_installed: Counter,
-    /// Snapshot bytes that arrived over the network.
-    pub snapshot_bytes_fetched: Counter,
-    /// Snapshot bytes that were not transferred, because this node had them already.
-    pub snapshot_bytes_reused: Counter,
-    /// Files that the engine has open.
-    pub open_files: Gauge,
-    /// Size of all segments on disk, in bytes.
-    pub segment_bytes: Gauge,
-    /// Free bytes on the file system of the data directory.
-    pub free_bytes: Gauge,
-    /// Seconds until the disk is full, plus 1. 0: there is no forecast.
-    disk_full_in: Gauge,
-    /// Groups recovered since this start.
-    pub recovered_groups: Gauge,
-    /// Groups to recover at this start.
-    pub groups: Gauge,
-    /// What the engine kept, truncated and quarantined at this start, and what it found later.
-    recovered: Mutex<RecoveryCounts>,
-    /// Logs to open since this start.
-    pub logs_to_open: Gauge,
-    /// Logs opened since this start.
-    pub logs_opened: Gauge,
-    /// Segments of the opened logs.
-    pub segments_found: Gauge,
-    /// Bytes of log tails that were verified while the logs were opened.
-    pub bytes_walked: Gauge,
+metrics! {
+    /// The metrics of consensus and of the engine.
+    pub struct NodeMetrics {
+        /// Time from a proposal to its outcome.
+        append_time: Histogram = "tidelog_proposal_seconds",
+        /// Duration of raft log syncs.
+        raft_log_sync_time: Histogram = "tidelog_fsync_seconds",
+        /// Duration of checkpoints, including the syncs of their segments.
+        checkpoint_time: Histogram = "tidelog_checkpoint_seconds",
+        /// Proposals without an outcome.
+        proposals_failed: Counter = "tidelog_proposals_failed_total",
+        /// Writes to the raft log. One write may have entries of many groups.
+        raft_log_writes: Counter = "tidelog_raft_log_writes_total",
+        /// Rejected messages from other nodes.
+        messages_refused: Counter = "tidelog_peer_messages_refused_total",
+        /// Messages and proposals dropped because the node's queue was full.
+        inputs_dropped: Counter = "tidelog_inputs_dropped_total",
+        /// Time since this node last confirmed its catalogue, in seconds. From 10 on it is cut off.
+        catalogue_age_s: Gauge = "tidelog_catalogue_age_seconds",
+        /// Snapshots exported for followers.
+        snapshots_offered: Counter = "tidelog_snapshots_offered_total",
+        /// Snapshots that this node installed.
+        snapshots_installed: Counter = "tidelog_snapshots_installed_total",
+        /// Snapshot bytes received over the network.
+        snapshot_bytes_fetched: Counter = "tidelog_snapshot_fetched_bytes_total",
+        /// Snapshot bytes that this node had already.
+        snapshot_bytes_reused: Counter = "tidelog_snapshot_reused_bytes_total",
+
+        /// Old records that this node removed as a leader, by `setting`.
+        removed_records: Counters = "tidelog_retention_removed_records_total",
+        /// Bytes of their segments on one replica, by `setting`.
+        removed_bytes: Counters = "tidelog_retention_removed_bytes_total",
+        /// Channels that this node deleted as a leader, because nobody had used them.
+        unused_channels_deleted: Counter = "tidelog_unused_channels_deleted_total",
+        /// Bytes of segments that this node copied into the archive.
+        archived_bytes: Counter = "tidelog_archive_bytes_total",
+        /// Attempts to archive that failed. They are repeated.
+        archive_failures: Counter = "tidelog_archive_failures_total",
+        /// Records that this node removed before they were archived, because disks were full.
+        archive_skipped_records: Counter = "tidelog_archive_skipped_records_total",
+        /// Age of the oldest record that is not archived, of the logs that this node leads, in seconds.
+        archive_lag_s: Gauge = "tidelog_archive_lag_seconds",
+        /// Restore drills that succeeded.
+        drills: Counter = "tidelog_archive_drills_total",
+        /// Restore drills that failed: the archive could not restore a segment.
+        drills_failed: Counter = "tidelog_archive_drills_failed_total",
+        /// Time to restore the logs that this node leads at the speed of the last drill, in seconds.
+        restore_s: Gauge = "tidelog_archive_restore_seconds",
+        /// Bytes that compaction has read.
+        compaction_bytes: Counter = "tidelog_compaction_read_bytes_total",
+        /// Runs over a log that compaction has completed.
+        compactions: Counter = "tidelog_compactions_total",
+        /// Bytes that scrubs have read from the disk and verified.
+        scrubbed_bytes: Counter = "tidelog_scrub_verified_bytes_total",
+        /// Damaged ranges and files that scrubs have found.
+        scrub_damage: Counter = "tidelog_scrub_damage_total",
+        /// Time since the last verification of the data that was not verified for the longest time. 0 if `scrub.days` is 0.
+        unverified_seconds: Gauge = "tidelog_scrub_oldest_seconds",
+
+        /// Checkpoints in progress.
+        checkpoints_running: Gauge = "tidelog_checkpoints_running",
+        /// Open segment files.
+        open_files: Gauge = "tidelog_open_files",
+        /// Size of the raft log on disk in bytes, including files kept for reuse.
+        raft_log_bytes: Gauge = "tidelog_raft_log_bytes",
+        /// Size of all segments on disk in bytes.
+        segment_bytes: Gauge = "tidelog_segment_bytes",
+        /// Free bytes on the file system of the data directory.
+        free_bytes: Gauge = "tidelog_disk_free_bytes",
+        /// Seconds until the disk is full, if usage grows as during the last day. 0 if it does not grow.
+        disk_full_s: Gauge = "tidelog_disk_full_seconds",
+
+        /// Groups to recover at this start.
+        groups: Gauge = "tidelog_recovery_groups",
+        /// Groups that are recovered.
+        recovered_groups: Gauge = "tidelog_recovery_groups_done",
+        /// Logs to open in the groups whose recovery has begun.
+        logs_to_open: Gauge = "tidelog_recovery_logs",
+        /// Logs that are opened, or failed to open.
+        logs_opened: Gauge = "tidelog_recovery_logs_done",
+        /// Segments of the opened logs.
+        segments_found: Gauge = "tidelog_recovery_segments",
+        /// Bytes of log tails that recovery has verified.
+        bytes_walked: Gauge = "tidelog_recovery_walked_bytes",
+    }
+    private {
+        /// What the engine kept, truncated and quarantined at this start, and what it found later.
+        recovered: Mutex<RecoveryCounts>,
+    }
 }
 
 /// Records that one setting no longer kept.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Removed {
     /// Their number.
     pub records: Counter,
@@ -217,22 +222,33 @@ pub struct Removed {
 }
 
 impl NodeMetrics {
+    /// Adds all metrics to a page.
+    pub fn publish(&self, page: &mut Registry) {
+        // Prometheus sees the first increase of a counter only if it has seen the zero.
+        for setting in RETENTION {
+            drop(self.removed_by(setting));
+        }
+        self.register(page);
+    }
+
     /// The records that this setting no longer kept, if it is one of [`RETENTION`].
     #[must_use]
-    pub fn removed_by(&self, setting: Setting) -> Option<&Removed> {
-        let mut counted = RETENTION.into_iter().zip(&self.removed);
-        counted.find(|(rule, _)| *rule == setting).map(|(_, removed)| removed)
+    pub fn removed_by(&self, setting: Setting) -> Option<Removed> {
+        let of = |counters: &Counters| counters.get_or_create_owned(&[("setting", setting.name())]);
+        RETENTION
+            .contains(&setting)
+            .then(|| Removed { records: of(&self.removed_records), bytes: of(&self.removed_bytes) })
     }
 
     /// The time until the disk is full, if usage continues to grow as during the last day. `None` if it does
     /// not grow, or in the first ten minutes of a node.
     #[must_use]
     pub fn disk_full_in(&self) -> Option<Duration> {
-        self.disk_full_in.value().checked_sub(1).map(Duration::from_secs)
+        Some(Duration::from_secs(self.disk_full_s.get())).filter(|time| !time.is_zero())
     }
 
     pub(crate) fn set_disk_full_in(&self, time: Option<Duration>) {
-        self.disk_full_in.set(time.map_or(0, |time| time.as_secs().saturating_add(1)));
+        self.disk_full_s.set(time.map_or(0, |time| time.as_secs().max(1)));
     }
 
     /// Stores the counts of recovery.
@@ -250,22 +266,22 @@ impl NodeMetrics {
     #[must_use]
     pub fn recovery(&self) -> RecoveryProgress {
         let opening = OpenProgress {
-            logs_done: self.logs_opened.value(),
-            logs: self.logs_to_open.value(),
-            segments: self.segments_found.value(),
-            bytes_walked: self.bytes_walked.value(),
+            logs_done: self.logs_opened.get(),
+            logs: self.logs_to_open.get(),
+            segments: self.segments_found.get(),
+            bytes_walked: self.bytes_walked.get(),
         };
-        RecoveryProgress { groups_done: self.recovered_groups.value(), groups: self.groups.value(), opening }
+        RecoveryProgress { groups_done: self.recovered_groups.get(), groups: self.groups.get(), opening }
     }
 }
 
 impl Progress for NodeMetrics {
     fn opening(&self, at: OpenProgress) {
         // Several threads report. A late report must not undo a newer one.
-        self.logs_opened.raise(at.logs_done);
-        self.logs_to_open.raise(at.logs);
-        self.segments_found.raise(at.segments);
-        self.bytes_walked.raise(at.bytes_walked);
+        self.logs_opened.inner().fetch_max(at.logs_done, Ordering::Relaxed);
+        self.logs_to_open.inner().fetch_max(at.logs, Ordering::Relaxed);
+        self.segments_found.inner().fetch_max(at.segments, Ordering::Relaxed);
+        self.bytes_walked.inner().fetch_max(at.bytes_walked, Ordering::Relaxed);
     }
 }
 
@@ -283,14 +299,24 @@ mod tests {
     }
 
     #[test]
-    fn a_histogram_counts_each_bucket_with_all_below() {
-        let histogram = Histogram::default();
+    fn a_page_has_the_declared_names_and_texts_and_counters_that_are_still_zero() {
+        let (metrics, mut page, mut text) = (NodeMetrics::default(), Registry::default(), String::new());
+        metrics.drills.inc();
         for us in [40, 60, 900, 7_000_000] {
-            histogram.observe(Duration::from_micros(us));
+            metrics.append_time.observe(Duration::from_micros(us).as_secs_f64());
         }
-        let read = histogram.read();
-        let at = |bound| read.cumulative.iter().find(|(us, _)| *us == bound).unwrap().1;
-        assert_eq!((at(50), at(75), at(1_000), at(5_000_000)), (1, 2, 3, 3));
-        assert_eq!((read.count, read.sum_us), (4, 7_001_000));
+        metrics.publish(&mut page);
+        prometheus_client::encoding::prometheus_text::encode(&mut text, &page).unwrap();
+        for line in [
+            "# HELP tidelog_archive_drills_total Restore drills that succeeded.",
+            "# TYPE tidelog_archive_drills_total counter",
+            "tidelog_archive_drills_total 1",
+            "tidelog_retention_removed_bytes_total{setting=\"retention.ms\"} 0",
+            "tidelog_proposal_seconds_bucket{le=\"0.00005\"} 1",
+            "tidelog_proposal_seconds_bucket{le=\"0.001\"} 3",
+            "tidelog_proposal_seconds_bucket{le=\"+Inf\"} 4",
+        ] {
+            assert!(text.lines().any(|found| found == line), "{line} is not in:\n{text}");
+        }
     }
 }

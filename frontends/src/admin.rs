@@ -9,7 +9,6 @@
 
 mod hosts;
 mod listener;
-mod metrics;
 mod openapi;
 mod page;
 mod routes;
@@ -36,7 +35,7 @@ struct AdminState {
 
 impl AdminState {
     fn count(&self) {
-        self.broker.counts().admin_requests.add(1);
+        self.broker.counts().admin_requests.inc();
     }
 }
 

@@ -228,19 +228,19 @@ async fn accept(socket: tokio::net::TcpListener, listener: Arc<Listener>, shared
         match accepted {
             Ok((stream, from)) => match take_places(&listener, from, &shared) {
                 Some((slot, entering)) => {
-                    counts.kafka_connections_opened.add(1);
+                    counts.kafka_connections_opened.inc();
                     let login_until = Instant::now() + shared.settings.limits.hello;
                     let (listener, shared) = (Arc::clone(&listener), Arc::clone(&shared));
                     let broker = Arc::clone(&shared.broker);
                     let arrival = Arrival { from, listener, shared, entering, login_until };
                     connections.spawn(async move {
                         connection::serve(stream, arrival).await;
-                        broker.counts().kafka_connections_closed.add(1);
+                        broker.counts().kafka_connections_closed.inc();
                         drop(slot);
                     });
                 }
                 None => {
-                    counts.kafka_connections_refused.add(1);
+                    counts.kafka_connections_refused.inc();
                     if let Some(hidden) = shared.lines.next() {
                         tracing::warn!(%from, hidden, "a Kafka client is refused: the limit of connections is reached");
                     }

@@ -81,7 +81,6 @@ mod config;
 mod kafka;
 mod listeners;
 mod log_lines;
-mod measure;
 mod native;
 mod random;
 mod server;

@@ -244,7 +244,7 @@ async fn accept(endpoint: Endpoint, shared: Arc<Shared>) {
             continue;
         }
         let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
-            shared.broker.counts().connections_refused.add(1);
+            shared.broker.counts().connections_refused.inc();
             incoming.refuse();
             continue;
         };

@@ -1,13 +1,10 @@
 //! Readiness of a node: whether operators may stop or replace another node without losing records.
 
-use std::sync::Arc;
-
 use serde::Serialize;
 use tidelog_consensus::core::GroupStatus;
 use tidelog_consensus::metrics::RecoveryProgress;
 use tidelog_consensus::placement::{Missing, ReplicaReadiness};
 use tidelog_consensus::runtime;
-use tidelog_consensus::transport::TransportMetrics;
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
 
 use crate::Broker;
@@ -93,7 +90,7 @@ pub struct WaitingReplica {
 }
 
 /// Progress of the recovery of local files.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Recovery {
     /// Groups whose log and state are recovered.
     pub groups_done: u64,
@@ -141,7 +138,7 @@ impl Broker {
             Some(handle) => handle.readiness().await,
             None => runtime::Readiness::default(),
         };
-        let groups = self.groups();
+        let groups = handle.map(runtime::NodeHandle::group_status).unwrap_or_default();
         let waiting_for_leader: Vec<_> =
             groups.iter().filter(|status| status.leader.is_none()).map(|status| status.group).collect();
         let waiting_for: Vec<_> = found.replicas.iter().filter_map(waiting).collect();
@@ -165,7 +162,7 @@ impl Broker {
             replicas_wanted: found.replicas.len(),
             replicas_ready: found.replicas.len() - waiting_for.len(),
             waiting_for: waiting_for.into_iter().take(WAITING_MAX).collect(),
-            snapshot_bytes: fetched.value().saturating_add(reused.value()),
+            snapshot_bytes: fetched.get().saturating_add(reused.get()),
             halted: groups.iter().filter_map(|status| halted(status)).collect(),
             registered: found.registered,
             unregistered_because: handle
@@ -175,17 +172,6 @@ impl Broker {
             recovery: self.shared.metrics.recovery().into(),
             recovery_notes: handle.map(|handle| handle.recovery_notes().to_vec()).unwrap_or_default(),
         }
-    }
-
-    /// The status of every replica of this node; none before consensus has started. For metrics;
-    /// clients get [`GroupInfo`](tidelog_wire::protocol::GroupInfo).
-    pub fn groups(&self) -> Arc<Vec<Arc<GroupStatus>>> {
-        self.shared.handle.get().map(|handle| handle.group_status()).unwrap_or_default()
-    }
-
-    /// The metrics of the connections to other nodes; `None` without such connections.
-    pub fn transport(&self) -> Option<Arc<TransportMetrics>> {
-        self.shared.handle.get()?.transport().map(|transport| transport.metrics())
     }
 }
 

@@ -214,14 +214,14 @@ impl Broker {
 
 fn disk_info(metrics: &NodeMetrics) -> DiskInfo {
     let full_in_seconds = metrics.disk_full_in().map(|time| time.as_secs());
-    DiskInfo { free_bytes: metrics.free_bytes.value(), full_in_seconds }
+    DiskInfo { free_bytes: metrics.free_bytes.get(), full_in_seconds }
 }
 
 /// Leaves out the settings that removed nothing.
 fn removed_info(metrics: &NodeMetrics) -> Vec<RemovedInfo> {
     let removed = RETENTION.into_iter().filter_map(|setting| {
         let removed = metrics.removed_by(setting)?;
-        let (records, bytes) = (removed.records.value(), removed.bytes.value());
+        let (records, bytes) = (removed.records.get(), removed.bytes.get());
         (records > 0).then(|| RemovedInfo { setting: setting.name().to_owned(), records, bytes })
     });
     removed.collect()

@@ -174,8 +174,8 @@ impl Broker {
                 () = &mut stopped => break,
             };
         }
-        self.shared.counts.fetches.add(1);
-        self.shared.counts.fetch_bytes.add(u64::try_from(gathering.bytes).unwrap_or(u64::MAX));
+        self.shared.counts.fetches.inc();
+        self.shared.counts.fetch_bytes.inc_by(u64::try_from(gathering.bytes).unwrap_or(u64::MAX));
         gathering.parts.into_iter().map(|part| self.fetched(part)).collect()
     }
 

@@ -104,7 +104,8 @@ impl Broker {
                 Err(error) => return Err(broker.with_next_leader(error).await),
             };
             broker.shared.counts.count_append(&acknowledged, records, bytes);
-            broker.shared.counts.append_latency.observe(broker.shared.effects.now().saturating_sub(started));
+            let took = broker.shared.effects.now().saturating_sub(started);
+            broker.shared.counts.append_latency.observe(took.as_secs_f64());
             Ok(acknowledged)
         })
     }
@@ -204,12 +205,12 @@ fn leader_in(statuses: &[Arc<GroupStatus>], group: GroupId) -> Option<NodeId> {
 impl FrontEndCounts {
     fn count_append(&self, acknowledged: &Acknowledged, records: u64, bytes: usize) {
         if acknowledged.duplicate {
-            self.append_duplicates.add(1);
+            self.append_duplicates.inc();
             return;
         }
-        self.appends.add(1);
-        self.append_records.add(records);
-        self.append_bytes.add(u64::try_from(bytes).unwrap_or(u64::MAX));
+        self.appends.inc();
+        self.append_records.inc_by(records);
+        self.append_bytes.inc_by(u64::try_from(bytes).unwrap_or(u64::MAX));
     }
 }
 

@@ -46,8 +46,7 @@ const FREE: &[(&str, &str)] = &[
     ("certificate_expires", "state of this node"),
     ("kafka_certificate_expires", "state of this node"),
     ("readiness", "state of this node"),
-    ("groups", "state of this node"),
-    ("transport", "state of this node"),
+    ("metrics_page", "state of this node"),
     ("meta_leader", "clients must find it"),
     ("echo", "returns what the client sent"),
     ("is_channel_name", "a rule"),
@@ -270,7 +269,7 @@ async fn a_connection_follows_the_rules_as_they_change() {
     assert!(error.to_string().starts_with(text), "{error}");
     let error = alice.produce(salaries, batch_of(&["x"])).await.unwrap_err().to_string();
     assert!(!error.contains("salaries"), "the name is secret, too: {error}");
-    assert_eq!(own.counts().denied.value(), 2);
+    assert_eq!(own.counts().denied.get(), 2);
 
     change_access(&own, AccessRequest::Withdraw(rule())).await;
     let error = alice.produce(orders, batch_of(&["x"])).await.unwrap_err();

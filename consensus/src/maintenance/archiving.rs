@@ -142,7 +142,7 @@ impl Archiving {
                 }
                 Err(error) => {
                     self.is_checked = false;
-                    self.node.metrics().archive_failures.add(1);
+                    self.node.metrics().archive_failures.inc();
                     pause = pause.saturating_mul(2).min(PAUSE_MAX);
                     tracing::warn!(%error, ?pause, "cannot archive now; retrying after a pause");
                     executor.sleep(pause).await;
@@ -210,7 +210,7 @@ impl Archiving {
             self.archive.check().await?;
         }
         let pause = self.failures.rest(part, self.node.clock().now());
-        self.node.metrics().archive_failures.add(1);
+        self.node.metrics().archive_failures.inc();
         tracing::warn!(?part, %error, ?pause, "cannot archive this part now; the others continue");
         Ok(None)
     }

@@ -144,7 +144,7 @@ impl Compactor {
             runs += 1;
         }
         if runs > 0 {
-            self.node.metrics().compactions.add(u64::from(runs));
+            self.node.metrics().compactions.inc_by(u64::from(runs));
             let Compacted { keys, tombstones, .. } = reader.compacted();
             tracing::info!(%log, %keys, %tombstones, runs, "compacted a log");
             // The checkpoint has the progress. Without it, a restart would read the log again.
@@ -210,7 +210,7 @@ impl Compactor {
             Ok(CompactionStep::Working { read, written }) => (read, written),
             _ => (0, 0),
         };
-        self.node.metrics().compaction_bytes.add(read);
+        self.node.metrics().compaction_bytes.inc_by(read);
         let took = clock.now().saturating_sub(begun);
         let least = Duration::from_micros(read.saturating_add(written).saturating_mul(1_000_000) / pace);
         self.node.executor().sleep(took.max(least.saturating_sub(took))).await;

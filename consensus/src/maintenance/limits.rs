@@ -48,8 +48,8 @@ impl Removal {
         let name = setting.name();
         tracing::info!(%log, channel, setting = name, %from, %to, records, bytes, "removed old records {place}");
         if let Some(removed) = node.metrics().removed_by(setting) {
-            removed.records.add(records);
-            removed.bytes.add(bytes);
+            removed.records.inc_by(records);
+            removed.bytes.inc_by(bytes);
         }
     }
 }

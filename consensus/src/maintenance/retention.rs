@@ -170,7 +170,7 @@ fn report(node: &NodeHandle, log: LogId, due: Due) {
         Due::Start(removal) => removal.report(node, log, "from the log"),
         Due::LocalStart(removal) => removal.report(node, log, "from the nodes; the archive has them"),
         Due::Gap { from, to } => {
-            node.metrics().archive_skipped_records.add(to.get().saturating_sub(from.get()));
+            node.metrics().archive_skipped_records.inc_by(to.get().saturating_sub(from.get()));
         }
         Due::SegmentEnd { .. } => {}
     }

@@ -144,7 +144,7 @@ impl UnusedChannels {
         if let (Due::Delete, ForwardOutcome::Done(_)) = (due, &outcome) {
             let channel = catalogue.name_of(generation);
             tracing::warn!(%generation, channel, "deleted a channel that nobody has used");
-            self.node.metrics().unused_channels_deleted.add(1);
+            self.node.metrics().unused_channels_deleted.inc();
         }
         tracing::debug!(%generation, ?due, ?outcome, "the meta group answered");
         !matches!(outcome, ForwardOutcome::NotNow(_) | ForwardOutcome::NotLeader(_))

@@ -74,7 +74,9 @@ impl SyncPolicy for TimedSyncs {
         let begun = self.clock.now();
         let result = sync();
         match &result {
-            Ok(()) => self.metrics.raft_log_sync_time.observe(self.clock.now().saturating_sub(begun)),
+            Ok(()) => {
+                self.metrics.raft_log_sync_time.observe(self.clock.now().saturating_sub(begun).as_secs_f64());
+            }
             Err(error) => self.fatal.end(&sync_failed(path, error)),
         }
         result

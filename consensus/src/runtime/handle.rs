@@ -151,14 +151,13 @@ impl NodeHandle {
         command: Command,
         within: Duration,
     ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send + 'static {
-        let mut append_bytes = None;
-        if let Some((log, batch)) = command.batch() {
-            self.note_use(log.generation);
-            append_bytes = u64::try_from(batch.len()).ok();
+        let appends_to = command.batch().map(|(log, _)| log.generation);
+        if let Some(generation) = appends_to {
+            self.note_use(generation);
         }
         let shared = Arc::clone(&self.shared);
         let begun = shared.clock.now();
-        let admitted = match append_bytes {
+        let admitted = match appends_to {
             Some(_) if shared.full_disks.refuses(shared.board.status(group).as_deref()) => {
                 Err(ProposeError::DiskFull { group })
             }
@@ -187,14 +186,15 @@ impl NodeHandle {
                 Told::Failed(error) => Err(error),
                 Told::ReadIndex(_) => Err(ProposeError::MayHaveCommitted { group }),
             };
-            match (&result, append_bytes) {
-                (Ok(Outcome::Appended { duplicate: false, .. }), Some(bytes)) => {
-                    shared.metrics.appends.add(1);
-                    shared.metrics.append_bytes.add(bytes);
-                    shared.metrics.append_time.observe(shared.clock.now().saturating_sub(begun));
+            match &result {
+                Ok(Outcome::Appended { duplicate: false, .. }) => {
+                    let took = shared.clock.now().saturating_sub(begun);
+                    shared.metrics.append_time.observe(took.as_secs_f64());
                 }
-                (Ok(_), _) => {}
-                (Err(_), _) => shared.metrics.proposals_failed.add(1),
+                Ok(_) => {}
+                Err(_) => {
+                    shared.metrics.proposals_failed.inc();
+                }
             }
             result
         }
@@ -241,7 +241,7 @@ impl NodeHandle {
             shared.waiters.leave(token);
             match not_taken {
                 NotTaken::Full => {
-                    shared.metrics.inputs_dropped.add(1);
+                    shared.metrics.inputs_dropped.inc();
                     ProposeError::busy(group)
                 }
                 NotTaken::Closed => ProposeError::Stopping,

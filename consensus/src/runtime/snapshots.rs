@@ -186,7 +186,7 @@ impl SnapshotManager {
         let finished =
             finish_install(&engine, raft_log.as_ref(), group).map_err(|error| self.end_if_fatal(error))?;
         if finished {
-            self.metrics.snapshots_installed.add(1);
+            self.metrics.snapshots_installed.inc();
             tracing::info!(%group, "finished the installation of a snapshot");
         }
         engine.load_checkpoint(group)?;
@@ -208,7 +208,7 @@ impl SnapshotManager {
         let before = logs_named(&engine, group);
         switch(&engine, raft_log.as_ref(), install, &before).map_err(|error| self.end_if_fatal(error))?;
         self.release_fetch(group);
-        self.metrics.snapshots_installed.add(1);
+        self.metrics.snapshots_installed.inc();
         tracing::info!(%group, %index, "installed a snapshot");
         Ok(())
     }

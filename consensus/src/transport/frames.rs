@@ -30,6 +30,7 @@ use tokio::sync::mpsc;
 use super::error::{Remote, TransportError};
 use super::metrics::TransportMetrics;
 use crate::core::Lane;
+use crate::metrics::amount;
 
 pub(super) const FRAME_HEAD: usize = 13;
 const _: () =
@@ -186,8 +187,8 @@ pub(super) async fn send_lane(
         if sent.is_err() {
             return connection.close_reason().map_or(refused, lost);
         }
-        metrics.frames_sent.add(1);
-        metrics.bytes_sent.add_len(len.saturating_add(FRAME_HEAD));
+        metrics.frames_sent.inc();
+        metrics.bytes_sent.inc_by(amount(len.saturating_add(FRAME_HEAD)));
     }
     TransportError::Stopped
 }

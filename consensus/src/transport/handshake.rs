@@ -199,7 +199,7 @@ async fn read_hello(shared: &Shared, connection: &quinn::Connection) -> Result<G
     let no_hello = || TransportError::Refused { peer, reason: "it sent no hello".to_owned() };
     receive.read_exact(&mut bytes).await.map_err(|_| no_hello())?;
     let Ok(theirs) = HelloFrame::decode(&bytes) else {
-        shared.metrics.violations.add(1);
+        shared.metrics.violations.inc();
         return Err(no_hello());
     };
     let node = theirs.hello.node;

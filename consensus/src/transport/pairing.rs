@@ -94,7 +94,7 @@ pub(super) async fn accept(shared: Arc<Shared>) {
             continue;
         }
         let Ok(permit) = Arc::clone(&shared.handshake_slots).try_acquire_owned() else {
-            shared.metrics.handshakes_failed.add(1);
+            shared.metrics.handshakes_failed.inc();
             incoming.refuse();
             continue;
         };
@@ -133,7 +133,7 @@ fn log_failure(shared: &Shared, address: SocketAddr, error: &TransportError) {
 /// Counts failed handshakes. A duplicate connection is no failure.
 fn report_failure(shared: &Shared, error: &TransportError) {
     if !matches!(error, TransportError::Duplicate { .. }) {
-        shared.metrics.handshakes_failed.add(1);
+        shared.metrics.handshakes_failed.inc();
     }
 }
 
@@ -191,13 +191,13 @@ fn use_connection(
     if let Some(before) = before {
         let cause = TransportError::Replaced { node, boot_epoch: facts.peer.boot_epoch };
         close(&before.connection, &cause);
-        shared.metrics.replaced.add(1);
-        shared.metrics.connected.change(-1);
+        shared.metrics.replaced.inc();
+        shared.metrics.connected.dec();
         if before.is_member() {
             shared.events.down(node, &cause);
         }
     }
-    shared.metrics.connected.change(1);
+    shared.metrics.connected.inc();
     match standing {
         Ok(()) => shared.events.up(&facts.peer),
         Err(cause) => peer.log_guest(&cause),
@@ -222,7 +222,7 @@ async fn session_ended(shared: &Arc<Shared>, peer: &Arc<Peer>, serial: u64, caus
         if ours { state.link.take() } else { None }
     };
     if let Some(ended) = ended {
-        shared.metrics.connected.change(-1);
+        shared.metrics.connected.dec();
         if ended.is_member() {
             shared.events.down(node, cause);
         }

@@ -18,6 +18,7 @@ use super::link::LinkFacts;
 use super::shared::Shared;
 use super::{bulk, echo};
 use crate::core::Lane;
+use crate::metrics::amount;
 
 /// Receivers of the send queues of a new connection.
 #[derive(Debug)]
@@ -52,7 +53,7 @@ pub(super) async fn run(
         }
     };
     if cause.is_violation() {
-        shared.metrics.violations.add(1);
+        shared.metrics.violations.inc();
         tracing::warn!(%node, error = %cause, "closing the connection to a peer that broke the protocol");
     }
     connection.close(cause.close_code().number(), cause.to_string().as_bytes());
@@ -102,11 +103,11 @@ async fn receive_lane(
     loop {
         match read_frame(&mut stream, node).await {
             Ok((kind, message)) => {
-                shared.metrics.frames_received.add(1);
-                shared.metrics.bytes_received.add_len(message.len().saturating_add(FRAME_HEAD));
+                shared.metrics.frames_received.inc();
+                shared.metrics.bytes_received.inc_by(amount(message.len().saturating_add(FRAME_HEAD)));
                 let handled = match kind {
                     _ if !member.load(Ordering::Acquire) => {
-                        shared.metrics.dropped_guest.add(1);
+                        shared.metrics.dropped_guest().inc();
                         Ok(())
                     }
                     Kind::Raft(group) => {

@@ -133,10 +133,14 @@ impl Shared {
         let pushed = self.peers().get(&to).ok_or(Dropped::Unknown)?.push(lane, head, message);
         match pushed {
             Ok(()) => {}
-            Err(Dropped::Full) => self.metrics.dropped_full.add(1),
-            Err(Dropped::Guest) => self.metrics.dropped_guest.add(1),
+            Err(Dropped::Full) => {
+                self.metrics.dropped_full().inc();
+            }
+            Err(Dropped::Guest) => {
+                self.metrics.dropped_guest().inc();
+            }
             Err(Dropped::NotConnected | Dropped::Unknown | Dropped::TooLarge) => {
-                self.metrics.dropped_down.add(1);
+                self.metrics.dropped_down().inc();
             }
         }
         pushed

@@ -248,8 +248,8 @@ async fn messages_arrive_in_order_on_each_lane() {
         *expected += 1;
     }
     let metrics = (zero.transport.metrics(), one.transport.metrics());
-    until("1000 frames were sent", || metrics.0.frames_sent.value() == 1000).await;
-    assert_eq!((metrics.0.connected.value(), metrics.1.frames_received.value()), (1, 1000));
+    until("1000 frames were sent", || metrics.0.frames_sent.get() == 1000).await;
+    assert_eq!((metrics.0.connected.get(), metrics.1.frames_received.get()), (1, 1000));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -323,7 +323,7 @@ async fn a_restarted_peer_is_connected_again_with_its_new_boot_epoch() {
     };
     zero.up_with(2).await;
     reach(&zero, 1, &mut one, b"welcome back").await;
-    assert!(zero.transport.metrics().dropped_down.value() > 0);
+    assert!(zero.transport.metrics().dropped_down().get() > 0);
 }
 
 /// After a process was killed, the next one at its address resets the connection at once. The

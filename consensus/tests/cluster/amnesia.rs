@@ -98,7 +98,7 @@ async fn a_second_machine_with_a_running_nodes_id_is_accepted_only_after_that_no
     let second_machine = cluster.node(twin).identity().incarnation;
     cluster
         .until("nobody talks to it", || {
-            cluster.node(twin).transport().unwrap().metrics().handshakes_failed.value() >= 4
+            cluster.node(twin).transport().unwrap().metrics().handshakes_failed.get() >= 4
         })
         .await;
 
@@ -230,9 +230,7 @@ async fn two_nodes_bootstrapped_again_and_the_third_with_the_old_state_refuse_ea
     assert_ne!(old, origin);
     // The third node keeps its state, and neither side accepts messages of the other.
     cluster
-        .until("they refuse each other", || {
-            node.transport().unwrap().metrics().handshakes_failed.value() >= 3
-        })
+        .until("they refuse each other", || node.transport().unwrap().metrics().handshakes_failed.get() >= 3)
         .await;
     assert_eq!(node.transport().unwrap().connected(), []);
     assert!(!node.readiness().await.ready);

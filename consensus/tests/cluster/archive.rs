@@ -185,7 +185,7 @@ impl Archived {
     }
 
     fn skipped(&self) -> u64 {
-        self.metrics().archive_skipped_records.value()
+        self.metrics().archive_skipped_records.get()
     }
 
     fn metrics(&self) -> Arc<NodeMetrics> {
@@ -256,7 +256,7 @@ async fn a_reported_gap_leaves_the_older_records_in_the_archive_until_they_expir
     assert_eq!(archived.start_and_end(log).0, start);
     let metrics = archived.metrics();
     let removed = metrics.removed_by(Setting::RetentionRecords).unwrap();
-    assert!(removed.records.value() > 0 && removed.bytes.value() > 0, "{removed:?}");
+    assert!(removed.records.get() > 0 && removed.bytes.get() > 0, "{removed:?}");
 }
 
 /// Regression: the node measured the lag only after a pass without a failure. So the alert stayed silent while
@@ -267,13 +267,13 @@ async fn the_lag_grows_while_the_store_is_unavailable() {
     let (cluster, metrics) = (&archived.cluster, archived.metrics());
     archived.store.refuses.store(true, Ordering::Relaxed);
     archived.append(archived.log).await;
-    cluster.until("uploads fail", || metrics.archive_failures.value() > 0).await;
-    let lag = metrics.archive_lag_s.value();
-    cluster.until("the lag grows", || metrics.archive_lag_s.value() > lag).await;
+    cluster.until("uploads fail", || metrics.archive_failures.get() > 0).await;
+    let lag = metrics.archive_lag_s.get();
+    cluster.until("the lag grows", || metrics.archive_lag_s.get() > lag).await;
 
     archived.store.refuses.store(false, Ordering::Relaxed);
     archived.back_up().await;
-    cluster.until("the lag is gone", || metrics.archive_lag_s.value() == 0).await;
+    cluster.until("the lag is gone", || metrics.archive_lag_s.get() == 0).await;
 }
 
 /// Regression: the node looked for abandoned backups only between two passes. With a slow store, a backup went on
@@ -362,14 +362,14 @@ async fn drills_succeed_until_an_object_is_modified() {
     cluster
         .until("only the archive has some", || cluster.node(0).reader(log).unwrap().start() > Offset(0))
         .await;
-    cluster.until("drills succeed", || metrics.drills.value() > 3).await;
-    assert_eq!(metrics.drills_failed.value(), 0);
-    assert!(metrics.restore_s.value() > 0);
+    cluster.until("drills succeed", || metrics.drills.get() > 3).await;
+    assert_eq!(metrics.drills_failed.get(), 0);
+    assert!(metrics.restore_s.get() > 0);
 
     archived.cluster.stop(0).await;
     archived.damage(&format!("/pieces/{log}/{:020}-", 0)).await;
     archived.cluster.start(0).await;
-    archived.cluster.until("a drill fails", || archived.metrics().drills_failed.value() > 0).await;
+    archived.cluster.until("a drill fails", || archived.metrics().drills_failed.get() > 0).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -387,7 +387,7 @@ async fn a_drill_fails_if_the_archive_has_lost_a_segment() {
     archived.cluster.stop(0).await;
     archive.remove(&archive.all_segments(log).await.unwrap()[0]).await.unwrap();
     archived.cluster.start(0).await;
-    archived.cluster.until("a drill fails", || archived.metrics().drills_failed.value() > 0).await;
+    archived.cluster.until("a drill fails", || archived.metrics().drills_failed.get() > 0).await;
 }
 
 /// A replica may keep removed files although no entry is on its way, for example after it has lagged.
@@ -408,6 +408,6 @@ async fn uploads_keep_to_their_bandwidth() {
     let begun = archived.cluster.clock.now();
     archived.append(archived.log).await;
     archived.back_up().await;
-    assert!(archived.metrics().archived_bytes.value() > 20_000);
+    assert!(archived.metrics().archived_bytes.get() > 20_000);
     assert!(archived.cluster.clock.now() - begun > Duration::from_secs(1));
 }

@@ -348,7 +348,7 @@ async fn the_first_damage_found_causes_one_repair_of_the_whole_log() {
     let reader = cluster.node(DAMAGED).reader(log).unwrap();
     assert!(reader.read(Offset(0), 1).is_err(), "one read, of the first segment");
     drop(reader);
-    let installed = || cluster.node(DAMAGED).metrics().snapshots_installed.value();
+    let installed = || cluster.node(DAMAGED).metrics().snapshots_installed.get();
     // Nothing is appended meanwhile. Otherwise the replica could miss compacted entries during its
     // restart, and install another snapshot.
     let before = installed();

@@ -325,7 +325,7 @@ async fn a_follower_that_was_away_for_long_catches_up_by_a_snapshot() {
     cluster.until_compacted(log).await;
     cluster.start(2).await;
     cluster.records(log, &[0, 2]).await;
-    assert!(cluster.node(2).metrics().snapshots_installed.value() > 0);
+    assert!(cluster.node(2).metrics().snapshots_installed.get() > 0);
 
     cluster.kill(2).await;
     cluster.start(2).await;

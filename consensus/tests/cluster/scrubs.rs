@@ -48,7 +48,7 @@ impl Cluster {
     }
 
     fn damage_found(&self, node: usize) -> u64 {
-        self.node(node).metrics().scrub_damage.value()
+        self.node(node).metrics().scrub_damage.get()
     }
 }
 
@@ -73,7 +73,7 @@ async fn damage_in_an_old_segment_that_nobody_reads_is_repaired() {
 
     cluster.until("the segment is as before", || content(&segments[1]) == whole).await;
     assert!(cluster.damage_found(DAMAGED) > before);
-    assert!(cluster.node(DAMAGED).metrics().scrubbed_bytes.value() > 3_000_000);
+    assert!(cluster.node(DAMAGED).metrics().scrubbed_bytes.get() > 3_000_000);
     cluster.records(log, &[0, DAMAGED]).await;
 }
 
@@ -155,7 +155,7 @@ async fn a_restarted_node_knows_when_its_data_was_verified() {
     let progress = cluster.data_dir(DAMAGED).join("scrubs");
     cluster.until("the progress is stored", || !content(&progress).is_empty()).await;
     let age =
-        |cluster: &Cluster| Duration::from_secs(cluster.node(DAMAGED).metrics().unverified_seconds.value());
+        |cluster: &Cluster| Duration::from_secs(cluster.node(DAMAGED).metrics().unverified_seconds.get());
     assert!(age(&cluster) < DAY);
     cluster.kill(DAMAGED).await;
     cluster.clock.skip(DAY);

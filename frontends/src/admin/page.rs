@@ -241,7 +241,7 @@ fn page(node: NodeId, readiness: &Readiness, warnings: &[String], tables: &[Tabl
 
 #[cfg(test)]
 mod tests {
-    use tidelog_consensus::metrics::RecoveryProgress;
+    use tidelog_broker::Recovery;
 
     use super::*;
 
@@ -260,7 +260,7 @@ mod tests {
             registered: unregistered_because.is_none(),
             unregistered_because,
             entries_to_apply: 0,
-            recovery: RecoveryProgress::default().into(),
+            recovery: Recovery::default(),
             recovery_notes: Vec::new(),
         }
     }

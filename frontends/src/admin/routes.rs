@@ -10,7 +10,8 @@ use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::AdminState;
-use super::{metrics, openapi, page};
+use super::{openapi, page};
+use crate::log_lines::LOG_LINES;
 
 /// One route. The method is always `GET`, because admin HTTP changes nothing.
 pub(super) struct Route {
@@ -114,7 +115,7 @@ async fn readiness(State(state): State<AdminState>) -> Response {
 
 async fn metrics_page(State(state): State<AdminState>) -> Response {
     state.count();
-    ([(header::CONTENT_TYPE, PROMETHEUS)], metrics::page(&state.broker).await).into_response()
+    ([(header::CONTENT_TYPE, PROMETHEUS)], state.broker.metrics_page(LOG_LINES.lost()).await).into_response()
 }
 
 async fn cluster(State(state): State<AdminState>) -> Response {

@@ -3,9 +3,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidelog_consensus::core::{GroupStatus, PeerStatus};
 use tidelog_tls::{Authority, Credentials, HostAuthority, HostCredentials, PemFile};
-use tidelog_wire::ids::{ClusterId, NodeId, RaftIndex, ReplicaId, TimestampMs};
+use tidelog_wire::ids::{ClusterId, NodeId, TimestampMs};
 use tidelog_wire::protocol::NewChannel;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -13,8 +12,7 @@ use tokio::net::TcpStream;
 use super::listener::{CONNECTIONS_MAX, HEADERS_MAX};
 use super::routes::{PROMETHEUS, ROUTES};
 use super::*;
-use crate::measure::Page;
-use tidelog_broker::test_node::{GROUP, LIMITS, TestNode, status};
+use tidelog_broker::test_node::{LIMITS, TestNode};
 
 struct Served {
     front_end: AdminFrontEnd,
@@ -97,27 +95,6 @@ async fn the_cluster_view_names_nodes_groups_and_their_members() {
     assert_eq!(view["channels"][0]["state"], "active");
     assert_eq!(view["channels"][0]["partitions"][0]["leader"], 0);
     assert_eq!(view["logs"][0]["end"], 0);
-}
-
-/// Story: while a node was replaced, the lag of its lost replica and that of the new one were one
-/// sample with two values.
-#[test]
-fn the_lag_of_a_node_is_that_of_its_newest_replica() {
-    let peer = |replica, matched| PeerStatus {
-        replica: ReplicaId(replica),
-        node: NodeId(8),
-        matched: RaftIndex(matched),
-        active: true,
-        in_snapshot: false,
-        learner: false,
-        caught_up: false,
-    };
-    let led = GroupStatus { peers: vec![peer(9, 10), peer(8, 3)], ..status(GROUP) };
-    let mut page = Page::default();
-    metrics::raft(&mut page, NodeId(0), &[Arc::new(led)]);
-    let page = page.finish();
-    let lags: Vec<_> = page.lines().filter(|line| line.starts_with("tidelog_replication_lag")).collect();
-    assert_eq!(lags, ["tidelog_replication_lag_entries{group=\"1\",node=\"8\"} 2"]);
 }
 
 /// Each sample occurs once and belongs to a family. Each family has one line with its type.

@@ -174,15 +174,17 @@ pub(super) async fn serve(mut stream: TcpStream, arrival: Arrival) {
     match ended {
         Ok(()) | Err(End::Gone) => {}
         // The client has done nothing wrong, and the node logs the cause once.
-        Err(End::Broken(Broken::CutOff)) => shared.broker.counts().kafka_connections_refused.add(1),
+        Err(End::Broken(Broken::CutOff)) => {
+            shared.broker.counts().kafka_connections_refused.inc();
+        }
         Err(End::Broken(error)) => {
-            shared.broker.counts().kafka_connections_broken.add(1);
+            shared.broker.counts().kafka_connections_broken.inc();
             if let Some(hidden) = shared.lines.next() {
                 tracing::info!(%from, %error, hidden, "the connection of a Kafka client is closed");
             }
         }
         Err(End::Denied(reason)) => {
-            shared.broker.counts().kafka_logins_failed.add(1);
+            shared.broker.counts().kafka_logins_failed.inc();
             if let Some(hidden) = shared.denials.next() {
                 tracing::warn!(%from, %reason, hidden, "a Kafka client could not log in");
             }
@@ -298,7 +300,7 @@ async fn read_requests<R: AsyncRead + Unpin>(
             _ = finishing.wait_for(|finishing| *finishing) => return Ok(()),
         };
         let frame = read.body(bytes, Some(&share)).await?;
-        client.broker.counts().kafka_requests.add(1);
+        client.broker.counts().kafka_requests.inc();
         slot.send(Pending { reply: requests::begin(client, frame).await?, _share: share });
     }
 }

@@ -46,7 +46,7 @@ pub(super) async fn describe(broker: &Broker, request: DescribeLogDirsRequest) -
     let directory = DescribeLogDirsResult {
         log_dir: DATA_DIRECTORY.to_owned(),
         topics,
-        usable_bytes: offset(broker.metrics().free_bytes.value()),
+        usable_bytes: offset(broker.metrics().free_bytes.get()),
         ..DescribeLogDirsResult::default()
     };
     DescribeLogDirsResponse { results: vec![directory], ..DescribeLogDirsResponse::default() }

@@ -164,7 +164,7 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         }
         let bytes = read.size(KAFKA_FRAME_BYTES_BEFORE_LOGIN).await?;
         let frame = read.body(bytes, None).await?;
-        shared.broker.counts().kafka_requests.add(1);
+        shared.broker.counts().kafka_requests.inc();
         let header = decode_header(&frame).map_err(Broken::from)?;
         match allowed(&header, frame)? {
             Allowed::Versions => {

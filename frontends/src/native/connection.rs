@@ -86,34 +86,38 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => {
             tracing::debug!(%from, %error, "a native connection was refused");
-            return shared.broker.counts().connections_refused.add(1);
+            shared.broker.counts().connections_refused.inc();
+            return;
         }
-        Err(_) => return shared.broker.counts().connections_refused.add(1),
+        Err(_) => {
+            shared.broker.counts().connections_refused.inc();
+            return;
+        }
     };
     let counts = shared.broker.counts();
     let holder = match tidelog_tls::peer_holder(&connection, shared.cluster) {
         Ok(holder) => holder,
         Err(error) => {
-            counts.connections_refused.add(1);
+            counts.connections_refused.inc();
             return close(&connection, CloseCode::Protocol, &error.to_string());
         }
     };
-    counts.connections_opened.add(1);
+    counts.connections_opened.inc();
     tracing::debug!(%from, %holder, "a native connection is open");
     let peer = Arc::new(Peer::new(connection.clone(), &holder, Arc::clone(&shared)));
     tokio::select! {
         ended = converse(&peer) => if let Err(error) = ended {
-            counts.connections_broken.add(1);
+            counts.connections_broken.inc();
             tracing::info!(%from, %holder, %error, "a native connection violated the protocol and is closed");
             close(&connection, CloseCode::Protocol, &error.to_string());
         },
         error = peer.memory.stalled(shared.limits.stall) => {
-            counts.connections_broken.add(1);
+            counts.connections_broken.inc();
             tracing::info!(%from, %holder, %error, "a native connection is stalled and is closed");
             close(&connection, CloseCode::Stalled, &error.to_string());
         }
     }
-    counts.connections_closed.add(1);
+    counts.connections_closed.inc();
 }
 
 pub(super) fn close(connection: &Connection, code: CloseCode, reason: &str) {

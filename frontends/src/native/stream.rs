@@ -350,7 +350,7 @@ pub(super) async fn serve(peer: Arc<Peer>, send: SendStream, mut reader: FrameRe
             Err(StreamEnd::Broken(error)) => break error,
         }
     };
-    peer.shared.broker.counts().connections_broken.add(1);
+    peer.shared.broker.counts().connections_broken.inc();
     tracing::info!(%error, from = %peer.connection.remote_address(), "a native stream violated the protocol, and its connection is closed");
     close(&peer.connection, CloseCode::Protocol, &error.to_string());
 }
@@ -394,13 +394,13 @@ async fn take(
     let slot = Arc::clone(&peer.requests).acquire_owned().await.map_err(|_| StreamEnd::Gone)?;
     let under_way = UnderWay::new(peer, slot, share);
     let counts = peer.shared.broker.counts();
-    counts.requests.add(1);
+    counts.requests.inc();
     let RequestFrame { correlation, request, payload } = match RequestFrame::decode(frame) {
         Ok(request) => request,
         Err(error) => {
             // Without a correlation id the node cannot answer.
             let Some(correlation) = error.correlation() else { return Err(error.into()) };
-            counts.request_errors.add(1);
+            counts.request_errors.inc();
             answers.put(under_way, correlation, Reply::undecodable(&error), None).await;
             return Ok(true);
         }
@@ -413,7 +413,7 @@ async fn take(
             biased;
             (reply, budget) = answer => {
                 if reply.answer.is_err() {
-                    under_way.peer.shared.broker.counts().request_errors.add(1);
+                    under_way.peer.shared.broker.counts().request_errors.inc();
                 }
                 answers.put(under_way, correlation, reply, budget).await;
             }

@@ -323,7 +323,7 @@ async fn bytes_that_are_no_greeting_close_the_connection_with_the_reason() {
         drop(streams);
     }
     Client::connect(&served).await.greet().await;
-    assert_eq!(served.broker.counts().connections_broken.value(), 3);
+    assert_eq!(served.broker.counts().connections_broken.get(), 3);
 }
 
 #[tokio::test]
@@ -435,9 +435,9 @@ async fn clients_without_a_valid_certificate_are_refused_before_the_node_reads_a
     let believed = client_config_with(&served.authority, Some(&own));
     Client::connect_with(served.address, believed).await.unwrap().greet().await;
     let counts = served.broker.counts();
-    assert_eq!(counts.connections_opened.value(), 1);
+    assert_eq!(counts.connections_opened.get(), 1);
     // A client learns of the refusal before the node has counted it.
-    while counts.connections_refused.value() < 3 {
+    while counts.connections_refused.get() < 3 {
         tokio::task::yield_now().await;
     }
 }

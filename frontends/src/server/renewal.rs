@@ -124,7 +124,7 @@ impl Renewal {
         let path = renewed.path().display();
         match renewed.renew(self.storage.as_ref()) {
             Ok(true) => {
-                self.broker.counts().certificate_renewals.add(1);
+                self.broker.counts().certificate_renewals.inc();
                 let expires = renewed.expires().map_or(-1, |end| end.get() / 1000);
                 tracing::info!(%path, expires, "the certificate was renewed; new connections use it");
                 None
@@ -139,7 +139,7 @@ impl Renewal {
                 let text = error.to_string();
                 let times = before.filter(|before| before.text == text).map_or(1, |before| before.times + 1);
                 if trigger == Trigger::Signal || times == 2 {
-                    self.broker.counts().certificate_refusals.add(1);
+                    self.broker.counts().certificate_refusals.inc();
                     tracing::error!("{text}; the old certificate stays in use");
                 }
                 Some(Complaint { text, times })
@@ -224,27 +224,27 @@ mod tests {
         let (scene, authority) = scene();
         let (folder, counts) = (scene.folder.path(), scene.renewal.broker.counts());
         assert_eq!(scene.check(Trigger::Signal, None), None);
-        assert_eq!(counts.certificate_renewals.value(), 0);
+        assert_eq!(counts.certificate_renewals.get(), 0);
 
         let end = TimestampMs(clock::wall().get() / 1000 * 1000 + 3_600_000);
         let authority = authority.expiring(end);
         write(folder, &authority.issue_node(NodeId(0)).unwrap());
         assert_eq!(scene.check(Trigger::Timer, None), None);
-        assert_eq!((counts.certificate_renewals.value(), scene.expires()), (1, Some(end)));
+        assert_eq!((counts.certificate_renewals.get(), scene.expires()), (1, Some(end)));
 
         // A certificate of another node. After one check it may be half of a new pair. After two it
         // is an error.
         write(folder, &authority.issue_node(NodeId(1)).unwrap());
         let once = scene.check(Trigger::Timer, None);
-        assert_eq!(counts.certificate_refusals.value(), 0);
+        assert_eq!(counts.certificate_refusals.get(), 0);
         let twice = scene.check(Trigger::Timer, once);
-        assert_eq!(counts.certificate_refusals.value(), 1);
+        assert_eq!(counts.certificate_refusals.get(), 1);
         let text = twice.clone().map(|complaint| complaint.text).unwrap_or_default();
         assert!(text.starts_with("E2211"), "{text}");
         let thrice = scene.check(Trigger::Timer, twice);
-        assert_eq!(counts.certificate_refusals.value(), 1, "reported once, not every 30 s");
+        assert_eq!(counts.certificate_refusals.get(), 1, "reported once, not every 30 s");
         scene.check(Trigger::Signal, thrice);
-        assert_eq!(counts.certificate_refusals.value(), 2, "every signal gets an answer");
+        assert_eq!(counts.certificate_refusals.get(), 2, "every signal gets an answer");
         assert_eq!(scene.expires(), Some(end), "the old certificate stays in use");
     }
 

@@ -46,7 +46,7 @@ impl Archiving {
                 // The listing of this log has failed.
                 Err(_) if !self.archived.knows(log, term) => continue,
                 Err(error) => {
-                    self.node.metrics().drills_failed.add(1);
+                    self.node.metrics().drills_failed.inc();
                     tracing::error!(%log, %error, "a restore drill has failed: the archive has lost segments");
                     self.drill_at = Some(now.saturating_add(every));
                     continue;
@@ -67,13 +67,13 @@ impl Archiving {
                 let micros = u128::from(all).saturating_mul(took.as_micros()) / u128::from(bytes.max(1));
                 let seconds = micros.div_ceil(1_000_000);
                 metrics.restore_s.set(u64::try_from(seconds).unwrap_or(u64::MAX));
-                metrics.drills.add(1);
+                metrics.drills.inc();
                 tracing::info!(log = %segment.log, base = %segment.base, bytes, ?took, "a restore drill has succeeded");
             }
             Err(ReplicaError::Archive(error)) if error.is_worth_a_retry() => return Err(error.into()),
             Err(ReplicaError::Stopping) => return Err(ReplicaError::Stopping),
             Err(error) => {
-                metrics.drills_failed.add(1);
+                metrics.drills_failed.inc();
                 tracing::error!(log = %segment.log, base = %segment.base, %error, "a restore drill has failed: the archive cannot restore this segment");
                 self.drill_at = Some(now.saturating_add(every));
                 self.uploader.secure(segment.log, segment.base, Check::Contents).await?;

@@ -251,7 +251,7 @@ impl Uploader {
         }
         let read = |range| self.read(Arc::clone(&bytes), range);
         Box::pin(self.archive.upload(&file, here, read)).await?;
-        self.node.metrics().archived_bytes.add(file.len);
+        self.node.metrics().archived_bytes.inc_by(file.len);
         tracing::debug!(%log, %base, bytes = file.len, "archived a segment");
         Ok(Inspected::Archived(Copied { segment, bytes: file.len, compacted_to: here }))
     }

@@ -58,7 +58,7 @@ impl PartReader {
         let begun = clock.now();
         let (found, bytes) = self.node.with_files(read).await?;
         drop(turn);
-        self.node.metrics().scrubbed_bytes.add(bytes);
+        self.node.metrics().scrubbed_bytes.inc_by(bytes);
         let took = clock.now().saturating_sub(begun);
         self.node.executor().sleep(rest(self.pace, bytes, took)).await;
         Ok(found)
@@ -109,7 +109,7 @@ impl PartReader {
                 tracing::warn!(%log, %from, %to, %file, error, "the disk refuses these records to a scrub");
             }
         }
-        self.node.metrics().scrub_damage.add(1);
+        self.node.metrics().scrub_damage.inc();
         refused.is_none()
     }
 
@@ -138,7 +138,7 @@ impl PartReader {
         for (file, fault) in &verified.bad {
             let file = file.display();
             tracing::warn!(%group, %file, %fault, "a scrub has found a damaged checkpoint; writing a new one");
-            self.node.metrics().scrub_damage.add(1);
+            self.node.metrics().scrub_damage.inc();
         }
         if !verified.bad.is_empty() {
             self.node.renew_checkpoint(group);
@@ -183,7 +183,7 @@ impl PartReader {
     /// Reports entries that cannot be read, and lets the replica do without them.
     fn report_entries(&self, group: GroupId, error: &RaftLogError) {
         tracing::warn!(%group, "a scrub has found damage in the raft log; a checkpoint replaces it: {error}");
-        self.node.metrics().scrub_damage.add(1);
+        self.node.metrics().scrub_damage.inc();
         self.node.drop_damaged_entries(group);
     }
 }

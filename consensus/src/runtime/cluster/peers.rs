@@ -47,11 +47,11 @@ impl PeerEvents for FromPeers {
             Ok(message) => {
                 let message = Box::new(message);
                 if self.inbox.offer_input(Input::Message { from, group, message }, bytes.len()).is_err() {
-                    self.metrics.inputs_dropped.add(1);
+                    self.metrics.inputs_dropped.inc();
                 }
             }
             Err(error) => {
-                self.metrics.messages_refused.add(1);
+                self.metrics.messages_refused.inc();
                 tracing::warn!(
                     %from, %group,
                     "E1131 cannot decode a message of this peer: {error}: compare the versions of both nodes"

@@ -34,6 +34,7 @@ use tokio::sync::{Mutex, oneshot};
 use super::Replicas;
 use super::error::ReplicaError;
 use crate::apply::LogReaders;
+use crate::metrics::amount;
 use crate::runtime::executor::Executor;
 use crate::runtime::snapshots::SnapshotManager;
 
@@ -194,8 +195,8 @@ async fn scrub(snapshots: &Arc<SnapshotManager>, readers: &LogReaders, log: LogI
         match verified.await {
             Ok(Some(piece)) if piece.next > next => {
                 let metrics = &snapshots.metrics;
-                metrics.scrubbed_bytes.add(piece.bytes);
-                metrics.scrub_damage.add_len(new_damage(&known, &piece).count());
+                metrics.scrubbed_bytes.inc_by(piece.bytes);
+                metrics.scrub_damage.inc_by(amount(new_damage(&known, &piece).count()));
                 (next, misses) = (piece.next, 0);
             }
             Ok(_) => {

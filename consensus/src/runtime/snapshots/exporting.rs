@@ -93,7 +93,7 @@ impl SnapshotManager {
         let offer = exports.offer(manifest, Arc::new(pin));
         let offer = offer.ok_or_else(|| unavailable(group, "the limit for exported snapshots is reached"))?;
         tracing::info!(%group, snapshot = %offer.snapshot, "exported a snapshot");
-        self.metrics.snapshots_offered.add(1);
+        self.metrics.snapshots_offered.inc();
         self.inbox.push_input(Input::SnapshotExported { group, offer });
         Ok(true)
     }

@@ -42,7 +42,7 @@ impl SnapshotManager {
                 let StagedSnapshot { fetched_bytes, file_bytes, .. } = staged;
                 tracing::info!(%group, %snapshot, fetched_bytes, file_bytes, "staged a snapshot");
                 let reused = file_bytes.saturating_add(offer.manifest_bytes).saturating_sub(fetched_bytes);
-                self.metrics.snapshot_bytes_reused.add(reused);
+                self.metrics.snapshot_bytes_reused.inc_by(reused);
                 if let Some(fetch) = locked(&self.fetches).get_mut(&group) {
                     fetch.pinned = Some(pin);
                 }
@@ -143,7 +143,7 @@ impl SnapshotManager {
         while self.is_wanted(offer) {
             match transfer.next().await {
                 Ok(Some(bytes)) => {
-                    self.metrics.snapshot_bytes_fetched.add(u64::try_from(bytes.len()).unwrap_or(0));
+                    self.metrics.snapshot_bytes_fetched.inc_by(u64::try_from(bytes.len()).unwrap_or(0));
                     fetcher.arrived(&bytes).map_err(|error| self.end_if_fatal(error))?;
                 }
                 Ok(None) => return Ok(Ended::Complete),

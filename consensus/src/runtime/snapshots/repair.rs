@@ -109,7 +109,7 @@ impl SnapshotManager {
             repair(engine.storage(), engine.dir(), engine.as_ref(), *group, (*snapshot, *digest))
                 .map_err(|error| self.end_if_fatal(error))?;
         remove_deleted(&engine, &checkpoint, &before);
-        self.metrics.snapshots_installed.add(1);
+        self.metrics.snapshots_installed.inc();
         for (log, records) in damaged.iter().take(RANGES_SHOWN) {
             tracing::info!(%log, from = %records.start, to = %records.end, node = %from, "repaired damaged records");
         }

@@ -126,7 +126,7 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
             }
             Found::Nothing => {}
         }
-        config.metrics.recovered_groups.set(config.metrics.recovered_groups.value().saturating_add(1));
+        config.metrics.recovered_groups.inc();
     }
     votes.record(&votes_behind(&starts))?;
     if let Some(why) = &loss {

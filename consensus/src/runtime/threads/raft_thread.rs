@@ -270,7 +270,7 @@ impl EffectExecutor {
             thread.waiters.tell(reply.token, told);
         }
         for refusal in effects.refusals.drain(..) {
-            thread.metrics.messages_refused.add(1);
+            thread.metrics.messages_refused.inc();
             tracing::debug!(from = %refusal.from, "{}", refusal.reason);
         }
         for halt in effects.halts.drain(..) {

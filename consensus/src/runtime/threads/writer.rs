@@ -126,7 +126,7 @@ impl NodeThread for Writer {
 impl Writer {
     /// Writes the votes of a batch whose entries are durable, and reports the batch.
     fn finish(&mut self, batch: Batch) -> NextStep {
-        self.metrics.raft_log_writes.add(1);
+        self.metrics.raft_log_writes.inc();
         if let Err(error) = self.votes.record(&batch.votes) {
             return self.fail(&error.to_string());
         }
@@ -235,7 +235,7 @@ mod tests {
         to_writer.wake();
         drop(to_writer);
         run(&mut writer);
-        assert_eq!(metrics.raft_log_writes.value(), 1);
+        assert_eq!(metrics.raft_log_writes.get(), 1);
         assert!(matches!(raft.taken().as_slice(), [Input::Persisted { number: 64 }]));
     }
 

@@ -26,7 +26,7 @@ impl Script {
 
 impl Resolver for Script {
     fn lookup(&self, _: &HostName, _: u16) -> Lookup {
-        self.asked.add(1);
+        self.asked.inc();
         let answer = self.answers.lock().unwrap().pop_front();
         Box::pin(async move {
             match answer {
@@ -86,7 +86,7 @@ async fn a_host_name_is_looked_up_again_for_each_attempt() {
     let peers = BTreeMap::from([(NodeId(1), "node-1.tidelog:7411".parse().unwrap())]);
     let mut zero = start_at(&authority, 0, zero_at, peers, names.clone());
     assert_eq!(zero.up().await, hello(1, 1));
-    assert_eq!(names.asked.value(), 3);
+    assert_eq!(names.asked.get(), 3);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -111,7 +111,7 @@ async fn each_name_has_one_lookup_at_a_time_and_a_failed_one_keeps_the_old_addre
     for _ in 0..3 {
         assert_eq!(target.find(names.as_ref(), Duration::from_millis(1)).await.unwrap(), [at], "it hangs");
     }
-    assert_eq!(names.asked.value(), 4, "attempts wait for the lookup that is under way");
+    assert_eq!(names.asked.get(), 4, "attempts wait for the lookup that is under way");
 }
 
 /// Regression: a certificate had expired, but the log suggested checking addresses and the network.

@@ -108,7 +108,7 @@ async fn control_messages_overtake_a_64_mib_transfer() {
     assert!(!fetched.is_finished());
     drop(release);
     assert_eq!(timeout(PATIENCE, fetched).await.unwrap().unwrap(), 64 * MIB);
-    assert_eq!(one.transport.metrics().bulk_bytes_received.value(), 64 * MIB);
+    assert_eq!(one.transport.metrics().bulk_bytes_received.get(), 64 * MIB);
 }
 
 /// All allowed transfers are open, and nobody reads them, so every buffer is full. Messages on both
@@ -130,7 +130,7 @@ async fn transfers_that_nobody_reads_do_not_delay_messages() {
         stalled.push(one.transport.shared.fetch(NodeId(0), (64 * MIB).to_string().into(), 0).await.unwrap());
     }
     // Each stream is full after the server has sent one window of data.
-    while zero.transport.metrics().bulk_bytes_sent.value() < 3 * (MIB - 128 * 1024) {
+    while zero.transport.metrics().bulk_bytes_sent.get() < 3 * (MIB - 128 * 1024) {
         tokio::task::yield_now().await;
     }
     let large = Bytes::from(vec![7; 1 << 20]);

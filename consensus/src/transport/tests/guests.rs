@@ -48,7 +48,7 @@ async fn a_guest_may_send_rpcs_and_becomes_a_member_once_registered() {
     assert!(fetched.contains("E1323"), "{fetched}");
     assert_eq!(zero.transport.send(NodeId(9), Lane::Control, GROUP, Bytes::new()), Err(Dropped::Guest));
     nine.transport.send(NodeId(0), Lane::Control, GROUP, Bytes::from_static(b"vote for me")).unwrap();
-    until("both messages are dropped", || zero.transport.metrics().dropped_guest.value() >= 2).await;
+    until("both messages are dropped", || zero.transport.metrics().dropped_guest().get() >= 2).await;
     assert!(zero.events.try_recv().is_err(), "nothing of a guest is told");
 
     zero.transport.know(directory(11, &[(0, zero_at), (9, nine_at)], true));

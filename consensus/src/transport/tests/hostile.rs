@@ -105,7 +105,7 @@ async fn a_node_must_be_who_its_certificate_says() {
     let refusal = twin.hello(hello(0, 2)).await.unwrap_err().to_string();
     assert!(refusal.contains("E1322"), "{refusal}");
     assert_eq!(node.transport.connected(), []);
-    until("both are counted", || node.transport.metrics().handshakes_failed.value() >= 2).await;
+    until("both are counted", || node.transport.metrics().handshakes_failed.get() >= 2).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -144,7 +144,7 @@ async fn a_newer_boot_epoch_replaces_the_connection_and_an_older_one_is_refused(
     assert!(refusal.contains("E1325 node 1"), "{refusal}");
     assert_eq!(node.transport.connected(), [hello(1, 6)]);
     assert!(second.connection.close_reason().is_none());
-    assert_eq!(node.transport.metrics().replaced.value(), 1);
+    assert_eq!(node.transport.metrics().replaced.get(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -161,7 +161,7 @@ async fn a_silent_connection_is_closed_after_the_handshake_timeout() {
     };
     mute.closed().await;
     assert_eq!(node.transport.connected(), []);
-    until("it is counted", || node.transport.metrics().handshakes_failed.value() > 0).await;
+    until("it is counted", || node.transport.metrics().handshakes_failed.get() > 0).await;
 }
 
 /// Errors after a valid hello, and the code that the peer gets.
@@ -198,7 +198,7 @@ async fn damaged_and_oversized_frames_close_that_connection_and_nothing_else() {
         let expected = Event::Message(NodeId(2), Lane::Control, GROUP, Bytes::from_static(b"hi"));
         assert_eq!(node.next().await, expected);
     }
-    assert_eq!(node.transport.metrics().violations.value(), 6);
+    assert_eq!(node.transport.metrics().violations.get(), 6);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -236,7 +236,7 @@ async fn a_peer_that_does_not_read_costs_a_bounded_queue() {
     let sent = (0..200).map(|_| node.transport.send(NodeId(1), Lane::Append, GROUP, message.clone()));
     let full = sent.filter(|sent| *sent == Err(Dropped::Full)).count();
     assert!(full > 100, "{full} of 200 MiB were dropped");
-    assert_eq!(node.transport.metrics().dropped_full.value(), u64::try_from(full).unwrap());
+    assert_eq!(node.transport.metrics().dropped_full().get(), u64::try_from(full).unwrap());
     // Control messages have their own queue.
     node.transport.send(NodeId(1), Lane::Control, GROUP, Bytes::from_static(b"beat")).unwrap();
     assert_eq!(node.transport.send(NodeId(7), Lane::Control, GROUP, Bytes::new()), Err(Dropped::Unknown));

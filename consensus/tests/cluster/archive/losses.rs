@@ -95,7 +95,7 @@ async fn one_failing_channel_does_not_stop_the_archiving_of_others() {
     let archived = Archived::start(|_| {}).await;
     *archived.store.failing.lock().unwrap() = Some(format!("/logs/{}/", archived.log));
     archived.append(archived.log).await;
-    archived.cluster.until("its uploads fail", || archived.metrics().archive_failures.value() > 0).await;
+    archived.cluster.until("its uploads fail", || archived.metrics().archive_failures.get() > 0).await;
 
     let (name, uuid, segment_bytes) = ("clock".to_owned(), ChannelUuid(2), SEGMENT_BYTES.into());
     let new = NewChannel { name, uuid, partitions: 1, replicas: None, segment_bytes };

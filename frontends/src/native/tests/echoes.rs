@@ -1,6 +1,6 @@
 //! Echo requests, and connections without a hello.
 
-use tidelog_consensus::transport::ECHO_BYTES_MAX;
+use tidelog_broker::ECHO_BYTES_MAX;
 
 use super::*;
 

@@ -105,7 +105,7 @@ async fn a_large_request_waits_outside_of_the_memory_until_a_stalled_one_is_clos
     unfinished.send.write_all(&heads).await.unwrap();
     unfinished.answer().await;
 
-    let closed = || served.broker.counts().connections_broken.value();
+    let closed = || served.broker.counts().connections_broken.get();
     let mut large = client.stream().await;
     let waits = async {
         large.send(1, &Request::Produce { log }, &vec![0; 6 << 20]).await;

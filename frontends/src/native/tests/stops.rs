@@ -45,9 +45,9 @@ async fn a_slow_client_gets_all_of_a_large_answer_from_a_stopping_node() {
     let slow = Client::connect_with(slow_proxy(served.address, &held).await, config).await.unwrap();
     let mut pipeline = slow.greet().await;
     held.send_replace(true);
-    let answered = served.broker.counts().fetches.value() + 1;
+    let answered = served.broker.counts().fetches.get() + 1;
     pipeline.send(5, &fetch(log, 0), &[]).await;
-    while served.broker.counts().fetches.value() < answered {
+    while served.broker.counts().fetches.get() < answered {
         tokio::task::yield_now().await;
     }
     // The node has written the response, and hardly any byte of it has arrived.

@@ -47,9 +47,9 @@ impl World {
     pub(crate) fn cover_recovery(&mut self, node: NodeId) {
         let Some(running) = self.nodes.get(&node).and_then(|state| state.running.as_ref()) else { return };
         let counts = running.metrics.recovered();
-        let reused = running.metrics.snapshot_bytes_reused.value();
+        let reused = running.metrics.snapshot_bytes_reused.get();
         for (seen, count) in [
-            (Seen::DamageScrubbed, running.metrics.scrub_damage.value()),
+            (Seen::DamageScrubbed, running.metrics.scrub_damage.get()),
             (Seen::RecoveryKept, counts.kept_frames),
             (Seen::RecoveryCut, counts.cut_bytes.min(1)),
             (Seen::RecoveryReplayed, counts.replayed_frames),
