@@ -368,6 +368,11 @@ impl Replica {
         while let Some((_, bytes)) = self.applying.pop_front_if(|(last, _)| *last <= index) {
             self.applying_bytes = self.applying_bytes.saturating_sub(bytes);
         }
+        debug_assert_eq!(
+            self.applying_bytes,
+            self.applying.iter().map(|(_, bytes)| bytes).sum::<u64>(),
+            "each task is counted once"
+        );
         self.evict();
     }
 

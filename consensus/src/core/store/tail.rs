@@ -56,8 +56,9 @@ impl Tail {
         }
         while self.next() > head.index {
             let Some(dropped) = self.entries.pop_back() else { break };
-            self.bytes = self.bytes.saturating_sub(entry_bytes(&dropped));
+            self.uncount(&dropped);
         }
+        debug_assert_eq!(self.next(), head.index, "the new entries leave no gap");
         for entry in entries {
             self.bytes = self.bytes.saturating_add(entry_bytes(entry));
             self.entries.push_back(entry.clone());
@@ -88,12 +89,22 @@ impl Tail {
     pub(in crate::core) fn evict(&mut self, up_to: u64, keep_bytes: u64) {
         while self.bytes > keep_bytes && self.first <= up_to {
             let Some(entry) = self.entries.pop_front() else { break };
-            self.bytes = self.bytes.saturating_sub(entry_bytes(&entry));
+            self.uncount(&entry);
             self.first = self.first.saturating_add(1);
         }
         if self.entries.is_empty() {
             self.entries.shrink_to(ENTRIES_SPARE);
         }
+    }
+
+    /// Subtracts the size of an entry that was just removed.
+    fn uncount(&mut self, removed: &Entry) {
+        let left = self.bytes.checked_sub(entry_bytes(removed));
+        debug_assert!(
+            left.is_some_and(|left| left == 0 || !self.entries.is_empty()),
+            "each entry is counted once"
+        );
+        self.bytes = left.unwrap_or(0);
     }
 
     /// Index after the newest entry.

@@ -301,6 +301,7 @@ impl ApplyThread {
         let observed = self.observer.is_some().then(|| task.entries.clone());
         let applied = self.machines.apply(task);
         if let (Some(observer), Some(entries)) = (&self.observer, observed) {
+            debug_assert!(applied.rest.len() <= entries.len(), "the rest is a part of the task");
             let done = entries.len().saturating_sub(applied.rest.len());
             observer.applies(group, entries.get(..done).unwrap_or_default(), &applied.outcomes);
         }
