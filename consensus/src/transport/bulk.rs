@@ -3,7 +3,7 @@
 //! The client opens a bidirectional stream and sends a request. A bulk transfer also has a start
 //! position, so it can continue after a broken connection. The server responds with the total
 //! length and then the bytes. These streams have low priority, RPCs above transfers, so votes,
-//! heartbeats and appends overtake them. Guests may send RPCs (`asks`), but cannot fetch data. RPCs
+//! heartbeats and appends overtake them. Guests may send RPCs, but cannot fetch data. RPCs
 //! have their own limits, so bulk transfers never block them.
 //!
 //! Not here: the content of requests, and the verification of fetched data. The callers do that.
@@ -20,7 +20,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tidelog_wire::fields::{FieldReader, FieldWriter};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::limits::{KIB, TEXT_BYTES_MAX};
@@ -31,10 +31,9 @@ use tokio::time::timeout;
 use super::error::{Remote, TransportError};
 use super::frames::{broken_off, read_bytes};
 use super::link::LinkFacts;
-use super::metrics::TransportMetrics;
 use super::network::{ANSWER_BYTES_MAX, Asker};
 use super::shared::Shared;
-use crate::metrics::amount;
+use crate::metrics::{TransportMetrics, amount};
 
 /// Largest request in bytes. A report of closed logs has up to 8,192 offsets and cursor names.
 pub const BULK_REQUEST_BYTES_MAX: usize = 4096 * KIB;
@@ -347,7 +346,7 @@ async fn fetch(
 }
 
 /// Opens a stream and sends a request. Returns the stream with the response.
-pub(super) async fn open_request(
+async fn open_request(
     connection: &quinn::Connection,
     node: NodeId,
     kind: Kind,
@@ -380,10 +379,7 @@ pub(super) async fn open_request(
 }
 
 /// Reads the head of a response, and returns the total length.
-pub(super) async fn read_answer(
-    receive: &mut quinn::RecvStream,
-    node: NodeId,
-) -> Result<u64, TransportError> {
+async fn read_answer(receive: &mut quinn::RecvStream, node: NodeId) -> Result<u64, TransportError> {
     match read_head(receive, node, "bulk answer").await? {
         (SERVED, (0, total)) => Ok(total),
         (REFUSED, (length, _)) => {
@@ -393,4 +389,42 @@ pub(super) async fn read_answer(
         }
         _ => Err(TransportError::Malformed { node, what: "bulk answer" }),
     }
+}
+
+impl Shared {
+    /// Sends an RPC: see [`Network::ask`](super::Network::ask).
+    pub(super) async fn ask(&self, node: NodeId, request: Bytes) -> Result<Bytes, TransportError> {
+        let peer = self.peer(node).ok_or(TransportError::UnknownNode { node })?;
+        let limit = self.tuning.bulk_stall;
+        let action = "answer a request";
+        let asked = async {
+            // The semaphore is never closed.
+            let _slot = peer.asks().acquire().await.map_err(|_| TransportError::Stopped)?;
+            let connection = peer.connection().ok_or(TransportError::NotConnected { node })?;
+            answer(self, &connection, node, request).await
+        };
+        let peer = Remote::Node(node);
+        timeout(limit, asked).await.map_err(|_| TransportError::Timeout { peer, action, limit })?
+    }
+}
+
+/// Sends the request of an RPC, and reads the whole response.
+async fn answer(
+    shared: &Shared,
+    connection: &quinn::Connection,
+    node: NodeId,
+    request: Bytes,
+) -> Result<Bytes, TransportError> {
+    let mut receive = open_request(connection, node, Kind::Rpc, request, 0).await?;
+    let total = read_answer(&mut receive, node).await?;
+    let max = u64::try_from(ANSWER_BYTES_MAX).unwrap_or(u64::MAX);
+    if total > max {
+        return Err(TransportError::TooLarge { node, what: "answer", bytes: total, max });
+    }
+    let mut reader = BulkReader::new(shared, receive, node, total);
+    let mut gathered = BytesMut::new();
+    while let Some(bytes) = reader.next().await? {
+        gathered.extend_from_slice(&bytes);
+    }
+    Ok(gathered.freeze())
 }

@@ -28,9 +28,8 @@ use tidelog_wire::limits::{KIB, MESSAGE_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use tokio::sync::mpsc;
 
 use super::error::{Remote, TransportError};
-use super::metrics::TransportMetrics;
 use crate::core::Lane;
-use crate::metrics::amount;
+use crate::metrics::{TransportMetrics, amount};
 
 pub(super) const FRAME_HEAD: usize = 13;
 const _: () =

@@ -3,7 +3,7 @@
 //! Two nodes share one connection. Both dial, and `link` decides which connection is kept. A
 //! connection starts with a hello in each direction (`handshake`): cluster, node, incarnation, boot
 //! epoch, version. Then each node opens two streams (`frames`): control for votes and heartbeats,
-//! which has priority, and append for the rest. RPCs (`asks`) and bulk transfers (`bulk`) use
+//! which has priority, and append for the rest. RPCs and bulk transfers (`bulk`) use
 //! separate streams with the lowest priority.
 //!
 //! Sending never blocks. If the queue is full or the peer is not connected, the message is dropped
@@ -21,7 +21,6 @@
 //! Not here: the meaning of messages and RPCs, and the decision which nodes may join. The node's runtime
 //! does that.
 
-mod asks;
 mod bulk;
 mod directory;
 mod echo;
@@ -33,9 +32,7 @@ pub mod fuzzing;
 mod handshake;
 mod hello;
 mod link;
-mod metrics;
 mod network;
-mod open_echoes;
 mod pairing;
 mod peer;
 mod quic;
@@ -46,13 +43,13 @@ mod shared;
 #[cfg(test)]
 mod tests;
 
+pub use crate::metrics::TransportMetrics;
 pub use bulk::BULK_REQUEST_BYTES_MAX;
 pub use directory::{Directory, KnownIncarnation, KnownNode, Seen};
 pub use echo::ECHO_BYTES_MAX;
 pub use error::{Remote, ServeError, TransportError};
 pub use hello::VERSIONS;
 pub use link::{LinkFacts, judge};
-pub use metrics::TransportMetrics;
 pub use network::{
     ANSWER_BYTES_MAX, AskSource, Asker, BulkObject, BulkSource, Connector, Dropped, Later, LaterAnswer,
     Network, Receivers, Transfer,

@@ -16,9 +16,9 @@ use tidelog_wire::limits::KIB;
 
 use super::directory::Directory;
 use super::error::{ServeError, TransportError};
-use super::metrics::TransportMetrics;
 use super::settings::PeerEvents;
 use crate::core::Lane;
+use crate::metrics::TransportMetrics;
 
 /// A future on the heap, so that a trait object can return it.
 pub type Later<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;

@@ -14,13 +14,12 @@ use super::bulk::BulkReader;
 use super::directory::Directory;
 use super::error::TransportError;
 use super::frames::Kind;
-use super::metrics::TransportMetrics;
 use super::network::{AskSource, BulkSource, Dropped, Later, Network, Transfer};
-use super::open_echoes::Echoes;
 use super::pairing;
 use super::settings::{PeerEvents, TransportConfig};
-use super::shared::{HANDSHAKES_MAX, Pace, Shared};
+use super::shared::{Echoes, HANDSHAKES_MAX, Pace, Shared};
 use crate::core::Lane;
+use crate::metrics::TransportMetrics;
 
 /// Limit of open RPCs from all peers.
 const ANSWERED_MAX: usize = 64;

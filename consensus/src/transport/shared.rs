@@ -1,34 +1,35 @@
-//! The state that all tasks of a transport share: its endpoint, its peers, and its limits.
+//! The state that all tasks of a transport share: its endpoint, its peers, its limits and its open echoes.
 //!
 //! Not here: the tasks (`super::pairing`, `super::session`), and the start (`super::quic`).
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_wire::address::Address;
 use tidelog_wire::ids::NodeId;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::Instant;
 
 use super::directory::{Directory, KnownIncarnation};
 use super::error::CloseCode;
 use super::frames::{Kind, encode_head};
 use super::hello::HelloFrame;
-use super::metrics::TransportMetrics;
 use super::network::{AskSource, BulkSource, Dropped};
-use super::open_echoes::Echoes;
 use super::peer::{Peer, Route};
 use super::resolve::Resolver;
 use super::settings::{PeerEvents, TransportTuning};
 use crate::core::Lane;
+use crate::metrics::TransportMetrics;
 
 /// Limit of concurrent handshakes for accepted connections. More connections are refused.
 pub(super) const HANDSHAKES_MAX: usize = 64;
 /// Limit of known nodes and guests. More guests are refused.
 const PEERS_MAX: usize = 2048;
+/// Limit of open echoes of one node.
+const UNDER_WAY_MAX: usize = 64;
 
 /// State shared by all tasks of a transport.
 pub(super) struct Shared {
@@ -176,5 +177,57 @@ impl Pace {
         *free_at = start.checked_add(Duration::from_micros(micros));
         drop(free_at);
         tokio::time::sleep_until(start).await;
+    }
+}
+
+/// The open echoes of this node.
+#[derive(Debug, Default)]
+pub(super) struct Echoes {
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    next: u64,
+    waiting: BTreeMap<u64, (NodeId, oneshot::Sender<()>)>,
+}
+
+/// An open echo. Dropping it cancels the wait.
+pub(super) struct Waiting<'a> {
+    echoes: &'a Echoes,
+    pub(super) number: u64,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        self.echoes.locked().waiting.remove(&self.number);
+    }
+}
+
+impl Echoes {
+    fn locked(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(super) fn begin(&self, to: NodeId) -> Option<(Waiting<'_>, oneshot::Receiver<()>)> {
+        let mut state = self.locked();
+        if state.waiting.len() >= UNDER_WAY_MAX {
+            return None;
+        }
+        let (tell, told) = oneshot::channel();
+        let number = state.next;
+        state.next = state.next.wrapping_add(1);
+        state.waiting.insert(number, (to, tell));
+        Some((Waiting { echoes: self, number }, told))
+    }
+
+    pub(super) fn answered(&self, from: NodeId, number: u64) {
+        let mut state = self.locked();
+        if state.waiting.get(&number).is_some_and(|(to, _)| *to == from)
+            && let Some((_, tell)) = state.waiting.remove(&number)
+        {
+            // The caller may have stopped waiting.
+            tell.send(()).unwrap_or_default();
+        }
     }
 }
