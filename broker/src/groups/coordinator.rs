@@ -134,7 +134,9 @@ impl Coordinator {
 
     async fn claim(&self, group: GroupId, names: Vec<String>) -> Result<(), ErrorCode> {
         let above = self.read_applied(group, ConsumerState::claims_expired)?;
-        match self.node.change_catalogue(MetaCommand::ClaimConsumerGroups { group, above, names }, CATALOGUE_MAX)
+        match self
+            .node
+            .change_catalogue(MetaCommand::ClaimConsumerGroups { group, above, names }, CATALOGUE_MAX)
             .await
         {
             Ok(Outcome::Refused(Refusal::ClaimsFull { .. })) => Err(ErrorCode::GROUP_MAX_SIZE_REACHED),

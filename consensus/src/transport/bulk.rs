@@ -3,7 +3,7 @@
 //! The client opens a bidirectional stream and sends a request. A bulk transfer also has a start
 //! position, so it can continue after a broken connection. The server responds with the total
 //! length and then the bytes. These streams have low priority, RPCs above transfers, so votes,
-//! heartbeats and appends overtake them. Guests may send RPCs (`asks`), but cannot fetch data. RPCs
+//! heartbeats and appends overtake them. Guests may send RPCs, but cannot fetch data. RPCs
 //! have their own limits, so bulk transfers never block them.
 //!
 //! Not here: the content of requests, and the verification of fetched data. The callers do that.
@@ -16,25 +16,24 @@
 //! |  8 |    8 | `position`; zero for an RPC           |   |  8 |    8 | `total` length of object or response      |
 //! | 16 |   .. | `request`                             |   | 16 |   .. | the reason, or the bytes from `position` to `total` |
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tidelog_wire::fields::{FieldReader, FieldWriter};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::limits::{KIB, TEXT_BYTES_MAX};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
-use super::asks::{ANSWER_BYTES_MAX, Asker};
-use super::error::{Remote, ServeError};
+use super::error::{Remote, TransportError};
 use super::frames::{broken_off, read_bytes};
 use super::link::LinkFacts;
-use super::metrics::TransportMetrics;
-use super::{Shared, TransportError};
+use super::network::{ANSWER_BYTES_MAX, Asker};
+use super::shared::Shared;
+use crate::metrics::{TransportMetrics, amount};
 
 /// Largest request in bytes. A report of closed logs has up to 8,192 offsets and cursor names.
 pub const BULK_REQUEST_BYTES_MAX: usize = 4096 * KIB;
@@ -69,51 +68,6 @@ impl Kind {
             Self::Transfer => -10,
             Self::Rpc => -5,
         }
-    }
-}
-
-/// Serves bulk transfers.
-pub trait BulkSource: Send + Sync + 'static {
-    /// Opens the object that `request` names. This function and the returned object run on threads
-    /// that may block.
-    ///
-    /// # Errors
-    /// The reason. The peer gets its text.
-    fn open(&self, peer: NodeId, request: Bytes) -> Result<Box<dyn BulkObject>, ServeError>;
-}
-
-/// An object of fixed length that peers can read.
-pub trait BulkObject: Send + 'static {
-    /// Length in bytes.
-    fn total(&self) -> u64;
-
-    /// Reads 1..=`bytes_max` bytes at `position`, which is less than [`BulkObject::total`].
-    ///
-    /// # Errors
-    /// The transfer ends at this position.
-    fn read(&mut self, position: u64, bytes_max: usize) -> io::Result<Bytes>;
-}
-
-/// Rate limiter for all served transfers.
-#[derive(Debug)]
-pub(super) struct Pace {
-    bytes_per_second: Option<u64>,
-    free_at: tokio::sync::Mutex<Option<Instant>>,
-}
-
-impl Pace {
-    pub(super) fn new(bytes_per_second: Option<u64>) -> Self {
-        Self { bytes_per_second, free_at: tokio::sync::Mutex::new(None) }
-    }
-
-    async fn wait(&self, bytes: usize) {
-        let Some(rate) = self.bytes_per_second else { return };
-        let micros = u64::try_from(bytes).unwrap_or(u64::MAX).saturating_mul(1_000_000) / rate.max(1);
-        let mut free_at = self.free_at.lock().await;
-        let start = free_at.map_or_else(Instant::now, |at| at.max(Instant::now()));
-        *free_at = start.checked_add(Duration::from_micros(micros));
-        drop(free_at);
-        tokio::time::sleep_until(start).await;
     }
 }
 
@@ -239,7 +193,7 @@ async fn transfer(
             Ok(Ok(())) => {}
             Ok(Err(_)) | Err(_) => return Ok(()),
         }
-        shared.metrics.bulk_bytes_sent.add_len(len);
+        shared.metrics.bulk_bytes_sent.inc_by(amount(len));
         at = at.saturating_add(u64::try_from(len).unwrap_or(u64::MAX));
     }
     // If the peer stopped reading, it needs no more data.
@@ -334,7 +288,7 @@ impl BulkReader {
             read.map_err(|_| TransportError::Timeout { peer, action: "send bulk data", limit: self.stall })?;
         match read {
             Ok(Some(chunk)) => {
-                self.metrics.bulk_bytes_received.add_len(chunk.bytes.len());
+                self.metrics.bulk_bytes_received.inc_by(amount(chunk.bytes.len()));
                 let len = u64::try_from(chunk.bytes.len()).unwrap_or(u64::MAX);
                 self.position = self.position.saturating_add(len);
                 Ok(Some(chunk.bytes))
@@ -347,8 +301,28 @@ impl BulkReader {
     }
 }
 
+impl Shared {
+    /// Requests an object: see [`Network::fetch`](super::Network::fetch).
+    pub(super) async fn fetch(
+        &self,
+        from: NodeId,
+        request: Bytes,
+        position: u64,
+    ) -> Result<BulkReader, TransportError> {
+        let peer = self.peer(from).ok_or(TransportError::UnknownNode { node: from })?;
+        let limit = self.tuning.bulk_stall;
+        let slot = timeout(limit, peer.fetches().acquire_owned()).await.map_err(|_| {
+            TransportError::Timeout { peer: Remote::Node(from), action: "finish other bulk transfers", limit }
+        })?;
+        // The semaphore is never closed.
+        let slot = slot.map_err(|_| TransportError::Stopped)?;
+        let connection = peer.connection().ok_or(TransportError::NotConnected { node: from })?;
+        fetch(self, &connection, from, request, position, slot).await
+    }
+}
+
 /// Sends the request for a bulk transfer, and reads the head of the response.
-pub(super) async fn fetch(
+async fn fetch(
     shared: &Shared,
     connection: &quinn::Connection,
     node: NodeId,
@@ -372,7 +346,7 @@ pub(super) async fn fetch(
 }
 
 /// Opens a stream and sends a request. Returns the stream with the response.
-pub(super) async fn open_request(
+async fn open_request(
     connection: &quinn::Connection,
     node: NodeId,
     kind: Kind,
@@ -405,10 +379,7 @@ pub(super) async fn open_request(
 }
 
 /// Reads the head of a response, and returns the total length.
-pub(super) async fn read_answer(
-    receive: &mut quinn::RecvStream,
-    node: NodeId,
-) -> Result<u64, TransportError> {
+async fn read_answer(receive: &mut quinn::RecvStream, node: NodeId) -> Result<u64, TransportError> {
     match read_head(receive, node, "bulk answer").await? {
         (SERVED, (0, total)) => Ok(total),
         (REFUSED, (length, _)) => {
@@ -418,4 +389,42 @@ pub(super) async fn read_answer(
         }
         _ => Err(TransportError::Malformed { node, what: "bulk answer" }),
     }
+}
+
+impl Shared {
+    /// Sends an RPC: see [`Network::ask`](super::Network::ask).
+    pub(super) async fn ask(&self, node: NodeId, request: Bytes) -> Result<Bytes, TransportError> {
+        let peer = self.peer(node).ok_or(TransportError::UnknownNode { node })?;
+        let limit = self.tuning.bulk_stall;
+        let action = "answer a request";
+        let asked = async {
+            // The semaphore is never closed.
+            let _slot = peer.asks().acquire().await.map_err(|_| TransportError::Stopped)?;
+            let connection = peer.connection().ok_or(TransportError::NotConnected { node })?;
+            answer(self, &connection, node, request).await
+        };
+        let peer = Remote::Node(node);
+        timeout(limit, asked).await.map_err(|_| TransportError::Timeout { peer, action, limit })?
+    }
+}
+
+/// Sends the request of an RPC, and reads the whole response.
+async fn answer(
+    shared: &Shared,
+    connection: &quinn::Connection,
+    node: NodeId,
+    request: Bytes,
+) -> Result<Bytes, TransportError> {
+    let mut receive = open_request(connection, node, Kind::Rpc, request, 0).await?;
+    let total = read_answer(&mut receive, node).await?;
+    let max = u64::try_from(ANSWER_BYTES_MAX).unwrap_or(u64::MAX);
+    if total > max {
+        return Err(TransportError::TooLarge { node, what: "answer", bytes: total, max });
+    }
+    let mut reader = BulkReader::new(shared, receive, node, total);
+    let mut gathered = BytesMut::new();
+    while let Some(bytes) = reader.next().await? {
+        gathered.extend_from_slice(&bytes);
+    }
+    Ok(gathered.freeze())
 }

@@ -27,10 +27,9 @@ use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::limits::{KIB, MESSAGE_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use tokio::sync::mpsc;
 
-use super::TransportError;
-use super::error::Remote;
-use super::metrics::TransportMetrics;
+use super::error::{Remote, TransportError};
 use crate::core::Lane;
+use crate::metrics::{TransportMetrics, amount};
 
 pub(super) const FRAME_HEAD: usize = 13;
 const _: () =
@@ -187,8 +186,8 @@ pub(super) async fn send_lane(
         if sent.is_err() {
             return connection.close_reason().map_or(refused, lost);
         }
-        metrics.frames_sent.add(1);
-        metrics.bytes_sent.add_len(len.saturating_add(FRAME_HEAD));
+        metrics.frames_sent.inc();
+        metrics.bytes_sent.inc_by(amount(len.saturating_add(FRAME_HEAD)));
     }
     TransportError::Stopped
 }

@@ -95,8 +95,11 @@ impl Catalogue {
         if self.claims.len() + new > items(CLAIMS_MAX) {
             return Err(Refusal::ClaimsFull { max: CLAIMS_MAX });
         }
-        let number =
-            self.last_claim.max(above).checked_add(1).ok_or(Refusal::Exhausted { counter: "claims".to_owned() })?;
+        let number = self
+            .last_claim
+            .max(above)
+            .checked_add(1)
+            .ok_or(Refusal::Exhausted { counter: "claims".to_owned() })?;
         self.last_claim = number;
         Arc::make_mut(&mut self.claims).extend(names.into_iter().map(|name| (name, Claim { group, number })));
         Ok(Outcome::Noted)
