@@ -47,7 +47,7 @@ pub(crate) fn channel_name(text: &str) -> Result<String, String> {
     ))
 }
 
-/// A channel name, or the beginning of channel names and `*`.
+/// A channel name, or a prefix of channel names and `*`.
 pub(crate) fn channel_pattern(text: &str) -> Result<String, String> {
     match text.strip_suffix('*') {
         // A name may begin with a dot, and every name begins with nothing.

@@ -103,7 +103,7 @@ pub struct Catalogue {
     pub(super) epoch_floor: LeaderEpoch,
     pub(super) users: Arc<BTreeMap<String, UserKeys>>,
     pub(super) acls: Arc<Acls>,
-    /// Default settings, by the beginning of names.
+    /// Default settings, by name prefix.
     pub(super) defaults: Arc<BTreeMap<String, Settings>>,
     /// The coordinator group of each consumer group.
     pub(super) claims: Arc<BTreeMap<String, Claim>>,

@@ -70,7 +70,7 @@ pub enum MetaCommand {
     MintProducer,
     /// Changes users or permissions.
     ChangeAccess(AccessChange),
-    /// Changes the default settings of all channels whose names have this beginning. Those in `reset`
+    /// Changes the default settings of all channels whose names have this prefix. Those in `reset`
     /// are removed, unless `set` has them.
     ChangeDefaults { beginning: String, set: Settings, reset: Vec<Setting> },
     /// Gives consumer groups to a raft group, unless they have one, and renews the claims that it has already. The

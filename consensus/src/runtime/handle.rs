@@ -53,7 +53,7 @@ pub struct NodeHandle {
     pub(super) shared: Arc<Shared>,
 }
 
-/// Whether the node has had room for the appends of a request.
+/// Whether the node has had space for the appends of a request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Admission {
     /// It has taken none of them yet.

@@ -1,7 +1,7 @@
 //! Default settings: they apply to all channels whose names begin alike, now and later.
 //!
 //! A channel has its own value of a setting, if somebody has set one. Otherwise the default with the
-//! longest matching beginning counts. The empty beginning matches every channel.
+//! longest matching prefix counts. The empty prefix matches every channel.
 
 use std::borrow::Cow;
 use std::ops::Bound;
@@ -15,7 +15,7 @@ use super::{Catalogue, count};
 use crate::entry::{Setting, Settings};
 use crate::outcome::{NameProblem, Outcome, Refusal};
 
-/// Maximum number of beginnings with defaults.
+/// Maximum number of prefixes with defaults.
 pub const DEFAULTS_MAX: u32 = 256;
 
 impl Catalogue {
@@ -35,7 +35,7 @@ impl Catalogue {
     #[must_use]
     pub fn settings_with<'a>(&self, name: &str, own: &'a Settings) -> Cow<'a, Settings> {
         let mut all = Cow::Borrowed(own);
-        // The beginnings of a name are in order among themselves, so the longest one comes first.
+        // The prefixes of a name are in order among themselves, so the longest one comes first.
         let up_to_name = self.defaults.range::<str, _>((Bound::Unbounded, Bound::Included(name))).rev();
         for (_, defaults) in up_to_name.filter(|(beginning, _)| name.starts_with(beginning.as_str())) {
             all.to_mut().inherit(defaults);
@@ -43,13 +43,13 @@ impl Catalogue {
         all
     }
 
-    /// The defaults that belong to exactly this beginning of names.
+    /// The defaults that belong to exactly this name prefix.
     #[must_use]
     pub fn defaults_of(&self, beginning: &str) -> Option<&Settings> {
         self.defaults.get(beginning)
     }
 
-    /// All defaults, by the beginning of names.
+    /// All defaults, by name prefix.
     pub fn defaults(&self) -> impl Iterator<Item = (&str, &Settings)> {
         self.defaults.iter().map(|(beginning, settings)| (beginning.as_str(), settings))
     }
@@ -77,7 +77,7 @@ impl Catalogue {
     }
 }
 
-/// Checks that channels can have names with this beginning.
+/// Checks that channels can have names with this prefix.
 pub(super) fn check_beginning(beginning: &str) -> Result<(), Refusal> {
     if beginning.len() >= CHANNEL_NAME_BYTES_MAX {
         return Err(Refusal::InvalidName { reason: NameProblem::TooLong });

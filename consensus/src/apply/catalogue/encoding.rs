@@ -85,7 +85,7 @@ impl Catalogue {
     /// | `ends`            | list | order (8), text name, ends; ascending by order |
     /// | `users`           | list | text name, keys as in entries; ascending by name |
     /// | `acls`            | list | rule as in entries; ascending by principal, then by resource |
-    /// | `defaults`        | list | text beginning of names, settings as in entries, not empty; ascending by beginning |
+    /// | `defaults`        | list | text name prefix, settings as in entries, not empty; ascending by prefix |
     /// | `last_claim`      |    8 | number of the newest claim |
     /// | `claims`          | list | text name of a consumer group, raft group (8), number (8); ascending by name |
     ///

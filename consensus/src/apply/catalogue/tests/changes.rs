@@ -71,7 +71,7 @@ fn a_value_that_a_setting_cannot_have_changes_nothing() {
     assert_eq!(catalogue, before);
 }
 
-/// The defaults for `logs.*` count for `logs.app`, unless the channel or a longer beginning has a value.
+/// The defaults for `logs.*` count for `logs.app`, unless the channel or a longer prefix has a value.
 #[test]
 fn the_longest_beginning_of_a_name_decides() {
     let mut catalogue = catalogue();
