@@ -1,4 +1,4 @@
-//! A crate depends only on the crates that the map in ARCHITECTURE.md allows.
+//! A crate depends only on the crates that the map in ARCHITECTURE.md allows. The listeners use only the broker.
 
 use super::{Report, numbered};
 use crate::tree::Tree;
@@ -21,7 +21,21 @@ const LAYERS: [(&str, &[&str]); 14] = [
     ("xtask", &[]),
 ];
 
+/// The modules that translate a protocol. Only the server beside them starts consensus.
+const LISTENERS: [&str; 3] = ["frontends/src/admin", "frontends/src/kafka", "frontends/src/native"];
+
 pub(super) fn check(tree: &Tree, report: &mut Report) {
+    check_manifests(tree, report);
+    for (path, text) in
+        tree.texts("rs").filter(|(path, _)| LISTENERS.iter().any(|module| path.starts_with(module)))
+    {
+        for (line, _) in numbered(text).filter(|(_, content)| content.contains("tidelog_consensus")) {
+            report.add(path, line, "a listener must not use consensus; give the broker a method".to_owned());
+        }
+    }
+}
+
+fn check_manifests(tree: &Tree, report: &mut Report) {
     for (folder, allowed) in LAYERS {
         let manifest = format!("{folder}/Cargo.toml");
         let Some(text) = tree.text(&manifest) else { continue };

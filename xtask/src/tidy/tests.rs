@@ -143,6 +143,15 @@ fn a_dependency_that_the_layers_forbid_is_found() {
 }
 
 #[test]
+fn a_listener_that_uses_consensus_is_found() {
+    let findings = with("frontends/src/kafka.rs", "//! Kafka.\nuse tidelog_consensus::entry::Command;\n");
+    assert!(
+        findings.iter().any(|finding| finding.contains(":2: layers: a listener must not")),
+        "{findings:?}"
+    );
+}
+
+#[test]
 fn a_code_without_a_page_is_found() {
     let findings = with("engine/src/segment.rs", "\"E0102 \"\n\"E0103 \"\n");
     assert_only(&findings, "engine/src/segment.rs:2: codes: E0103 has no page");
