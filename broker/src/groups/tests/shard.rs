@@ -68,6 +68,22 @@ fn after_a_failed_write_the_whole_group_is_written_again() {
     assert_eq!(out.writes[1], out.writes[0]);
 }
 
+/// Story: a raft group refused the members of a group because of their size. The coordinator replicated them again
+/// twice a second, beside the records of that raft group.
+#[test]
+fn a_write_that_keeps_failing_is_repeated_less_often() {
+    let (mut shard, mut out) = joined();
+    let mut pauses = Vec::new();
+    let mut now = LATER;
+    for _ in 0..2 {
+        shard.saved(now, "billing", Err(ErrorCode::COORDINATOR_NOT_AVAILABLE), &mut out);
+        let retry = shard.deadline().unwrap();
+        pauses.push(retry.saturating_sub(std::mem::replace(&mut now, retry)));
+        shard.advance(now, &mut out);
+    }
+    assert_eq!((pauses, out.writes.len()), ([500, 1000].map(Duration::from_millis).to_vec(), 3));
+}
+
 #[test]
 fn members_that_cannot_be_read_join_again() {
     let members = [("a".to_owned(), Opaque::default())].into();
