@@ -15,8 +15,8 @@
 //! partitions before they join. With a cooperative one, they keep them, and join a second time after
 //! they have given up some.
 //!
-//! The group is saved at the end of each phase, when a static member restarts, and when its last member is
-//! gone. If the coordinator fails in between, the next one continues with the epoch before. No partition has
+//! The group is saved at the end of each phase, when a static member restarts, and when a member is
+//! removed. If the coordinator fails in between, the next one continues with the epoch before. No partition has
 //! moved since then, and the members that wanted a rebalance ask for it again.
 //!
 //! Not here: which group has which name and waits for which time (`shard`).
@@ -513,6 +513,7 @@ impl ClassicGroup {
     fn remove(&mut self, id: &str, out: &mut Answers) -> Result<(), ErrorCode> {
         let mut member = self.members.remove(id).ok_or(ErrorCode::UNKNOWN_MEMBER_ID)?;
         dismiss(&mut member, ErrorCode::UNKNOWN_MEMBER_ID, out);
+        self.unsaved.note(id);
         self.has_lost_members = true;
         Ok(())
     }

@@ -58,6 +58,29 @@ fn an_answer_waits_until_the_changes_before_it_are_durable() {
     assert_eq!((shard.bytes(), shard.deadline()), (0, None));
 }
 
+/// Story: a member left, and the coordinator was killed before the others had joined again. The next one had
+/// the member back, and nobody read its partitions until its session ended.
+#[test]
+fn a_member_that_has_left_does_not_return_with_the_next_coordinator() {
+    let (mut shard, mut out) = (empty(), Output::default());
+    for (ticket, id) in [(1, "a"), (2, "b")] {
+        let member = join(sender("", None), id);
+        let joined = shard.change(NOW, ("billing", 0), &mut out, |group, out| {
+            group.classic().unwrap().join(NOW, ticket, member, out);
+        });
+        joined.unwrap();
+    }
+    let now = LATER + LATER;
+    shard.advance(now, &mut out);
+    shard.saved(now, "billing", Ok(()), &mut out);
+    leave(&mut shard, 3, &mut out);
+    let mut stored = Membership::default();
+    out.writes.drain(..).for_each(|(_, write)| stored.apply(write));
+    assert_eq!(stored.members.keys().collect::<Vec<_>>(), ["b"]);
+    let next = Shard::load(LIMITS, now, [("billing", &stored)].into_iter(), &mut out);
+    assert_eq!(next.group("billing").unwrap().members(), 1);
+}
+
 #[test]
 fn after_a_failed_write_the_whole_group_is_written_again() {
     let (mut shard, mut out) = joined();

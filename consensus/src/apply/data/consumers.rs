@@ -1,6 +1,6 @@
 //! Consumer groups: their committed offsets and their members, stored by one raft group for each consumer group.
 //!
-//! Why these are not cursors ([`super::cursors`]), although both are named offsets: a member commits
+//! Why these are not cursors ([`super::marks`]), although both are named offsets: a member commits
 //! the offsets of many partitions at one node, the coordinator. Their logs may be in several raft
 //! groups with different leaders. Cursors are stored with each log, so one commit would be several
 //! entries on several nodes, could succeed for some partitions only, and could not be fenced by the
