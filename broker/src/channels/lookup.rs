@@ -106,13 +106,18 @@ impl Broker {
 
     /// Returns the current leader epoch of `log`. `None` if this node has no replica of the log.
     pub fn leader_epoch(&self, log: LogId) -> Option<LeaderEpoch> {
+        self.leadership(log).map(|(epoch, _)| epoch)
+    }
+
+    /// As [`Broker::leader_epoch`], with the leader of that epoch if this node knows it.
+    pub fn leadership(&self, log: LogId) -> Option<(LeaderEpoch, Option<NodeId>)> {
         self.check_log(Operation::Describe, log).ok()?;
         let handle = self.attached().ok()?;
         let catalogue = handle.catalogue();
         let channel = catalogue.channel_of(log.generation)?;
-        let term = handle.status(channel.group(log.partition)?)?.term;
-        let term = i32::try_from(term.get()).ok()?;
-        channel.epoch_base.checked_add(term).map(LeaderEpoch)
+        let status = handle.status(channel.group(log.partition)?)?;
+        let term = i32::try_from(status.term.get()).ok()?;
+        Some((LeaderEpoch(channel.epoch_base.checked_add(term)?), status.leader))
     }
 
     /// Returns the leader of the meta group, if this node knows it. Kafka calls it the controller.

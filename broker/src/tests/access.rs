@@ -113,6 +113,7 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         ("channel_name", SEE, broker.channel_name(uuid).is_none()),
         ("log_start", SEE, broker.log_start(log).is_none()),
         ("leader_epoch", SEE, broker.leader_epoch(log).is_none()),
+        ("leadership", SEE, broker.leadership(log).is_none()),
         ("cluster", SEE_CLUSTER, broker.cluster().is_none()),
     ]
 }

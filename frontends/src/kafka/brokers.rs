@@ -49,15 +49,15 @@ pub(super) fn address_of(client: &Client, node: NodeId) -> Option<(String, i32)>
 }
 
 /// The leader that a client should use after `error`. Newer clients then need no metadata.
+///
+/// The leader in the error may be of an earlier epoch, because responses wait for those before them.
 pub(super) fn leader_hint(broker: &Broker, log: Option<LogId>, error: &BrokerError) -> LeaderIdAndEpoch {
-    let BrokerError::Propose(ProposeError::NotLeader { leader, .. }) = error else {
-        return LeaderIdAndEpoch::default();
+    let hint = |log| {
+        let (epoch, leader) = broker.leadership(log)?;
+        Some(LeaderIdAndEpoch { leader_id: i32::try_from(leader?.get()).ok()?, leader_epoch: epoch.get() })
     };
-    let epoch = log.and_then(|log| broker.leader_epoch(log));
-    match (i32::try_from(leader.get()), epoch) {
-        (Ok(leader_id), Some(epoch)) => LeaderIdAndEpoch { leader_id, leader_epoch: epoch.get() },
-        (_, _) => LeaderIdAndEpoch::default(),
-    }
+    let is_redirected = matches!(error, BrokerError::Propose(ProposeError::NotLeader { .. }));
+    log.filter(|_| is_redirected).and_then(hint).unwrap_or_default()
 }
 
 /// The addresses of the leaders in `hints`.
@@ -78,4 +78,30 @@ pub(super) fn endpoints<'a>(
 pub(super) fn controller(broker: &Broker, brokers: &[Reachable]) -> i32 {
     let leader = broker.meta_leader().and_then(|node| i32::try_from(node.get()).ok());
     leader.filter(|leader| brokers.iter().any(|broker| broker.id == *leader)).unwrap_or(-1)
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_broker::ChannelRef;
+    use tidelog_broker::test_node::{GROUP, LIMITS, TestNode};
+    use tidelog_wire::access::Operation;
+    use tidelog_wire::protocol::NewChannel;
+
+    use super::*;
+
+    /// Story: a refusal waited behind other responses, and its node became the leader again. The hint had the
+    /// old leader with the new epoch. librdkafka 2.16.2 then kept sending to the old leader.
+    #[tokio::test]
+    async fn a_late_refusal_names_the_leader_of_its_epoch() {
+        let node = TestNode::start().await;
+        let broker = node.broker(LIMITS);
+        let new =
+            NewChannel { name: "orders".to_owned(), partitions: 1, replicas: None, segment_bytes: None };
+        broker.create_channel(new).await.unwrap();
+        let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Write).unwrap();
+        let late = ProposeError::NotLeader { group: GROUP, leader: NodeId(7) }.into();
+        let hint = leader_hint(&broker, Some(log), &late);
+        assert_eq!(u64::try_from(hint.leader_id).ok(), Some(broker.node().get()));
+        assert_eq!(hint.leader_epoch, broker.leader_epoch(log).unwrap().get());
+    }
 }
