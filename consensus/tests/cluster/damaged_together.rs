@@ -83,6 +83,9 @@ async fn damaged_batches_that_checkpoints_cover_cost_nothing() {
     let log = cluster.create_channel("flights", 1).await;
     fill(&cluster, log, &ALL).await;
     let before = cluster.voters_are(&ALL).await;
+    // The checkpoints of a stop cover only what is applied.
+    let has_applied = |node| cluster.node(node).group_status().iter().all(|own| own.applied == own.last);
+    cluster.until("all entries are applied", || ALL.into_iter().all(has_applied)).await;
     for (node, record, bytes) in [(2, RECORDS - 1, 100), (1, 5, 512), (0, 0, 512)] {
         cluster.stop(node).await;
         cluster.overwrite_from_entry(node, &text(record), &vec![0x5a; bytes]);

@@ -11,7 +11,7 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use rustix::process::{Signal, kill_process};
+use rustix::process::{Signal, WaitId, WaitIdOptions, kill_process, waitid};
 use tidelog_tls::{Authority, Credentials, PemFile, Protocol};
 use tidelog_wire::batch::{Batch, BatchLimits, Codec, ProducerStamp};
 use tidelog_wire::ids::{Chain, ClusterId, LogId, NodeId, Offset, Partition, ProducerId, TimestampMs};
@@ -110,9 +110,13 @@ impl Node {
         self.child.kill().await.unwrap();
     }
 
-    /// Sends a signal.
+    /// Sends a signal. After SIGSTOP, it waits until all threads have stopped: on a busy machine, some run on.
     pub(crate) fn signal(&self, signal: Signal) {
         kill_process(self.pid(), signal).unwrap();
+        if signal == Signal::STOP {
+            let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+            waitid(WaitId::Pid(self.pid()), options).unwrap();
+        }
     }
 
     /// Sends SIGTERM and waits for the exit.
