@@ -32,7 +32,13 @@ class Cluster:
 
     def recreate(self, topic):
         """Deletes a topic and creates it again."""
-        self.administer("channel", "delete", topic)
+        try:
+            self.administer("channel", "delete", topic)
+        except AssertionError as error:
+            # Another scenario has killed the node, so the outcome is unknown. The topic may be gone already.
+            if "E3106" not in str(error):
+                raise
+            self.administer("channel", "delete", topic, check=False)
         # A consumer that still asks for the topic may create it first.
         self.administer("channel", "create", topic, "--partitions", PARTITIONS, check=False)
 
