@@ -35,6 +35,25 @@ async fn fill(cluster: &Cluster, log: LogId, nodes: &[usize]) {
     cluster.records(log, nodes).await;
 }
 
+/// Waits until all entries are applied, and no new ones come. The meta group of a young cluster still gets reports.
+/// One that arrives during a stop is in no checkpoint, and damage before it halts its replica.
+async fn until_settled(cluster: &Cluster) {
+    let positions = || {
+        let statuses = ALL.map(|node| cluster.node(node).group_status());
+        statuses.iter().flat_map(|own| own.iter()).map(|own| (own.applied, own.last)).collect::<Vec<_>>()
+    };
+    let now = || cluster.node(0).clock().now();
+    let last_change = std::cell::RefCell::new((positions(), now()));
+    let is_settled = || {
+        let (known, since) = &mut *last_change.borrow_mut();
+        if *known != positions() {
+            (*known, *since) = (positions(), now());
+        }
+        known.iter().all(|(applied, last)| applied == last) && now().saturating_sub(*since).as_secs() >= 3
+    };
+    cluster.until("no group has got an entry for 3 s", is_settled).await;
+}
+
 /// Checks that the group commits one more record, and that `nodes` serve it after all others.
 async fn commits(cluster: &Cluster, log: LogId, nodes: &[usize]) {
     let outcome = cluster.append(log, "after").await;
@@ -83,9 +102,7 @@ async fn damaged_batches_that_checkpoints_cover_cost_nothing() {
     let log = cluster.create_channel("flights", 1).await;
     fill(&cluster, log, &ALL).await;
     let before = cluster.voters_are(&ALL).await;
-    // The checkpoints of a stop cover only what is applied.
-    let has_applied = |node| cluster.node(node).group_status().iter().all(|own| own.applied == own.last);
-    cluster.until("all entries are applied", || ALL.into_iter().all(has_applied)).await;
+    until_settled(&cluster).await;
     for (node, record, bytes) in [(2, RECORDS - 1, 100), (1, 5, 512), (0, 0, 512)] {
         cluster.stop(node).await;
         cluster.overwrite_from_entry(node, &text(record), &vec![0x5a; bytes]);
