@@ -3,8 +3,8 @@
 //!
 //! The catalogue is a pure state machine: [`Catalogue::apply`] takes a command and returns an
 //! outcome that depends only on its own state. Readers share it as an immutable value behind an
-//! `Arc`. A change copies the catalogue, but collections that may have ten thousand items are
-//! copied only when they change themselves. So assigning a producer id copies no channels.
+//! `Arc`. A change copies the catalogue, but the copy shares all channels and claims that stay the same:
+//! they are in persistent maps. So the cost of a change does not depend on their number.
 //!
 //! The catalogue has the *intent*. The groups carry it out, and their leaders report back. The
 //! catalogue tracks the missing reports, so the remaining work is known without a look at finished
@@ -45,6 +45,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use rpds::RedBlackTreeMapSync as PersistentMap;
 use tidelog_wire::access::UserKeys;
 use tidelog_wire::ids::{
     ChannelUuid, Generation, GroupId, Incarnation, LeaderEpoch, NodeId, ProducerId, ReplicaId,
@@ -80,11 +81,11 @@ pub struct Catalogue {
     pub(super) origin: Option<Incarnation>,
     /// Incarnations that may never rejoin.
     pub(super) retired: BTreeSet<Incarnation>,
-    pub(super) channels: Arc<BTreeMap<Generation, Channel>>,
+    pub(super) channels: PersistentMap<Generation, Channel>,
     /// Channels by name. Derived from `channels`.
-    pub(super) names: Arc<BTreeMap<String, Generation>>,
+    pub(super) names: PersistentMap<String, Generation>,
     /// Channels by UUID. Derived from `channels`.
-    pub(super) uuids: Arc<BTreeMap<ChannelUuid, Generation>>,
+    pub(super) uuids: PersistentMap<ChannelUuid, Generation>,
     /// Channels whose report from a group is missing, by group. Derived from `channels`.
     pub(super) pending_reports: BTreeMap<GroupId, BTreeSet<Generation>>,
     /// Number of logs on each data group. Derived from `channels`.
@@ -94,11 +95,11 @@ pub struct Catalogue {
     pub(super) next_group: GroupId,
     pub(super) next_replica: ReplicaId,
     /// Deleted channels.
-    pub(super) ended: Arc<BTreeMap<Generation, EndedGeneration>>,
+    pub(super) ended: PersistentMap<Generation, EndedGeneration>,
     /// Where the next generations of deleted names begin.
-    pub(super) ends: Arc<RecentEnds<String>>,
+    pub(super) ends: RecentEnds<String>,
     /// The newest generation of each name in `ended`. Derived from `ended`.
-    pub(super) last_generations: Arc<BTreeMap<String, Generation>>,
+    pub(super) last_generations: PersistentMap<String, Generation>,
     /// Highest last epoch of the generations that were dropped from `ended`.
     pub(super) epoch_floor: LeaderEpoch,
     pub(super) users: Arc<BTreeMap<String, UserKeys>>,
@@ -106,7 +107,7 @@ pub struct Catalogue {
     /// Default settings, by name prefix.
     pub(super) defaults: Arc<BTreeMap<String, Settings>>,
     /// The coordinator group of each consumer group.
-    pub(super) claims: Arc<BTreeMap<String, Claim>>,
+    pub(super) claims: PersistentMap<String, Claim>,
     /// The number of the newest claim.
     pub(super) last_claim: u64,
 }
@@ -158,20 +159,20 @@ impl Catalogue {
             nodes: nodes.into_iter().map(|id| (id, node.clone())).collect(),
             origin: None,
             retired: BTreeSet::new(),
-            channels: Arc::default(),
-            names: Arc::default(),
-            uuids: Arc::default(),
+            channels: PersistentMap::default(),
+            names: PersistentMap::default(),
+            uuids: PersistentMap::default(),
             pending_reports: BTreeMap::new(),
             next_generation: Generation(1),
             next_producer: ProducerId(1),
-            ended: Arc::default(),
-            ends: Arc::new(RecentEnds::new()),
-            last_generations: Arc::default(),
+            ended: PersistentMap::default(),
+            ends: RecentEnds::new(),
+            last_generations: PersistentMap::default(),
             epoch_floor: LeaderEpoch(0),
             users: Arc::default(),
             acls: Arc::default(),
             defaults: Arc::default(),
-            claims: Arc::default(),
+            claims: PersistentMap::default(),
             last_claim: 0,
         }
     }
@@ -233,7 +234,7 @@ impl Catalogue {
             at_most(GroupInvariant::IdsRise, before, now)?;
         }
         let [generation, _, group, _] = next;
-        let newest = self.channels.last_key_value().map_or(0, |(newest, _)| newest.get());
+        let newest = self.channels.last().map_or(0, |(newest, _)| newest.get());
         check(newest < generation, GroupInvariant::IdsRise, newest, generation)?;
         let newest = self.groups.last_key_value().map_or(0, |(newest, _)| newest.get());
         check(newest < group, GroupInvariant::IdsRise, newest, group)

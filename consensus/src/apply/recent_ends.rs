@@ -5,8 +5,7 @@
 //! both keep the latest [`CHANNELS_ENDED_MAX`] and drop the earliest ones beyond. A name outlives
 //! the commits of its consumer groups (7 days) unless the cluster deletes more channels than that.
 
-use std::collections::BTreeMap;
-
+use rpds::RedBlackTreeMapSync as PersistentMap;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 
 use crate::entry::{Ends, weight};
@@ -17,19 +16,19 @@ pub(super) const CHANNELS_ENDED_MAX: usize = 10_000;
 /// fewer logs and cursors together, so its ends are kept until they are reported.
 const WEIGHT_MAX: usize = 120_000;
 
-/// Ends by key, in the order of their insertion.
+/// Ends by key, in the order of their insertion. Clones share them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct RecentEnds<K> {
-    by_key: BTreeMap<K, (u64, Ends)>,
+pub(super) struct RecentEnds<K: Ord> {
+    by_key: PersistentMap<K, (u64, Ends)>,
     /// Derived from `by_key`.
-    order: BTreeMap<u64, K>,
+    order: PersistentMap<u64, K>,
     /// Number of offsets and cursor names. Derived from `by_key`.
     weight: usize,
 }
 
 impl<K: Clone + Ord> RecentEnds<K> {
-    pub(super) const fn new() -> Self {
-        Self { by_key: BTreeMap::new(), order: BTreeMap::new(), weight: 0 }
+    pub(super) fn new() -> Self {
+        Self { by_key: PersistentMap::default(), order: PersistentMap::default(), weight: 0 }
     }
 
     pub(super) fn get(&self, key: &K) -> Option<&Ends> {
@@ -43,19 +42,21 @@ impl<K: Clone + Ord> RecentEnds<K> {
     /// Adds or replaces the ends of a channel, and drops the earliest ones beyond the limits.
     pub(super) fn insert(&mut self, key: K, ends: Ends) {
         self.remove(&key);
-        let at = self.order.last_key_value().map_or(0, |(last, _)| last.saturating_add(1));
+        let at = self.order.last().map_or(0, |(last, _)| last.saturating_add(1));
         self.put(at, key, ends);
-        while self.by_key.len() > CHANNELS_ENDED_MAX || (self.weight > WEIGHT_MAX && self.by_key.len() > 1) {
-            let Some(earliest) = self.order.first_key_value().map(|(_, key)| key.clone()) else { return };
+        while self.by_key.size() > CHANNELS_ENDED_MAX || (self.weight > WEIGHT_MAX && self.by_key.size() > 1)
+        {
+            let Some(earliest) = self.order.first().map(|(_, key)| key.clone()) else { return };
             self.remove(&earliest);
         }
     }
 
     pub(super) fn remove(&mut self, key: &K) -> Option<Ends> {
-        let (at, ends) = self.by_key.remove(key)?;
-        self.order.remove(&at);
+        let (at, ends) = self.by_key.get(key)?.clone();
+        self.by_key.remove_mut(key);
+        self.order.remove_mut(&at);
         debug_assert!(
-            self.weight >= weight(&ends) && self.order.len() == self.by_key.len(),
+            self.weight >= weight(&ends) && self.order.size() == self.by_key.size(),
             "both are derived"
         );
         self.weight = self.weight.saturating_sub(weight(&ends));
@@ -64,8 +65,8 @@ impl<K: Clone + Ord> RecentEnds<K> {
 
     fn put(&mut self, at: u64, key: K, ends: Ends) {
         self.weight = self.weight.saturating_add(weight(&ends));
-        self.order.insert(at, key.clone());
-        self.by_key.insert(key, (at, ends));
+        self.order.insert_mut(at, key.clone());
+        self.by_key.insert_mut(key, (at, ends));
     }
 }
 

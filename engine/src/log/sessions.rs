@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::ids::{LogId, Offset, Partition};
 
 use super::error::ReadError;
 use crate::invariants::{BrokenLog, Contradiction};
@@ -156,8 +156,9 @@ impl LogSessions {
     pub(crate) fn unless_taken(&self, log: LogId, work: impl FnOnce(bool)) {
         let logs = self.logs();
         if logs.get(&log).is_none_or(|known| known.taken == Taken::No) {
-            let same_generation = logs.iter().filter(|(other, _)| other.generation == log.generation);
-            work(same_generation.into_iter().all(|(_, known)| known.taken == Taken::No));
+            let from_first = logs.range(LogId { partition: Partition(0), ..log }..);
+            let mut same_generation = from_first.take_while(|(other, _)| other.generation == log.generation);
+            work(same_generation.all(|(_, known)| known.taken == Taken::No));
         }
         drop(logs);
     }

@@ -13,8 +13,6 @@
 //! ([`CLOSED_MAX`]). So an old channel gets new partitions only on groups that have one of its
 //! logs.
 
-use std::sync::Arc;
-
 use tidelog_wire::ids::{Generation, GroupId};
 
 use super::{Catalogue, count};
@@ -41,8 +39,8 @@ impl Catalogue {
         match change {
             ChannelChange::Settings { set, reset } => {
                 check_settings(&set)?;
-                let limits = self.unused_limits(|channel| channel.generation == generation);
-                if let Some(channel) = Arc::make_mut(&mut self.channels).get_mut(&generation) {
+                let limits = self.unused_limits(std::iter::once(channel));
+                if let Some(channel) = self.channels.get_mut(&generation) {
                     channel.settings.change(set, &reset);
                 }
                 self.forget_uses(limits);
@@ -55,12 +53,14 @@ impl Catalogue {
         Ok(Outcome::Noted)
     }
 
-    /// The limits of the time without use, for some of the channels with a recorded use.
-    pub(super) fn unused_limits(&self, some: impl Fn(&Channel) -> bool) -> Vec<(Generation, i64)> {
-        let used =
-            self.channels.values().filter(|channel| channel.settings.get(Setting::LastUsedMs).is_some());
-        let limit = |channel| self.settings(channel).number(Setting::DeleteUnusedMs);
-        used.filter(|channel| some(channel)).map(|channel| (channel.generation, limit(channel))).collect()
+    /// The limits of the time without use, for those of `channels` that have a recorded use.
+    pub(super) fn unused_limits<'a>(
+        &self,
+        channels: impl Iterator<Item = &'a Channel>,
+    ) -> Vec<(Generation, i64)> {
+        let used = channels.filter(|channel| channel.settings.get(Setting::LastUsedMs).is_some());
+        used.map(|channel| (channel.generation, self.settings(channel).number(Setting::DeleteUnusedMs)))
+            .collect()
     }
 
     /// Removes the recorded use of each channel whose limit is not the one `before`. It was recorded only as
@@ -69,7 +69,7 @@ impl Catalogue {
         for (generation, limit) in before {
             let Some(channel) = self.channels.get(&generation) else { continue };
             if self.settings(channel).number(Setting::DeleteUnusedMs) != limit
-                && let Some(channel) = Arc::make_mut(&mut self.channels).get_mut(&generation)
+                && let Some(channel) = self.channels.get_mut(&generation)
             {
                 channel.settings.change(Settings::new(), &[Setting::LastUsedMs]);
             }
@@ -100,7 +100,7 @@ impl Catalogue {
     }
 
     fn add_logs(&mut self, generation: Generation, groups: &[GroupId]) {
-        let Some(channel) = Arc::make_mut(&mut self.channels).get_mut(&generation) else { return };
+        let Some(channel) = self.channels.get_mut(&generation) else { return };
         for group in groups {
             channel.groups.push(*group);
             channel.pending_reports.insert(*group);

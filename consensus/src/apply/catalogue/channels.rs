@@ -117,7 +117,27 @@ impl Catalogue {
     /// Whether `other` certainly has the same channels, because no change of a channel lies between them.
     #[must_use]
     pub fn shares_channels(&self, other: &Self) -> bool {
-        Arc::ptr_eq(&self.channels, &other.channels)
+        self.channels.ptr_eq(&other.channels)
+    }
+
+    /// Whether `other` certainly has the same channels with the same settings.
+    #[must_use]
+    pub fn shares_settings(&self, other: &Self) -> bool {
+        self.shares_channels(other) && Arc::ptr_eq(&self.defaults, &other.defaults)
+    }
+
+    /// Whether certainly no deletion of a channel has begun or ended since the catalogue `earlier`. Then all
+    /// logs that existed in between still exist, on the same groups. Visits only channels with missing reports.
+    #[must_use]
+    pub fn has_no_deletion_since(&self, earlier: &Self) -> bool {
+        let is_deleting = |catalogue: &Self, generation: &Generation| {
+            catalogue.channel_of(*generation).is_some_and(|channel| channel.state == ChannelState::Deleting)
+        };
+        let mut pending = self.pending_reports.values().flatten();
+        // After a bug, the catalogue falls back to its checkpoint.
+        self.next_generation >= earlier.next_generation
+            && self.ended.ptr_eq(&earlier.ended)
+            && pending.all(|generation| !is_deleting(self, generation) || is_deleting(earlier, generation))
     }
 
     /// The channels that are being created or deleted and still need a report from `group`.
@@ -211,9 +231,7 @@ impl Catalogue {
         start: &ChannelStart,
         partitions: u32,
     ) -> (Ends, BTreeMap<Partition, Chain>) {
-        let name = name.to_owned();
-        let known = self.ends.get(&name).is_some();
-        let ended = if known { Arc::make_mut(&mut self.ends).remove(&name) } else { None };
+        let ended = self.ends.remove(&name.to_owned());
         let partitions = (0..partitions).map(Partition);
         match start {
             ChannelStart::Continue => (ended.unwrap_or_default(), BTreeMap::new()),
@@ -271,7 +289,7 @@ impl Catalogue {
         if !(min..=max).contains(&asked) {
             return Err(Refusal::SegmentBytesOutOfRange { asked, min, max });
         }
-        if count(self.channels.len()) >= CHANNELS_MAX {
+        if count(self.channels.size()) >= CHANNELS_MAX {
             return Err(Refusal::TooManyChannels { max: CHANNELS_MAX });
         }
         self.check_total(new.partitions)
@@ -332,15 +350,13 @@ impl Catalogue {
             self.pending_reports.entry(*group).or_default().insert(channel.generation);
         }
         debug_assert!(!self.names.contains_key(&channel.name), "a name has one generation at a time");
-        Arc::make_mut(&mut self.names).insert(channel.name.clone(), channel.generation);
-        Arc::make_mut(&mut self.uuids).insert(channel.uuid, channel.generation);
-        Arc::make_mut(&mut self.channels).insert(channel.generation, channel);
+        self.names.insert_mut(channel.name.clone(), channel.generation);
+        self.uuids.insert_mut(channel.uuid, channel.generation);
+        self.channels.insert_mut(channel.generation, channel);
     }
 
     pub(super) fn delete_channel(&mut self, generation: Generation) -> Result<(), Refusal> {
-        let channel = Arc::make_mut(&mut self.channels)
-            .get_mut(&generation)
-            .ok_or(Refusal::UnknownGeneration { generation })?;
+        let channel = self.channels.get_mut(&generation).ok_or(Refusal::UnknownGeneration { generation })?;
         let before = channel.state;
         channel.state =
             before.after(ChannelEvent::DeletionAsked).ok_or(Refusal::UnknownGeneration { generation })?;
@@ -383,7 +399,7 @@ impl Catalogue {
             }
         }
         for ClosedLogs { generation, last_epoch, ends } in closed {
-            if let Some(channel) = Arc::make_mut(&mut self.channels).get_mut(&generation)
+            if let Some(channel) = self.channels.get_mut(&generation)
                 && channel.state == ChannelState::Deleting
             {
                 channel.last_epoch = channel.last_epoch.max(last_epoch);
@@ -399,8 +415,7 @@ impl Catalogue {
     /// Records the report of a group for a channel in `state`. Returns whether it was the last
     /// missing one.
     fn record_report(&mut self, group: GroupId, generation: Generation, state: ChannelState) -> bool {
-        let Some(channel) =
-            Arc::make_mut(&mut self.channels).get_mut(&generation).filter(|channel| channel.state == state)
+        let Some(channel) = self.channels.get_mut(&generation).filter(|channel| channel.state == state)
         else {
             return false;
         };
@@ -418,7 +433,7 @@ impl Catalogue {
     }
 
     fn move_on(&mut self, generation: Generation, event: ChannelEvent) {
-        let Some(channel) = Arc::make_mut(&mut self.channels).get_mut(&generation) else { return };
+        let Some(channel) = self.channels.get_mut(&generation) else { return };
         match channel.state.after(event) {
             Some(ChannelState::Deleted) => self.finish(generation),
             Some(ChannelState::Active) => {
@@ -438,7 +453,8 @@ impl Catalogue {
     }
 
     fn finish(&mut self, generation: Generation) {
-        if let Some(channel) = Arc::make_mut(&mut self.channels).remove(&generation) {
+        if let Some(channel) = self.channels.get(&generation).cloned() {
+            self.channels.remove_mut(&generation);
             debug_assert!(channel.pending_reports.is_empty(), "a channel is deleted with its last report");
             for group in &channel.groups {
                 if let Some(logs) = self.load.get_mut(group) {
@@ -446,10 +462,10 @@ impl Catalogue {
                     *logs = logs.saturating_sub(1);
                 }
             }
-            Arc::make_mut(&mut self.names).remove(&channel.name);
-            Arc::make_mut(&mut self.uuids).remove(&channel.uuid);
+            self.names.remove_mut(&channel.name);
+            self.uuids.remove_mut(&channel.uuid);
             if !channel.ends.is_empty() {
-                Arc::make_mut(&mut self.ends).insert(channel.name.clone(), channel.ends);
+                self.ends.insert(channel.name.clone(), channel.ends);
             }
             self.remember(generation, EndedGeneration { name: channel.name, last_epoch: channel.last_epoch });
         }
@@ -463,18 +479,20 @@ impl Catalogue {
     }
 
     pub(in crate::apply) fn remember(&mut self, generation: Generation, ended: EndedGeneration) {
-        let last = Arc::make_mut(&mut self.last_generations).entry(ended.name.clone()).or_insert(generation);
-        *last = generation.max(*last);
-        Arc::make_mut(&mut self.ended).insert(generation, ended);
+        if self.last_generations.get(&ended.name).is_none_or(|last| *last < generation) {
+            self.last_generations.insert_mut(ended.name.clone(), generation);
+        }
+        self.ended.insert_mut(generation, ended);
     }
 
     fn drop_oldest_generations(&mut self) {
-        while self.ended.len() > ENDED_GENERATIONS_MAX {
-            let Some((generation, ended)) = Arc::make_mut(&mut self.ended).pop_first() else { return };
+        while self.ended.size() > ENDED_GENERATIONS_MAX {
+            let Some((&generation, ended)) = self.ended.first() else { return };
             self.epoch_floor = self.epoch_floor.max(ended.last_epoch);
             if self.last_generations.get(&ended.name) == Some(&generation) {
-                Arc::make_mut(&mut self.last_generations).remove(&ended.name);
+                self.last_generations.remove_mut(&ended.name);
             }
+            self.ended.remove_mut(&generation);
         }
     }
 }

@@ -4,8 +4,6 @@
 //! that are added later get new consumer groups, and take none away. If all replicas of a raft group are lost, only its
 //! own consumer groups get another one.
 
-use std::sync::Arc;
-
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, LogId};
 
@@ -92,7 +90,7 @@ impl Catalogue {
         }
         names.retain(|name| self.claim(name).is_none_or(|claim| claim.group == group));
         let new = names.iter().filter(|name| !self.claims.contains_key(*name)).count();
-        if self.claims.len() + new > items(CLAIMS_MAX) {
+        if self.claims.size() + new > items(CLAIMS_MAX) {
             return Err(Refusal::ClaimsFull { max: CLAIMS_MAX });
         }
         let number = self
@@ -101,14 +99,16 @@ impl Catalogue {
             .checked_add(1)
             .ok_or(Refusal::Exhausted { counter: "claims".to_owned() })?;
         self.last_claim = number;
-        Arc::make_mut(&mut self.claims).extend(names.into_iter().map(|name| (name, Claim { group, number })));
+        for name in names {
+            self.claims.insert_mut(name, Claim { group, number });
+        }
         Ok(Outcome::Noted)
     }
 
     pub(super) fn forget_consumer_groups(&mut self, claims: Vec<(String, u64)>) -> Outcome {
         for (name, number) in claims {
             if self.claims.get(&name).is_some_and(|claim| claim.number == number) {
-                Arc::make_mut(&mut self.claims).remove(&name);
+                self.claims.remove_mut(&name);
             }
         }
         Outcome::Noted

@@ -65,7 +65,8 @@ impl Catalogue {
         if !self.defaults.contains_key(&beginning) && count(self.defaults.len()) >= DEFAULTS_MAX {
             return Err(Refusal::TooManyDefaults { max: DEFAULTS_MAX });
         }
-        let limits = self.unused_limits(|channel| channel.name.starts_with(&beginning));
+        let limits =
+            self.unused_limits(self.channels().filter(|channel| channel.name.starts_with(&beginning)));
         let defaults = Arc::make_mut(&mut self.defaults);
         let mut settings = defaults.remove(&beginning).unwrap_or_default();
         settings.change(set, reset);

@@ -100,10 +100,10 @@ impl Catalogue {
         out.set(&self.retired, items(INCARNATIONS_RETIRED_MAX)).map(&self.nodes, items(NODES_MAX));
         out.map(&self.groups, items(GROUPS_MAX));
         out.each(self.channels.values(), items(CHANNELS_MAX), |out, channel| channel.write(out));
-        out.map(&self.ended, ENDED_GENERATIONS_MAX);
-        out.put(self.ends.as_ref()).map(&self.users, items(USERS_MAX)).map(&self.acls, items(ACLS_MAX));
+        out.each(self.ended.iter(), ENDED_GENERATIONS_MAX, write_pair);
+        out.put(&self.ends).map(&self.users, items(USERS_MAX)).map(&self.acls, items(ACLS_MAX));
         out.map(&self.defaults, items(DEFAULTS_MAX));
-        out.put(&self.last_claim).map(&self.claims, items(CLAIMS_MAX));
+        out.put(&self.last_claim).each(self.claims.iter(), items(CLAIMS_MAX), write_pair);
         out.into_bytes()
     }
 
@@ -139,11 +139,11 @@ impl Catalogue {
             }
             catalogue.remember(generation, channel);
         }
-        catalogue.ends = Arc::new(from.get("ends")?);
+        catalogue.ends = from.get("ends")?;
         catalogue.read_access(&mut from)?;
         catalogue.read_defaults(&mut from)?;
         catalogue.last_claim = from.get("last_claim")?;
-        catalogue.claims = Arc::new(from.map("claims", items(CLAIMS_MAX))?);
+        catalogue.claims = from.map("claims", items(CLAIMS_MAX))?.into_iter().collect();
         from.end()?;
         Ok(catalogue)
     }
@@ -229,4 +229,9 @@ impl Catalogue {
         self.insert(channel);
         Ok(())
     }
+}
+
+/// Writes one item of a map.
+fn write_pair(out: &mut FieldWriter, (key, value): (&impl Field, &impl Field)) {
+    out.put(key).put(value);
 }

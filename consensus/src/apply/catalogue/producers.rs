@@ -26,7 +26,7 @@ impl Catalogue {
     /// The end of the producer ids that may have written to an earlier channel with this name.
     pub(super) fn producers_before(&self, name: &str) -> ProducerId {
         let may_have_existed =
-            self.last_generations.contains_key(name) || self.ended.len() >= ENDED_GENERATIONS_MAX;
+            self.last_generations.contains_key(name) || self.ended.size() >= ENDED_GENERATIONS_MAX;
         if may_have_existed { self.next_producer } else { ProducerId::ZERO }
     }
 

@@ -5,7 +5,6 @@
 //! if the recovered catalogue does not know them ([`Catalogue::has_left`]).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use tidelog_wire::ids::{Generation, GroupId, Incarnation, LogId, NodeId, ProducerId, ReplicaId};
 
@@ -112,10 +111,10 @@ impl Catalogue {
     /// If a group's checkpoint is older than the catalogue, the group does not know the channels
     /// created in between. Without this, those channels would never take records.
     fn open_again(&mut self, alone: &BTreeMap<GroupId, BTreeSet<LogId>>) {
-        let channels = Arc::make_mut(&mut self.channels).values_mut();
+        let channels = self.channels.clone();
         let takes_records =
-            |channel: &&mut Channel| matches!(channel.state, ChannelState::Creating | ChannelState::Active);
-        for channel in channels.filter(takes_records) {
+            |channel: &&Channel| matches!(channel.state, ChannelState::Creating | ChannelState::Active);
+        for channel in channels.values().filter(takes_records) {
             let lacks =
                 |(log, group): &(LogId, GroupId)| alone.get(group).is_some_and(|open| !open.contains(log));
             let lacking: BTreeSet<GroupId> = channel.logs().filter(lacks).map(|(_, group)| group).collect();
@@ -125,8 +124,9 @@ impl Catalogue {
             for group in &lacking {
                 self.pending_reports.entry(*group).or_default().insert(channel.generation);
             }
-            channel.state = ChannelState::Creating;
+            let mut channel = Channel { state: ChannelState::Creating, ..channel.clone() };
             channel.pending_reports.extend(lacking);
+            self.channels.insert_mut(channel.generation, channel);
         }
     }
 }

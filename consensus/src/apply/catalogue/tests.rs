@@ -1,5 +1,6 @@
 mod access;
 mod changes;
+mod cost;
 mod ends;
 mod lost;
 mod producers;
@@ -133,7 +134,7 @@ fn dropped_names_start_above_the_epoch_floor() {
         let generation = created(&mut catalogue, &format!("n{number}"), 1);
         end(&mut catalogue, generation, 3);
     }
-    assert_eq!(catalogue.ended.len(), ENDED_GENERATIONS_MAX);
+    assert_eq!(catalogue.ended.size(), ENDED_GENERATIONS_MAX);
     created(&mut catalogue, "orders", 1);
     assert_eq!(catalogue.channel("orders").unwrap().epoch_base, 400);
 }
