@@ -58,7 +58,7 @@ pub use data::consumers::{
 pub use data::encoding::LOGS_PER_GROUP_MAX;
 pub use data::encoding::Positions;
 pub use data::expiry::EXPIRY_MS;
-pub use data::marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks};
+pub use data::marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks, SharedMarks};
 pub use early_syncs::EarlySync;
 pub use error::ApplyError;
 pub use expiry::{Expiries, PRODUCER_PATIENCE};

@@ -5,7 +5,7 @@
 //! thread already holds stays usable until it is dropped. The next lookup shows that the log is
 //! closed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use tidelog_engine::log::LogReader;
@@ -26,6 +26,8 @@ struct Open {
 #[derive(Clone, Debug, Default)]
 pub struct LogReaders {
     by_log: Arc<RwLock<BTreeMap<LogId, Open>>>,
+    /// The logs of `by_log` that have a compaction goal.
+    with_goal: Arc<RwLock<BTreeSet<LogId>>>,
     consumers: Arc<RwLock<BTreeMap<GroupId, ConsumerGroups>>>,
 }
 
@@ -36,13 +38,17 @@ impl LogReaders {
         self.by_log.read().unwrap_or_else(PoisonError::into_inner).get(&log).map(|open| open.reader.clone())
     }
 
+    /// The reader of a log and its marks, if it is open here.
+    #[must_use]
+    pub fn reader_with_marks(&self, log: LogId) -> Option<(LogReader, SharedMarks)> {
+        self.open(log).map(|open| (open.reader, open.marks))
+    }
+
     /// The oldest offset of a log that can be read, from the nodes or from the archive. `None` if the log is
     /// not open here.
     #[must_use]
     pub fn log_start(&self, log: LogId) -> Option<Offset> {
-        let Open { reader, marks } = self.open(log)?;
-        let local = reader.start();
-        Some(marks.read(|marks| marks.archived_from).map_or(local, |from| from.min(local)))
+        self.open(log).map(|open| open.marks.log_start(&open.reader))
     }
 
     /// The oldest offset of a log that the archive must keep: the log start, or less if the archive has a
@@ -57,7 +63,7 @@ impl LogReaders {
     /// Up to where the replicas compact a log. `None` if the log is not open here.
     #[must_use]
     pub fn compaction_goal(&self, log: LogId) -> Option<CompactionGoal> {
-        self.open(log).map(|open| open.marks.read(|marks| marks.goal))
+        self.open(log).map(|open| open.marks.goal())
     }
 
     /// The positions of all cursors of a log, each at least its log start. `None` if the log is not
@@ -96,12 +102,34 @@ impl LogReaders {
         self.by_log.read().unwrap_or_else(PoisonError::into_inner).keys().copied().collect()
     }
 
+    /// The logs that are open here and have a compaction goal.
+    #[must_use]
+    pub fn logs_with_goal(&self) -> Vec<LogId> {
+        self.with_goal.read().unwrap_or_else(PoisonError::into_inner).iter().copied().collect()
+    }
+
+    /// The logs that are open here and have damaged segments.
+    #[must_use]
+    pub fn damaged_logs(&self) -> Vec<LogId> {
+        let by_log = self.by_log.read().unwrap_or_else(PoisonError::into_inner);
+        by_log.iter().filter(|(_, open)| !open.reader.file_damage().is_empty()).map(|(log, _)| *log).collect()
+    }
+
+    /// Notes that an open log has a compaction goal. It keeps one until it is closed.
+    pub(super) fn note_goal(&self, log: LogId) {
+        self.with_goal.write().unwrap_or_else(PoisonError::into_inner).insert(log);
+    }
+
     pub(super) fn insert(&self, log: LogId, reader: LogReader, marks: SharedMarks) {
+        if marks.goal() != CompactionGoal::default() {
+            self.note_goal(log);
+        }
         let open = Open { reader, marks };
         self.by_log.write().unwrap_or_else(PoisonError::into_inner).insert(log, open);
     }
 
     pub(super) fn remove(&self, log: LogId) {
         self.by_log.write().unwrap_or_else(PoisonError::into_inner).remove(&log);
+        self.with_goal.write().unwrap_or_else(PoisonError::into_inner).remove(&log);
     }
 }

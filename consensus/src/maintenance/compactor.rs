@@ -62,7 +62,7 @@ pub(super) struct Compactor {
 impl Task for Compactor {
     async fn run_pass(&mut self) {
         // A log keeps its goal after its channel has got another policy. So the catalogue cannot tell these logs.
-        let logs = self.node.logs();
+        let logs = self.node.logs_with_goal();
         self.count_waiting(&logs);
         for log in logs {
             let goal = self.node.compaction_goal(log).filter(|goal| *goal != CompactionGoal::default());

@@ -1,6 +1,6 @@
 //! Runs the tasks of maintenance, and has what they share.
 //!
-//! - **The led logs.** The list is built once for all tasks, and again only after the catalogue or a leader
+//! - **The led logs.** The list is built once for all tasks, and again only after a channel, a setting or a leader
 //!   has changed. A task keeps the logs whose settings concern it in a [`Selection`]. So a pass costs nothing
 //!   for the other logs.
 //! - **The segments** of these logs: their sizes and times. Each file is examined once.
@@ -74,10 +74,10 @@ struct Cache {
 }
 
 impl Cache {
-    /// The led logs. Builds the list only if the catalogue or the led groups have changed.
+    /// The led logs. Builds the list only if channels, settings or the led groups have changed.
     fn led_logs(&mut self, catalogue: Arc<Catalogue>, groups: BTreeMap<GroupId, Term>) -> Arc<LedLogs> {
         let is_current =
-            |led: &&Arc<LedLogs>| Arc::ptr_eq(&led.catalogue, &catalogue) && led.groups == groups;
+            |led: &&Arc<LedLogs>| led.catalogue.shares_settings(&catalogue) && led.groups == groups;
         if let Some(led) = self.led.as_ref().filter(is_current) {
             return Arc::clone(led);
         }
@@ -232,6 +232,7 @@ mod tests {
 
     use super::super::test_catalogue::with_one_channel;
     use super::*;
+    use crate::entry::{MetaCommand, Setting, Settings};
 
     const GROUP: GroupId = GroupId(1);
 
@@ -250,10 +251,21 @@ mod tests {
         };
         assert_eq!(pass(&catalogue, &[(GROUP, Term(2))]), (3, Some(Term(2)), 1), "once for each channel");
         assert_eq!(pass(&catalogue, &[(GROUP, Term(2))]), (3, Some(Term(2)), 1), "nothing has changed");
+        let changed = |command| {
+            let mut changed = Catalogue::clone(&catalogue);
+            changed.apply(command);
+            Arc::new(changed)
+        };
+        let minted = changed(MetaCommand::MintProducer);
+        assert_eq!(pass(&minted, &[(GROUP, Term(2))]), (3, Some(Term(2)), 1), "the same channels");
         assert_eq!(pass(&catalogue, &[(GROUP, Term(3))]), (3, Some(Term(3)), 2), "a new term");
+        let set = Settings::from([(Setting::RetentionRecords, 5)]);
+        let limited =
+            changed(MetaCommand::ChangeDefaults { beginning: String::new(), set, reset: Vec::new() });
+        assert_eq!(pass(&limited, &[(GROUP, Term(3))]), (3, Some(Term(3)), 3), "other defaults");
         let other = Arc::new(with_one_channel(4));
-        assert_eq!(pass(&other, &[(GROUP, Term(3))]), (4, Some(Term(3)), 3), "another catalogue");
-        assert_eq!(pass(&other, &[]), (0, None, 3), "another node leads");
+        assert_eq!(pass(&other, &[(GROUP, Term(3))]), (4, Some(Term(3)), 4), "another catalogue");
+        assert_eq!(pass(&other, &[]), (0, None, 4), "another node leads");
     }
 
     #[test]

@@ -1,37 +1,102 @@
 //! Gives each led log the segment size of its channel.
 //!
 //! The size is an entry of the log's own group, so every replica changes it between the same two appends.
+//!
+//! After a change of channels, settings or leaders, the task checks all logs until none differs. From then on a
+//! pass checks only a few, in turn. That is enough for the rare cases that remain, such as a late proposal.
 
-use super::scheduler::{PROPOSALS_MAX, Scheduler, Selection, Task};
+use std::sync::Arc;
+
+use super::scheduler::{Led, PROPOSALS_MAX, Scheduler, Selected, Selection, Task};
 use crate::entry::{Command, LogCommand};
+
+/// Number of logs that a pass checks if all had their sizes before.
+const IN_TURN: usize = 64;
 
 /// The task and its memory.
 pub(super) struct SegmentSizes {
     scheduler: Scheduler,
     wanted: Selection<u64>,
+    checks: Checks,
+}
+
+/// Which logs the next pass checks.
+enum Checks {
+    All,
+    /// No log of this list has differed. The next check begins at this place in it.
+    InTurn(Selected<u64>, usize),
+}
+
+impl Checks {
+    /// Returns the next logs of `wanted` whose size `differs`.
+    fn differing(&mut self, wanted: Selected<u64>, differs: impl Fn(&(Led, u64)) -> bool) -> Vec<(Led, u64)> {
+        let (from, count) = match self {
+            Self::InTurn(known, from) if Arc::ptr_eq(known, &wanted) => (*from, IN_TURN),
+            Self::InTurn(..) | Self::All => (0, wanted.len()),
+        };
+        let checked = wanted.iter().skip(from).take(count).copied();
+        let found: Vec<_> = checked.filter(differs).take(PROPOSALS_MAX).collect();
+        let next = Some(from.saturating_add(count)).filter(|next| *next < wanted.len()).unwrap_or(0);
+        *self = if found.is_empty() { Self::InTurn(wanted, next) } else { Self::All };
+        found
+    }
 }
 
 impl SegmentSizes {
     pub(super) const fn new(scheduler: Scheduler) -> Self {
-        Self { scheduler, wanted: Selection::new() }
+        Self { scheduler, wanted: Selection::new(), checks: Checks::All }
     }
 }
 
 impl Task for SegmentSizes {
     async fn run_pass(&mut self) {
-        let Self { scheduler, wanted } = self;
+        let Self { scheduler, wanted, checks } = self;
         let sizes =
             wanted.of(&scheduler.led_logs(), |catalogue, channel| Some(catalogue.segment_bytes(channel)));
-        let differs =
-            |log, bytes| scheduler.node.reader(log).is_some_and(|reader| reader.segment_bytes() != bytes);
+        let differs = |(led, bytes): &(Led, u64)| {
+            scheduler.node.reader(led.log).is_some_and(|reader| reader.segment_bytes() != *bytes)
+        };
         let mut proposed = Vec::new();
-        for &(led, bytes) in sizes.iter().filter(|(led, bytes)| differs(led.log, *bytes)).take(PROPOSALS_MAX)
-        {
+        for (led, bytes) in checks.differing(sizes, differs) {
             let command = Command::Log { log: led.log, command: LogCommand::SetSegmentBytes { bytes } };
             proposed.push(scheduler.propose(led.group, command));
         }
         for outcome in proposed {
             outcome.await;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use tidelog_wire::ids::{Generation, GroupId, LogId, Partition, Term};
+
+    use super::*;
+
+    #[test]
+    fn a_pass_checks_all_logs_only_after_a_change_or_a_difference() {
+        let log = |partition| LogId { generation: Generation(1), partition: Partition(partition) };
+        let list = || -> Selected<u64> {
+            (0..100)
+                .map(|partition| (Led { group: GroupId(1), term: Term(1), log: log(partition) }, 1))
+                .collect()
+        };
+        let (wanted, mut checks) = (list(), Checks::All);
+        let mut pass = |wanted: &Selected<u64>, wrong: Option<u32>| {
+            let checked = Cell::new(0);
+            let found = checks.differing(Arc::clone(wanted), |(led, _)| {
+                checked.set(checked.get() + 1);
+                Some(led.log) == wrong.map(log)
+            });
+            (checked.get(), found.len())
+        };
+        assert_eq!(pass(&wanted, None), (100, 0));
+        assert_eq!(pass(&wanted, Some(99)), (IN_TURN, 0));
+        assert_eq!(pass(&wanted, Some(99)), (100 - IN_TURN, 1), "each log gets its turn");
+        assert_eq!(pass(&wanted, None), (100, 0), "the proposal may have got lost");
+        assert_eq!(pass(&wanted, None), (IN_TURN, 0));
+        assert_eq!(pass(&list(), Some(0)), (100, 1), "other settings");
     }
 }

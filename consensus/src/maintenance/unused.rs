@@ -109,9 +109,9 @@ impl UnusedChannels {
         Self { node, leading: None, limited: None }
     }
 
-    /// The channels with a limit. Lists them again only after a change of the catalogue.
+    /// The channels with a limit. Lists them again only after a change of channels or settings.
     fn limited(&mut self, catalogue: &Arc<Catalogue>) -> &[Generation] {
-        self.limited.take_if(|(known, _)| !Arc::ptr_eq(known, catalogue));
+        self.limited.take_if(|(known, _)| !known.shares_settings(catalogue));
         let list = || {
             let limited = catalogue.channels().filter(|channel| limit_ms(catalogue, channel).is_some());
             (Arc::clone(catalogue), limited.map(|channel| channel.generation).collect())

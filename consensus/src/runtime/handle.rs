@@ -40,7 +40,7 @@ use super::threads::board::Board;
 use super::threads::combining_queue::NotTaken;
 use super::threads::inbox::Inbox;
 use super::threads::waiters::{Told, Waiters};
-use crate::apply::{Catalogue, ConsumerGroups, LogReaders, versions};
+use crate::apply::{Catalogue, ConsumerGroups, LogReaders, SharedMarks, versions};
 use crate::core::{GroupStatus, Input, Proposal, ProposeError, Token};
 use crate::entry::{self, Command};
 use crate::metrics::NodeMetrics;
@@ -301,6 +301,12 @@ impl NodeHandle {
         self.shared.readers.reader(log)
     }
 
+    /// As [`NodeHandle::reader`], with the marks of the log.
+    #[must_use]
+    pub fn reader_with_marks(&self, log: LogId) -> Option<(LogReader, SharedMarks)> {
+        self.shared.readers.reader_with_marks(log)
+    }
+
     /// The oldest offset of a log that can be read. It is below the start of the reader if only the archive
     /// has the oldest records. `None` if the log is not open on this node.
     #[must_use]
@@ -331,6 +337,11 @@ impl NodeHandle {
     #[must_use]
     pub fn logs(&self) -> Vec<LogId> {
         self.shared.readers.logs()
+    }
+
+    /// The logs that are open on this node and have a compaction goal.
+    pub(crate) fn logs_with_goal(&self) -> Vec<LogId> {
+        self.shared.readers.logs_with_goal()
     }
 
     /// The latest published status of this node's replica of `group`.

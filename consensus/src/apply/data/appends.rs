@@ -169,8 +169,10 @@ impl DataMachine {
     #[cfg(feature = "defects")]
     fn any_generation(&self, log: LogId) -> LogId {
         use crate::defects::{Defect, plays};
-        let ignored = plays(Defect::IgnoreGeneration) && !self.is_open(log);
-        let newest = self.logs.keys().rev().find(|open| ignored && open.partition == log.partition);
+        if !plays(Defect::IgnoreGeneration) || self.is_open(log) {
+            return log;
+        }
+        let newest = self.logs.keys().rev().find(|open| open.partition == log.partition);
         newest.copied().unwrap_or(log)
     }
 }

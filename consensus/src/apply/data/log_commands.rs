@@ -42,7 +42,10 @@ impl DataMachine {
             LogCommand::SetLogStart { start } => opened.set_log_start(start).map_err(not_trimmed)?,
             LogCommand::SetLocalStart { start } => opened.set_local_start(start).map_err(not_trimmed)?,
             LogCommand::SkipArchive { start } => opened.skip_archive(start).map_err(not_trimmed)?,
-            LogCommand::Compact { goal } => opened.raise_goal(goal),
+            LogCommand::Compact { goal } => {
+                self.readers.note_goal(log);
+                opened.raise_goal(goal)
+            }
             LogCommand::EndSegment { base } => {
                 opened.writer.end_segment(base).map_err(cannot("end a segment"))?;
                 Outcome::SegmentEnded

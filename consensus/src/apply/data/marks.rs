@@ -13,6 +13,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
 
+use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::Offset;
@@ -41,11 +42,25 @@ encode_struct!(Marks { cursors: map items(CURSORS_PER_LOG_MAX), archived_from, b
 
 /// The marks of an open log. Clones share them with readers on other threads. Only apply changes them.
 #[derive(Clone, Debug)]
-pub(in crate::apply) struct SharedMarks(Arc<RwLock<Marks>>);
+pub struct SharedMarks(Arc<RwLock<Marks>>);
 
 impl SharedMarks {
     pub(super) fn new(marks: Marks) -> Self {
         Self(Arc::new(RwLock::new(marks)))
+    }
+
+    /// The oldest offset that can be read, from the log's `reader` or from the archive.
+    #[must_use]
+    pub fn log_start(&self, reader: &LogReader) -> Offset {
+        // In this order, because apply marks the archived records before it removes them from the node.
+        let local = reader.start();
+        self.read(|marks| marks.archived_from).map_or(local, |from| from.min(local))
+    }
+
+    /// Up to where the replicas compact the log.
+    #[must_use]
+    pub fn goal(&self) -> CompactionGoal {
+        self.read(|marks| marks.goal)
     }
 
     pub(in crate::apply) fn read<T>(&self, read: impl FnOnce(&Marks) -> T) -> T {

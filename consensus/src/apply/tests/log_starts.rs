@@ -1,6 +1,8 @@
-//! A log whose oldest records are only in the archive.
+//! The marks of a log: its start if only the archive has the oldest records, and its compaction goal.
 
-use super::world::{World, log, open, plain};
+use tidelog_engine::log::compaction::CompactionGoal;
+
+use super::world::{World, close, log, open, plain};
 use super::*;
 
 fn local_start(start: u64) -> Command {
@@ -77,4 +79,21 @@ fn the_archive_keeps_its_records_before_a_gap_until_a_trim_names_them() {
     assert_eq!((kept_from(&world), starts(&world)), (10, (40, 50)));
     world.apply(log_start(40));
     assert_eq!((kept_from(&world), starts(&world)), (40, (40, 50)));
+}
+
+#[test]
+fn only_logs_with_a_compaction_goal_are_listed_for_the_compactor() {
+    let mut world = World::new(1);
+    for generation in [1, 2] {
+        world.apply(open(generation));
+        world.apply(plain(generation, 10, 1));
+    }
+    let goal = CompactionGoal { keys: Offset(10), tombstones: Offset::ZERO };
+    world.apply(Command::Log { log: log(2), command: LogCommand::Compact { goal } });
+    assert_eq!(world.machines.readers().logs_with_goal(), [log(2)]);
+    world.checkpoint();
+    world.crash_and_replay(Crash::ProcessOnly);
+    assert_eq!(world.machines.readers().logs_with_goal(), [log(2)]);
+    world.apply(close(2));
+    assert_eq!(world.machines.readers().logs_with_goal(), []);
 }

@@ -132,7 +132,7 @@ async fn repair(
 /// The damaged ranges of each group that has any.
 fn damaged_here(catalogue: &Catalogue, readers: &LogReaders) -> BTreeMap<GroupId, Damage> {
     let mut damaged: BTreeMap<GroupId, Damage> = BTreeMap::new();
-    for log in readers.logs() {
+    for log in readers.damaged_logs() {
         let damage = damage_of(&[log], readers);
         if let Some(group) = group_of(log, catalogue).filter(|_| !damage.is_empty()) {
             damaged.entry(group).or_default().extend(damage);
