@@ -65,7 +65,7 @@ use tidelog_wire::ids::{GroupId, Incarnation, LogId, NodeId, TimestampMs};
 use tokio::sync::{Semaphore, watch};
 
 use access::rules::Caller;
-pub use channels::lookup::ChannelRef;
+pub use channels::lookup::{ChannelRef, FoundChannel};
 pub use channels::settings::{DescribedSetting, NewSettings, SettingChange, SettingSource};
 pub use cluster::members::Balance;
 pub use cluster::readiness::{Readiness, Recovery, Stage};

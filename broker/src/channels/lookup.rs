@@ -1,9 +1,13 @@
 //! Looks up channels by name or by UUID, for protocols whose clients know no generations.
 
+use std::sync::Arc;
+
+use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::apply::catalogue::channel;
 use tidelog_consensus::apply::catalogue::channel::ChannelState;
+use tidelog_consensus::core::GroupStatus;
 use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{ChannelUuid, GroupId, LeaderEpoch, LogId, NodeId, Offset, Partition};
+use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, NodeId, Offset, Partition};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
 use crate::{Broker, BrokerError, place};
@@ -22,6 +26,48 @@ pub enum ChannelRef<'a> {
     Uuid(ChannelUuid),
 }
 
+/// A channel and the leaders of its logs, as this node knew them at one moment.
+#[derive(Debug)]
+pub struct FoundChannel {
+    generation: Generation,
+    catalogue: Arc<Catalogue>,
+    /// Sorted by group.
+    statuses: Arc<Vec<Arc<GroupStatus>>>,
+}
+
+impl FoundChannel {
+    /// Returns the log of a partition.
+    ///
+    /// # Errors
+    /// [`BrokerError::UnknownLog`]: the channel has no such partition.
+    pub fn log(&self, partition: i32) -> Result<LogId, BrokerError> {
+        // No channel has as many partitions as the largest number.
+        let partition = Partition(u32::try_from(partition).unwrap_or(u32::MAX));
+        let log = LogId { generation: self.generation, partition };
+        place::group_of(&self.catalogue, log).map(|_| log)
+    }
+
+    /// As [`Broker::leader_epoch`].
+    #[must_use]
+    pub fn leader_epoch(&self, partition: Partition) -> Option<LeaderEpoch> {
+        let log = LogId { generation: self.generation, partition };
+        leadership(&self.catalogue, &self.statuses, log).map(|(epoch, _)| epoch)
+    }
+}
+
+/// The leader epoch of a log, and the leader of that epoch. `statuses` are sorted by group.
+fn leadership(
+    catalogue: &Catalogue,
+    statuses: &[Arc<GroupStatus>],
+    log: LogId,
+) -> Option<(LeaderEpoch, Option<NodeId>)> {
+    let channel = catalogue.channel_of(log.generation)?;
+    let place = statuses.binary_search_by_key(&channel.group(log.partition)?, |status| status.group);
+    let status = statuses.get(place.ok()?)?;
+    let term = i32::try_from(status.term.get()).ok()?;
+    Some((LeaderEpoch(channel.epoch_base.checked_add(term)?), status.leader))
+}
+
 impl Broker {
     /// Returns the log of a partition, for a call that needs the permission `operation`.
     ///
@@ -37,7 +83,17 @@ impl Broker {
         partition: i32,
         operation: Operation,
     ) -> Result<LogId, BrokerError> {
-        let catalogue = self.open()?.catalogue();
+        self.find_channel(channel, operation)?.log(partition)
+    }
+
+    /// As [`Broker::find_log`], once for all partitions of a channel that a request names.
+    pub fn find_channel(
+        &self,
+        channel: ChannelRef<'_>,
+        operation: Operation,
+    ) -> Result<FoundChannel, BrokerError> {
+        let handle = self.open()?;
+        let catalogue = handle.catalogue();
         match channel {
             // A request has the name once, and its answer has an error for each partition.
             ChannelRef::Name(name) if name.len() > CHANNEL_NAME_BYTES_MAX => {
@@ -61,10 +117,7 @@ impl Broker {
             };
             return Err(BrokerError::UnknownChannel { name });
         };
-        // No channel has as many partitions as the largest number.
-        let partition = Partition(u32::try_from(partition).unwrap_or(u32::MAX));
-        let log = LogId { generation: found.generation, partition };
-        place::group_of(&catalogue, log).map(|_| log)
+        Ok(FoundChannel { generation: found.generation, catalogue, statuses: handle.group_status() })
     }
 
     /// Whether this node knows the channel as active, and the client may see it.
@@ -113,11 +166,7 @@ impl Broker {
     pub fn leadership(&self, log: LogId) -> Option<(LeaderEpoch, Option<NodeId>)> {
         self.check_log(Operation::Describe, log).ok()?;
         let handle = self.attached().ok()?;
-        let catalogue = handle.catalogue();
-        let channel = catalogue.channel_of(log.generation)?;
-        let status = handle.status(channel.group(log.partition)?)?;
-        let term = i32::try_from(status.term.get()).ok()?;
-        Some((LeaderEpoch(channel.epoch_base.checked_add(term)?), status.leader))
+        leadership(&handle.catalogue(), &handle.group_status(), log)
     }
 
     /// Returns the leader of the meta group, if this node knows it. Kafka calls it the controller.

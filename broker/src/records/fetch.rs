@@ -6,24 +6,27 @@
 //!   error of one log ends the wait.
 //! - The logs are read in the order of the request. The caller changes that order from fetch to
 //!   fetch, so that no log starves behind a busy one.
+//! - A request may name thousands of idle logs. So the permission is checked once for the logs of a
+//!   channel, and the leader once for each group.
 //!
 //! The front-end bounds the memory of all responses with a [`ResponseBudget`]. A fetch reserves
 //! budget before each read, and keeps what it has read. A channel may have batches above the limit
 //! of the node. A fetch keeps such a batch only if the budget has the difference at once. Otherwise it
 //! drops the batch, and waits until the budget covers the largest one.
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::apply::{Catalogue, SharedMarks};
 use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::BatchHeader;
-use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
 use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tidelog_wire::protocol::FetchRequest;
 use tokio::sync::Notify;
@@ -113,25 +116,51 @@ impl Broker {
         limits: FetchLimits,
         budget: &mut impl ResponseBudget,
     ) -> Vec<Result<Fetched, BrokerError>> {
+        let handle = match self.open() {
+            Ok(handle) => handle,
+            Err(error) => return vec![Err(error); requests.len()],
+        };
+        let mut checks =
+            Checks { handle, catalogue: handle.catalogue(), readable: None, led: BTreeSet::new() };
         let mut parts = Vec::with_capacity(requests.len());
         for request in requests {
-            parts.push(self.part(request).await);
+            parts.push(self.part(request, &mut checks).await);
         }
         self.gather(parts, limits, budget).await
     }
 
-    async fn part(&self, request: &LogFetch) -> Result<Part, BrokerError> {
-        let LogFetch { log, offset: mut asked, bytes_max, any_replica } = *request;
-        self.check_log(Operation::Read, log)?;
-        let (reader, may_lag) = self.reader(log, any_replica).await?;
+    /// Checks the permission and the leader of a log, unless an earlier log of the request has shown them.
+    /// Returns whether this replica may lack acknowledged records.
+    async fn check_fetch(&self, request: &LogFetch, checks: &mut Checks<'_>) -> Result<bool, BrokerError> {
+        let LogFetch { log, any_replica, .. } = *request;
+        let is_next_channel = checks.readable != Some(log.generation);
+        if is_next_channel {
+            self.check_log(Operation::Read, log)?;
+        }
+        let group = place::group_of(&checks.catalogue, log)?;
+        let mut may_lag = false;
+        if !checks.led.contains(&group) {
+            (_, may_lag) = self.reader(log, any_replica).await?;
+            checks.led.extend((!may_lag).then_some(group));
+        }
+        if is_next_channel {
+            checks.handle.note_use(log.generation);
+            checks.readable = Some(log.generation);
+        }
+        Ok(may_lag)
+    }
+
+    async fn part(&self, request: &LogFetch, checks: &mut Checks<'_>) -> Result<Part, BrokerError> {
+        let LogFetch { log, offset: mut asked, bytes_max, .. } = *request;
+        let may_lag = self.check_fetch(request, checks).await?;
+        let open = checks.handle.reader_with_marks(log);
+        let (reader, marks) = open.ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?;
         if asked > reader.end() && !may_lag {
             // Another replica may have told the client of newer records.
             self.catch_up(log).await?;
         }
-        let (start, end) = (self.start_of(&reader), reader.end());
-        let handle = self.open()?;
-        handle.note_use(log.generation);
-        let first = handle.catalogue().first_ever(log).unwrap_or(Offset::ZERO);
+        let (start, end) = (marks.log_start(&reader), reader.end());
+        let first = checks.catalogue.first_ever(log).unwrap_or(Offset::ZERO);
         if asked < first && start == first {
             asked = first;
         }
@@ -139,7 +168,17 @@ impl Broker {
             return Err(BrokerError::OffsetOutOfRange { log, asked, start, end });
         }
         let (batches, gap_to) = (Vec::new(), Offset::ZERO);
-        Ok(Part { log, reader, may_lag, first: asked, next: asked, gap_to, bytes_left: bytes_max, batches })
+        Ok(Part {
+            log,
+            reader,
+            marks,
+            may_lag,
+            first: asked,
+            next: asked,
+            gap_to,
+            bytes_left: bytes_max,
+            batches,
+        })
     }
 
     /// Reads all parts until that is enough, and returns what they have then.
@@ -179,17 +218,23 @@ impl Broker {
         }
         self.shared.counts.fetches.inc();
         self.shared.counts.fetch_bytes.inc_by(u64::try_from(gathering.bytes).unwrap_or(u64::MAX));
-        gathering.parts.into_iter().map(|part| self.fetched(part)).collect()
+        self.fetched(gathering.parts)
     }
 
     /// Completes once the channel of one of the logs is deleted. Its files stay until the next
     /// checkpoint, so a waiting reader learns of it much later.
-    fn deleted(&self, logs: Vec<LogId>) -> Later<()> {
+    fn deleted(&self, mut logs: Vec<LogId>) -> Later<()> {
         let catalogue = self.attached().map(NodeHandle::watch_catalogue);
         Box::pin(async move {
             if let Ok(mut catalogue) = catalogue {
-                let is_gone = |log: &LogId, now: &Catalogue| place::group_of(now, *log).is_err();
-                if catalogue.wait_for(|now| logs.iter().any(|log| is_gone(log, now))).await.is_ok() {
+                logs.dedup_by_key(|log| log.generation);
+                let mut known: Option<Arc<Catalogue>> = None;
+                let is_gone = |now: &Arc<Catalogue>| {
+                    let is_same =
+                        known.replace(Arc::clone(now)).is_some_and(|known| now.has_no_deletion_since(&known));
+                    !is_same && logs.iter().any(|log| place::group_of(now, *log).is_err())
+                };
+                if catalogue.wait_for(is_gone).await.is_ok() {
                     return;
                 }
             }
@@ -198,19 +243,25 @@ impl Broker {
         })
     }
 
-    /// The result for one log. While the fetch waited, the channel may have been deleted, or the
+    /// The results for the logs. While the fetch waited, a channel may have been deleted, or a
     /// permission withdrawn.
-    fn fetched(&self, part: Result<Part, BrokerError>) -> Result<Fetched, BrokerError> {
-        let Part { log, reader, next, gap_to, batches, .. } = part?;
-        if batches.is_empty() {
-            place::group_of(&self.attached()?.catalogue(), log)?;
-        }
-        self.check_log(Operation::Read, log)?;
-        let (high_watermark, log_start) = (reader.end(), self.start_of(&reader));
-        let goal = self.attached()?.compaction_goal(log);
-        // A restored log can have gaps without a goal.
-        let compacted_to = goal.map_or(Offset::ZERO, |goal| goal.keys).max(gap_to);
-        Ok(Fetched { high_watermark, log_start, next_offset: next, compacted_to, batches })
+    fn fetched(&self, parts: Vec<Result<Part, BrokerError>>) -> Vec<Result<Fetched, BrokerError>> {
+        let (catalogue, mut readable) = (self.attached().map(NodeHandle::catalogue), None);
+        let result = |part: Result<Part, BrokerError>| {
+            let Part { log, reader, marks, next, gap_to, batches, .. } = part?;
+            if batches.is_empty() {
+                place::group_of(catalogue.as_ref().map_err(Clone::clone)?, log)?;
+            }
+            if readable != Some(log.generation) {
+                self.check_log(Operation::Read, log)?;
+                readable = Some(log.generation);
+            }
+            let (high_watermark, log_start) = (reader.end(), marks.log_start(&reader));
+            // A restored log can have gaps without a goal.
+            let compacted_to = marks.goal().keys.max(gap_to);
+            Ok(Fetched { high_watermark, log_start, next_offset: next, compacted_to, batches })
+        };
+        parts.into_iter().map(result).collect()
     }
 
     /// Reads what is there, within the budget.
@@ -276,10 +327,21 @@ impl Broker {
     }
 }
 
+/// What the checks of the earlier logs of a request have shown.
+struct Checks<'a> {
+    handle: &'a NodeHandle,
+    catalogue: Arc<Catalogue>,
+    /// The last channel that the client may read.
+    readable: Option<Generation>,
+    /// The groups that this node leads.
+    led: BTreeSet<GroupId>,
+}
+
 /// What was read from one log.
 pub(super) struct Part {
     pub(super) log: LogId,
     pub(super) reader: LogReader,
+    marks: SharedMarks,
     /// Whether the leader may have records beyond the end of this replica.
     may_lag: bool,
     /// The offset at which the fetch began.
@@ -477,6 +539,7 @@ mod tests {
             let part = Part {
                 log,
                 reader,
+                marks: node.handle().reader_with_marks(log).unwrap().1,
                 may_lag: true,
                 first: next,
                 next,

@@ -3,8 +3,8 @@
 //!
 //! 1. The client reads a log. If it is at the end, it hands the log to the watch, and stops reading it.
 //! 2. The watch hands the log back when it has new records.
-//! 3. It hands all logs back if a read could have another result for any other reason: channels, permissions or
-//!    leaders have changed. It also does that every few seconds, which covers the rest, such as a new log start.
+//! 3. It hands all logs back if a read could have another result for any other reason: a channel was deleted, or
+//!    permissions or leaders have changed. It also does that every few seconds, which covers the rest, such as a new log start.
 //!
 //! The watch reads no record. So each read still checks the permission and the leader.
 
@@ -96,10 +96,11 @@ impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
         self.catalogue = None;
     }
 
-    /// Whether the reads of the idle logs have seen the same channels and permissions.
+    /// Whether the reads of the idle logs have seen the same deletions and permissions.
     fn knows(&self, now: &Catalogue) -> bool {
-        let is_same =
-            |known: &Arc<Catalogue>| known.shares_channels(now) && Arc::ptr_eq(known.acls(), now.acls());
+        let is_same = |known: &Arc<Catalogue>| {
+            now.has_no_deletion_since(known) && Arc::ptr_eq(known.acls(), now.acls())
+        };
         self.catalogue.as_ref().is_some_and(is_same)
     }
 
@@ -144,5 +145,38 @@ impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
             woken = effects.by(self.wait_until, self.ready.added.notified()) => woken.is_some(),
             has_changed = changed => has_changed,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_wire::ids::Partition;
+    use tidelog_wire::protocol::NewChannel;
+
+    use super::*;
+    use crate::test_node::{LIMITS, TestNode};
+
+    /// Regression: after the creation of any channel, every fetch session read all of its partitions again.
+    #[tokio::test]
+    async fn a_new_channel_makes_no_idle_log_due_but_a_deletion_does() {
+        let node = TestNode::start().await;
+        let broker = node.broker(LIMITS);
+        let new = |name: &str| NewChannel {
+            name: name.to_owned(),
+            partitions: 1,
+            replicas: None,
+            segment_bytes: None,
+        };
+        let generation = broker.create_channel(new("orders")).await.unwrap().generation;
+        let mut watch = LogWatch::new(Arc::clone(&broker));
+        assert!(watch.take_due().is_empty());
+        assert!(watch.add("orders", LogId { generation, partition: Partition(0) }, Offset::ZERO));
+        watch.idle_until = broker.shared.effects.after(Duration::from_secs(3600));
+
+        broker.create_channel(new("bills")).await.unwrap();
+        assert!(watch.take_due().is_empty());
+
+        broker.delete_channel("orders", None).await.unwrap();
+        assert_eq!(watch.take_due(), ["orders"]);
     }
 }

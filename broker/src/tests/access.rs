@@ -104,6 +104,7 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         denied("cursors", SEE, &broker.cursors(log, None).await),
         denied("settings", (Operation::DescribeConfigs, CHANNEL), &broker.settings("orders")),
         denied("find_log", READ, &broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read)),
+        denied("find_channel", READ, &broker.find_channel(ChannelRef::Name("orders"), Operation::Read)),
         denied("archive", SEE_CLUSTER, &broker.archive().await),
         denied("members", SEE_CLUSTER, &broker.members().await),
         denied("node_status", SEE_CLUSTER, &broker.node_status(true).await),

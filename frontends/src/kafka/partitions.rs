@@ -1,7 +1,7 @@
 //! How requests name topics and partitions, and how responses encode offsets.
 
-use tidelog_broker::{Broker, ChannelRef};
-use tidelog_wire::ids::{ChannelUuid, LogId};
+use tidelog_broker::ChannelRef;
+use tidelog_wire::ids::{ChannelUuid, LeaderEpoch};
 use tidelog_wire::kafka::ErrorCode;
 
 /// The channel that a request names: by id in new versions, by name in old ones.
@@ -10,8 +10,8 @@ pub(super) const fn topic_ref(name: &str, id: ChannelUuid, by_id: bool) -> Chann
 }
 
 /// Compares the leader epoch that a client knows with the one of this node. -1 stands for unknown.
-pub(super) fn check_epoch(broker: &Broker, log: LogId, known: i32) -> Result<(), ErrorCode> {
-    match broker.leader_epoch(log) {
+pub(super) fn check_epoch(own: Option<LeaderEpoch>, known: i32) -> Result<(), ErrorCode> {
+    match own {
         Some(own) if known >= 0 && known < own.get() => Err(ErrorCode::FENCED_LEADER_EPOCH),
         Some(own) if known > own.get() => Err(ErrorCode::UNKNOWN_LEADER_EPOCH),
         Some(_) | None => Ok(()),

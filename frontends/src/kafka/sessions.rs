@@ -30,6 +30,12 @@ pub(super) struct Key {
     pub(super) partition: i32,
 }
 
+impl Key {
+    pub(super) fn has_topic_of(&self, other: &Self) -> bool {
+        self.topic_id == other.topic_id && self.topic == other.topic
+    }
+}
+
 /// The partitions that a request names.
 pub(super) fn named(request: &FetchRequest) -> Vec<(Key, FetchPartition)> {
     let mut all = Vec::new();

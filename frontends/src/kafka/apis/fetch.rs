@@ -17,7 +17,7 @@ use crate::kafka::connection::Client;
 use crate::kafka::errors;
 use crate::kafka::partitions::{check_epoch, offset, topic_ref};
 use crate::kafka::sessions::{self, FAILED_MAX, Key, Session};
-use tidelog_broker::{Broker, BrokerError, ChannelRef, FetchLimits, Fetched, LogFetch};
+use tidelog_broker::{Broker, BrokerError, FetchLimits, Fetched, FoundChannel, LogFetch};
 
 /// First version that names topics by id.
 const TOPIC_IDS_FROM: i16 = 13;
@@ -139,10 +139,17 @@ async fn read(
     budget: &mut ResponseBudget,
 ) -> Vec<Read> {
     let mut data: Vec<Read> = Vec::with_capacity(partitions.len());
-    let mut places = Vec::new();
+    let mut places = Vec::with_capacity(partitions.len());
+    let mut last = None;
     for (place, (key, partition)) in partitions.into_iter().enumerate() {
-        let channel = topic_ref(&key.topic, key.topic_id, version >= TOPIC_IDS_FROM);
-        match resolve(&client.broker, version, channel, &partition).await {
+        // The partitions of a topic follow each other.
+        last.take_if(|_| data.last().is_none_or(|(before, ..)| !before.has_topic_of(&key)));
+        let channel = last.get_or_insert_with(|| find(&client.broker, version, &key));
+        let asked = match channel {
+            Ok(channel) => resolve(&client.broker, version, channel, &partition).await,
+            Err(error_code) => Asked::Known(failed(*error_code)),
+        };
+        match asked {
             Asked::Read(fetch) => {
                 places.push((place, fetch));
                 data.push((key, None, PartitionData::default()));
@@ -173,20 +180,24 @@ async fn read(
     data
 }
 
-async fn resolve(
-    broker: &Broker,
-    version: i16,
-    channel: ChannelRef<'_>,
-    partition: &FetchPartition,
-) -> Asked {
-    let log = match broker.find_log(channel, partition.partition, Operation::Read) {
-        Ok(log) => log,
+/// The channel of a partition, if the client may read it.
+fn find(broker: &Broker, version: i16, key: &Key) -> Result<FoundChannel, ErrorCode> {
+    let channel = topic_ref(&key.topic, key.topic_id, version >= TOPIC_IDS_FROM);
+    match broker.find_channel(channel, Operation::Read) {
         Err(BrokerError::UnknownChannel { .. }) if version >= TOPIC_IDS_FROM => {
-            return Asked::Known(failed(ErrorCode::UNKNOWN_TOPIC_ID));
+            Err(ErrorCode::UNKNOWN_TOPIC_ID)
         }
+        found => found.map_err(|error| errors::of_read(&error, version >= NOT_AVAILABLE_FROM)),
+    }
+}
+
+async fn resolve(broker: &Broker, version: i16, channel: &FoundChannel, partition: &FetchPartition) -> Asked {
+    let log = match channel.log(partition.partition) {
+        Ok(log) => log,
         Err(error) => return Asked::Known(failed(errors::of_read(&error, version >= NOT_AVAILABLE_FROM))),
     };
-    if let Err(error_code) = check_epoch(broker, log, partition.current_leader_epoch) {
+    if let Err(error_code) = check_epoch(channel.leader_epoch(log.partition), partition.current_leader_epoch)
+    {
         return Asked::Known(failed(error_code));
     }
     let Ok(from) = u64::try_from(partition.fetch_offset).map(Offset) else {

@@ -34,7 +34,7 @@ pub(super) async fn answer(
         let log = broker
             .find_log(ChannelRef::Name(topic), asked.partition_index, Operation::Describe)
             .map_err(code)?;
-        check_epoch(broker, log, asked.current_leader_epoch)?;
+        check_epoch(broker.leader_epoch(log), asked.current_leader_epoch)?;
         Ok(query_of(asked.timestamp).map(|query| (log, query)))
     };
     let mut queries: Vec<Result<_, ErrorCode>> = Vec::new();

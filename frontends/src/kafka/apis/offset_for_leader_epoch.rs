@@ -38,7 +38,7 @@ async fn epoch_end(
 ) -> Result<OffsetForLeaderPartitionResult, ErrorCode> {
     let code = |error: BrokerError| errors::of_read(&error, true);
     let log = broker.find_log(ChannelRef::Name(topic), asked.partition, Operation::Describe).map_err(code)?;
-    check_epoch(broker, log, asked.current_leader_epoch)?;
+    check_epoch(broker.leader_epoch(log), asked.current_leader_epoch)?;
     let epoch = LeaderEpoch(asked.leader_epoch);
     let current = broker.leader_epoch(log);
     if asked.leader_epoch < 0 || current.is_some_and(|current| epoch > current) {
