@@ -7,6 +7,7 @@ import subprocess
 NODES = 3
 # A topic that a client creates by using it has as many.
 PARTITIONS = 4
+REPEATS_MAX = 3
 
 
 class Cluster:
@@ -30,15 +31,20 @@ class Cluster:
     def administer(self, *arguments, check=True):
         return self.run(*arguments, "--profile", self.dir / "client.toml", check=check)
 
-    def recreate(self, topic):
-        """Deletes a topic and creates it again."""
+    def delete(self, topic, repeats=0):
+        """Deletes a topic. Repeats the deletion while its outcome is unknown (E3106), as after an election."""
         try:
             self.administer("channel", "delete", topic)
         except AssertionError as error:
-            # Another scenario has killed the node, so the outcome is unknown. The topic may be gone already.
-            if "E3106" not in str(error):
+            if "E3106" in str(error) and repeats < REPEATS_MAX:
+                return self.delete(topic, repeats + 1)
+            # Only an earlier attempt explains that the topic does not exist (E2103).
+            if repeats == 0 or "E2103" not in str(error):
                 raise
-            self.administer("channel", "delete", topic, check=False)
+
+    def recreate(self, topic):
+        """Deletes a topic and creates it again."""
+        self.delete(topic)
         # A consumer that still asks for the topic may create it first.
         self.administer("channel", "create", topic, "--partitions", PARTITIONS, check=False)
 

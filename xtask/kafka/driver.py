@@ -73,11 +73,11 @@ class Driver:
 class Member:
     """A member of a consumer group, with all values that it has received."""
 
-    def __init__(self, driver, group, topic, reset):
+    def __init__(self, driver, group, topic, reset, session_ms=SESSION_MS):
         self.driver = driver
         self.values = []
         self.has_left = False
-        timing = {"session_ms": SESSION_MS, "heartbeat_ms": HEARTBEAT_MS}
+        timing = {"session_ms": session_ms, "heartbeat_ms": HEARTBEAT_MS}
         driver.join(group=group, topic=topic, reset=reset, **timing)
 
     def poll(self):

@@ -36,11 +36,11 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
     workspace.run(&scenarios.arguments([&tidelog, &folder]).arguments(arguments))
 }
 
-/// Builds the programs, and changes leaders under real producers.
-pub(crate) fn leader_changes(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
+/// Builds the programs, and runs a script that disturbs a cluster under real clients.
+pub(crate) fn disturb(workspace: &Workspace, script: &str, arguments: &[OsString]) -> Result<()> {
     steps::build(workspace)?;
     let folder = workspace.folder(Path::new(FOLDER))?;
-    let run = Program::new(install_python(workspace, &folder)?).arguments(["xtask/kafka/leader_changes.py"]);
+    let run = Program::new(install_python(workspace, &folder)?).arguments([format!("xtask/kafka/{script}")]);
     let tidelog = workspace.target.join("debug/tidelog");
     workspace.run(&run.arguments([&tidelog, &folder]).arguments(arguments))
 }

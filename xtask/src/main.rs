@@ -21,7 +21,7 @@ use std::process::ExitCode;
 use crate::programs::{Failure, Result, Workspace};
 
 /// Every task with its options and its purpose, as `--help` prints them.
-const TASKS: [(&str, &str); 22] = [
+const TASKS: [(&str, &str); 23] = [
     ("demo [ARGS]", "build the programs, then kill the leader of a cluster while a client writes to it"),
     ("test", "build the programs, then run every test of the workspace"),
     (
@@ -57,6 +57,10 @@ const TASKS: [(&str, &str); 22] = [
     (
         "kafka-leader-changes [ARGS]",
         "change leaders under librdkafka and Java producers, then compare reports and logs: --changes N, --seed N",
+    ),
+    (
+        "kafka-rolling-restart",
+        "restart each node under consumer groups: no rebalance, and no record read twice",
     ),
     (
         "kafka-suite --librdkafka DIR [N...]",
@@ -107,7 +111,10 @@ fn run(name: &str, mut options: pico_args::Arguments) -> Result<()> {
     match name {
         "demo" => steps::demo(&workspace, &options.finish()),
         "kafka-clients" => kafka_clients::run(&workspace, &options.finish()),
-        "kafka-leader-changes" => kafka_clients::leader_changes(&workspace, &options.finish()),
+        "kafka-leader-changes" => kafka_clients::disturb(&workspace, "leader_changes.py", &options.finish()),
+        "kafka-rolling-restart" => {
+            kafka_clients::disturb(&workspace, "rolling_restart.py", &options.finish())
+        }
         "kafka-suite" => {
             let source = options.value_from_os_str("--librdkafka", |source| std::path::absolute(source))?;
             kafka_clients::suite(&workspace, &source, &options.finish())

@@ -126,9 +126,14 @@ class Client:
     def join(self, group, topic, reset, session_ms, heartbeat_ms):
         # With the newer group protocol, the broker chooses these times.
         times = {"session.timeout.ms": session_ms, "heartbeat.interval.ms": heartbeat_ms}
-        settings = self.servers | (self.settings or times)
+        settings = self.servers | self.settings | ({} if "group.protocol" in self.settings else times)
         consumer = Consumer(settings | {"group.id": group, "auto.offset.reset": reset})
-        consumer.subscribe([topic])
+        self.callbacks = []
+
+        def note(_consumer, places):
+            self.callbacks.append(places)
+
+        consumer.subscribe([topic], on_assign=note, on_revoke=note, on_lost=note)
 
         def poll():
             found = consumer.consume(500, POLL_MS / 1_000)
@@ -145,6 +150,9 @@ class Client:
 
     def assigned(self):
         return self.member.partitions
+
+    def rebalances(self):
+        return len(self.callbacks)
 
     def leave(self):
         self.member.leave()

@@ -2,9 +2,20 @@
 
 import sys
 
-from kafka import KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
+from kafka import ConsumerRebalanceListener, KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, NewTopic
 from serve import CHECK_SECONDS, POLL_MS, SECONDS_MAX, Member, decode, encode, login, serve
+
+
+class Listener(ConsumerRebalanceListener):
+    """Counts how often a member gets or loses partitions."""
+
+    callbacks = 0
+
+    def on_partitions_assigned(self, _places):
+        self.callbacks += 1
+
+    on_partitions_revoked = on_partitions_lost = on_partitions_assigned
 
 
 class Client:
@@ -58,13 +69,14 @@ class Client:
 
     def join(self, group, topic, reset, session_ms, heartbeat_ms):
         consumer = KafkaConsumer(
-            topic,
             **self.settings,
             group_id=group,
             auto_offset_reset=reset,
             session_timeout_ms=session_ms,
             heartbeat_interval_ms=heartbeat_ms,
         )
+        self.listener = Listener()
+        consumer.subscribe([topic], listener=self.listener)
 
         def poll():
             found = consumer.poll(timeout_ms=POLL_MS)
@@ -80,6 +92,9 @@ class Client:
 
     def assigned(self):
         return self.member.partitions
+
+    def rebalances(self):
+        return self.listener.callbacks
 
     def leave(self):
         self.member.leave()

@@ -25,6 +25,9 @@ The drivers for confluent-kafka and Java have three more commands, for `leader_c
 | `delivered` | | the number of records that were reported as delivered |
 | `finish` | | ends the stream and waits for all reports. Returns the delivered values, and the errors |
 
+The drivers for confluent-kafka and kafka-python have the command `rebalances`, for `rolling_restart.py`. It
+returns how often the client has told the member that it gets or loses partitions.
+
 The `topic` of `join` is a pattern if it begins with `^`. Only clients with `group.protocol=consumer` need
 to know that.
 
