@@ -4,15 +4,15 @@
 //! thread and take turns. The last column is the whole time that a connection waits if another thread
 //! does both, as for a compressed batch in a node.
 //!
-//! The records are events in JSON with random fields. The report is a table in Markdown.
+//! The records are events in JSON with random fields. The report has the medians.
 
-use std::fmt;
 use std::hint::black_box;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use serde::Serialize;
-use tidelog_tools::figures::median;
+use tidelog_tools::measure::figures::{float, median, rounded};
+use tidelog_tools::measure::report::Report;
 use tidelog_wire::batch::{Batch, BatchLimits, Codec};
 use tidelog_wire::ids::TimestampMs;
 use tidelog_wire::limits::DECOMPRESSED_BYTES_MAX;
@@ -20,7 +20,6 @@ use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, verify};
 use tokio::runtime::Runtime;
 
 use crate::clock::time_of;
-use crate::error::{Doing as _, Result};
 use crate::options::Options;
 
 /// Records of a batch: about 1 KiB, 16 KiB as in a Java producer, and almost 1 MiB. The builder would not
@@ -29,32 +28,15 @@ const COUNTS: [u32; 3] = [6, 100, 6_000];
 /// Rounds for each batch.
 const SAMPLES: u64 = 1_000;
 
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct CodecsReport {
-    lines: Vec<Line>,
-}
-
-/// The medians for one batch.
-#[derive(Clone, Debug, Serialize)]
-struct Line {
-    codec: &'static str,
-    records: u32,
-    batch_bytes: usize,
-    decompressed_bytes: u32,
-    checksum_us: f64,
-    verify_us: f64,
-    other_thread_us: f64,
-}
-
-pub(crate) fn run(options: &Options) -> Result<CodecsReport> {
+pub(crate) fn run(options: &Options) -> Result<Report> {
     measure(options.plan(SAMPLES).samples)
 }
 
-fn measure(samples: u64) -> Result<CodecsReport> {
-    let runtime = tokio::runtime::Builder::new_current_thread().build().doing("start a runtime")?;
+fn measure(samples: u64) -> Result<Report> {
+    let runtime = tokio::runtime::Builder::new_current_thread().build().context("start a runtime")?;
     let cases = Codec::ALL.into_iter().flat_map(|codec| COUNTS.map(|count| (codec, count)));
     let lines = cases.map(|(codec, count)| line(&runtime, &events(codec, count)?, samples));
-    Ok(CodecsReport { lines: lines.collect::<Result<_>>()? })
+    Ok(Report::of("bench", "codecs").table("batches", lines.collect::<Result<Vec<_>>>()?))
 }
 
 fn events(codec: Codec, count: u32) -> Result<Batch> {
@@ -67,23 +49,23 @@ fn events(codec: Codec, count: u32) -> Result<Batch> {
             r#"{{"order":"{order:016x}","time":{time},"state":"paid","cents":{cents},"currency":"EUR","item":"article-{item}","source":"web"}}"#
         );
         let pushed = builder.push(TimestampMs(time), Some(key.as_bytes()), Some(value.as_bytes()), &[]);
-        if pushed.doing("make a record")? != Pushed::Taken {
+        if pushed.context("make a record")? != Pushed::Taken {
             break;
         }
     }
-    builder.build(None).doing("make a batch")
+    builder.build(None).context("make a batch")
 }
 
 fn parsed(bytes: &Bytes) -> Result<Batch> {
-    Batch::parse(black_box(bytes.clone()), BatchLimits::CAP).doing("check a batch")
+    Batch::parse(black_box(bytes.clone()), BatchLimits::CAP).context("check a batch")
 }
 
 /// Returns the decompressed size.
 fn verified(batch: &Batch) -> Result<usize> {
-    Ok(verify(black_box(batch), DECOMPRESSED_BYTES_MAX).doing("verify records")?.bytes)
+    Ok(verify(black_box(batch), DECOMPRESSED_BYTES_MAX).context("verify records")?.bytes)
 }
 
-fn line(runtime: &Runtime, batch: &Batch, samples: u64) -> Result<Line> {
+fn line(runtime: &Runtime, batch: &Batch, samples: u64) -> Result<Report> {
     let (mut checksum, mut records, mut other_thread) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..samples {
         checksum.push(time_of(|| parsed(batch.bytes()))?);
@@ -91,38 +73,19 @@ fn line(runtime: &Runtime, batch: &Batch, samples: u64) -> Result<Line> {
         let bytes = batch.bytes().clone();
         other_thread.push(time_of(|| {
             let both = runtime.spawn_blocking(move || verified(&parsed(&bytes)?));
-            runtime.block_on(both).doing("wait for a thread")?
+            runtime.block_on(both).context("wait for a thread")?
         })?);
     }
-    let median_us = |times: Vec<Duration>| median(&times).as_secs_f64() * 1e6;
-    Ok(Line {
-        codec: batch.codec().name(),
-        records: batch.count(),
-        batch_bytes: batch.bytes().len(),
-        decompressed_bytes: u32::try_from(verified(batch)?).doing("count bytes")?,
-        checksum_us: median_us(checksum),
-        verify_us: median_us(records),
-        other_thread_us: median_us(other_thread),
-    })
-}
-
-impl fmt::Display for CodecsReport {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(
-            out,
-            "| codec | records | bytes sent | decompressed | checksum, us | records, us | MB/s decompressed | both on another thread, us |"
-        )?;
-        writeln!(out, "|---|---:|---:|---:|---:|---:|---:|---:|")?;
-        self.lines.iter().try_for_each(|line| {
-            let Line { codec, records, batch_bytes, decompressed_bytes, checksum_us, verify_us, .. } = line;
-            writeln!(
-                out,
-                "| {codec} | {records} | {batch_bytes} | {decompressed_bytes} | {checksum_us:.1} | {verify_us:.1} | {:.0} | {:.0} |",
-                f64::from(*decompressed_bytes) / verify_us,
-                line.other_thread_us,
-            )
-        })
-    }
+    let median_us = |times: &[Duration]| median(times).as_secs_f64() * 1e6;
+    let decompressed = verified(batch)?;
+    Ok(Report::of("codec", batch.codec().name())
+        .with("records", batch.count())
+        .with("batch_bytes", batch.bytes().len())
+        .with("decompressed_bytes", decompressed)
+        .with("checksum_us", rounded(median_us(&checksum), 1))
+        .with("verify_us", rounded(median_us(&records), 1))
+        .with("decompressed_mb_per_s", (float(decompressed) / median_us(&records)).round())
+        .with("other_thread_us", median_us(&other_thread).round()))
 }
 
 #[cfg(test)]
@@ -131,13 +94,13 @@ mod tests {
 
     #[test]
     fn every_codec_is_measured_with_the_same_records() {
-        let report = measure(1).unwrap();
-        let of_codecs: Vec<_> = report.lines.chunks(COUNTS.len()).collect();
+        let report = serde_json::to_value(measure(1).unwrap()).unwrap();
+        let of_codecs: Vec<_> = report["batches"].as_array().unwrap().chunks(COUNTS.len()).collect();
         assert_eq!(of_codecs.len(), Codec::ALL.len());
         for (lines, codec) in of_codecs.iter().zip(Codec::ALL) {
-            assert!(lines.iter().all(|line| line.codec == codec.name()), "{report}");
-            assert_eq!(lines.iter().map(|line| line.records).collect::<Vec<_>>(), COUNTS);
-            assert_eq!(lines[2].decompressed_bytes, of_codecs[0][2].decompressed_bytes);
+            assert!(lines.iter().all(|line| line["codec"] == codec.name()), "{report}");
+            assert_eq!(lines.iter().map(|line| line["records"].clone()).collect::<Vec<_>>(), COUNTS);
+            assert_eq!(lines[2]["decompressed_bytes"], of_codecs[0][2]["decompressed_bytes"]);
         }
     }
 }

@@ -7,18 +7,16 @@
 use std::path::Path;
 use std::time::Duration;
 
-use bytes::Bytes;
+use anyhow::{Context as _, Result};
 use tidelog_engine::{Log, Retention};
-use tidelog_tools::payload::Payload;
+use tidelog_tools::measure::payload::Payload;
+use tidelog_tools::measure::report::Report;
 
-use crate::baseline::{SYNC, SyncBaseline};
-use crate::clock;
-use crate::error::{Doing as _, Result};
 use crate::options::Options;
-use crate::peers::{self, Store};
-use crate::report::{Report, Section, Shared, Target};
-use crate::rounds::{Operation, Stop, measure};
-use crate::writers::{self, Case};
+use crate::rounds::{SYNC, measure, sync_baseline};
+use crate::slices::Total;
+use crate::writers::{self, Append, Case};
+use crate::{clock, new_folder};
 
 /// Rounds by default.
 const SAMPLES: u64 = 10_000;
@@ -28,77 +26,52 @@ const WRITERS: usize = 16;
 /// The time for each case of several threads, per sample of a single thread.
 const SHARED_MICROSECONDS: u64 = 500;
 
-/// A log, as its README shows it.
-struct Tidelog {
-    log: Log,
-    record: Bytes,
-}
-
-impl Store for Tidelog {
-    fn name(&self) -> &'static str {
-        "tidelog"
-    }
-
-    fn append(&self) -> Result<()> {
-        self.log.append([&self.record]).doing("append to tidelog")?;
-        Ok(())
-    }
-}
-
 /// Measures everything. Its data is in a new folder below `folder`, which it removes again.
 pub(crate) fn run(options: &Options, folder: &Path) -> Result<Report> {
-    let new = tempfile::Builder::new().prefix("bench-embedded-").tempdir_in(folder).doing("make a folder")?;
-    let payload = Payload::new(1, RECORD_BYTES)?;
-    let log = Log::open(new.path().join("tidelog"), Retention::All).doing("open a log")?;
-    let mut stores: Vec<Box<dyn Store>> = vec![Box::new(Tidelog { log, record: payload.value.clone() })];
-    stores.extend(peers::all(new.path(), &payload.value)?);
+    let new = new_folder(folder)?;
+    let Payload { value, batch } = Payload::new(1, RECORD_BYTES)?;
+    let log = Log::open(new.path().join("tidelog"), Retention::All).context("open a log")?;
+    let ours: Box<Append<'_>> = Box::new(|_| log.append([&value]).map(drop).context("append to tidelog"));
+    let stores = [("tidelog", ours)].into_iter();
+    #[cfg(feature = "peers")]
+    let stores = stores.chain(crate::peers::all(new.path(), &value)?);
+    let stores: Vec<_> = stores.collect();
 
     let plan = options.plan(SAMPLES);
-    let bytes = payload.batch.bytes();
-    let mut baseline = SyncBaseline::prepare(new.path(), bytes.clone())?;
-    let append = |store| move || clock::time_of(|| Store::append(store));
-    let mut appends: Vec<_> = stores.iter().map(|store| append(store.as_ref())).collect();
-    let mut sync = || baseline.once();
-    let mut turns: Vec<Operation<'_>> = vec![(SYNC, &mut sync)];
-    for (store, append) in stores.iter().zip(&mut appends) {
-        turns.push((store.name(), append));
+    let mut operations = vec![(SYNC, sync_baseline(&new.path().join("sync"), batch.bytes().clone())?)];
+    for (name, append) in &stores {
+        operations.push((name, Box::new(|| clock::time_of(|| append(0)))));
     }
-    let measured = measure(&mut turns, &plan, &Stop::default())?;
-    let mut report = Report::new("embedded");
-    let section = report.add(RECORD_BYTES, bytes.len(), &measured, &[])?;
+    let measured = measure(operations, &plan)?;
+    let ratios = measured.get(1).zip(measured.first()).and_then(|(ours, sync)| ours.over(sync));
+    let name = "1 thread, time over that of a plain write and fdatasync (p50)";
+    let alone = ratios.map(|[p50, _]| Report::at_most(name, p50, 1.15));
 
-    let appends: Vec<_> = stores.iter().map(|store| move |_| store.append()).collect();
-    let cases: Vec<Case<'_>> = stores
-        .iter()
-        .zip(&appends)
-        .flat_map(|(store, append)| {
-            [1, WRITERS].map(|writers| Case { name: store.name(), writers, append, syncs: None })
-        })
-        .collect();
+    let cases =
+        stores.iter().flat_map(|(name, append)| [1, WRITERS].map(|writers| Case { name, writers, append }));
+    let cases: Vec<Case<'_>> = cases.collect();
     let length = Duration::from_micros(SHARED_MICROSECONDS.saturating_mul(plan.samples));
-    section.shared = writers::measure(&cases, length, || Ok(()))?;
-    aim(section);
-    Ok(report)
+    let totals = writers::measure(&cases, length, || Ok(()), || 0)?;
+    Ok(Report::of("bench", "embedded: one record in each batch")
+        .with("record_bytes", RECORD_BYTES)
+        .with("batch_bytes", batch.bytes().len())
+        .table("latencies", measured.iter().map(|series| series.row(measured.first())))
+        .table("writers", writers::rows(&cases, &totals))
+        .table("targets", alone.into_iter().chain(targets(&cases, &totals))))
 }
 
-fn aim(section: &mut Section) {
-    let own = section.rows.iter().find(|row| row.name == "tidelog").and_then(|row| row.ratio_to_baseline);
-    if let Some(ratio) = own {
-        let name = "1 thread, time over that of a plain write and fdatasync (p50)";
-        section.targets.push(Target::at_most(name, ratio.p50, 1.15));
-    }
-    let of = |shared: &&Shared| shared.writers == WRITERS;
-    let rates: Vec<(&str, f64)> =
-        section.shared.iter().filter(of).map(|shared| (shared.name, shared.appends_per_second)).collect();
-    let Some(((_, own), others)) = rates.split_first() else { return };
-    let best = others.iter().map(|(_, rate)| *rate).fold(0.0, f64::max);
-    let redb = others.iter().find(|(name, _)| *name == "redb").map_or(0.0, |(_, rate)| *rate);
-    let aims = [
-        ("16 threads, appends over those of the best other store", best, 1.0),
-        ("16 threads, appends over those of redb", redb, 2.0),
+/// The targets for many threads, if other stores were measured.
+fn targets(cases: &[Case<'_>], totals: &[Total<1>]) -> Vec<Report> {
+    let shared = cases.iter().zip(totals).filter(|(case, _)| case.writers == WRITERS);
+    let rates: Vec<(&str, f64)> = shared.map(|(case, total)| (case.name, total.per_second())).collect();
+    let Some(((_, own), others)) = rates.split_first() else { return Vec::new() };
+    let best = others.iter().map(|(_, rate)| *rate).reduce(f64::max);
+    let redb = others.iter().find(|(name, _)| *name == "redb").map(|(_, rate)| *rate);
+    let targets = [
+        best.map(|best| {
+            Report::at_least("16 threads, appends over those of the best other store", own / best, 1.0)
+        }),
+        redb.map(|redb| Report::at_least("16 threads, appends over those of redb", own / redb, 2.0)),
     ];
-    let targets = aims.into_iter().filter(|(_, other, _)| *other > 0.0);
-    let targets: Vec<Target> =
-        targets.map(|(name, other, bound)| Target::at_least(name, own / other, bound)).collect();
-    section.targets.extend(targets);
+    targets.into_iter().flatten().collect()
 }

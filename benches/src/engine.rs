@@ -11,22 +11,20 @@
 mod bulk;
 mod many;
 mod others;
-mod ours;
+pub(crate) mod ours;
 
 use std::path::Path;
 use std::time::Duration;
 
-use tidelog_tools::payload::Payload;
+use anyhow::Result;
+use tidelog_tools::measure::payload::Payload;
+use tidelog_tools::measure::report::Report;
 use tidelog_wire::limits::KIB;
 
-use crate::baseline::{SYNC, SyncBaseline};
-use crate::error::{Doing as _, Result};
+use crate::new_folder;
 use crate::options::Options;
-use crate::report::{Report, Section, Target};
-use crate::rounds::{Operation, Plan, Stop, measure};
+use crate::rounds::{Plan, SYNC, measure, sync_baseline};
 
-/// Sizes of the record's value.
-const SIZES: [usize; 2] = [1 << 10, 64 << 10];
 /// Rounds by default: enough for a 99.9th percentile.
 const SAMPLES: u64 = 20_000;
 /// The time for each number of writers, per sample of a single writer.
@@ -35,86 +33,55 @@ const SHARED_MICROSECONDS: u64 = 150;
 const BULK_ROUNDS_MAX: u64 = 300;
 /// Appends whose system calls are counted.
 const COUNTED: u64 = 1000;
-/// Names of operations in reports.
-const APPEND: &str = "engine append + sync";
+/// Name of the operation that has no baseline, because it does not sync.
 const APPLY: &str = "engine append, not synced";
 /// Batches larger than 1 KiB get this fraction of the samples.
 const LARGE_SAMPLES_PART: u64 = 4;
 
 /// Measures everything. Its data is in a new folder below `folder`, which it removes again.
 pub(crate) fn run(options: &Options, folder: &Path) -> Result<Report> {
-    let stop = Stop::default();
-    let mut report = Report::new("engine");
-    for size in SIZES {
-        let plan = options.plan(SAMPLES);
-        let large = size > KIB;
-        let samples = if large { plan.samples.div_ceil(LARGE_SAMPLES_PART) } else { plan.samples };
-        let section = appends(&mut report, size, &Plan { samples, ..plan }, folder, &stop)?;
-        if large {
-            continue;
-        }
-        let length = Duration::from_micros(SHARED_MICROSECONDS.saturating_mul(samples));
-        let new = new_folder(folder)?;
-        section.shared = many::measure(new.path(), &Payload::new(1, size)?, length)?;
-        let new = new_folder(folder)?;
-        section.rates = bulk::measure_all(new.path(), samples.min(BULK_ROUNDS_MAX), &stop)?;
-        aim(section);
-    }
-    Ok(report)
+    let plan = options.plan(SAMPLES);
+    let (small, ratios) = appends(KIB, &plan, folder)?;
+    let length = Duration::from_micros(SHARED_MICROSECONDS.saturating_mul(plan.samples));
+    let writers = many::measure(new_folder(folder)?.path(), &Payload::new(1, KIB)?, length)?;
+    let rates = bulk::measure_all(new_folder(folder)?.path(), plan.samples.min(BULK_ROUNDS_MAX))?;
+    let (rates, of_rates): (Vec<_>, Vec<_>) = rates.into_iter().unzip();
+    let of_appends = ratios.into_iter().flat_map(|[p50, p99]| {
+        [
+            Report::at_most("durable append of 1 KiB, p50 over the baseline's", p50, 1.15),
+            Report::at_most("durable append of 1 KiB, p99 over the baseline's", p99, 1.5),
+        ]
+    });
+    let small =
+        small.table("writers", writers).table("rates", rates).table("targets", of_appends.chain(of_rates));
+    let samples = plan.samples.div_ceil(LARGE_SAMPLES_PART);
+    let (large, _) = appends(64 * KIB, &Plan { samples, ..plan }, folder)?;
+    Ok(Report::of("bench", "engine: one record in each batch").parts(vec![small, large]))
 }
 
-/// Single durable appends, one writer.
-fn appends<'a>(
-    report: &'a mut Report,
-    size: usize,
-    plan: &Plan,
-    folder: &Path,
-    stop: &Stop,
-) -> Result<&'a mut Section> {
-    let payload = Payload::new(1, size)?;
+/// Single durable appends, one writer. Also returns the ratios of the engine to the baseline.
+fn appends(size: usize, plan: &Plan, folder: &Path) -> Result<(Report, Option<[f64; 2]>)> {
+    let batch = Payload::new(1, size)?.batch;
     let new = new_folder(folder)?;
     let at = |name: &str| new.path().join(name);
-    let bytes = payload.batch.bytes();
-    let mut baseline = SyncBaseline::prepare(new.path(), bytes.clone())?;
-    let append = ours::Append::open(&at("embedded"), payload.batch.clone())?;
-    let raft_engine = others::RaftEngine::open(&at("raft-engine"), bytes.clone(), 1)?;
-    let mut apply = ours::Apply::open(&at("applied"), payload.batch.clone())?;
-    let mut operations: [Operation<'_>; 4] = [
-        (SYNC, &mut || baseline.once()),
-        (APPEND, &mut || append.once()),
-        ("raft-engine append + sync", &mut || raft_engine.once()),
-        (APPLY, &mut || apply.once()),
+    let append = ours::Append::open(&at("embedded"), batch.clone())?;
+    let raft_engine = others::RaftEngine::open(&at("raft-engine"), batch.bytes().clone(), 1)?;
+    let operations = vec![
+        (SYNC, sync_baseline(&at("sync"), batch.bytes().clone())?),
+        ("engine append + sync", Box::new(|| append.once())),
+        ("raft-engine append + sync", Box::new(|| raft_engine.once())),
+        (APPLY, ours::apply(&at("applied"), batch.clone())?),
     ];
-    let measured = measure(&mut operations, plan, stop)?;
-    let calls = append.calls_of(COUNTED)?;
-    let section = report.add(size, bytes.len(), &measured, &[APPLY])?;
-    section.notes.push(format!(
-        "{COUNTED} durable appends: {} write calls, {} syncs, zeros ahead {} times, {} allocations",
-        calls.writes, calls.syncs, calls.prefills, calls.allocations
-    ));
-    Ok(section)
-}
-
-/// Adds the targets for records of 1 KiB.
-fn aim(section: &mut Section) {
-    let append = section.rows.iter().find(|row| row.name == APPEND).and_then(|row| row.ratio_to_baseline);
-    if let Some(ratio) = append {
-        section.targets.push(Target::at_most(
-            "durable append of 1 KiB, p50 over the baseline's",
-            ratio.p50,
-            1.15,
-        ));
-        section.targets.push(Target::at_most(
-            "durable append of 1 KiB, p99 over the baseline's",
-            ratio.p99,
-            1.5,
-        ));
-    }
-    for rate in &section.rates {
-        section.targets.push(Target::at_least(&format!("{}, over raw", rate.name), rate.ratio, 0.7));
-    }
-}
-
-fn new_folder(folder: &Path) -> Result<tempfile::TempDir> {
-    tempfile::Builder::new().prefix("bench-engine-").tempdir_in(folder).doing("make a folder")
+    let measured = measure(operations, plan)?;
+    let (sync, calls) = (measured.first(), append.calls_of(COUNTED)?);
+    let calls = Report::of("durable_appends", COUNTED)
+        .with("writes", calls.writes)
+        .with("syncs", calls.syncs)
+        .with("prefills", calls.prefills)
+        .with("allocations", calls.allocations);
+    let report = Report::of("record_bytes", size)
+        .with("batch_bytes", batch.bytes().len())
+        .table("latencies", measured.iter().map(|series| series.row(sync.filter(|_| series.name != APPLY))))
+        .table("calls", [calls]);
+    Ok((report, measured.get(1).zip(sync).and_then(|(ours, sync)| ours.over(sync))))
 }

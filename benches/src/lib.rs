@@ -12,44 +12,40 @@
 //! - [`open`], only if it is named: opening a large log, many logs and many segments, and the
 //!   memory that they use.
 //!
-//! 1. All operations take turns, the baselines too: see `rounds`.
-//! 2. The time of an operation is divided by that of its baseline in the same rounds: see `report`.
+//! 1. All operations take turns, the baselines too: see `rounds` and `slices`.
+//! 2. The time of an operation is divided by that of its baseline in the same rounds.
 //! 3. Each run stops the processes that it started and removes the files that it wrote, also after
-//!    an error: see `nodes`.
+//!    an error: see `kafka::node`.
 //!
 //! The data is in cargo's target directory, and so on a disk and not in memory.
 //!
 //! Not here: acknowledged appends to a cluster, see `tidelog bench append`.
 
-mod baseline;
 mod clock;
 mod codecs;
 mod embedded;
 mod engine;
-mod error;
 mod kafka;
-mod nodes;
 mod open;
 mod options;
+#[cfg(feature = "peers")]
 mod peers;
-mod report;
 mod rounds;
+mod slices;
 mod storage;
 mod writers;
 
-use std::fmt::Display;
 use std::path::Path;
 use std::process::ExitCode;
 
-use serde::Serialize;
-
+use anyhow::{Context as _, Result};
 use clap::{Parser as _, ValueEnum as _};
 pub use options::{Bench, Options};
-
-use crate::error::{Doing as _, Result};
+use tempfile::TempDir;
 
 /// Runs `bench` with the arguments of the command line and prints its report. Its data is in
-/// `folder`, which is created if needed.
+/// `folder`, which is created if needed. After an error it prints no figures, because half a run means
+/// nothing.
 #[must_use]
 pub fn run(bench: Bench, folder: &str) -> ExitCode {
     match try_run(bench, Path::new(folder)) {
@@ -59,7 +55,7 @@ pub fn run(bench: Bench, folder: &str) -> ExitCode {
         }
         Err(error) => {
             let name = bench.to_possible_value();
-            eprintln!("{}: {error}", name.as_ref().map_or("", |name| name.get_name()));
+            eprintln!("{}: {error:#}", name.as_ref().map_or("", |name| name.get_name()));
             ExitCode::FAILURE
         }
     }
@@ -76,27 +72,20 @@ fn try_run(bench: Bench, folder: &Path) -> Result<Option<String>> {
     if !options.selects(bench) {
         return Ok(None);
     }
-    make_folder(folder).doing("make the folder for data")?;
-    match bench {
-        Bench::Engine => shown(&engine::run(&options, folder)?, &options),
-        Bench::Kafka => shown(&kafka::run(&options, folder)?, &options),
-        Bench::Codecs => shown(&codecs::run(&options)?, &options),
-        Bench::Embedded => shown(&embedded::run(&options, folder)?, &options),
+    tidelog_tools::files::create_folder(folder)?;
+    let report = match bench {
+        Bench::Engine => engine::run(&options, folder)?,
+        Bench::Kafka => kafka::run(&options, folder)?,
+        Bench::Codecs => codecs::run(&options)?,
+        Bench::Embedded => embedded::run(&options, folder)?,
         // criterion drives it: see `benches/micro.rs`.
-        Bench::Micro => Ok(None),
-        Bench::Open => shown(&open::run(&options, folder)?, &options),
-    }
+        Bench::Micro => return Ok(None),
+        Bench::Open => open::run(&options, folder)?,
+    };
+    Ok(Some(if options.json { serde_json::to_string(&report)? } else { report.to_string() }))
 }
 
-fn shown(report: &(impl Serialize + Display), options: &Options) -> Result<Option<String>> {
-    Ok(Some(if options.json {
-        serde_json::to_string(report).doing("write JSON")?
-    } else {
-        report.to_string()
-    }))
-}
-
-#[expect(clippy::disallowed_methods, reason = "owns the folder in which all data of a run lies")]
-fn make_folder(folder: &Path) -> std::io::Result<()> {
-    std::fs::create_dir_all(folder)
+/// Creates a folder below `parent`. Dropping the result removes it.
+fn new_folder(parent: &Path) -> Result<TempDir> {
+    TempDir::with_prefix_in("bench-", parent).context("make a folder")
 }

@@ -16,17 +16,17 @@
 pub(crate) mod build;
 pub(crate) mod child;
 
-use std::fmt;
 use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
-use serde::Serialize;
+use anyhow::Result;
 use tidelog_engine::log::recovery::Mode;
 use tidelog_engine::replica::LogConfig;
-use tidelog_tools::figures::{median, milliseconds};
+use tidelog_tools::measure::figures::{median, milliseconds};
+use tidelog_tools::measure::report::Report;
 
-use crate::error::{Doing as _, Result};
+use crate::new_folder;
 use crate::options::Options;
 use build::{CONFIG_SMALL, Directory};
 use child::Opened;
@@ -44,36 +44,8 @@ const GIB: u64 = 1 << 30;
 const SEGMENT_BYTES: u64 = GIB;
 const SEGMENT_BYTES_QUICK: u64 = 64 << 20;
 
-/// The figures of one size.
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct Row {
-    name: String,
-    logs: u64,
-    segments: u64,
-    /// Bytes that recovery verified.
-    walked_bytes: u64,
-    /// Medians.
-    cold_ms: f64,
-    warm_ms: f64,
-    /// After a warm opening.
-    resident_kib: u64,
-    heap_bytes: u64,
-    /// The same per log, or per segment of a single log.
-    heap_bytes_each: u64,
-    /// Figures to compare with.
-    note: String,
-}
-
-#[derive(Clone, Debug, PartialEq, Serialize)]
-pub(crate) struct OpenReport {
-    bench: &'static str,
-    /// Openings of each kind.
-    runs: usize,
-    rows: Vec<Row>,
-}
-
 /// Measures everything. Its data is in new folders below `folder`, which it removes again.
-pub(crate) fn run(options: &Options, folder: &Path) -> Result<OpenReport> {
+pub(crate) fn run(options: &Options, folder: &Path) -> Result<Report> {
     let quick = options.quick;
     let part = if quick { QUICK_PART } else { 1 };
     let mut open = Open { runs: if quick { RUNS_QUICK } else { RUNS }, folder, rows: Vec::new() };
@@ -83,13 +55,15 @@ pub(crate) fn run(options: &Options, folder: &Path) -> Result<OpenReport> {
     open.many(Mode::Consensus, LOGS / part, "logs, consensus", Directory::grow_logs)?;
     open.many(Mode::Embedded, LOGS / part, "logs, embedded", Directory::grow_shared_logs)?;
     open.many(Mode::Consensus, SEGMENTS / part, "segments, consensus", Directory::grow_segments)?;
-    Ok(OpenReport { bench: "open", runs: open.runs, rows: open.rows })
+    Ok(Report::of("bench", "open: medians, each opening in a process of its own")
+        .with("runs", open.runs)
+        .table("rows", open.rows))
 }
 
 struct Open<'a> {
     runs: usize,
     folder: &'a Path,
-    rows: Vec<Row>,
+    rows: Vec<Report>,
 }
 
 /// A quarter, half, and all of `count`.
@@ -106,14 +80,10 @@ impl Open<'_> {
             // The system does not drop unsynced pages from its cache.
             build::settle(&dir.root)?;
             let last = dir.last_segment()?;
-            let baseline = self.median(|| {
-                build::forget(&dir.root)?;
-                build::read_through(&last)
-            })?;
+            let read = |_| build::forget(&dir.root).and_then(|()| build::read_through(&last));
+            let baseline = median(&(0..self.runs).map(read).collect::<Result<Vec<_>>>()?);
             let name = format!("{segments} x {} MiB, unclean stop", segment_bytes >> 20);
-            let tear = || dir.tear(&last);
-            let note = format!("cold baseline, reading the last segment: {:.1} ms", milliseconds(baseline));
-            self.measure(&dir, config, name, tear, note)?;
+            self.measure(&dir, config, &name, || dir.tear(&last), Some(baseline))?;
         }
         Ok(())
     }
@@ -131,14 +101,13 @@ impl Open<'_> {
         for to in sizes(all) {
             grow(&dir, from..to)?;
             from = to;
-            self.measure(&dir, CONFIG_SMALL, format!("{to} {what}"), || Ok(()), String::new())?;
+            self.measure(&dir, CONFIG_SMALL, &format!("{to} {what}"), || Ok(()), None)?;
         }
         Ok(())
     }
 
     fn directory(&self, mode: Mode) -> Result<(tempfile::TempDir, Directory)> {
-        let folder = tempfile::Builder::new().prefix("bench-open-").tempdir_in(self.folder);
-        let folder = folder.doing("make a folder")?;
+        let folder = new_folder(self.folder)?;
         let dir = Directory::format(folder.path().join("data"), mode)?;
         Ok((folder, dir))
     }
@@ -147,9 +116,9 @@ impl Open<'_> {
         &mut self,
         dir: &Directory,
         config: LogConfig,
-        name: String,
+        name: &str,
         prepare: impl Fn() -> Result<()>,
-        note: String,
+        baseline: Option<Duration>,
     ) -> Result<()> {
         let (mut cold, mut warm) = (Vec::new(), Vec::new());
         build::settle(&dir.root)?;
@@ -161,69 +130,26 @@ impl Open<'_> {
             prepare()?;
             warm.push(child::open_in_a_process(dir, config)?);
         }
-        let median_ms = |all: &[Opened]| {
-            let times: Vec<_> = all.iter().map(|opened| Duration::from_micros(opened.open_us)).collect();
-            milliseconds(median(&times))
-        };
+        let median_ms =
+            |all: &[Opened]| milliseconds(median(&Vec::from_iter(all.iter().map(|one| one.took))));
         let one = warm.last().cloned().unwrap_or_default();
         let each = if one.logs > 1 { one.logs } else { one.segments };
-        let note = match one.look_us {
-            Some(us) => {
-                format!("looking at every segment, warm: {:.1} ms", milliseconds(Duration::from_micros(us)))
-            }
-            None => note,
-        };
-        let row = Row {
-            name,
-            logs: one.logs,
-            segments: one.segments,
-            walked_bytes: one.walked_bytes,
-            cold_ms: median_ms(&cold),
-            warm_ms: median_ms(&warm),
-            resident_kib: one.resident_kib,
-            heap_bytes: one.heap_bytes,
-            heap_bytes_each: one.heap_bytes / each.max(1),
-            note,
-        };
+        let row = Report::of("opened", name)
+            .with("logs", one.logs)
+            .with("segments", one.segments)
+            .with("cold_ms", median_ms(&cold))
+            .with("warm_ms", median_ms(&warm))
+            // The bytes that recovery verified, and a plain, cold read of the last segment.
+            .with("walked_mib", one.walked_bytes >> 20)
+            .with("baseline_ms", baseline.map(milliseconds))
+            // The memory after a warm opening, also for each log, or for each segment of a single log.
+            .with("resident_kib", one.resident_kib)
+            .with("heap_kib", one.heap_bytes >> 10)
+            .with("heap_bytes_each", one.heap_bytes / each.max(1))
+            .with("all_headers_ms", one.all_headers.map(milliseconds));
         // A run takes minutes, so it shows its progress.
-        eprintln!("{row}");
+        eprintln!("{name}: cold {} ms, warm {} ms", median_ms(&cold), median_ms(&warm));
         self.rows.push(row);
-        Ok(())
-    }
-
-    fn median(&self, mut once: impl FnMut() -> Result<Duration>) -> Result<Duration> {
-        let mut all = Vec::new();
-        for _ in 0..self.runs {
-            all.push(once()?);
-        }
-        Ok(median(&all))
-    }
-}
-
-impl fmt::Display for Row {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (walked_mib, heap_kib) = (self.walked_bytes >> 20, self.heap_bytes >> 10);
-        write!(out, "  {:32} {:>9.1} {:>9.1} {:>9}", self.name, self.cold_ms, self.warm_ms, self.segments)?;
-        write!(
-            out,
-            " {walked_mib:>12} {:>12} {heap_kib:>12} {:>7}",
-            self.resident_kib, self.heap_bytes_each
-        )?;
-        write!(out, "  {}", self.note)
-    }
-}
-
-impl fmt::Display for OpenReport {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(out, "open: median of {} openings, each by a process of its own", self.runs)?;
-        writeln!(
-            out,
-            "  {:32} {:>9} {:>9} {:>9} {:>12} {:>12} {:>12} {:>7}",
-            "milliseconds, KiB", "cold", "warm", "segments", "walked MiB", "resident", "heap", "B each"
-        )?;
-        for row in &self.rows {
-            writeln!(out, "{row}")?;
-        }
         Ok(())
     }
 }

@@ -62,7 +62,7 @@ pub struct Options {
     /// Prints one line of JSON instead of tables.
     #[arg(long)]
     pub(crate) json: bool,
-    /// Folder with release builds of tidelog and tidelogd. Default: builds them.
+    /// Folder with a release build of tidelogd. Default: builds it.
     #[arg(long)]
     pub(crate) programs: Option<PathBuf>,
     /// Measures only this part of `kafka`.

@@ -7,23 +7,33 @@
 //!   what the one before it left to do.
 //! - The first rounds warm up and do not count.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::path::Path;
 use std::time::Duration;
 
-use tidelog_tools::signals::interrupted;
-use tokio::runtime::Handle;
+use anyhow::{Context as _, Result};
+use bytes::Bytes;
+use tidelog_engine::storage::os::OsStorage;
+use tidelog_engine::storage::sync_baseline::SyncBaseline;
+use tidelog_tools::measure::figures::{Percentiles, ratio};
+use tidelog_tools::measure::report::Report;
 
 use crate::clock::{self, Limit};
-use crate::error::{BenchError, Result};
 
 const WARM_UP: u64 = 50;
 /// Bounds of the pause before an operation.
 const PAUSE_MIN: Duration = Duration::from_micros(300);
 const PAUSE_MAX: Duration = Duration::from_millis(20);
+/// Name of [`sync_baseline`] in reports.
+pub(crate) const SYNC: &str = "write + fdatasync";
 
-/// An operation that can be repeated, with its name in reports. It measures the relevant part of itself.
-pub(crate) type Operation<'a> = (&'static str, &'a mut dyn FnMut() -> Result<Duration>);
+/// An operation that can be repeated. It measures the relevant part of itself.
+pub(crate) type Operation<'a> = Box<dyn FnMut() -> Result<Duration> + Send + 'a>;
+
+/// The hardware baseline of a disk: writes and syncs `bytes` in a prefilled file at `path`.
+pub(crate) fn sync_baseline(path: &Path, bytes: Bytes) -> Result<Operation<'static>> {
+    let mut file = SyncBaseline::prepare(&OsStorage, path).context(format!("prefill {}", path.display()))?;
+    Ok(Box::new(move || clock::time_of(|| file.write_and_sync(&bytes)).context("write and sync")))
+}
 
 /// The times of one operation, round by round.
 #[derive(Clone, Debug)]
@@ -32,27 +42,19 @@ pub(crate) struct Series {
     pub(crate) samples: Vec<Duration>,
 }
 
-/// Ends the run early.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Stop(Arc<AtomicBool>);
-
-impl Stop {
-    /// From now on, a signal that would end this process ends the run instead, so that the nodes are
-    /// stopped.
-    pub(crate) fn at_signals(runtime: &Handle) -> Self {
-        let _inside = runtime.enter();
-        let (interrupted, stop) = (interrupted(), Self::default());
-        let raised = stop.clone();
-        runtime.spawn(async move {
-            if interrupted.await.is_ok() {
-                raised.0.store(true, Ordering::Relaxed);
-            }
-        });
-        stop
+impl Series {
+    /// The ratios of its p50 and its p99 to those of `baseline`.
+    pub(crate) fn over(&self, baseline: &Self) -> Option<[f64; 2]> {
+        let (own, baseline) = (Percentiles::of(&self.samples)?, Percentiles::of(&baseline.samples)?);
+        Some([ratio(own.p50, baseline.p50), ratio(own.p99, baseline.p99)])
     }
 
-    pub(crate) fn check(&self) -> Result<()> {
-        if self.0.load(Ordering::Relaxed) { Err(BenchError::Interrupted) } else { Ok(()) }
+    /// Its row in a report. An operation that does other work than the baseline is compared with none.
+    pub(crate) fn row(&self, baseline: Option<&Self>) -> Report {
+        let ratios = baseline.and_then(|baseline| self.over(baseline));
+        Report::latency(self.name, &self.samples)
+            .with("p50_ratio", ratios.map(|[p50, _]| p50))
+            .with("p99_ratio", ratios.map(|[_, p99]| p99))
     }
 }
 
@@ -67,12 +69,24 @@ pub(crate) struct Plan {
     pub(crate) pause: bool,
 }
 
-/// Runs the operations in turns until each has `plan.samples` samples or the time is over.
+/// The order of `turns` in a round: forwards and backwards alternate.
+pub(crate) fn in_order<T>(round: u64, turns: impl Iterator<Item = T>) -> Vec<T> {
+    let mut turns: Vec<T> = turns.collect();
+    if round % 2 == 1 {
+        turns.reverse();
+    }
+    turns
+}
+
+/// Runs the named operations in turns until each has `plan.samples` samples or the time is over.
 ///
 /// The series have the order of `operations` and equal lengths.
-pub(crate) fn measure(operations: &mut [Operation<'_>], plan: &Plan, stop: &Stop) -> Result<Vec<Series>> {
-    let series = |(name, _): &Operation<'_>| Series { name, samples: Vec::new() };
-    let mut measured: Vec<Series> = operations.iter().map(series).collect();
+pub(crate) fn measure(
+    mut operations: Vec<(&'static str, Operation<'_>)>,
+    plan: &Plan,
+) -> Result<Vec<Series>> {
+    let mut measured: Vec<_> =
+        operations.iter().map(|(name, _)| Series { name, samples: Vec::new() }).collect();
     let limit = Limit::of(plan.time_max);
     let warm_up = WARM_UP.min(plan.samples);
     let mut last = Duration::ZERO;
@@ -80,8 +94,7 @@ pub(crate) fn measure(operations: &mut [Operation<'_>], plan: &Plan, stop: &Stop
         if limit.is_over() && round > warm_up {
             break;
         }
-        let mut turn = |(_, once): &mut Operation<'_>, series: &mut Series| {
-            stop.check()?;
+        for ((_, once), series) in in_order(round, operations.iter_mut().zip(&mut measured)) {
             if plan.pause {
                 clock::pause(last.clamp(PAUSE_MIN, PAUSE_MAX));
             }
@@ -89,13 +102,6 @@ pub(crate) fn measure(operations: &mut [Operation<'_>], plan: &Plan, stop: &Stop
             if round >= warm_up {
                 series.samples.push(last);
             }
-            Ok::<_, BenchError>(())
-        };
-        let mut turns = operations.iter_mut().zip(&mut measured);
-        if round % 2 == 0 {
-            turns.try_for_each(|(operation, series)| turn(operation, series))?;
-        } else {
-            turns.rev().try_for_each(|(operation, series)| turn(operation, series))?;
         }
     }
     Ok(measured)
@@ -103,39 +109,34 @@ pub(crate) fn measure(operations: &mut [Operation<'_>], plan: &Plan, stop: &Stop
 
 #[cfg(test)]
 mod tests {
-    use std::cell::RefCell;
-
-    use rustix::process::{Signal, getpid, kill_process};
+    use std::sync::Mutex;
 
     use super::*;
 
-    fn plan(samples: u64) -> Plan {
-        Plan { samples, time_max: Duration::from_secs(60), pause: true }
-    }
-
     #[test]
     fn operations_take_turns_forwards_and_backwards_and_the_warm_up_is_not_counted() {
-        let order = RefCell::new(Vec::new());
+        let order = Mutex::new(Vec::new());
         let note = |name| {
-            order.borrow_mut().push(name);
+            order.lock().unwrap().push(name);
             Ok(Duration::from_nanos(1))
         };
-        let mut operations: [Operation<'_>; 2] = [("one", &mut || note("one")), ("two", &mut || note("two"))];
-        let measured = measure(&mut operations, &plan(2), &Stop::default()).unwrap();
-        assert_eq!(*order.borrow(), ["one", "two", "two", "one", "one", "two", "two", "one"]);
+        let plan = Plan { samples: 2, time_max: Duration::from_secs(60), pause: true };
+        let measured =
+            measure(vec![("one", Box::new(|| note("one"))), ("two", Box::new(|| note("two")))], &plan)
+                .unwrap();
+        assert_eq!(*order.lock().unwrap(), ["one", "two", "two", "one", "one", "two", "two", "one"]);
         assert!(measured.iter().all(|series| series.samples.len() == 2), "{measured:?}");
     }
 
-    /// A signal ended the benchmark at once, and the nodes kept running.
     #[test]
-    fn a_signal_ends_the_run_and_not_the_process() {
-        let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-        let stop = Stop::at_signals(runtime.handle());
-        kill_process(getpid(), Signal::TERM).unwrap();
-        while stop.check().is_ok() {
-            clock::pause(Duration::from_millis(1));
-        }
-        let ended = measure(&mut [("one", &mut || panic!("the run has ended"))], &plan(2), &stop);
-        assert!(matches!(ended, Err(BenchError::Interrupted)));
+    fn equal_percentiles_are_divided_by_those_of_the_baseline() {
+        let series = |name, step: u64| Series {
+            name,
+            samples: (1..=100).map(|us| Duration::from_micros(us * step)).collect(),
+        };
+        let (sync, append) = (series("sync", 1), series("append", 2));
+        let row = serde_json::to_value(append.row(Some(&sync))).unwrap();
+        assert!(row["operation"] == "append" && row["p50_ratio"] == 2.0 && row["p99_ratio"] == 2.0, "{row}");
+        assert!(serde_json::to_value(append.row(None)).unwrap()["p50_ratio"].is_null());
     }
 }

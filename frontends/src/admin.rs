@@ -33,12 +33,6 @@ struct AdminState {
     hosts: Arc<BTreeSet<String>>,
 }
 
-impl AdminState {
-    fn count(&self) {
-        self.broker.counts().admin_requests.inc();
-    }
-}
-
 /// The admin front-end, before or after its start.
 #[derive(Debug)]
 pub(crate) struct AdminFrontEnd {

@@ -12,10 +12,13 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
 
 use crate::commands::produce::input::InputError;
 
-pub(crate) type Result<T, E = CliError> = std::result::Result<T, E>;
+/// The result of a command, or of a part of it.
+pub type Result<T, E = CliError> = std::result::Result<T, E>;
 
+/// Why a command has failed.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum CliError {
+#[expect(missing_docs, reason = "the message of each variant describes it")]
+pub enum CliError {
     #[error(
         "E3201 no cluster profile: give --profile FILE or set TIDELOG_PROFILE; `tidelog up --dir D` creates a cluster and \
          its profile D/client.toml"

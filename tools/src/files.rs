@@ -2,6 +2,7 @@
 //!
 //! It never changes the data of a node; only the engine does.
 #![expect(clippy::disallowed_methods, reason = "the command line's own files; no simulation runs it")]
+#![expect(clippy::missing_errors_doc, reason = "each error names the path and the action")]
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
@@ -23,14 +24,15 @@ const TMPFS: rustix::fs::FsWord = 0x0102_1994;
 /// How many bytes from the end of a log are read.
 const TAIL_BYTES: u64 = 4 << 10;
 
-fn failed(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> CliError {
+/// Adds the path and the action to an error.
+pub fn failed(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> CliError + use<> {
     let path = path.to_owned();
     move |source| CliError::File { path, action, source }
 }
 
 /// Creates the folder and its parents with access for this user only, whatever the umask. They hold
 /// records and keys.
-pub(crate) fn create_folder(path: &Path) -> Result<()> {
+pub fn create_folder(path: &Path) -> Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(failed(path, "create the folder"))
 }
 
@@ -108,7 +110,7 @@ pub(crate) fn write_toml(path: &Path, head: &str, value: &impl Serialize) -> Res
 }
 
 /// Removes a folder and its contents. Only for folders that this command created.
-pub(crate) fn remove_folder(path: &Path) -> Result<()> {
+pub fn remove_folder(path: &Path) -> Result<()> {
     fs::remove_dir_all(path).map_err(failed(path, "remove the folder"))
 }
 
@@ -141,7 +143,8 @@ pub(crate) fn open_log(path: &Path) -> Result<File> {
 }
 
 /// The last `count` lines of a log, joined by ` | `; empty if it cannot be read.
-pub(crate) fn last_lines(path: &Path, count: usize) -> String {
+#[must_use]
+pub fn last_lines(path: &Path, count: usize) -> String {
     let read = || {
         let mut file = File::open(path)?;
         let length = file.metadata()?.len();

@@ -13,8 +13,12 @@
 //!
 //! This module does not read the data directories of nodes, and it never deletes them.
 //!
-//! Not here: the clusters of the chaos test. See `testing/chaos/src/cluster.rs` for the reason.
+//! The chaos test uses the same directory, but runs the nodes as its own child processes, because it
+//! checks their exit status.
 
+#![expect(clippy::missing_errors_doc, reason = "each error names the file, port or process that failed")]
+
+mod admin;
 mod bring;
 mod change;
 mod kafka;
@@ -29,11 +33,15 @@ use std::path::{Path, PathBuf};
 
 use crate::error::{CliError, Result};
 
-pub(crate) use bring::{Stopped, check_stopped, restart_node, start, stop};
+pub use admin::Page;
+pub use bring::{Brought, clear, start};
+pub(crate) use bring::{Stopped, check_stopped, restart_node, stop};
 pub(crate) use change::{NewNode, add_node, begun_node, end_node, make_node, replace_node};
-pub(crate) use layout::{Layout, Shape};
+pub use layout::{Layout, Shape};
 pub(crate) use ports::is_remote;
+pub use ports::{NodeAddresses, PORTS, free_block_in};
 pub(crate) use process::Ending;
+pub use process::NodeProcess;
 
 /// The server program next to this one.
 pub(crate) fn server_beside() -> Result<PathBuf> {

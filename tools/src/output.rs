@@ -163,7 +163,7 @@ pub(crate) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) 
     let head: Vec<String> = head.iter().map(|&cell| cell.to_owned()).collect();
     let lines = std::iter::once(&head).chain(&rows).map(|row| {
         let cells = row.iter().zip(&widths).map(|(cell, width)| {
-            if cell.bytes().all(|byte| byte.is_ascii_digit()) {
+            if cell.replacen('.', "", 1).bytes().all(|byte| byte.is_ascii_digit()) {
                 format!("{cell:>width$}")
             } else {
                 format!("{cell:<width$}")

@@ -6,9 +6,9 @@ use std::io::{self, IsTerminal as _, Write as _};
 use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
-use tidelog_tools::signals::interrupted;
 
 use crate::error::{CliError, Result};
+use crate::signals::interrupted;
 
 /// Shows a bar with a template of indicatif.
 pub(crate) fn styled(bar: ProgressBar, template: &str) -> ProgressBar {

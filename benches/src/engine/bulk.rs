@@ -12,29 +12,29 @@
 
 #![expect(clippy::disallowed_methods, reason = "owns the files that writing and reading are measured with")]
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::hint::black_box;
-use std::io;
 use std::os::unix::fs::FileExt as _;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, bail};
 use bytes::Bytes;
 use crc_fast::crc32_iscsi;
-use tidelog_engine::embedded::{BatchLog, LogConfig};
+use tidelog_engine::embedded::LogConfig;
 use tidelog_engine::log::LogReader;
 use tidelog_engine::storage::os::OsStorage;
-use tidelog_tools::payload::Payload;
+use tidelog_tools::measure::figures::{float, median, ratio};
+use tidelog_tools::measure::payload::Payload;
+use tidelog_tools::measure::report::Report;
 use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::Offset;
 use tidelog_wire::limits::{KIB, MIB};
 
 use super::ours;
 use crate::clock;
-use crate::error::{Doing as _, Result};
-use crate::report::Rate;
-use crate::rounds::{Operation, Plan, Stop, measure};
+use crate::rounds::{Operation, Plan, Series, measure};
 
 /// Records in one operation.
 const RECORDS: usize = 1000;
@@ -44,191 +44,138 @@ const READ_BYTES: u64 = 192 << 20;
 /// Parts that the engine writes with one system call, two for each batch.
 const BATCHES_A_CALL: usize = 512;
 
-/// Measures appends, then reads. Its data is in `folder`.
-pub(super) fn measure_all(folder: &Path, rounds: u64, stop: &Stop) -> Result<Vec<Rate>> {
+/// Measures appends, then reads. Its data is in `folder`. Returns a row and a target for each case.
+pub(super) fn measure_all(folder: &Path, rounds: u64) -> Result<Vec<(Report, Report)>> {
     let plan = Plan { samples: rounds, time_max: Duration::from_secs(120), pause: false };
     let one = Payload::new(RECORDS, KIB)?.batch;
     let small = Payload::new(1, KIB)?.batch;
     let mut rates = Vec::new();
     let shapes = [
-        (["append: 1 batch of 1000 x 1 KiB", "raw write 1"], vec![one.clone()], RECORDS),
-        (
-            ["append: 1000 batches of 1 KiB, together", "raw write 2"],
-            vec![small.clone(); RECORDS],
-            BATCHES_A_CALL,
-        ),
-        (["append: 1000 batches of 1 KiB, one by one", "raw write 3"], vec![small.clone(); RECORDS], 1),
+        ("append: 1 batch of 1000 x 1 KiB", vec![one.clone()], RECORDS),
+        ("append: 1000 batches of 1 KiB, together", vec![small.clone(); RECORDS], BATCHES_A_CALL),
+        ("append: 1000 batches of 1 KiB, one by one", vec![small.clone(); RECORDS], 1),
     ];
-    for (at, (names, batches, batches_a_call)) in shapes.into_iter().enumerate() {
-        let mut ours = Appends::open(&folder.join(format!("bulk-{at}")), &batches, batches_a_call)?;
-        let mut raw = RawWrites::open(&folder.join(format!("raw-{at}")), &batches, batches_a_call)?;
-        let mut operations: [Operation<'_>; 2] =
-            [(names[0], &mut || ours.once()), (names[1], &mut || raw.once())];
-        let series = measure(&mut operations, &plan, stop)?;
-        rates.push(Rate::of(&series, ours.bytes, ours.bytes)?);
+    for (at, (name, batches, batches_a_call)) in shapes.into_iter().enumerate() {
+        let operations = vec![
+            (name, appends(&folder.join(format!("bulk-{at}")), &batches, batches_a_call == 1)?),
+            ("raw", raw_writes(&folder.join(format!("raw-{at}")), &batches, batches_a_call)?),
+        ];
+        let bytes = batches.iter().map(|batch| float(batch.bytes().len())).sum();
+        rates.push(rate(&measure(operations, &plan)?, bytes, bytes)?);
     }
     let chunks = [
-        (["read: batches of 1000 KiB, 1 MiB at once", "raw read 1"], &one, MIB),
-        (["read: batches of 1 KiB, 1 MiB at once", "raw read 2"], &small, MIB),
-        (["read: batches of 1 KiB, 64 KiB at once", "raw read 3"], &small, 64 * KIB),
+        ("read: batches of 1000 KiB, 1 MiB at once", &one, MIB),
+        ("read: batches of 1 KiB, 1 MiB at once", &small, MIB),
+        ("read: batches of 1 KiB, 64 KiB at once", &small, 64 * KIB),
     ];
-    for (at, (names, batch, chunk)) in chunks.into_iter().enumerate() {
+    for (at, (name, batch, chunk)) in chunks.into_iter().enumerate() {
         let dir = folder.join(format!("read-{at}"));
-        let mut ours = Reads::open(&dir, batch, chunk)?;
-        let segment = segment_path(&dir);
-        let mut raw = RawReads::open(&segment, chunk, 1)?;
-        let mut checked = RawReads { checked: true, ..RawReads::open(&segment, chunk, 2)? };
-        let chunks = u64::try_from(MIB / chunk).unwrap_or(1);
-        let plan = Plan { samples: rounds.saturating_mul(chunks), ..plan };
-        let mut operations: [Operation<'_>; 3] = [
-            (names[0], &mut || ours.once()),
-            (names[1], &mut || raw.once()),
-            ("raw read, checked", &mut || checked.once()),
-        ];
-        let series = measure(&mut operations, &plan, stop)?;
-        rates.push(Rate::of(&series, ours.bytes / ours.reads, wide_float(chunk))?);
+        let reader = filled(&dir, batch)?;
+        let segment = dir.join("logs/1/0").join(format!("{:020}.seg", 0));
+        // The bytes of all batches and the number of reads include the warm-up.
+        let (mut next, mut bytes, mut reads) = (Offset::ZERO, 0, 0);
+        let read: Operation<'_> = Box::new(|| {
+            let from = if next < reader.end() { next } else { Offset::ZERO };
+            let (read, took) = clock::timed(|| reader.read(from, chunk));
+            let read = read.context("read")?;
+            next = read.next;
+            bytes += read.batches.iter().map(Bytes::len).sum::<usize>();
+            reads += 1;
+            Ok(took)
+        });
+        let (raw, checked) =
+            (raw_reads(&segment, chunk, 1, |_| 0)?, raw_reads(&segment, chunk, 2, crc32_iscsi)?);
+        let plan = Plan { samples: rounds * u64::try_from(MIB / chunk)?, ..plan };
+        let series = measure(vec![(name, read), ("raw", raw), ("checked", checked)], &plan)?;
+        rates.push(rate(&series, float(bytes) / float(reads), float(chunk))?);
     }
     Ok(rates)
 }
 
-fn segment_path(dir: &Path) -> PathBuf {
-    dir.join("logs/1/0").join(format!("{:020}.seg", 0))
+/// The row and the target of a case, from the series of one measurement with samples of about `bytes` and
+/// `raw_bytes`: the operation, the plain calls, and optionally the plain calls with a checksum.
+fn rate(series: &[Series], bytes: f64, raw_bytes: f64) -> Result<(Report, Report)> {
+    let [ours, raw, checked @ ..] = series else { bail!("a rate needs two series") };
+    let mib_per_s = |series: &Series, bytes: f64| {
+        bytes / float(MIB) * float(series.samples.len())
+            / series.samples.iter().sum::<Duration>().as_secs_f64()
+    };
+    let (found, baseline) = (mib_per_s(ours, bytes), mib_per_s(raw, raw_bytes));
+    let typical = |series: &Series, bytes: f64| bytes / median(&series.samples).as_secs_f64();
+    let of_medians = |baseline: &Series| ratio(typical(ours, bytes), typical(baseline, raw_bytes));
+    let row = Report::of("operation", ours.name)
+        .with("mib_per_s", found.round())
+        .with("raw_mib_per_s", baseline.round())
+        .with("ratio", ratio(found, baseline))
+        .with("p50_ratio", of_medians(raw))
+        .with("p50_ratio_to_checked", checked.first().map(of_medians))
+        .with("samples", ours.samples.len());
+    Ok((row, Report::at_least(&format!("{}, over raw", ours.name), ratio(found, baseline), 0.7)))
 }
 
 /// Appends without a sync.
-struct Appends {
-    log: BatchLog,
-    batches: Vec<Batch>,
-    one_by_one: bool,
-    /// Bytes of all batches of one operation.
-    bytes: f64,
-}
-
-impl Appends {
-    fn open(dir: &Path, batches: &[Batch], a_call: usize) -> Result<Self> {
-        let config = LogConfig { segment_bytes: SEGMENT_BYTES, ..LogConfig::default() };
-        let logs = ours::embedded(dir, Arc::new(OsStorage), config, 1)?;
-        let log = logs.into_iter().next().ok_or("there is none").doing("open a log")?;
-        let bytes = batches.iter().map(|batch| wide_float(batch.bytes().len())).sum();
-        Ok(Self { log, batches: batches.to_vec(), one_by_one: a_call == 1, bytes })
-    }
-
-    fn once(&mut self) -> Result<Duration> {
+fn appends<'a>(dir: &Path, batches: &'a [Batch], is_one_by_one: bool) -> Result<Operation<'a>> {
+    let config = LogConfig { segment_bytes: SEGMENT_BYTES, ..LogConfig::default() };
+    let log = ours::one_log(dir, Arc::new(OsStorage), config)?;
+    Ok(Box::new(move || {
         let now = clock::wall();
-        let append = |batch| self.log.append(batch, now).doing("append").map(drop);
-        clock::time_of(|| match self.one_by_one {
-            true => self.batches.iter().try_for_each(append),
-            false => self.log.append_many(&self.batches, now).doing("append").map(drop),
+        clock::time_of(|| match is_one_by_one {
+            true => batches.iter().try_for_each(|batch| log.append(batch, now).map(drop)).context("append"),
+            false => log.append_many(batches, now).map(drop).context("append"),
         })
-    }
+    }))
 }
 
 /// Writes the same bytes with as many system calls.
-struct RawWrites {
-    file: File,
-    calls: Vec<Bytes>,
-    position: u64,
+fn raw_writes(path: &Path, batches: &[Batch], a_call: usize) -> Result<Operation<'static>> {
+    let file = File::create_new(path).context("make a file")?;
+    let joined = |batches: &[Batch]| batches.iter().flat_map(|batch| batch.bytes().iter().copied()).collect();
+    let (calls, mut position): (Vec<Bytes>, u64) = (batches.chunks(a_call).map(joined).collect(), 0);
+    Ok(Box::new(move || {
+        clock::time_of(|| {
+            for bytes in &calls {
+                file.write_all_at(bytes, position).context("write")?;
+                position += u64::try_from(bytes.len())?;
+            }
+            Ok(())
+        })
+    }))
 }
 
-impl RawWrites {
-    fn open(path: &Path, batches: &[Batch], a_call: usize) -> Result<Self> {
-        let mut options = OpenOptions::new();
-        let file = options.create_new(true).write(true).open(path).doing("make a file")?;
-        let joined = |batches: &[Batch]| {
-            batches.iter().flat_map(|batch| batch.bytes().iter().copied()).collect::<Bytes>()
-        };
-        let calls = batches.chunks(a_call).map(joined).collect();
-        Ok(Self { file, calls, position: 0 })
+/// Fills a new log with `batch`.
+fn filled(dir: &Path, batch: &Batch) -> Result<LogReader> {
+    let log = ours::one_log(dir, Arc::new(OsStorage), LogConfig::default())?;
+    let some = vec![batch.clone(); (MIB / batch.bytes().len()).max(1)];
+    for _ in 0..READ_BYTES.div_ceil(u64::try_from(some.len() * batch.bytes().len())?) {
+        log.append_many(&some, clock::wall()).context("append")?;
     }
-
-    fn write(&mut self) -> io::Result<()> {
-        for bytes in &self.calls {
-            self.file.write_all_at(bytes, self.position)?;
-            self.position += wide(bytes.len());
-        }
-        Ok(())
-    }
-
-    fn once(&mut self) -> Result<Duration> {
-        clock::time_of(|| self.write()).doing("write")
-    }
+    log.sync().context("sync")?;
+    Ok(log.reader())
 }
 
-/// Reads a log from start to end.
-struct Reads {
-    reader: LogReader,
-    next: Offset,
-    chunk: usize,
-    /// Bytes of all batches, also of the warm-up.
-    bytes: f64,
-    reads: f64,
+/// Reads the log's file with plain system calls, and passes the bytes to `check`. Starts `thirds` thirds
+/// into the file.
+fn raw_reads(path: &Path, chunk: usize, thirds: u64, check: fn(&[u8]) -> u32) -> Result<Operation<'static>> {
+    let file = File::open(path).context("open a segment")?;
+    let (mut buffer, len, mut next) = (vec![0; chunk], u64::try_from(chunk)?, READ_BYTES / 3 * thirds);
+    Ok(Box::new(move || {
+        let position = if next + len > READ_BYTES { 0 } else { next };
+        next = position + len;
+        // So that the compiler keeps the checksum.
+        let read = || file.read_exact_at(&mut buffer, position).map(|()| black_box(check(&buffer)));
+        clock::time_of(read).context("read a segment")
+    }))
 }
 
-impl Reads {
-    fn open(dir: &Path, batch: &Batch, chunk: usize) -> Result<Self> {
-        let logs = ours::embedded(dir, Arc::new(OsStorage), LogConfig::default(), 1)?;
-        let log = logs.first().ok_or("there is none").doing("open a log")?;
-        let some = vec![batch.clone(); (MIB / batch.bytes().len()).max(1)];
-        let mut written = 0;
-        while written < READ_BYTES {
-            log.append_many(&some, clock::wall()).doing("append")?;
-            written += some.iter().map(|batch| wide(batch.bytes().len())).sum::<u64>();
-        }
-        log.sync().doing("sync")?;
-        Ok(Self { reader: log.reader(), next: Offset::ZERO, chunk, bytes: 0.0, reads: 0.0 })
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rate_is_set_against_that_of_the_plain_calls_of_the_same_rounds() {
+        let series = |name, ms| Series { name, samples: vec![Duration::from_millis(ms); 2] };
+        let rate = rate(&[series("ours", 2), series("raw", 1)], 1e6, 1e6).unwrap();
+        let rate = serde_json::to_value(rate).unwrap();
+        assert!(rate[0]["ratio"] == 0.5 && rate[0]["p50_ratio"] == 0.5 && rate[1]["met"] == false, "{rate}");
     }
-
-    fn once(&mut self) -> Result<Duration> {
-        if self.next >= self.reader.end() {
-            self.next = Offset::ZERO;
-        }
-        let (read, took) = clock::timed(|| self.reader.read(self.next, self.chunk));
-        let read = read.doing("read")?;
-        self.next = read.next;
-        self.bytes += read.batches.iter().map(|batch| wide_float(batch.len())).sum::<f64>();
-        self.reads += 1.0;
-        Ok(took)
-    }
-}
-
-/// Reads the log's file with plain system calls.
-struct RawReads {
-    file: File,
-    buffer: Vec<u8>,
-    position: u64,
-    /// Whether to compute a checksum.
-    checked: bool,
-}
-
-impl RawReads {
-    /// Starts `thirds` thirds into the file.
-    fn open(path: &Path, chunk: usize, thirds: u64) -> Result<Self> {
-        let file = File::open(path).doing("open a segment")?;
-        let position = READ_BYTES / 3 * thirds;
-        Ok(Self { file, buffer: vec![0; chunk], position, checked: false })
-    }
-
-    fn once(&mut self) -> Result<Duration> {
-        let len = wide(self.buffer.len());
-        if self.position + len > READ_BYTES {
-            self.position = 0;
-        }
-        let (read, took) = clock::timed(|| {
-            self.file.read_exact_at(&mut self.buffer, self.position)?;
-            // So that the compiler keeps the checksum.
-            black_box(if self.checked { crc32_iscsi(&self.buffer) } else { 0 });
-            io::Result::Ok(())
-        });
-        read.doing("read a segment")?;
-        self.position += len;
-        Ok(took)
-    }
-}
-
-fn wide(len: usize) -> u64 {
-    u64::try_from(len).unwrap_or(u64::MAX)
-}
-
-fn wide_float(len: usize) -> f64 {
-    u32::try_from(len).map_or(f64::INFINITY, f64::from)
 }

@@ -9,12 +9,12 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use raft::eraftpb::Entry;
 use raft_engine::{Config, Engine, LogBatch, MessageExt, ReadableSize, RecoveryMode};
 
 use crate::clock;
-use crate::error::{Doing as _, Result};
 
 /// Appends between two compactions.
 const COMPACT_EVERY: u64 = 1024;
@@ -39,7 +39,7 @@ pub(super) struct RaftEngine {
 
 impl RaftEngine {
     pub(super) fn open(dir: &Path, bytes: Bytes, regions: usize) -> Result<Self> {
-        let dir = dir.to_str().ok_or("its name is not UTF-8").doing("open raft-engine")?;
+        let dir = dir.to_str().context("open raft-engine: its name is not UTF-8")?;
         let config = Config {
             dir: dir.to_owned(),
             recovery_mode: RecoveryMode::TolerateTailCorruption,
@@ -51,7 +51,7 @@ impl RaftEngine {
             prefill_limit: Some(ReadableSize::mb(64)),
             ..Config::default()
         };
-        let engine = Engine::open(config).doing("open raft-engine")?;
+        let engine = Engine::open(config).context("open raft-engine")?;
         // The first file is created empty. This moves on to one that is filled with zeros.
         engine.purge_manager().must_purge_all_stale();
         let next = (0..regions).map(|_| AtomicU64::new(1)).collect();
@@ -60,13 +60,13 @@ impl RaftEngine {
 
     /// Appends once to the region, synced. Each region may have one appending thread at a time.
     pub(super) fn append(&self, region: usize) -> Result<()> {
-        let next = self.next.get(region).ok_or("there is no such region").doing("append to raft-engine")?;
+        let next = self.next.get(region).context("append to raft-engine: there is no such region")?;
         let index = next.fetch_add(1, Ordering::Relaxed);
         let entry = Entry { index, term: 1, data: self.bytes.clone(), ..Entry::default() };
         let mut batch = LogBatch::with_capacity(1);
         let region = u64::try_from(region).unwrap_or(u64::MAX).saturating_add(1);
-        batch.add_entries::<Entries>(region, &[entry]).doing("append to raft-engine")?;
-        self.engine.write(&mut batch, true).doing("append to raft-engine")?;
+        batch.add_entries::<Entries>(region, &[entry]).context("append to raft-engine")?;
+        self.engine.write(&mut batch, true).context("append to raft-engine")?;
         Ok(())
     }
 
@@ -75,7 +75,7 @@ impl RaftEngine {
         for (region, next) in (1..).zip(&self.next) {
             self.engine.compact_to(region, next.load(Ordering::Relaxed).saturating_sub(1));
         }
-        self.engine.purge_expired_files().doing("purge raft-engine")?;
+        self.engine.purge_expired_files().context("purge raft-engine")?;
         Ok(())
     }
 

@@ -4,9 +4,10 @@
 //! record batch is written from where it is. The client may send further requests before it
 //! receives an answer; answers arrive in the order of the requests.
 
-use std::io::{BufRead as _, BufReader, BufWriter, Read as _, Write as _};
-use std::net::TcpStream;
+use std::io::{BufReader, BufWriter, Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
 
+use anyhow::{Context as _, Result, bail, ensure};
 use bytes::Bytes;
 use tidelog_wire::batch::{Batch, ProducerStamp};
 use tidelog_wire::ids::ProducerId;
@@ -16,11 +17,9 @@ use tidelog_wire::kafka::{
     encode_request_parts, frame_bytes,
 };
 
-use crate::error::{Doing as _, Result};
-
 /// Versions that widespread clients use: without topic ids, and without compact lengths.
 const PRODUCE_VERSION: i16 = 7;
-const FETCH_VERSION: i16 = 11;
+pub(super) const FETCH_VERSION: i16 = 11;
 const INIT_VERSION: i16 = 1;
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 const BUFFER_BYTES: usize = 64 << 10;
@@ -32,12 +31,12 @@ pub(super) struct Connection {
 }
 
 impl Connection {
-    pub(super) fn open(address: &str) -> Result<Self> {
+    pub(super) fn open(address: SocketAddr) -> Result<Self> {
         let opened = TcpStream::connect(address).and_then(|stream| {
             stream.set_nodelay(true)?;
             Ok((stream.try_clone()?, stream))
         });
-        let (read, write) = opened.doing(&format!("connect to {address}"))?;
+        let (read, write) = opened.context(format!("connect to {address}"))?;
         let read = BufReader::with_capacity(BUFFER_BYTES, read);
         Ok(Self { read, write: BufWriter::with_capacity(BUFFER_BYTES, write), requests: 0 })
     }
@@ -47,7 +46,7 @@ impl Connection {
         self.put(INIT_VERSION, &Request::InitProducerId(InitProducerIdRequest::default()))?;
         self.flush()?;
         let Response::InitProducerId(answer) = self.answer(ApiKey::InitProducerId, INIT_VERSION)? else {
-            return unexpected("InitProducerId");
+            bail!("the answer is not one to InitProducerId");
         };
         check(answer.error_code, "get a producer id")?;
         let id = ProducerId(answer.producer_id);
@@ -66,33 +65,31 @@ impl Connection {
     /// Waits for the answer to the next batch, and checks that the batch is durable.
     pub(super) fn acknowledged(&mut self) -> Result<()> {
         let Response::Produce(answer) = self.answer(ApiKey::Produce, PRODUCE_VERSION)? else {
-            return unexpected("Produce");
+            bail!("the answer is not one to Produce");
         };
         let partitions = answer.responses.iter().flat_map(|topic| &topic.partition_responses);
         partitions.map(|partition| partition.error_code).try_for_each(|code| check(code, "append a batch"))
     }
 
-    /// Collects a request for the batches from `offset` on.
-    pub(super) fn put_fetch(&mut self, topic: &str, from: &FetchPartition) -> Result<()> {
-        let partitions = vec![from.clone()];
-        let topics = vec![FetchTopic { topic: topic.to_owned(), partitions, ..FetchTopic::default() }];
-        let request = FetchRequest { max_wait_ms: 500, min_bytes: 1, topics, ..FetchRequest::default() };
-        self.put(FETCH_VERSION, &Request::Fetch(request))
+    /// Sends a request for the batches of a partition.
+    pub(super) fn send_fetch(&mut self, topic: &str, from: FetchPartition) -> Result<()> {
+        self.put(FETCH_VERSION, &fetch(topic, from))?;
+        self.flush()
     }
 
     /// Waits for the answer to a fetch.
     pub(super) fn fetched(&mut self) -> Result<PartitionData> {
         let Response::Fetch(mut answer) = self.answer(ApiKey::Fetch, FETCH_VERSION)? else {
-            return unexpected("Fetch");
+            bail!("the answer is not one to Fetch");
         };
         let partition = answer.responses.pop().and_then(|mut topic| topic.partitions.pop());
-        let partition = partition.ok_or("it names no partition").doing("fetch")?;
+        let partition = partition.context("the answer to a fetch names no partition")?;
         check(partition.error_code, "fetch")?;
         Ok(partition)
     }
 
     pub(super) fn flush(&mut self) -> Result<()> {
-        self.write.flush().doing("send a request")
+        self.write.flush().context("send a request")
     }
 
     /// Whether a part of the next answer has arrived and was read already.
@@ -103,28 +100,29 @@ impl Connection {
     fn put(&mut self, version: i16, request: &Request) -> Result<()> {
         self.requests = self.requests.wrapping_add(1);
         let parts = encode_request_parts(version, self.requests, Some("bench"), request);
-        parts.iter().try_for_each(|part| self.write.write_all(part)).doing("send a request")
+        parts.iter().try_for_each(|part| self.write.write_all(part)).context("send a request")
     }
 
     fn answer(&mut self, api: ApiKey, version: i16) -> Result<Response> {
-        if self.read.fill_buf().doing("receive an answer")?.is_empty() {
-            return Err("the node closed the connection").doing("receive an answer");
-        }
         let mut prefix = [0; 4];
-        self.read.read_exact(&mut prefix).doing("receive an answer")?;
-        let length = frame_bytes(prefix, ANSWER_BYTES_MAX).doing("receive an answer")?;
+        self.read.read_exact(&mut prefix).context("receive an answer")?;
+        let length = frame_bytes(prefix, ANSWER_BYTES_MAX).context("receive an answer")?;
         let mut frame = Vec::with_capacity(length);
         let rest = u64::try_from(length).unwrap_or(u64::MAX);
-        (&mut self.read).take(rest).read_to_end(&mut frame).doing("receive an answer")?;
-        let (_, response) = decode_response(api, version, Bytes::from(frame)).doing("decode an answer")?;
+        (&mut self.read).take(rest).read_to_end(&mut frame).context("receive an answer")?;
+        let (_, response) = decode_response(api, version, Bytes::from(frame)).context("decode an answer")?;
         Ok(response)
     }
 }
 
-fn unexpected<T>(api: &str) -> Result<T> {
-    Err("the answer is one to another request").doing(api)
+/// A request for the batches of a partition. It waits half a second for records.
+pub(super) fn fetch(topic: &str, from: FetchPartition) -> Request {
+    let topics =
+        vec![FetchTopic { topic: topic.to_owned(), partitions: vec![from], ..FetchTopic::default() }];
+    Request::Fetch(FetchRequest { max_wait_ms: 500, min_bytes: 1, topics, ..FetchRequest::default() })
 }
 
 fn check(code: ErrorCode, action: &str) -> Result<()> {
-    if code == ErrorCode::NONE { Ok(()) } else { Err(format!("the node answered {code:?}")).doing(action) }
+    ensure!(code == ErrorCode::NONE, "{action}: the node answered {code:?}");
+    Ok(())
 }

@@ -5,67 +5,51 @@
 
 use std::io::{Read as _, Write as _};
 use std::net::{Ipv4Addr, TcpListener, TcpStream};
-use std::time::Duration;
 
-use tidelog_client::{Consumer, ConsumerOptions, Start};
+use anyhow::{Context as _, Result};
+use tidelog_client::{ConsumerOptions, Start};
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::Offset;
 use tidelog_wire::kafka::FetchPartition;
-use tidelog_wire::limits::MIB;
+use tidelog_wire::limits::{KIB, MIB};
 use tidelog_wire::records::Records;
-use tokio::runtime::Handle;
 
 use super::connection::Connection;
 use super::node::Node;
 use crate::clock::Limit;
-use crate::error::{Doing as _, Result};
+use crate::slices::{Load, repeat};
 
 /// Most bytes of one response. The default of the native client.
 const RESPONSE_BYTES: usize = 4 * MIB;
 
 /// A consumer that uses Kafka's protocol.
-pub(super) struct KafkaConsumer {
-    connection: Connection,
-    topic: String,
-    next: i64,
-}
-
-impl KafkaConsumer {
-    pub(super) fn open(node: &Node, topic: &str) -> Result<Self> {
-        Ok(Self { connection: node.connect()?, topic: topic.to_owned(), next: 0 })
-    }
-
-    fn request(&mut self) -> Result<()> {
-        let partition_max_bytes = i32::try_from(RESPONSE_BYTES).unwrap_or(i32::MAX);
-        let from = FetchPartition { fetch_offset: self.next, partition_max_bytes, ..Default::default() };
-        self.connection.put_fetch(&self.topic, &from)?;
-        self.connection.flush()
-    }
-
-    pub(super) fn run(&mut self, length: Duration) -> Result<u64> {
+pub(super) fn kafka<'a>(node: &Node, topic: &'a str) -> Result<Load<'a>> {
+    let (mut connection, mut next) = (Connection::open(node.kafka)?, 0);
+    let partition_max_bytes = RESPONSE_BYTES.try_into()?;
+    let from = move |fetch_offset| FetchPartition { fetch_offset, partition_max_bytes, ..Default::default() };
+    Ok(Box::new(move |length| {
         let (limit, mut records) = (Limit::of(length), 0);
-        self.request()?;
+        connection.send_fetch(topic, from(next))?;
         loop {
-            let partition = self.connection.fetched()?;
+            let partition = connection.fetched()?;
             let mut bytes = partition.records.joined();
             let mut batches = Vec::new();
             while let Some(batch) =
-                AnyBatch::take_first(&mut bytes, BatchLimits::CAP).doing("check a batch")?
+                AnyBatch::take_first(&mut bytes, BatchLimits::CAP).context("check a batch")?
             {
-                let last = batch.last_offset().and_then(|last| i64::try_from(last.get()).ok());
-                self.next = last.map_or(self.next, |last| last + 1);
+                next = batch.last_offset().map_or(next, |last| last.get().cast_signed() + 1);
                 batches.push(batch);
             }
-            if self.next >= partition.high_watermark {
-                self.next = 0;
+            if next >= partition.high_watermark {
+                next = 0;
             }
             let is_over = limit.is_over();
             if !is_over {
-                self.request()?;
+                connection.send_fetch(topic, from(next))?;
             }
             for batch in &batches {
-                for record in Records::of(batch).doing("read a batch")? {
-                    record.doing("read a record")?;
+                for record in Records::of(batch).context("read a batch")? {
+                    record.context("read a record")?;
                     records += 1;
                 }
             }
@@ -73,75 +57,43 @@ impl KafkaConsumer {
                 return Ok(records);
             }
         }
-    }
+    }))
 }
 
-pub(super) struct NativeConsumer {
-    runtime: Handle,
-    consumer: Consumer,
-}
-
-impl NativeConsumer {
-    pub(super) fn open(node: &Node, channel: &str) -> Result<Self> {
-        let opened = node.runtime().block_on(node.client().consumer(
-            channel,
-            0,
-            Start::Earliest,
-            ConsumerOptions::default(),
-        ));
-        Ok(Self { runtime: node.runtime().clone(), consumer: opened.doing("make a consumer")? })
-    }
-
-    pub(super) fn run(&mut self, length: Duration) -> Result<u64> {
-        let (limit, mut records) = (Limit::of(length), 0);
-        self.runtime.block_on(async {
-            while !limit.is_over() {
-                let fetched = self.consumer.poll().await.doing("read with the native client")?;
-                records += u64::try_from(fetched.records.len()).unwrap_or(0);
-                if self.consumer.position() >= fetched.high_watermark {
-                    self.consumer.seek(Offset::ZERO);
-                }
+pub(super) fn native<'a>(node: &'a Node, channel: &str) -> Result<Load<'a>> {
+    let consumer = node.client.consumer(channel, 0, Start::Earliest, ConsumerOptions::default());
+    let mut consumer = node.host.runtime.block_on(consumer).context("make a consumer")?;
+    Ok(Box::new(move |length| {
+        repeat(length, || {
+            let fetched =
+                node.host.runtime.block_on(consumer.poll()).context("read with the native client")?;
+            if consumer.position() >= fetched.high_watermark {
+                consumer.seek(Offset::ZERO);
             }
-            Ok(records)
+            Ok(fetched.records.len().try_into()?)
         })
-    }
+    }))
 }
 
-/// The network alone: the same bytes over TCP, from memory. The receiver does not look at them.
-pub(super) struct Loopback {
-    stream: TcpStream,
-    received: Vec<u8>,
-    record_bytes: u64,
-}
-
-impl Loopback {
-    /// `record_bytes`: bytes that count as one record.
-    pub(super) fn open(record_bytes: u64) -> Result<Self> {
-        let opened = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).and_then(|listener| {
-            let stream = TcpStream::connect(listener.local_addr()?)?;
-            let (mut sending, _) = listener.accept()?;
-            // Ends with the connection.
-            std::thread::spawn(move || {
-                let (mut request, response) = ([0], vec![7; RESPONSE_BYTES]);
-                while sending.read_exact(&mut request).and_then(|()| sending.write_all(&response)).is_ok() {}
-            });
-            Ok(stream)
-        });
-        Ok(Self {
-            stream: opened.doing("open a connection")?,
-            received: vec![0; RESPONSE_BYTES],
-            record_bytes,
+/// The network alone: the same bytes over TCP, from memory. The receiver does not look at them, and 1 KiB
+/// counts as a record.
+pub(super) fn loopback() -> Result<Load<'static>> {
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).context("listen on loopback")?;
+    let mut stream = TcpStream::connect(listener.local_addr()?).context("open a connection")?;
+    let (mut sending, _) = listener.accept()?;
+    // Ends with the connection.
+    std::thread::spawn(move || {
+        let (mut request, response) = ([0], vec![7; RESPONSE_BYTES]);
+        while sending.read_exact(&mut request).and_then(|()| sending.write_all(&response)).is_ok() {}
+    });
+    let mut received = vec![0; RESPONSE_BYTES];
+    Ok(Box::new(move |length| {
+        repeat(length, || {
+            stream
+                .write_all(&[1])
+                .and_then(|()| stream.read_exact(&mut received))
+                .context("receive bytes")?;
+            Ok((RESPONSE_BYTES / KIB).try_into()?)
         })
-    }
-
-    pub(super) fn run(&mut self, length: Duration) -> Result<u64> {
-        let (limit, mut bytes) = (Limit::of(length), 0);
-        while !limit.is_over() {
-            let answered =
-                self.stream.write_all(&[1]).and_then(|()| self.stream.read_exact(&mut self.received));
-            answered.doing("receive bytes")?;
-            bytes += u64::try_from(RESPONSE_BYTES).unwrap_or(0);
-        }
-        Ok(bytes / self.record_bytes)
-    }
+    }))
 }

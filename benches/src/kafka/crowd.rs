@@ -11,34 +11,32 @@
 //! Rounds without and with these connections alternate. A round begins when the node has opened, or
 //! closed, all of them.
 
-use std::fmt;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use rustix::process::{Resource, getrlimit, setrlimit};
-use serde::Serialize;
-use tidelog_tools::figures::{Percentiles, float, ratio, rounded};
-use tidelog_wire::kafka::{
-    ApiVersionsRequest, FetchPartition, FetchRequest, FetchTopic, Request, encode_request,
-};
+use tidelog_tools::measure::figures::{Percentiles, float, ratio, rounded};
+use tidelog_tools::measure::report::Report;
+use tidelog_tools::measure::usage;
+use tidelog_wire::kafka::{ApiVersionsRequest, FetchPartition, Request, encode_request};
 use tidelog_wire::limits::KIB;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
+use super::connection::{self, FETCH_VERSION};
 use super::node::Node;
 use super::single::KafkaSingles;
 use crate::clock::{self, Limit};
-use crate::error::{Doing as _, Result};
-use crate::report::{Target, percentiles};
-use crate::rounds::Stop;
 
 const CONNECTIONS: u32 = 1000;
 /// Of ten connections, one waits for records, one sends slowly, and one reads slowly.
 const TENTH: u32 = 10;
-const FETCH_VERSION: i16 = 11;
+const TOPIC: &str = "bench-crowd";
 /// Appends in one round, without and with `--quick`.
 const SAMPLES: u32 = 5000;
 const SAMPLES_QUICK: u32 = 500;
@@ -54,92 +52,80 @@ const KIB_EACH_MAX: f64 = 32.0;
 /// Aim for the growth from the first round to the last.
 const MIB_MORE_MAX: f64 = 8.0;
 
-/// The figures of the busy client.
-#[derive(Clone, Debug, Serialize)]
-pub(crate) struct Crowd {
-    /// Latency without other connections, in microseconds.
-    alone: Percentiles,
-    /// Latency beside them.
-    beside: Percentiles,
-    /// Memory of the node after each round: without the other connections, and with them.
-    resident_kib: Vec<[u64; 2]>,
-    targets: Vec<Target>,
-}
-
 /// Measures rounds without and with the other connections.
-pub(super) fn measure(node: &Node, topic: &str, value: &Bytes, quick: bool, stop: &Stop) -> Result<Crowd> {
+pub(super) fn measure(node: &Node, value: &Bytes, quick: bool) -> Result<Report> {
+    node.create(TOPIC, 2)?;
     eprintln!("measuring: a busy client beside {CONNECTIONS} others");
     allow_open_files()?;
-    let mut busy = KafkaSingles::open(node, topic, value, 1)?;
+    let mut busy = KafkaSingles::open(node, TOPIC, value, 1)?;
     let samples = if quick { SAMPLES_QUICK } else { SAMPLES };
     let mut appends = |into: &mut Vec<Duration>| {
-        stop.check()?;
-        rustix::fs::sync();
+        node.settle()?;
         (0..samples).try_for_each(|_| busy.append().map(|took| into.push(took)))?;
-        node.resident_kib()
+        usage::resident_kib(node.pid).context("ask for the memory of the node")
     };
     appends(&mut Vec::new())?;
     let files = node.open_files()?;
     let (mut alone, mut beside, mut resident_kib) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..ROUNDS {
         let without = appends(&mut alone)?;
-        let connections = connect(node, topic)?;
+        let connections = connect(node)?;
         let with = appends(&mut beside)?;
         resident_kib.push([without, with]);
         drop(connections);
         let limit = Limit::of(CLOSED_WITHIN);
         // The node may have opened some files of its own.
         while node.open_files()? > files + usize::try_from(TENTH).unwrap_or(0) {
-            if limit.is_over() {
-                return Err("the node keeps them open").doing("close the other connections");
-            }
+            ensure!(!limit.is_over(), "the node keeps the other connections open");
             clock::pause(PIECE_EVERY);
         }
     }
-    let (alone, beside) = (percentiles(&alone)?, percentiles(&beside)?);
-    let slower = ratio(beside.p99, alone.p99);
+    let p99 = |samples: &[Duration]| Percentiles::of(samples).unwrap_or_default().p99;
+    let slower = ratio(p99(&beside), p99(&alone));
     let [without, first] = resident_kib.first().copied().unwrap_or_default();
     let [_, last] = resident_kib.last().copied().unwrap_or_default();
     let each = float(first.saturating_sub(without)) / f64::from(CONNECTIONS);
     let more = rounded(float(last.saturating_sub(first)) / 1024.0, 1);
-    let targets = vec![
-        Target::at_most("p99 of the busy client, x without others", slower, 2.0),
-        Target::at_most("KiB of the node's memory for each connection", each, KIB_EACH_MAX),
-        Target::at_most("MiB more in the last round than in the first", more, MIB_MORE_MAX),
+    let targets = [
+        Report::at_most("p99 of the busy client, x without others", slower, 2.0),
+        Report::at_most("KiB of the node's memory for each connection", each, KIB_EACH_MAX),
+        Report::at_most("MiB more in the last round than in the first", more, MIB_MORE_MAX),
     ];
-    Ok(Crowd { alone, beside, resident_kib, targets })
+    let rounds = resident_kib
+        .into_iter()
+        .map(|[without, with]| Report::of("resident_kib_alone", without).with("resident_kib_beside", with));
+    Ok(Report::of("work", format!("a busy client beside {CONNECTIONS} connections that do little"))
+        .table("latencies", [Report::latency("alone", &alone), Report::latency("beside the others", &beside)])
+        .table("rounds", rounds)
+        .table("targets", targets))
 }
 
 /// Raises this process's limit of open files, which is 1024 in many shells.
 fn allow_open_files() -> Result<()> {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
-    setrlimit(Resource::Nofile, limit).doing("raise the limit of open files")
+    setrlimit(Resource::Nofile, limit).context("raise the limit of open files")
 }
 
 /// Opens the connections. Each has received an answer on return. They end when the result is
 /// dropped.
-fn connect(node: &Node, topic: &str) -> Result<JoinSet<()>> {
+fn connect(node: &Node) -> Result<JoinSet<()>> {
     let (mut connections, ready) = (JoinSet::new(), Arc::new(Semaphore::new(0)));
-    let _inside = node.runtime().enter();
+    let _inside = node.host.runtime.enter();
     for number in 0..CONNECTIONS {
-        let (address, topic, ready) = (node.kafka().to_owned(), topic.to_owned(), Arc::clone(&ready));
+        let (address, ready) = (node.kafka, Arc::clone(&ready));
         connections.spawn(async move {
-            if let Err(error) = live(&address, &topic, number % TENTH, &ready).await {
+            if let Err(error) = live(address, number % TENTH, &ready).await {
                 eprintln!("one of the other connections ended: {error}");
             }
         });
     }
     let all = tokio::time::timeout(Duration::from_secs(20), ready.acquire_many(CONNECTIONS));
-    node.runtime()
-        .block_on(all)
-        .doing("open the other connections")?
-        .doing("open the other connections")?
-        .forget();
+    node.host.runtime.block_on(all).context("open the other connections")??.forget();
     Ok(connections)
 }
 
-async fn live(address: &str, topic: &str, habit: u32, ready: &Semaphore) -> std::io::Result<()> {
+async fn live(address: SocketAddr, habit: u32, ready: &Semaphore) -> std::io::Result<()> {
     let mut stream = TcpStream::connect(address).await?;
     stream.set_nodelay(true)?;
     let hello = encode_request(3, 1, Some("bench"), &Request::ApiVersions(ApiVersionsRequest::default()));
@@ -149,7 +135,7 @@ async fn live(address: &str, topic: &str, habit: u32, ready: &Semaphore) -> std:
     match habit {
         0 => loop {
             // No record ever comes to partition 1.
-            stream.write_all(&fetch(topic, 1)).await?;
+            stream.write_all(&fetch(1)).await?;
             answer(&mut stream).await?;
         },
         1 => loop {
@@ -160,7 +146,7 @@ async fn live(address: &str, topic: &str, habit: u32, ready: &Semaphore) -> std:
             answer(&mut stream).await?;
         },
         2 => loop {
-            stream.write_all(&fetch(topic, 0)).await?;
+            stream.write_all(&fetch(0)).await?;
             let mut rest = usize::try_from(stream.read_u32().await?).unwrap_or(usize::MAX);
             let mut piece = vec![0; PIECE_BYTES];
             while rest > 0 {
@@ -180,31 +166,8 @@ async fn answer(stream: &mut TcpStream) -> std::io::Result<()> {
     stream.read_exact(&mut rest).await.map(drop)
 }
 
-/// A request for the first 256 KiB of a partition. Waits half a second for records.
-fn fetch(topic: &str, partition: i32) -> Bytes {
-    let partition = FetchPartition { partition, partition_max_bytes: 256 << 10, ..Default::default() };
-    let topics =
-        vec![FetchTopic { topic: topic.to_owned(), partitions: vec![partition], ..Default::default() }];
-    let request = FetchRequest { max_wait_ms: 500, min_bytes: 1, topics, ..Default::default() };
-    encode_request(FETCH_VERSION, 2, Some("bench"), &Request::Fetch(request)).freeze()
-}
-
-impl fmt::Display for Crowd {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(out, "kafka: a busy client beside {CONNECTIONS} connections that do little")?;
-        writeln!(
-            out,
-            "  microseconds for each record  {:>9} {:>9} {:>9} {:>9}",
-            "p50", "p99", "p99.9", "max"
-        )?;
-        writeln!(out, "  alone                         {}", self.alone)?;
-        writeln!(out, "  beside the others             {}", self.beside)?;
-        let rounds = self.resident_kib.iter().map(|[without, with]| {
-            let mib = |kib: &u64| float(*kib) / 1024.0;
-            format!("{:.1} and {:.1}", mib(without), mib(with))
-        });
-        let rounds = rounds.collect::<Vec<_>>().join(", ");
-        writeln!(out, "  MiB of the node's memory without and with them, in each round: {rounds}")?;
-        self.targets.iter().try_for_each(|target| writeln!(out, "  {target}"))
-    }
+/// A request for the first 256 KiB of a partition.
+fn fetch(partition: i32) -> Bytes {
+    let from = FetchPartition { partition, partition_max_bytes: 256 << 10, ..Default::default() };
+    encode_request(FETCH_VERSION, 2, Some("bench"), &connection::fetch(TOPIC, from)).freeze()
 }

@@ -4,16 +4,16 @@
 
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use bytes::Bytes;
-use tidelog_tools::load::Load;
+use tidelog_tools::measure::load::Load;
 use tidelog_wire::batch::ProducerStamp;
-use tokio::runtime::Handle;
 
 use super::connection::Connection;
 use super::node::Node;
 use super::produce::next_batch;
 use crate::clock::{self, Limit};
-use crate::error::{Doing as _, Result};
+use crate::slices;
 
 pub(super) const IN_FLIGHT: usize = 64;
 
@@ -28,19 +28,18 @@ pub(super) struct KafkaSingles {
 
 impl KafkaSingles {
     pub(super) fn open(node: &Node, topic: &str, value: &Bytes, in_flight: usize) -> Result<Self> {
-        let mut connection = node.connect()?;
+        let mut connection = Connection::open(node.kafka)?;
         let producers = (0..in_flight).map(|_| connection.init_producer()).collect::<Result<_, _>>()?;
         Ok(Self { connection, topic: topic.to_owned(), value: value.clone(), producers })
     }
 
     /// Appends a single record and waits for its acknowledgement.
     pub(super) fn append(&mut self) -> Result<Duration> {
-        let (appended, took) = clock::timed(|| {
+        clock::time_of(|| {
             self.put(0)?;
             self.connection.flush()?;
             self.connection.acknowledged()
-        });
-        appended.map(|()| took)
+        })
     }
 
     fn put(&mut self, producer: usize) -> Result<()> {
@@ -73,20 +72,12 @@ impl KafkaSingles {
 }
 
 /// Producers of one native client.
-pub(super) struct NativeSingles {
-    runtime: Handle,
-    load: Load,
-}
-
-impl NativeSingles {
-    pub(super) fn open(node: &Node, channel: &str, value: &Bytes) -> Result<Self> {
-        let (clients, channels) = ([node.client().clone()], [channel.to_owned()]);
-        let load = node.runtime().block_on(Load::open(&clients, &channels, IN_FLIGHT, value));
-        Ok(Self { runtime: node.runtime().clone(), load: load.doing("make a producer")? })
-    }
-
-    pub(super) fn run(&mut self, length: Duration) -> Result<u64> {
-        self.runtime.block_on(self.load.stretch(length)).doing("append with the native client")?;
-        u64::try_from(self.load.take().samples.len()).doing("count records")
-    }
+pub(super) fn native<'a>(node: &'a Node, channel: &str, value: &Bytes) -> Result<slices::Load<'a>> {
+    let (runtime, clients, channels) = (&node.host.runtime, [node.client.clone()], [channel.to_owned()]);
+    let mut load =
+        runtime.block_on(Load::open(&clients, &channels, IN_FLIGHT, value)).context("make a producer")?;
+    Ok(Box::new(move |length| {
+        runtime.block_on(load.stretch(length)).context("append with the native client")?;
+        Ok(load.take().samples.len().try_into()?)
+    }))
 }

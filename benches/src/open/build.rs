@@ -1,28 +1,33 @@
 //! Builds the data that is opened: without the syncs of a node, and synced once at the end.
 
-use std::io::{self, Read as _};
+#![expect(clippy::disallowed_methods, reason = "syncs, evicts and reads files behind the back of the engine")]
+
+use std::fs::File;
+use std::io::Read as _;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context as _, Result};
 use bytes::Bytes;
 use tidelog_engine::directory::{NewIdentity, Options};
 use tidelog_engine::embedded;
+use tidelog_engine::log::LogWriter;
 use tidelog_engine::log::recovery::Mode;
-use tidelog_engine::log::{AppendStamp, LogWriter};
 use tidelog_engine::replica::{
     Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, Members, ProducerTable,
 };
 use tidelog_engine::storage::os::OsStorage;
-use tidelog_engine::storage::{EntryKind, OpenMode, Position, Storage};
-use tidelog_tools::payload::Payload;
+use tidelog_engine::storage::{OpenMode, Position, Storage};
+use tidelog_tools::measure::payload::Payload;
 use tidelog_wire::ids::{
-    ClusterId, Generation, GroupId, Incarnation, LeaderEpoch, LogId, NodeId, Partition, RaftIndex, Term,
+    ClusterId, Generation, GroupId, Incarnation, LogId, NodeId, Partition, RaftIndex, Term,
 };
+use walkdir::WalkDir;
 
 use crate::clock;
-use crate::error::{Doing as _, Result};
+use crate::engine::ours::stamp;
 use crate::storage::CountedStorage;
 
 /// The group whose checkpoint names the logs.
@@ -59,25 +64,25 @@ impl Directory {
     pub(crate) fn format(root: PathBuf, mode: Mode) -> Result<Self> {
         let new = NewIdentity { cluster: ClusterId(1), node: NodeId(0), incarnation: Incarnation(1) };
         let storage: Arc<dyn Storage> = Arc::new(OsStorage);
-        Engine::format(&storage, &root, new).doing("format a data directory")?;
+        Engine::format(&storage, &root, new).context("format a data directory")?;
         Ok(Self { root, mode })
     }
 
     fn engine(&self) -> Result<Arc<Engine>> {
         let storage = Arc::new(CountedStorage::unsynced());
-        Engine::open(storage, &self.root, Options::new(clock::wall())).doing("open the engine")
+        Engine::open(storage, &self.root, Options::new(clock::wall())).context("open the engine")
     }
 
     fn embedded_engine(&self) -> Result<Arc<embedded::Engine>> {
         let storage = Arc::new(CountedStorage::unsynced());
-        embedded::Engine::open(storage, &self.root, Options::new(clock::wall())).doing("open the engine")
+        embedded::Engine::open(storage, &self.root, Options::new(clock::wall())).context("open the engine")
     }
 
     /// Appends to the one log until it has `segments` segments, the last almost full. Leaves it
     /// without an end mark.
     pub(crate) fn grow_large(&self, config: LogConfig, segments: u64) -> Result<()> {
         let engine = self.embedded_engine()?;
-        let (log, _) = engine.open_log(log(0), config).doing("open a log")?;
+        let (log, _) = engine.open_log(log(0), config).context("open a log")?;
         let payload = Payload::new(RECORDS_LARGE, 1 << 10)?;
         let bytes = u64::try_from(payload.batch.bytes().len()).unwrap_or(u64::MAX);
         // A frame header has 48 bytes, and a segment header 80.
@@ -85,10 +90,10 @@ impl Directory {
         let records = u64::try_from(RECORDS_LARGE).unwrap_or(u64::MAX);
         let mut unsynced = 0;
         for _ in log.reader().end().get() / records..batches.saturating_sub(1) {
-            log.append(&payload.batch, clock::wall()).doing("append")?;
+            log.append(&payload.batch, clock::wall()).context("append")?;
             unsynced += bytes;
             if unsynced >= SYNC_EVERY {
-                log.sync().doing("sync")?;
+                log.sync().context("sync")?;
                 unsynced = 0;
             }
         }
@@ -98,25 +103,25 @@ impl Directory {
     /// The last segment file of the large log.
     pub(crate) fn last_segment(&self) -> Result<PathBuf> {
         let dir = self.root.join("logs").join(log(0).generation.to_string()).join("0");
-        let names = OsStorage.list(&dir).doing("list the segments")?;
-        let last = names.last().ok_or("there is none").doing("find the last segment")?;
+        let names = OsStorage.list(&dir).context("list the segments")?;
+        let last = names.last().context("find the last segment: there is none")?;
         Ok(dir.join(&last.name))
     }
 
     /// Cuts into the last frame of a file, as a crash can.
     pub(crate) fn tear(&self, path: &Path) -> Result<()> {
         let doing = "tear the last frame";
-        let file = OsStorage.open(path, OpenMode::ReadWrite).doing(doing)?;
-        let mut end = file.len().doing(doing)?;
+        let file = OsStorage.open(path, OpenMode::ReadWrite).context(doing)?;
+        let mut end = file.len().context(doing)?;
         let mut bytes = [0; 4 << 10];
         while let Some(at) = end.checked_sub(4 << 10) {
-            file.read_at(Position(at), &mut bytes).doing(doing)?;
+            file.read_at(Position(at), &mut bytes).context(doing)?;
             if bytes.iter().any(|byte| *byte != 0) {
                 break;
             }
             end = at;
         }
-        file.truncate(end.saturating_sub(TORN_BYTES)).doing(doing)
+        file.truncate(end.saturating_sub(TORN_BYTES)).context(doing)
     }
 
     /// Adds logs with a few batches each.
@@ -124,9 +129,9 @@ impl Directory {
         let engine = self.embedded_engine()?;
         let payload = Payload::new(1, 200)?;
         for number in numbers {
-            let (log, _) = engine.open_log(log(number), CONFIG_SMALL).doing("open a log")?;
-            log.append(&payload.batch, clock::wall()).doing("append")?;
-            log.idle().doing("close a log")?;
+            let (log, _) = engine.open_log(log(number), CONFIG_SMALL).context("open a log")?;
+            log.append(&payload.batch, clock::wall()).context("append")?;
+            log.idle().context("close a log")?;
         }
         Ok(())
     }
@@ -137,7 +142,7 @@ impl Directory {
         let mut logs = self.checkpointed(&engine)?;
         let payload = Payload::new(1, 200)?;
         for number in numbers {
-            let (mut writer, _) = engine.open_log(log(number), CONFIG_SMALL, None).doing("open a log")?;
+            let (mut writer, _) = engine.open_log(log(number), CONFIG_SMALL, None).context("open a log")?;
             append(&mut writer, &payload, 1)?;
             logs.push(of(&writer)?);
         }
@@ -149,7 +154,7 @@ impl Directory {
         let engine = self.engine()?;
         let known = self.checkpointed(&engine)?.pop();
         let state = known.as_ref().map(|log| &log.state);
-        let (mut writer, _) = engine.open_log(log(0), CONFIG_SMALL, state).doing("open a log")?;
+        let (mut writer, _) = engine.open_log(log(0), CONFIG_SMALL, state).context("open a log")?;
         let payload = Payload::new(1, 500)?;
         append(&mut writer, &payload, segments.end.saturating_sub(segments.start))?;
         let log = of(&writer)?;
@@ -157,7 +162,7 @@ impl Directory {
     }
 
     fn checkpointed(&self, engine: &Engine) -> Result<Vec<LogCheckpoint>> {
-        let loaded = engine.load_checkpoint(GROUP).doing("load the checkpoint")?;
+        let loaded = engine.load_checkpoint(GROUP).context("load the checkpoint")?;
         Ok(loaded.map(|loaded| loaded.newest.logs).unwrap_or_default())
     }
 
@@ -175,30 +180,24 @@ impl Directory {
             logs,
             state: Bytes::new(),
         };
-        engine.write_checkpoint(&checkpoint).doing("write a checkpoint")
+        engine.write_checkpoint(&checkpoint).context("write a checkpoint")
     }
 }
 
 fn append(writer: &mut LogWriter, payload: &Payload, batches: u64) -> Result<()> {
     let from = writer.state().end.get();
     for index in from..from.saturating_add(batches) {
-        let stamp = AppendStamp {
-            raft_index: RaftIndex(index + 1),
-            append_time: clock::wall(),
-            leader_epoch: LeaderEpoch(1),
-            chain: None,
-        };
-        writer.append(&payload.batch, stamp).doing("append")?;
+        writer.append(&payload.batch, stamp(index + 1)).context("append")?;
         // Each unsynced segment uses a file handle.
         if index % SYNC_SEGMENTS == 0 {
-            writer.sync_target().run().doing("sync a log")?;
+            writer.sync_target().run().context("sync a log")?;
         }
     }
     Ok(())
 }
 
 fn of(writer: &LogWriter) -> Result<LogCheckpoint> {
-    writer.sync_target().run().doing("sync a log")?;
+    writer.sync_target().run().context("sync a log")?;
     Ok(LogCheckpoint {
         log: writer.log(),
         config: writer.config(),
@@ -211,46 +210,28 @@ fn of(writer: &LogWriter) -> Result<LogCheckpoint> {
 }
 
 /// Reads a file from start to end.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "a baseline does by itself what the engine does through its trait"
-)]
 pub(crate) fn read_through(path: &Path) -> Result<Duration> {
-    let (read, took) = clock::timed(|| {
-        let mut file = std::fs::File::open(path)?;
+    clock::time_of(|| {
+        let mut file = File::open(path).context("open the last segment")?;
         let mut bytes = vec![0; READ_BYTES];
-        while file.read(&mut bytes)? > 0 {}
-        io::Result::Ok(())
-    });
-    read.doing("read the last segment")?;
-    Ok(took)
+        while file.read(&mut bytes).context("read the last segment")? > 0 {}
+        Ok(())
+    })
 }
 
 /// Makes everything durable.
 pub(crate) fn settle(root: &Path) -> Result<()> {
-    let doing = "sync the file system";
-    let identity = root.join("identity");
-    #[expect(clippy::disallowed_methods, reason = "syncs the whole file system, which the engine never does")]
-    let file = std::fs::File::open(identity).doing(doing)?;
-    rustix::fs::syncfs(&file).doing(doing)
+    rustix::fs::syncfs(File::open(root)?).context("sync the file system")
 }
 
 /// Drops the files below `root` from the system's page cache. Unsynced pages stay.
 pub(crate) fn forget(root: &Path) -> Result<()> {
-    let doing = "make the system forget a file";
-    let mut dirs = vec![root.to_path_buf()];
-    while let Some(dir) = dirs.pop() {
-        for entry in OsStorage.list(&dir).doing(doing)? {
-            let path = dir.join(&entry.name);
-            match entry.kind {
-                EntryKind::Directory => dirs.push(path),
-                EntryKind::File => {
-                    #[expect(clippy::disallowed_methods, reason = "advice needs the system's own file")]
-                    let file = std::fs::File::open(&path).doing(doing)?;
-                    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).doing(doing)?;
-                }
-                EntryKind::Other => {}
-            }
+    for entry in WalkDir::new(root) {
+        let entry = entry?;
+        if entry.file_type().is_file() {
+            let file = File::open(entry.path())?;
+            rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed)
+                .context("drop a file from the cache")?;
         }
     }
     Ok(())

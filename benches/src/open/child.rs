@@ -7,7 +7,9 @@ use std::alloc::System;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
+use std::time::Duration;
 
+use anyhow::{Context as _, Result, ensure};
 use serde::{Deserialize, Serialize};
 use stats_alloc::{INSTRUMENTED_SYSTEM, StatsAlloc};
 use tidelog_engine::directory::{DataDirectory, Options};
@@ -15,11 +17,10 @@ use tidelog_engine::embedded;
 use tidelog_engine::log::recovery::Mode;
 use tidelog_engine::replica::{Engine, LogConfig, LogToOpen};
 use tidelog_engine::storage::os::OsStorage;
-use tidelog_tools::usage;
+use tidelog_tools::measure::usage;
 
 use super::build::{Directory, GROUP};
 use crate::clock;
-use crate::error::{BenchError, Doing as _, Result};
 
 /// The argument that tells this program to open a directory and print the figures.
 const OPENED: &str = "--opened";
@@ -27,31 +28,28 @@ const OPENED: &str = "--opened";
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Opened {
     /// Time to open the engine and all logs.
-    pub(crate) open_us: u64,
+    pub(crate) took: Duration,
     pub(crate) logs: u64,
     pub(crate) segments: u64,
     pub(crate) walked_bytes: u64,
     pub(crate) resident_kib: u64,
     pub(crate) heap_bytes: u64,
     /// Time to read the headers of every segment afterwards, if there is one log.
-    pub(crate) look_us: Option<u64>,
+    pub(crate) all_headers: Option<Duration>,
 }
 
 /// Opens `dir` in another process.
 pub(crate) fn open_in_a_process(dir: &Directory, config: LogConfig) -> Result<Opened> {
-    let program = std::env::current_exe().doing("find this program")?;
+    let program = std::env::current_exe().context("find this program")?;
     let mode = match dir.mode {
         Mode::Consensus => "consensus",
         Mode::Embedded => "embedded",
     };
     let mut command = Command::new(&program);
     command.arg(OPENED).arg(mode).arg(config.segment_bytes.to_string()).arg(&dir.root);
-    let output = command.output().doing("start a process that opens the logs")?;
-    if !output.status.success() {
-        let output = String::from_utf8_lossy(&output.stderr).into_owned();
-        return Err(output).doing(&format!("run {command:?}"));
-    }
-    serde_json::from_slice(&output.stdout).doing("read what the opening process says")
+    let output = command.output().context("start a process that opens the logs")?;
+    ensure!(output.status.success(), "run {command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    serde_json::from_slice(&output.stdout).context("read what the opening process says")
 }
 
 /// The output of this process, if it was started for one opening.
@@ -65,15 +63,15 @@ pub(crate) fn answer(arguments: &[String]) -> Option<Result<String>> {
         "consensus" => consensus(&PathBuf::from(dir)),
         _ => embedded(&PathBuf::from(dir), config),
     };
-    Some(opened.and_then(|opened| serde_json::to_string(&opened).doing("write JSON")))
+    Some(opened.and_then(|opened| serde_json::to_string(&opened).context("write JSON")))
 }
 
 fn consensus(dir: &Path) -> Result<Opened> {
     let before = heap_bytes();
     let (opened, took) = clock::timed(|| {
         let engine =
-            Engine::open(Arc::new(OsStorage), dir, Options::new(clock::wall())).doing("open the engine")?;
-        let loaded = engine.load_checkpoint(GROUP).doing("load the checkpoint")?;
+            Engine::open(Arc::new(OsStorage), dir, Options::new(clock::wall())).context("open the engine")?;
+        let loaded = engine.load_checkpoint(GROUP).context("load the checkpoint")?;
         let logs = loaded.map(|loaded| loaded.newest.logs).unwrap_or_default();
         let wanted: Vec<LogToOpen<'_>> = logs
             .iter()
@@ -82,14 +80,13 @@ fn consensus(dir: &Path) -> Result<Opened> {
         // The recovery reports are dropped here, so that only the logs count.
         let opened: Result<Vec<_>, _> =
             engine.open_logs(&wanted).into_iter().map(|opened| opened.map(|(writer, _)| writer)).collect();
-        Ok::<_, BenchError>((engine, opened.doing("open a log")?))
+        anyhow::Ok((engine, opened.context("open a log")?))
     });
     let (engine, logs) = opened?;
     let mut told = tell(&engine, took, before)?;
     if let [writer] = logs.as_slice() {
-        let (looked, took) = clock::timed(|| writer.reader().look_at_all());
-        looked.doing("look at the segments")?;
-        told.look_us = Some(micros(took));
+        told.all_headers =
+            Some(clock::time_of(|| writer.reader().look_at_all()).context("read all headers")?);
     }
     Ok(told)
 }
@@ -98,32 +95,29 @@ fn embedded(dir: &Path, config: LogConfig) -> Result<Opened> {
     let before = heap_bytes();
     let (opened, took) = clock::timed(|| {
         let engine = embedded::Engine::open(Arc::new(OsStorage), dir, Options::new(clock::wall()))
-            .doing("open the engine")?;
+            .context("open the engine")?;
         let wanted: Vec<_> =
-            engine.logs_on_disk().doing("list the logs")?.into_iter().map(|log| (log, config)).collect();
+            engine.logs_on_disk().context("list the logs")?.into_iter().map(|log| (log, config)).collect();
         let opened: Result<Vec<_>, _> =
             engine.open_logs(&wanted).into_iter().map(|opened| opened.map(|(log, _)| log)).collect();
-        Ok::<_, BenchError>((engine, opened.doing("open a log")?))
+        anyhow::Ok((engine, opened.context("open a log")?))
     });
     let (engine, _logs) = opened?;
     tell(&engine, took, before)
 }
 
-fn tell(engine: &DataDirectory, took: std::time::Duration, before: u64) -> Result<Opened> {
+fn tell(engine: &DataDirectory, took: Duration, before: u64) -> Result<Opened> {
     let progress = engine.open_progress();
     Ok(Opened {
-        open_us: micros(took),
+        took,
         logs: progress.logs_done,
         segments: progress.segments,
         walked_bytes: progress.bytes_walked,
-        resident_kib: usage::resident_kib(std::process::id()).doing("ask for the memory of this process")?,
+        resident_kib: usage::resident_kib(std::process::id())
+            .context("ask for the memory of this process")?,
         heap_bytes: heap_bytes().saturating_sub(before),
-        look_us: None,
+        all_headers: None,
     })
-}
-
-fn micros(length: std::time::Duration) -> u64 {
-    u64::try_from(length.as_micros()).unwrap_or(u64::MAX)
 }
 
 fn heap_bytes() -> u64 {

@@ -25,12 +25,12 @@ use axum::response::Response;
 use super::AdminState;
 use super::routes::problem;
 
-/// Passes requests for this node on, and answers others with 421.
+/// Counts every request. Passes those for this node on, and answers others with 421.
 pub(super) async fn guard(State(state): State<AdminState>, request: Request, next: Next) -> Response {
+    state.broker.counts().admin_requests.inc();
     match unknown_host(request.uri(), request.headers(), &state.hosts) {
         None => next.run(request).await,
         Some(host) => {
-            state.count();
             let why = format!(
                 "E2243 the request is for `{host}`, which is not a name of this node; use an IP address or localhost, or \
                  add the name to `admin.hosts`"

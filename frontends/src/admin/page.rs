@@ -37,7 +37,6 @@ const STYLE: &str = "body{font:15px/1.5 system-ui,sans-serif;max-width:75rem;mar
 
 /// Serves the page to browsers, and a JSON error to other clients.
 pub(super) async fn serve(State(state): State<AdminState>, headers: HeaderMap) -> Response {
-    state.count();
     if !accepts_html(&headers) {
         return other_paths();
     }

@@ -94,7 +94,6 @@ pub(super) fn router(state: AdminState) -> Router {
 }
 
 async fn health(State(state): State<AdminState>) -> Json<Value> {
-    state.count();
     Json(json!({ "status": "alive", "node": state.broker.node(), "version": env!("CARGO_PKG_VERSION") }))
 }
 
@@ -107,19 +106,16 @@ struct OfProcess<T> {
 }
 
 async fn readiness(State(state): State<AdminState>) -> Response {
-    state.count();
     let readiness = state.broker.readiness().await;
     let status = if readiness.ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
     (status, Json(OfProcess { pid: std::process::id(), answer: readiness })).into_response()
 }
 
 async fn metrics_page(State(state): State<AdminState>) -> Response {
-    state.count();
     ([(header::CONTENT_TYPE, PROMETHEUS)], state.broker.metrics_page(LOG_LINES.lost()).await).into_response()
 }
 
 async fn cluster(State(state): State<AdminState>) -> Response {
-    state.count();
     match state.broker.cluster() {
         Some(view) => Json(view).into_response(),
         None => {
@@ -128,19 +124,16 @@ async fn cluster(State(state): State<AdminState>) -> Response {
     }
 }
 
-async fn description(State(state): State<AdminState>) -> Json<Value> {
-    state.count();
+async fn description() -> Json<Value> {
     Json(openapi::document())
 }
 
-async fn unknown(State(state): State<AdminState>) -> Response {
-    state.count();
+async fn unknown() -> Response {
     let paths: Vec<_> = ROUTES.iter().map(|route| route.path).collect();
     problem(StatusCode::NOT_FOUND, &format!("unknown path; the paths are {}", paths.join(", ")))
 }
 
-async fn method_not_allowed(State(state): State<AdminState>) -> Response {
-    state.count();
+async fn method_not_allowed() -> Response {
     problem(StatusCode::METHOD_NOT_ALLOWED, "admin HTTP only supports GET")
 }
 

@@ -18,12 +18,13 @@ use std::time::Duration;
 use serde::Serialize;
 use tidelog_client::{Client, ClientError, Consumer, ConsumerOptions, Start};
 use tidelog_tools::checker::Checker;
+use tidelog_tools::files::failed;
 use tidelog_tools::ledger::Ledger;
 use tidelog_wire::ids::{LogId, NodeId, Offset};
 use tidelog_wire::protocol::{ChannelInfo, OffsetSpec};
 use tokio::time::Instant;
 
-use crate::error::{ChaosError, Result};
+use crate::error::Result;
 use crate::load::RECREATED;
 use crate::returns::segments;
 
@@ -288,9 +289,7 @@ async fn consumer_of(
 /// Returns the first position at which two files differ. Files of different length differ at the
 /// end of the shorter one.
 fn first_difference(left: &Path, right: &Path) -> Result<Option<usize>> {
-    let read = |path: &Path| {
-        fs::read(path).map_err(|source| ChaosError::File { path: path.to_owned(), action: "read", source })
-    };
+    let read = |path: &Path| fs::read(path).map_err(failed(path, "read it"));
     let (left, right) = (read(left)?, read(right)?);
     if left == right {
         return Ok(None);

@@ -1,35 +1,31 @@
-//! Starts and stops a cluster of real `tidelogd` processes in one folder.
+//! Starts and stops a cluster of real `tidelogd` processes.
 //!
-//! ```text
-//! DIR/tls/            certificates of the authority, of each node, and of the client
-//! DIR/client.toml     client profile, for `tidelog --profile`
-//! DIR/node-N/         config.toml, log, data/
-//! ```
-//! The nodes are child processes and end with this process. Checkpoints and segments are small, so
-//! that even a short run creates many.
-//!
-//! `tidelog up` (`tools/src/local`) has the same folders, but cannot serve here. Its nodes outlive
-//! the command, so nobody learns their exit status, which this test checks. They also share one
-//! address, and the proxy needs one for each node.
+//! Its directory is that of `tidelog up` ([`tidelog_tools::local`]), and flags add the settings of the test.
+//! The nodes are child processes, so the test learns their exit status, and they end with this process.
 //!
 //! Not here: the faults (`crate::faults`).
 
-mod layout;
-mod process;
+mod data;
 
 use std::collections::BTreeMap;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::time::Duration;
 
+use fastrand::Rng;
+use rustix::process::{Pid, Signal, kill_process};
 use tidelog_client::{Client, ClientOptions, Profile};
-use tidelog_tools::admin::Page;
-use tokio::time::Instant;
-
-pub(crate) use layout::{Layout, new_authority};
-pub(crate) use process::{Node, ProcessSignal};
+use tidelog_tls::Authority;
+use tidelog_tools::files;
+use tidelog_tools::local::{Layout, PORTS, Page, Shape, free_block_in};
+use tidelog_wire::ids::ClusterId;
+use tokio::process::{Child, Command};
 
 use crate::error::{ChaosError, Result};
+use crate::network::NodeAddresses;
+use crate::wait;
 
 /// Timeout until a node is ready, including elections on a busy machine.
 const READY: Duration = Duration::from_secs(90);
@@ -37,6 +33,8 @@ const READY: Duration = Duration::from_secs(90);
 const STOP: Duration = Duration::from_secs(40);
 /// Interval between two checks.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
+/// Log lines to show in an error.
+const LINES_SHOWN: usize = 8;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StartMode {
@@ -48,27 +46,125 @@ pub(crate) enum StartMode {
     Resume,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ProcessSignal {
+    /// SIGKILL: the process ends at once.
+    Kill,
+    /// SIGKILL after its disk has stopped. The process may have exited before.
+    PowerCut,
+    /// SIGTERM: the process transfers its leaderships, syncs and exits.
+    Terminate,
+    /// SIGSTOP: the process stops running, but keeps its connections.
+    Pause,
+    Continue,
+}
+
+/// What differs between the clusters of the tests.
+#[derive(Debug)]
+pub(crate) struct Setup {
+    /// Number of nodes that create the cluster.
+    pub(crate) founders: u64,
+    /// Number of nodes that may join later.
+    pub(crate) spare: u64,
+    /// Whether nodes reach each other through the proxy.
+    pub(crate) is_proxied: bool,
+    pub(crate) ports: Range<u16>,
+    /// Flags of every node.
+    pub(crate) flags: Vec<String>,
+}
+
+impl Setup {
+    pub(crate) fn new(founders: u64, flags: &[&str]) -> Self {
+        let flags = flags.iter().copied().map(str::to_owned).collect();
+        Self { founders, spare: 0, is_proxied: false, ports: PORTS, flags }
+    }
+
+    /// Numbers of all nodes, including those that may join later.
+    pub(crate) const fn nodes(&self) -> Range<u64> {
+        0..self.founders + self.spare
+    }
+}
+
+/// Creates the certificate authority of a cluster with a new id.
+pub(crate) fn new_authority(rng: &mut Rng) -> Result<Authority> {
+    Ok(Authority::create(ClusterId(u128::from(rng.u64(..)) | 1 << 100))?)
+}
+
 #[derive(Debug)]
 pub(crate) struct Cluster {
     /// Files and addresses of the cluster.
     pub(crate) layout: Layout,
+    pub(crate) setup: Setup,
+    /// The members that a node knew when it joined. All other nodes know the founders.
+    pub(crate) joined_with: BTreeMap<u64, Vec<u64>>,
     server: PathBuf,
-    nodes: BTreeMap<u64, Node>,
+    /// Dropping a process kills it.
+    nodes: BTreeMap<u64, Child>,
     /// Reports about nodes that exited unexpectedly or did not shut down cleanly.
     ended: Vec<String>,
 }
 
 impl Cluster {
-    /// A cluster without running nodes.
-    pub(crate) fn new(layout: Layout, server: &Path) -> Self {
-        Self { layout, server: server.to_owned(), nodes: BTreeMap::new(), ended: Vec::new() }
+    /// Creates the files of a cluster in `dir`. Starts no node.
+    pub(crate) fn create(dir: &Path, server: &Path, authority: &Authority, setup: Setup) -> Result<Self> {
+        let count = setup.nodes().end;
+        let base_port = Some(free_block_in(setup.ports.clone(), count, fastrand::u32(..))?);
+        let shape = Shape { nodes: Some(count), base_port, has_own_hosts: true, ..Shape::default() };
+        files::create_folder(dir)?;
+        let mut layout = Layout::make_with(dir, shape, authority)?;
+        // The spare nodes keep their files, but are not in the profile.
+        (setup.founders..count).try_for_each(|node| layout.forget_node(node))?;
+        let (joined_with, nodes, ended) = Default::default();
+        Ok(Self { layout, setup, joined_with, server: server.to_owned(), nodes, ended })
+    }
+
+    /// The advertised address and the real address that a node has for other nodes.
+    pub(crate) fn peer_addresses(&self, node: u64) -> Result<NodeAddresses> {
+        let advertised = self.layout.addresses(node)?.peers;
+        let own = if self.setup.is_proxied { on_localhost(advertised) } else { advertised };
+        Ok(NodeAddresses { advertised, own })
+    }
+
+    /// The addresses of a node for Kafka clients: without a login, and with a password. The second one is
+    /// on `localhost`, where the search for free ports of other clusters notices it.
+    pub(crate) fn kafka(&self, node: u64) -> Result<(SocketAddr, SocketAddr)> {
+        let open = self.layout.addresses(node)?.kafka;
+        Ok((open, on_localhost(open)))
+    }
+
+    fn flags(&self, node: u64, mode: StartMode) -> Result<Vec<String>> {
+        let mut known =
+            self.joined_with.get(&node).cloned().unwrap_or_else(|| (0..self.setup.founders).collect());
+        if !known.contains(&node) {
+            known.push(node);
+        }
+        let peer = |node| Ok(format!("{node}={}", self.peer_addresses(node)?.advertised));
+        let peers: Vec<String> = known.into_iter().map(peer).collect::<Result<_>>()?;
+        let (NodeAddresses { advertised, own }, (open, login)) =
+            (self.peer_addresses(node)?, self.kafka(node)?);
+        let mut flags = vec![
+            "--config=config.toml".to_owned(),
+            format!("--peers={}", peers.join(",")),
+            format!("--listen-peers={own}"),
+            format!("--advertise-host={}", advertised.ip()),
+            format!("--kafka-listen={open},login={login}"),
+            "--kafka-security=login=sasl_plaintext".to_owned(),
+        ];
+        flags.extend(self.setup.flags.iter().cloned());
+        flags.extend(match mode {
+            StartMode::Bootstrap => Some("--bootstrap".to_owned()),
+            StartMode::Join => Some("--join".to_owned()),
+            StartMode::Resume => None,
+        });
+        Ok(flags)
     }
 
     /// Starts a stopped node without waiting for it.
     pub(crate) fn start(&mut self, node: u64, mode: StartMode) -> Result<()> {
-        let folder = self.layout.folder(node);
-        let process = Node::start(node, &self.server, &folder, mode)?;
-        self.nodes.insert(node, process);
+        let mut command = Command::from(self.layout.process(node).command(&self.server)?);
+        let child = command.args(self.flags(node, mode)?).kill_on_drop(true).spawn();
+        let child = child.map_err(|source| ChaosError::Start { path: self.server.clone(), source })?;
+        self.nodes.insert(node, child);
         Ok(())
     }
 
@@ -80,59 +176,49 @@ impl Cluster {
         self.ready(nodes).await
     }
 
-    /// Waits until `node` reports that it is ready, without a timeout.
-    pub(crate) async fn reports_ready(&self, node: u64) {
-        while self.ask_ready(node).await.is_err() {
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
-    }
-
     /// Waits until all `nodes` report that they are ready.
     ///
     /// # Errors
     /// [`ChaosError::Late`], or [`ChaosError::Ended`] if one of them has exited.
     pub(crate) async fn ready(&mut self, nodes: &[u64]) -> Result<()> {
-        let deadline = Instant::now() + READY;
-        for node in nodes {
-            loop {
-                self.check_running(*node)?;
-                let said = match self.ask_ready(*node).await {
-                    Ok(()) => break,
-                    Err(said) => said,
-                };
-                if Instant::now() > deadline {
-                    let what = format!("node {node} is ready; last answer: {said}");
-                    return Err(ChaosError::Late { what, seconds: READY.as_secs() });
+        let mut waiting = nodes.iter().copied().peekable();
+        wait::until("all nodes are ready", READY, LOOK_EVERY, async || {
+            while let Some(&node) = waiting.peek() {
+                if let Err(ended) = self.check_running(node) {
+                    return Ok(Err(ended));
                 }
-                tokio::time::sleep(LOOK_EVERY).await;
+                self.ask_ready(node).await.map_err(|said| format!("node {node}: {said}"))?;
+                waiting.next();
             }
-        }
-        Ok(())
+            Ok::<_, String>(Ok(()))
+        })
+        .await?
     }
 
     /// Returns the reason as an error if `node` is not ready.
-    async fn ask_ready(&self, node: u64) -> Result<(), String> {
-        let page = Page::get(self.layout.admin(node), "/readyz").await.map_err(|error| error.to_string())?;
+    pub(crate) async fn ask_ready(&self, node: u64) -> Result<(), String> {
+        let page = self.page(node, "/readyz").await?;
         if page.is_ok { Ok(()) } else { Err(page.body) }
+    }
+
+    /// Reads a page of a node's admin HTTP.
+    pub(crate) async fn page(&self, node: u64, path: &str) -> Result<Page, String> {
+        let admin = self.layout.addresses(node).map_err(|error| error.to_string())?.admin;
+        Page::get(admin, path).await.map_err(|error| error.to_string())
     }
 
     /// Process id of a running node.
     pub(crate) fn process(&self, node: u64) -> Option<u32> {
-        self.nodes.get(&node).and_then(Node::number)
+        self.nodes.get(&node).and_then(Child::id)
     }
 
     fn check_running(&mut self, node: u64) -> Result<()> {
-        match self.nodes.get_mut(&node).map(Node::status) {
-            Some(Ok(None)) => Ok(()),
-            Some(Ok(Some(status))) => {
-                let (status, last_lines) = (status.to_string(), self.layout.last_lines(node));
-                Err(ChaosError::Ended { node, status, last_lines })
-            }
-            Some(Err(error)) => Err(error),
-            None => {
-                Err(ChaosError::Ended { node, status: "never started".to_owned(), last_lines: String::new() })
-            }
-        }
+        let status = match self.status(node)? {
+            None if self.nodes.contains_key(&node) => return Ok(()),
+            None => "never started".to_owned(),
+            Some(status) => status.to_string(),
+        };
+        Err(ChaosError::Ended { node, status, last_lines: self.last_lines(node) })
     }
 
     /// Ends the processes of `nodes` at once and waits for their exit. Reports processes that had
@@ -164,28 +250,42 @@ impl Cluster {
     /// Waits until a process has exited after a signal.
     async fn gone(&mut self, node: u64, how: ProcessSignal) -> Result<()> {
         let Some(mut process) = self.nodes.remove(&node) else { return Ok(()) };
-        if let Some(status) = process.ended_within(STOP).await? {
-            if how == ProcessSignal::Terminate && !status.success() {
-                self.note(node, &format!("did not shut down cleanly ({status})"));
-            }
-            return Ok(());
+        let failed = |source| ChaosError::Signal { node, source };
+        let Ok(status) = tokio::time::timeout(STOP, process.wait()).await else {
+            tokio::time::timeout(STOP, process.kill()).await.unwrap_or(Ok(())).map_err(failed)?;
+            let what = format!("node {node} shuts down after SIGTERM");
+            return Err(ChaosError::Late { what, seconds: STOP.as_secs() });
+        };
+        let status = status.map_err(failed)?;
+        if how == ProcessSignal::Terminate && !status.success() {
+            self.note(node, &format!("did not shut down cleanly ({status})"));
         }
-        process.signal(ProcessSignal::Kill)?;
-        process.ended_within(STOP).await?;
-        Err(ChaosError::Late {
-            what: format!("node {node} shuts down after SIGTERM"),
-            seconds: STOP.as_secs(),
-        })
+        Ok(())
     }
 
-    /// Pauses or continues the process of a node.
-    pub(crate) fn signal(&mut self, node: u64, how: ProcessSignal) -> Result<()> {
-        self.nodes.get_mut(&node).map_or(Ok(()), |process| process.signal(how))
+    /// Signals the process of a node without waiting for it.
+    pub(crate) fn signal(&self, node: u64, how: ProcessSignal) -> Result<()> {
+        // The id remains valid until this process has waited for the child, so it cannot belong to
+        // another process.
+        let pid = self.process(node).and_then(|id| Pid::from_raw(id.try_into().ok()?));
+        let Some(pid) = pid else { return Ok(()) };
+        let signal = match how {
+            ProcessSignal::Kill | ProcessSignal::PowerCut => Signal::KILL,
+            ProcessSignal::Terminate => Signal::TERM,
+            ProcessSignal::Pause => Signal::STOP,
+            ProcessSignal::Continue => Signal::CONT,
+        };
+        kill_process(pid, signal).map_err(|errno| ChaosError::Signal { node, source: errno.into() })
     }
 
     /// Exit status of a node's process. `None` if it is running or was never started.
     fn status(&mut self, node: u64) -> Result<Option<ExitStatus>> {
-        self.nodes.get_mut(&node).map_or(Ok(None), Node::status)
+        let status = self.nodes.get_mut(&node).map_or(Ok(None), Child::try_wait);
+        status.map_err(|source| ChaosError::Signal { node, source })
+    }
+
+    fn last_lines(&self, node: u64) -> String {
+        files::last_lines(&self.layout.process(node).log(), LINES_SHOWN)
     }
 
     /// Restarts nodes that exited unexpectedly, and reports them. This is a violation, but the run
@@ -202,7 +302,7 @@ impl Cluster {
     }
 
     fn note(&mut self, node: u64, what: &str) {
-        let lines = self.layout.last_lines(node);
+        let lines = self.last_lines(node);
         self.ended.push(format!("node {node} {what}; last lines of its log:\n{lines}"));
     }
 
@@ -226,15 +326,41 @@ impl Cluster {
     }
 }
 
+fn on_localhost(address: SocketAddr) -> SocketAddr {
+    SocketAddr::from((Ipv4Addr::LOCALHOST, address.port()))
+}
+
 #[cfg(test)]
 #[expect(clippy::disallowed_methods, reason = "writes a fake server")]
 mod tests {
     use std::fs::{self, Permissions};
     use std::os::unix::fs::PermissionsExt as _;
 
-    use fastrand::Rng;
-
     use super::*;
+
+    pub(super) fn cluster(dir: &Path, setup: Setup) -> Cluster {
+        Cluster::create(dir, &dir.join("server"), &new_authority(&mut Rng::new()).unwrap(), setup).unwrap()
+    }
+
+    /// Nodes advertise an address of the proxy, and listen on another one.
+    #[test]
+    fn nodes_advertise_the_proxy_and_listen_elsewhere() {
+        let folder = tempfile::tempdir().unwrap();
+        let cluster = cluster(folder.path(), Setup { spare: 1, is_proxied: true, ..Setup::new(3, &[]) });
+        for node in 0..4 {
+            let NodeAddresses { advertised, own } = cluster.peer_addresses(node).unwrap();
+            assert_ne!(advertised.ip(), own.ip());
+            assert_eq!(advertised.port(), own.port(), "an advertised host keeps the port");
+            let flags = cluster.flags(node, StartMode::Resume).unwrap().join(" ");
+            assert!(flags.contains(&format!("--listen-peers={own}")), "{flags}");
+            assert!(
+                flags.contains(&format!("0={}", cluster.peer_addresses(0).unwrap().advertised)),
+                "{flags}"
+            );
+            assert_eq!(flags.contains(",3="), node == 3, "initial nodes do not know later nodes");
+        }
+        assert_eq!(Profile::load(&cluster.layout.profile()).unwrap().nodes.len(), 3);
+    }
 
     /// Regression test. The run ignored the exit status of the processes that it ended. So it
     /// accepted a node that had crashed just before, and one that lost its disk during the
@@ -248,17 +374,15 @@ mod tests {
         let server = folder.path().join("server");
         fs::write(&server, SERVER).unwrap();
         fs::set_permissions(&server, Permissions::from_mode(0o755)).unwrap();
-        let layout =
-            Layout::make(folder.path(), 3, 0, None, &mut Rng::with_seed(std::process::id().into())).unwrap();
-        let mut cluster = Cluster::new(layout, &server);
+        let mut cluster = cluster(folder.path(), Setup::new(3, &[]));
         let nodes = [0, 1, 2];
         for how in [ProcessSignal::Kill, ProcessSignal::PowerCut, ProcessSignal::Terminate] {
             for node in nodes {
-                fs::write(cluster.layout.folder(node).join("log"), "").unwrap();
+                fs::write(cluster.layout.process(node).log(), "").unwrap();
                 cluster.start(node, StartMode::Resume).unwrap();
             }
             while cluster.status(0).unwrap().is_none()
-                || nodes.iter().any(|node| cluster.layout.last_lines(*node).is_empty())
+                || nodes.iter().any(|node| cluster.last_lines(*node).is_empty())
             {
                 tokio::time::sleep(LOOK_EVERY).await;
             }

@@ -27,6 +27,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde::Serialize;
+use tidelog_tools::files::remove_folder;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::Instant;
 
@@ -111,7 +112,7 @@ impl Summary {
         match outcome {
             Ok(()) => {
                 eprintln!("seed {seed} passed in {seconds:.0} s");
-                place.remove()
+                Ok(remove_folder(&place.dir)?)
             }
             Err(error) if error.is_finding() => {
                 let violations = error.to_string();

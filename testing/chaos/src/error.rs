@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use tidelog_client::ClientError;
 use tidelog_tls::TlsError;
+use tidelog_tools::error::CliError;
 
 use crate::disk::MountError;
 
@@ -13,8 +14,9 @@ pub(crate) type Result<T, E = ChaosError> = std::result::Result<T, E>;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ChaosError {
-    #[error("{}: cannot be {action}: {source}", path.display())]
-    File { path: PathBuf, action: &'static str, source: io::Error },
+    /// The files or the ports of a cluster.
+    #[error(transparent)]
+    Local(#[from] CliError),
     #[error("{}: cannot be started: {source}; `cargo xtask chaos` builds it first", path.display())]
     Start { path: PathBuf, source: io::Error },
     #[error("the process of node {node} cannot be signalled: {source}")]
@@ -25,8 +27,6 @@ pub(crate) enum ChaosError {
     Late { what: String, seconds: u64 },
     #[error("{}", violations.join("\n"))]
     Broken { violations: Vec<String> },
-    #[error("no free block of ports between {first} and {last}")]
-    NoPorts { first: u16, last: u16 },
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error(transparent)]
@@ -47,10 +47,9 @@ impl ChaosError {
     pub(crate) const fn is_finding(&self) -> bool {
         match self {
             Self::Ended { .. } | Self::Late { .. } | Self::Broken { .. } | Self::Client(_) => true,
-            Self::File { .. }
+            Self::Local(_)
             | Self::Start { .. }
             | Self::Signal { .. }
-            | Self::NoPorts { .. }
             | Self::Tls(_)
             | Self::Mount(_)
             | Self::Proxy(_) => false,

@@ -33,6 +33,7 @@ mod report;
 mod returns;
 mod run;
 mod test_cluster;
+mod wait;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -41,6 +42,7 @@ use std::time::Duration;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use indicatif::ProgressBar;
 use serde::Serialize;
+use tidelog_tools::files::remove_folder;
 use tidelog_tools::signals::interrupted;
 
 use error::ChaosError;
@@ -52,8 +54,6 @@ use run::{Place, Plan};
 const INTERRUPTED: &str = "interrupted; killed the nodes and unmounted the disks";
 /// Exit code if this machine cannot run the test.
 const NOT_DONE: u8 = 3;
-/// Limit for the restart of a killed node, in milliseconds.
-const READY_MS_MAX: u128 = 2_000;
 
 /// Injects faults into a cluster of real processes under load, and checks every acknowledged
 /// record.
@@ -169,7 +169,7 @@ fn begin(arguments: &Arguments) -> Result<(String, bool), Box<dyn std::error::Er
     progress.finish_and_clear();
     let (text, is_good) = outcome?;
     if is_good {
-        place.remove()?;
+        remove_folder(&place.dir)?;
     }
     Ok((text, is_good))
 }
@@ -190,12 +190,12 @@ async fn execute(
             Ok((shown(&summary, json, summary.text()), summary.is_good()))
         }
         Some(Task::CatchUp { mib, channels }) => {
-            let caught = catch_up::run(&place, mib << 20, *channels, progress).await?;
-            Ok((shown(&caught, json, caught.text()), caught.is_good()))
+            let (report, is_good) = catch_up::run(&place, mib << 20, *channels, progress).await?;
+            Ok((shown(&report, json, report.to_string()), is_good))
         }
         Some(Task::AfterKill { mib, rounds }) => {
-            let restarts = after_kill::run(&place, mib << 20, *rounds, progress).await?;
-            Ok((shown(&restarts, json, restarts.text()), restarts.slowest_ms() <= READY_MS_MAX))
+            let (report, is_good) = after_kill::run(&place, mib << 20, *rounds, progress).await?;
+            Ok((shown(&report, json, report.to_string()), is_good))
         }
     }
 }

@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use tidelog_wire::ids::{NodeId, ReplicaId};
 use tidelog_wire::protocol::{ClusterInfo, MemberNode, NodeState};
-use tokio::time::Instant;
 
 use crate::cluster::{ProcessSignal, StartMode};
-use crate::error::{ChaosError, Result};
+use crate::error::Result;
 use crate::test_cluster::TestCluster;
+use crate::wait;
 
 /// Timeout for a membership change under load on a busy machine.
 const SETTLE: Duration = Duration::from_secs(120);
@@ -25,7 +25,7 @@ impl TestCluster {
     /// and receives its data from the others.
     pub(crate) async fn wipe(&mut self, node: u64) -> Result<()> {
         self.cluster.end(&[node], ProcessSignal::Kill).await?;
-        self.cluster.layout.wipe(node)?;
+        self.cluster.wipe(node)?;
         self.join(node).await
     }
 
@@ -34,7 +34,7 @@ impl TestCluster {
     pub(crate) async fn replace_in_turn(&mut self, nodes: &[u64]) -> Result<()> {
         for node in nodes {
             self.cluster.end(&[*node], ProcessSignal::Kill).await?;
-            self.cluster.layout.wipe(*node)?;
+            self.cluster.wipe(*node)?;
             self.start_empty(*node).await?;
         }
         Ok(())
@@ -44,14 +44,14 @@ impl TestCluster {
     /// nodes know a newer state, and must fetch its data again.
     pub(crate) async fn restore_old_copy(&mut self, node: u64) -> Result<()> {
         self.cluster.end(&[node], ProcessSignal::Kill).await?;
-        self.cluster.layout.copy_data(node)?;
+        self.cluster.copy_data(node)?;
         // A node is ready only after the others know its current start. So the copy is always
         // recognisable as old.
         self.cluster.start_all(&[node], StartMode::Resume).await?;
         self.progress().await?;
         let before = self.settled(&format!("before node {node} gets an old copy"), |_| true).await?;
         self.cluster.end(&[node], ProcessSignal::Kill).await?;
-        self.cluster.layout.restore_copy(node)?;
+        self.cluster.restore_copy(node)?;
         self.cluster.start_all(&[node], StartMode::Resume).await?;
         let when = format!("after node {node} got an old copy of its disk, and has a new incarnation");
         self.settled(&when, |info| is_renewed(node, &before, info)).await.map(drop)
@@ -59,7 +59,7 @@ impl TestCluster {
 
     /// Adds one or two nodes, then removes the same number of any nodes.
     pub(crate) async fn change_members(&mut self) -> Result<()> {
-        let mut spare: Vec<u64> = self.cluster.layout.nodes().to_vec();
+        let mut spare: Vec<u64> = self.cluster.setup.nodes().collect();
         spare.retain(|node| !self.nodes.contains(node));
         self.rng.shuffle(&mut spare);
         let count = if self.rng.bool() { 1 } else { spare.len() };
@@ -79,7 +79,7 @@ impl TestCluster {
     async fn start_empty(&mut self, node: u64) -> Result<()> {
         let mut members = self.nodes.clone();
         members.retain(|member| *member != node);
-        self.cluster.layout.write_config(node, &members)?;
+        self.cluster.joined_with.insert(node, members);
         self.cluster.start(node, StartMode::Join)?;
         self.cluster.ready(&[node]).await
     }
@@ -102,29 +102,20 @@ impl TestCluster {
         self.settled(&format!("after node {node} was drained"), gone).await?;
         self.nodes.retain(|member| *member != node);
         self.cluster.end(&[node], ProcessSignal::Terminate).await?;
-        self.cluster.layout.wipe(node)
+        self.cluster.wipe(node)
     }
 
     /// Waits until every group has its wanted members and `holds` returns `true`. Returns the last
     /// state of the cluster.
     async fn settled(&self, when: &str, holds: impl Fn(&ClusterInfo) -> bool) -> Result<ClusterInfo> {
-        let deadline = Instant::now() + SETTLE;
-        loop {
-            let said = match self.client.cluster().await {
-                Ok(info)
-                    if info.current && holds(&info) && info.groups.iter().all(|group| group.is_settled()) =>
-                {
-                    return Ok(info);
-                }
-                Ok(info) => unsettled(&info),
-                Err(error) => error.to_string(),
-            };
-            if Instant::now() > deadline {
-                let what = format!("every group has its members {when}; last state: {said}");
-                return Err(ChaosError::Late { what, seconds: SETTLE.as_secs() });
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
+        let what = format!("every group has its members {when}");
+        wait::until(&what, SETTLE, LOOK_EVERY, async || {
+            let info = self.client.cluster().await.map_err(|error| error.to_string())?;
+            let is_settled =
+                info.current && holds(&info) && info.groups.iter().all(|group| group.is_settled());
+            if is_settled { Ok(info) } else { Err(unsettled(&info)) }
+        })
+        .await
     }
 }
 

@@ -7,22 +7,24 @@
 //!
 //! This module contains the shared parts: writing many bytes, and inspecting processes and folders.
 
-#![expect(clippy::disallowed_methods, reason = "inspects the folders of test clusters")]
-
 pub(crate) mod after_kill;
 pub(crate) mod catch_up;
 
 use std::collections::BTreeMap;
-use std::fs;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use fastrand::Rng;
 use tidelog_client::{Client, ClientError, NewChannel, NewRecord, ProducerOptions};
-use tidelog_tools::usage;
+use tidelog_tools::files::failed;
+use tidelog_tools::measure::usage;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
+use walkdir::WalkDir;
 
-use crate::error::{ChaosError, Result};
+use crate::cluster::{Cluster, Setup, StartMode, new_authority};
+use crate::error::Result;
+use crate::run::Place;
 
 /// Size of a record that fills a log.
 const RECORD_BYTES: usize = 16 << 10;
@@ -32,6 +34,15 @@ const ROUND: u64 = 1024;
 /// Delivery timeout of a record. Long, because the measurement starts only after the writes,
 /// however slow the disk is.
 const FILLED_WITHIN: Duration = Duration::from_secs(600);
+
+/// Starts a new cluster of `nodes`, and waits until it is ready.
+async fn start(place: &Place, nodes: &[u64], flags: &[&str]) -> Result<Cluster> {
+    let setup = Setup::new(nodes.len().try_into().unwrap_or(1), flags);
+    let authority = new_authority(&mut Rng::with_seed(place.seed))?;
+    let mut cluster = Cluster::create(&place.dir, &place.server, &authority, setup)?;
+    cluster.start_all(nodes, StartMode::Bootstrap).await?;
+    Ok(cluster)
+}
 
 /// Creates a channel with one partition.
 async fn create(client: &Client, name: &str) -> Result<LogId, ClientError> {
@@ -69,35 +80,29 @@ async fn fill(client: &Client, channel: &str, bytes: u64, seed: u64) -> Result<O
     Ok(end)
 }
 
-/// Resident memory of a process in bytes. 0 if it has exited.
-fn resident(process: Option<u32>) -> u64 {
-    process.and_then(|pid| usage::resident_kib(pid).ok()).unwrap_or(0) << 10
+/// Resident memory of a process in MiB. 0 if it has exited.
+fn resident_mib(process: Option<u32>) -> u64 {
+    process.and_then(|pid| usage::resident_kib(pid).ok()).unwrap_or(0) >> 10
 }
 
 /// The segments below a folder with their lengths. The keys are relative paths. The folder may be missing,
 /// because a log without records has no files.
 pub(crate) fn segments(root: &Path) -> Result<BTreeMap<PathBuf, u64>> {
     let mut found = BTreeMap::new();
-    let mut folders = vec![root.to_owned()];
-    while let Some(folder) = folders.pop() {
-        let failed = |source| ChaosError::File { path: folder.clone(), action: "listed", source };
-        let entries = match fs::read_dir(&folder) {
-            Ok(entries) => entries,
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
-            Err(error) => return Err(failed(error)),
-        };
-        for entry in entries {
-            let entry = entry.map_err(failed)?;
-            let path = entry.path();
-            // A running node may delete the file.
-            let Ok(metadata) = entry.metadata() else { continue };
-            if metadata.is_dir() {
-                folders.push(path);
-            } else if path.extension().is_some_and(|extension| extension == "seg")
-                && let Ok(place) = path.strip_prefix(root)
-            {
-                found.insert(place.to_owned(), metadata.len());
+    for entry in WalkDir::new(root) {
+        let (path, metadata) = match entry.and_then(|entry| Ok((entry.path().to_owned(), entry.metadata()?)))
+        {
+            // A running node may delete files and folders.
+            Err(error) if error.io_error().is_some_and(|error| error.kind() == ErrorKind::NotFound) => {
+                continue;
             }
+            entry => entry.map_err(|error| failed(root, "list it")(error.into()))?,
+        };
+        if metadata.is_file()
+            && path.extension().is_some_and(|extension| extension == "seg")
+            && let Ok(place) = path.strip_prefix(root)
+        {
+            found.insert(place.to_owned(), metadata.len());
         }
     }
     Ok(found)

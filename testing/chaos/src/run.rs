@@ -16,10 +16,11 @@ use std::time::Duration;
 
 use fastrand::Rng;
 use indicatif::ProgressBar;
+use tidelog_tools::files::remove_folder;
 use tokio::time::Instant;
 
 use crate::check::Checked;
-use crate::cluster::{Cluster, Layout, StartMode};
+use crate::cluster::{Cluster, Setup, StartMode, new_authority};
 use crate::disk::Disk;
 use crate::error::{ChaosError, Result};
 use crate::faults::{Fault, FaultSequence};
@@ -30,6 +31,8 @@ use crate::test_cluster::TestCluster;
 
 /// Number of nodes in a cluster.
 const NODES: u64 = 3;
+/// Small files and frequent checkpoints, so that even a short run creates many.
+const SETTINGS: [&str; 3] = ["--segment-bytes=256KiB", "--checkpoint-bytes=2MiB", "--checkpoint-seconds=4"];
 /// Time between two faults, in milliseconds.
 const CALM_MS: RangeInclusive<u64> = 500..=2500;
 /// A run of this length or more must include every kind of fault.
@@ -43,15 +46,6 @@ pub(crate) struct Place {
     pub(crate) server: PathBuf,
     /// Folder for all files. Must be empty or not exist.
     pub(crate) dir: PathBuf,
-}
-
-impl Place {
-    /// Deletes all files of a run.
-    #[expect(clippy::disallowed_methods, reason = "removes the folder of this run")]
-    pub(crate) fn remove(&self) -> Result<()> {
-        let failed = |source| ChaosError::File { path: self.dir.clone(), action: "removed", source };
-        std::fs::remove_dir_all(&self.dir).map_err(failed)
-    }
 }
 
 #[derive(Clone, Debug)]
@@ -149,7 +143,7 @@ pub(crate) async fn run(plan: &Plan, progress: &ProgressBar) -> Result<Report> {
 fn probe(plan: &Plan) -> Result<()> {
     let mounted = Disk::mount(&plan.place.dir.join("probe"), plan.place.seed).map(drop);
     if mounted.is_err() {
-        plan.place.remove()?;
+        remove_folder(&plan.place.dir)?;
     }
     Ok(mounted?)
 }
@@ -180,16 +174,20 @@ async fn phase_of(
 /// Starts a new cluster and its load.
 async fn set(plan: &Plan, phase: Phase, rng: &mut Rng) -> Result<TestCluster> {
     let dir: &Path = &plan.place.dir.join(phase.folder());
-    let layout = Layout::make(dir, NODES, phase.spare(), None, rng)?;
+    let setup = Setup { spare: phase.spare(), is_proxied: true, ..Setup::new(NODES, &SETTINGS) };
+    let cluster = Cluster::create(dir, &plan.place.server, &new_authority(rng)?, setup)?;
     let nodes: Vec<u64> = (0..NODES).collect();
     let mut disks = BTreeMap::new();
     if phase == Phase::Disks {
         for node in &nodes {
-            disks.insert(*node, Disk::mount(&layout.data(*node), rng.u64(..))?);
+            disks.insert(*node, Disk::mount(&cluster.layout.data_dir(*node), rng.u64(..))?);
         }
     }
-    let proxy = Proxy::start(layout.addresses(), rng.fork()).await.map_err(ChaosError::Proxy)?;
-    let mut cluster = Cluster::new(layout, &plan.place.server);
+    let addresses = cluster.setup.nodes().map(|node| Ok((node, cluster.peer_addresses(node)?)));
+    let proxy =
+        Proxy::start(addresses.collect::<Result<_>>()?, rng.fork()).await.map_err(ChaosError::Proxy)?;
+    // After a failure, the nodes must end before their disks.
+    let mut cluster = cluster;
     cluster.start_all(&nodes, StartMode::Bootstrap).await?;
     let client = cluster.client()?;
     let load = Load::start(cluster.client()?, plan.burst, rng.fork()).await?;
@@ -260,8 +258,7 @@ async fn check(test_cluster: &mut TestCluster, checked: &mut Checked) -> Result<
     let kept = checked.read_back(&test_cluster.client, &ledger).await;
     // Stop the nodes in any case, because the report includes unclean shutdowns.
     test_cluster.cluster.stop_all().await?;
-    let layout = test_cluster.cluster.layout.clone();
-    checked.files(&kept?, |node| layout.data(node))
+    checked.files(&kept?, |node| test_cluster.cluster.layout.data_dir(node))
 }
 
 #[cfg(test)]

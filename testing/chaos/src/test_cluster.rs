@@ -6,14 +6,14 @@ use std::time::Duration;
 use fastrand::Rng;
 use tidelog_client::Client;
 use tidelog_wire::ids::{LogId, NodeId};
-use tokio::time::Instant;
 
 use crate::cluster::Cluster;
 use crate::disk::Disk;
-use crate::error::{ChaosError, Result};
+use crate::error::Result;
 use crate::faults::{Fault, RECOVERY_TIMEOUT};
 use crate::load::{Load, STEADY};
 use crate::network::Proxy;
+use crate::wait;
 
 /// Interval between two checks.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
@@ -63,35 +63,24 @@ impl TestCluster {
             logs.iter().map(|log| ledger.count_in(*log)).collect()
         };
         let before = counts(&self.load);
-        let deadline = Instant::now() + RECOVERY_TIMEOUT;
-        loop {
+        let what = "every steady log acknowledges a new record after the fault";
+        wait::until(what, RECOVERY_TIMEOUT, LOOK_EVERY, async || {
             let now = counts(&self.load);
             let stuck = logs.iter().zip(before.iter().zip(&now)).find(|(_, (before, now))| now <= before);
-            let Some((log, _)) = stuck else { return Ok(()) };
-            if Instant::now() > deadline {
-                let what = format!("log {log} acknowledges a new record after the fault");
-                return Err(ChaosError::Late { what, seconds: RECOVERY_TIMEOUT.as_secs() });
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
+            stuck.map_or(Ok(()), |(log, _)| Err(format!("log {log} has none")))
+        })
+        .await
     }
 
     async fn steady_logs(&self) -> Result<Vec<LogId>> {
-        let deadline = Instant::now() + RECOVERY_TIMEOUT;
         let names: Vec<String> = STEADY.iter().map(|(name, _)| (*name).to_owned()).collect();
-        loop {
-            match self.client.metadata(Some(names.clone())).await {
-                Ok(info) if info.channels.len() == names.len() => {
-                    let partitions = info.channels.iter().flat_map(|channel| &channel.partitions);
-                    return Ok(partitions.map(|partition| partition.log).collect());
-                }
-                Err(error) if Instant::now() > deadline => return Err(error.into()),
-                Ok(_) if Instant::now() > deadline => {
-                    let what = "the steady channels are in the metadata".to_owned();
-                    return Err(ChaosError::Late { what, seconds: RECOVERY_TIMEOUT.as_secs() });
-                }
-                Ok(_) | Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+        wait::until("the steady channels are in the metadata", RECOVERY_TIMEOUT, LOOK_EVERY, async || {
+            let info = self.client.metadata(Some(names.clone())).await.map_err(|error| error.to_string())?;
+            if info.channels.len() != names.len() {
+                return Err(format!("{} of them", info.channels.len()));
             }
-        }
+            Ok(info.channels.iter().flat_map(|channel| &channel.partitions).map(|found| found.log).collect())
+        })
+        .await
     }
 }

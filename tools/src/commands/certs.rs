@@ -92,12 +92,13 @@ pub(crate) fn run(certs: Certs, output: &Output) -> Result<()> {
             if files::exists(&ca) {
                 return Err(CliError::AuthorityExists { path: ca });
             }
-            files::create_folder(&dir)?;
-            (create_authority(&dir)?.cluster(), ca, dir.join("ca.key"), None)
+            let authority = new_authority()?;
+            write_authority(&dir, authority.cert_pem(), authority.key_pem())?;
+            (authority.cluster(), ca, dir.join("ca.key"), None)
         }
         Certs::Issue(CertsIssue { dir, node, client, days }) => {
             let expires = days.map(in_days);
-            let authority = load_authority(&dir)?;
+            let authority = read_authority(&dir, Authority::load)?;
             let authority = match expires {
                 Some(end) => authority.expiring(TimestampMs(end.as_millisecond())),
                 None => authority,
@@ -140,18 +141,11 @@ fn wrote(cert: &Path, key: &Path, expires: Option<Timestamp>) -> (String, Value)
 /// Returns the paths of the new certificate and its key, and when it expires.
 fn issue_for_kafka(asked: &CertsKafka) -> Result<(PathBuf, PathBuf, Option<Timestamp>)> {
     let dir = &asked.dir;
-    let ca = dir.join("ca.pem");
-    let authority = if files::exists(&ca) {
-        let (cert, key) = (files::read(&ca)?, files::read(&dir.join("ca.key"))?);
-        HostAuthority::load(
-            &PemFile { path: &ca, text: &cert },
-            &PemFile { path: &dir.join("ca.key"), text: &key },
-        )?
+    let authority = if files::exists(&dir.join("ca.pem")) {
+        read_authority(dir, HostAuthority::load)?
     } else {
-        files::create_folder(dir)?;
         let authority = HostAuthority::create()?;
-        files::replace(&dir.join("ca.key"), &authority.key_pem(), Access::Owner)?;
-        files::replace(&ca, authority.cert_pem(), Access::Public)?;
+        write_authority(dir, authority.cert_pem(), authority.key_pem())?;
         authority
     };
     let expires = asked.days.map(in_days);
@@ -183,17 +177,15 @@ fn in_days(days: u32) -> Timestamp {
     Timestamp::from_second(now.saturating_add(i64::from(days) * 86_400)).unwrap_or(Timestamp::MAX)
 }
 
-/// Creates an authority in `folder`, and certificates for `nodes` nodes and one client.
+/// Writes `authority` into `folder`, and certificates for `nodes` nodes and one client.
 ///
 /// Overwrites existing files. Call it only for a cluster whose nodes were never started.
-pub(crate) fn make_cluster(folder: &Path, nodes: u64) -> Result<ClusterId> {
-    files::create_folder(folder)?;
-    let authority = create_authority(folder)?;
+pub(crate) fn make_cluster(folder: &Path, authority: &Authority, nodes: u64) -> Result<()> {
+    write_authority(folder, authority.cert_pem(), authority.key_pem())?;
     for node in 0..nodes {
         write_pair(folder, &format!("node-{node}"), &authority.issue_node(NodeId(node))?)?;
     }
-    write_pair(folder, CLIENT, &authority.issue_client(CLIENT)?)?;
-    Ok(authority.cluster())
+    write_pair(folder, CLIENT, &authority.issue_client(CLIENT)?).map(drop)
 }
 
 /// Issues a node's certificate from the authority in `ca`, into `folder`, and copies the
@@ -203,24 +195,21 @@ pub(crate) fn issue_node(ca: &Path, folder: &Path, node: NodeId) -> Result<()> {
     if files::exists(&folder.join(format!("{name}.pem"))) {
         return Ok(());
     }
-    let authority = load_authority(ca)?;
+    let authority = read_authority(ca, Authority::load)?;
     files::create_folder(folder)?;
     files::replace(&folder.join("ca.pem"), authority.cert_pem(), Access::Public)?;
     write_pair(folder, &name, &authority.issue_node(node)?).map(|_| ())
 }
 
-fn create_authority(folder: &Path) -> Result<Authority> {
-    let authority = Authority::create(random_cluster_id()?)?;
-    files::replace(&folder.join("ca.key"), &authority.key_pem(), Access::Owner)?;
-    files::replace(&folder.join("ca.pem"), authority.cert_pem(), Access::Public)?;
-    Ok(authority)
+fn write_authority(folder: &Path, cert: &str, key: String) -> Result<()> {
+    files::create_folder(folder)?;
+    write_pair(folder, "ca", &PemPair { cert: cert.to_owned(), key }).map(drop)
 }
 
-fn load_authority(folder: &Path) -> Result<Authority> {
+fn read_authority<T>(folder: &Path, load: fn(&PemFile, &PemFile) -> tidelog_tls::Result<T>) -> Result<T> {
     let (cert_path, key_path) = (folder.join("ca.pem"), folder.join("ca.key"));
     let (cert, key) = (files::read(&cert_path)?, files::read(&key_path)?);
-    let cert = PemFile { path: &cert_path, text: &cert };
-    Ok(Authority::load(&cert, &PemFile { path: &key_path, text: &key })?)
+    Ok(load(&PemFile { path: &cert_path, text: &cert }, &PemFile { path: &key_path, text: &key })?)
 }
 
 fn write_pair(folder: &Path, name: &str, pair: &PemPair) -> Result<(PathBuf, PathBuf)> {
@@ -230,10 +219,11 @@ fn write_pair(folder: &Path, name: &str, pair: &PemPair) -> Result<(PathBuf, Pat
     Ok((cert, key))
 }
 
-fn random_cluster_id() -> Result<ClusterId> {
+/// The authority of a cluster with a random id.
+pub(crate) fn new_authority() -> Result<Authority> {
     let mut bytes = [0; 16];
     let filled = getrandom(&mut bytes, GetRandomFlags::empty())
         .map_err(|errno| CliError::Runtime { source: errno.into() })?;
     assert_eq!(filled, bytes.len(), "the kernel returns up to 256 random bytes at once");
-    Ok(ClusterId(u128::from_ne_bytes(bytes)))
+    Ok(Authority::create(ClusterId(u128::from_ne_bytes(bytes)))?)
 }

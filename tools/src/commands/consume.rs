@@ -12,7 +12,6 @@ use std::io::{self, BufWriter, Write};
 use std::time::Duration;
 
 use tidelog_client::{Client, Consumer, ConsumerOptions, Record};
-use tidelog_tools::signals::interrupted;
 use tidelog_wire::ids::{NodeId, Offset, Partition};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -20,6 +19,7 @@ use tokio::task::JoinSet;
 use crate::arguments::Consume;
 use crate::error::{CliError, Result};
 use crate::output::Output;
+use crate::signals::interrupted;
 use format::RecordLine;
 
 /// Limit of answers that wait to be printed, over all partitions.

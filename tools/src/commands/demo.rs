@@ -58,8 +58,6 @@ const KEY: KeyColumn = KeyColumn { column: 10, delimiter: b',' };
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Time between two checks.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// Time limit for the nodes to stop at the end.
-const STOP_SECONDS: u64 = 30;
 
 /// Runs the demo and stops its cluster. Fails if a record was lost, duplicated or changed.
 pub(crate) async fn run(demo: Demo, output: &Output) -> Result<()> {
@@ -80,7 +78,7 @@ pub(crate) async fn on_own_cluster<R: Answer>(
     verdict: Option<fn(&R) -> Result<()>>,
 ) -> Result<()> {
     let done = interrupted_or(work).await;
-    let stopped = clear(dir).await;
+    let stopped = local::clear(dir).await;
     if let Ok(result) = &done {
         output.print(result);
     }
@@ -91,14 +89,6 @@ pub(crate) async fn on_own_cluster<R: Answer>(
         files::remove_folder(dir)?;
     }
     kept.and(stopped)
-}
-
-/// Stops all nodes of a temporary cluster, if necessary by force.
-async fn clear(dir: &Path) -> Result<()> {
-    match local::stop(dir, STOP_SECONDS, true).await {
-        Err(CliError::NoCluster { .. }) => Ok(()),
-        stopped => local::check_stopped(&stopped?, STOP_SECONDS),
-    }
 }
 
 struct Run {
@@ -223,9 +213,7 @@ impl Run {
         let process = layout.process(node.get());
         process.signal(Ending::Kill)?;
         let kill = Kill { node, at: started.elapsed(), acknowledged: *acknowledged.borrow() };
-        if !process.ended_within(PATIENCE).await? {
-            return Err(CliError::StillRunning { seconds: PATIENCE.as_secs(), nodes: node.to_string() });
-        }
+        process.end(PATIENCE.as_secs()).await?;
         bar.suspend(|| {
             say(&format!("killed the leader, node {node}, after {} acknowledged records", kill.acknowledged));
         });

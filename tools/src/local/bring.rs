@@ -11,10 +11,14 @@ use crate::files;
 
 /// Time limit for the end of a killed process.
 const KILL_SECONDS: u64 = 10;
+/// Time limit for the nodes of a temporary cluster to stop.
+const STOP_SECONDS: u64 = 30;
 
+/// A cluster whose nodes are ready.
 #[derive(Debug)]
-pub(crate) struct Brought {
-    pub(crate) layout: Layout,
+pub struct Brought {
+    /// Its files and addresses.
+    pub layout: Layout,
     /// The nodes that this call started.
     pub(crate) started: Vec<u64>,
 }
@@ -37,7 +41,7 @@ pub(crate) enum Stopped {
 /// # Errors
 /// Processes that were started keep running. `tidelog up` continues from there, `tidelog down`
 /// stops them.
-pub(crate) async fn start(dir: &Path, shape: Shape, server: &Path, seconds: u64) -> Result<Brought> {
+pub async fn start(dir: &Path, shape: Shape, server: &Path, seconds: u64) -> Result<Brought> {
     files::create_folder(dir)?;
     let _lock = files::lock_folder(dir)?;
     let mut layout = match Layout::load(dir)? {
@@ -100,6 +104,14 @@ pub(crate) async fn stop(dir: &Path, seconds: u64, force: bool) -> Result<Vec<(u
         stopped.push((node, outcome));
     }
     Ok(stopped)
+}
+
+/// Stops all nodes of a temporary cluster, if necessary by force.
+pub async fn clear(dir: &Path) -> Result<()> {
+    match stop(dir, STOP_SECONDS, true).await {
+        Err(CliError::NoCluster { .. }) => Ok(()),
+        stopped => check_stopped(&stopped?, STOP_SECONDS),
+    }
 }
 
 /// Fails if nodes still run `seconds` after [`stop`] was called.

@@ -3,6 +3,7 @@
 //! A new process starts with `--join` and asks the other members to let it in. Every step can be
 //! repeated, so an interrupted command can simply run again.
 
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use tidelog_wire::ids::NodeId;
@@ -117,10 +118,10 @@ pub(crate) async fn make_node(new: &NewNode, server: &Path, seconds: u64) -> Res
     let config = folder.join("config.toml");
     let base_port = match (Known::read(&config)?, new.base_port) {
         (Some(Known { base_port, .. }), _) | (None, Some(base_port)) => base_port,
-        (None, None) => ports::free_block(number + 1, std::process::id().wrapping_mul(7))?,
+        (None, None) => ports::free_block_in(ports::PORTS, number + 1, std::process::id().wrapping_mul(7))?,
     };
     let wrong = || CliError::NoPorts { count: 4, first: base_port, last: u16::MAX };
-    let addresses = ports::addresses(base_port, number).ok_or_else(wrong)?;
+    let addresses = ports::addresses(Ipv4Addr::LOCALHOST, base_port, number).ok_or_else(wrong)?;
     if !files::exists(&config) {
         certs::issue_node(&new.ca, &folder.join("tls"), new.node)?;
         let own = (number, addresses.peers.to_string());

@@ -18,11 +18,11 @@ const HOST: Ipv4Addr = Ipv4Addr::LOCALHOST;
 
 /// The section `kafka` of a node's configuration. With `has_tls`, clients need a password, because the
 /// nodes offer no encryption without a login.
-pub(super) fn section(has_tls: bool) -> String {
+pub(super) fn section(host: Ipv4Addr, has_tls: bool) -> String {
     let path = format!("../{FOLDER}/{HOST}");
     let login = format!("security = \"sasl_tls\"\ntls_cert = \"{path}.pem\"\ntls_key = \"{path}.key\"\n");
     // Port 0 stands for the reserved port, so the file stays right if the ports move.
-    format!("\n[kafka]\nlisten = \"{HOST}:0\"\n{}", if has_tls { &login } else { "" })
+    format!("\n[kafka]\nlisten = \"{host}:0\"\n{}", if has_tls { &login } else { "" })
 }
 
 /// Creates an authority for Kafka clients, and the certificate of the nodes. It also names the host

@@ -1,8 +1,10 @@
 //! The directory of a cluster: its files and how they are created.
 
+use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use tidelog_tls::Authority;
 use tidelog_wire::ids::NodeId;
 
 use super::kafka;
@@ -20,22 +22,26 @@ const VERSION: u32 = 1;
 /// Requested settings of a cluster. `None` keeps the existing value, or uses the default for a new
 /// cluster.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Shape {
-    pub(crate) nodes: Option<u64>,
+pub struct Shape {
+    /// Number of nodes.
+    pub nodes: Option<u64>,
     /// 0 selects free ports.
-    pub(crate) base_port: Option<u16>,
-    pub(crate) groups: Option<u64>,
+    pub base_port: Option<u16>,
+    /// Number of data groups.
+    pub groups: Option<u64>,
     /// Time between two checkpoints of a group; `None` uses the node's default.
-    pub(crate) checkpoint_seconds: Option<u64>,
+    pub checkpoint_seconds: Option<u64>,
     /// Whether Kafka clients must use TLS and log in. `false` keeps what an existing cluster has.
-    pub(crate) kafka_tls: bool,
+    pub kafka_tls: bool,
     /// URL of the archive.
-    pub(crate) archive: Option<String>,
+    pub archive: Option<String>,
+    /// Whether node i has an address of its own, `127.0.1.(i + 1)`. A proxy between the nodes needs that.
+    pub has_own_hosts: bool,
 }
 
 /// A cluster and its directory.
 #[derive(Clone, Debug)]
-pub(crate) struct Layout {
+pub struct Layout {
     dir: PathBuf,
     facts: Facts,
 }
@@ -67,6 +73,9 @@ struct Facts {
     /// URL of the archive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     archive: Option<String>,
+    /// Whether each node has an address of its own.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    has_own_hosts: bool,
     /// Whether all nodes were ready once. After that no data directory may be formatted again.
     formed: bool,
     /// The server program that the nodes used last, if the operator named one.
@@ -101,7 +110,9 @@ impl Layout {
             return Err(wrong(format!("version {}, and this command knows {VERSION}", facts.version)));
         }
         let last = facts.nodes.iter().copied().max();
-        let fits = |last: u64| last < facts.next_node && ports::addresses(facts.base_port, last).is_some();
+        let fits = |last: u64| {
+            last < facts.next_node && ports::addresses(Ipv4Addr::LOCALHOST, facts.base_port, last).is_some()
+        };
         if !last.is_some_and(fits) {
             return Err(wrong(format!("nodes {:?} from port {}", facts.nodes, facts.base_port)));
         }
@@ -119,6 +130,11 @@ impl Layout {
     /// existing certificate authority that no such call created belongs to another cluster and is
     /// kept.
     pub(crate) fn make(dir: &Path, shape: Shape) -> Result<Self> {
+        Self::make_with(dir, shape, &certs::new_authority()?)
+    }
+
+    /// Creates the files of a new cluster whose certificates `authority` issues.
+    pub fn make_with(dir: &Path, shape: Shape, authority: &Authority) -> Result<Self> {
         let dir = files::absolute(dir)?;
         let (making, ca) = (dir.join("making"), dir.join("tls/ca.pem"));
         if files::exists(&ca) && !files::exists(&making) {
@@ -127,17 +143,17 @@ impl Layout {
         files::create_folder(&making)?;
         let nodes = shape.nodes.unwrap_or(NODES_DEFAULT);
         let base_port = match shape.base_port {
-            None | Some(0) => ports::free_block(nodes, std::process::id().wrapping_mul(7))?,
+            None | Some(0) => ports::free_block_in(ports::PORTS, nodes, std::process::id().wrapping_mul(7))?,
             Some(base_port) => base_port,
         };
-        let cluster = certs::make_cluster(&dir.join("tls"), nodes)?;
+        certs::make_cluster(&dir.join("tls"), authority, nodes)?;
         if shape.kafka_tls {
             kafka::make_certificates(&dir)?;
         }
         let groups = shape.groups.unwrap_or(GROUPS_DEFAULT);
         let facts = Facts {
             version: VERSION,
-            cluster_id: cluster.to_string(),
+            cluster_id: authority.cluster().to_string(),
             nodes: (0..nodes).collect(),
             next_node: nodes,
             joining: Vec::new(),
@@ -148,6 +164,7 @@ impl Layout {
             kafka: Vec::new(),
             kafka_tls: shape.kafka_tls,
             archive: shape.archive,
+            has_own_hosts: shape.has_own_hosts,
             formed: false,
             tidelogd: None,
         };
@@ -218,7 +235,7 @@ impl Layout {
     }
 
     /// Removes the node from the cluster's files. Its folder remains.
-    pub(crate) fn forget_node(&mut self, node: u64) -> Result<()> {
+    pub fn forget_node(&mut self, node: u64) -> Result<()> {
         self.facts.nodes.retain(|known| *known != node);
         self.facts.joining.retain(|joining| *joining != node);
         self.facts.replacing.retain(|replacing| *replacing != node);
@@ -237,7 +254,9 @@ impl Layout {
         self.facts.joining.contains(&node)
     }
 
-    pub(crate) fn data_dir(&self, node: u64) -> PathBuf {
+    /// The data directory of a node.
+    #[must_use]
+    pub fn data_dir(&self, node: u64) -> PathBuf {
         self.node_folder(node).join(DATA)
     }
 
@@ -247,12 +266,12 @@ impl Layout {
         let peers =
             self.nodes().filter_map(|node| Some((node, self.addresses(node).ok()?.peers.to_string())));
         let needed = node_config(node, self.facts.base_port, peers, "../tls");
-        let checkpoint = self.facts.checkpoint_seconds;
+        let (host, checkpoint) = (self.host(node), self.facts.checkpoint_seconds);
         let checkpoint = checkpoint.map(|seconds| format!("\n[checkpoint]\nseconds = {seconds}\n"));
-        let kafka = self.facts.kafka.contains(&node).then(|| kafka::section(self.facts.kafka_tls));
+        let kafka = self.facts.kafka.contains(&node).then(|| kafka::section(host, self.facts.kafka_tls));
         let archive = self.facts.archive.as_ref().map(|url| format!("\n[archive]\nurl = {url:?}\n"));
         let text = format!(
-            "# Written by `tidelog up`. Every key: `tidelogd --print-config-reference`.\n{needed}{}\n[raft]\ndata_groups = {}\n{}{}",
+            "# Written by `tidelog up`. Every key: `tidelogd --print-config-reference`.\nhost = \"{host}\"\n{needed}{}\n[raft]\ndata_groups = {}\n{}{}",
             kafka.unwrap_or_default(),
             self.facts.groups,
             checkpoint.unwrap_or_default(),
@@ -382,7 +401,9 @@ impl Layout {
         })
     }
 
-    pub(crate) fn profile(&self) -> PathBuf {
+    /// The profile for clients.
+    #[must_use]
+    pub fn profile(&self) -> PathBuf {
         self.dir.join("client.toml")
     }
 
@@ -392,15 +413,23 @@ impl Layout {
         self.nodes().filter_map(peer).collect::<Vec<_>>().join(",")
     }
 
-    pub(crate) fn process(&self, node: u64) -> NodeProcess {
+    /// The process of a node, which may be down.
+    #[must_use]
+    pub fn process(&self, node: u64) -> NodeProcess {
         NodeProcess::of(node, &self.node_folder(node))
     }
 
-    pub(crate) fn addresses(&self, node: u64) -> Result<NodeAddresses> {
-        ports::addresses(self.facts.base_port, node).ok_or_else(|| CliError::Layout {
+    /// The addresses of a node, also of one that is not a member.
+    pub fn addresses(&self, node: u64) -> Result<NodeAddresses> {
+        ports::addresses(self.host(node), self.facts.base_port, node).ok_or_else(|| CliError::Layout {
             path: self.dir.join("cluster.toml"),
             what: format!("node {node} has no ports from {}", self.facts.base_port),
         })
+    }
+
+    fn host(&self, node: u64) -> Ipv4Addr {
+        let own = u8::try_from(node.saturating_add(1)).ok().filter(|_| self.facts.has_own_hosts);
+        own.map_or(Ipv4Addr::LOCALHOST, |own| Ipv4Addr::new(127, 0, 1, own))
     }
 
     fn node_folder(&self, node: u64) -> PathBuf {

@@ -6,57 +6,57 @@
 
 use std::io::ErrorKind;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, ToSocketAddrs as _, UdpSocket};
+use std::ops::Range;
 
 use crate::error::{CliError, Result};
 
-const FIRST: u16 = 20_000;
-/// End of the range (exclusive): Linux assigns outgoing ports from 32768 on.
-const END: u16 = 32_768;
+/// The ports of new clusters. Linux assigns outgoing ports from 32768 on.
+pub const PORTS: Range<u16> = 20_000..32_768;
 /// Distance between blocks. It is large, so that parallel commands rarely try the same ports.
-const STRIDE: u16 = 100;
+const STRIDE: usize = 100;
 /// Distance between the ports of two nodes.
 const PER_NODE: u64 = 10;
 /// Ports that a node uses or reserves.
 const USED_PER_NODE: u64 = 4;
 
+/// The addresses of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct NodeAddresses {
+pub struct NodeAddresses {
     /// Native protocol, UDP.
-    pub(crate) native: SocketAddr,
+    pub native: SocketAddr,
     /// Traffic between nodes, UDP.
-    pub(crate) peers: SocketAddr,
+    pub peers: SocketAddr,
     /// Kafka clients, TCP.
-    pub(crate) kafka: SocketAddr,
+    pub kafka: SocketAddr,
     /// Admin HTTP, TCP.
-    pub(crate) admin: SocketAddr,
+    pub admin: SocketAddr,
 }
 
 /// The addresses of node `node` in a cluster with `base_port`; `None` above port 65535.
-pub(crate) fn addresses(base_port: u16, node: u64) -> Option<NodeAddresses> {
+pub(crate) fn addresses(host: Ipv4Addr, base_port: u16, node: u64) -> Option<NodeAddresses> {
     let first = u64::from(base_port).checked_add(node.checked_mul(PER_NODE)?)?;
-    let at = |place: u64| {
-        Some(SocketAddr::from((Ipv4Addr::LOCALHOST, u16::try_from(first.checked_add(place)?).ok()?)))
-    };
+    let at = |place: u64| Some(SocketAddr::from((host, u16::try_from(first.checked_add(place)?).ok()?)));
     Some(NodeAddresses { native: at(0)?, peers: at(1)?, kafka: at(2)?, admin: at(3)? })
 }
 
-/// Finds a base port whose whole block is free. `seed` selects the first block to try.
-pub(crate) fn free_block(nodes: u64, seed: u32) -> Result<u16> {
-    let starts: Vec<u16> = (FIRST..END).step_by(usize::from(STRIDE)).collect();
+/// Finds a base port in `ports` whose whole block is free. `seed` selects the first block to try. A
+/// small range has three blocks.
+pub fn free_block_in(ports: Range<u16>, nodes: u64, seed: u32) -> Result<u16> {
+    let starts: Vec<u16> = ports.clone().step_by((ports.len() / 3).clamp(1, STRIDE)).collect();
     let skip = usize::try_from(seed).unwrap_or(0) % starts.len().max(1);
-    let rotated = starts.iter().cycle().skip(skip).take(starts.len());
-    for base_port in rotated.copied() {
-        let beyond = u64::from(base_port) + PER_NODE * nodes;
-        if beyond <= u64::from(END) && (0..nodes).all(|node| node_is_free(base_port, node)) {
-            return Ok(base_port);
-        }
-    }
-    Err(CliError::NoPorts { count: PER_NODE * nodes, first: FIRST, last: END - 1 })
+    let count = PER_NODE * nodes;
+    let is_free = |base_port: &u16| {
+        u64::from(*base_port) + count <= u64::from(ports.end)
+            && (0..nodes).all(|node| node_is_free(*base_port, node))
+    };
+    let found = starts.iter().copied().cycle().skip(skip).take(starts.len()).find(is_free);
+    found.ok_or(CliError::NoPorts { count, first: ports.start, last: ports.end.saturating_sub(1) })
 }
 
 /// Checks that the ports of a new node are free.
 pub(super) fn check(base_port: u16, node: u64) -> Result<()> {
-    let first = addresses(base_port, node).map_or(0, |addresses| addresses.native.port());
+    let first =
+        addresses(Ipv4Addr::LOCALHOST, base_port, node).map_or(0, |addresses| addresses.native.port());
     let last = first.saturating_add(3);
     if node_is_free(base_port, node) { Ok(()) } else { Err(CliError::PortsTaken { node, first, last }) }
 }

@@ -47,7 +47,7 @@ pub(crate) enum Ending {
 
 /// The process of one node, which may be down.
 #[derive(Clone, Debug)]
-pub(crate) struct NodeProcess {
+pub struct NodeProcess {
     node: u64,
     folder: PathBuf,
 }
@@ -88,7 +88,9 @@ impl NodeProcess {
         Self { node, folder: folder.to_owned() }
     }
 
-    pub(crate) fn log(&self) -> PathBuf {
+    /// The file with the output of the process.
+    #[must_use]
+    pub fn log(&self) -> PathBuf {
         self.folder.join("log")
     }
 
@@ -123,29 +125,31 @@ impl NodeProcess {
         CliError::UnrecordedProcess { node: self.node, lock: self.folder.join(DATA).join(files::LOCK) }
     }
 
-    /// Starts `program` for this node, detached from this command and its terminal, and records it.
+    /// The command that runs `program` in the folder of this node, with its output in the log.
     ///
-    /// Only for a node that is down. Its environment has only the variables for object stores: all other
-    /// settings are in the node's configuration.
+    /// Its environment has only the variables for object stores: all other settings are in the node's
+    /// configuration.
+    pub fn command(&self, program: &Path) -> Result<Command> {
+        let mut command = Command::new(program);
+        command
+            .env_clear()
+            .envs(std::env::vars_os().filter_map(for_node))
+            .current_dir(&self.folder)
+            .stdin(Stdio::null())
+            .stdout(files::open_log(&self.log())?)
+            .stderr(files::open_log(&self.log())?);
+        Ok(command)
+    }
+
+    /// Starts `program` for a node that is down, detached from this command and its terminal, and records it.
     ///
     /// # Errors
     /// [`CliError::UnrecordedProcess`] if the node runs anyway; others if the program cannot be
     /// started.
     pub(crate) fn start(&self, program: &Path, arguments: &[&str]) -> Result<Identity> {
         self.check_unrecorded()?;
-        let not_started = |source| CliError::Spawn { program: program.to_owned(), source };
-        let log = files::open_log(&self.log())?;
-        let child = Command::new(program)
-            .args(arguments)
-            .env_clear()
-            .envs(std::env::vars_os().filter_map(for_node))
-            .current_dir(&self.folder)
-            .process_group(0)
-            .stdin(Stdio::null())
-            .stdout(log.try_clone().map_err(not_started)?)
-            .stderr(log)
-            .spawn()
-            .map_err(not_started)?;
+        let child = self.command(program)?.args(arguments).process_group(0).spawn();
+        let child = child.map_err(|source| CliError::Spawn { program: program.to_owned(), source })?;
         let identity = Identity::of(child.id())?.ok_or_else(|| self.ended())?;
         files::write_toml(&self.record(), "", &identity)?;
         Ok(identity)

@@ -10,9 +10,9 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde::Deserialize;
-use tidelog_tools::admin::Page;
 use tokio::time::Instant;
 
+use super::admin::Page;
 use super::layout::Layout;
 use super::process::{Identity, NodeProcess};
 use crate::error::{CliError, Result};

@@ -3,6 +3,7 @@
 #[path = "../../tests/cluster/ports.rs"]
 mod reserved;
 
+use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
@@ -91,16 +92,21 @@ fn an_invalid_process_record_is_an_error_that_names_the_file() {
 fn a_free_block_contains_the_ports_of_all_nodes() {
     // Tests that create clusters at the same time try other blocks first.
     let seed = std::process::id().wrapping_mul(7).wrapping_add(64);
-    let base_port = ports::free_block(3, seed).unwrap();
-    let nodes: Vec<_> = (0..3).map(|node| ports::addresses(base_port, node).unwrap()).collect();
+    let base_port = ports::free_block_in(ports::PORTS, 3, seed).unwrap();
+    let nodes: Vec<_> =
+        (0..3).map(|node| ports::addresses(Ipv4Addr::LOCALHOST, base_port, node).unwrap()).collect();
     assert_eq!(nodes[0].native.port(), base_port);
     assert_eq!(nodes[2].peers.port(), base_port + 21);
     assert_eq!(nodes[2].admin.port(), base_port + 23);
 
     let taken = std::net::UdpSocket::bind(nodes[1].peers).unwrap();
-    assert_ne!(ports::free_block(3, seed).unwrap(), base_port, "one port of the block is in use");
+    assert_ne!(
+        ports::free_block_in(ports::PORTS, 3, seed).unwrap(),
+        base_port,
+        "one port of the block is in use"
+    );
     drop(taken);
-    assert_eq!(ports::addresses(65_530, 1), None);
+    assert_eq!(ports::addresses(Ipv4Addr::LOCALHOST, 65_530, 1), None);
 }
 
 #[test]

@@ -15,10 +15,10 @@ use tidelog_wire::kafka::{self as wire, ErrorCode, Request, Response};
 use tidelog_wire::records::{BatchBuilder, BuildError, BuilderLimits};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::time::Instant;
 
 use super::model::Content;
 use crate::error::{ChaosError, Result};
+use crate::wait;
 
 /// How long the test repeats a request to a healthy cluster.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -40,19 +40,9 @@ const PRODUCER_REFUSED: [ErrorCode; 4] = [
 /// [`ChaosError::Late`] with the last error.
 pub(super) async fn patiently<T, E: std::fmt::Display>(
     what: &str,
-    mut attempt: impl AsyncFnMut() -> Result<T, E>,
+    attempt: impl AsyncFnMut() -> Result<T, E>,
 ) -> Result<T> {
-    let deadline = Instant::now() + PATIENCE;
-    loop {
-        match attempt().await {
-            Ok(done) => return Ok(done),
-            Err(error) if Instant::now() > deadline => {
-                let what = format!("the cluster {what}; last error: {error}");
-                return Err(ChaosError::Late { what, seconds: PATIENCE.as_secs() });
-            }
-            Err(_) => tokio::time::sleep(PAUSE).await,
-        }
-    }
+    wait::until(&format!("the cluster {what}"), PATIENCE, PAUSE, attempt).await
 }
 
 /// An idempotent producer. As a real one, it knows channels by name, and notices no restore.

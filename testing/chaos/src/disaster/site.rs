@@ -11,18 +11,20 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tidelog_client::{Client, ClientOptions, Profile};
 use tidelog_tls::Authority;
+use tidelog_tools::files::failed;
+use tidelog_tools::local::Layout;
 use tokio::process::{Child, Command};
 
 use super::kafka::{Kafka, patiently};
 use super::store::Store;
-use crate::cluster::{Cluster, Layout, ProcessSignal, StartMode};
+use crate::cluster::{self, Cluster, ProcessSignal, StartMode};
 use crate::error::{ChaosError, Result};
 
 /// Longest run of a command.
 const COMMAND_MAX: Duration = Duration::from_secs(180);
 /// Settings of every node. Slow ticks save processor time, and avoid elections on a busy machine.
-const SETTINGS: &str =
-    "segment_bytes = \"64KiB\"\n[checkpoint]\nseconds = 2\n[raft]\ndata_groups = 2\ntick_ms = 50\n";
+const SETTINGS: [&str; 4] =
+    ["--segment-bytes=64KiB", "--checkpoint-seconds=2", "--raft-data-groups=2", "--raft-tick-ms=50"];
 
 /// The programs under test.
 #[derive(Clone, Debug)]
@@ -106,15 +108,13 @@ impl Site {
     /// Bootstraps a cluster, and waits until it is ready.
     pub(super) async fn start(setup: Setup<'_>, programs: &Programs, ports: Range<u16>) -> Result<Self> {
         let Setup { dir, nodes, authority, store } = setup;
-        let settings = format!("{SETTINGS}[archive]\nurl = \"{}\"\n", store.url());
-        let layout = Layout::make_with_kafka(&dir, nodes, settings, ports, authority)?;
-        let nodes = layout.nodes().to_vec();
-        let kafka = Kafka {
-            open: nodes.iter().map(|node| layout.kafka(*node)).collect(),
-            login: nodes.iter().map(|node| layout.kafka_login(*node)).collect(),
-        };
-        let (client, tidelog) = (client(&layout)?, programs.tidelog.clone());
-        let mut cluster = Cluster::new(layout, &programs.tidelogd);
+        let mut setup = cluster::Setup { ports, ..cluster::Setup::new(nodes, &SETTINGS) };
+        setup.flags.push(format!("--archive-url={}", store.url()));
+        let mut cluster = Cluster::create(&dir, &programs.tidelogd, authority, setup)?;
+        let nodes: Vec<u64> = (0..nodes).collect();
+        let (open, login) = nodes.iter().map(|node| cluster.kafka(*node)).collect::<Result<_>>()?;
+        let (client, kafka, tidelog) =
+            (client(&cluster.layout)?, Kafka { open, login }, programs.tidelog.clone());
         cluster.start_all(&nodes, StartMode::Bootstrap).await?;
         let mut site = Self { cluster, tidelog, dir, nodes, client, kafka, store, name: String::new() };
         site.name = site.ask::<Listed>(&["backup", "list"]).await?.cluster;
@@ -170,11 +170,7 @@ impl Site {
     pub(super) async fn set_password(&self, user: &str, password: &str) -> Result<()> {
         let path = self.dir.join("password");
         let file = path.to_string_lossy().into_owned();
-        std::fs::write(&path, password).map_err(|source| ChaosError::File {
-            path,
-            action: "written",
-            source,
-        })?;
+        std::fs::write(&path, password).map_err(failed(&path, "write it"))?;
         self.ask::<serde_json::Value>(&["user", "set", user, "--password-file", &file]).await.map(drop)
     }
 }

@@ -10,9 +10,11 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
+use tidelog_tools::files::failed;
 use tidelog_wire::ids::{Generation, LogId, Partition};
+use walkdir::WalkDir;
 
-use crate::error::{ChaosError, Result};
+use crate::error::Result;
 
 /// What happens to an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +43,7 @@ pub(super) struct Store {
 impl Store {
     /// Creates an empty store.
     pub(super) fn create(root: PathBuf) -> Result<Self> {
-        fs::create_dir_all(&root).map_err(failed(&root, "made"))?;
+        fs::create_dir_all(&root).map_err(failed(&root, "create it"))?;
         Ok(Self { root })
     }
 
@@ -61,7 +63,7 @@ impl Store {
             (false, true) => fs::rename(away, &self.root),
             (true, true) | (false, false) => Ok(()),
         };
-        moved.map_err(failed(&self.root, "renamed"))
+        Ok(moved.map_err(failed(&self.root, "rename it"))?)
     }
 
     /// Names of the clusters that have an archive here.
@@ -101,7 +103,7 @@ impl Store {
         let path = self.root.join(cluster).join(&object.name);
         match harm(&path, damage) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-            harmed => harmed.map_err(failed(&path, "harmed")),
+            harmed => Ok(harmed.map_err(failed(&path, "harm it"))?),
         }
     }
 }
@@ -121,25 +123,13 @@ fn harm(path: &Path, damage: Damage) -> io::Result<()> {
     }
 }
 
-fn failed(path: &Path, action: &'static str) -> impl FnOnce(io::Error) -> ChaosError {
-    move |source| ChaosError::File { path: path.to_owned(), action, source }
-}
-
 /// The sorted names of all complete files below `root`. Nodes may remove folders meanwhile.
 fn files(root: &Path) -> Vec<String> {
-    let (mut found, mut folders) = (Vec::new(), vec![String::new()]);
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(root.join(&folder)).into_iter().flatten().flatten() {
-            let name = format!("{folder}{}", entry.file_name().to_string_lossy());
-            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-                folders.push(format!("{name}/"));
-            } else if !name.ends_with(".tmp") {
-                found.push(name);
-            }
-        }
-    }
-    found.sort();
-    found
+    let files = WalkDir::new(root).into_iter().flatten().filter(|entry| !entry.file_type().is_dir());
+    let names = files.filter_map(|file| Some(file.path().strip_prefix(root).ok()?.display().to_string()));
+    let mut names: Vec<String> = names.filter(|name| !name.ends_with(".tmp")).collect();
+    names.sort();
+    names
 }
 
 /// The records of the segment whose manifest has this name.

@@ -1,53 +1,29 @@
 //! Measures the restart of a killed node with many GiB.
 
-use fastrand::Rng;
 use indicatif::ProgressBar;
-use serde::Serialize;
+use tidelog_tools::measure::figures::milliseconds;
+use tidelog_tools::measure::report::Report;
 use tokio::time::Instant;
 
-use super::{create, fill, mib, resident, segments};
-use crate::cluster::{Cluster, Layout, ProcessSignal, StartMode};
+use super::{create, fill, mib, resident_mib, segments, start};
+use crate::cluster::{ProcessSignal, StartMode};
 use crate::error::Result;
 use crate::run::Place;
 
 /// Number of channels that share the data.
 const CHANNELS: u64 = 10;
-/// The default settings of a node.
-const SETTINGS: &str = "segment_bytes = \"128MiB\"\n";
+/// Limit for the restart of a killed node.
+const READY_MS_MAX: f64 = 2_000.0;
 
-/// Results of the measurement.
-#[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct Restarts {
-    /// Size of all segments on disk in bytes.
-    pub(crate) segment_bytes: u64,
-    pub(crate) segments: u64,
-    /// Time from the start of the process until it is ready, for each round. Measured every 20 ms.
-    pub(crate) ready_ms: Vec<u128>,
-    /// Resident memory at that time, for each round.
-    pub(crate) resident_bytes: Vec<u64>,
-}
-
-impl Restarts {
-    pub(crate) fn text(&self) -> String {
-        let resident: Vec<_> = self.resident_bytes.iter().map(|bytes| mib(*bytes)).collect();
-        let (ready, held) = (&self.ready_ms, mib(self.segment_bytes));
-        format!(
-            "{held} MiB in {} segments; ready after {ready:?} ms, resident {resident:?} MiB",
-            self.segments
-        )
-    }
-
-    /// The slowest start in milliseconds.
-    pub(crate) fn slowest_ms(&self) -> u128 {
-        self.ready_ms.iter().copied().max().unwrap_or(u128::MAX)
-    }
-}
-
-/// Measures a node with `bytes` bytes of data, which is killed `rounds` times.
-pub(crate) async fn run(place: &Place, bytes: u64, rounds: u64, progress: &ProgressBar) -> Result<Restarts> {
-    let layout = Layout::make(&place.dir, 1, 0, Some(SETTINGS), &mut Rng::with_seed(place.seed))?;
-    let mut cluster = Cluster::new(layout, &place.server);
-    cluster.start_all(&[0], StartMode::Bootstrap).await?;
+/// Measures a node with `bytes` bytes of data and the default settings, which is killed `rounds` times.
+/// Also returns whether every restart was within the limit.
+pub(crate) async fn run(
+    place: &Place,
+    bytes: u64,
+    rounds: u64,
+    progress: &ProgressBar,
+) -> Result<(Report, bool)> {
+    let mut cluster = start(place, &[0], &[]).await?;
     let client = cluster.client()?;
     for number in 0..CHANNELS {
         progress.set_message(format!("writing {} MiB: channel {number} of {CHANNELS}", mib(bytes)));
@@ -55,7 +31,7 @@ pub(crate) async fn run(place: &Place, bytes: u64, rounds: u64, progress: &Progr
         create(&client, &name).await?;
         fill(&client, &name, bytes / CHANNELS, number + 1).await?;
     }
-    let mut restarts = Restarts::default();
+    let (mut ready_ms, mut resident) = (Vec::new(), Vec::new());
     for round in 0..rounds {
         progress.set_message(format!("restart after a kill, {round} of {}", rounds));
         // Write records that no checkpoint contains, so that the node has to find the end of the
@@ -64,12 +40,17 @@ pub(crate) async fn run(place: &Place, bytes: u64, rounds: u64, progress: &Progr
         cluster.end(&[0], ProcessSignal::Kill).await?;
         let began = Instant::now();
         cluster.start_all(&[0], StartMode::Resume).await?;
-        restarts.ready_ms.push(began.elapsed().as_millis());
-        restarts.resident_bytes.push(resident(cluster.process(0)));
+        ready_ms.push(milliseconds(began.elapsed()));
+        resident.push(resident_mib(cluster.process(0)));
     }
-    let held = segments(&cluster.layout.data(0).join("logs"))?;
-    restarts.segments = u64::try_from(held.len()).unwrap_or(u64::MAX);
-    restarts.segment_bytes = held.values().copied().fold(0, u64::saturating_add);
+    let held = segments(&cluster.layout.data_dir(0).join("logs"))?;
     cluster.end(&[0], ProcessSignal::Kill).await?;
-    Ok(restarts)
+    let is_good = rounds > 0 && ready_ms.iter().all(|ms| *ms <= READY_MS_MAX);
+    let report = Report::of("segments", held.len())
+        .with("segments_mib", mib(held.values().sum()))
+        // For each round: the time from the start of the process until it is ready, measured every 20 ms,
+        // and its memory at that time.
+        .with("ready_ms", ready_ms)
+        .with("resident_mib", resident);
+    Ok((report, is_good))
 }

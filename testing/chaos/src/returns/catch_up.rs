@@ -11,19 +11,20 @@
 use std::path::Path;
 use std::time::Duration;
 
-use fastrand::Rng;
 use indicatif::ProgressBar;
-use serde::Serialize;
 use tidelog_client::Client;
-use tidelog_tools::admin::Page;
+use tidelog_tools::files::failed;
+use tidelog_tools::measure::figures::rounded;
+use tidelog_tools::measure::report::Report;
 use tidelog_wire::ids::{LogId, NodeId, Offset};
 use tokio::time::Instant;
 
-use super::{create, fill, lacking, mib, resident, segments};
+use super::{create, fill, lacking, mib, resident_mib, segments, start};
 use crate::check::Checked;
-use crate::cluster::{Cluster, Layout, ProcessSignal, StartMode};
-use crate::error::{ChaosError, Result};
+use crate::cluster::{Cluster, ProcessSignal, StartMode};
+use crate::error::Result;
 use crate::run::Place;
+use crate::wait;
 
 const NODES: [u64; 3] = [0, 1, 2];
 const AWAY: u64 = 2;
@@ -34,70 +35,21 @@ const BEFORE_BYTES: u64 = 160 << 20;
 /// Bytes written to each recreated channel, before and after.
 const SMALL_BYTES: u64 = 1 << 20;
 /// Frequent checkpoints, so that the raft log soon drops the entries that the follower misses.
-const SETTINGS: &str = "segment_bytes = \"128MiB\"\n[checkpoint]\nbytes = \"32MiB\"\nseconds = 5\n";
+const SETTINGS: [&str; 2] = ["--checkpoint-bytes=32MiB", "--checkpoint-seconds=5"];
 /// Timeout for catching up.
 const CATCH_UP: Duration = Duration::from_secs(600);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 
-/// Results of the measurement.
-#[derive(Clone, Debug, Default, Serialize)]
-pub(crate) struct CaughtUp {
-    /// Bytes of segments that the follower missed at its restart.
-    pub(crate) lacked_bytes: u64,
-    pub(crate) fetched_bytes: u64,
-    /// Bytes of snapshots that it had already.
-    pub(crate) reused_bytes: u64,
-    /// Number of installed snapshots.
-    pub(crate) snapshots: u64,
-    /// Time from its restart until it had all records.
-    pub(crate) seconds: f64,
-    /// Time from its restart until it reported that it was ready.
-    pub(crate) ready_seconds: f64,
-    /// Hardware baseline: time to copy the missing number of bytes to another folder on the same
-    /// disk, with syncs.
-    pub(crate) copy_seconds: f64,
-    /// Resident memory of each node before the restart. 0 for the stopped node.
-    pub(crate) resident_before: Vec<u64>,
-    /// Highest resident memory of each node until the follower had all records.
-    pub(crate) resident_most: Vec<u64>,
-    /// Number of segment files compared with another replica.
-    pub(crate) files: u64,
-    /// Differences between the segments.
-    pub(crate) violations: Vec<String>,
-}
-
-impl CaughtUp {
-    pub(crate) fn text(&self) -> String {
-        let nodes =
-            |bytes: &[u64]| bytes.iter().map(|bytes| mib(*bytes).to_string()).collect::<Vec<_>>().join(", ");
-        let (before, most) = (nodes(&self.resident_before), nodes(&self.resident_most));
-        format!(
-            "ready after {:.1} s; copying the same amount takes {:.1} s\nidentical again after {:.1} s: {} segments compared, {} differ\nmissed {} MiB, fetched {} MiB in {} snapshots, \
-             {} MiB of them reused\nresident memory of nodes 0, 1, 2 in MiB: {before} before, at most {most}",
-            self.ready_seconds,
-            self.copy_seconds,
-            self.seconds,
-            self.files,
-            self.violations.len(),
-            mib(self.lacked_bytes),
-            mib(self.fetched_bytes),
-            self.snapshots,
-            mib(self.reused_bytes),
-        )
-    }
-
-    /// Whether the run passed: it contains no differences to inspect.
-    pub(crate) fn is_good(&self) -> bool {
-        self.violations.is_empty() && self.files > 0 && self.snapshots > 0
-    }
-}
-
-/// Measures a follower that misses `bytes` bytes, and `channels` channels that are created again.
-pub(crate) async fn run(place: &Place, bytes: u64, channels: u64, bar: &ProgressBar) -> Result<CaughtUp> {
-    let layout = Layout::make(&place.dir, 3, 0, Some(SETTINGS), &mut Rng::with_seed(place.seed))?;
-    let mut cluster = Cluster::new(layout, &place.server);
+/// Measures a follower that misses `bytes` bytes, and `channels` channels that are created again. Also
+/// returns whether the run passed: the follower needed a snapshot, and no segments differ.
+pub(crate) async fn run(
+    place: &Place,
+    bytes: u64,
+    channels: u64,
+    bar: &ProgressBar,
+) -> Result<(Report, bool)> {
     bar.set_message("starting three nodes");
-    cluster.start_all(&NODES, StartMode::Bootstrap).await?;
+    let mut cluster = start(place, &NODES, &SETTINGS).await?;
     let client = cluster.client()?;
     let names: Vec<String> = (0..channels).map(|number| format!("reborn-{number}")).collect();
 
@@ -119,43 +71,51 @@ pub(crate) async fn run(place: &Place, bytes: u64, channels: u64, bar: &Progress
     logs.push((super::log_of(client.channel(LARGE).await?.generation), end));
 
     bar.set_message("restarted: catching up");
-    let logs_on = |node| cluster.layout.data(node).join("logs");
-    let mut caught = CaughtUp {
-        lacked_bytes: lacking(&segments(&logs_on(AWAY))?, &segments(&logs_on(0))?),
-        ..CaughtUp::default()
-    };
-    caught.resident_before = watch(&cluster);
-    caught.resident_most = caught.resident_before.clone();
-    let began = Instant::now();
+    let [ours, theirs] = [AWAY, 0].map(|node| cluster.layout.data_dir(node).join("logs"));
+    let lacked = lacking(&segments(&ours)?, &segments(&theirs)?);
+    let (resident_before, began) = (watch(&cluster), Instant::now());
+    let mut resident_most = resident_before.clone();
     cluster.start(AWAY, StartMode::Resume)?;
-    let whole = async {
-        have(&cluster, &client, AWAY, &logs, &mut caught.resident_most).await?;
-        Ok::<_, ChaosError>(began.elapsed().as_secs_f64())
-    };
-    let ready = async {
-        let said = tokio::time::timeout(CATCH_UP, cluster.reports_ready(AWAY)).await;
-        let late =
-            |_| ChaosError::Late { what: format!("node {AWAY} is ready"), seconds: CATCH_UP.as_secs() };
-        said.map(|()| began.elapsed().as_secs_f64()).map_err(late)
-    };
-    (caught.seconds, caught.ready_seconds) = tokio::try_join!(whole, ready)?;
-    counts(&cluster, &mut caught).await;
+    let since_start = |()| rounded(began.elapsed().as_secs_f64(), 1);
+    let whole = async { have(&cluster, &client, AWAY, &logs, &mut resident_most).await.map(since_start) };
+    let ready = wait::until("the follower is ready", CATCH_UP, LOOK_EVERY, async || {
+        cluster.ask_ready(AWAY).await.map(since_start)
+    });
+    let (seconds, ready_seconds) = tokio::try_join!(whole, ready)?;
+    let metrics = cluster.page(AWAY, "/metrics").await.ok();
+    let count = |name| metrics.as_ref().and_then(|page| page.metric(name)).unwrap_or(0);
+    let snapshots = count("tidelog_snapshots_installed_total");
 
     bar.set_message("comparing every segment");
     let mut checked = Checked::default();
     let kept = Checked::existing_logs(&client).await?;
     cluster.stop_all().await?;
-    let layout = &cluster.layout;
-    caught.copy_seconds = copy(&layout.data(0).join("logs"), &place.dir.join("copied"), caught.lacked_bytes)?;
-    checked.files(&kept, |node| layout.data(node))?;
-    caught.files = checked.files;
-    caught.violations = [checked.violations, cluster.ended().to_vec()].concat();
-    Ok(caught)
+    let copy_seconds = copy(&theirs, &place.dir.join("copied"), lacked)?;
+    checked.files(&kept, |node| cluster.layout.data_dir(node))?;
+    let violations = [checked.violations, cluster.ended().to_vec()].concat();
+    let is_good = violations.is_empty() && checked.files > 0 && snapshots > 0;
+    let report = Report::of("lacked_mib", mib(lacked))
+        .with("fetched_mib", mib(count("tidelog_snapshot_fetched_bytes_total")))
+        // The parts of snapshots that the follower had already.
+        .with("reused_mib", mib(count("tidelog_snapshot_reused_bytes_total")))
+        .with("snapshots", snapshots)
+        // From its restart until it had all records, and until it reported that it was ready.
+        .with("identical_seconds", seconds)
+        .with("ready_seconds", ready_seconds)
+        // Hardware baseline: a copy of as many bytes on the same disk, with syncs.
+        .with("copy_seconds", rounded(copy_seconds, 1))
+        // For each node: before the restart, and the highest value until the follower had all records.
+        .with("resident_before_mib", resident_before)
+        .with("resident_most_mib", resident_most)
+        .with("segments_compared", checked.files)
+        .with("violations", violations);
+    Ok((report, is_good))
 }
 
 /// Copies and syncs segments from `logs` until `bytes` are copied. Returns the duration in seconds.
+#[expect(clippy::disallowed_methods, reason = "a baseline does by itself what a node does")]
 fn copy(logs: &Path, to: &Path, bytes: u64) -> Result<f64> {
-    let failed = |source| ChaosError::File { path: to.to_owned(), action: "copied", source };
+    let failed = |source| failed(to, "copy segments into it")(source);
     std::fs::create_dir_all(to).map_err(failed)?;
     let (began, mut copied) = (Instant::now(), 0);
     for (number, place) in segments(logs)?.into_keys().enumerate() {
@@ -170,7 +130,7 @@ fn copy(logs: &Path, to: &Path, bytes: u64) -> Result<f64> {
 }
 
 fn watch(cluster: &Cluster) -> Vec<u64> {
-    NODES.iter().map(|node| resident(cluster.process(*node))).collect()
+    NODES.iter().map(|node| resident_mib(cluster.process(*node))).collect()
 }
 
 /// Waits until `node` has all of `logs` with the same chains as another node. Records the highest
@@ -182,31 +142,20 @@ async fn have(
     logs: &[(LogId, Offset)],
     most: &mut [u64],
 ) -> Result<()> {
-    let deadline = Instant::now() + CATCH_UP;
-    for (log, end) in logs {
-        loop {
+    let mut waiting = logs.iter().peekable();
+    wait::until(&format!("node {node} has all records"), CATCH_UP, LOOK_EVERY, async || {
+        while let Some(&&(log, end)) = waiting.peek() {
             for (most, now) in most.iter_mut().zip(watch(cluster)) {
                 *most = now.max(*most);
             }
-            let theirs = client.chain_at(NodeId(0), *log, *end).await.ok();
-            let ours = client.chain_at(NodeId(node), *log, *end).await.ok();
-            if ours.is_some() && ours == theirs {
-                break;
+            let theirs = client.chain_at(NodeId(0), log, end).await.ok();
+            let ours = client.chain_at(NodeId(node), log, end).await.ok();
+            if ours.is_none() || ours != theirs {
+                return Err(format!("it lacks log {log} up to {end}"));
             }
-            if Instant::now() > deadline {
-                let what = format!("node {node} has log {log} up to {end}");
-                return Err(ChaosError::Late { what, seconds: CATCH_UP.as_secs() });
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
+            waiting.next();
         }
-    }
-    Ok(())
-}
-
-async fn counts(cluster: &Cluster, caught: &mut CaughtUp) {
-    let Ok(page) = Page::get(cluster.layout.admin(AWAY), "/metrics").await else { return };
-    let count = |name: &str| page.metric(name).unwrap_or(0);
-    caught.fetched_bytes = count("tidelog_snapshot_fetched_bytes_total");
-    caught.reused_bytes = count("tidelog_snapshot_reused_bytes_total");
-    caught.snapshots = count("tidelog_snapshots_installed_total");
+        Ok(())
+    })
+    .await
 }

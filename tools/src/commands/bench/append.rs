@@ -25,25 +25,25 @@ use std::time::Duration;
 
 use indicatif::ProgressBar;
 use tidelog_client::{Client, ClientOptions, NewChannel, Profile};
-use tidelog_tools::load::{Load, OPENED_AT_ONCE};
-use tidelog_tools::payload::Payload;
 use tidelog_wire::ids::NodeId;
 use tokio::sync::oneshot;
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::commands::demo::on_own_cluster;
 use crate::commands::local::server_program;
+use crate::concurrently::each;
 use crate::error::{CliError, Result};
 use crate::files;
 use crate::local::{self, Shape};
+use crate::measure::load::{Load, OPENED_AT_ONCE};
+use crate::measure::payload::Payload;
+use crate::measure::report::Report;
 use crate::online::{self, Patience};
 use crate::output::Output;
 use crate::progress::{self, interrupted_or};
 pub(crate) use arguments::Append;
 use baseline::Baseline;
 use pages::Watch;
-use report::Report;
 
 /// Length of a period of load between two measurements of the baseline.
 const BASELINE_EVERY: Duration = Duration::from_millis(200);
@@ -113,7 +113,12 @@ async fn measured(sync_file: Option<&Path>, profile: &Path, sharing: usize, aske
     let client = clients.first().cloned().ok_or(CliError::Interrupted)?;
     let prefix = format!("bench-{}", std::process::id());
     let channels: Vec<String> = (0..asked.channels).map(|number| format!("{prefix}-{number}")).collect();
-    create(&client, &channels).await?;
+    let create = |name| {
+        let (client, new) =
+            (client.clone(), NewChannel { name, partitions: 1, replicas: None, segment_bytes: None });
+        async move { Ok(client.create_channel(new).await?) }
+    };
+    each(channels.clone(), OPENED_AT_ONCE, create).await?;
     let Payload { value, batch } =
         Payload::new(1, usize::try_from(asked.record_bytes).unwrap_or(usize::MAX))?;
     let mut load = Load::open(&clients, &channels, asked.slots(), &value).await?;
@@ -141,9 +146,13 @@ async fn measured(sync_file: Option<&Path>, profile: &Path, sharing: usize, aske
     }
     bar.finish_and_clear();
     let seen = watch.finish(&nodes).await;
-    let report = Report::new(&asked, nodes.len(), &load.take(), &baseline, &seen);
+    let report = report::report(&asked, nodes.len(), &load.take(), &baseline, &seen);
     load.close().await;
-    delete(&client, &channels).await?;
+    let delete = |name: String| {
+        let client = client.clone();
+        async move { Ok(client.delete_channel(&name, None).await?) }
+    };
+    each(channels, OPENED_AT_ONCE, delete).await?;
     Ok(report)
 }
 
@@ -152,35 +161,4 @@ async fn leader(client: &Client, channel: Option<&String>) -> Result<NodeId> {
     let channel = client.channel(channel.map_or("", String::as_str)).await?;
     let leader = channel.partitions.first().and_then(|partition| partition.leader);
     leader.ok_or(CliError::NoLeader { seconds: 0 })
-}
-
-async fn create(client: &Client, channels: &[String]) -> Result<()> {
-    each(channels, |name| {
-        let client = client.clone();
-        async move {
-            let new = NewChannel { name, partitions: 1, replicas: None, segment_bytes: None };
-            client.create_channel(new).await.map(|_| ())
-        }
-    })
-    .await
-}
-
-async fn delete(client: &Client, channels: &[String]) -> Result<()> {
-    each(channels, |name| {
-        let client = client.clone();
-        async move { client.delete_channel(&name, None).await.map(|_| ()) }
-    })
-    .await
-}
-
-/// Calls `act` for each name, some in parallel.
-async fn each<F>(names: &[String], act: impl Fn(String) -> F) -> Result<()>
-where
-    F: Future<Output = Result<(), tidelog_client::ClientError>> + Send + 'static,
-{
-    for names in names.chunks(OPENED_AT_ONCE) {
-        let running: JoinSet<_> = names.iter().cloned().map(&act).collect();
-        running.join_all().await.into_iter().collect::<Result<(), _>>()?;
-    }
-    Ok(())
 }

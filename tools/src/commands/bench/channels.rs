@@ -11,10 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use serde::Serialize;
 use tidelog_client::NewChannel;
-use tidelog_tools::figures::{float, rounded};
-use tidelog_tools::usage::{cpu_time, resident_kib};
 use tokio::time::Instant;
 
 use super::Place;
@@ -22,8 +19,11 @@ use crate::commands::demo::on_own_cluster;
 use crate::commands::local::server_program;
 use crate::error::{CliError, Result};
 use crate::local::{self, Layout, Shape};
+use crate::measure::figures::{float, rounded};
+use crate::measure::report::Report;
+use crate::measure::usage::{cpu_time, resident_kib};
 use crate::online::{self, Patience};
-use crate::output::{Answer, Output, row, table};
+use crate::output::Output;
 use crate::values::Server;
 
 /// How long the nodes get to finish their work.
@@ -48,25 +48,6 @@ pub(crate) struct Channels {
     place: Place,
     #[command(flatten)]
     server: Server,
-}
-
-#[derive(Debug, Serialize)]
-struct Report {
-    channels: u32,
-    created: u64,
-    refused: u64,
-    create_s: f64,
-    channels_per_s: f64,
-    nodes: Vec<NodeReport>,
-}
-
-#[derive(Debug, Serialize)]
-struct NodeReport {
-    node: u64,
-    resident_kib_before: u64,
-    resident_kib: u64,
-    /// Percent of one processor.
-    idle_cpu_percent: f64,
 }
 
 /// Memory and CPU time of a process.
@@ -103,29 +84,25 @@ async fn measure(dir: &Path, channels: Channels) -> Result<Report> {
     tokio::time::sleep(Duration::from_secs(channels.idle_seconds)).await;
     let after = usages(&layout)?;
     let idle_s = watched.elapsed().as_secs_f64();
-    let nodes = before.iter().zip(&idle).zip(&after).map(|((before, idle), after)| {
-        let cpu = after.1.cpu.saturating_sub(idle.1.cpu);
-        NodeReport {
-            node: before.0,
-            resident_kib_before: before.1.resident_kib,
-            resident_kib: idle.1.resident_kib,
-            idle_cpu_percent: rounded(cpu.as_secs_f64() / idle_s * 100.0, 1),
-        }
+    let nodes = layout.nodes().zip(before).zip(idle).zip(after).map(|(((node, before), idle), after)| {
+        let cpu = after.cpu.saturating_sub(idle.cpu);
+        Report::of("node", node)
+            .with("resident_kib_before", before.resident_kib)
+            .with("resident_kib", idle.resident_kib)
+            // Percent of one processor.
+            .with("idle_cpu_percent", rounded(cpu.as_secs_f64() / idle_s * 100.0, 1))
     });
-    let nodes = nodes.collect();
     let created = u64::from(channels.channels).saturating_sub(refused);
-    Ok(Report {
-        channels: channels.channels,
-        created,
-        refused,
-        create_s: rounded(create_s, 3),
-        channels_per_s: rounded(float(created) / create_s, 1),
-        nodes,
-    })
+    Ok(Report::of("channels", channels.channels)
+        .with("created", created)
+        .with("refused", refused)
+        .with("create_s", rounded(create_s, 3))
+        .with("channels_per_s", rounded(float(created) / create_s, 1))
+        .table("nodes", nodes))
 }
 
-fn usages(layout: &Layout) -> Result<Vec<(u64, Usage)>> {
-    layout.nodes().map(|node| Ok((node, usage(layout, node)?))).collect()
+fn usages(layout: &Layout) -> Result<Vec<Usage>> {
+    layout.nodes().map(|node| usage(layout, node)).collect()
 }
 
 /// Reads memory and CPU time of a node from the kernel.
@@ -134,21 +111,4 @@ fn usage(layout: &Layout, node: u64) -> Result<Usage> {
     let pid = process.running()?.ok_or_else(|| process.ended())?.pid;
     let failed = |source| CliError::Process { node, pid, action: "read its memory and CPU time", source };
     Ok(Usage { resident_kib: resident_kib(pid).map_err(failed)?, cpu: cpu_time(pid).map_err(failed)? })
-}
-
-impl Answer for Report {
-    fn text(&self) -> String {
-        let rows = self.nodes.iter().map(|node| {
-            let [before, now] = [node.resident_kib_before, node.resident_kib].map(|kib| kib / 1024);
-            row(&[&node.node, &before, &now, &format!("{:.1} %", node.idle_cpu_percent)])
-        });
-        format!(
-            "created {} channels in {:.2} s, {:.0} per second; {} refused\n{}",
-            self.created,
-            self.create_s,
-            self.channels_per_s,
-            self.refused,
-            table(&["node", "resident MiB before", "resident MiB", "idle CPU"], rows)
-        )
-    }
 }

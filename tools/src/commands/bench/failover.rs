@@ -36,7 +36,7 @@ use crate::local::{self, Ending, Layout, Shape};
 use crate::online::{self, Patience};
 use crate::output::Output;
 use crate::values::Server;
-use report::{Measured, Report};
+use report::{Checked, Measured};
 use writer::{Writers, Writes};
 
 const NODES: u64 = 3;
@@ -78,10 +78,10 @@ pub(crate) struct Failover {
 /// Runs the benchmark and stops its cluster. Fails if a record was lost, duplicated, reordered or changed.
 pub(crate) async fn run(failover: Failover, output: &Output) -> Result<()> {
     let (dir, keep) = (failover.place.folder()?, failover.place.keep);
-    on_own_cluster((&dir, keep), output, measure(&dir, failover), Some(Report::verdict)).await
+    on_own_cluster((&dir, keep), output, measure(&dir, failover), Some(Checked::verdict)).await
 }
 
-async fn measure(dir: &Path, failover: Failover) -> Result<Report> {
+async fn measure(dir: &Path, failover: Failover) -> Result<Checked> {
     let server = server_program(&failover.server, None)?;
     let shape = Shape { nodes: Some(NODES), ..Shape::default() };
     let layout = local::start(dir, shape, &server, failover.server.wait_seconds).await?.layout;
@@ -100,7 +100,7 @@ async fn measure(dir: &Path, failover: Failover) -> Result<Report> {
     let seconds = failover.server.wait_seconds;
     let rounds = Rounds { layout, server, seconds, client, look, group, writer };
     let result = rounds.run(failover.rounds, failover.transfers).await?;
-    Ok(Report::new(&result, writers.finish(&rounds.client).await?, failover.load))
+    Ok(Checked::new(&result, writers.finish(&rounds.client).await?, failover.load))
 }
 
 /// The group of the measured channel.
@@ -184,10 +184,7 @@ impl Rounds {
     async fn end(&self, node: NodeId, ending: Ending) -> Result<()> {
         let process = self.layout.process(node.get());
         process.signal(ending)?;
-        if process.ended_within(PATIENCE).await? {
-            return Ok(());
-        }
-        Err(CliError::StillRunning { seconds: PATIENCE.as_secs(), nodes: node.to_string() })
+        process.end(PATIENCE.as_secs()).await
     }
 
     /// Starts the nodes that are down, and waits until they are ready.

@@ -38,7 +38,7 @@ pub(crate) struct Line {
 
 /// Why reading stopped early. All lines before were passed on.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum InputError {
+pub enum InputError {
     #[error("line {line}: {source}")]
     Read { line: u64, source: io::Error },
     #[error("line {line} is longer than {LINE_BYTES_MAX} bytes")]

@@ -12,15 +12,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_client::Client;
-use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::sync_baseline::SyncBaseline;
-use tidelog_tools::load::Load;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::limits::KIB;
 use tokio::time::Instant;
 
-use super::quorum::QuorumSync;
+use super::quorum::{QuorumSync, prefilled};
 use crate::error::{CliError, Result};
+use crate::measure::load::Load;
 
 /// Samples for warming up, which do not count.
 const WARM_UP: u32 = 50;
@@ -56,11 +55,7 @@ impl Baseline {
         (leader, peer): (NodeId, Option<NodeId>),
         batch: Bytes,
     ) -> Result<Self> {
-        let disk = path.map(|path| {
-            let failed =
-                |source| CliError::File { path: path.to_owned(), action: "prefill it with zeros", source };
-            SyncBaseline::prepare(&OsStorage, path).map_err(failed)
-        });
+        let disk = path.map(prefilled);
         let shared = path.filter(|_| sharing > 1);
         Ok(Self {
             disk: disk.transpose()?,
@@ -115,21 +110,15 @@ impl Baseline {
     fn sync(&mut self) -> Result<()> {
         let Some(disk) = &mut self.disk else { return Ok(()) };
         let begun = Instant::now();
-        let synced = disk.write_and_sync(&self.batch);
-        let took = begun.elapsed();
-        let path = std::path::PathBuf::from("sync-baseline");
-        synced.map_err(|source| CliError::File { path, action: "write and sync it", source })?;
-        self.sync.push(took);
+        disk.write_and_sync(&self.batch).map_err(not_synced)?;
+        self.sync.push(begun.elapsed());
         Ok(())
     }
 
     fn quorum_sync(&mut self) -> Result<()> {
         let Some(disks) = &self.disks else { return Ok(()) };
         let begun = Instant::now();
-        let path = std::path::PathBuf::from("sync-baseline");
-        let done =
-            disks.sync().map_err(|source| CliError::File { path, action: "write and sync it", source })?;
-        self.quorum_sync.push(done - begun);
+        self.quorum_sync.push(disks.sync().map_err(not_synced)? - begun);
         Ok(())
     }
 
@@ -146,4 +135,8 @@ impl Baseline {
         self.peer_echo.push(Duration::from_nanos(ns.unwrap_or_default()));
         Ok(())
     }
+}
+
+fn not_synced(source: std::io::Error) -> CliError {
+    CliError::File { path: "sync-baseline".into(), action: "write and sync it", source }
 }

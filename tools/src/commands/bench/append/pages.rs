@@ -8,10 +8,11 @@ use std::ops::Range;
 use std::time::Duration;
 
 use tidelog_client::ProfileNode;
-use tidelog_tools::admin::Page;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
+
+use crate::local::Page;
 
 /// Time between two reads.
 const LOOK_EVERY: Duration = Duration::from_millis(50);

@@ -15,6 +15,7 @@ use tidelog_engine::storage::sync_baseline::SyncBaseline;
 use tokio::time::Instant;
 
 use crate::error::{CliError, Result};
+use crate::files;
 
 type Synced = std::io::Result<()>;
 
@@ -30,10 +31,7 @@ impl QuorumSync {
         let (finished, done) = sync_channel(nodes);
         let mut begin = Vec::new();
         for node in 0..nodes {
-            let path = path.with_extension(node.to_string());
-            let failed =
-                |source| CliError::File { path: path.clone(), action: "prefill it with zeros", source };
-            let mut disk = SyncBaseline::prepare(&OsStorage, &path).map_err(failed)?;
+            let mut disk = prefilled(&path.with_extension(node.to_string()))?;
             let (start, started) = sync_channel(1);
             let (finished, batch) = (finished.clone(), batch.clone());
             let syncing = move || {
@@ -59,4 +57,9 @@ impl QuorumSync {
         }
         quorum.ok_or_else(|| gone(()))
     }
+}
+
+/// Creates the file of a baseline.
+pub(super) fn prefilled(path: &Path) -> Result<SyncBaseline> {
+    SyncBaseline::prepare(&OsStorage, path).map_err(files::failed(path, "prefill it with zeros"))
 }

@@ -8,20 +8,19 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use serde::Serialize;
 use tidelog_client::{Client, ConsumerOptions, NewRecord, Producer, ProducerOptions, Start};
-use tidelog_tools::checker::{Checker, Finding};
-use tidelog_tools::ledger::{Ledger, Sizes};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::checker::{Checker, Finding};
 use crate::error::{CliError, Result};
+use crate::ledger::{Ledger, Sizes};
 
 const AFTER_FAILURE: Duration = Duration::from_millis(20);
 
 /// The result of reading all records.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Verdict {
     pub(super) lost: u64,
     pub(super) duplicated: u64,

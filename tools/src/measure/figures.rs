@@ -3,13 +3,10 @@
 //! A percentile is always a measured value: the smallest sample that the given share of all samples
 //! does not exceed.
 
-use std::fmt;
 use std::time::Duration;
 
-use serde::Serialize;
-
-/// Microseconds with one decimal place, or ratios.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+/// Microseconds with one decimal place.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Percentiles {
     /// The median.
     pub p50: f64,
@@ -28,23 +25,6 @@ impl Percentiles {
         let [p50, p99, p999, max] =
             ranked(samples, [500, 990, 999, 1000])?.map(|time| rounded(time.as_secs_f64() * 1e6, 1));
         Some(Self { p50, p99, p999, max })
-    }
-
-    /// Divides equal percentiles: p50 by p50, p99 by p99.
-    #[must_use]
-    pub fn over(self, baseline: Self) -> Self {
-        Self {
-            p50: ratio(self.p50, baseline.p50),
-            p99: ratio(self.p99, baseline.p99),
-            p999: ratio(self.p999, baseline.p999),
-            max: ratio(self.max, baseline.max),
-        }
-    }
-}
-
-impl fmt::Display for Percentiles {
-    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(out, "{:>9.1} {:>9.1} {:>9.1} {:>9.1}", self.p50, self.p99, self.p999, self.max)
     }
 }
 

@@ -1,0 +1,105 @@
+//! `tidelog`: the command line.
+//!
+//! Each command is a module in `commands` that prints its result through `output::Output`. `local`
+//! manages clusters on this machine: their processes and files. `commands::segment` reads data
+//! directories without a node. All other commands use only the client library.
+//!
+//! The public modules also serve the benchmarks (`benches`) and the chaos test (`testing/chaos`).
+
+mod arguments;
+pub mod checker;
+mod commands;
+mod concurrently;
+pub mod error;
+pub mod files;
+pub mod ledger;
+pub mod local;
+pub mod measure;
+mod online;
+mod outcome;
+mod output;
+mod progress;
+pub mod signals;
+mod times;
+mod values;
+
+use std::process::ExitCode;
+
+use clap::{CommandFactory as _, Parser as _};
+use serde_json::json;
+
+use arguments::{Arguments, Command};
+use commands::{
+    acl, backup, bench, certs, channel, cluster, consume, cursor, demo, group, import, produce, restore,
+    segment, status, user,
+};
+use error::CliError;
+use online::Patience;
+use output::Output;
+
+/// Runs the command in the arguments of this process.
+#[must_use]
+pub fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    let output = Output::new(arguments.json, arguments.command.has_side_effects());
+    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(source) => {
+            let error = CliError::Runtime { source };
+            output.fail(&error);
+            return error.exit_code();
+        }
+    };
+    let result = runtime.block_on(Box::pin(run(arguments, &output)));
+    // A blocked read of standard input cannot be interrupted, so the process does not wait for it.
+    runtime.shutdown_background();
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            output.fail(&error);
+            error.exit_code()
+        }
+    }
+}
+
+async fn run(arguments: Arguments, output: &Output) -> Result<(), CliError> {
+    let profile = arguments.profile.as_deref();
+    let online = |patience| online::reach(profile, patience);
+    match arguments.command {
+        Command::Up(up) => commands::local::up(up, output).await,
+        Command::Down(down) => commands::local::down(down, output).await,
+        Command::RestartNode(restart) => commands::local::restart_node(restart, output).await,
+        Command::Demo(demo) => Box::pin(demo::run(demo, output)).await,
+        Command::Bench(bench) => Box::pin(bench::run(bench, profile, output)).await,
+        Command::Certs(certs) => certs::run(certs, output),
+        Command::Status => status::run(&online(Patience::Look).await?, output).await,
+        Command::Cluster(cluster) => Box::pin(cluster::run(cluster, profile, output)).await,
+        Command::Channel(channel) => channel::run(channel, &online(Patience::Work).await?, output).await,
+        Command::Produce(produce) => produce::run(produce, profile, output).await,
+        Command::Consume(consume) => consume::run(consume, &online(Patience::Work).await?, output).await,
+        Command::Cursor(cursor) => cursor::run(cursor, &online(Patience::Work).await?, output).await,
+        Command::Group(group) => group::run(group, &online(Patience::Work).await?, output).await,
+        Command::User(user) => user::run(user, &online(Patience::Work).await?, output).await,
+        Command::Acl(acl) => acl::run(acl, &online(Patience::Work).await?, output).await,
+        Command::Import(import) => {
+            Box::pin(import::run(import, &online(Patience::Work).await?, output)).await
+        }
+        Command::Backup(backup) => Box::pin(backup::run(backup, profile, output)).await,
+        Command::Restore(restore) => {
+            Box::pin(restore::run(restore, &online(Patience::Copy).await?, output)).await
+        }
+        Command::Segment(segment) => segment::run(segment, output),
+        Command::Version => {
+            let (version, os, arch) =
+                (env!("CARGO_PKG_VERSION"), std::env::consts::OS, std::env::consts::ARCH);
+            let json = json!({ "version": version, "os": os, "arch": arch });
+            output.show(&format!("tidelog {version} ({os} {arch})"), &json);
+            Ok(())
+        }
+        Command::Completions { shell } => {
+            output.set_answered();
+            clap_complete::generate(shell, &mut Arguments::command(), "tidelog", &mut std::io::stdout());
+            Ok(())
+        }
+    }
+}
