@@ -58,63 +58,57 @@ const APPEND: u8 = 1;
 /// The numbers of the commands with a batch.
 const WITH_BATCH: [u8; 3] = [APPEND, 2, 3];
 
-/// A command that a group replicates and then applies.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the comments of the commands explain the fields")]
-pub enum Command {
-    /// Appends one record batch to a log, exactly as the client sent it. `append_time` is the
-    /// leader's clock at the proposal. Apply checks the generation of the log, and raises the time
-    /// to the log's last append time if it is lower. Data groups only.
-    Append { log: LogId, append_time: TimestampMs, batch: Bytes },
-    /// As `Append`, for the oldest batch that its producer still waits for. If the log may have forgotten
-    /// the producer, the batch may begin at any sequence. `inherited`: the producer may have written to
-    /// an earlier log of this name, see [`Catalogue::inherits`](crate::apply::Catalogue::inherits). Data
-    /// groups only.
-    Resume { log: LogId, append_time: TimestampMs, inherited: bool, batch: Bytes },
-    /// Appends a batch of another log with the same history, if the log ends at `base` with `chain`.
-    /// So a repeated or misplaced copy changes nothing. The batch keeps the sequence numbers of its
-    /// producer, but this log does not learn them. It gets leader epoch 0, below that of every new record. If compaction has removed records of the batch in the
-    /// other log, `after` is the chain behind it there. Data groups only.
-    Copy {
-        log: LogId,
-        append_time: TimestampMs,
-        base: Offset,
-        chain: Chain,
-        after: Option<Chain>,
-        batch: Bytes,
-    },
-    /// Opens logs that the catalogue placed on this group, at most [`LOGS_PER_ENTRY_MAX`]. Logs
-    /// that are already open do not change. Data groups only.
-    OpenLogs { logs: Vec<OpenLog> },
-    /// Closes all logs of these generations permanently, at most [`LOGS_PER_ENTRY_MAX`]. Data
-    /// groups only.
-    CloseLogs { generations: Vec<Generation> },
-    /// Changes one open log. Data groups only.
-    Log { log: LogId, command: LogCommand },
-    /// Changes nothing, but has every replica take a checkpoint. Data groups only.
-    Checkpoint,
-    /// Changes the consumer groups that this group stores. `term` is the one in which their coordinator has checked the
-    /// command. It is refused in any other, because another node may have coordinated them since. Data groups only.
-    Consumers { term: Term, command: ConsumerCommand },
-    /// Raises the group's apply version for all later entries. The nodes of all members must
-    /// support it. It never decreases. All groups.
-    RaiseApplyVersion { version: u16 },
-    /// Changes the catalogue. Meta group only.
-    Meta(MetaCommand),
+encode_enum! {
+    /// A command that a group replicates and then applies.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[expect(missing_docs, reason = "the comments of the commands explain the fields")]
+    pub enum Command {
+        /// Appends one record batch to a log, exactly as the client sent it. `append_time` is the
+        /// leader's clock at the proposal. Apply checks the generation of the log, and raises the time
+        /// to the log's last append time if it is lower. Data groups only.
+        1 = Append { log: LogId, append_time: TimestampMs, batch: Bytes as elsewhere InData },
+        /// As `Append`, for the oldest batch that its producer still waits for. If the log may have forgotten
+        /// the producer, the batch may begin at any sequence. `inherited`: the producer may have written to
+        /// an earlier log of this name, see [`Catalogue::inherits`](crate::apply::Catalogue::inherits). Data
+        /// groups only.
+        2 = Resume {
+            log: LogId,
+            append_time: TimestampMs,
+            inherited: bool,
+            batch: Bytes as elsewhere InData,
+        },
+        /// Appends a batch of another log with the same history, if the log ends at `base` with `chain`.
+        /// So a repeated or misplaced copy changes nothing. The batch keeps the sequence numbers of its
+        /// producer, but this log does not learn them. It gets leader epoch 0, below that of every new record. If compaction has removed records of the batch in the
+        /// other log, `after` is the chain behind it there. Data groups only.
+        3 = Copy {
+            log: LogId,
+            append_time: TimestampMs,
+            base: Offset,
+            chain: Chain,
+            after: Option<Chain>,
+            batch: Bytes as elsewhere InData,
+        },
+        /// Opens logs that the catalogue placed on this group, at most [`LOGS_PER_ENTRY_MAX`]. Logs
+        /// that are already open do not change. Data groups only.
+        4 = OpenLogs { logs: Vec<OpenLog> },
+        /// Closes all logs of these generations permanently, at most [`LOGS_PER_ENTRY_MAX`]. Data
+        /// groups only.
+        5 = CloseLogs { generations: Vec<Generation> },
+        /// Changes one open log. Data groups only.
+        6 = Log { log: LogId, command: LogCommand },
+        /// Changes nothing, but has every replica take a checkpoint. Data groups only.
+        7 = Checkpoint,
+        /// Changes the consumer groups that this group stores. `term` is the one in which their coordinator has checked the
+        /// command. It is refused in any other, because another node may have coordinated them since. Data groups only.
+        9 = Consumers { term: Term, command: ConsumerCommand },
+        /// Raises the group's apply version for all later entries. The nodes of all members must
+        /// support it. It never decreases. All groups.
+        8 = RaiseApplyVersion { version: u16 },
+        /// Changes the catalogue. Meta group only.
+        10 = Meta(command: MetaCommand),
+    }
 }
-
-encode_enum!(Command {
-    1 = Append { log, append_time, batch: elsewhere InData },
-    2 = Resume { log, append_time, inherited, batch: elsewhere InData },
-    3 = Copy { log, append_time, base, chain, after, batch: elsewhere InData },
-    4 = OpenLogs { logs },
-    5 = CloseLogs { generations },
-    6 = Log { log, command },
-    7 = Checkpoint,
-    8 = RaiseApplyVersion { version },
-    9 = Consumers { term, command },
-    10 = Meta(command),
-});
 
 /// Marks a batch in the table of commands. It is the whole `data` of its entry, so it is never copied.
 struct InData;

@@ -16,81 +16,60 @@ use tidelog_wire::ids::{
 
 use crate::apply::catalogue::node_state::NodeState;
 
-/// The result of an applied command.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the comments of the outcomes explain the fields")]
-pub enum Outcome {
-    /// The log has the batch. A `duplicate` is a batch that a producer retried and that the log
-    /// already has: nothing was appended, and `chain` is that after the original batch.
-    Appended {
-        base_offset: Offset,
-        last_offset: Offset,
-        chain: Chain,
-        append_time: TimestampMs,
-        duplicate: bool,
-    },
-    /// All the logs are open.
-    LogsOpened,
-    /// All logs of the generations are closed.
-    LogsClosed,
-    /// The log starts here now, or already did.
-    LogStartSet { start: Offset },
-    /// The replicas compact the log up to this goal, or already have.
-    CompactionGoalSet(CompactionGoal),
-    /// The segment takes no more appends.
-    SegmentEnded,
-    /// The replicas take a checkpoint.
-    CheckpointDue,
-    /// The producers were removed.
-    ProducersExpired,
-    /// The cursor is set.
-    CursorSet { offset: Offset },
-    /// The cursor does not exist any more, or never did.
-    CursorDeleted,
-    /// The consumer groups have the change, or already had it.
-    ConsumersChanged,
-    /// The apply version of the group.
-    ApplyVersionRaised { version: u16 },
-    /// The catalogue has the node's record.
-    NodeRegistered,
-    /// The group has the change, or already had it.
-    Noted,
-    /// The catalogue has the group.
-    GroupCreated { group: GroupId },
-    /// The catalogue has a replica of the group on the node.
-    ReplicaPlaced { replica: ReplicaId },
-    /// One result for each channel, in the order of the command: its generation.
-    ChannelsCreated(Vec<Result<Generation, Refusal>>),
-    /// One result for each deletion, in the order of the command.
-    ChannelsDeleted(Vec<Result<(), Refusal>>),
-    /// A new producer id, never assigned before.
-    ProducerMinted(ProducerId),
-    /// The command was committed and changed nothing.
-    Refused(Refusal),
+encode_enum! {
+    /// The result of an applied command.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[expect(missing_docs, reason = "the comments of the outcomes explain the fields")]
+    pub enum Outcome {
+        /// The log has the batch. A `duplicate` is a batch that a producer retried and that the log
+        /// already has: nothing was appended, and `chain` is that after the original batch.
+        1 = Appended {
+            base_offset: Offset,
+            last_offset: Offset,
+            chain: Chain,
+            append_time: TimestampMs,
+            duplicate: bool,
+        },
+        /// All the logs are open.
+        2 = LogsOpened,
+        /// All logs of the generations are closed.
+        3 = LogsClosed,
+        /// The log starts here now, or already did.
+        4 = LogStartSet { start: Offset },
+        /// The replicas compact the log up to this goal, or already have.
+        5 = CompactionGoalSet(goal: CompactionGoal),
+        /// The segment takes no more appends.
+        6 = SegmentEnded,
+        /// The replicas take a checkpoint.
+        7 = CheckpointDue,
+        /// The producers were removed.
+        8 = ProducersExpired,
+        /// The cursor is set.
+        9 = CursorSet { offset: Offset },
+        /// The cursor does not exist any more, or never did.
+        10 = CursorDeleted,
+        /// The consumer groups have the change, or already had it.
+        11 = ConsumersChanged,
+        /// The apply version of the group.
+        12 = ApplyVersionRaised { version: u16 },
+        /// The catalogue has the node's record.
+        13 = NodeRegistered,
+        /// The group has the change, or already had it.
+        14 = Noted,
+        /// The catalogue has the group.
+        15 = GroupCreated { group: GroupId },
+        /// The catalogue has a replica of the group on the node.
+        16 = ReplicaPlaced { replica: ReplicaId },
+        /// One result for each channel, in the order of the command: its generation.
+        17 = ChannelsCreated(results: Vec<Result<Generation, Refusal>>),
+        /// One result for each deletion, in the order of the command.
+        18 = ChannelsDeleted(results: Vec<Result<(), Refusal>>),
+        /// A new producer id, never assigned before.
+        19 = ProducerMinted(producer: ProducerId),
+        /// The command was committed and changed nothing.
+        20 = Refused(refusal: Refusal),
+    }
 }
-
-encode_enum!(Outcome {
-    1 = Appended { base_offset, last_offset, chain, append_time, duplicate },
-    2 = LogsOpened,
-    3 = LogsClosed,
-    4 = LogStartSet { start },
-    5 = CompactionGoalSet(goal),
-    6 = SegmentEnded,
-    7 = CheckpointDue,
-    8 = ProducersExpired,
-    9 = CursorSet { offset },
-    10 = CursorDeleted,
-    11 = ConsumersChanged,
-    12 = ApplyVersionRaised { version },
-    13 = NodeRegistered,
-    14 = Noted,
-    15 = GroupCreated { group },
-    16 = ReplicaPlaced { replica },
-    17 = ChannelsCreated(results),
-    18 = ChannelsDeleted(results),
-    19 = ProducerMinted(producer),
-    20 = Refused(refusal),
-});
 
 impl Outcome {
     /// Whether the command may have changed the catalogue, or the work that remains for its intent.
@@ -120,264 +99,207 @@ impl Outcome {
     }
 }
 
-/// The reason why a command changed nothing.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[expect(missing_docs, reason = "the messages explain the fields")]
-pub enum Refusal {
-    /// This group never opened the log.
-    #[error("log {log} is not open in this group")]
-    LogUnknown { log: LogId },
-    /// The channel of the log was deleted.
-    #[error("log {log} is closed: its channel was deleted")]
-    LogClosed { log: LogId },
-    /// The bytes are not exactly one valid record batch.
-    #[error("the batch is not valid: {reason}")]
-    InvalidBatch { reason: String },
-    /// The sequence number does not follow the producer's last one, or the retried batch is too old
-    /// to be remembered.
-    #[error("producer {producer}: sequence {found}, expected {expected}")]
-    OutOfOrderSequence { producer: ProducerId, expected: i32, found: i32 },
-    /// The log does not know the producer, and the sequence number is not 0. Either an earlier batch is
-    /// missing, or the log has forgotten the producer.
-    #[error("producer {producer}: sequence {found}, but the log has no earlier batch of it")]
-    UnknownProducer { producer: ProducerId, found: i32 },
-    /// A newer epoch of the same producer has already appended.
-    #[error("producer {producer}: epoch {found} is fenced by epoch {current}")]
-    ProducerFenced { producer: ProducerId, current: i16, found: i16 },
-    /// The leader epoch reached its maximum. The channel must be created again with another name.
-    #[error("log {log}: the leader epochs are exhausted; create a channel with another name")]
-    EpochExhausted { log: LogId },
-    /// The offset is outside the log.
-    #[error("log {log}: offset {asked} is outside {start}..={end}")]
-    OffsetOutOfRange { log: LogId, asked: Offset, start: Offset, end: Offset },
-    /// A copied batch does not continue the log: another writer has appended, or the batch was copied
-    /// before.
-    #[error("log {log}: the batch is for offset {asked}, but the log ends at {end} with chain {chain}")]
-    OtherHistory { log: LogId, asked: Offset, end: Offset, chain: Chain },
-    /// The group has the maximum number of logs.
-    #[error("the group already has {max} logs, the maximum")]
-    TooManyLogs { max: u32 },
-    /// A catalogue command reached a data group, or a data command the meta group.
-    #[error("group {group} does not accept this command")]
-    WrongGroup { group: GroupId },
-    /// The record comes from an older start of the node.
-    #[error("node {node}: boot epoch {found} is older than the known one, {known}")]
-    StaleNode { node: NodeId, found: BootEpoch, known: BootEpoch },
-    /// The record has another incarnation than the catalogue: the data directory was formatted
-    /// again.
-    #[error(
-        "node {node} is registered with another data directory (incarnation {known}, found {found}); if that \
-         directory is lost, start the node with --join"
-    )]
-    OtherIncarnation { node: NodeId, found: Incarnation, known: Incarnation },
-    /// The data directory is retired permanently: the node continued with another one, or was
-    /// removed.
-    #[error(
-        "incarnation {incarnation} of node {node} is retired and cannot rejoin: give the node an empty data \
-         directory and start it with --join"
-    )]
-    IncarnationRetired { node: NodeId, incarnation: Incarnation },
-    /// No node with this id has joined.
-    #[error("node {node} is not a member of the cluster: start it with --join")]
-    UnknownNode { node: NodeId },
-    /// The command is not allowed in the node's current state.
-    #[error("node {node} is {state}")]
-    NodeState { node: NodeId, state: NodeState },
-    /// The drain can no longer be cancelled.
-    #[error("node {node} is drained and is leaving the cluster: wait until it has left, then add it again")]
-    NodeLeaves { node: NodeId },
-    /// The node still has replicas, so it cannot be removed.
-    #[error("node {node} still has {replicas} replicas")]
-    NodeNotEmpty { node: NodeId, replicas: u32 },
-    /// The command needs more nodes than are available, or than would remain after it.
-    #[error("{nodes} nodes are not enough: {needed} are needed")]
-    TooFewNodes { nodes: u32, needed: u32 },
-    /// The cluster has fewer nodes than the requested number of replicas, rounded up to an odd
-    /// number.
-    #[error("{asked} replicas need {needed} nodes, since a channel has 1, 3 or 5; there are {nodes}")]
-    TooFewNodesForReplicas { asked: u32, needed: u32, nodes: u32 },
-    /// The group does not exist.
-    #[error("there is no group {group}")]
-    UnknownGroup { group: GroupId },
-    /// The new group does not have the next free group id.
-    #[error("group {asked} cannot be created: the next group id is {next}")]
-    GroupOutOfTurn { asked: GroupId, next: GroupId },
-    /// The cluster has the maximum number of groups.
-    #[error("the cluster already has {max} groups, the maximum")]
-    TooManyGroups { max: u32 },
-    /// The group does not have this replica.
-    #[error("group {group} has no replica {replica}")]
-    UnknownReplica { group: GroupId, replica: ReplicaId },
-    /// The group would lose its only voter.
-    #[error("replica {replica} is the only voter of group {group}")]
-    LastVoter { group: GroupId, replica: ReplicaId },
-    /// The log has the maximum number of cursors.
-    #[error("log {log} already has {max} cursors, the maximum")]
-    TooManyCursors { log: LogId, max: u32 },
-    /// The raft group cannot store more consumer groups or offsets.
-    #[error(
-        "consumer groups reach a limit: {groups_max} groups or {bytes_max} bytes in one raft group; \
-         delete consumer groups that are not in use"
-    )]
-    ConsumersFull { groups_max: u32, bytes_max: u64 },
-    /// The catalogue has its maximum number of consumer groups.
-    #[error(
-        "the cluster has {max} consumer groups, which is the limit; delete unused ones, and wait for an hour"
-    )]
-    ClaimsFull { max: u32 },
-    /// The command comes from an earlier term, or its claim for a new consumer group has expired.
-    #[error(
-        "this node may no longer coordinate the consumer group; find its coordinator, then repeat the request"
-    )]
-    NotCoordinator,
-    /// A node does not support this command yet, so it was not proposed.
-    #[error(
-        "a node supports only apply version {supported}, this command needs {needed}: upgrade all nodes and start them"
-    )]
-    UpgradeIncomplete { supported: u16, needed: u16 },
-    /// All nodes support the command, but the group has not adopted its apply version yet. Retry shortly.
-    #[error("group {group} still uses apply version {current}, this command needs {needed}; retry shortly")]
-    ApplyVersionTooLow { group: GroupId, current: u16, needed: u16 },
-    /// The node's release does not support the apply version of the cluster.
-    #[error(
-        "node {node} supports apply version {known}, the cluster uses {needed}: install the release of the other nodes \
-         on it, and leave `raft.apply_version_max` unset"
-    )]
-    NodeTooOld { node: NodeId, known: u16, needed: u16 },
-    /// The catalogue has the maximum number of nodes.
-    #[error("the catalogue already has {max} nodes, the maximum")]
-    TooManyNodes { max: u32 },
-    /// The name is not a valid name of a channel or cursor.
-    #[error("name: {reason}; allowed are 1 to 249 of A-Z a-z 0-9 . _ -, but neither `.` nor `..`")]
-    InvalidName { reason: NameProblem },
-    /// A channel with this name exists.
-    #[error("the channel exists, as generation {generation}")]
-    ChannelExists { generation: Generation },
-    /// The previous channel with this name is still being deleted. Retry shortly.
-    #[error("the channel is being deleted, as generation {generation}; retry shortly")]
-    ChannelBeingDeleted { generation: Generation },
-    /// Another channel has this UUID. Choose another UUID.
-    #[error("generation {generation} already has this UUID")]
-    UuidTaken { generation: Generation },
-    /// No channel has this generation, or no longer.
-    #[error("no channel has generation {generation}")]
-    UnknownGeneration { generation: Generation },
-    /// The number of partitions is out of range.
-    #[error("{asked} partitions; allowed are 1 to {max}")]
-    PartitionsOutOfRange { asked: u32, max: u32 },
-    /// A channel cannot lose partitions.
-    #[error("{asked} partitions are fewer than the {present} that the channel has")]
-    FewerPartitions { asked: u32, present: u32 },
-    /// The logs of the channel are not open yet. Retry shortly.
-    #[error("the logs of generation {generation} are not open yet; retry shortly")]
-    ChannelNotOpen { generation: Generation },
-    /// The catalogue has the maximum number of default settings.
-    #[error("there are already default settings for {max} beginnings of channel names, the maximum")]
-    TooManyDefaults { max: u32 },
-    /// A value that the setting cannot have.
-    #[error("setting {name}: the value {value} is not allowed")]
-    SettingOutOfRange { name: String, value: String },
-    /// The cluster has the maximum number of channels.
-    #[error("the cluster already has {max} channels, the maximum")]
-    TooManyChannels { max: u32 },
-    /// The new partitions would exceed the cluster's limit on the partitions of all channels
-    /// together.
-    #[error("{asked} more partitions would exceed the cluster's limit of {max}")]
-    TooManyPartitions { asked: u32, max: u32 },
-    /// The number of replicas is out of range.
-    #[error("{asked} replicas; allowed are 1, 3 and 5")]
-    ReplicasOutOfRange { asked: u32, max: u32 },
-    /// The segment size is out of range.
-    #[error("segments of {asked} bytes; allowed are {min} to {max}")]
-    SegmentBytesOutOfRange { asked: u64, min: u64, max: u64 },
-    /// The first offset of a new channel is too high.
-    #[error("start offset {asked}; the highest one allowed is {max}")]
-    StartOffsetOutOfRange { asked: Offset, max: Offset },
-    /// A user or a rule that cannot be stored.
-    #[error("{problem}")]
-    InvalidAccess { problem: String },
-    /// The cluster has the maximum number of users or rules.
-    #[error("the cluster already has {max} {what}, the maximum: remove some that are not in use")]
-    TooMuchAccess { what: String, max: u32 },
-    /// No more ids of this kind are left.
-    #[error("the maximum number of {counter} is reached")]
-    Exhausted { counter: String },
+encode_enum! {
+    /// The reason why a command changed nothing.
+    #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+    #[expect(missing_docs, reason = "the messages explain the fields")]
+    pub enum Refusal {
+        /// This group never opened the log.
+        #[error("log {log} is not open in this group")]
+        1 = LogUnknown { log: LogId },
+        /// The channel of the log was deleted.
+        #[error("log {log} is closed: its channel was deleted")]
+        2 = LogClosed { log: LogId },
+        /// The bytes are not exactly one valid record batch.
+        #[error("the batch is not valid: {reason}")]
+        3 = InvalidBatch { reason: String },
+        /// The sequence number does not follow the producer's last one, or the retried batch is too old
+        /// to be remembered.
+        #[error("producer {producer}: sequence {found}, expected {expected}")]
+        4 = OutOfOrderSequence { producer: ProducerId, expected: i32, found: i32 },
+        /// The log does not know the producer, and the sequence number is not 0. Either an earlier batch is
+        /// missing, or the log has forgotten the producer.
+        #[error("producer {producer}: sequence {found}, but the log has no earlier batch of it")]
+        5 = UnknownProducer { producer: ProducerId, found: i32 },
+        /// A newer epoch of the same producer has already appended.
+        #[error("producer {producer}: epoch {found} is fenced by epoch {current}")]
+        6 = ProducerFenced { producer: ProducerId, current: i16, found: i16 },
+        /// The leader epoch reached its maximum. The channel must be created again with another name.
+        #[error("log {log}: the leader epochs are exhausted; create a channel with another name")]
+        7 = EpochExhausted { log: LogId },
+        /// The offset is outside the log.
+        #[error("log {log}: offset {asked} is outside {start}..={end}")]
+        8 = OffsetOutOfRange { log: LogId, asked: Offset, start: Offset, end: Offset },
+        /// A copied batch does not continue the log: another writer has appended, or the batch was copied
+        /// before.
+        #[error("log {log}: the batch is for offset {asked}, but the log ends at {end} with chain {chain}")]
+        9 = OtherHistory { log: LogId, asked: Offset, end: Offset, chain: Chain },
+        /// The group has the maximum number of logs.
+        #[error("the group already has {max} logs, the maximum")]
+        10 = TooManyLogs { max: u32 },
+        /// A catalogue command reached a data group, or a data command the meta group.
+        #[error("group {group} does not accept this command")]
+        11 = WrongGroup { group: GroupId },
+        /// The record comes from an older start of the node.
+        #[error("node {node}: boot epoch {found} is older than the known one, {known}")]
+        12 = StaleNode { node: NodeId, found: BootEpoch, known: BootEpoch },
+        /// The record has another incarnation than the catalogue: the data directory was formatted
+        /// again.
+        #[error(
+            "node {node} is registered with another data directory (incarnation {known}, found {found}); if that \
+             directory is lost, start the node with --join"
+        )]
+        13 = OtherIncarnation { node: NodeId, found: Incarnation, known: Incarnation },
+        /// The data directory is retired permanently: the node continued with another one, or was
+        /// removed.
+        #[error(
+            "incarnation {incarnation} of node {node} is retired and cannot rejoin: give the node an empty data \
+             directory and start it with --join"
+        )]
+        14 = IncarnationRetired { node: NodeId, incarnation: Incarnation },
+        /// No node with this id has joined.
+        #[error("node {node} is not a member of the cluster: start it with --join")]
+        15 = UnknownNode { node: NodeId },
+        /// The command is not allowed in the node's current state.
+        #[error("node {node} is {state}")]
+        16 = NodeState { node: NodeId, state: NodeState },
+        /// The drain can no longer be cancelled.
+        #[error("node {node} is drained and is leaving the cluster: wait until it has left, then add it again")]
+        17 = NodeLeaves { node: NodeId },
+        /// The node still has replicas, so it cannot be removed.
+        #[error("node {node} still has {replicas} replicas")]
+        18 = NodeNotEmpty { node: NodeId, replicas: u32 },
+        /// The command needs more nodes than are available, or than would remain after it.
+        #[error("{nodes} nodes are not enough: {needed} are needed")]
+        19 = TooFewNodes { nodes: u32, needed: u32 },
+        /// The cluster has fewer nodes than the requested number of replicas, rounded up to an odd
+        /// number.
+        #[error("{asked} replicas need {needed} nodes, since a channel has 1, 3 or 5; there are {nodes}")]
+        20 = TooFewNodesForReplicas { asked: u32, needed: u32, nodes: u32 },
+        /// The group does not exist.
+        #[error("there is no group {group}")]
+        21 = UnknownGroup { group: GroupId },
+        /// The new group does not have the next free group id.
+        #[error("group {asked} cannot be created: the next group id is {next}")]
+        22 = GroupOutOfTurn { asked: GroupId, next: GroupId },
+        /// The cluster has the maximum number of groups.
+        #[error("the cluster already has {max} groups, the maximum")]
+        23 = TooManyGroups { max: u32 },
+        /// The group does not have this replica.
+        #[error("group {group} has no replica {replica}")]
+        24 = UnknownReplica { group: GroupId, replica: ReplicaId },
+        /// The group would lose its only voter.
+        #[error("replica {replica} is the only voter of group {group}")]
+        25 = LastVoter { group: GroupId, replica: ReplicaId },
+        /// The log has the maximum number of cursors.
+        #[error("log {log} already has {max} cursors, the maximum")]
+        26 = TooManyCursors { log: LogId, max: u32 },
+        /// The raft group cannot store more consumer groups or offsets.
+        #[error(
+            "consumer groups reach a limit: {groups_max} groups or {bytes_max} bytes in one raft group; \
+             delete consumer groups that are not in use"
+        )]
+        27 = ConsumersFull { groups_max: u32, bytes_max: u64 },
+        /// The catalogue has its maximum number of consumer groups.
+        #[error(
+            "the cluster has {max} consumer groups, which is the limit; delete unused ones, and wait for an hour"
+        )]
+        28 = ClaimsFull { max: u32 },
+        /// The command comes from an earlier term, or its claim for a new consumer group has expired.
+        #[error(
+            "this node may no longer coordinate the consumer group; find its coordinator, then repeat the request"
+        )]
+        51 = NotCoordinator,
+        /// A node does not support this command yet, so it was not proposed.
+        #[error(
+            "a node supports only apply version {supported}, this command needs {needed}: upgrade all nodes and start them"
+        )]
+        29 = UpgradeIncomplete { supported: u16, needed: u16 },
+        /// All nodes support the command, but the group has not adopted its apply version yet. Retry shortly.
+        #[error("group {group} still uses apply version {current}, this command needs {needed}; retry shortly")]
+        30 = ApplyVersionTooLow { group: GroupId, current: u16, needed: u16 },
+        /// The node's release does not support the apply version of the cluster.
+        #[error(
+            "node {node} supports apply version {known}, the cluster uses {needed}: install the release of the other nodes \
+             on it, and leave `raft.apply_version_max` unset"
+        )]
+        31 = NodeTooOld { node: NodeId, known: u16, needed: u16 },
+        /// The catalogue has the maximum number of nodes.
+        #[error("the catalogue already has {max} nodes, the maximum")]
+        32 = TooManyNodes { max: u32 },
+        /// The name is not a valid name of a channel or cursor.
+        #[error("name: {reason}; allowed are 1 to 249 of A-Z a-z 0-9 . _ -, but neither `.` nor `..`")]
+        33 = InvalidName { reason: NameProblem },
+        /// A channel with this name exists.
+        #[error("the channel exists, as generation {generation}")]
+        34 = ChannelExists { generation: Generation },
+        /// The previous channel with this name is still being deleted. Retry shortly.
+        #[error("the channel is being deleted, as generation {generation}; retry shortly")]
+        35 = ChannelBeingDeleted { generation: Generation },
+        /// Another channel has this UUID. Choose another UUID.
+        #[error("generation {generation} already has this UUID")]
+        36 = UuidTaken { generation: Generation },
+        /// No channel has this generation, or no longer.
+        #[error("no channel has generation {generation}")]
+        37 = UnknownGeneration { generation: Generation },
+        /// The number of partitions is out of range.
+        #[error("{asked} partitions; allowed are 1 to {max}")]
+        38 = PartitionsOutOfRange { asked: u32, max: u32 },
+        /// A channel cannot lose partitions.
+        #[error("{asked} partitions are fewer than the {present} that the channel has")]
+        39 = FewerPartitions { asked: u32, present: u32 },
+        /// The logs of the channel are not open yet. Retry shortly.
+        #[error("the logs of generation {generation} are not open yet; retry shortly")]
+        40 = ChannelNotOpen { generation: Generation },
+        /// The catalogue has the maximum number of default settings.
+        #[error("there are already default settings for {max} beginnings of channel names, the maximum")]
+        41 = TooManyDefaults { max: u32 },
+        /// A value that the setting cannot have.
+        #[error("setting {name}: the value {value} is not allowed")]
+        42 = SettingOutOfRange { name: String, value: String },
+        /// The cluster has the maximum number of channels.
+        #[error("the cluster already has {max} channels, the maximum")]
+        43 = TooManyChannels { max: u32 },
+        /// The new partitions would exceed the cluster's limit on the partitions of all channels
+        /// together.
+        #[error("{asked} more partitions would exceed the cluster's limit of {max}")]
+        44 = TooManyPartitions { asked: u32, max: u32 },
+        /// The number of replicas is out of range.
+        #[error("{asked} replicas; allowed are 1, 3 and 5")]
+        45 = ReplicasOutOfRange { asked: u32, max: u32 },
+        /// The segment size is out of range.
+        #[error("segments of {asked} bytes; allowed are {min} to {max}")]
+        46 = SegmentBytesOutOfRange { asked: u64, min: u64, max: u64 },
+        /// The first offset of a new channel is too high.
+        #[error("start offset {asked}; the highest one allowed is {max}")]
+        47 = StartOffsetOutOfRange { asked: Offset, max: Offset },
+        /// A user or a rule that cannot be stored.
+        #[error("{problem}")]
+        48 = InvalidAccess { problem: String },
+        /// The cluster has the maximum number of users or rules.
+        #[error("the cluster already has {max} {what}, the maximum: remove some that are not in use")]
+        49 = TooMuchAccess { what: String, max: u32 },
+        /// No more ids of this kind are left.
+        #[error("the maximum number of {counter} is reached")]
+        50 = Exhausted { counter: String },
+    }
 }
 
-encode_enum!(Refusal {
-    1 = LogUnknown { log },
-    2 = LogClosed { log },
-    3 = InvalidBatch { reason },
-    4 = OutOfOrderSequence { producer, expected, found },
-    5 = UnknownProducer { producer, found },
-    6 = ProducerFenced { producer, current, found },
-    7 = EpochExhausted { log },
-    8 = OffsetOutOfRange { log, asked, start, end },
-    9 = OtherHistory { log, asked, end, chain },
-    10 = TooManyLogs { max },
-    11 = WrongGroup { group },
-    12 = StaleNode { node, found, known },
-    13 = OtherIncarnation { node, found, known },
-    14 = IncarnationRetired { node, incarnation },
-    15 = UnknownNode { node },
-    16 = NodeState { node, state },
-    17 = NodeLeaves { node },
-    18 = NodeNotEmpty { node, replicas },
-    19 = TooFewNodes { nodes, needed },
-    20 = TooFewNodesForReplicas { asked, needed, nodes },
-    21 = UnknownGroup { group },
-    22 = GroupOutOfTurn { asked, next },
-    23 = TooManyGroups { max },
-    24 = UnknownReplica { group, replica },
-    25 = LastVoter { group, replica },
-    26 = TooManyCursors { log, max },
-    27 = ConsumersFull { groups_max, bytes_max },
-    28 = ClaimsFull { max },
-    29 = UpgradeIncomplete { supported, needed },
-    30 = ApplyVersionTooLow { group, current, needed },
-    31 = NodeTooOld { node, known, needed },
-    32 = TooManyNodes { max },
-    33 = InvalidName { reason },
-    34 = ChannelExists { generation },
-    35 = ChannelBeingDeleted { generation },
-    36 = UuidTaken { generation },
-    37 = UnknownGeneration { generation },
-    38 = PartitionsOutOfRange { asked, max },
-    39 = FewerPartitions { asked, present },
-    40 = ChannelNotOpen { generation },
-    41 = TooManyDefaults { max },
-    42 = SettingOutOfRange { name, value },
-    43 = TooManyChannels { max },
-    44 = TooManyPartitions { asked, max },
-    45 = ReplicasOutOfRange { asked, max },
-    46 = SegmentBytesOutOfRange { asked, min, max },
-    47 = StartOffsetOutOfRange { asked, max },
-    48 = InvalidAccess { problem },
-    49 = TooMuchAccess { what, max },
-    50 = Exhausted { counter },
-    51 = NotCoordinator,
-});
-
-/// The rule that a name breaks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NameProblem {
-    /// The name is empty.
-    #[error("it is empty")]
-    Empty,
-    /// The name has more than 249 characters.
-    #[error("it has more than 249 characters")]
-    TooLong,
-    /// The name has a character that is not allowed.
-    #[error("it has a character that is not allowed")]
-    Character,
-    /// The name is `.` or `..`.
-    #[error("it is `.` or `..`")]
-    Dots,
+encode_enum! {
+    /// The rule that a name breaks.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+    pub enum NameProblem {
+        /// The name is empty.
+        #[error("it is empty")]
+        1 = Empty,
+        /// The name has more than 249 characters.
+        #[error("it has more than 249 characters")]
+        2 = TooLong,
+        /// The name has a character that is not allowed.
+        #[error("it has a character that is not allowed")]
+        3 = Character,
+        /// The name is `.` or `..`.
+        #[error("it is `.` or `..`")]
+        4 = Dots,
+    }
 }
-
-encode_enum!(NameProblem {
-    1 = Empty,
-    2 = TooLong,
-    3 = Character,
-    4 = Dots,
-});

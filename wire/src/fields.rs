@@ -417,15 +417,51 @@ macro_rules! encode_struct {
     )+};
 }
 
-/// Declares the encoding of an enum: the number of the variant (1 byte) and its fields, as in
-/// [`encode_struct`](crate::encode_struct). A number never changes.
+/// Declares an enum and its encoding: the number of the variant (1 byte), then its fields. A number never changes.
+///
+/// ```
+/// tidelog_wire::encode_enum! {
+///     enum Shape => corners: u8 {
+///         1 = Circle(radius: u32) => 0,
+///         2 = Square { side: u32, name: String as text 40 } => 4,
+///     }
+/// }
+/// ```
+/// `as text 40` is a limit, as in [`encode_struct`](crate::encode_struct). The column behind `=>` is optional. It
+/// becomes a method, here `corners`. For an enum that exists, name only the numbers and the fields:
+/// `encode_enum!(Side { 1 = Left, 2 = Right })`.
 ///
 /// Also declares `number`, `write_fields` and `read_fields`, for formats that store the number
 /// elsewhere.
 #[macro_export]
 macro_rules! encode_enum {
+    ($(#[$meta:meta])* $vis:vis enum $type:ident $(=> $column:ident: $column_type:ty)? { $(
+        $(#[$variant_meta:meta])*
+        $number:literal = $variant:ident $(($inner:ident: $inner_type:ty $(as $inner_kind:ident $inner_max:expr)?))?
+        $({ $($field:ident: $field_type:ty $(as $kind:ident $max:expr)?),+ $(,)? })? $(=> $cell:expr)?,
+    )+ }) => {
+        $(#[$meta])*
+        $vis enum $type {
+            $($(#[$variant_meta])* $variant $(($inner_type))? $({ $($field: $field_type),+ })?,)+
+        }
+
+        $crate::encode_enum!(@column $type [$($column: $column_type)?] $($variant $(=> $cell)?,)+);
+        $crate::encode_enum!($type { $(
+            $number = $variant $(($inner $(: $inner_kind $inner_max)?))? $({ $($field $(: $kind $max)?),+ })?
+        ),+ });
+    };
+    (@column $type:ident [] $($variant:ident,)+) => {};
+    (@column $type:ident [$column:ident: $column_type:ty] $($variant:ident => $cell:expr,)+) => {
+        impl $type {
+            pub(crate) const fn $column(&self) -> $column_type {
+                match self {
+                    $(Self::$variant { .. } => $cell,)+
+                }
+            }
+        }
+    };
     ($type:ident { $(
-        $number:literal = $variant:ident $(($inner:ident))?
+        $number:literal = $variant:ident $(($inner:ident $(: $inner_kind:ident $inner_max:expr)?))?
         $({ $($field:ident $(: $kind:ident $max:expr)?),+ $(,)? })?
     ),+ $(,)? }) => {
         impl $type {
@@ -440,7 +476,7 @@ macro_rules! encode_enum {
                 _ = &out; // An enum without fields does not use it.
                 match self {
                     $(Self::$variant $(($inner))? $({ $($field),+ })? => {
-                        $($crate::encode_field!(out, $inner);)?
+                        $($crate::encode_field!(out, $inner $(, $inner_kind $inner_max)?);)?
                         $($($crate::encode_field!(out, $field $(, $kind $max)?);)+)?
                     })+
                 }
@@ -453,7 +489,8 @@ macro_rules! encode_enum {
             ) -> Result<Option<Self>, $crate::fields::MalformedField> {
                 _ = &from;
                 Ok(Some(match number {
-                    $($number => Self::$variant $(($crate::decode_field!(from, $inner)))?
+                    $($number => Self::$variant
+                        $(($crate::decode_field!(from, $inner $(, $inner_kind $inner_max)?)))?
                         $({ $($field: $crate::decode_field!(from, $field $(, $kind $max)?)),+ })?,)+
                     _ => return Ok(None),
                 }))

@@ -10,25 +10,32 @@ use super::{LOGS_PER_ENTRY_MAX, TEXT_BYTES_MAX};
 /// Maximum length of the metadata of one committed offset, in bytes.
 pub const METADATA_BYTES_MAX: usize = 4096;
 
-/// Changes the consumer groups that a data group stores.
-///
-/// A name has 1 to [`TEXT_BYTES_MAX`] bytes. `claim` is the number of its [`Claim`](crate::apply::Claim). It matters
-/// only if the command creates the consumer group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the comments of the commands explain the fields")]
-pub enum ConsumerCommand {
-    /// Stores offsets of one consumer group, and removes others, at most [`LOGS_PER_ENTRY_MAX`]
-    /// each. A missing offset is not an error.
-    Commit { name: String, claim: u64, set: Vec<(LogId, ConsumerOffset)>, remove: Vec<LogId> },
-    /// Changes the members of one consumer group.
-    SetMembers { name: String, claim: u64, change: MembershipChange },
-    /// Deletes consumer groups with their offsets and members, at most [`LOGS_PER_ENTRY_MAX`]. A missing
-    /// one is not an error.
-    Delete { names: Vec<String> },
-    /// Counts one more hour, and deletes the consumer groups that were inactive for `hours_kept`.
-    /// The number `hour` never decreases. `active` names those without members that were active since the last
-    /// hour, at most [`LOGS_PER_ENTRY_MAX`]. Claims up to the number `claims_expired` create no group any more.
-    Age { hour: u64, hours_kept: u32, active: Vec<String>, claims_expired: u64 },
+encode_enum! {
+    /// Changes the consumer groups that a data group stores.
+    ///
+    /// A name has 1 to [`TEXT_BYTES_MAX`] bytes. `claim` is the number of its [`Claim`](crate::apply::Claim). It matters
+    /// only if the command creates the consumer group.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[expect(missing_docs, reason = "the comments of the commands explain the fields")]
+    pub enum ConsumerCommand {
+        /// Stores offsets of one consumer group, and removes others, at most [`LOGS_PER_ENTRY_MAX`]
+        /// each. A missing offset is not an error.
+        1 = Commit {
+            name: String as text TEXT_BYTES_MAX,
+            claim: u64,
+            set: Vec<(LogId, ConsumerOffset)>,
+            remove: Vec<LogId>,
+        },
+        /// Changes the members of one consumer group.
+        4 = SetMembers { name: String as text TEXT_BYTES_MAX, claim: u64, change: MembershipChange },
+        /// Deletes consumer groups with their offsets and members, at most [`LOGS_PER_ENTRY_MAX`]. A missing
+        /// one is not an error.
+        2 = Delete { names: Vec<String> as list LOGS_PER_ENTRY_MAX },
+        /// Counts one more hour, and deletes the consumer groups that were inactive for `hours_kept`.
+        /// The number `hour` never decreases. `active` names those without members that were active since the last
+        /// hour, at most [`LOGS_PER_ENTRY_MAX`]. Claims up to the number `claims_expired` create no group any more.
+        3 = Age { hour: u64, hours_kept: u32, active: Vec<String>, claims_expired: u64 },
+    }
 }
 
 /// A change of a [`Membership`](crate::apply::Membership).
@@ -90,17 +97,6 @@ pub struct ConsumerOffset {
     pub metadata: String,
 }
 
-encode_enum!(ConsumerCommand {
-    1 = Commit {
-        name: text TEXT_BYTES_MAX,
-        claim,
-        set: list LOGS_PER_ENTRY_MAX,
-        remove: list LOGS_PER_ENTRY_MAX,
-    },
-    2 = Delete { names: list LOGS_PER_ENTRY_MAX },
-    3 = Age { hour, hours_kept, active: list LOGS_PER_ENTRY_MAX, claims_expired },
-    4 = SetMembers { name: text TEXT_BYTES_MAX, claim, change },
-});
 encode_newtype!(CommittedOffset);
 encode_struct!(ConsumerOffset { offset, leader_epoch, metadata: text METADATA_BYTES_MAX });
 encode_struct!(MembershipChange { epoch, state, is_complete, members: list LOGS_PER_ENTRY_MAX });

@@ -1,14 +1,14 @@
 use super::*;
 use crate::encode_enum;
 
-#[derive(Debug, PartialEq)]
-enum Shape {
-    Point,
-    Named { name: String, sides: BTreeSet<u16> },
-    Other(Option<u32>),
+encode_enum! {
+    #[derive(Debug, PartialEq)]
+    enum Shape {
+        1 = Point,
+        2 = Named { name: String as text 4, sides: BTreeSet<u16> },
+        9 = Other(other: Option<u32>),
+    }
 }
-
-encode_enum!(Shape { 1 = Point, 2 = Named { name: text 4, sides }, 9 = Other(other) });
 
 fn bytes(value: &impl Field) -> Option<Vec<u8>> {
     let mut out = FieldWriter::new();

@@ -48,30 +48,24 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// Longest reason in an answer.
 const REASON_BYTES_MAX: usize = 4096;
 
-/// Result of a command that was sent to the leader of the meta group.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[expect(missing_docs, reason = "the comments of the variants explain the fields")]
-pub enum ForwardOutcome {
-    /// The leader applied the command. A node that registered, or replaced its replica of the meta group, gets
-    /// the id of that replica.
-    Applied { outcome: Outcome, replica: Option<ReplicaId> },
-    /// The sender may not join. The command was not proposed.
-    Refused { reason: String },
-    /// Another node leads the meta group; `None` if it is unknown. The command was not proposed.
-    NotLeader(Option<NodeId>),
-    /// The command was not applied, and never will be. Send it again.
-    NotNow { reason: String },
-    /// The command may have been applied, or may still be.
-    Unknown { reason: String },
+encode_enum! {
+    /// Result of a command that was sent to the leader of the meta group.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[expect(missing_docs, reason = "the comments of the variants explain the fields")]
+    pub enum ForwardOutcome {
+        /// The leader applied the command. A node that registered, or replaced its replica of the meta group, gets
+        /// the id of that replica.
+        1 = Applied { outcome: Outcome, replica: Option<ReplicaId> },
+        /// The sender may not join. The command was not proposed.
+        2 = Refused { reason: String as text REASON_BYTES_MAX },
+        /// Another node leads the meta group; `None` if it is unknown. The command was not proposed.
+        3 = NotLeader(leader: Option<NodeId>),
+        /// The command was not applied, and never will be. Send it again.
+        4 = NotNow { reason: String as text REASON_BYTES_MAX },
+        /// The command may have been applied, or may still be.
+        5 = Unknown { reason: String as text REASON_BYTES_MAX },
+    }
 }
-
-encode_enum!(ForwardOutcome {
-    1 = Applied { outcome, replica },
-    2 = Refused { reason: text REASON_BYTES_MAX },
-    3 = NotLeader(leader),
-    4 = NotNow { reason: text REASON_BYTES_MAX },
-    5 = Unknown { reason: text REASON_BYTES_MAX },
-});
 
 impl ForwardOutcome {
     /// Translates the result of the proposal.
