@@ -43,6 +43,7 @@ pub(crate) use ends::weight;
 pub use ends::{Beginning, CURSORS_CONTINUED_MAX, ClosedLogs, Ends, LogEnd};
 pub use error::EntryError;
 pub use log::LogCommand;
+pub(crate) use meta::Proposer;
 pub use meta::{ChannelStart, MEMBERS_MAX, MetaCommand, NewChannel, Replication, Want};
 pub use record::NodeRecord;
 pub use settings::{Setting, Settings};

@@ -11,38 +11,50 @@ use tidelog_wire::{encode_enum, encode_struct};
 use super::{
     AccessChange, Beginning, ChannelChange, ClosedLogs, LOGS_PER_ENTRY_MAX, NodeRecord, Setting, Settings,
 };
+use Proposer::{Leader, Member, Subject};
 
 /// Maximum number of members of a group, in a report and in a creation.
 pub const MEMBERS_MAX: usize = 1024;
+
+/// The nodes from which the leader of the meta group accepts a command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Proposer {
+    /// No other node. The checks before the command need the leader's view of the cluster.
+    Leader,
+    /// Every member of the cluster, for its reports and for its clients.
+    Member,
+    /// The node that the command is about, even before it has joined.
+    Subject,
+}
 
 encode_enum! {
     /// A change of the catalogue.
     #[derive(Clone, Debug, PartialEq, Eq)]
     #[expect(missing_docs, reason = "the comments of the commands explain the fields")]
-    pub enum MetaCommand {
+    pub enum MetaCommand => proposer: Proposer {
         /// A node registers its identity and addresses. The first registration of a genesis node binds
         /// its replicas to its incarnation.
-        1 = RegisterNode(record: NodeRecord),
+        1 = RegisterNode(record: NodeRecord) => Subject,
         /// A node joins the cluster, or rejoins after the loss of its data directory. In the second
         /// case all replicas of its earlier incarnation are lost, and the node gets replacements for
         /// them.
-        2 = JoinNode(record: NodeRecord),
+        2 = JoinNode(record: NodeRecord) => Subject,
         /// Drains a node: all its replicas move to other nodes.
-        3 = DrainNode { node: NodeId },
+        3 = DrainNode { node: NodeId } => Leader,
         /// Cancels a drain. The replicas that are still on the node stay, and the node may get new ones
         /// again.
-        4 = KeepNode { node: NodeId },
+        4 = KeepNode { node: NodeId } => Leader,
         /// Removes an empty node from the cluster.
-        5 = ForgetNode { node: NodeId },
+        5 = ForgetNode { node: NodeId } => Leader,
         /// Creates a group with the next id that the catalogue will assign, and its first members on
         /// different nodes. A repeated or late command changes nothing.
-        6 = CreateGroup { group: GroupId, replication: Replication, nodes: Vec<NodeId> as list MEMBERS_MAX },
+        6 = CreateGroup { group: GroupId, replication: Replication, nodes: Vec<NodeId> as list MEMBERS_MAX } => Leader,
         /// Places a replica of a group on a node. If the node has one already, this changes its kind.
-        7 = PlaceReplica { group: GroupId, node: NodeId, want: Want },
+        7 = PlaceReplica { group: GroupId, node: NodeId, want: Want } => Leader,
         /// Removes a replica from its group.
-        8 = RetireReplica { group: GroupId, replica: ReplicaId },
+        8 = RetireReplica { group: GroupId, replica: ReplicaId } => Leader,
         /// Replaces a replica whose log is no longer reliable. The new replica is on the same node.
-        9 = ReplaceReplica { group: GroupId, lost: ReplicaId },
+        9 = ReplaceReplica { group: GroupId, lost: ReplicaId } => Subject,
         /// The actual members of a group, as its leader has applied them up to entry `index`. A report
         /// older than the known one changes nothing. `outgoing` are the voters of the old configuration
         /// during a joint one.
@@ -52,37 +64,37 @@ encode_enum! {
             voters: Vec<ReplicaId> as list MEMBERS_MAX,
             outgoing: Vec<ReplicaId> as list MEMBERS_MAX,
             learners: Vec<ReplicaId> as list MEMBERS_MAX,
-        },
+        } => Member,
         /// The channels whose logs on a data group are all open, and those whose logs are all closed
         /// permanently, as the leader of the group has applied them. An open one has its number of partitions,
         /// so the report does not count for partitions that are added later. At most [`LOGS_PER_ENTRY_MAX`] of
         /// each.
-        11 = ReportLogs { group: GroupId, opened: Vec<(Generation, u32)>, closed: Vec<ClosedLogs> },
+        11 = ReportLogs { group: GroupId, opened: Vec<(Generation, u32)>, closed: Vec<ClosedLogs> } => Member,
         /// Creates channels, with one outcome for each. A channel takes records once all its groups
         /// have reported its logs as open. `settings` are those that differ from the defaults. At most
         /// [`LOGS_PER_ENTRY_MAX`].
-        12 = CreateChannels { channels: Vec<NewChannel>, settings: Settings, start: ChannelStart },
+        12 = CreateChannels { channels: Vec<NewChannel>, settings: Settings, start: ChannelStart } => Member,
         /// Changes a channel, which continues to take records.
-        13 = ChangeChannel { generation: Generation, change: ChannelChange },
+        13 = ChangeChannel { generation: Generation, change: ChannelChange } => Member,
         /// Deletes channels, with one outcome for each. A name is free again once all groups of the
         /// channel have reported its logs as closed. At most [`LOGS_PER_ENTRY_MAX`].
-        14 = DeleteChannels(generations: Vec<Generation> as list LOGS_PER_ENTRY_MAX),
+        14 = DeleteChannels(generations: Vec<Generation> as list LOGS_PER_ENTRY_MAX) => Member,
         /// Assigns a producer id.
-        15 = MintProducer,
+        15 = MintProducer => Member,
         /// Changes users or permissions.
-        16 = ChangeAccess(change: AccessChange),
+        16 = ChangeAccess(change: AccessChange) => Leader,
         /// Changes the default settings of all channels whose names have this prefix. Those in `reset`
         /// are removed, unless `set` has them.
         17 = ChangeDefaults {
             beginning: String,
             set: Settings,
             reset: Vec<Setting> as list Setting::ALL.len(),
-        },
+        } => Member,
         /// Gives consumer groups to a raft group, unless they have one, and renews the claims that it has already. The
         /// new claims have a number `above` this one. At most [`LOGS_PER_ENTRY_MAX`].
-        18 = ClaimConsumerGroups { group: GroupId, above: u64, names: Vec<String> },
+        18 = ClaimConsumerGroups { group: GroupId, above: u64, names: Vec<String> } => Member,
         /// Removes the claims that still have these numbers. At most [`LOGS_PER_ENTRY_MAX`].
-        19 = ForgetConsumerGroups { claims: Vec<(String, u64)> },
+        19 = ForgetConsumerGroups { claims: Vec<(String, u64)> } => Member,
     }
 }
 

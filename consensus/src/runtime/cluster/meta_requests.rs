@@ -4,8 +4,7 @@
 //! 1. If the node leads the meta group, it proposes the command itself.
 //! 2. Otherwise it sends the command to the leader. If it does not know the leader, it asks any
 //!    node that it can reach, and that node names the leader.
-//! 3. The receiver checks that the sender may send the command, and proposes it. Commands about a
-//!    node must come from that node. Only members may report about groups.
+//! 3. The receiver checks that the sender may send the command ([`Proposer`]), and proposes it.
 //!
 //! Each attempt has a time limit. The node's own tasks make one attempt, because they check again later what
 //! is still to be done. [`NodeHandle::change_catalogue`] repeats the attempts for a client.
@@ -31,7 +30,7 @@ use crate::apply::versions::refuse_new;
 use crate::core::ProposeError;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
-use crate::entry::{Command, MetaCommand, NodeRecord};
+use crate::entry::{Command, MetaCommand, NodeRecord, Proposer};
 use crate::outcome::{Outcome, Refusal};
 use crate::placement::may_start;
 use crate::runtime::handle::{NodeHandle, WeakHandle};
@@ -320,10 +319,20 @@ impl AskSource for Answers {
     }
 }
 
-/// Checks that the sender may send this command. It may change only its own data, and may report
-/// about groups if it is a member.
-#[expect(clippy::wildcard_enum_match_arm, reason = "a command that is not listed is refused")]
+/// Checks that the sender may send this command, according to the table of commands.
 fn check_sender(node: &NodeHandle, peer: &Asker, command: &MetaCommand) -> Result<(), AskRefusal> {
+    let refused = |what| Err(AskRefusal::NotAllowed { node: peer.hello.node, what });
+    match command.proposer() {
+        Proposer::Member if peer.member => Ok(()),
+        Proposer::Member => refused("a change of the catalogue before it has joined"),
+        Proposer::Leader => refused("a command that nodes do not send"),
+        Proposer::Subject => check_subject(node, peer, command),
+    }
+}
+
+/// Checks that the command is about the sender.
+#[expect(clippy::wildcard_enum_match_arm, reason = "a command without a known subject is refused")]
+fn check_subject(node: &NodeHandle, peer: &Asker, command: &MetaCommand) -> Result<(), AskRefusal> {
     let hello = &peer.hello;
     let refused = |what| Err(AskRefusal::NotAllowed { node: hello.node, what });
     let of_itself = |record: &NodeRecord| {
@@ -348,23 +357,7 @@ fn check_sender(node: &NodeHandle, peer: &Asker, command: &MetaCommand) -> Resul
             let own = replica.is_none_or(|known| known.node == hello.node && same(known.incarnation));
             if own { Ok(()) } else { refused("the replacement of another node's replica") }
         }
-        MetaCommand::ReportMembers { .. } | MetaCommand::ReportLogs { .. } => match peer.member {
-            true => Ok(()),
-            false => refused("a report before it has joined"),
-        },
-        // For clients that may send a request to any node, such as those of Kafka.
-        MetaCommand::CreateChannels { .. }
-        | MetaCommand::ChangeChannel { .. }
-        | MetaCommand::ChangeDefaults { .. }
-        | MetaCommand::DeleteChannels(_)
-        | MetaCommand::ClaimConsumerGroups { .. }
-        | MetaCommand::ForgetConsumerGroups { .. }
-        | MetaCommand::MintProducer
-            if peer.member =>
-        {
-            Ok(())
-        }
-        _ => refused("a command that nodes do not send"),
+        _ => refused("a command about another node"),
     }
 }
 
@@ -407,15 +400,6 @@ async fn meta_replica_of(node: &NodeHandle, asking: NodeId, incarnation: Incarna
     let there = catalogue.wait_for(|catalogue| replica(catalogue).is_some());
     let there = node.shared.executor.timeout(PATIENCE, there).await.ok()?.ok()?;
     replica(&there)
-}
-
-impl NodeHandle {
-    /// Has the meta group apply `command`, even if another node leads that group. Members can use
-    /// this to create, change and delete channels, and to get producer ids. Makes one attempt of at
-    /// most 3 s.
-    pub async fn forward_to_meta(&self, command: MetaCommand) -> ForwardOutcome {
-        forward(self, command).await
-    }
 }
 
 #[cfg(test)]
