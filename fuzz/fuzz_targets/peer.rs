@@ -5,7 +5,6 @@
 //! must be rejected.
 #![no_main]
 
-use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use tidelog_consensus::core::fuzzing::offer;
 use tidelog_consensus::runtime::fuzzing::question;
@@ -36,7 +35,7 @@ fuzz_target!(|input: &[u8]| {
         assert_eq!(again.ok(), Some(request));
     }
     // Any result is valid, as long as nothing panics.
-    std::hint::black_box(question(Bytes::copy_from_slice(input)));
+    std::hint::black_box(question(input));
     if let Ok(name) = std::str::from_utf8(input) {
         std::hint::black_box(staged_name(name));
     }

@@ -20,6 +20,8 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use bytes::Bytes;
+
 /// Longest text in bytes, unless a format states another limit.
 pub const TEXT_BYTES_MAX: usize = 255;
 /// Most items of a list, a set or a map, unless a format states another limit.
@@ -44,6 +46,23 @@ pub trait Field: Sized {
     /// # Errors
     /// [`MalformedField`] names `field`, or the invalid part of a struct.
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField>;
+
+    /// The bytes of this value alone, as in [`FieldWriter::into_bytes`].
+    fn to_bytes(&self) -> Bytes {
+        let mut out = FieldWriter::new();
+        self.write(&mut out);
+        out.bytes.into()
+    }
+
+    /// Reads a value that takes all of `bytes`.
+    ///
+    /// # Errors
+    /// [`MalformedField`], also for trailing bytes.
+    fn from_bytes(bytes: &[u8]) -> Result<Self, MalformedField> {
+        let mut from = FieldReader::new(bytes);
+        let value = from.get("value")?;
+        from.end().map(|()| value)
+    }
 }
 
 /// Encodes fields into a byte vector.

@@ -19,6 +19,7 @@ use std::borrow::Borrow;
 use std::collections::BTreeMap;
 
 use tidelog_engine::directory::identity::Identity;
+use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
 
 use super::target::{active_nodes, target};
@@ -48,6 +49,8 @@ pub struct LeaderReport {
     /// The leader's commit index.
     pub committed: RaftIndex,
 }
+
+encode_struct!(LeaderReport { group, replica, committed, voter, settled, needed });
 
 /// The reports of the leaders among `statuses` about the members on `node`.
 #[must_use]

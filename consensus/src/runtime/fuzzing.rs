@@ -1,9 +1,9 @@
 //! Entry points for the fuzz targets: requests between nodes that are not raft messages.
 
-use bytes::Bytes;
+use tidelog_wire::fields::Field;
 
 /// Whether a request decodes.
 #[must_use]
-pub fn question(request: Bytes) -> bool {
-    super::cluster::question::Question::decode(request).is_ok()
+pub fn question(request: &[u8]) -> bool {
+    super::cluster::question::Question::from_bytes(request).is_ok()
 }

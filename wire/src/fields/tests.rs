@@ -16,12 +16,6 @@ fn bytes(value: &impl Field) -> Option<Vec<u8>> {
     out.into_valid_bytes()
 }
 
-fn shape(bytes: &[u8]) -> Result<Shape, MalformedField> {
-    let mut from = FieldReader::new(bytes);
-    let shape = from.get("shape")?;
-    from.end().map(|()| shape)
-}
-
 #[test]
 fn an_enum_is_read_as_it_is_written() {
     let named = |name: &str| Shape::Named { name: name.to_owned(), sides: [3, 7].into() };
@@ -33,15 +27,15 @@ fn an_enum_is_read_as_it_is_written() {
     ];
     for (value, expected) in cases {
         assert_eq!(bytes(&value), Some(expected.clone()));
-        assert_eq!(shape(&expected), Ok(value));
+        assert_eq!(Shape::from_bytes(&expected), Ok(value));
     }
     assert_eq!(bytes(&named("rhomb")), None, "longer than 4 bytes");
 }
 
 #[test]
 fn errors_name_the_field() {
-    let error = |bytes: &[u8]| shape(bytes).unwrap_err().to_string();
-    assert_eq!(error(&[3]), "field `shape`: unknown");
+    let error = |bytes: &[u8]| Shape::from_bytes(bytes).unwrap_err().to_string();
+    assert_eq!(error(&[3]), "field `value`: unknown");
     assert_eq!(error(&[2, 5, 0]), "field `name`: longer than is allowed");
     assert_eq!(error(&[2, 1, 0, 0xff]), "field `name`: not UTF-8");
     assert_eq!(error(&[2, 0, 0, 2, 0, 0, 0, 7, 0, 7, 0]), "field `sides`: not in ascending order");

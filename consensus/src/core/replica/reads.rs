@@ -11,7 +11,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use tidelog_wire::fields::{FieldReader, FieldWriter};
+use tidelog_wire::fields::Field;
 use tidelog_wire::ids::{BootEpoch, ReplicaId};
 
 use crate::core::io::Token;
@@ -63,18 +63,13 @@ impl Reads {
         while self.rounds.len() > self.rounds_max {
             self.rounds.pop_first();
         }
-        let mut context = FieldWriter::new();
-        context.put(&self.replica).put(&self.boot).put(&round);
-        Some(context.into_bytes().into())
+        Some(((self.replica, self.boot), round).to_bytes())
     }
 
     /// Takes the reads that waited for the round with this context.
     pub(super) fn answered(&mut self, context: &[u8]) -> Vec<Token> {
-        let mut from = FieldReader::new(context);
-        match from.get::<((ReplicaId, BootEpoch), u64)>("context") {
-            Ok(((replica, boot), round))
-                if (replica, boot) == (self.replica, self.boot) && from.end().is_ok() =>
-            {
+        match <((ReplicaId, BootEpoch), u64)>::from_bytes(context) {
+            Ok((reader, round)) if reader == (self.replica, self.boot) => {
                 self.rounds.remove(&round).unwrap_or_default()
             }
             Ok(_) | Err(_) => Vec::new(),

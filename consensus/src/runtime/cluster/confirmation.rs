@@ -19,7 +19,6 @@ use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tidelog_wire::ids::{GroupId, RaftIndex};
 
 use super::member_state::RECENT;
@@ -132,9 +131,8 @@ impl NodeHandle {
                 executor.sleep(PEER_PAUSE).await;
             }
             loop {
-                let decode = |_, answer: &[u8]| answer.try_into().ok().map(u64::from_le_bytes);
-                if let Some(index) = self.ask_peers(Question::CatalogueIndex, decode).await {
-                    return RaftIndex(index);
+                if let Some(index) = self.ask_peers(Question::CatalogueIndex, |_, index| Some(index)).await {
+                    return index;
                 }
                 executor.sleep(PEER_PAUSE).await;
             }
@@ -146,15 +144,10 @@ impl NodeHandle {
         }
     }
 
-    async fn own_catalogue_index(&self) -> Option<RaftIndex> {
+    /// The answer to [`Question::CatalogueIndex`].
+    pub(super) async fn own_catalogue_index(&self) -> Option<RaftIndex> {
         self.leader(GroupId::META)?;
         self.read_index(GroupId::META, ANSWER_MAX).await.ok()
-    }
-
-    /// The answer to [`Question::CatalogueIndex`].
-    pub(super) async fn tell_catalogue_index(&self) -> Bytes {
-        let index = self.own_catalogue_index().await;
-        index.map(|index| Bytes::copy_from_slice(&index.get().to_le_bytes())).unwrap_or_default()
     }
 
     /// Confirms the catalogue regularly, for ever.

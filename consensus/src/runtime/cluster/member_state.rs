@@ -8,8 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
-use tidelog_wire::fields::{FieldReader, FieldWriter};
+use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId};
 
 use crate::placement::ReplicaReadiness;
@@ -53,20 +52,7 @@ pub(super) struct View {
     pub(super) leaders: BTreeMap<GroupId, NodeId>,
 }
 
-impl View {
-    pub(super) fn encode(&self) -> Bytes {
-        let mut out = FieldWriter::new();
-        out.set(&self.serving, LISTED_MAX).map(&self.leaders, LISTED_MAX);
-        out.into_bytes().into()
-    }
-
-    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
-        let mut from = FieldReader::new(bytes);
-        let serving = from.set("serving", LISTED_MAX).ok()?;
-        let leaders = from.map("leaders", LISTED_MAX).ok()?;
-        from.end().ok().map(|()| Self { serving, leaders })
-    }
-}
+encode_struct!(View { serving: set LISTED_MAX, leaders: map LISTED_MAX });
 
 /// What a node knows about the others.
 #[derive(Debug, Default)]

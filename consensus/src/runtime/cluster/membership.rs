@@ -294,16 +294,12 @@ impl Membership {
         let on_node = |replica: &ReplicaId| (status.members.node_of(*replica), *replica);
         let promoted: Vec<_> = change.promote.iter().map(on_node).collect();
         self.state.asks.push(self.node.shared.executor.start(async move {
-            let executor = Arc::clone(&node.shared.executor);
             for (on, replica) in promoted {
-                let (Some(on), Some(transport)) = (on, node.transport()) else { return };
-                let asked = transport.ask(on, Question::Runs(group, replica).encode());
-                match executor.timeout(AGAIN, asked).await {
-                    Ok(Ok(answer)) if *answer == [1] => {}
-                    answer => {
-                        tracing::info!(%group, %replica, %on, ?answer, "not yet a voter: it does not run");
-                        return;
-                    }
+                let Some(on) = on else { return };
+                let answer = node.ask(on, Question::Runs((group, replica)), AGAIN).await;
+                if answer != Some(true) {
+                    tracing::info!(%group, %replica, %on, ?answer, "not yet a voter: it does not run");
+                    return;
                 }
             }
             node.push_input(Input::ChangeMembers { group, token: node.token(), change });

@@ -9,16 +9,14 @@
 //! Each attempt has a time limit. The node's own tasks make one attempt, because they check again later what
 //! is still to be done. [`NodeHandle::change_catalogue`] repeats the attempts for a client.
 //!
-//! `super::question` has the format of requests.
-//!
-//! The answer to a command is a [`ForwardOutcome`], in the encoding of [`tidelog_wire::fields`].
+//! `super::question` has the format of requests and answers.
 
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_wire::encode_enum;
-use tidelog_wire::fields::{FieldReader, FieldWriter};
+use tidelog_wire::fields::Field;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 
 use super::question::{AskRefusal, Question};
@@ -32,7 +30,7 @@ use crate::core::ProposeError;
 use crate::defects::{Defect, plays};
 use crate::entry::{Command, MetaCommand, NodeRecord, Proposer};
 use crate::outcome::{Outcome, Refusal};
-use crate::placement::may_start;
+use crate::placement::{may_start, reports};
 use crate::runtime::handle::{NodeHandle, WeakHandle};
 use crate::transport::{ANSWER_BYTES_MAX, AskSource, Asker, LaterAnswer, Network, TransportError};
 
@@ -87,13 +85,9 @@ impl ForwardOutcome {
     /// Translates the answer of another node.
     fn of_answer(answer: Result<Bytes, TransportError>) -> Self {
         match answer {
-            Ok(bytes) => {
-                let mut from = FieldReader::new(&bytes);
-                let read = from.get("answer").and_then(|answer| from.end().map(|()| answer));
-                read.unwrap_or_else(|error| Self::Unknown {
-                    reason: format!("the answer is not valid: {error}"),
-                })
-            }
+            Ok(bytes) => Self::from_bytes(&bytes).unwrap_or_else(|error| Self::Unknown {
+                reason: format!("the answer is not valid: {error}"),
+            }),
             // The request was not sent, or the receiver refused it before a proposal.
             Err(
                 error @ (TransportError::NotConnected { .. }
@@ -109,14 +103,12 @@ impl ForwardOutcome {
     }
 
     fn encode(&self) -> Bytes {
-        let mut out = FieldWriter::new();
-        out.put(self);
+        let answer = self.to_bytes();
         // The transport would refuse a longer answer, and a refusal means that nothing was proposed.
-        if out.as_slice().len() > ANSWER_BYTES_MAX {
-            out = FieldWriter::new();
-            out.put(&Self::Unknown { reason: "the outcome is too long for an answer".to_owned() });
+        if answer.len() > ANSWER_BYTES_MAX {
+            return Self::Unknown { reason: "the outcome is too long for an answer".to_owned() }.to_bytes();
         }
-        out.into_bytes().into()
+        answer
     }
 
     fn into_result(self) -> Result<Outcome, ProposeError> {
@@ -161,7 +153,7 @@ async fn forward(node: &NodeHandle, command: MetaCommand) -> ForwardOutcome {
     let (Some((peer, _)), Some(transport)) = (route, node.transport()) else {
         return ask_leader(node, command).await;
     };
-    let asked = transport.ask(peer, Question::Relay(command).encode());
+    let asked = transport.ask(peer, Question::Relay(command).to_bytes());
     let answer = node.shared.executor.timeout(PATIENCE, asked).await;
     answer.map_or_else(|_| ForwardOutcome::timed_out(), ForwardOutcome::of_answer)
 }
@@ -187,7 +179,7 @@ async fn follow_hints(
     command: MetaCommand,
 ) -> ForwardOutcome {
     let is_repeatable = command.is_repeatable();
-    let question = Question::Propose(command).encode();
+    let question = Question::Propose(command).to_bytes();
     // Members first, because guests know less about the cluster.
     let mut reachable = transport.reachable();
     reachable.sort_by_key(|(_, member)| !member);
@@ -270,25 +262,30 @@ impl AskSource for Answers {
         let node = self.node.get().and_then(WeakHandle::upgrade);
         Box::pin(async move {
             let node = node.ok_or(AskRefusal::NotRunning)?;
-            let command = match Question::decode(request)? {
+            let command = match Question::from_bytes(&request).map_err(|_| AskRefusal::UnknownKind)? {
                 Question::Propose(command) => command,
-                Question::MyReplicas => return Ok(readiness::answer(&node, peer.hello.node)),
-                Question::Time => return Ok(node.clock().wall().get().to_le_bytes().to_vec().into()),
-                Question::Runs(group, replica) => {
+                Question::MyReplicas => return Ok(reports(peer.hello.node, &node.group_status()).to_bytes()),
+                Question::Time => return Ok(node.clock().wall().to_bytes()),
+                Question::Runs((group, replica)) => {
                     let status = node.status(group);
                     let runs = status.is_some_and(|found| found.replica == replica && found.halted.is_none());
-                    return Ok(vec![u8::from(runs)].into());
+                    return Ok(runs.to_bytes());
                 }
-                Question::MayReplace(group, replica) => {
-                    let may = readiness::lets_replace(&node, peer.hello.node, (group, replica)).await;
-                    return Ok(vec![u8::from(may)].into());
+                Question::MayReplace(replica) => {
+                    return Ok(readiness::lets_replace(&node, peer.hello.node, replica).await.to_bytes());
                 }
                 // The catalogue of a guest may have another history.
                 Question::CatalogueIndex | Question::View(_) | Question::Relay(_) if !peer.member => {
                     return Ok(Bytes::new());
                 }
-                Question::CatalogueIndex => return Ok(node.tell_catalogue_index().await),
-                Question::View(groups) => return Ok(node.tell_view(peer.hello.node, groups)),
+                Question::CatalogueIndex => {
+                    return Ok(node
+                        .own_catalogue_index()
+                        .await
+                        .map(|index| index.to_bytes())
+                        .unwrap_or_default());
+                }
+                Question::View(groups) => return Ok(node.view_for(peer.hello.node, groups).to_bytes()),
                 Question::Relay(command) => {
                     check_sender(&node, &peer, &command)?;
                     return Ok(ask_leader(&node, command).await.encode());

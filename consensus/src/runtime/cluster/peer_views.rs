@@ -10,13 +10,11 @@
 //! was absent for [`GONE`], and this node has confirmed its catalogue after that. A node that is cut
 //! off confirms nothing, so it never takes the others for gone.
 //!
-//! The answer is a set of node ids, then a map from group ids to node ids (`tidelog_wire::fields`).
 //! Views are hints for clients and for the choice of a leader. No decision about data uses them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::confirmation::Confirmation;
@@ -92,11 +90,11 @@ impl NodeHandle {
     }
 
     /// The answer to [`Question::View`] of the node `asking`.
-    pub(super) fn tell_view(&self, asking: NodeId, groups: BTreeSet<GroupId>) -> Bytes {
+    pub(super) fn view_for(&self, asking: NodeId, groups: BTreeSet<GroupId>) -> View {
         let serving: BTreeSet<NodeId> = self.serving_neighbours().into_iter().take(LISTED_MAX).collect();
         let leaders = groups.into_iter().filter_map(|group| Some((group, self.leader(group)?)));
         let leaders = leaders.filter(|(_, leader)| *leader != asking && serving.contains(leader)).collect();
-        View { serving, leaders }.encode()
+        View { serving, leaders }
     }
 
     /// Asks the peers for their views, for ever.
@@ -106,8 +104,8 @@ impl NodeHandle {
             let unled = statuses.iter().filter(|status| status.leader.is_none()).take(LISTED_MAX);
             let question = Question::View(unled.map(|status| status.group).collect());
             let mut views = BTreeMap::new();
-            let asked = self.ask_peers(question, |peer, answer| {
-                views.extend(View::decode(answer).map(|view| (peer, view)));
+            let asked = self.ask_peers(question, |peer, view| {
+                views.insert(peer, view);
                 None::<()>
             });
             // The peers that did not answer in time have no view.
@@ -132,6 +130,8 @@ impl NodeHandle {
 
 #[cfg(test)]
 mod tests {
+    use tidelog_wire::fields::Field;
+
     use super::*;
     use crate::transport::ANSWER_BYTES_MAX;
 
@@ -140,10 +140,10 @@ mod tests {
         let numbers = || (0..).take(LISTED_MAX);
         let leaders = numbers().map(|number| (GroupId(number), NodeId(7))).collect();
         let view = View { serving: numbers().map(NodeId).collect(), leaders };
-        let bytes = view.encode();
+        let bytes = view.to_bytes();
         assert!(bytes.len() <= ANSWER_BYTES_MAX, "{}", bytes.len());
-        assert_eq!(View::decode(&bytes), Some(view));
-        assert_eq!(View::decode(&bytes[..bytes.len() - 1]), None);
-        assert_eq!(View::decode(&[&bytes[..], &[0]].concat()), None);
+        assert_eq!(View::from_bytes(&bytes), Ok(view));
+        assert!(View::from_bytes(&bytes[..bytes.len() - 1]).is_err());
+        assert!(View::from_bytes(&[&bytes[..], &[0]].concat()).is_err());
     }
 }

@@ -10,21 +10,10 @@
 //! share the next one. So the node runs only one check at a time, regardless of the number of
 //! callers.
 //!
-//! The answer of a leader is a list without a header. Each element is little-endian:
-//!
-//! | at | size | field       | meaning                                                             |
-//! |---:|-----:|-------------|---------------------------------------------------------------------|
-//! |  0 |    8 | `group`     | a group that the answering node leads                               |
-//! |  8 |    8 | `replica`   | a member of the group on the requesting node                        |
-//! | 16 |    8 | `committed` | the leader's commit index                                           |
-//! | 24 |    1 | `flags`     | sum of 1: is a voter, 2: members are settled, 4: the group needs it |
-//!
 //! A group needs a replica if it would refuse records without it.
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use tidelog_wire::fields::{FieldReader, FieldWriter};
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::confirmation::Confirmation;
@@ -41,9 +30,6 @@ const ANSWER_MAX: Duration = Duration::from_secs(1);
 const CATCH_UP_MAX: Duration = Duration::from_millis(300);
 /// How long a leader waits for a majority to confirm that it leads.
 const CONFIRM_MAX: Duration = Duration::from_millis(500);
-const VOTER: u8 = 1;
-const SETTLED: u8 = 2;
-const NEEDED: u8 = 4;
 
 impl NodeHandle {
     /// Checks with the leaders of this node's groups whether its replicas count. Takes up to 1.3 s
@@ -77,9 +63,7 @@ impl NodeHandle {
         let Some(transport) = self.transport() else { return false };
         // A halted replica does not know its leader.
         for (peer, _) in transport.reachable() {
-            let answer = transport.ask(peer.node, Question::MayReplace(group, replica).encode());
-            let answer = self.shared.executor.timeout(ANSWER_MAX, answer).await;
-            if answer.is_ok_and(|answer| answer.is_ok_and(|bytes| *bytes == [1])) {
+            if self.ask(peer.node, Question::MayReplace((group, replica)), ANSWER_MAX).await == Some(true) {
                 return true;
             }
         }
@@ -99,10 +83,9 @@ impl NodeHandle {
         leaders.dedup();
         let ask = |leader| {
             let node = self.clone();
-            self.shared.executor.start(async move {
-                let answer = node.transport()?.ask(leader, Question::MyReplicas.encode());
-                decode(&node.shared.executor.timeout(ANSWER_MAX, answer).await.ok()?.ok()?)
-            })
+            let asked =
+                async move { node.ask::<Vec<LeaderReport>>(leader, Question::MyReplicas, ANSWER_MAX).await };
+            self.shared.executor.start(asked)
         };
         let asked: Vec<_> = leaders.into_iter().filter(|leader| *leader != here).map(ask).collect();
         for answered in asked {
@@ -153,38 +136,9 @@ pub(in crate::runtime) async fn lets_replace(
     !reports(asking, &[status]).iter().any(is_needed) && node.read_index(group, CONFIRM_MAX).await.is_ok()
 }
 
-/// Encodes the reports about the replicas on `asking`, for the groups that `node` leads.
-pub(in crate::runtime) fn answer(node: &NodeHandle, asking: NodeId) -> Bytes {
-    encode(&reports(asking, &node.group_status()))
-}
-
-fn encode(reports: &[LeaderReport]) -> Bytes {
-    let mut out = FieldWriter::new();
-    for LeaderReport { group, replica, voter, settled, needed, committed } in reports {
-        let flags = [(*voter, VOTER), (*settled, SETTLED), (*needed, NEEDED)];
-        let flags: u8 = flags.into_iter().filter(|(set, _)| *set).map(|(_, flag)| flag).sum();
-        out.put(group).put(replica).put(committed).put(&flags);
-    }
-    out.into_bytes().into()
-}
-
-/// `None` if any part of the answer is invalid.
-fn decode(bytes: &[u8]) -> Option<Vec<LeaderReport>> {
-    let mut from = FieldReader::new(bytes);
-    let mut reports = Vec::new();
-    while !from.left().is_empty() {
-        let ((group, replica), (committed, flags)): (_, (_, u8)) = from.get("report").ok()?;
-        if flags > VOTER | SETTLED | NEEDED {
-            return None;
-        }
-        let [voter, settled, needed] = [VOTER, SETTLED, NEEDED].map(|flag| flags & flag != 0);
-        reports.push(LeaderReport { group, replica, voter, settled, needed, committed });
-    }
-    Some(reports)
-}
-
 #[cfg(test)]
 mod tests {
+    use tidelog_wire::fields::Field;
     use tidelog_wire::ids::{RaftIndex, ReplicaId};
 
     use super::*;
@@ -200,12 +154,13 @@ mod tests {
             committed: RaftIndex(1 << 40),
         };
         let all = vec![report(0, true, true), report(1, false, true), report(9, true, false)];
-        let bytes = encode(&all);
+        let decode = |bytes: &[u8]| Vec::<LeaderReport>::from_bytes(bytes).ok();
+        let bytes = all.to_bytes();
         assert_eq!(decode(&bytes), Some(all));
-        assert_eq!(decode(&[]), Some(Vec::new()));
+        assert_eq!(decode(&[0; 4]), Some(Vec::new()));
         assert_eq!(decode(&bytes[1..]), None);
         let mut flags = bytes.to_vec();
-        flags[24] = 8;
-        assert_eq!(decode(&flags), None, "unknown flag");
+        flags[28] = 8;
+        assert_eq!(decode(&flags), None, "neither true nor false");
     }
 }

@@ -37,11 +37,9 @@ impl NodeHandle {
         }
         let question = |other: NodeId| {
             let node = self.clone();
-            self.shared.executor.start(async move {
-                let answer = node.transport()?.ask(other, Question::Time.encode());
-                let answer = node.shared.executor.timeout(ANSWER_MAX, answer).await.ok()?.ok()?;
-                Some(TimestampMs(i64::from_le_bytes(answer.as_ref().try_into().ok()?)))
-            })
+            self.shared
+                .executor
+                .start(async move { node.ask::<TimestampMs>(other, Question::Time, ANSWER_MAX).await })
         };
         let asked: Vec<_> = members.iter().filter(|id| **id != here).map(|id| question(*id)).collect();
         let mut times = vec![self.clock().wall()];

@@ -47,7 +47,7 @@ fn invalid_requests_are_refused() {
     for bytes in
         [&b""[..], b"\0", b"\0abcdefgh", b"\x01more", b"\x03", b"\x04", b"\x05more", b"\x06", b"\x07"]
     {
-        assert!(Question::decode(Bytes::from_static(bytes)).is_err(), "{bytes:?}");
+        assert!(Question::from_bytes(bytes).is_err(), "{bytes:?}");
     }
     for question in [
         Question::Propose(MetaCommand::MintProducer),
@@ -56,9 +56,9 @@ fn invalid_requests_are_refused() {
         Question::CatalogueIndex,
         Question::View([GroupId(0), GroupId(7)].into()),
         Question::Relay(MetaCommand::MintProducer),
-        Question::Runs(GroupId(7), ReplicaId(9)),
-        Question::MayReplace(GroupId(7), ReplicaId(9)),
+        Question::Runs((GroupId(7), ReplicaId(9))),
+        Question::MayReplace((GroupId(7), ReplicaId(9))),
     ] {
-        assert_eq!(Question::decode(question.clone().encode()).unwrap(), question);
+        assert_eq!(Question::from_bytes(&question.to_bytes()).unwrap(), question);
     }
 }
