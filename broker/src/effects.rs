@@ -61,7 +61,7 @@ impl Effects {
     pub fn system() -> Self {
         Self {
             executor: Arc::new(TokioExecutor::current()),
-            clock: Arc::new(SystemClock::new()),
+            clock: Arc::new(SystemClock::default()),
             random: Arc::new(SystemRandom),
             processors: std::thread::available_parallelism().map_or(1, usize::from),
         }
@@ -142,7 +142,7 @@ impl Clock for TokioClock {
     }
 
     fn wall(&self) -> tidelog_wire::ids::TimestampMs {
-        SystemClock::new().wall()
+        SystemClock::default().wall()
     }
 }
 

@@ -186,7 +186,7 @@ fn config(dir: &Path, voters: Vec<NodeId>) -> NodeConfig {
         tuning,
         session: 7,
         seed: 7,
-        clock: Arc::new(SystemClock::new()),
+        clock: Arc::new(SystemClock::default()),
         executor: Arc::new(TokioExecutor::current()),
         open_raft_log: open_engine_log,
         observer: None,

@@ -1,39 +1,44 @@
-//! The clock of the engine. The engine never reads the time itself; its caller provides a clock.
-//! Embedded logs use [`OsClock`] unless they are opened with another one.
-#![expect(clippy::disallowed_methods, reason = "this file owns the clock of embedded logs")]
+//! The clock of the engine and of nodes. The engine never reads the time itself; its caller provides a clock.
+//! Embedded logs use [`SystemClock`] unless they are opened with another one.
+#![expect(clippy::disallowed_methods, reason = "this is the file that owns the clock")]
 
 use std::fmt;
-use std::time::{Instant, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use tidelog_wire::ids::TimestampMs;
 
-/// The time, for records, reports and quarantined files.
+/// Source of time.
 pub trait Clock: fmt::Debug + Send + Sync + 'static {
-    /// Microseconds since any fixed moment. Never decreases.
-    fn micros(&self) -> u64;
+    /// Time since a fixed moment in the past. Never decreases.
+    fn now(&self) -> Duration;
     /// The time of day, which may jump.
     fn wall(&self) -> TimestampMs;
 }
 
 /// The clock of the operating system.
 #[derive(Clone, Copy, Debug)]
-pub struct OsClock {
+pub struct SystemClock {
     started: Instant,
 }
 
-impl Default for OsClock {
+impl Default for SystemClock {
     fn default() -> Self {
         Self { started: Instant::now() }
     }
 }
 
-impl Clock for OsClock {
-    fn micros(&self) -> u64 {
-        u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX)
+impl Clock for SystemClock {
+    fn now(&self) -> Duration {
+        self.started.elapsed()
     }
 
     fn wall(&self) -> TimestampMs {
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default();
         TimestampMs(i64::try_from(since.as_millis()).unwrap_or(i64::MAX))
     }
+}
+
+/// The time of `clock` in microseconds, for reports. 0 without a clock.
+pub(crate) fn micros(clock: Option<&dyn Clock>) -> u64 {
+    clock.map_or(0, |clock| u64::try_from(clock.now().as_micros()).unwrap_or(u64::MAX))
 }

@@ -10,7 +10,7 @@ pub(crate) mod retention;
 pub(crate) mod start_check;
 pub(crate) mod unlinking;
 
-pub use crate::clock::{Clock, OsClock};
+pub use crate::clock::{Clock, SystemClock};
 pub use crate::data_directory::{
     DataDirectory, NewIdentity, OPEN_FILES_DEFAULT, Options, RESERVE_BYTES_DEFAULT,
 };

@@ -18,7 +18,7 @@ use tidelog_wire::ids::{Generation, LogId, Offset, Partition, TimestampMs};
 use tidelog_wire::limits::{BATCH_BYTES_CAP, RECORDS_MAX};
 use tidelog_wire::records::{BatchBuilder, BuildError, BuilderLimits, Pushed};
 
-use crate::clock::{Clock as _, OsClock};
+use crate::clock::{Clock as _, SystemClock};
 use crate::data_directory::{NewIdentity, Options};
 use crate::directory::error::OpenError;
 use crate::embedded::{BatchLog, Engine};
@@ -89,7 +89,7 @@ impl Log {
             action: "find the directory",
             source,
         })?;
-        let clock = OsClock::default();
+        let clock = SystemClock::default();
         let options = Options {
             clock: Some(Arc::new(clock)),
             reserve_bytes: retention.reserve_bytes(),

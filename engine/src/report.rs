@@ -9,7 +9,7 @@ pub(crate) mod reporter;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use crate::clock::Clock;
+use crate::clock::{Clock, micros};
 use crate::directory::identity::OpenedIdentity;
 use crate::lengths::wide;
 use crate::locks::Arc;
@@ -85,13 +85,13 @@ pub(crate) struct Laps {
 
 impl Laps {
     pub(crate) fn new(clock: Option<Arc<dyn Clock>>) -> Self {
-        let since = clock.as_ref().map_or(0, |clock| clock.micros());
+        let since = micros(clock.as_deref());
         Self { clock, since, parts: Vec::new() }
     }
 
     /// Ends the current part.
     pub(crate) fn lap(&mut self, part: &'static str) {
-        let now = self.clock.as_ref().map_or(0, |clock| clock.micros());
+        let now = micros(self.clock.as_deref());
         self.parts.push((part, now.saturating_sub(self.since)));
         self.since = now;
     }

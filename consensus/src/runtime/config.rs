@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_archive::Objects;
+use tidelog_engine::directory::Clock;
 use tidelog_engine::directory::identity::IdentityError;
 use tidelog_engine::directory::quarantine::QuarantineError;
 use tidelog_engine::directory::{OPEN_THREADS_DEFAULT, OpenError, RESERVE_BYTES_DEFAULT};
@@ -18,7 +19,6 @@ use tidelog_tls::Credentials;
 use tidelog_wire::address::Address;
 use tidelog_wire::ids::{ClusterId, Incarnation, NodeId};
 
-use super::clock::Clock;
 use super::executor::Executor;
 use super::fatal::Fatal;
 use super::observer::Observer;

@@ -7,7 +7,7 @@
 //! So the rest of the runtime spawns, sleeps and waits for deadlines only through [`Executor`]. The
 //! channels, watches and mutexes of `tokio::sync` need no tokio runtime.
 //!
-//! Not here: what time it is (`super::clock`).
+//! Not here: what time it is (the `Clock` of the configuration).
 
 use std::convert::Infallible;
 use std::fmt;

@@ -13,7 +13,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread::{Builder, JoinHandle};
 
-use super::clock::Clock;
+use tidelog_engine::directory::Clock;
+
 use crate::metrics::NodeMetrics;
 use crate::raft_log::{SyncPolicy, sync_failed};
 

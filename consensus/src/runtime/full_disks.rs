@@ -18,9 +18,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::{NodeId, ReplicaId};
 
-use super::clock::Clock;
 use crate::core::{GroupStatus, Members};
 
 /// Interval between two notices.

@@ -20,6 +20,7 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
+use tidelog_engine::directory::Clock;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
@@ -27,7 +28,6 @@ use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, RaftIndex, T
 use tokio::sync::{oneshot, watch};
 
 use super::archive_link::ArchiveLink;
-use super::clock::Clock;
 use super::cluster::cluster_time::ClusterTime;
 use super::cluster::member_state::{Confirmed, LastReadiness, PeerViews};
 use super::cluster::recent_peers::RecentPeers;

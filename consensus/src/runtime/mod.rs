@@ -9,7 +9,7 @@
 //! | `replicas` | starts, restarts, repairs and removes replicas |
 //! | `snapshots` | sends and receives the data of replicas |
 //! | `archive_link` | passes requests for backups from the handle to maintenance |
-//! | `config`, `executor`, `clock` | what the caller provides: settings, threads and tasks, time |
+//! | `config`, `executor` | what the caller provides: settings and a clock; threads and tasks |
 //! | `full_disks`, `disk_forecast` | full disks, and when a disk will be full |
 //! | `fatal` | errors after which the process must end |
 //!
@@ -52,7 +52,6 @@
 //! (`crate::maintenance`).
 
 mod archive_link;
-mod clock;
 mod cluster;
 mod config;
 mod disk_forecast;
@@ -76,7 +75,6 @@ mod tests;
 mod threads;
 
 pub(crate) use archive_link::{ArchiveLink, BackupRequest};
-pub use clock::{Clock, SystemClock};
 pub use cluster::confirmation::Confirmation;
 pub use cluster::lost_replicas::succession;
 pub use cluster::member_state::Readiness;
@@ -97,3 +95,4 @@ pub(crate) use replicas::scrubbing::new_damage;
 pub(crate) use start::start;
 pub use start::{Disk, Found, votes_behind};
 pub use threads::checkpoint_pace::CheckpointPace;
+pub use tidelog_engine::directory::{Clock, SystemClock};

@@ -39,7 +39,7 @@ pub(super) fn config(dir: &TempDir) -> NodeConfig {
         tuning,
         session: 7,
         seed: 7,
-        clock: Arc::new(SystemClock::new()),
+        clock: Arc::new(SystemClock::default()),
         executor: executor(),
         open_raft_log: open_engine_log,
         observer: None,

@@ -30,11 +30,11 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_engine::directory::Clock;
 use tidelog_engine::replica::{Checkpoint, Engine, Pin};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex};
 use tokio::sync::oneshot;
 
-use super::clock::Clock;
 use super::executor::{Executor, is_running};
 use super::fatal::Fatal;
 use super::replicas::error::ReplicaError;

@@ -11,11 +11,11 @@ use bytes::Bytes;
 use crossbeam_channel::{Sender, bounded, unbounded};
 use protobuf::Message as _;
 use raft::eraftpb::{Entry, Message, MessageType};
+use tidelog_engine::directory::{Clock, SystemClock};
 use tidelog_engine::replica::EntryId;
 use tidelog_engine::storage::sim_disk::SimDisk;
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, RaftIndex, ReplicaId, Term, TimestampMs};
 
-use super::clock::{Clock, SystemClock};
 use super::executor::run;
 use super::fatal::Fatal;
 use super::one_node::executor;

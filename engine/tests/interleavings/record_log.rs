@@ -20,8 +20,8 @@ const HOUR_MS: i64 = 3_600_000;
 struct SetClock(AtomicI64);
 
 impl Clock for SetClock {
-    fn micros(&self) -> u64 {
-        0
+    fn now(&self) -> Duration {
+        Duration::from_micros(0)
     }
 
     fn wall(&self) -> TimestampMs {

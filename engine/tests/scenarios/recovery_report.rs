@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use proptest::prelude::*;
 use tidelog_engine::directory::report_file::REPORTS_KEPT;
@@ -23,8 +24,8 @@ use crate::world::{
 struct Ticks(AtomicU64);
 
 impl Clock for Ticks {
-    fn micros(&self) -> u64 {
-        self.0.fetch_add(1, Ordering::Relaxed)
+    fn now(&self) -> Duration {
+        Duration::from_micros(self.0.fetch_add(1, Ordering::Relaxed))
     }
 
     fn wall(&self) -> TimestampMs {
@@ -42,8 +43,8 @@ fn timed(disk: &SimDisk) -> Arc<Engine> {
 struct Stands(AtomicU64);
 
 impl Clock for Stands {
-    fn micros(&self) -> u64 {
-        1_000 * self.0.load(Ordering::Relaxed)
+    fn now(&self) -> Duration {
+        Duration::from_micros(1_000 * self.0.load(Ordering::Relaxed))
     }
 
     fn wall(&self) -> TimestampMs {

@@ -426,7 +426,7 @@ fn node_config(
         tuning: tuning(settings),
         session: random_u64()?,
         seed: random_u64()?,
-        clock: Arc::new(SystemClock::new()),
+        clock: Arc::new(SystemClock::default()),
         executor: Arc::new(TokioExecutor::current()),
         open_raft_log: open_engine_log,
         observer: None,

@@ -13,9 +13,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 
+use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::TimestampMs;
-
-use crate::runtime::clock::Clock;
 
 /// No node has been asked yet.
 const UNKNOWN: i64 = i64::MIN;

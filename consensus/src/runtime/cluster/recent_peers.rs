@@ -14,9 +14,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::NodeId;
-
-use crate::runtime::clock::Clock;
 
 /// A node must be disconnected for this time before another directory may take over its id.
 const AWAY: Duration = Duration::from_secs(5);

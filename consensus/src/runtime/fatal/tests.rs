@@ -39,7 +39,7 @@ impl Clock for PanickingClock {
 /// directory.
 async fn check_panic(thread: &'static str) {
     let dir = tempfile::tempdir().unwrap();
-    let trap = Arc::new(PanickingClock { clock: SystemClock::new(), thread: Mutex::default() });
+    let trap = Arc::new(PanickingClock { clock: SystemClock::default(), thread: Mutex::default() });
     let (told, mut heard) = watch::channel(Vec::<String>::new());
     let mut config = config(&dir);
     config.clock = Arc::<PanickingClock>::clone(&trap);

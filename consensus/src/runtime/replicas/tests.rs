@@ -2,9 +2,9 @@
 
 use std::path::Path;
 
+use tidelog_engine::directory::SystemClock;
 use tidelog_engine::storage::sim_disk::SimDisk;
 
-use super::super::clock::SystemClock;
 use super::super::fatal::Fatal;
 use super::super::one_log::{GROUP, machines_with_a_batch};
 use super::super::one_node::executor;
@@ -31,7 +31,7 @@ async fn a_replaced_replica_never_starts_again() {
         apply: Arc::clone(&apply),
         metrics: Arc::default(),
         executor: executor(),
-        clock: Arc::new(SystemClock::new()),
+        clock: Arc::new(SystemClock::default()),
         fatal: Fatal::new(|message| panic!("fatal: {message}")),
     };
     let reason =

@@ -6,9 +6,9 @@ use std::path::Path;
 
 use tidelog_engine::storage::sim_disk::SimDisk;
 
+use tidelog_engine::directory::SystemClock;
 use tidelog_wire::ids::{ClusterId, RaftIndex, Term};
 
-use super::super::clock::SystemClock;
 use super::super::one_log::{GROUP, machines_with_a_batch};
 use super::super::one_node::executor;
 use super::*;
@@ -51,7 +51,7 @@ impl Fixture {
             apply: Arc::clone(&apply),
             metrics: Arc::default(),
             executor: executor(),
-            clock: Arc::new(SystemClock::new()),
+            clock: Arc::new(SystemClock::default()),
             fatal: Fatal::new(|message| panic!("fatal: {message}")),
         };
         let snapshots = SnapshotManager::new(engine, Arc::clone(&raft_log), wiring);
@@ -223,7 +223,7 @@ async fn only_errors_that_leave_the_disk_unknown_end_the_process() {
         apply: Arc::new(ApplyBox::new()),
         metrics: Arc::default(),
         executor: executor(),
-        clock: Arc::new(SystemClock::new()),
+        clock: Arc::new(SystemClock::default()),
         fatal,
     };
     let snapshots = SnapshotManager::new(engine, raft_log, wiring);

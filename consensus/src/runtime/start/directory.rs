@@ -23,14 +23,13 @@ use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::{Storage, parent};
 use tidelog_wire::ids::{GroupId, Incarnation};
 
-use crate::runtime::clock::EngineClock;
 use crate::runtime::config::{GivenUp, NodeConfig, Start, StartError};
 
 /// The options with which a node opens its engine.
 pub(super) fn engine_options(config: &NodeConfig) -> Options {
     Options {
         progress: Some(config.metrics.clone()),
-        clock: Some(Arc::new(EngineClock(Arc::clone(&config.clock)))),
+        clock: Some(Arc::clone(&config.clock)),
         reserve_bytes: config.tuning.reserve_bytes,
         open_threads: config.tuning.open_threads,
         #[cfg(feature = "defects")]

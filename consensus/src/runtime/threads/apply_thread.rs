@@ -23,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::Sender;
+use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::{GroupId, LogId};
 use tokio::sync::{mpsc, oneshot};
 
@@ -40,7 +41,6 @@ use crate::apply::{ApplyError, CheckpointDone, Expiries, Machines};
 use crate::core::{ApplyTask, Committed, Input, InstallSnapshot, Token};
 use crate::entry::MetaCommand;
 use crate::outcome::Outcome;
-use crate::runtime::clock::Clock;
 use crate::runtime::config::NodeTuning;
 use crate::runtime::executor::{NextStep, NodeThread};
 use crate::runtime::observer::Observer;

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crossbeam_channel::{Receiver, TryRecvError};
+use tidelog_engine::directory::Clock;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::bytes_below;
 use tidelog_wire::ids::LogId;
@@ -30,7 +31,6 @@ use crate::apply::{ApplyError, CheckpointJob, EarlySync};
 use crate::core::{Compaction, InstallSnapshot};
 use crate::metrics::NodeMetrics;
 use crate::raft_log::{NotInPlace, RaftLog, RaftLogError};
-use crate::runtime::clock::Clock;
 use crate::runtime::disk_forecast::DiskForecast;
 use crate::runtime::executor::{NextStep, NodeThread, wait_for_input};
 use crate::runtime::fatal::Fatal;

@@ -25,6 +25,7 @@ use std::time::Duration;
 
 use crossbeam_channel::Sender;
 use raft::eraftpb::MessageType;
+use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::GroupId;
 
 use super::apply_queue::{ApplyBox, ApplyInput};
@@ -37,7 +38,6 @@ use super::waiters::{Told, Waiters};
 use super::writer_queue::{ToWriter, WriterInput};
 use crate::core::{Answer, Effects, Input, InstallSnapshot, LogRead, NodeCore, Outgoing, Role};
 use crate::metrics::NodeMetrics;
-use crate::runtime::clock::Clock;
 use crate::runtime::executor::{NextStep, NodeThread};
 use crate::runtime::observer::Observer;
 

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use tidelog_wire::ids::{LogId, Offset, RaftIndex};
 
 use crate::classifier::table::{Place, Row, Seen, Verdict};
-use crate::clock::Clock;
+use crate::clock::{Clock, micros};
 use crate::storage::Position;
 
 /// Limit of findings in the report of one log. Later ones are only counted.
@@ -281,13 +281,13 @@ pub(crate) struct Stopwatch {
 
 impl Stopwatch {
     pub(crate) fn new(clock: Option<Arc<dyn Clock>>) -> Self {
-        let since = clock.as_ref().map_or(0, |clock| clock.micros());
+        let since = micros(clock.as_deref());
         Self { clock, phase: Phase::List, since, took: Took::default() }
     }
 
     /// Switches to `phase` and returns the previous one.
     pub(crate) fn enter(&mut self, phase: Phase) -> Phase {
-        let now = self.clock.as_ref().map_or(0, |clock| clock.micros());
+        let now = micros(self.clock.as_deref());
         let spent = self.took.0.entry(self.phase).or_default();
         *spent = spent.saturating_add(now.saturating_sub(self.since));
         self.since = now;

@@ -117,8 +117,8 @@ fn a_log_whose_old_records_cannot_be_removed_can_be_read() {
 struct SetClock(AtomicI64);
 
 impl Clock for SetClock {
-    fn micros(&self) -> u64 {
-        1_000 * u64::try_from(self.0.load(Ordering::SeqCst)).unwrap()
+    fn now(&self) -> Duration {
+        Duration::from_micros(1_000 * u64::try_from(self.0.load(Ordering::SeqCst)).unwrap())
     }
 
     fn wall(&self) -> TimestampMs {

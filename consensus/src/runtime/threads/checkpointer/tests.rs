@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Mutex;
 
+use tidelog_engine::directory::SystemClock;
 use tidelog_engine::storage::OpenMode;
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, SimDisk};
 use tidelog_wire::ids::{NodeId, RaftIndex, Term};
@@ -11,7 +12,6 @@ use super::super::inbox::Inbox;
 use super::*;
 use crate::core::{ApplyTask, EntryId};
 use crate::raft_log::{SimLog, SimLogOptions};
-use crate::runtime::clock::SystemClock;
 use crate::runtime::executor::run;
 use crate::runtime::one_log::{GROUP, append, append_of, machines_with_a_batch};
 use crate::runtime::one_node::executor;
@@ -32,7 +32,7 @@ fn fatal_messages(disk: &SimDisk, engine: Arc<Engine>, inputs: Vec<CheckpointerI
         apply: Arc::clone(&apply),
         metrics: Arc::default(),
         executor: executor(),
-        clock: Arc::new(SystemClock::new()),
+        clock: Arc::new(SystemClock::default()),
         fatal: fatal.clone(),
     };
     let mut checkpointer = Checkpointer {
@@ -40,10 +40,10 @@ fn fatal_messages(disk: &SimDisk, engine: Arc<Engine>, inputs: Vec<CheckpointerI
         apply,
         raft_log: Arc::clone(&raft_log),
         engine: Arc::clone(&engine),
-        full_disks: Arc::new(FullDisks::new(NodeId(0), Arc::new(SystemClock::new()))),
+        full_disks: Arc::new(FullDisks::new(NodeId(0), Arc::new(SystemClock::default()))),
         snapshots: SnapshotManager::new(engine, raft_log, wiring),
         metrics: Arc::new(NodeMetrics::default()),
-        clock: Arc::new(SystemClock::new()),
+        clock: Arc::new(SystemClock::default()),
         fatal,
         measured: Measured::default(),
     };
