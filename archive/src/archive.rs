@@ -13,11 +13,11 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidelog_wire::ids::{Chain, ClusterId, LogId, Offset};
+use tidelog_wire::lengths::wide;
 
 use crate::digest::Digest;
 use crate::error::ArchiveError;
 use crate::history::{histories, history_up_to};
-use crate::lengths::wide;
 use crate::manifest::{MANIFEST_BYTES_MAX, Manifest};
 use crate::names::{ArchiveId, ArchivedSegment, Names, parse_archive};
 use crate::objects::{ObjectError, Objects};

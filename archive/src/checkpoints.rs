@@ -8,11 +8,11 @@
 use bytes::Bytes;
 use tidelog_engine::replica::{CHECKPOINT_BYTES_MAX, EntryId};
 use tidelog_wire::ids::GroupId;
+use tidelog_wire::lengths::wide;
 
 use crate::archive::{Archive, same};
 use crate::digest::Digest;
 use crate::error::ArchiveError;
-use crate::lengths::wide;
 use crate::names::{BackupName, StoredCheckpoint};
 use crate::objects::ObjectError;
 

@@ -14,10 +14,10 @@ use std::sync::Arc;
 use tidelog_engine::log::LogError;
 use tidelog_engine::replica::verify_file;
 use tidelog_engine::storage::{File, OpenMode, Position, Storage, is_gone};
+use tidelog_wire::lengths::{narrow, wide};
 
 use crate::archive::Archive;
 use crate::error::ArchiveError;
-use crate::lengths::{narrow, wide};
 use crate::manifest::Manifest;
 
 /// Stands for the bytes of a lost piece. Zeros would look like the end of the file.

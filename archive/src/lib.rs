@@ -32,7 +32,6 @@ mod error;
 mod history;
 mod inventory;
 mod isolating;
-mod lengths;
 mod manifest;
 mod names;
 mod objects;

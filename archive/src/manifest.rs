@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 use tidelog_engine::replica::{CopiedTimes, SegmentFile};
 use tidelog_engine::segment::digest::Digest as FramesDigest;
 use tidelog_wire::ids::{Chain, LeaderEpoch, LogId, Offset, TimestampMs};
+use tidelog_wire::lengths::wide;
 
 use crate::digest::Digest;
-use crate::lengths::wide;
 use crate::names::{ArchivedSegment, PIECE_BYTES};
 
 /// The format that this version writes, and the only one that it reads.

@@ -28,11 +28,11 @@ use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_engine::replica::{FramePlace, SealedFault, SealedIndex, SealedReader};
 use tidelog_engine::storage::{Position, Storage};
 use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::lengths::narrow;
 
 use crate::archive::Archive;
 use crate::digest::Digest;
 use crate::error::ArchiveError;
-use crate::lengths::narrow;
 use crate::manifest::Manifest;
 use crate::names::{ArchivedSegment, PIECE_BYTES};
 use crate::objects::ObjectError;

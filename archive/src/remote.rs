@@ -25,8 +25,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
+use tidelog_wire::lengths::wide;
 
-use crate::lengths::wide;
 use crate::objects::{ObjectError, Objects};
 use address::{Address, Place};
 use cloud::Cloud;

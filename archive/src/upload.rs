@@ -21,11 +21,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidelog_engine::replica::{CopyCheck, SegmentFile};
 use tidelog_wire::ids::Offset;
+use tidelog_wire::lengths::wide;
 
 use crate::archive::Archive;
 use crate::digest::Digest;
 use crate::error::ArchiveError;
-use crate::lengths::wide;
 use crate::manifest::Manifest;
 use crate::names::{ArchivedSegment, PIECE_BYTES};
 use crate::objects::ObjectError;

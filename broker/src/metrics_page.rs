@@ -12,9 +12,10 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use tidelog_consensus::core::{GroupStatus, Role};
-use tidelog_consensus::metrics::{Registry, amount, register};
+use tidelog_consensus::metrics::{Registry, register};
 use tidelog_engine::directory::RecoveryCounts;
 use tidelog_wire::ids::{NodeId, TimestampMs};
+use tidelog_wire::lengths::wide;
 
 use crate::Broker;
 
@@ -65,7 +66,7 @@ impl Broker {
             /// Size of raft log and segments on disk in bytes.
             "tidelog_disk_used_bytes" metrics.raft_log_bytes.get().saturating_add(metrics.segment_bytes.get());
             /// Groups whose leader this node knows.
-            "tidelog_recovery_groups_with_leader" amount(readiness.groups_with_leader);
+            "tidelog_recovery_groups_with_leader" wide(readiness.groups_with_leader);
             /// Committed entries that this node has not applied yet.
             "tidelog_recovery_entries_to_apply" readiness.entries_to_apply;
         }

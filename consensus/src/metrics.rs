@@ -68,12 +68,6 @@ pub fn register(page: &mut Registry, name: &str, help: &str, metric: impl Metric
     page.register(name.trim_end_matches("_total"), help.trim_start().trim_end_matches('.'), metric);
 }
 
-/// The number for a counter of bytes or items.
-#[must_use]
-pub fn amount(len: usize) -> u64 {
-    u64::try_from(len).unwrap_or(u64::MAX)
-}
-
 /// Declares a struct of metrics. The comment of a field is its help text. The fields after `private` are no
 /// metrics.
 #[macro_export]

@@ -44,7 +44,6 @@ pub mod embedded;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
 mod invariants;
-mod lengths;
 mod locks;
 pub mod log;
 pub mod offline;

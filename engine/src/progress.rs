@@ -5,7 +5,8 @@
 
 use std::fmt;
 
-use crate::lengths::wide;
+use tidelog_wire::lengths::wide;
+
 use crate::locks::Arc;
 use crate::locks::atomic::{AtomicU64, Ordering};
 

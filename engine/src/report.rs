@@ -9,9 +9,10 @@ pub(crate) mod reporter;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use tidelog_wire::lengths::wide;
+
 use crate::clock::{Clock, micros};
 use crate::directory::identity::OpenedIdentity;
-use crate::lengths::wide;
 use crate::locks::Arc;
 use crate::log::LogRecovery;
 use crate::log::recovery::report::FINDINGS_MAX;

@@ -31,8 +31,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use tidelog_wire::encode_newtype;
+use tidelog_wire::lengths::{narrow, wide};
 
-use crate::lengths::{narrow, wide};
 use crate::locks::Arc;
 
 /// A byte position in one file. Not an offset and not a raft index.

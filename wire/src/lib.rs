@@ -10,6 +10,7 @@ pub mod batch;
 pub mod fields;
 pub mod ids;
 pub mod kafka;
+pub mod lengths;
 pub mod limits;
 pub mod murmur2;
 pub mod protocol;

@@ -5,9 +5,9 @@ use std::future::ready;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
+use tidelog_wire::lengths::wide;
 
 use super::{Answer, ObjectError, ObjectInfo, Objects};
-use crate::lengths::wide;
 
 /// An object store in memory. Clones share the same objects.
 #[derive(Clone, Debug, Default)]

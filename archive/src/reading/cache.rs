@@ -11,10 +11,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use tidelog_engine::storage::{EntryKind, File, OpenMode, Position, Storage, is_gone};
+use tidelog_wire::lengths::wide;
 
 use super::recent::Recent;
 use crate::error::ArchiveError;
-use crate::lengths::wide;
 use crate::names::ArchivedSegment;
 
 /// Suffix of the files in the cache.

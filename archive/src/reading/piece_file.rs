@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidelog_engine::storage::{File, Position};
+use tidelog_wire::lengths::{narrow, wide};
 
-use crate::lengths::{narrow, wide};
 use crate::names::PIECE_BYTES;
 
 /// The bytes of a piece.

@@ -25,11 +25,11 @@ use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::path::Path;
 use object_store::{BackoffConfig, ClientConfigKey, ObjectStore, ObjectStoreExt as _, RetryConfig};
+use tidelog_wire::lengths::{narrow, wide};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::failure::{Needs, explain, unusable};
-use crate::lengths::{narrow, wide};
 use crate::objects::{Answer, ObjectError, ObjectInfo, Objects};
 
 /// Longest wait for the next part of an answer.

@@ -23,11 +23,11 @@ use bytes::Bytes;
 use tidelog_engine::storage::{
     EntryKind, OpenMode, Position, Storage, create_dir_durably, is_gone, parent, read_whole,
 };
+use tidelog_wire::lengths::wide;
 use tokio::sync::Semaphore;
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use crate::lengths::wide;
 use crate::objects::{Answer, ObjectError, ObjectInfo, Objects};
 
 /// Suffix of an object that is being written.

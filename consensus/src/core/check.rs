@@ -27,6 +27,7 @@ use raft::eraftpb::{EntryType, Message, MessageType};
 use raft::{Raft, StateRole};
 use tidelog_engine::replica::EntryId;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId, Term};
+use tidelog_wire::lengths::wide;
 
 use super::config::CoreLimits;
 use super::error::{HaltReason, MessageRefusal};
@@ -195,7 +196,7 @@ impl MessageCheck<'_> {
             MessageType::MsgAppend | MessageType::MsgReadIndex | MessageType::MsgReadIndexResp
         );
         if !may_have_entries && !message.entries.is_empty() {
-            return Err(self.absurd("entries", count(message.entries.len()), "none in this kind"));
+            return Err(self.absurd("entries", wide(message.entries.len()), "none in this kind"));
         }
         if kind != MessageType::MsgSnapshot && message.has_snapshot() {
             return Err(self.absurd("snapshot", 1, "none in this kind"));
@@ -331,7 +332,7 @@ impl MessageCheck<'_> {
 
     fn check_read_answer(&self, message: &Message) -> Result<(), Denied> {
         let [entry] = &*message.entries else {
-            return Err(self.absurd("entries", count(message.entries.len()), "one"));
+            return Err(self.absurd("entries", wide(message.entries.len()), "one"));
         };
         if entry.data.is_empty() || entry.data.len() > CONTEXT_BYTES_MAX || !entry.context.is_empty() {
             return Err(self.oversized("a read's context", entry.data.len(), CONTEXT_BYTES_MAX));
@@ -384,16 +385,12 @@ impl MessageCheck<'_> {
     }
 
     fn oversized(&self, what: &'static str, found: usize, max: usize) -> Denied {
-        self.oversized_bytes(what, count(found), count(max))
+        self.oversized_bytes(what, wide(found), wide(max))
     }
 
     fn oversized_bytes(&self, what: &'static str, bytes: u64, max: u64) -> Denied {
         MessageRefusal::Oversized { group: self.group, what, bytes, max }.into()
     }
-}
-
-fn count(length: usize) -> u64 {
-    u64::try_from(length).unwrap_or(u64::MAX)
 }
 
 /// Name of a kind: `Ok` if peers may send it, `Err` if not.

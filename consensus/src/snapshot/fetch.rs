@@ -24,6 +24,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use tidelog_engine::storage::{OpenMode, Position, Storage};
 use tidelog_wire::ids::{ClusterId, LogId, NodeId, Offset};
+use tidelog_wire::lengths::wide;
 
 use super::error::{SnapshotError, io};
 use super::manifest::{Manifest, ManifestFault, SegmentFile, digest};
@@ -437,8 +438,4 @@ fn check_manifest(
 fn bad_manifest(metadata: &FetchSnapshot, why: &'static str) -> SnapshotError {
     let fault = ManifestFault::Inconsistent(why);
     SnapshotError::Manifest { group: metadata.group, digest: metadata.digest, fault }
-}
-
-fn wide(length: usize) -> u64 {
-    u64::try_from(length).unwrap_or(u64::MAX)
 }

@@ -14,6 +14,7 @@
 use std::sync::Arc;
 
 use tidelog_engine::storage::{File, OpenMode, Position};
+use tidelog_wire::lengths::wide;
 
 use super::error::{SnapshotError, io, unsynced};
 use super::manifest::SegmentFile;
@@ -120,8 +121,4 @@ pub(super) fn complete(staging: &Staging, owner: Owner, wanted: &SegmentFile) ->
     file.sync().map_err(unsynced(&part))?;
     drop(file);
     staging.rename(&part, &staging.path(owner.log, wanted.base, Kind::Whole))
-}
-
-fn wide(length: usize) -> u64 {
-    u64::try_from(length).unwrap_or(u64::MAX)
 }

@@ -14,6 +14,7 @@ use tidelog_engine::segment::footer::{FOOTER_BYTES, Footer, FooterFault};
 use tidelog_engine::segment::header::{HeaderFault, SEGMENT_HEADER_BYTES, SegmentHeader};
 use tidelog_engine::storage::{File, Position};
 use tidelog_wire::ids::{ClusterId, LogId};
+use tidelog_wire::lengths::wide;
 
 use super::error::SnapshotError;
 use super::manifest::SegmentFile;
@@ -136,8 +137,4 @@ fn read(file: &dyn File, at: u64, length: usize) -> Result<Bytes, Mismatch> {
     let mut bytes = vec![0; length];
     file.read_at(Position(at), &mut bytes).map_err(|source| Mismatch::Read { at, length, source })?;
     Ok(bytes.into())
-}
-
-fn wide(length: usize) -> u64 {
-    u64::try_from(length).unwrap_or(u64::MAX)
 }

@@ -23,6 +23,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tidelog_wire::fields::{FieldReader, FieldWriter};
 use tidelog_wire::ids::NodeId;
+use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{KIB, TEXT_BYTES_MAX};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
@@ -33,7 +34,7 @@ use super::frames::{broken_off, read_bytes};
 use super::link::LinkFacts;
 use super::network::{ANSWER_BYTES_MAX, Asker};
 use super::shared::Shared;
-use crate::metrics::{TransportMetrics, amount};
+use crate::metrics::TransportMetrics;
 
 /// Largest request in bytes. A report of closed logs has up to 8,192 offsets and cursor names.
 pub const BULK_REQUEST_BYTES_MAX: usize = 4096 * KIB;
@@ -193,7 +194,7 @@ async fn transfer(
             Ok(Ok(())) => {}
             Ok(Err(_)) | Err(_) => return Ok(()),
         }
-        shared.metrics.bulk_bytes_sent.inc_by(amount(len));
+        shared.metrics.bulk_bytes_sent.inc_by(wide(len));
         at = at.saturating_add(u64::try_from(len).unwrap_or(u64::MAX));
     }
     // If the peer stopped reading, it needs no more data.
@@ -288,7 +289,7 @@ impl BulkReader {
             read.map_err(|_| TransportError::Timeout { peer, action: "send bulk data", limit: self.stall })?;
         match read {
             Ok(Some(chunk)) => {
-                self.metrics.bulk_bytes_received.inc_by(amount(chunk.bytes.len()));
+                self.metrics.bulk_bytes_received.inc_by(wide(chunk.bytes.len()));
                 let len = u64::try_from(chunk.bytes.len()).unwrap_or(u64::MAX);
                 self.position = self.position.saturating_add(len);
                 Ok(Some(chunk.bytes))

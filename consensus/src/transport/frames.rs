@@ -24,12 +24,13 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use tidelog_wire::ids::{GroupId, NodeId};
+use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{KIB, MESSAGE_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use tokio::sync::mpsc;
 
 use super::error::{Remote, TransportError};
 use crate::core::Lane;
-use crate::metrics::{TransportMetrics, amount};
+use crate::metrics::TransportMetrics;
 
 pub(super) const FRAME_HEAD: usize = 13;
 const _: () =
@@ -187,7 +188,7 @@ pub(super) async fn send_lane(
             return connection.close_reason().map_or(refused, lost);
         }
         metrics.frames_sent.inc();
-        metrics.bytes_sent.inc_by(amount(len.saturating_add(FRAME_HEAD)));
+        metrics.bytes_sent.inc_by(wide(len.saturating_add(FRAME_HEAD)));
     }
     TransportError::Stopped
 }

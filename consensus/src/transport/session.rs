@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use tidelog_wire::ids::NodeId;
+use tidelog_wire::lengths::wide;
 use tokio::task::JoinSet;
 
 use super::ended_process::process_ended;
@@ -18,7 +19,6 @@ use super::link::LinkFacts;
 use super::shared::Shared;
 use super::{bulk, echo};
 use crate::core::Lane;
-use crate::metrics::amount;
 
 /// Receivers of the send queues of a new connection.
 #[derive(Debug)]
@@ -104,7 +104,7 @@ async fn receive_lane(
         match read_frame(&mut stream, node).await {
             Ok((kind, message)) => {
                 shared.metrics.frames_received.inc();
-                shared.metrics.bytes_received.inc_by(amount(message.len().saturating_add(FRAME_HEAD)));
+                shared.metrics.bytes_received.inc_by(wide(message.len().saturating_add(FRAME_HEAD)));
                 let handled = match kind {
                     _ if !member.load(Ordering::Acquire) => {
                         shared.metrics.dropped_guest().inc();

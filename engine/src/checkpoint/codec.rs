@@ -12,9 +12,9 @@
 use bytes::Bytes;
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
+use tidelog_wire::lengths::wide;
 
 use super::{Checkpoint, EntryId, LogCheckpoint, LogConfig, LogState, Members};
-use crate::lengths::wide;
 use crate::log::compaction::Compacted;
 
 /// The checkpoint format that this version writes, and the only one that it reads.

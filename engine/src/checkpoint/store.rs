@@ -9,11 +9,11 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use tidelog_wire::ids::{GroupId, RaftIndex, Term};
+use tidelog_wire::lengths::wide;
 
 use super::table::{self, Row, Seen, Verdict};
 use super::{CHECKPOINT_BYTES_MAX, Checkpoint, CheckpointFault, EntryId};
 use crate::invariants::BrokenLog;
-use crate::lengths::wide;
 use crate::storage::{EntryKind, OpenMode, Storage, create_dir_durably, read_whole, replace_file};
 
 /// Checkpoints kept per group.

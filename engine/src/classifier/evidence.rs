@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use std::io;
 
 use tidelog_wire::ids::Offset;
+use tidelog_wire::lengths::wide;
 
 use super::label::{Label, Part, Why};
-use crate::lengths::wide;
 use crate::segment::LogTag;
 use crate::segment::frame::{FRAME_HEADER_BYTES, FrameHeader, PREFIX_BYTES};
 use crate::segment::header::FIRST_FRAME;

@@ -7,12 +7,13 @@
 use std::io;
 use std::ops::Range;
 
+use tidelog_wire::lengths::{narrow, wide};
+
 use super::header::{HeaderSeen, examine};
 use super::label::{Label, Part, SegmentMap, Why};
 use super::scan::{Gap, Piece, Scan};
 use super::table::{Place, Seen, Verdict};
 use super::{Context, Detail, DurableMark, evidence};
-use crate::lengths::{narrow, wide};
 use crate::segment::LogTag;
 use crate::segment::footer::{FOOTER_BYTES, Footer, FooterFault};
 use crate::segment::frame::FrameFault;

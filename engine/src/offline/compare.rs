@@ -16,10 +16,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use tidelog_wire::ids::{Chain, Offset};
+use tidelog_wire::lengths::wide;
 
 use super::error::{OfflineError, failed};
 use super::target::LogFiles;
-use crate::lengths::wide;
 use crate::locks::atomic::{AtomicU64, Ordering};
 use crate::segment::header::FIRST_FRAME;
 use crate::segment::sealed::load_sealed;

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use tidelog_wire::ids::{Chain, Offset, TimestampMs};
+use tidelog_wire::lengths::{narrow, wide};
 
 use super::error::{OfflineError, failed};
 use super::finding::Finding;
@@ -12,7 +13,6 @@ use super::target::LogFiles;
 use super::verify::{LogVerdict, Look, is_asked};
 use crate::classifier::Detail;
 use crate::classifier::label::{Label, Part, SegmentMap};
-use crate::lengths::{narrow, wide};
 use crate::segment::frame::FRAME_HEADER_BYTES;
 use crate::segment::walk::{Depth, Step, Walk};
 use crate::storage::{OpenMode, Position, Storage};

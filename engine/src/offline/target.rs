@@ -9,6 +9,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use tidelog_wire::ids::{Chain, ClusterId, Generation, GroupId, LogId, Offset, Partition};
+use tidelog_wire::lengths::wide;
 
 use super::error::{OfflineError, failed};
 use super::finding::{Finding, NOWHERE};
@@ -19,7 +20,6 @@ use crate::classifier::header::{HeaderSeen, examine};
 use crate::classifier::label::Why;
 use crate::directory::identity::{Identity, IdentityError};
 use crate::embedded::removal::removed_dir;
-use crate::lengths::wide;
 use crate::segment::header::SegmentHeader;
 use crate::segment::walk::{Depth, Step, Walk};
 use crate::segment::{self, LogTag, header_of};

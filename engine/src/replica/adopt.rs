@@ -5,11 +5,11 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::lengths::{narrow, wide};
 
 use super::engine::Engine;
 use crate::core::Core;
 use crate::directory::quarantine::QuarantineError;
-use crate::lengths::{narrow, wide};
 use crate::segment;
 use crate::storage::moving::move_to;
 use crate::storage::{File, OpenMode, Position, create_dir_durably, parent};

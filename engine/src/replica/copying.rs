@@ -11,9 +11,9 @@
 //! Not here: a file that is already complete ([`super::verify_file`]).
 
 use tidelog_wire::ids::{ClusterId, LeaderEpoch, TimestampMs};
+use tidelog_wire::lengths::{narrow, wide};
 
 use super::SegmentFile;
-use crate::lengths::{narrow, wide};
 use crate::segment::LogTag;
 use crate::segment::digest::Digest;
 use crate::segment::frame::{FRAME_HEADER_BYTES, FrameFault, FrameHeader, PREFIX_BYTES};

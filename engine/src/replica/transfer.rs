@@ -16,10 +16,10 @@ use std::path::Path;
 
 use tidelog_wire::fields::MalformedField;
 use tidelog_wire::ids::{Chain, ClusterId, LogId, Offset};
+use tidelog_wire::lengths::narrow;
 
 use super::engine::Engine;
 use crate::checkpoint::LogState;
-use crate::lengths::narrow;
 use crate::locks::Arc;
 use crate::log::{LogError, ReadError};
 use crate::segment::digest::Digest;

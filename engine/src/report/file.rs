@@ -15,11 +15,11 @@ use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
 use tidelog_wire::ids::{Offset, TimestampMs};
+use tidelog_wire::lengths::wide;
 
 use super::{RecoveryCounts, RecoveryReport};
 use crate::classifier::table::Mode;
 use crate::directory::identity::Identity;
-use crate::lengths::wide;
 use crate::locks::{Arc, Mutex, PoisonError};
 use crate::log::LogRecovery;
 use crate::log::recovery::report::Phase;

@@ -9,11 +9,11 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use tidelog_wire::ids::Offset;
+use tidelog_wire::lengths::{narrow, wide};
 
 use super::LogTag;
 use super::frame::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, FrameHeader, PREFIX_BYTES};
 use super::stored::StoredBatch;
-use crate::lengths::{narrow, wide};
 use crate::storage::{File, Position};
 
 /// Limit of batches for which a read reserves memory in advance.

@@ -6,10 +6,10 @@
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{Chain, Offset, TimestampMs};
+use tidelog_wire::lengths::wide;
 
 use super::header::FIRST_FRAME;
 use super::{FORMAT, LogTag};
-use crate::lengths::wide;
 use crate::storage::Position;
 
 /// Bytes of a footer.

@@ -6,10 +6,10 @@ use std::ops::Range;
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{FieldReader, MalformedField};
 use tidelog_wire::ids::{Chain, Offset, RaftIndex, TimestampMs};
+use tidelog_wire::lengths::wide;
 use twox_hash::xxhash3_64::{DEFAULT_SECRET_LENGTH, RawHasher, SecretBuffer};
 
 use super::{FORMAT, LogTag};
-use crate::lengths::wide;
 use crate::storage::Position;
 
 /// Bytes of a frame header.

@@ -97,7 +97,7 @@ pub(crate) fn read_header(file: &dyn File) -> io::Result<Option<header::SegmentH
 
 /// Reads the header of an open segment file, or returns what is wrong with it.
 pub(crate) fn header_of(file: &dyn File) -> io::Result<Result<header::SegmentHeader, header::HeaderFault>> {
-    if file.len()? < crate::lengths::wide(header::SEGMENT_HEADER_BYTES) {
+    if file.len()? < tidelog_wire::lengths::wide(header::SEGMENT_HEADER_BYTES) {
         return Ok(header::SegmentHeader::decode(&[]));
     }
     let mut bytes = [0; header::SEGMENT_HEADER_BYTES];

@@ -2,9 +2,10 @@
 
 use std::io;
 
+use tidelog_wire::lengths::{narrow, wide};
+
 use super::LogTag;
 use super::footer::{FOOTER_BYTES, Footer, FooterFault, IndexEntry};
-use crate::lengths::{narrow, wide};
 use crate::storage::{File, Position};
 
 /// Reads the footer of a file. Does not verify the index.

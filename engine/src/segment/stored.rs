@@ -5,8 +5,8 @@
 
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{LeaderEpoch, Offset, ProducerId, TimestampMs};
+use tidelog_wire::lengths::wide;
 
-use crate::lengths::wide;
 use crate::producers::ProducerStamp;
 
 /// Length of a batch's fixed header.

@@ -4,13 +4,13 @@
 use std::io;
 
 use tidelog_wire::ids::{Chain, Offset, TimestampMs};
+use tidelog_wire::lengths::wide;
 
 use super::LogTag;
 use super::footer::{Footer, INDEX_EVERY, IndexEntry};
 use super::header::FIRST_FRAME;
 use super::stored::StoredBatch;
 use super::walk::{Depth, Expected, Step, Walk, Walked};
-use crate::lengths::wide;
 use crate::storage::{File, Position};
 
 /// Summary of the frames of a segment.

@@ -9,11 +9,11 @@ use std::io;
 
 use bytes::Bytes;
 use tidelog_wire::ids::{Chain, Offset};
+use tidelog_wire::lengths::{narrow, wide};
 
 use super::LogTag;
 use super::frame::{APPENDED, FRAME_HEADER_BYTES, FrameFault, FrameHeader, PREFIX_BYTES, chain_after};
 use super::stored::{BATCH_HEADER_BYTES, StoredBatch};
-use crate::lengths::{narrow, wide};
 use crate::storage::{File, Position};
 
 /// Bytes per read.

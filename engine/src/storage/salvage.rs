@@ -11,9 +11,10 @@
 use std::io;
 use std::ops::Range;
 
+use tidelog_wire::lengths::wide;
+
 use super::io_errors::is_refusal;
 use super::{File, Position};
-use crate::lengths::wide;
 use crate::locks::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Unit in which a failed read is repeated: the smallest block that a device reports as readable or
@@ -59,7 +60,7 @@ impl Salvage {
         let mut rest = buf;
         while !rest.is_empty() {
             let step = (BLOCK - at % BLOCK).min(wide(rest.len()));
-            let (block, behind) = rest.split_at_mut(crate::lengths::narrow(step));
+            let (block, behind) = rest.split_at_mut(tidelog_wire::lengths::narrow(step));
             if let Err(error) = self.file.read_at(Position(at), block) {
                 block.fill(PATTERN);
                 self.state().add(at..at.saturating_add(step), error.to_string());

@@ -3,6 +3,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::error::ProtocolError;
+use crate::lengths::narrow;
 use crate::limits;
 
 /// Bytes of a frame before its header.
@@ -110,7 +111,7 @@ fn lengths(received: &[u8], limits: FrameLimits) -> Result<Option<(usize, usize)
     if at.remaining() < LENGTH_BYTES {
         return Ok(None);
     }
-    let rest = usize_from(at.get_u32_le());
+    let rest = narrow(at.get_u32_le().into());
     let rest_max = LENGTH_BYTES + limits.header_bytes_max + limits.payload_bytes_max;
     if rest > rest_max {
         return Err(ProtocolError::FrameTooLarge { part: "frame", found: rest, max: rest_max });
@@ -121,7 +122,7 @@ fn lengths(received: &[u8], limits: FrameLimits) -> Result<Option<(usize, usize)
     if at.remaining() < LENGTH_BYTES {
         return Ok(None);
     }
-    let header = usize_from(at.get_u32_le());
+    let header = narrow(at.get_u32_le().into());
     let Some(payload) = (rest - LENGTH_BYTES).checked_sub(header) else {
         return Err(ProtocolError::FrameLengths { rest, header });
     };
@@ -155,10 +156,4 @@ fn lengths_of(header: usize, payload: usize) -> Result<(u32, u32), ProtocolError
         (Ok(header), Ok(rest)) => Ok((header, rest)),
         _ => Err(too_large),
     }
-}
-
-/// All supported platforms have at least 32 bits. A larger number becomes `usize::MAX`, which the
-/// limits reject.
-fn usize_from(length: u32) -> usize {
-    usize::try_from(length).unwrap_or(usize::MAX)
 }

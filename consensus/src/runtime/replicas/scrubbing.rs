@@ -28,13 +28,13 @@ use std::time::Duration;
 
 use tidelog_engine::log::{BadRange, Verified};
 use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::lengths::wide;
 use tokio::sync::oneshot::error::TryRecvError;
 use tokio::sync::{Mutex, oneshot};
 
 use super::Replicas;
 use super::error::ReplicaError;
 use crate::apply::LogReaders;
-use crate::metrics::amount;
 use crate::runtime::executor::Executor;
 use crate::runtime::snapshots::SnapshotManager;
 
@@ -196,7 +196,7 @@ async fn scrub(snapshots: &Arc<SnapshotManager>, readers: &LogReaders, log: LogI
             Ok(Some(piece)) if piece.next > next => {
                 let metrics = &snapshots.metrics;
                 metrics.scrubbed_bytes.inc_by(piece.bytes);
-                metrics.scrub_damage.inc_by(amount(new_damage(&known, &piece).count()));
+                metrics.scrub_damage.inc_by(wide(new_damage(&known, &piece).count()));
                 (next, misses) = (piece.next, 0);
             }
             Ok(_) => {

@@ -4,11 +4,11 @@ use std::hash::{BuildHasherDefault, DefaultHasher};
 
 use tidelog_wire::batch::AnyBatch;
 use tidelog_wire::ids::Offset;
+use tidelog_wire::lengths::narrow;
 use tidelog_wire::records::{Record, Records, RetainError};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::KEYS_MAX;
-use crate::lengths::narrow;
 
 /// Hashes of keys, and the last offset of each. With a B-tree, most of the time of a compaction went into its
 /// lookups.

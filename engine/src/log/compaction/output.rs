@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use tidelog_wire::ids::{Offset, RaftIndex};
+use tidelog_wire::lengths::{narrow, wide};
 
-use crate::lengths::{narrow, wide};
 use crate::locks::Arc;
 use crate::log::error::LogError;
 use crate::log::shared::LogShared;

@@ -5,11 +5,11 @@
 //! marked as damaged, and reading them returns an error with the range.
 
 use tidelog_wire::ids::{Chain, LeaderEpoch, LogId, Offset};
+use tidelog_wire::lengths::narrow;
 
 use super::hints::Hint;
 use super::locate::{Located, read_failed};
 use super::watch::{Subscription, Visible};
-use crate::lengths::narrow;
 use crate::locks::Arc;
 use crate::log::ReadBatches;
 use crate::log::damage::Hole;

@@ -18,11 +18,11 @@ use std::io;
 use std::ops::Range;
 
 use tidelog_wire::ids::Offset;
+use tidelog_wire::lengths::wide;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::reader::LogReader;
 use super::watch::Visible;
-use crate::lengths::wide;
 use crate::locks::Arc;
 use crate::log::compaction::Compacted;
 use crate::log::error::ReadError;

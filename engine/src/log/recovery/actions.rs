@@ -4,12 +4,12 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use tidelog_wire::ids::{Chain, LeaderEpoch, LogId, Offset, TimestampMs};
+use tidelog_wire::lengths::{narrow, wide};
 
 use super::report::{LogRecovery, Phase, Stopwatch};
 use crate::classifier::scan::{Gap, Piece, Scan};
 use crate::classifier::table::{Place, Row, Seen, Verdict, decide};
 use crate::core::Core;
-use crate::lengths::{narrow, wide};
 use crate::locks::Arc;
 use crate::log::damage::Damage;
 use crate::log::error::LogError;

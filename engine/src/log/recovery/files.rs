@@ -4,6 +4,7 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use tidelog_wire::ids::{Chain, Offset};
+use tidelog_wire::lengths::wide;
 
 use super::actions::{Found, Recovery, failed};
 use super::report::Phase;
@@ -11,7 +12,6 @@ use crate::classifier::header::{HeaderSeen, examine};
 use crate::classifier::scan::Scan;
 use crate::classifier::table::{Place, Seen, Verdict};
 use crate::classifier::{Context, DurableMark};
-use crate::lengths::wide;
 use crate::locks::Arc;
 use crate::log::error::LogError;
 use crate::log::segments::SegmentFacts;

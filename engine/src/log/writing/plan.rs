@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::{Chain, Offset, RaftIndex, TimestampMs};
+use tidelog_wire::lengths::wide;
 
-use crate::lengths::wide;
 use crate::log::{AppendStamp, Appended};
 use crate::segment::frame::{
     APPENDED, COMPACTED, FRAME_HEADER_BYTES, FrameHeader, PREFIX_BYTES, chain_after,

@@ -9,9 +9,9 @@ use std::collections::{BTreeSet, VecDeque};
 use std::io::ErrorKind;
 
 use tidelog_wire::ids::{Offset, RaftIndex};
+use tidelog_wire::lengths::wide;
 
 use super::plan::Planned;
-use crate::lengths::wide;
 use crate::locks::Arc;
 use crate::log::error::{AppendError, OutOfHandles};
 use crate::log::recovery::report::LogRecovery;

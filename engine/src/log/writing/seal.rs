@@ -10,11 +10,11 @@ use std::io;
 use std::path::Path;
 
 use tidelog_wire::ids::{Offset, TimestampMs};
+use tidelog_wire::lengths::wide;
 
 use super::plan;
 use super::writer::{Active, LogWriter};
 use crate::classifier::table::Mode;
-use crate::lengths::wide;
 use crate::locks::Arc;
 use crate::log::error::{AppendError, OutOfHandles};
 use crate::log::reading::watch::Visible;

@@ -5,12 +5,12 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use tidelog_wire::ids::TimestampMs;
+use tidelog_wire::lengths::{narrow, wide};
 
 use super::plan::plan;
 use super::{Action, RepairError, Repaired, Step};
 use crate::directory::lock;
 use crate::directory::quarantine::{Limits, Quarantine};
-use crate::lengths::{narrow, wide};
 use crate::offline::error::{OfflineError, failed};
 use crate::offline::target::find;
 use crate::segment::header::SEGMENT_HEADER_BYTES;

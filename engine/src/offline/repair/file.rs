@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use tidelog_wire::ids::{Chain, Offset};
+use tidelog_wire::lengths::wide;
 
 use super::Action;
 use super::patched::{Patched, Source};
 use crate::classifier::label::{Label, Part, SegmentMap, Why};
 use crate::classifier::map::map;
 use crate::classifier::{Context, DurableMark};
-use crate::lengths::wide;
 use crate::segment::LogTag;
 use crate::segment::digest::Digest;
 use crate::segment::header::{FIRST_FRAME, SEGMENT_HEADER_BYTES, SegmentHeader};

@@ -5,7 +5,8 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::sync::Arc;
 
-use crate::lengths::{narrow, wide};
+use tidelog_wire::lengths::{narrow, wide};
+
 use crate::storage::{File, Position};
 
 /// Source of the bytes of a patch.

@@ -2,12 +2,14 @@
 
 /// Converts a length in memory to a length on disk. On all supported platforms `usize` is at most
 /// 64 bits.
-pub(crate) fn wide(len: usize) -> u64 {
+#[must_use]
+pub fn wide(len: usize) -> u64 {
     u64::try_from(len).unwrap_or(u64::MAX)
 }
 
 /// Converts a length on disk to a length in memory, saturating. The caller checks it before
 /// allocating.
-pub(crate) fn narrow(len: u64) -> usize {
+#[must_use]
+pub fn narrow(len: u64) -> usize {
     usize::try_from(len).unwrap_or(usize::MAX)
 }
