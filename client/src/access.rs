@@ -7,7 +7,7 @@ use tidelog_wire::access::{Acl, UserKeys};
 use tidelog_wire::ids::ClusterId;
 use tidelog_wire::protocol::{AccessRequest, Answer, Request};
 
-use crate::admin::unexpected;
+use crate::admin::ask;
 use crate::client::{Client, Target};
 use crate::error::ClientError;
 
@@ -17,11 +17,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn users(&self) -> Result<Vec<String>, ClientError> {
-        let request = Request::Access(AccessRequest::Users);
-        match self.ask(Target::Any, &request, true).await? {
-            (_, Answer::Users(users)) => Ok(users),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        ask!(self, Target::Any, Request::Access(AccessRequest::Users), Answer::Users(users) => users)
     }
 
     /// Returns the cluster for which the keys of a new password must be derived. After a restore of
@@ -31,10 +27,7 @@ impl Client {
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn salt_cluster(&self) -> Result<ClusterId, ClientError> {
         let request = Request::Access(AccessRequest::SaltCluster);
-        match self.ask(Target::Any, &request, true).await? {
-            (_, Answer::SaltCluster(cluster)) => Ok(cluster),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        ask!(self, Target::Any, request, Answer::SaltCluster(cluster) => cluster)
     }
 
     /// Adds a user with the keys from a backup. Succeeds if the user has these keys already.
@@ -68,11 +61,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn acls(&self) -> Result<Vec<Acl>, ClientError> {
-        let request = Request::Access(AccessRequest::Acls);
-        match self.ask(Target::Any, &request, true).await? {
-            (_, Answer::Acls(acls)) => Ok(acls),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        ask!(self, Target::Any, Request::Access(AccessRequest::Acls), Answer::Acls(acls) => acls)
     }
 
     /// Allows a principal more operations on a resource.
@@ -93,6 +82,6 @@ impl Client {
 
     /// A repeated change has no further effect, so the client may repeat it.
     async fn change_access(&self, request: AccessRequest) -> Result<(), ClientError> {
-        self.done(Target::Any, &Request::Access(request)).await
+        self.done(Target::Any, Request::Access(request)).await
     }
 }

@@ -15,6 +15,18 @@ use crate::cluster::CallError;
 use crate::error::{ClientError, Outcome};
 use crate::link::Lane;
 
+/// Sends a request, and takes the result from its answer. An answer of another kind is an error.
+macro_rules! ask {
+    ($client:expr, $target:expr, $request:expr, $answer:pat => $result:expr) => {{
+        let request = $request;
+        match $client.answer($client.call_of($target, &request)).await? {
+            (_, $answer) => Ok($result),
+            (node, _) => Err($crate::admin::unexpected(node, &request)),
+        }
+    }};
+}
+pub(crate) use ask;
+
 impl Client {
     /// Creates a channel. On return its logs are open. If the outcome is unknown, the client does
     /// not retry.
@@ -37,7 +49,8 @@ impl Client {
     ) -> Result<(Generation, ChannelUuid), ClientError> {
         let (request, deadline) = (Request::CreateChannels { channels: vec![new], options }, self.deadline());
         loop {
-            let (node, answer) = self.ask_until(Target::Any, &request, false, deadline).await?;
+            let (node, answer) =
+                self.answer(Call { deadline, ..self.call_of(Target::Any, &request) }).await?;
             let Answer::ChannelsCreated(mut created) = answer else { return Err(unexpected(node, &request)) };
             let reply = match created.pop().ok_or_else(|| unexpected(node, &request))? {
                 Ok(CreatedChannel { generation, uuid }) => return Ok((generation, uuid)),
@@ -67,10 +80,7 @@ impl Client {
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn settings(&self, channel: &str) -> Result<Vec<SettingInfo>, ClientError> {
         let request = Request::Settings { channel: channel.to_owned() };
-        match self.ask(Target::Any, &request, true).await? {
-            (_, Answer::Settings(settings)) => Ok(settings),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        ask!(self, Target::Any, request, Answer::Settings(settings) => settings)
     }
 
     /// Changes a channel, which continues to take records: sets `partitions`, the values in `set`,
@@ -87,10 +97,7 @@ impl Client {
         reset: Vec<String>,
     ) -> Result<(), ClientError> {
         let request = Request::ConfigureChannel { channel: channel.to_owned(), partitions, set, reset };
-        match self.ask(Target::Any, &request, false).await? {
-            (_, Answer::Done) => Ok(()),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        self.done(Target::Any, request).await
     }
 
     /// Deletes a channel. With a generation, deletes the channel only if it still has that
@@ -104,10 +111,7 @@ impl Client {
         generation: Option<Generation>,
     ) -> Result<Generation, ClientError> {
         let request = Request::DeleteChannel { name: name.to_owned(), generation };
-        match self.ask(Target::Any, &request, false).await? {
-            (_, Answer::ChannelDeleted { generation }) => Ok(generation),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        ask!(self, Target::Any, request, Answer::ChannelDeleted { generation } => generation)
     }
 
     /// Moves the log start of a partition to `to` and deletes all records before it. Returns the
@@ -118,10 +122,7 @@ impl Client {
     /// [`ClientError::Timeout`].
     pub async fn trim(&self, channel: &str, log: LogId, to: Offset) -> Result<Offset, ClientError> {
         let request = Request::Trim { log, to };
-        match self.ask(leader_of(channel, log), &request, true).await? {
-            (_, Answer::Trimmed { log_start }) => Ok(log_start),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        ask!(self, leader_of(channel, log), request, Answer::Trimmed { log_start } => log_start)
     }
 
     /// Returns the name and the URL of the cluster's archive, and the groups that a backup must save.
@@ -129,10 +130,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn archive(&self) -> Result<ArchiveInfo, ClientError> {
-        match self.ask(Target::Any, &Request::Archive, true).await? {
-            (_, Answer::Archive(info)) => Ok(info),
-            (node, _) => Err(unexpected(node, &Request::Archive)),
-        }
+        ask!(self, Target::Any, Request::Archive, Answer::Archive(info) => info)
     }
 
     /// Begins or continues the part of one group in a backup. Repeat the call while the group is working. A
@@ -141,11 +139,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], for example because the nodes have no archive; [`ClientError::Timeout`].
     pub async fn back_up(&self, step: BackupStep) -> Result<BackupProgress, ClientError> {
-        let request = Request::Backup(step);
-        match self.ask(Target::Any, &request, true).await? {
-            (_, Answer::Backup(progress)) => Ok(progress),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        ask!(self, Target::Any, Request::Backup(step), Answer::Backup(progress) => progress)
     }
 
     /// Returns the offset of a position in a partition, as its leader knows it.
@@ -163,11 +157,7 @@ impl Client {
         at: OffsetSpec,
     ) -> Result<Offset, ClientError> {
         let any_replica = matches!(target, Target::Node(_));
-        let request = Request::OffsetAt { log, at, any_replica };
-        match self.ask(target, &request, true).await? {
-            (_, Answer::Offset { offset }) => Ok(offset),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        ask!(self, target, Request::OffsetAt { log, at, any_replica }, Answer::Offset { offset } => offset)
     }
 
     /// Returns the state of one node, with its logs if `with_logs` is set. The timeout is short, so
@@ -178,7 +168,7 @@ impl Client {
     pub async fn node_status(&self, node: NodeId, with_logs: bool) -> Result<NodeStatus, ClientError> {
         let request = Request::NodeStatus { with_logs };
         let deadline = self.deadline().min(Instant::now() + 2 * self.cluster.options.connect_timeout);
-        match self.ask_until(Target::Node(node), &request, true, deadline).await? {
+        match self.answer(Call { deadline, ..self.call_of(Target::Node(node), &request) }).await? {
             (_, Answer::NodeStatus(status)) => Ok(*status),
             (node, _) => Err(unexpected(node, &request)),
         }
@@ -190,11 +180,7 @@ impl Client {
     /// [`ClientError::Refused`], for example for an offset that the replica does not have;
     /// [`ClientError::Timeout`].
     pub async fn chain_at(&self, node: NodeId, log: LogId, offset: Offset) -> Result<Chain, ClientError> {
-        let request = Request::ChainAt { log, offset };
-        match self.ask(Target::Node(node), &request, true).await? {
-            (_, Answer::Chain { chain }) => Ok(chain),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        ask!(self, Target::Node(node), Request::ChainAt { log, offset }, Answer::Chain { chain } => chain)
     }
 
     /// Lets a node read and verify a few MiB of its replica of a log, starting at `from`. The next
@@ -204,11 +190,7 @@ impl Client {
     /// [`ClientError::Refused`], for example for a log that is not on this node;
     /// [`ClientError::Timeout`].
     pub async fn verify(&self, node: NodeId, log: LogId, from: Offset) -> Result<VerifiedPart, ClientError> {
-        let request = Request::Verify { log, from };
-        match self.ask(Target::Node(node), &request, true).await? {
-            (_, Answer::Verified(piece)) => Ok(piece),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        ask!(self, Target::Node(node), Request::Verify { log, from }, Answer::Verified(piece) => piece)
     }
 
     /// Requests a transfer of a group's leadership to another node. The metadata shows whether it
@@ -217,11 +199,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn transfer_leader(&self, group: GroupId, to: NodeId) -> Result<(), ClientError> {
-        let request = Request::TransferLeader { group, to };
-        match self.ask(Target::Any, &request, true).await? {
-            (_, Answer::TransferStarted) => Ok(()),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        ask!(self, Target::Any, Request::TransferLeader { group, to }, Answer::TransferStarted => ())
     }
 
     /// Sends `payload` to a node and back, over the stream that carries batches. With `through`,
@@ -253,49 +231,23 @@ impl Client {
     }
 
     pub(crate) async fn init_producer(&self, deadline: Instant) -> Result<(ProducerId, i16), ClientError> {
-        // An unused producer id has no effect, so the client may repeat the request.
         let request = Request::InitProducer;
-        let call = Call {
-            target: Target::Any,
-            lane: Lane::Control,
-            request: &request,
-            payload: Bytes::new(),
-            deadline,
-            attempt: self.attempt(),
-            repeatable: true,
-        };
-        let (node, answered) = self.call(&call).await?;
-        match answered.answer {
-            Ok(Answer::Producer { id, epoch }) => Ok((id, epoch)),
-            Ok(_) | Err(_) => Err(unexpected(node, &request)),
+        match self.answer(Call { deadline, ..self.call_of(Target::Any, &request) }).await? {
+            (_, Answer::Producer { id, epoch }) => Ok((id, epoch)),
+            (node, _) => Err(unexpected(node, &request)),
         }
     }
 
-    pub(crate) async fn ask(
-        &self,
-        target: Target,
-        request: &Request,
-        repeatable: bool,
-    ) -> Result<(NodeId, Answer), ClientError> {
-        self.ask_until(target, request, repeatable, self.deadline()).await
+    /// Sends a request whose answer has no content.
+    pub(crate) async fn done(&self, target: Target, request: Request) -> Result<(), ClientError> {
+        ask!(self, target, request, Answer::Done => ())
     }
 
-    async fn ask_until(
-        &self,
-        target: Target,
-        request: &Request,
-        repeatable: bool,
-        deadline: Instant,
-    ) -> Result<(NodeId, Answer), ClientError> {
-        // A request that must not be repeated gets the whole remaining time.
-        let attempt = if repeatable { self.attempt() } else { self.cluster.options.request_timeout };
-        let (lane, payload) = (Lane::Control, Bytes::new());
-        let call = Call { target, lane, request, payload, deadline, attempt, repeatable };
+    /// Makes the call, and returns the node that answered and its answer.
+    pub(crate) async fn answer(&self, call: Call<'_>) -> Result<(NodeId, Answer), ClientError> {
         let (node, answered) = self.call(&call).await?;
-        match answered.answer {
-            Ok(answer) => Ok((node, answer)),
-            Err(reply) => Err(ClientError::Refused { node, what: request.name().to_owned(), reply }),
-        }
+        let refused = |reply| ClientError::Refused { node, what: call.request.name().to_owned(), reply };
+        Ok((node, answered.answer.map_err(refused)?))
     }
 }
 

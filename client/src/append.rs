@@ -57,23 +57,12 @@ impl Client {
         log: LogId,
         payload: Bytes,
     ) -> Result<Appended, ClientError> {
-        let repeatable = matches!(request, Request::Copy { .. });
-        let attempt = if repeatable { self.attempt() } else { self.cluster.options.request_timeout };
-        let call = Call {
-            target: leader_of(channel, log),
-            lane: Lane::Produce,
-            request,
-            payload,
-            deadline: self.deadline(),
-            attempt,
-            repeatable,
-        };
-        let (node, answered) = self.call(&call).await?;
-        match answered.answer {
-            Ok(Answer::Produced { base_offset, last_offset, chain, .. }) => {
+        let call = Call { lane: Lane::Produce, payload, ..self.call_of(leader_of(channel, log), request) };
+        match self.answer(call).await? {
+            (_, Answer::Produced { base_offset, last_offset, chain, .. }) => {
                 Ok(Appended { base_offset, last_offset, chain })
             }
-            Ok(_) | Err(_) => Err(unexpected(node, request)),
+            (node, _) => Err(unexpected(node, request)),
         }
     }
 }

@@ -75,8 +75,6 @@ pub(crate) struct Call<'a> {
     pub(crate) deadline: Instant,
     /// Longest wait for one answer.
     pub(crate) attempt: Duration,
-    /// Whether the client may repeat the request.
-    pub(crate) repeatable: bool,
 }
 
 /// State of the retry loop of one call.
@@ -197,6 +195,21 @@ impl Client {
         self.cluster.close().await;
     }
 
+    /// A call without a payload, with the usual time limits.
+    pub(crate) fn call_of<'a>(&self, target: Target, request: &'a Request) -> Call<'a> {
+        // A request that must not be repeated gets the whole remaining time.
+        let attempt =
+            if request.is_repeatable() { self.attempt() } else { self.cluster.options.request_timeout };
+        Call {
+            target,
+            lane: Lane::Control,
+            request,
+            payload: Bytes::new(),
+            deadline: self.deadline(),
+            attempt,
+        }
+    }
+
     /// How long one node may take to answer before the client asks another one.
     pub(crate) fn attempt(&self) -> Duration {
         self.cluster.options.request_timeout / 3
@@ -249,7 +262,7 @@ impl Client {
                 }
                 Ok(answered) => return Ok((node, answered)),
                 Err(CallError::Fatal(error)) => return Err(*error),
-                Err(CallError::Sent { reason }) if !call.repeatable => {
+                Err(CallError::Sent { reason }) if !call.request.is_repeatable() => {
                     return Err(ClientError::MayHaveCommitted { what: what.to_owned(), last: reason });
                 }
                 Err(
@@ -304,7 +317,7 @@ impl Client {
                 }
                 Ok(Duration::from_millis(after_ms.into()).clamp(retry_pause, PAUSE_MAX))
             }
-            Retry::MayHaveCommitted if !call.repeatable => {
+            Retry::MayHaveCommitted if !call.request.is_repeatable() => {
                 Err(ClientError::MayHaveCommitted { what, last: describe(node, &reply) })
             }
             Retry::MayHaveCommitted => {

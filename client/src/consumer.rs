@@ -294,7 +294,6 @@ async fn fetch_at(client: &Client, target: Target, request: &FetchRequest) -> An
         payload: Bytes::new(),
         deadline: Instant::now() + wait + client.cluster.options.request_timeout,
         attempt: wait + client.attempt(),
-        repeatable: true,
     };
     client.call(&call).await
 }

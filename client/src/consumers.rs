@@ -9,7 +9,7 @@ use tidelog_wire::protocol::{
     Request,
 };
 
-use crate::admin::unexpected;
+use crate::admin::ask;
 use crate::client::{Client, Target};
 use crate::error::ClientError;
 
@@ -28,10 +28,7 @@ impl Client {
         let raft_groups = self.cluster().await?.groups.into_iter().map(|group| group.group);
         for stored_by in raft_groups.filter(|group| *group != GroupId::META) {
             let request = Request::Consumers(ConsumerRequest::List { stored_by });
-            match self.ask(Target::Any, &request, true).await? {
-                (_, Answer::ConsumerGroups(found)) => groups.extend(found),
-                (node, _) => return Err(unexpected(node, &request)),
-            }
+            ask!(self, Target::Any, request, Answer::ConsumerGroups(found) => groups.extend(found))?;
         }
         groups.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(groups)
@@ -43,10 +40,7 @@ impl Client {
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn consumer_group(&self, name: &str) -> Result<Option<ConsumerGroupInfo>, ClientError> {
         let request = Request::Consumers(ConsumerRequest::Describe { name: name.to_owned() });
-        match self.ask(Target::Any, &request, true).await? {
-            (_, Answer::ConsumerGroup(group)) => Ok(group.map(|group| *group)),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        ask!(self, Target::Any, request, Answer::ConsumerGroup(group) => group.map(|group| *group))
     }
 
     /// Sets committed offsets of a consumer group without members. On return they are durable on a
@@ -63,7 +57,7 @@ impl Client {
         for offsets in offsets.chunks(OFFSETS_PER_REQUEST_MAX) {
             let (name, offsets) = (name.to_owned(), offsets.to_vec());
             let request = Request::Consumers(ConsumerRequest::SetOffsets { name, offsets });
-            self.done(Target::Any, &request).await?;
+            self.done(Target::Any, request).await?;
         }
         Ok(())
     }
@@ -87,7 +81,7 @@ impl Client {
                 commits.push(next.clone());
             }
             let request = Request::Consumers(ConsumerRequest::AddCommits { name: name.to_owned(), commits });
-            self.done(Target::Any, &request).await?;
+            self.done(Target::Any, request).await?;
         }
         Ok(())
     }
@@ -98,6 +92,6 @@ impl Client {
     /// [`ClientError::Refused`] if the consumer group has members; [`ClientError::Timeout`].
     pub async fn delete_consumer_group(&self, name: &str) -> Result<(), ClientError> {
         let request = Request::Consumers(ConsumerRequest::Delete { name: name.to_owned() });
-        self.done(Target::Any, &request).await
+        self.done(Target::Any, request).await
     }
 }

@@ -9,7 +9,7 @@ use tidelog_wire::protocol::{
 };
 use tokio::task::JoinSet;
 
-use crate::admin::{leader_of, unexpected};
+use crate::admin::{ask, leader_of};
 use crate::client::{Client, Target};
 use crate::error::ClientError;
 
@@ -57,10 +57,7 @@ impl Client {
         let mut outcomes = Vec::with_capacity(channels.len());
         for channels in channel_portions(channels) {
             let request = Request::CreateChannels { channels, options: options.clone() };
-            match self.ask(Target::Any, &request, false).await? {
-                (_, Answer::ChannelsCreated(created)) => outcomes.extend(created),
-                (node, _) => return Err(unexpected(node, &request)),
-            }
+            ask!(self, Target::Any, request, Answer::ChannelsCreated(created) => outcomes.extend(created))?;
         }
         Ok(outcomes)
     }
@@ -72,10 +69,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Unreachable`], [`ClientError::Timeout`].
     pub async fn cluster(&self) -> Result<ClusterInfo, ClientError> {
-        let known = match self.ask(Target::Any, &Request::Cluster, true).await? {
-            (_, Answer::Cluster(info)) => *info,
-            (node, _) => return Err(unexpected(node, &Request::Cluster)),
-        };
+        let known = self.cluster_at(Target::Any).await?;
         if known.current {
             return Ok(known);
         }
@@ -83,19 +77,22 @@ impl Client {
         let mut asked = JoinSet::new();
         for node in self.cluster.nodes().into_iter().take(MORE_NODES) {
             let client = self.clone();
-            asked.spawn(async move {
-                let answered = client.ask(Target::Node(node), &Request::Cluster, true);
-                tokio::time::timeout(ANOTHER_NODE, answered).await
-            });
+            asked.spawn(tokio::time::timeout(ANOTHER_NODE, async move {
+                client.cluster_at(Target::Node(node)).await
+            }));
         }
         while let Some(answered) = asked.join_next().await {
-            if let Ok(Ok(Ok((_, Answer::Cluster(info))))) = answered
+            if let Ok(Ok(Ok(info))) = answered
                 && info.current
             {
-                return Ok(*info);
+                return Ok(info);
             }
         }
         Ok(known)
+    }
+
+    async fn cluster_at(&self, target: Target) -> Result<ClusterInfo, ClientError> {
+        ask!(self, target, Request::Cluster, Answer::Cluster(info) => *info)
     }
 
     /// Moves all replicas off a node. The cluster does this in the background; [`Client::cluster`]
@@ -105,7 +102,7 @@ impl Client {
     /// [`ClientError::Refused`] with the reason, for example that too few nodes would remain;
     /// [`ClientError::Timeout`].
     pub async fn drain_node(&self, node: NodeId) -> Result<(), ClientError> {
-        self.done(Target::Any, &Request::DrainNode { node }).await
+        self.done(Target::Any, Request::DrainNode { node }).await
     }
 
     /// Cancels [`Client::drain_node`]. Replicas that are still on the node stay there, and the
@@ -115,7 +112,7 @@ impl Client {
     /// [`ClientError::Refused`] with the reason, for example that the node has no replicas any
     /// more; [`ClientError::Timeout`].
     pub async fn keep_node(&self, node: NodeId) -> Result<(), ClientError> {
-        self.done(Target::Any, &Request::KeepNode { node }).await
+        self.done(Target::Any, Request::KeepNode { node }).await
     }
 
     /// Moves single votes off a node: in each group where only `node` votes, a replica on another
@@ -125,7 +122,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] with the reason; [`ClientError::Timeout`].
     pub async fn move_votes(&self, node: NodeId) -> Result<(), ClientError> {
-        self.done(Target::Any, &Request::MoveVotes { node }).await
+        self.done(Target::Any, Request::MoveVotes { node }).await
     }
 
     /// Ends the membership of a node that holds no replicas any more.
@@ -133,7 +130,7 @@ impl Client {
     /// # Errors
     /// [`ClientError::Refused`] with the reason; [`ClientError::Timeout`].
     pub async fn forget_node(&self, node: NodeId) -> Result<(), ClientError> {
-        self.done(Target::Any, &Request::ForgetNode { node }).await
+        self.done(Target::Any, Request::ForgetNode { node }).await
     }
 
     /// Spreads replicas and leaders evenly over the nodes. With `dry_run`, only returns the planned
@@ -143,10 +140,7 @@ impl Client {
     /// [`ClientError::Refused`], [`ClientError::Timeout`].
     pub async fn rebalance(&self, dry_run: bool) -> Result<Balance, ClientError> {
         let request = Request::Rebalance { dry_run };
-        match self.ask(Target::Any, &request, true).await? {
-            (_, Answer::Balance { replicas, leaders }) => Ok(Balance { replicas, leaders }),
-            (node, _) => Err(unexpected(node, &request)),
-        }
+        ask!(self, Target::Any, request, Answer::Balance { replicas, leaders } => Balance { replicas, leaders })
     }
 
     /// Sets a cursor of a partition. On return the cursor is durable on a quorum.
@@ -161,7 +155,7 @@ impl Client {
         offset: Offset,
     ) -> Result<(), ClientError> {
         let request = Request::SetCursor { log, name: name.to_owned(), offset: Some(offset) };
-        self.done(leader_of(channel, log), &request).await
+        self.done(leader_of(channel, log), request).await
     }
 
     /// Deletes a cursor of a partition. Succeeds if the cursor does not exist.
@@ -170,7 +164,7 @@ impl Client {
     /// As [`Client::set_cursor`].
     pub async fn delete_cursor(&self, channel: &str, log: LogId, name: &str) -> Result<(), ClientError> {
         let request = Request::SetCursor { log, name: name.to_owned(), offset: None };
-        self.done(leader_of(channel, log), &request).await
+        self.done(leader_of(channel, log), request).await
     }
 
     /// Returns the position of a cursor, including every change made before the call. `None` if the
@@ -198,17 +192,7 @@ impl Client {
         name: Option<&str>,
     ) -> Result<Vec<CursorInfo>, ClientError> {
         let request = Request::Cursors { log, name: name.map(str::to_owned) };
-        match self.ask(leader_of(channel, log), &request, true).await? {
-            (_, Answer::Cursors(cursors)) => Ok(cursors),
-            (node, _) => Err(unexpected(node, &request)),
-        }
-    }
-
-    pub(crate) async fn done(&self, target: Target, request: &Request) -> Result<(), ClientError> {
-        match self.ask(target, request, true).await? {
-            (_, Answer::Done) => Ok(()),
-            (node, _) => Err(unexpected(node, request)),
-        }
+        ask!(self, leader_of(channel, log), request, Answer::Cursors(cursors) => cursors)
     }
 }
 

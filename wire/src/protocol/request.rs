@@ -237,6 +237,16 @@ impl Request {
         }
     }
 
+    /// Whether a client may send the request again if its outcome is unknown.
+    #[must_use]
+    pub const fn is_repeatable(&self) -> bool {
+        let changes_channel = matches!(
+            self,
+            Self::CreateChannels { .. } | Self::DeleteChannel { .. } | Self::ConfigureChannel { .. }
+        );
+        !changes_channel && !matches!(self, Self::Produce { .. })
+    }
+
     /// Whether the request or its answer may contain generations, which are valid in one cluster only.
     #[must_use]
     pub const fn names_generations(&self) -> bool {
