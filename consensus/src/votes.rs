@@ -193,11 +193,11 @@ fn read_pair(position: Position, bytes: &[u8]) -> PairFound {
 }
 
 fn second_slot(pair: Position) -> Position {
-    Position(pair.get().saturating_add(SECTOR))
+    Position(pair.get() + SECTOR)
 }
 
 fn position_of(pair: u64) -> Position {
-    Position(pair.saturating_mul(PAIR))
+    Position(pair * PAIR)
 }
 
 impl Votes {
@@ -227,7 +227,7 @@ impl Votes {
                     found.damage.push(VoteDamage { path: votes.path.clone(), position: position_of(number) });
                 }
             }
-            votes.next_pair = number.saturating_add(1);
+            votes.next_pair = number + 1;
         }
         votes.write_again()?;
         Ok((votes, found))
@@ -309,12 +309,12 @@ impl Votes {
         if number >= GROUPS_MAX {
             return Err(VotesError::TooManyGroups { path: self.path.clone(), group });
         }
-        let end = position_of(number.saturating_add(1));
+        let end = position_of(number + 1);
         if self.file.len().map_err(self.io("read the length of the votes file"))? < end.get() {
-            let grow = GROW_PAIRS.saturating_mul(PAIR);
+            let grow = GROW_PAIRS * PAIR;
             self.file.prefill(position_of(number), grow).map_err(self.io("grow the votes file"))?;
         }
-        self.next_pair = number.saturating_add(1);
+        self.next_pair = number + 1;
         Ok(number)
     }
 

@@ -85,10 +85,7 @@ impl ProducerStamp {
     /// Sequence of the last record. Sequences wrap from 2^31 - 1 to 0.
     #[must_use]
     pub fn last_sequence(&self) -> i32 {
-        let sum = i64::from(self.first_sequence)
-            .saturating_add(i64::from(self.count))
-            .saturating_sub(1)
-            .rem_euclid(SEQUENCES);
+        let sum = (i64::from(self.first_sequence) + i64::from(self.count) - 1).rem_euclid(SEQUENCES);
         i32::try_from(sum).unwrap_or(0)
     }
 
@@ -243,6 +240,7 @@ impl ProducerTable {
             producer.batches.remove(0);
         }
         producer.batches.push(batch);
+        debug_assert!(producer.batches.len() <= BATCHES_KEPT, "a producer keeps only its last batches");
     }
 
     /// Removes the producers whose last batch was appended before `before`. Returns their number.
@@ -251,7 +249,7 @@ impl ProducerTable {
         let highest = self.producers.iter().rev().find(|(_, producer)| producer.last_time() < before);
         self.forgotten_to = self.forgotten_to.max(highest.map(|(id, _)| *id));
         Arc::make_mut(&mut self.producers).retain(|_, producer| producer.last_time() >= before);
-        known.saturating_sub(self.producers.len())
+        known - self.producers.len()
     }
 
     /// Append time of the last batch of the producer that has been silent longest.

@@ -69,8 +69,7 @@ impl RecoveryReport {
     }
 
     pub(crate) fn found(&mut self, finding: DirectoryFinding) {
-        let count = self.rows.entry(finding.row).or_default();
-        *count = count.saturating_add(1);
+        *self.rows.entry(finding.row).or_default() += 1;
         if self.findings.len() < FINDINGS_MAX {
             self.findings.push(finding);
         }

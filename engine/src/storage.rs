@@ -206,10 +206,10 @@ pub trait File: fmt::Debug + Send + Sync + 'static {
         let end = position.get().checked_add(bytes).ok_or(ErrorKind::FileTooLarge)?;
         let mut at = position.get();
         while at < end {
-            let step = end.saturating_sub(at).min(64 << 10);
+            let step = (end - at).min(64 << 10);
             let zeros = usize::try_from(step).ok().and_then(|step| ZEROS.get(..step)).unwrap_or(&ZEROS);
             self.write_at(Position(at), &[zeros])?;
-            at = at.saturating_add(step);
+            at += step;
         }
         Ok(())
     }
@@ -252,13 +252,13 @@ pub(crate) fn is_zeros(file: &dyn File, position: Position, len: u64) -> io::Res
     static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
     let mut at = position.get();
     while at < len {
-        let step = len.saturating_sub(at).min(wide(ZEROS.len()));
+        let step = (len - at).min(wide(ZEROS.len()));
         let mut bytes = vec![0; narrow(step)];
         file.read_at(Position(at), &mut bytes)?;
         if ZEROS.get(..bytes.len()) != Some(bytes.as_slice()) {
             return Ok(false);
         }
-        at = at.saturating_add(step);
+        at += step;
     }
     Ok(true)
 }

@@ -118,7 +118,7 @@ impl Offset {
 /// Identifies a partition log: one partition of one generation of a channel. A log never moves to
 /// another group.
 #[derive(
-    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Serialize, Deserialize,
+    Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Serialize, Deserialize,
 )]
 pub struct LogId {
     /// Generation of the channel.

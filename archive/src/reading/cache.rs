@@ -130,7 +130,7 @@ impl Cache {
                 let bytes = state.bytes.saturating_add(len);
                 if bytes <= self.bytes_max {
                     state.bytes = bytes;
-                    state.newest = state.newest.saturating_add(1);
+                    state.newest += 1;
                     return Some(self.dir.join(format!("{}{SUFFIX}", state.newest)));
                 }
                 state.files.take_oldest()

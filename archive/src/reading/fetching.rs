@@ -133,7 +133,7 @@ impl Fetcher {
     pub(super) fn advance(&self) {
         let fetches: Vec<Shared<Fetch>> = {
             let mut running = self.running();
-            running.reads = running.reads.saturating_add(1);
+            running.reads += 1;
             running.ahead.iter().map(|ahead| ahead.fetch.clone()).collect()
         };
         // Without the lock, because a finished fetch writes its piece to the cache.

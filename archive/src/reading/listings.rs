@@ -80,7 +80,7 @@ impl Listing {
     pub(super) fn find(&self, offset: Offset) -> Option<(&ArchivedSegment, Option<&ArchivedSegment>)> {
         let place = self.segments.partition_point(|segment| segment.end <= offset);
         let found = self.segments.get(place).filter(|segment| segment.base <= offset)?;
-        Some((found, self.segments.get(place.saturating_add(1))))
+        Some((found, self.segments.get(place + 1)))
     }
 
     /// The first offset from which the segments reach `until` without a gap. `None` if none has the record before it.

@@ -64,7 +64,7 @@ impl File for PieceFile {
                 }
             }
             buf = rest;
-            at = at.saturating_add(wide(step));
+            at += wide(step);
         }
         Ok(())
     }

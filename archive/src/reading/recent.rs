@@ -16,14 +16,14 @@ impl<K: Ord + Clone, V> Recent<K, V> {
     }
 
     pub(super) fn get(&mut self, key: &K) -> Option<&mut V> {
-        self.uses = self.uses.saturating_add(1);
+        self.uses += 1;
         let (used, value) = self.entries.get_mut(key)?;
         *used = self.uses;
         Some(value)
     }
 
     pub(super) fn put(&mut self, key: K, value: V) {
-        self.uses = self.uses.saturating_add(1);
+        self.uses += 1;
         self.entries.insert(key, (self.uses, value));
         if self.entries.len() > self.max {
             self.take_oldest();

@@ -166,7 +166,7 @@ impl DataMachine {
         (producers, append_time): (ProducerTable, TimestampMs),
         marks: Marks,
     ) {
-        self.cursors = self.cursors.saturating_add(marks.cursors.len());
+        self.cursors += marks.cursors.len();
         let marks = SharedMarks::new(marks);
         self.readers.insert(log, writer.reader(), marks.clone());
         let mut expiry = Expiry::of(&producers);
@@ -182,7 +182,7 @@ impl DataMachine {
     fn uncount_cursors(&mut self, at: EntryId, deleted: usize) -> Result<(), ApplyError> {
         let counted = at_most(GroupInvariant::CursorsCounted, deleted, self.cursors);
         counted.map_err(|found| found.of(self.group, at.index))?;
-        self.cursors = self.cursors.saturating_sub(deleted);
+        self.cursors -= deleted;
         Ok(())
     }
 

@@ -254,11 +254,11 @@ impl Machines {
     ) -> Result<(), ApplyError> {
         while let Some(left @ [first, ..]) = entries.get(*done..) {
             if let Some((count, result)) = self.apply_appends(group, left, outcomes) {
-                *done = done.saturating_add(count);
+                *done += count;
                 result?;
             } else {
                 let outcome = self.apply_entry(group, first)?;
-                *done = done.saturating_add(1);
+                *done += 1;
                 outcomes.extend(outcome.map(|outcome| (first.token, outcome)));
             }
         }

@@ -59,12 +59,12 @@ impl<K: Clone + Ord> RecentEnds<K> {
             self.weight >= weight(&ends) && self.order.size() == self.by_key.size(),
             "both are derived"
         );
-        self.weight = self.weight.saturating_sub(weight(&ends));
+        self.weight -= weight(&ends);
         Some(ends)
     }
 
     fn put(&mut self, at: u64, key: K, ends: Ends) {
-        self.weight = self.weight.saturating_add(weight(&ends));
+        self.weight += weight(&ends);
         self.order.insert_mut(at, key.clone());
         self.by_key.insert_mut(key, (at, ends));
     }

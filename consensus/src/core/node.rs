@@ -202,7 +202,7 @@ impl NodeCore {
     /// Collects the effects of all inputs since the last collection.
     pub fn collect(&mut self, effects: &mut Effects) {
         effects.halts.append(&mut self.unreported);
-        let number = self.last_persist.saturating_add(1);
+        let number = self.last_persist + 1;
         let mut draft = Draft { number, writes: Vec::new(), votes: Vec::new() };
         for group in std::mem::take(&mut self.dirty) {
             effects.touched.insert(group);

@@ -188,7 +188,7 @@ impl Replica {
         if self.is_switching() || self.hibernation.is_paused(&self.raft.ticks) {
             return;
         }
-        self.raft.clock = self.raft.clock.saturating_add(1);
+        self.raft.clock += 1;
         // raft asserts that the only voter of a group has a durable log when it campaigns. A group
         // can shrink to one voter while a write is pending, so the campaign waits. Candidates of
         // larger groups lose nothing: their vote requests wait for the disk anyway.

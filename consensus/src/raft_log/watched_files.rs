@@ -195,7 +195,7 @@ impl<F: FileSystem> WatchedHandle<F> {
         while let Some(left) = tail.get_mut(read..).filter(|left| !left.is_empty()) {
             match reader.read(left)? {
                 0 => break,
-                more => read = read.saturating_add(more),
+                more => read += more,
             }
         }
         tail.truncate(read);

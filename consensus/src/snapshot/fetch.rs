@@ -404,7 +404,7 @@ impl Fetcher {
 
 impl Files {
     fn next_file(&mut self) {
-        self.at = self.at.saturating_add(1);
+        self.at += 1;
         self.current = None;
         self.valid_bytes = 0;
         self.distrusted = false;

@@ -108,7 +108,7 @@ fn copy(from: &dyn File, to: &dyn File, bytes_max: u64) -> std::io::Result<u64> 
         let Some(piece) = buffer.get_mut(..left) else { break };
         from.read_at(Position(at), piece)?;
         to.write_at(Position(at), &[piece])?;
-        at = at.saturating_add(wide(left));
+        at += wide(left);
     }
     Ok(at)
 }

@@ -179,7 +179,7 @@ fn use_connection(
     let (append, append_drain) = queue(tuning.queue_frames_max, tuning.queue_bytes_max);
     let member = Arc::new(AtomicBool::new(standing.is_ok()));
     let mut state = peer.state();
-    state.serial = state.serial.saturating_add(1);
+    state.serial += 1;
     if standing.is_ok() {
         state.seen = Some(facts.seen());
     }

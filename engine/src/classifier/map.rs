@@ -140,7 +140,7 @@ impl Mapping<'_> {
             && bytes.end == start
         {
             bytes.end = end;
-            *count = count.saturating_add(1);
+            *count += 1;
             records.end = walked.ends();
             *chain = walked.header.chain;
             return;
@@ -236,7 +236,7 @@ impl Mapping<'_> {
         let mut tail = vec![0; narrow(tail_len.min(wide(seal.len())))];
         self.file.read_at(Position(from), &mut tail)?;
         let same = tail.iter().zip(&seal).filter(|(one, other)| one == other).count();
-        let found = if tail_len == wide(seal.len()) && same.saturating_mul(2) >= seal.len() {
+        let found = if tail_len == wide(seal.len()) && same * 2 >= seal.len() {
             SealFound::Yes
         } else if !tail.is_empty() && tail_len < wide(seal.len()) && same == tail.len() {
             SealFound::Begun
@@ -244,7 +244,7 @@ impl Mapping<'_> {
             return Ok(SealFound::No);
         };
         let entries = u32::try_from(summary.index.len()).unwrap_or(u32::MAX);
-        let footer_at = from.saturating_add(wide(seal.len().saturating_sub(FOOTER_BYTES)));
+        let footer_at = from + wide(seal.len() - FOOTER_BYTES);
         let differs: Vec<u64> = (from..)
             .zip(tail.iter().zip(&seal))
             .filter_map(|(place, (one, other))| (one != other).then_some(place))
@@ -252,7 +252,7 @@ impl Mapping<'_> {
         let is_torn = place == Place::AboveMark;
         let bad = match (differs.first(), differs.last()) {
             (Some(first), _) if is_torn => *first..self.len,
-            (Some(first), Some(last)) => *first..last.saturating_add(1),
+            (Some(first), Some(last)) => *first..last + 1,
             (_, _) => self.len..self.len,
         };
         for good in [from..bad.start, bad.end..self.len] {

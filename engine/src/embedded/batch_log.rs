@@ -410,7 +410,7 @@ fn write_many(writer: &mut LogWriter, group: &mut [Pending], queue: &Queue) {
                     break;
                 }
             }
-            answered = answered.saturating_add(1);
+            answered += 1;
         }
         rest = std::mem::take(&mut rest).get_mut(answered..).unwrap_or_default();
     }

@@ -49,8 +49,9 @@ pub(crate) enum Ended {
 }
 
 /// State of the write access to a log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Taken {
+    #[default]
     No,
     /// A thread is opening the log or moving its files.
     Reserved,
@@ -58,7 +59,7 @@ enum Taken {
     Open,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Known {
     taken: Taken,
     /// Number of removals in progress. The log cannot be opened before they end.
@@ -104,7 +105,7 @@ impl LogSessions {
         if known.taken == Taken::Reserved {
             return None;
         }
-        known.removers = known.removers.saturating_add(1);
+        known.removers += 1;
         Some(Removal { sessions: self, log, latest: known.session() })
     }
 
@@ -112,6 +113,10 @@ impl LogSessions {
     pub(crate) fn opened(&self, log: LogId, number: u64, session: &Arc<dyn Session>) {
         let latest = Some((number, Arc::downgrade(session)));
         let before = self.logs().insert(log, Known { taken: Taken::Open, removers: 0, latest });
+        debug_assert!(
+            before.as_ref().is_none_or(|known| known.removers == 0),
+            "no removal begins while log {log} is reserved"
+        );
         // Outside the lock: this may drop the last handle, which takes the lock.
         if let Some(before) = before.and_then(|known| known.session()) {
             before.end(Ended::Reopened);
@@ -164,12 +169,6 @@ impl LogSessions {
     }
 }
 
-impl Default for Known {
-    fn default() -> Self {
-        Self { taken: Taken::No, removers: 0, latest: None }
-    }
-}
-
 impl Known {
     fn session(&self) -> Option<Arc<dyn Session>> {
         self.latest.as_ref()?.1.upgrade()
@@ -209,7 +208,7 @@ impl Drop for Removal<'_> {
         self.latest = None;
         let mut logs = self.sessions.logs();
         if let Some(known) = logs.get_mut(&self.log) {
-            known.removers = known.removers.saturating_sub(1);
+            known.removers -= 1;
         }
         forget_unused(&mut logs, self.log);
     }

@@ -86,7 +86,7 @@ impl Dumping<'_> {
             }
         }
         for (segment, _, map) in verdict.maps.get(*done..).unwrap_or_default() {
-            *done = done.saturating_add(1);
+            *done += 1;
             if self.files.is_asked(segment.base) && self.segment(&segment.path, map)?.is_break() {
                 return Ok(ControlFlow::Break(()));
             }

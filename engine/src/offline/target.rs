@@ -104,7 +104,7 @@ pub struct SegmentPath {
 impl LogFiles {
     /// End offset of a segment according to the next one.
     pub(super) fn next_base(&self, at: usize) -> Option<Offset> {
-        let behind = self.segments.get(at.saturating_add(1)..)?;
+        let behind = self.segments.get(at + 1..)?;
         behind.iter().find(|segment| !segment.is_misplaced).map(|segment| segment.base)
     }
 
@@ -197,7 +197,7 @@ fn log_dirs(storage: &dyn Storage, root: &Path, found: &mut Vec<PathBuf>) -> Res
         }
         for entry in entries.iter().filter(|entry| entry.kind == EntryKind::Directory) {
             if depth < DEPTH_MAX && entry.name.parse::<u64>().is_ok() {
-                waiting.push((dir.join(&entry.name), depth.saturating_add(1)));
+                waiting.push((dir.join(&entry.name), depth + 1));
             }
         }
     }
@@ -426,7 +426,7 @@ fn whose(
     for (_, header) in &headers {
         let owner = (header.cluster, header.log);
         match votes.iter_mut().find(|(known, _)| *known == owner) {
-            Some((_, count)) => *count = count.saturating_add(1),
+            Some((_, count)) => *count += 1,
             None => votes.push((owner, 1)),
         }
     }

@@ -86,11 +86,11 @@ fn begins_with(whole: &dyn File, part: &dyn File) -> io::Result<bool> {
     }
     let mut at = 0;
     while at < len {
-        let step = narrow(len.saturating_sub(at).min(STEP));
+        let step = narrow((len - at).min(STEP));
         if whole.read(Position(at), step)? != part.read(Position(at), step)? {
             return Ok(false);
         }
-        at = at.saturating_add(wide(step));
+        at += wide(step);
     }
     Ok(true)
 }

@@ -60,7 +60,7 @@ impl Engine {
             if self.header_of(log, *base)?.is_some_and(|header| header.append_time.0 < since) {
                 break;
             }
-            from = from.saturating_sub(1);
+            from -= 1;
         }
         let mut producers = ProducerTable::after_loss();
         for base in bases.iter().skip(from) {

@@ -94,7 +94,7 @@ impl CopyCheck {
             at = SEGMENT_HEADER_BYTES;
         }
         while self.frames.end < self.expected.end {
-            let position = Position(self.position.saturating_add(wide(at)));
+            let position = Position(self.position + wide(at));
             let bytes = self.pending.get(at..).unwrap_or_default();
             let next = self.next_frame(position, bytes);
             let Some(walked) = next.map_err(|fault| CopyFault::Frame { position, fault })? else { break };
@@ -104,11 +104,11 @@ impl CopyCheck {
             let first_append = self.times.map_or(append, |times| times.first_append);
             let last_epoch = walked.batch.as_ref().map_or(LeaderEpoch::ZERO, |batch| batch.leader_epoch);
             self.times = Some(CopiedTimes { first_append, last_append: append, max_timestamp, last_epoch });
-            at = at.saturating_add(narrow(u64::from(walked.header.frame_len)));
+            at += narrow(u64::from(walked.header.frame_len));
         }
         self.pending.drain(..at);
-        self.position = self.position.saturating_add(wide(at));
-        let arrived = self.position.saturating_add(wide(self.pending.len()));
+        self.position += wide(at);
+        let arrived = self.position + wide(self.pending.len());
         if arrived > self.expected.len { self.same_length(arrived) } else { Ok(()) }
     }
 
@@ -117,7 +117,7 @@ impl CopyCheck {
     /// # Errors
     /// [`CopyFault`]: bytes are missing, or the end is not that of the expected segment.
     pub fn finish(self) -> Result<CopiedTimes, CopyFault> {
-        self.same_length(self.position.saturating_add(wide(self.pending.len())))?;
+        self.same_length(self.position + wide(self.pending.len()))?;
         let (expected, frames) = (&self.expected, &self.frames);
         same("its end", expected.end.get().into(), frames.end.get().into())?;
         same("the chain at its end", expected.chain_end.get().into(), frames.chain.get().into())?;

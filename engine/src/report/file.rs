@@ -117,9 +117,9 @@ impl ReportFile {
             text.push('\n');
         }
         let bytes = wide(text.len());
-        if state.len.saturating_add(bytes) <= BYTES_MAX {
+        if state.len + bytes <= BYTES_MAX {
             file.write_at(Position(state.len), &[text.as_bytes()])?;
-            state.len = state.len.saturating_add(bytes);
+            state.len += bytes;
         }
         if durably {
             file.sync()?;

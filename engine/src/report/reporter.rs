@@ -46,8 +46,7 @@ impl Reporter {
     pub(crate) fn decided(&self, rows: impl IntoIterator<Item = &'static str>) {
         let mut report = self.state();
         for row in rows {
-            let count = report.rows.entry(row).or_default();
-            *count = count.saturating_add(1);
+            *report.rows.entry(row).or_default() += 1;
         }
     }
 
@@ -65,7 +64,7 @@ impl Reporter {
     /// Registers an opened log.
     pub(crate) fn log_recovered(&self, recovery: &LogRecovery) {
         let mut report = self.state();
-        report.logs_opened = report.logs_opened.saturating_add(1);
+        report.logs_opened += 1;
         report.counts.add(recovery);
         if !recovery.is_clean() {
             add_log(&mut report, recovery.clone());
@@ -98,7 +97,7 @@ impl Reporter {
 }
 
 fn add_log(report: &mut RecoveryReport, recovery: LogRecovery) {
-    report.counts.logs_unclean = report.counts.logs_unclean.saturating_add(1);
+    report.counts.logs_unclean += 1;
     if report.logs.len() < REPORTS_MAX {
         report.logs.push(recovery);
     }

@@ -108,22 +108,22 @@ fn take_batches(bytes: &Bytes, position: Position, tag: LogTag, span: Span) -> T
                 taken.faulty = true;
                 break;
             };
-            sum = sum.saturating_add(batch_bytes.len());
+            sum += batch_bytes.len();
             if batch.end() > limit || (!taken.batches.is_empty() && sum > max_bytes) {
                 break;
             }
             // Some clients repeat a fetch for ever that returns a batch without records.
             if batch.record_count > 0 {
-                let begins = at.saturating_add(FRAME_HEADER_BYTES);
+                let begins = at + FRAME_HEADER_BYTES;
                 if taken.batches.is_empty() {
                     // Estimates the number of batches from the length of this one.
                     taken.batches.reserve((bytes.len() / narrow(len)).min(BATCHES_FORESEEN));
                 }
-                taken.batches.push(bytes.slice(begins..at.saturating_add(narrow(len))));
+                taken.batches.push(bytes.slice(begins..at + narrow(len)));
             }
             taken.next = Some(batch.end());
         }
-        at = at.saturating_add(narrow(len));
+        at += narrow(len);
         taken.position = Position(position.get().saturating_add(wide(at)));
     }
     taken

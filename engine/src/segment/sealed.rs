@@ -34,10 +34,10 @@ fn checksum_holds(file: &dyn File, footer: &[u8; FOOTER_BYTES], len: u64) -> io:
     let end = len.saturating_sub(4);
     let mut sum = 0;
     while at < end {
-        let mut bytes = vec![0; narrow(end.saturating_sub(at).min(STEP))];
+        let mut bytes = vec![0; narrow((end - at).min(STEP))];
         file.read_at(Position(at), &mut bytes)?;
         sum = crc32c::crc32c_append(sum, &bytes);
-        at = at.saturating_add(wide(bytes.len()));
+        at += wide(bytes.len());
     }
     Ok(at == end && sum == u32::from_le_bytes(*crc))
 }

@@ -69,7 +69,7 @@ impl Summary {
             Some(batch) => self.add(walked.position, walked.end(), batch, walked.header.chain),
             None => {
                 self.reach(walked.end(), walked.ends(), walked.header.chain);
-                self.markers = self.markers.saturating_add(u64::from(!walked.is_gap()));
+                self.markers += u64::from(!walked.is_gap());
             }
         }
     }
@@ -102,7 +102,7 @@ impl Summary {
     /// Adds a marker, which states the end offset and the chain of the log.
     pub(crate) fn add_marker(&mut self, end_position: Position, end: Offset, chain: Chain) {
         self.reach(end_position, end, chain);
-        self.markers = self.markers.saturating_add(1);
+        self.markers += 1;
     }
 
     const fn reach(&mut self, end_position: Position, end: Offset, chain: Chain) {
@@ -125,7 +125,7 @@ impl Summary {
 
     /// Length of the sealed file.
     pub(crate) fn sealed_len(&self) -> u64 {
-        let index = wide(self.index.len()).saturating_mul(24);
+        let index = wide(self.index.len()) * 24;
         self.end_position.get().saturating_add(index).saturating_add(64)
     }
 }

@@ -251,7 +251,7 @@ impl<'a> Walk<'a> {
             .checked_sub(self.buffer_at)
             .is_some_and(|skip| skip.saturating_add(wide(len)) <= wide(self.buffer.len()));
         if !buffered {
-            let whole = self.limit.saturating_sub(at).min(wide(READ_AHEAD.max(len)));
+            let whole = (self.limit - at).min(wide(READ_AHEAD.max(len)));
             // Keeps the bytes that it has already.
             let known = at.checked_sub(self.buffer_at).map_or(usize::MAX, narrow).min(self.buffer.len());
             self.buffer.drain(..known);
@@ -259,13 +259,13 @@ impl<'a> Walk<'a> {
             self.buffer.resize(narrow(whole), 0);
             self.buffer_at = at;
             let rest = self.buffer.get_mut(from..).unwrap_or_default();
-            if let Err(error) = self.file.read_at(Position(at.saturating_add(wide(from))), rest) {
+            if let Err(error) = self.file.read_at(Position(at + wide(from)), rest) {
                 self.buffer.clear();
                 return Err(error);
             }
         }
-        let skip = narrow(at.saturating_sub(self.buffer_at));
-        Ok(self.buffer.get(skip..skip.saturating_add(len)))
+        let skip = narrow(at - self.buffer_at);
+        Ok(self.buffer.get(skip..skip + len))
     }
 }
 

@@ -20,7 +20,7 @@ pub fn bytes_below(storage: &dyn Storage, dir: &Path) -> u64 {
             match entry.kind {
                 EntryKind::Directory => dirs.push(path),
                 EntryKind::File => {
-                    files = files.saturating_add(1);
+                    files += 1;
                     bytes = bytes.saturating_add(storage.facts(&path).map_or(0, |facts| facts.disk_bytes));
                 }
                 EntryKind::Other => {}

@@ -140,11 +140,11 @@ fn copy_file(
 pub(crate) fn copy_range(from: &dyn File, start: u64, end: u64, to: &dyn File) -> io::Result<()> {
     let mut at = start;
     while at < end {
-        let step = end.saturating_sub(at).min(STEP);
+        let step = (end - at).min(STEP);
         let mut buf = vec![0; usize::try_from(step).map_err(|_| ErrorKind::FileTooLarge)?];
         from.read_at(Position(at), &mut buf)?;
-        to.write_at(Position(at.saturating_sub(start)), &[&buf])?;
-        at = at.saturating_add(step);
+        to.write_at(Position(at - start), &[&buf])?;
+        at += step;
     }
     Ok(())
 }

@@ -63,10 +63,10 @@ impl Salvage {
             let (block, behind) = rest.split_at_mut(tidelog_wire::lengths::narrow(step));
             if let Err(error) = self.file.read_at(Position(at), block) {
                 block.fill(PATTERN);
-                self.state().add(at..at.saturating_add(step), error.to_string());
+                self.state().add(at..at + step, error.to_string());
             }
             rest = behind;
-            at = at.saturating_add(step);
+            at += step;
         }
     }
 }

@@ -43,11 +43,11 @@ impl SyncBaseline {
     /// The operating system's error.
     pub fn write_and_sync(&mut self, bytes: &[u8]) -> io::Result<()> {
         let length = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
-        if self.position.saturating_add(length) > FILE_BYTES {
+        if self.position + length > FILE_BYTES {
             self.position = 0;
         }
         self.file.write_at(Position(self.position), &[bytes])?;
-        self.position = self.position.saturating_add(length);
+        self.position += length;
         self.file.sync()
     }
 }

@@ -110,8 +110,8 @@ impl Ring {
     fn idle(&mut self) -> Vec<Arc<WriterFile>> {
         let wanted = (self.open.len() / 16).clamp(1, CLOSED_AT_ONCE_MAX);
         let mut found = BTreeMap::new();
-        for _ in 0..self.open.len().saturating_mul(2) {
-            let behind = self.hand.saturating_add(1);
+        for _ in 0..self.open.len() * 2 {
+            let behind = self.hand + 1;
             let Some((number, next)) = self.open.range(behind..).next().or_else(|| self.open.iter().next())
             else {
                 break;

@@ -163,7 +163,7 @@ impl OpenedLog {
                 if marks.cursors.len() >= items(max) || *in_group >= items(CURSORS_PER_GROUP_MAX) {
                     return Outcome::Refused(Refusal::TooManyCursors { log, max });
                 }
-                *in_group = in_group.saturating_add(1);
+                *in_group += 1;
             }
             marks.cursors.insert(name, offset);
             Outcome::CursorSet { offset }

@@ -23,7 +23,7 @@ impl DataMachine {
         let is_new = |open: &&OpenLog| !self.is_open(open.log) && self.closed(open.log.generation).is_none();
         let new: BTreeMap<LogId, &OpenLog> =
             logs.iter().filter(is_new).map(|open| (open.log, open)).collect();
-        let all = self.logs.len().saturating_add(new.len());
+        let all = self.logs.len() + new.len();
         if u32::try_from(all).is_ok_and(|all| all > LOGS_PER_GROUP_MAX) {
             return Ok(Outcome::Refused(Refusal::TooManyLogs { max: LOGS_PER_GROUP_MAX }));
         }
@@ -58,7 +58,7 @@ impl DataMachine {
                 self.readers.remove(log);
                 if let Some(opened) = self.logs.remove(&log) {
                     let end = opened.end(space);
-                    space = space.saturating_sub(end.cursors.len());
+                    space -= end.cursors.len();
                     ends.insert(log.partition, end);
                     self.uncount_cursors(at, opened.marks.read(|marks| marks.cursors.len()))?;
                     self.expiring.remove(&log);

@@ -55,7 +55,7 @@ impl Proposals {
         if too_much || tail >= limits.tail_bytes_max || tokens >= limits.tokens_max {
             return Err(ProposeError::busy(group));
         }
-        self.bytes = self.bytes.saturating_add(bytes);
+        self.bytes += bytes;
         self.waiting.push((token, entry));
         Ok(())
     }
@@ -71,7 +71,7 @@ impl Proposals {
         }
         let mut queue = std::mem::take(&mut self.waiting);
         if let Some(change) = queue.iter().position(is_change) {
-            self.waiting = queue.split_off(change.saturating_add(1));
+            self.waiting = queue.split_off(change + 1);
         }
         self.bytes = self.waiting.iter().map(|(_, entry)| entry_bytes(entry)).fold(0, u64::saturating_add);
         let mut queue = queue.into_iter().peekable();
@@ -81,7 +81,7 @@ impl Proposals {
             while let Some(proposal) = queue.next_if(|(_, entry)| {
                 bytes == 0 || bytes.saturating_add(entry_bytes(entry)) <= raft.limits.message_bytes_max
             }) {
-                bytes = bytes.saturating_add(entry_bytes(&proposal.1));
+                bytes += entry_bytes(&proposal.1);
                 batch.push(proposal);
             }
             propose(batch, raft, tokens, effects);

@@ -319,7 +319,7 @@ impl Replica {
         let (group, mut bytes) = (self.raft.group, 0u64);
         let mut entries: Vec<Committed> = Vec::with_capacity(committed.len());
         for entry in committed {
-            bytes = bytes.saturating_add(entry_bytes(&entry));
+            bytes += entry_bytes(&entry);
             let decided = self.tokens.decide(entry.index, entry.term);
             let superseded = decided.superseded.into_iter();
             effects
@@ -342,7 +342,7 @@ impl Replica {
         }
         self.emitted = last;
         self.applying.push_back((last, bytes));
-        self.applying_bytes = self.applying_bytes.saturating_add(bytes);
+        self.applying_bytes += bytes;
         effects.applies.push(ApplyTask { group: self.raft.group, entries });
         Ok(())
     }

@@ -60,7 +60,7 @@ impl Tail {
         }
         debug_assert_eq!(self.next(), head.index, "the new entries leave no gap");
         for entry in entries {
-            self.bytes = self.bytes.saturating_add(entry_bytes(entry));
+            self.bytes += entry_bytes(entry);
             self.entries.push_back(entry.clone());
         }
     }
@@ -76,7 +76,7 @@ impl Tail {
         let mut out = Vec::new();
         let mut bytes = 0u64;
         for entry in self.entries.iter().skip(skip).take(count) {
-            bytes = bytes.saturating_add(entry_bytes(entry));
+            bytes += entry_bytes(entry);
             if !out.is_empty() && bytes > bytes_max {
                 break;
             }

@@ -123,7 +123,7 @@ impl Waiters {
     /// first answer, because a caller may send its next proposal at once.
     pub(super) fn tell_outcomes(&self, outcomes: Vec<(Token, Outcome)>) {
         let mut state = self.locked();
-        state.outcomes = state.outcomes.saturating_add(u64::try_from(outcomes.len()).unwrap_or(u64::MAX));
+        state.outcomes += u64::try_from(outcomes.len()).unwrap_or(u64::MAX);
         let waiting = outcomes.into_iter().map(|(token, outcome)| (state.waiting.remove(&token), outcome));
         let waiting: Vec<_> = waiting.collect();
         drop(state);

@@ -74,7 +74,7 @@ impl Frames {
             take(&walked, walk.batch_bytes(&walked).map_err(failed)?)?;
             self.left.start = walked.end();
             self.expected = Expected { offset: walked.ends(), chain: walked.header.chain };
-            bytes = walked.end().get().saturating_sub(from.get());
+            bytes = walked.end().get() - from.get();
         }
         if bytes == 0 && self.expected.offset != self.end {
             return Err(damaged(self.expected.offset).into());

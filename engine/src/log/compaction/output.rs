@@ -89,7 +89,7 @@ impl Output {
 
     /// Adds a frame from whose batch records were removed.
     pub(super) fn changed_frame(&mut self, header: FrameHeader, batch: &Bytes) -> Result<(), LogError> {
-        let len = FRAME_HEADER_BYTES.saturating_add(batch.len());
+        let len = FRAME_HEADER_BYTES + batch.len();
         let frame_len = u32::try_from(len).unwrap_or(u32::MAX);
         self.frame(FrameHeader { frame_len, kind: COMPACTED, ..header }, batch)
     }
@@ -122,11 +122,11 @@ impl Output {
     /// Copies up to `bytes_max` bytes that come before the first change. Returns how many there were.
     pub(super) fn copy(&mut self, source: &dyn File, bytes_max: u64) -> Result<u64, LogError> {
         let FileState::Open { file, left, .. } = &mut self.file else { return Ok(0) };
-        let len = left.end.saturating_sub(left.start).min(bytes_max);
+        let len = (left.end - left.start).min(bytes_max);
         if len == 0 {
             return Ok(0);
         }
-        let (at, end) = (left.start, left.start.saturating_add(len));
+        let (at, end) = (left.start, left.start + len);
         let copied = source.read(Position(at), narrow(len)).and_then(|bytes| match source.refused(at..end) {
             // The bytes were verified before, but the disk may refuse them now.
             Some(refused) => Err(io::Error::other(refused)),
@@ -135,7 +135,7 @@ impl Output {
         let is_due = end == left.end || end / wide(STEP) > at / wide(STEP);
         let copied = copied.and_then(|()| if is_due { file.sync() } else { Ok(()) });
         left.start = end;
-        self.written = self.written.saturating_add(len);
+        self.written += len;
         copied.map(|()| len).map_err(|error| self.failed("copy the beginning of the segment", error))
     }
 
@@ -170,10 +170,12 @@ impl Output {
     fn write(&mut self) -> Result<(), LogError> {
         let FileState::Open { file, pending, .. } = &mut self.file else { return Ok(()) };
         let len = wide(pending.len());
-        let at = self.summary.end_position.get().saturating_sub(len);
-        let written = file.write_at(Position(at), &[pending]).and_then(|()| file.sync());
+        let at = self.summary.end_position.get().checked_sub(len).filter(|at| *at >= FIRST_FRAME.get());
+        let at =
+            at.ok_or_else(|| io::Error::other("more frames wait than the segment has; report this as a bug"));
+        let written = at.and_then(|at| file.write_at(Position(at), &[pending])).and_then(|()| file.sync());
         pending.clear();
-        self.written = self.written.saturating_add(len);
+        self.written += len;
         written.map_err(|error| self.failed("write the compacted segment", error))
     }
 
@@ -185,7 +187,8 @@ impl Output {
         }
         self.close_gap()?;
         self.write()?;
-        if let FileState::Open { file, .. } = &self.file {
+        if let FileState::Open { file, left, .. } = &self.file {
+            debug_assert!(left.is_empty(), "the frames before the first change are copied");
             let header = SegmentHeader { digest: Some(self.digest), ..*header };
             let seal = self.summary.seal_bytes(self.tag);
             let completed = file

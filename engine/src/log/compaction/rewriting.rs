@@ -153,7 +153,7 @@ impl Rewriting {
             Ok(())
         })?;
         if read > 0 {
-            let written = output.written().saturating_sub(before);
+            let written = output.written() - before;
             return Ok(CompactionStep::Working { read, written });
         }
         let Some(path) = output.finish(&frames.header)? else { return Ok(CompactionStep::Done) };

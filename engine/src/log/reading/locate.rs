@@ -140,7 +140,7 @@ impl LogShared {
                 (facts.end, now)
             };
             let summary = self.summarize(segment, file, known, end, end_position)?;
-            rounds = rounds.saturating_add(1);
+            rounds += 1;
             if rounds >= CATCH_UP_ROUNDS {
                 return Ok(look(&summary));
             }

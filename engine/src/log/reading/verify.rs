@@ -101,8 +101,8 @@ impl LogReader {
                 Ok(read) => {
                     let bytes =
                         read.batches.iter().map(|batch| wide(batch.len())).fold(0, u64::saturating_add);
-                    piece.bytes = piece.bytes.saturating_add(bytes);
-                    spent = spent.saturating_add(bytes);
+                    piece.bytes += bytes;
+                    spent += bytes;
                     let compacted = read.batches.iter().filter(|batch| base_offset(batch) < keys);
                     piece.contents =
                         compacted.fold(piece.contents, |sum, batch| sum.wrapping_add(xxh3_64(batch)));
@@ -116,7 +116,7 @@ impl LogReader {
                     | ReadError::Reopened { .. }),
                 ) => return Err(error),
                 Err(error) => {
-                    spent = spent.saturating_add(wide(READ_BYTES));
+                    spent += wide(READ_BYTES);
                     piece.next = self.behind(at, &error);
                     if !matches!(error, ReadError::Damaged { .. }) {
                         let refused = Some(error.to_string());

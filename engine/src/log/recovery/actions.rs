@@ -337,13 +337,13 @@ impl<'a> Recovery<'a> {
 fn write_again(file: &Salvage, from: Position, to: Position) -> io::Result<()> {
     let mut at = from.get();
     while at < to.get() {
-        let step = to.get().saturating_sub(at).min(STEP);
+        let step = (to.get() - at).min(STEP);
         let mut bytes = vec![0; narrow(step)];
         file.read_at(Position(at), &mut bytes)?;
-        if file.refused(at..at.saturating_add(step)).is_none() {
+        if file.refused(at..at + step).is_none() {
             file.write_at(Position(at), &[&bytes])?;
         }
-        at = at.saturating_add(step);
+        at += step;
     }
     Ok(())
 }

@@ -88,7 +88,7 @@ impl Recovery<'_> {
         let (last, foreign) = self.examine_last(&mut files)?;
         let (mut chain, mut alone) = (None, last.is_none());
         for (at, listed) in files.iter().enumerate() {
-            let next = files.get(at.saturating_add(1)).map(|next| next.base);
+            let next = files.get(at + 1).map(|next| next.base);
             let next = next.or(last.as_ref().map(Last::base)).unwrap_or(listed.base);
             if next <= known.start && self.trim(listed, next, known.start) {
                 continue;
@@ -97,7 +97,7 @@ impl Recovery<'_> {
             self.gap(listed.base, &listed.path, &mut standing);
             // Only the last sealed segment is opened, for the chain at its end. For the others the
             // name is enough.
-            if at.saturating_add(1) == files.len() {
+            if at + 1 == files.len() {
                 chain = self.take_sealed(listed, next, None)?;
             } else {
                 self.segments.defer(listed.base);

@@ -163,7 +163,7 @@ impl Recovery<'_> {
             return false;
         }
         if self.judge(&listed.path, Position::ZERO, listed.place, Seen::Trimmed) == Verdict::Unlink {
-            self.report.trimmed = self.report.trimmed.saturating_add(1);
+            self.report.trimmed += 1;
             self.trimmed.push((listed.base, end));
         }
         true
@@ -285,8 +285,8 @@ impl Recovery<'_> {
         self.core.reserve.with_reserve(write, is_full).map_err(io("write the footer of"))?;
         found.file.truncate(summary.sealed_len()).map_err(io("cut to size"))?;
         found.file.sync().map_err(io("sync the footer of"))?;
-        self.report.sealed_again = self.report.sealed_again.saturating_add(1);
-        self.report.sealed_bytes = self.report.sealed_bytes.saturating_add(wide(bytes.len()));
+        self.report.sealed_again += 1;
+        self.report.sealed_bytes += wide(bytes.len());
         Ok(())
     }
 }
@@ -297,7 +297,7 @@ const fn sealed(end: Offset, end_position: Position) -> SegmentFacts {
 
 /// End offset of a file: the base of the next file, or the end of the log.
 pub(crate) fn next_of(files: &[Listed], at: usize, end: Offset) -> Offset {
-    files.get(at.saturating_add(1)).map_or(end, |next| next.base.min(end))
+    files.get(at + 1).map_or(end, |next| next.base.min(end))
 }
 
 /// A path for findings about a missing file.

@@ -88,7 +88,7 @@ impl Took {
 }
 
 /// Result of the recovery of one log.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogRecovery {
     /// The log.
     pub log: LogId,
@@ -136,29 +136,8 @@ pub struct LogRecovery {
 }
 
 impl LogRecovery {
-    pub(crate) const fn new(log: LogId) -> Self {
-        Self {
-            log,
-            kept_frames: 0,
-            kept_bytes: 0,
-            kept_to: None,
-            replayed_frames: 0,
-            differing_frames: 0,
-            cut_bytes: 0,
-            zero_bytes: 0,
-            quarantined: Vec::new(),
-            quarantined_bytes: 0,
-            sealed_again: 0,
-            sealed_bytes: 0,
-            trimmed: 0,
-            damage: Vec::new(),
-            unread: Vec::new(),
-            read_only: None,
-            rows: BTreeMap::new(),
-            findings: Vec::new(),
-            findings_left_out: 0,
-            took: Took(BTreeMap::new()),
-        }
+    pub(crate) fn new(log: LogId) -> Self {
+        Self { log, ..Self::default() }
     }
 
     /// Whether everything was simply intact.
@@ -176,8 +155,7 @@ impl LogRecovery {
         place: Place,
         error: Option<String>,
     ) {
-        let count = self.rows.entry(row.name).or_default();
-        *count = count.saturating_add(1);
+        *self.rows.entry(row.name).or_default() += 1;
         if !matches!(row.verdict, Verdict::Intact | Verdict::Unlink) {
             let (path, seen, verdict, row) = (path.to_path_buf(), row.seen, row.verdict, row.name);
             self.name(Finding { path, position, place, seen, verdict, row, error });
@@ -188,7 +166,7 @@ impl LogRecovery {
         if self.findings.len() < FINDINGS_MAX {
             self.findings.push(finding);
         } else {
-            self.findings_left_out = self.findings_left_out.saturating_add(1);
+            self.findings_left_out += 1;
         }
     }
 
@@ -208,14 +186,13 @@ impl LogRecovery {
             *sum = sum.saturating_add(more);
         }
         for (row, more) in late.rows {
-            let count = self.rows.entry(row).or_default();
-            *count = count.saturating_add(more);
+            *self.rows.entry(row).or_default() += more;
         }
         for (phase, more) in late.took.0 {
             let spent = self.took.0.entry(phase).or_default();
             *spent = spent.saturating_add(more);
         }
-        let left = FINDINGS_MAX.saturating_sub(self.quarantined.len());
+        let left = FINDINGS_MAX - self.quarantined.len();
         self.quarantined.extend(late.quarantined.into_iter().take(left));
         for finding in late.findings {
             self.name(finding);
@@ -230,7 +207,7 @@ impl LogRecovery {
 
     /// Counts a verified frame.
     pub(crate) fn keep_frame(&mut self, bytes: u64) {
-        self.kept_frames = self.kept_frames.saturating_add(1);
+        self.kept_frames += 1;
         self.kept_bytes = self.kept_bytes.saturating_add(bytes);
     }
 

@@ -48,7 +48,7 @@ pub(crate) struct Place {
 
 /// Length of the frame around `batch`.
 pub(crate) fn frame_bytes(batch: &Batch) -> u64 {
-    wide(batch.bytes().len()).saturating_add(wide(FRAME_HEADER_BYTES))
+    wide(batch.bytes().len()) + wide(FRAME_HEADER_BYTES)
 }
 
 /// Builds the frame of `batch` at `place`.

@@ -69,7 +69,7 @@ impl Replay {
         });
         if same {
             self.frames.pop_front();
-            self.same = self.same.saturating_add(1);
+            self.same += 1;
         }
         same
     }

@@ -69,7 +69,7 @@ impl LogWriter {
         // Sealing would cut zeros beyond the size of the segment.
         let bytes = bytes.min(self.config.segment_bytes.saturating_sub(end));
         match active.file.prefill(active.position, bytes) {
-            Ok(()) => active.prefilled_to = end.saturating_add(bytes),
+            Ok(()) => active.prefilled_to = end + bytes,
             // The frames themselves were written. The next append reports a full disk or a lack of
             // file descriptors.
             Err(error) if is_full(&error) || is_not_opened(&error) => active.prefilled_to = end,
@@ -241,7 +241,7 @@ impl LogWriter {
         let at = active.position;
         self.put(at, &[&plan::mark(&place).encode()])?;
         let Some(active) = &mut self.active else { return Ok(false) };
-        active.position = Position(active.position.get().saturating_add(wide(FRAME_HEADER_BYTES)));
+        active.position = Position(active.position.get() + wide(FRAME_HEADER_BYTES));
         active.marked = true;
         let mut facts = active.segment.facts();
         facts.end_position = active.position;

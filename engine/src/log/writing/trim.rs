@@ -65,6 +65,7 @@ impl LogWriter {
             let active = self.active.as_ref().map(|active| active.segment.base);
             let mut gone = view.segments.ended_by(to, view.end);
             gone.retain(|(base, _)| active != Some(*base));
+            debug_assert!(gone.iter().all(|(_, end)| *end <= to), "only whole segments are removed");
             for (base, _) in &gone {
                 view.segments.remove(*base);
             }

@@ -100,7 +100,7 @@ impl LogWriter {
         let appended = done.pop();
         self.done = done;
         outcome?;
-        // `append_all` either fails or returns one result per batch.
+        debug_assert!(appended.is_some() && self.done.is_empty(), "one result for each batch");
         appended.ok_or(AppendError::Fenced { log: self.shared.id })
     }
 
@@ -344,7 +344,7 @@ impl LogWriter {
         while !self.replay.is_empty() && known < planned.len() {
             let base = self.active.as_ref().map_or(Offset::ZERO, |active| active.segment.base);
             match planned.get(known) {
-                Some(next) if self.replay.matches(base, next) => known = known.saturating_add(1),
+                Some(next) if self.replay.matches(base, next) => known += 1,
                 Some(next) => self.cut_replay(next.position)?,
                 None => break,
             }
@@ -373,7 +373,7 @@ impl LogWriter {
         if let [one] = planned {
             return self.put(at, &[header, &one.head, &one.rest]);
         }
-        let mut parts: Vec<&[u8]> = Vec::with_capacity(planned.len().saturating_mul(2).saturating_add(1));
+        let mut parts: Vec<&[u8]> = Vec::with_capacity(planned.len() * 2 + 1);
         parts.push(header);
         for frame in planned {
             parts.push(&frame.head);
@@ -427,6 +427,7 @@ impl LogWriter {
                 facts.writes = facts.writes.wrapping_add(1);
             }
         }
+        debug_assert!(self.append_time <= last.header.append_time, "the append time never falls");
         self.append_time = last.header.append_time;
         let mut view = self.shared.view();
         for frame in planned {
@@ -434,6 +435,7 @@ impl LogWriter {
                 view.epochs.push((frame.batch.leader_epoch, frame.batch.base_offset));
             }
         }
+        debug_assert!(view.end <= last.batch.end(), "the log end never falls");
         view.end = last.batch.end();
         view.chain = last.header.chain;
     }

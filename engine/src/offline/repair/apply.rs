@@ -173,11 +173,11 @@ impl Work<'_> {
 fn copy_range(from: &dyn File, to: &dyn File, bytes: &Range<u64>) -> io::Result<()> {
     let mut at = bytes.start;
     while at < bytes.end {
-        let step = bytes.end.saturating_sub(at).min(STEP_BYTES);
+        let step = (bytes.end - at).min(STEP_BYTES);
         let mut buffer = vec![0; narrow(step)];
         from.read_at(Position(at), &mut buffer)?;
         to.write_at(Position(at), &[&buffer])?;
-        at = at.saturating_add(step);
+        at += step;
     }
     Ok(())
 }

@@ -56,7 +56,7 @@ impl File for Patched {
             return Err(ErrorKind::UnexpectedEof.into());
         }
         let own_end = self.file.len()?.clamp(from, until);
-        let own = narrow(own_end.saturating_sub(from));
+        let own = narrow(own_end - from);
         if let Some(own) = buf.get_mut(..own) {
             self.file.read_at(position, own)?;
         }
@@ -65,13 +65,12 @@ impl File for Patched {
             if overlap.start >= overlap.end {
                 continue;
             }
-            let place = narrow(overlap.start.saturating_sub(from))..narrow(overlap.end.saturating_sub(from));
+            let place = narrow(overlap.start - from)..narrow(overlap.end - from);
             let Some(part) = buf.get_mut(place) else { continue };
             match source {
                 Source::Copy(copy) => copy.read_at(Position(overlap.start), part)?,
                 Source::Bytes(bytes) => {
-                    let within = narrow(overlap.start.saturating_sub(*start))
-                        ..narrow(overlap.end.saturating_sub(*start));
+                    let within = narrow(overlap.start - *start)..narrow(overlap.end - *start);
                     part.copy_from_slice(bytes.get(within).ok_or(ErrorKind::UnexpectedEof)?);
                 }
             }

@@ -189,7 +189,7 @@ impl Log<'_> {
             if is_foreign || is_worthless(&map) {
                 self.replace(&segment, &context, map, is_foreign, &mut pass);
             } else {
-                let goal = self.goal(at.saturating_add(1), &context);
+                let goal = self.goal(at + 1, &context);
                 self.mend(&segment, &context, map, goal, &mut pass);
             }
         }

@@ -39,8 +39,7 @@ impl Removals {
         let Some(removal) = self.0.get_mut(&group) else { return };
         removal.idle_since = now;
         if *outcome == Outcome::CheckpointDue {
-            debug_assert!(removal.checkpoints_left > 0, "a group is forgotten after its last checkpoint");
-            removal.checkpoints_left = removal.checkpoints_left.saturating_sub(1);
+            removal.checkpoints_left -= 1;
         }
         if removal.checkpoints_left == 0 {
             self.0.remove(&group);
