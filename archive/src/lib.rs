@@ -38,7 +38,6 @@ mod objects;
 mod reading;
 #[cfg(feature = "remote")]
 pub mod remote;
-mod upload;
 
 pub use archive::{Archive, Check};
 pub use backup::{Backup, BackupLog};

@@ -4,7 +4,6 @@
 //! groups that carry the logs open or close them. The broker answers after the second step, so that
 //! the client can use the result at once.
 
-mod cursors;
 pub(crate) mod lookup;
 pub(crate) mod settings;
 
@@ -19,9 +18,11 @@ use tidelog_consensus::entry::{
 use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
-use tidelog_wire::protocol::{CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChannel, NewChannel};
+use tidelog_wire::protocol::{
+    CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChannel, CursorInfo, NewChannel,
+};
 
-use super::{Broker, BrokerError, Random};
+use super::{Broker, BrokerError, Random, read_barrier};
 use crate::effects::Deadline;
 use settings::{NewSettings, existing};
 
@@ -370,6 +371,52 @@ fn random_uuid(random: &dyn Random) -> Result<ChannelUuid, BrokerError> {
         what: format!("the random number generator of the operating system ({error})"),
     })?;
     Ok(ChannelUuid((number & !VERSION & !VARIANT) | (4 << 76) | (0b10 << 62)))
+}
+
+// Cursors: durable named offsets of a log, stored by the group that carries the log.
+//
+// A cursor belongs to one generation of a channel. If the channel is created again, the cursors of
+// its name are at the first offset of the new log.
+impl Broker {
+    /// Sets the cursor `name` of `log`, or deletes it if `offset` is `None`. Durable on a quorum on
+    /// return.
+    pub async fn set_cursor(
+        &self,
+        log: LogId,
+        name: String,
+        offset: Option<Offset>,
+    ) -> Result<(), BrokerError> {
+        self.check_log(Operation::Read, log)?;
+        let handle = self.open()?;
+        let group = self.led_group(handle, log)?;
+        // A raft entry cannot hold a longer text.
+        if name.is_empty() || name.len() > TEXT_BYTES_MAX {
+            return Err(BrokerError::InvalidRequest {
+                reason: "cursor name: 1 to 255 bytes are allowed".to_owned(),
+            });
+        }
+        let command = match offset {
+            Some(offset) => Command::Log { log, command: LogCommand::SetCursor { name, offset } },
+            None => Command::Log { log, command: LogCommand::DeleteCursor { name } },
+        };
+        match handle.submit(group, command, self.shared.limits.request).await? {
+            Outcome::CursorSet { .. } | Outcome::CursorDeleted => Ok(()),
+            outcome => Err(BrokerError::of_outcome(log, &outcome)),
+        }
+    }
+
+    /// Returns the cursors of `log`, or only the one called `name`. Includes every change that was
+    /// acknowledged before the call.
+    pub async fn cursors(&self, log: LogId, name: Option<&str>) -> Result<Vec<CursorInfo>, BrokerError> {
+        self.check_log(Operation::Describe, log)?;
+        let handle = self.open()?;
+        let group = self.led_group(handle, log)?;
+        read_barrier(handle, group, self.shared.limits.request).await?;
+        let cursors = handle.cursors(log);
+        let cursors = cursors.ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?;
+        let wanted = cursors.into_iter().filter(|(found, _)| name.is_none_or(|name| name == found));
+        Ok(wanted.map(|(name, offset)| CursorInfo { name, offset }).collect())
+    }
 }
 
 #[cfg(test)]

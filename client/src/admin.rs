@@ -3,11 +3,17 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_wire::ids::{Chain, ChannelUuid, Generation, GroupId, LogId, NodeId, Offset, ProducerId};
-use tidelog_wire::protocol::{
-    Answer, AnswerFrame, ArchiveInfo, BackupProgress, BackupStep, ChannelOptions, CreatedChannel, NewChannel,
-    NodeStatus, OffsetSpec, Request, Retry, SettingInfo, VerifiedPart,
+use tidelog_wire::access::{Acl, UserKeys};
+use tidelog_wire::ids::{
+    Chain, ChannelUuid, ClusterId, Generation, GroupId, LogId, NodeId, Offset, ProducerId,
 };
+use tidelog_wire::protocol::{
+    AccessRequest, Answer, AnswerFrame, ArchiveInfo, BackupProgress, BackupStep, CHANNELS_PER_REQUEST_MAX,
+    ChannelOptions, ClusterInfo, Commit, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerRequest,
+    CreatedChannel, CursorInfo, ErrorReply, NewChannel, NodeStatus, OFFSETS_PER_REQUEST_MAX, OffsetSpec,
+    Request, Retry, SettingInfo, VerifiedPart,
+};
+use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::client::{Call, Client, Target};
@@ -15,17 +21,27 @@ use crate::cluster::CallError;
 use crate::error::{ClientError, Outcome};
 use crate::link::Lane;
 
+/// Most bytes of commits in one request. A node accepts 64 KiB with the name of the consumer group.
+const COMMITS_BYTES_MAX: usize = 48 << 10;
+/// Upper limit for the bytes of a commit without its metadata.
+const COMMIT_BYTES: usize = 48;
+/// Most bytes of channel names in one request, so that its header stays within the limit.
+const NAME_BYTES_PER_REQUEST_MAX: usize = 32 * 1024;
+/// Number of further nodes to ask if the first one returned outdated members.
+const MORE_NODES: usize = 8;
+/// Timeout for their answers.
+const ANOTHER_NODE: Duration = Duration::from_secs(2);
+
 /// Sends a request, and takes the result from its answer. An answer of another kind is an error.
 macro_rules! ask {
     ($client:expr, $target:expr, $request:expr, $answer:pat => $result:expr) => {{
         let request = $request;
         match $client.answer($client.call_of($target, &request)).await? {
             (_, $answer) => Ok($result),
-            (node, _) => Err($crate::admin::unexpected(node, &request)),
+            (node, _) => Err(unexpected(node, &request)),
         }
     }};
 }
-pub(crate) use ask;
 
 impl Client {
     /// Creates a channel. On return its logs are open. If the outcome is unknown, the client does
@@ -239,12 +255,12 @@ impl Client {
     }
 
     /// Sends a request whose answer has no content.
-    pub(crate) async fn done(&self, target: Target, request: Request) -> Result<(), ClientError> {
+    async fn done(&self, target: Target, request: Request) -> Result<(), ClientError> {
         ask!(self, target, request, Answer::Done => ())
     }
 
     /// Makes the call, and returns the node that answered and its answer.
-    pub(crate) async fn answer(&self, call: Call<'_>) -> Result<(NodeId, Answer), ClientError> {
+    async fn answer(&self, call: Call<'_>) -> Result<(NodeId, Answer), ClientError> {
         let (node, answered) = self.call(&call).await?;
         let refused = |reply| ClientError::Refused { node, what: call.request.name().to_owned(), reply };
         Ok((node, answered.answer.map_err(refused)?))
@@ -255,7 +271,451 @@ pub(crate) fn leader_of(channel: &str, log: LogId) -> Target {
     Target::Leader { channel: channel.to_owned(), log }
 }
 
-pub(crate) fn unexpected(node: NodeId, request: &Request) -> ClientError {
+fn unexpected(node: NodeId, request: &Request) -> ClientError {
     let (what, outcome) = (request.name().to_owned(), Outcome::unanswered(request));
     ClientError::UnexpectedAnswer { node, what, outcome }
+}
+
+// Users and the rules for access: list and change them.
+//
+// Needs the permissions `describe` and `alter` for the cluster. Other nodes apply a change within
+// moments.
+impl Client {
+    /// Returns the names of all users, in order.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn users(&self) -> Result<Vec<String>, ClientError> {
+        ask!(self, Target::Any, Request::Access(AccessRequest::Users), Answer::Users(users) => users)
+    }
+
+    /// Returns the cluster for which the keys of a new password must be derived. After a restore of
+    /// users, it is not the one that answers.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn salt_cluster(&self) -> Result<ClusterId, ClientError> {
+        let request = Request::Access(AccessRequest::SaltCluster);
+        ask!(self, Target::Any, request, Answer::SaltCluster(cluster) => cluster)
+    }
+
+    /// Adds a user with the keys from a backup. Succeeds if the user has these keys already.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] if the user has other keys, or if the salts of the existing users belong to
+    /// another cluster; [`ClientError::Timeout`].
+    pub async fn add_user(&self, name: &str, keys: UserKeys) -> Result<(), ClientError> {
+        self.change_access(AccessRequest::AddUser { name: name.to_owned(), keys: Box::new(keys) }).await
+    }
+
+    /// Adds a user, or changes the password of an existing one. `tidelog_tls::scram::user_keys`
+    /// computes the keys of a password for [`Client::salt_cluster`]. The password never leaves the caller.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], for example for a name that is not allowed; [`ClientError::Timeout`].
+    pub async fn set_user(&self, name: &str, keys: UserKeys) -> Result<(), ClientError> {
+        self.change_access(AccessRequest::SetUser { name: name.to_owned(), keys: Box::new(keys) }).await
+    }
+
+    /// Removes a user, and the rules for this user alone. Succeeds if there is no such user.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn remove_user(&self, name: &str) -> Result<(), ClientError> {
+        self.change_access(AccessRequest::RemoveUser { name: name.to_owned() }).await
+    }
+
+    /// Returns all rules, ordered by principal and resource.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn acls(&self) -> Result<Vec<Acl>, ClientError> {
+        ask!(self, Target::Any, Request::Access(AccessRequest::Acls), Answer::Acls(acls) => acls)
+    }
+
+    /// Allows a principal more operations on a resource.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn allow(&self, acl: Acl) -> Result<(), ClientError> {
+        self.change_access(AccessRequest::Allow(acl)).await
+    }
+
+    /// Takes operations away from a rule. Succeeds if there is no such rule.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn withdraw(&self, acl: Acl) -> Result<(), ClientError> {
+        self.change_access(AccessRequest::Withdraw(acl)).await
+    }
+
+    /// A repeated change has no further effect, so the client may repeat it.
+    async fn change_access(&self, request: AccessRequest) -> Result<(), ClientError> {
+        self.done(Target::Any, Request::Access(request)).await
+    }
+}
+
+// Consumer groups of Kafka clients: list, describe, reset and delete them.
+//
+// Only the coordinator of a consumer group answers. Every other node names it, so the client needs to
+// know nothing about coordinators.
+impl Client {
+    /// Returns all consumer groups, ordered by name.
+    ///
+    /// # Errors
+    /// [`ClientError::Timeout`] if the leader of a raft group does not answer.
+    pub async fn consumer_groups(&self) -> Result<Vec<ConsumerGroupSummary>, ClientError> {
+        let mut groups = Vec::new();
+        let raft_groups = self.cluster().await?.groups.into_iter().map(|group| group.group);
+        for stored_by in raft_groups.filter(|group| *group != GroupId::META) {
+            let request = Request::Consumers(ConsumerRequest::List { stored_by });
+            ask!(self, Target::Any, request, Answer::ConsumerGroups(found) => groups.extend(found))?;
+        }
+        groups.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(groups)
+    }
+
+    /// Returns one consumer group with its members and committed offsets. `None` if it does not exist.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn consumer_group(&self, name: &str) -> Result<Option<ConsumerGroupInfo>, ClientError> {
+        let request = Request::Consumers(ConsumerRequest::Describe { name: name.to_owned() });
+        ask!(self, Target::Any, request, Answer::ConsumerGroup(group) => group.map(|group| *group))
+    }
+
+    /// Sets committed offsets of a consumer group without members. On return they are durable on a
+    /// quorum. Creates the consumer group if it does not exist.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] if the consumer group has members; [`ClientError::Timeout`]. With more
+    /// than [`OFFSETS_PER_REQUEST_MAX`] offsets, some of them may have been set before the error.
+    pub async fn set_consumer_offsets(
+        &self,
+        name: &str,
+        offsets: &[(LogId, Offset)],
+    ) -> Result<(), ClientError> {
+        for offsets in offsets.chunks(OFFSETS_PER_REQUEST_MAX) {
+            let (name, offsets) = (name.to_owned(), offsets.to_vec());
+            let request = Request::Consumers(ConsumerRequest::SetOffsets { name, offsets });
+            self.done(Target::Any, request).await?;
+        }
+        Ok(())
+    }
+
+    /// Gives a consumer group commits from a backup, for those logs for which it has none. On return it has
+    /// a durable commit for each of the logs. Creates the consumer group if it does not exist.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] if a member reads a log that would get a commit; [`ClientError::Timeout`].
+    /// Some commits may have been added before the error, and a repeated call adds the others.
+    pub async fn add_commits(&self, name: &str, commits: &[Commit]) -> Result<(), ClientError> {
+        let mut left = commits.iter().peekable();
+        while let Some(first) = left.next() {
+            let bytes_of = |commit: &Commit| commit.metadata.len().saturating_add(COMMIT_BYTES);
+            let (mut commits, mut bytes) = (vec![first.clone()], bytes_of(first));
+            while commits.len() < OFFSETS_PER_REQUEST_MAX
+                && let Some(next) =
+                    left.next_if(|next| bytes.saturating_add(bytes_of(next)) <= COMMITS_BYTES_MAX)
+            {
+                bytes = bytes.saturating_add(bytes_of(next));
+                commits.push(next.clone());
+            }
+            let request = Request::Consumers(ConsumerRequest::AddCommits { name: name.to_owned(), commits });
+            self.done(Target::Any, request).await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes a consumer group without members. Succeeds if it does not exist.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] if the consumer group has members; [`ClientError::Timeout`].
+    pub async fn delete_consumer_group(&self, name: &str) -> Result<(), ClientError> {
+        let request = Request::Consumers(ConsumerRequest::Delete { name: name.to_owned() });
+        self.done(Target::Any, request).await
+    }
+}
+
+/// Steps that spread replicas and leaders evenly, as text.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Balance {
+    /// Next changes to the wanted replicas of groups.
+    pub replicas: Vec<String>,
+    /// Leaders that should move.
+    pub leaders: Vec<String>,
+}
+
+// Requests for cluster membership, for many channels at once, and for cursors.
+impl Client {
+    /// Creates channels, with as few requests as possible. On return the logs of all new channels
+    /// are open. Returns the result for each channel in order. If the outcome is unknown, the
+    /// client does not retry.
+    ///
+    /// # Errors
+    /// As [`Client::create_channel`], for one request as a whole. Earlier requests took effect. To
+    /// keep their results, call this method once for each of [`channel_portions`].
+    pub async fn create_channels(
+        &self,
+        channels: Vec<NewChannel>,
+    ) -> Result<Vec<Result<CreatedChannel, ErrorReply>>, ClientError> {
+        self.create_channels_with(channels, &ChannelOptions::default()).await
+    }
+
+    /// As [`Client::create_channels`], with the same options for all channels.
+    ///
+    /// # Errors
+    /// As [`Client::create_channels`].
+    pub async fn create_channels_with(
+        &self,
+        channels: Vec<NewChannel>,
+        options: &ChannelOptions,
+    ) -> Result<Vec<Result<CreatedChannel, ErrorReply>>, ClientError> {
+        let mut outcomes = Vec::with_capacity(channels.len());
+        for channels in channel_portions(channels) {
+            let request = Request::CreateChannels { channels, options: options.clone() };
+            ask!(self, Target::Any, request, Answer::ChannelsCreated(created) => outcomes.extend(created))?;
+        }
+        Ok(outcomes)
+    }
+
+    /// Returns all nodes and groups with their wanted and actual members. If the answer of the
+    /// first node is outdated, the client asks others. If all answers are outdated,
+    /// [`ClusterInfo::current`] is `false`.
+    ///
+    /// # Errors
+    /// [`ClientError::Unreachable`], [`ClientError::Timeout`].
+    pub async fn cluster(&self) -> Result<ClusterInfo, ClientError> {
+        let known = self.cluster_at(Target::Any).await?;
+        if known.current {
+            return Ok(known);
+        }
+        // Asks all of them at once, so that several dead nodes cause no longer delay than one.
+        let mut asked = JoinSet::new();
+        for node in self.cluster.nodes().into_iter().take(MORE_NODES) {
+            let client = self.clone();
+            asked.spawn(tokio::time::timeout(ANOTHER_NODE, async move {
+                client.cluster_at(Target::Node(node)).await
+            }));
+        }
+        while let Some(answered) = asked.join_next().await {
+            if let Ok(Ok(Ok(info))) = answered
+                && info.current
+            {
+                return Ok(info);
+            }
+        }
+        Ok(known)
+    }
+
+    async fn cluster_at(&self, target: Target) -> Result<ClusterInfo, ClientError> {
+        ask!(self, target, Request::Cluster, Answer::Cluster(info) => *info)
+    }
+
+    /// Moves all replicas off a node. The cluster does this in the background; [`Client::cluster`]
+    /// shows the progress.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] with the reason, for example that too few nodes would remain;
+    /// [`ClientError::Timeout`].
+    pub async fn drain_node(&self, node: NodeId) -> Result<(), ClientError> {
+        self.done(Target::Any, Request::DrainNode { node }).await
+    }
+
+    /// Cancels [`Client::drain_node`]. Replicas that are still on the node stay there, and the
+    /// cluster moves the others back.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] with the reason, for example that the node has no replicas any
+    /// more; [`ClientError::Timeout`].
+    pub async fn keep_node(&self, node: NodeId) -> Result<(), ClientError> {
+        self.done(Target::Any, Request::KeepNode { node }).await
+    }
+
+    /// Moves single votes off a node: in each group where only `node` votes, a replica on another
+    /// node becomes a voter. The cluster does this in the background; [`Client::cluster`] shows the
+    /// progress.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] with the reason; [`ClientError::Timeout`].
+    pub async fn move_votes(&self, node: NodeId) -> Result<(), ClientError> {
+        self.done(Target::Any, Request::MoveVotes { node }).await
+    }
+
+    /// Ends the membership of a node that holds no replicas any more.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] with the reason; [`ClientError::Timeout`].
+    pub async fn forget_node(&self, node: NodeId) -> Result<(), ClientError> {
+        self.done(Target::Any, Request::ForgetNode { node }).await
+    }
+
+    /// Spreads replicas and leaders evenly over the nodes. With `dry_run`, only returns the planned
+    /// steps.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn rebalance(&self, dry_run: bool) -> Result<Balance, ClientError> {
+        let request = Request::Rebalance { dry_run };
+        ask!(self, Target::Any, request, Answer::Balance { replicas, leaders } => Balance { replicas, leaders })
+    }
+
+    /// Sets a cursor of a partition. On return the cursor is durable on a quorum.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::ChannelChanged`], [`ClientError::Timeout`].
+    pub async fn set_cursor(
+        &self,
+        channel: &str,
+        log: LogId,
+        name: &str,
+        offset: Offset,
+    ) -> Result<(), ClientError> {
+        let request = Request::SetCursor { log, name: name.to_owned(), offset: Some(offset) };
+        self.done(leader_of(channel, log), request).await
+    }
+
+    /// Deletes a cursor of a partition. Succeeds if the cursor does not exist.
+    ///
+    /// # Errors
+    /// As [`Client::set_cursor`].
+    pub async fn delete_cursor(&self, channel: &str, log: LogId, name: &str) -> Result<(), ClientError> {
+        let request = Request::SetCursor { log, name: name.to_owned(), offset: None };
+        self.done(leader_of(channel, log), request).await
+    }
+
+    /// Returns the position of a cursor, including every change made before the call. `None` if the
+    /// cursor does not exist.
+    ///
+    /// # Errors
+    /// As [`Client::set_cursor`].
+    pub async fn cursor(&self, channel: &str, log: LogId, name: &str) -> Result<Option<Offset>, ClientError> {
+        let found = self.cursors_of(channel, log, Some(name)).await?;
+        Ok(found.into_iter().find(|cursor| cursor.name == name).map(|cursor| cursor.offset))
+    }
+
+    /// Returns all cursors of a partition, ordered by name.
+    ///
+    /// # Errors
+    /// As [`Client::set_cursor`].
+    pub async fn cursors(&self, channel: &str, log: LogId) -> Result<Vec<CursorInfo>, ClientError> {
+        self.cursors_of(channel, log, None).await
+    }
+
+    async fn cursors_of(
+        &self,
+        channel: &str,
+        log: LogId,
+        name: Option<&str>,
+    ) -> Result<Vec<CursorInfo>, ClientError> {
+        let request = Request::Cursors { log, name: name.map(str::to_owned) };
+        ask!(self, leader_of(channel, log), request, Answer::Cursors(cursors) => cursors)
+    }
+}
+
+/// Splits channels into portions. [`Client::create_channels`] sends each portion as one request.
+#[must_use]
+pub fn channel_portions(channels: Vec<NewChannel>) -> Vec<Vec<NewChannel>> {
+    let mut portions: Vec<Vec<NewChannel>> = Vec::new();
+    let mut bytes = 0;
+    for channel in channels {
+        bytes += channel.name.len();
+        match portions.last_mut() {
+            Some(portion)
+                if portion.len() < CHANNELS_PER_REQUEST_MAX && bytes <= NAME_BYTES_PER_REQUEST_MAX =>
+            {
+                portion.push(channel);
+            }
+            Some(_) | None => {
+                bytes = channel.name.len();
+                portions.push(vec![channel]);
+            }
+        }
+    }
+    portions
+}
+
+/// Position of an appended batch. The batch is durable on a quorum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Appended {
+    /// Offset of the batch's first record.
+    pub base_offset: Offset,
+    /// Offset of the batch's last record.
+    pub last_offset: Offset,
+    /// Chain of the log up to and including the batch.
+    pub chain: Chain,
+}
+
+// Appends existing record batches unchanged, for programs that copy a log. No batching, no
+// producer id, no retries.
+impl Client {
+    /// Appends one record batch. Only base offset and leader epoch change, which the log assigns.
+    /// If the outcome is unknown, the client does not retry: compare the end and the chain of the
+    /// log before you append the batch again.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::ChannelChanged`], [`ClientError::Timeout`]: nothing was appended.
+    /// [`ClientError::MayHaveCommitted`]: the batch may have been appended, or may still be.
+    pub async fn append(&self, channel: &str, log: LogId, batch: Bytes) -> Result<Appended, ClientError> {
+        self.append_with(channel, &Request::Produce { log }, log, batch).await
+    }
+
+    /// Appends one record batch unchanged, if the log ends at `base` with `chain`. So this call can be
+    /// repeated, and the client repeats it after a lost answer. `after` is the chain behind the batch in the
+    /// source, if compaction has removed records of it there.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], for example because the log ends elsewhere;
+    /// [`ClientError::ChannelChanged`]: nothing was appended. [`ClientError::Timeout`]: repeat the call.
+    pub async fn copy(
+        &self,
+        channel: &str,
+        log: LogId,
+        (base, chain, after): (Offset, Chain, Option<Chain>),
+        batch: Bytes,
+    ) -> Result<Appended, ClientError> {
+        self.append_with(channel, &Request::Copy { log, base, chain, after }, log, batch).await
+    }
+
+    async fn append_with(
+        &self,
+        channel: &str,
+        request: &Request,
+        log: LogId,
+        payload: Bytes,
+    ) -> Result<Appended, ClientError> {
+        let call = Call { lane: Lane::Produce, payload, ..self.call_of(leader_of(channel, log), request) };
+        match self.answer(call).await? {
+            (_, Answer::Produced { base_offset, last_offset, chain, .. }) => {
+                Ok(Appended { base_offset, last_offset, chain })
+            }
+            (node, _) => Err(unexpected(node, request)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn channel(name: String) -> NewChannel {
+        NewChannel { name, partitions: 1, replicas: None, segment_bytes: None }
+    }
+
+    /// Regression: `channel create` with many long names sends several requests. If a later one failed, the
+    /// command reported channels of the earlier ones as not created.
+    #[test]
+    fn a_thousand_short_names_are_one_request_and_long_ones_are_split() {
+        let short = (0..1000).map(|number| channel(format!("c-{number}"))).collect();
+        assert_eq!(channel_portions(short).iter().map(Vec::len).collect::<Vec<_>>(), [1000]);
+        let more = (0..1001).map(|number| channel(format!("c-{number}"))).collect();
+        assert_eq!(channel_portions(more).iter().map(Vec::len).collect::<Vec<_>>(), [1000, 1]);
+        let long = (0..300).map(|_| channel("x".repeat(249))).collect();
+        let long = channel_portions(long);
+        assert_eq!((long.len(), long.iter().map(Vec::len).sum::<usize>()), (3, 300));
+        for portion in long {
+            assert_eq!(channel_portions(portion).len(), 1, "a portion is one request");
+        }
+        assert!(channel_portions(Vec::new()).is_empty());
+    }
 }

@@ -40,29 +40,24 @@
 //! their groups ([`Client::consumer_groups`]). A cursor ([`Client::set_cursor`]) stores the position of
 //! one reader.
 
-mod access;
 mod admin;
-mod append;
 mod client;
 mod clock;
 mod cluster;
 mod consumer;
-mod consumers;
 mod dial;
 mod error;
 mod link;
-mod members;
 mod options;
 mod producer;
 mod profile;
 #[cfg(test)]
 mod tests;
 
-pub use append::Appended;
+pub use admin::{Appended, Balance, channel_portions};
 pub use client::Client;
 pub use consumer::{Consumer, Fetched, Start};
 pub use error::{ClientError, Outcome};
-pub use members::{Balance, channel_portions};
 pub use options::{ClientOptions, ConsumerOptions, ProducerOptions};
 pub use producer::{Delivered, Delivery, NewRecord, PartitionSummary, Producer, ProducerSummary};
 pub use profile::{Profile, ProfileNode};

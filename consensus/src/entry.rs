@@ -15,14 +15,10 @@
 //!
 //! Not here: the effect of a command ([`crate::apply`]) and its result ([`crate::outcome`]).
 
-mod access;
-mod change;
 mod consumers;
 mod ends;
-mod error;
 mod log;
 mod meta;
-mod record;
 pub mod settings;
 #[cfg(test)]
 mod tests;
@@ -34,18 +30,17 @@ pub use tidelog_wire::fields::{MalformedField, TEXT_BYTES_MAX};
 use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, RaftIndex, Term, TimestampMs};
 use tidelog_wire::{encode_enum, encode_struct};
 
-pub use access::AccessChange;
-pub use change::ChannelChange;
 pub use consumers::{
     CommittedOffset, ConsumerCommand, ConsumerOffset, METADATA_BYTES_MAX, MembershipChange, Opaque,
 };
 pub(crate) use ends::weight;
 pub use ends::{Beginning, CURSORS_CONTINUED_MAX, ClosedLogs, Ends, LogEnd};
-pub use error::EntryError;
 pub use log::LogCommand;
 pub(crate) use meta::Proposer;
-pub use meta::{ChannelStart, MEMBERS_MAX, MetaCommand, NewChannel, Replication, Want};
-pub use record::NodeRecord;
+pub use meta::{
+    AccessChange, ChannelChange, ChannelStart, MEMBERS_MAX, MetaCommand, NewChannel, NodeRecord, Replication,
+    Want,
+};
 pub use settings::{Setting, Settings};
 
 /// Version of the entry format that this release writes, and the only one it reads.
@@ -286,4 +281,28 @@ pub fn routed_log(context: &[u8]) -> Option<LogId> {
 /// A limit of a list.
 pub(crate) fn items(max: u32) -> usize {
     usize::try_from(max).unwrap_or(usize::MAX)
+}
+
+/// An entry cannot be decoded. Apply stops at it.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[expect(missing_docs, reason = "the messages explain the fields")]
+pub enum EntryError {
+    /// A release with another entry format wrote the entry.
+    #[error(
+        "E1250 group {group}, entry {index} of term {term}: entry version {found}, this release reads {expected}; \
+         apply has stopped there: run a release that knows the version"
+    )]
+    UnknownVersion { group: GroupId, index: RaftIndex, term: Term, found: u16, expected: u16 },
+    /// This release does not know the command.
+    #[error(
+        "E1251 group {group}, entry {index} of term {term}: unknown command kind {found}; apply has stopped there: \
+         run a release that knows the command"
+    )]
+    UnknownKind { group: GroupId, index: RaftIndex, term: Term, found: u8 },
+    /// The bytes are not a valid command.
+    #[error(
+        "E1252 group {group}, entry {index} of term {term}: {what}; apply has stopped there: keep the data \
+         directory, compare the entry with the other replicas', and report it"
+    )]
+    Malformed { group: GroupId, index: RaftIndex, term: Term, what: MalformedField },
 }

@@ -12,7 +12,6 @@
 //! [`embedded`](crate::embedded).
 
 mod adopt;
-mod as_of;
 mod copying;
 pub(crate) mod engine;
 mod sealed_reader;

@@ -8,7 +8,7 @@
 //! - A late answer is not a failure, but another node may lead by now, so the task asks for the
 //!   leader. If the leader is the same, the task keeps waiting: a repeated batch would only arrive
 //!   after the first one.
-//! - If the log has forgotten the producer, the batches get a new producer id ([`forgotten`]).
+//! - If the log has forgotten the producer, the batches get a new producer id.
 //! - If the oldest batch fails permanently, all later ones fail too, because the sequence would
 //!   have a gap. The task first waits for outstanding answers: most say that the node rejected the
 //!   batch. The partition then continues with a new producer id.
@@ -33,7 +33,8 @@ use crate::cluster::CallError;
 use crate::error::{ClientError, Outcome};
 use crate::link::{Lane, Link, LinkError};
 
-mod forgotten;
+/// A log that forgets a producer within this time may also have stored and forgotten its oldest batch.
+const RECENT: Duration = Duration::from_secs(600);
 
 pub(super) struct Task {
     shared: Arc<Shared>,
@@ -487,6 +488,35 @@ enum Setback {
 fn oldest_uncertain(flights: &mut VecDeque<Flight>) {
     if let Some(oldest) = flights.front_mut() {
         oldest.uncertain = true;
+    }
+}
+
+// Continues after the log has forgotten the producer.
+//
+// If the log does not know the producer of the oldest batch, it cannot append any later one. So all
+// batches in flight can begin again at sequence 0, with a new producer id.
+impl Task {
+    /// Whether `reply` to the oldest batch shows that the log has forgotten the producer before that batch.
+    fn may_begin_again(&self, reply: &ErrorReply) -> bool {
+        let is_uncertain = self.flights.front().is_some_and(|oldest| oldest.uncertain);
+        let was_known = self.acknowledged.is_some_and(|at| at.elapsed() < RECENT);
+        matches!(reply.code, ErrorCode::UnknownProducer) && !(is_uncertain && was_known)
+    }
+
+    /// Gives all batches in flight a new producer id.
+    async fn begin_again(&mut self) -> Setback {
+        let Some(oldest) = self.flights.front() else { return Setback::Again(Duration::ZERO) };
+        let (id, epoch) = match self.shared.client.init_producer(oldest.deadline).await {
+            Ok(minted) => minted,
+            Err(error) => return Setback::Final(error),
+        };
+        (self.producer, self.next_sequence) = (Some((id, epoch)), 0);
+        for flight in &mut self.flights {
+            flight.batch =
+                flight.batch.with_producer(ProducerStamp { id, epoch, first_sequence: self.next_sequence });
+            self.next_sequence = sequence_after(self.next_sequence, flight.batch.count());
+        }
+        Setback::Again(Duration::ZERO)
     }
 }
 

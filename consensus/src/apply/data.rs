@@ -16,7 +16,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `opening`, `appends` | logs are opened and closed; batches are appended |
+//! | `appends` | batches are appended |
 //! | `log_commands` | all other changes of one log |
 //! | `marks` | cursors and other positions in a log |
 //! | `consumers` | offsets of consumer groups |
@@ -33,7 +33,6 @@ pub(super) mod encoding;
 pub(super) mod expiry;
 mod log_commands;
 pub(super) mod marks;
-mod opening;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -41,21 +40,23 @@ use std::sync::Arc;
 
 pub(super) use appends::Append;
 use tidelog_engine::log::{LogError, LogWriter, SyncJob};
-use tidelog_engine::replica::{Checkpoint, Engine, EntryId, LogCheckpoint, LogToOpen, ProducerTable};
+use tidelog_engine::replica::{
+    Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, LogState, LogToOpen, ProducerTable,
+};
 use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, Offset, Partition, TimestampMs};
 
 use super::early_syncs::{EarlySync, Unsynced};
 use super::error::ApplyError;
 use super::readers::LogReaders;
 use super::recent_ends::RecentEnds;
-use crate::entry::{Command, Ends, MalformedField};
+use crate::entry::{CURSORS_CONTINUED_MAX, Command, Ends, LogEnd, MalformedField, OpenLog, items};
 use crate::invariants::{GroupInvariant, at_most, equal};
 use crate::outcome::{Outcome, Refusal};
 use closed::ClosedGenerations;
 use consumers::ConsumerGroups;
-use encoding::DataState;
+use encoding::{DataState, LOGS_PER_GROUP_MAX};
 use expiry::{Expiry, expire_before};
-use marks::{Marks, SharedMarks};
+use marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks, SharedMarks};
 
 /// The logs of a closed machine, each with the ranges that it knew to be damaged on this node.
 pub(super) type ClosedLogs = BTreeMap<LogId, Vec<Range<Offset>>>;
@@ -72,6 +73,11 @@ pub(super) fn with_damage(mut checkpoint: Checkpoint, closed: &ClosedLogs) -> Ch
         log.damage.extend(missing);
     }
     checkpoint
+}
+
+fn leader_epoch(config: LogConfig, at: EntryId) -> Option<LeaderEpoch> {
+    let term = i32::try_from(at.term.get()).ok()?;
+    config.epoch_base.checked_add(term).map(LeaderEpoch)
 }
 
 /// More bytes than a quick task may write to one log.
@@ -346,6 +352,75 @@ pub(super) enum RestoreError {
     State(MalformedField),
     /// A log does not open.
     Apply(ApplyError),
+}
+
+// Opens and closes the logs of a data group.
+//
+// Both are idempotent, and a closed log never opens again. A closed log leaves its end offset and
+// the names of its cursors (`LogEnd`). The catalogue passes them to the name's next generation,
+// whose log may be on another group.
+impl DataMachine {
+    fn open_logs(&mut self, logs: &[OpenLog]) -> Result<Outcome, ApplyError> {
+        // A generation with open logs is not closed, however old it is. So it can get more partitions.
+        let is_new = |open: &&OpenLog| !self.is_open(open.log) && self.closed(open.log.generation).is_none();
+        let new: BTreeMap<LogId, &OpenLog> =
+            logs.iter().filter(is_new).map(|open| (open.log, open)).collect();
+        let all = self.logs.len() + new.len();
+        if u32::try_from(all).is_ok_and(|all| all > LOGS_PER_GROUP_MAX) {
+            return Ok(Outcome::Refused(Refusal::TooManyLogs { max: LOGS_PER_GROUP_MAX }));
+        }
+        for (log, open) in new {
+            let state = LogState { chain: open.chain, ..LogState::beginning_at(open.begin.offset) };
+            let config = LogConfig { segment_bytes: open.segment_bytes, epoch_base: open.epoch_base };
+            let (writer, _) = self
+                .engine
+                .open_log(log, config, Some(&state))
+                .map_err(|source| self.cannot(log, "open the log", source))?;
+            let space = items(CURSORS_PER_GROUP_MAX).saturating_sub(self.cursors);
+            let names = open.begin.cursors.iter().take(space.min(items(CURSORS_PER_LOG_MAX)));
+            let cursors = names.map(|name| (name.clone(), open.begin.offset)).collect();
+            let marks = Marks { cursors, ..Marks::default() };
+            self.admit(log, writer, (ProducerTable::new(), TimestampMs(0)), marks);
+        }
+        Ok(Outcome::LogsOpened)
+    }
+
+    /// The leader epoch of the closing entry is the highest one that the closed logs can have,
+    /// because terms never decrease along a raft log.
+    fn close_logs(&mut self, at: EntryId, generations: &[Generation]) -> Result<Outcome, ApplyError> {
+        for generation in generations {
+            let logs: Vec<LogId> = self.logs_of(*generation).collect();
+            let mut last_epoch = LeaderEpoch(0);
+            let (mut ends, mut space) = (Ends::new(), CURSORS_CONTINUED_MAX);
+            for log in logs {
+                self.readers.remove(log);
+                if let Some(opened) = self.logs.remove(&log) {
+                    let end = opened.end(space);
+                    space -= end.cursors.len();
+                    ends.insert(log.partition, end);
+                    self.uncount_cursors(at, opened.marks.read(|marks| marks.cursors.len()))?;
+                    self.expiring.remove(&log);
+                    let epoch = leader_epoch(opened.writer.config(), at).unwrap_or(LeaderEpoch(i32::MAX));
+                    last_epoch = last_epoch.max(epoch);
+                    self.leaving.insert(log);
+                }
+            }
+            self.closed.close(*generation, last_epoch);
+            // Without an entry, a log ended where it began: at offset 0.
+            if ends.values().any(|end| *end != LogEnd::default()) {
+                self.ends.insert(*generation, ends);
+            }
+        }
+        Ok(Outcome::LogsClosed)
+    }
+}
+
+impl OpenedLog {
+    /// The end of the log, with at most `cursors_max` cursors.
+    fn end(&self, cursors_max: usize) -> LogEnd {
+        let cursors = self.marks.read(|marks| marks.cursors.keys().take(cursors_max).cloned().collect());
+        LogEnd { offset: self.writer.state().end, cursors }
+    }
 }
 
 #[cfg(test)]

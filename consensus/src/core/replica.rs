@@ -8,7 +8,7 @@
 //!
 //! | file | content |
 //! |---|---|
-//! | `raft_node`, `change` | raft, with members, clock and settings; changes of the members |
+//! | `raft_node` | raft, with members, clock and settings; changes of the members |
 //! | `timeouts` | the only place that sets election timeouts |
 //! | `proposals`, `tokens`, `reads` | proposals for raft; open proposals and reads |
 //! | `ready` | turns raft's output into effects; **decides which message may leave when** |
@@ -17,7 +17,6 @@
 //! | `hibernation`, `pace` | idle groups; slow disks and lagging followers |
 //! | `leader_transfer` | planned transfer of leadership |
 
-mod change;
 mod damage;
 mod exports;
 mod hibernation;

@@ -4,13 +4,14 @@
 //! proposal was committed. A command that allocates an id names what it expects, so a repeat
 //! allocates nothing: a new group names its id, a new replica names its node.
 
+use tidelog_wire::access::{Acl, UserKeys};
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
-use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, NodeId, Offset, RaftIndex, ReplicaId};
+use tidelog_wire::ids::{
+    BootEpoch, ChannelUuid, Generation, GroupId, Incarnation, NodeId, Offset, RaftIndex, ReplicaId,
+};
 use tidelog_wire::{encode_enum, encode_struct};
 
-use super::{
-    AccessChange, Beginning, ChannelChange, ClosedLogs, LOGS_PER_ENTRY_MAX, NodeRecord, Setting, Settings,
-};
+use super::{Beginning, ClosedLogs, LOGS_PER_ENTRY_MAX, Setting, Settings};
 use Proposer::{Leader, Member, Subject};
 
 /// Maximum number of members of a group, in a report and in a creation.
@@ -200,3 +201,71 @@ impl Field for Replication {
         from.get(field).map(Self::from_number)
     }
 }
+
+encode_enum! {
+    /// What changes in the access to the cluster. A repeated change has no further effect.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[expect(missing_docs, reason = "the comments of the changes explain the fields")]
+    pub enum AccessChange {
+        /// Adds a user, or changes the password of an existing one.
+        1 = SetUser { name: String, keys: UserKeys },
+        /// Removes a user and the rules for this user alone. A missing user is not an error.
+        2 = RemoveUser { name: String },
+        /// Allows a principal more operations on a resource.
+        3 = Allow(rule: Acl),
+        /// Takes operations away from a rule. A missing rule is not an error.
+        4 = Withdraw(rule: Acl),
+    }
+}
+
+encode_enum! {
+    /// What changes in a channel. A repeated change has no further effect.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[expect(missing_docs, reason = "the comments of the changes explain the fields")]
+    pub enum ChannelChange {
+        /// New settings. Those in `reset` get their defaults back, unless `set` has them.
+        1 = Settings { set: Settings, reset: Vec<Setting> as list Setting::ALL.len() },
+        /// More partitions: their new number.
+        2 = Partitions { count: u32 },
+    }
+}
+
+/// The identity and addresses of a node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeRecord {
+    /// The node.
+    pub node: NodeId,
+    /// The incarnation of its data directory.
+    pub incarnation: Incarnation,
+    /// Counts the starts of the node. The catalogue refuses a record with a lower boot epoch than
+    /// it knows.
+    pub boot_epoch: BootEpoch,
+    /// Chosen at random by the process. Distinguishes two processes that report the same boot
+    /// epoch.
+    pub session: u64,
+    /// Address of the native protocol, `host:port`.
+    pub native: String,
+    /// Address of the Kafka protocol, if the node serves it.
+    pub kafka: Option<String>,
+    /// Address of the admin HTTP server.
+    pub admin: String,
+    /// Address for other nodes.
+    pub peer: String,
+    /// Release that the node runs.
+    pub version: String,
+    /// The newest apply version that this release supports, see [`crate::apply::APPLY_VERSION`].
+    pub apply_version_max: u16,
+}
+
+encode_struct!(NodeRecord {
+    node,
+    incarnation,
+    boot_epoch,
+    session,
+    native,
+    kafka,
+    admin,
+    peer,
+    version,
+    apply_version_max,
+});

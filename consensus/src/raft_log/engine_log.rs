@@ -14,7 +14,7 @@
 //! - raft-engine records only in memory that a group was cleared, and may lose that if the disk is
 //!   full. So a cleared group stores a first kept index of 0, and its other values are overwritten.
 //! - raft-engine cannot read past a batch whose header or items are damaged. So each checkpoint writes a
-//!   summary of all groups, and the log can begin after such damage (`summary`, `damaged_batches`).
+//!   summary of all groups, and the log can begin after such damage (`write_summary`, `damaged_batches`).
 //! - raft-engine does not compress, because record batches are already compressed. Files are small
 //!   and reused. Some are filled with zeros in advance, so that a sync does not change a file's
 //!   block map.
@@ -22,9 +22,6 @@
 //! Not here: when to compact and purge (`crate::runtime`).
 
 pub(super) mod damaged_batches;
-mod first_files;
-mod opening;
-mod summary;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -36,20 +33,21 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use protobuf::Message;
 use raft::eraftpb::{Entry, HardState};
 use raft_engine::env::{DefaultFileSystem, FileSystem};
+use raft_engine::internals::LogQueue;
 use raft_engine::{Command, Engine, LogBatch, MessageExt};
 use tidelog_engine::replica::EntryId;
-use tidelog_engine::storage::{Storage, bytes_below, create_dir_durably, parent};
-use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
+use tidelog_engine::storage::{OpenMode, Position, Storage, bytes_below, create_dir_durably, parent};
+use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
 
-use super::engine_error::{disk_error, engine_error};
+use super::engine_error::{disk_error, engine_error, opening_panic};
 use super::engine_options::EngineLogOptions;
 use super::left_files::{remove_passed_over, remove_unbegun};
-use super::torn_tail::SummaryMark;
+use super::torn_tail::{FileNumber, Queue, SummaryMark};
 use super::values::{
-    decode_hard_state, decode_index, decode_install_mark, decode_replica, encode_hard_state, encode_index,
-    encode_install_mark, encode_replica, load_entries, span_after,
+    decode_entry_ids, decode_hard_state, decode_index, decode_install_mark, decode_replica, encode_entry_ids,
+    encode_hard_state, encode_index, encode_install_mark, encode_replica, load_entries, span_after,
 };
-use super::watched_files::WatchedFiles;
+use super::watched_files::{Opening, WatchedFiles};
 use super::{GroupLog, GroupWrite, InstallChange, InstallMark, RaftLog, RaftLogError, Span, SyncPolicy};
 
 const HARD_STATE: &[u8] = b"hard-state";
@@ -65,6 +63,16 @@ const REPLICA: &[u8] = b"replica";
 const NO_GROUP: u64 = u64::MAX;
 const OPENED: &[u8] = b"opened";
 const NO_ENTRIES: RaftIndex = RaftIndex::ZERO;
+/// The log reaches at least this entry.
+const LAST: &[u8] = b"last";
+/// The first entry of each write that replaced entries, the oldest first.
+const OVERWRITES: &[u8] = b"overwrites";
+/// Most overwrites that a group remembers. Each needs a change of its leader.
+const OVERWRITES_MAX: usize = 16;
+/// The key of the last item in a summary.
+const SUMMARY: &[u8] = b"summary";
+/// Most files that get an empty batch in one opening.
+const REPEATS_MAX: usize = 64;
 
 struct Entries;
 
@@ -142,7 +150,7 @@ impl<F: FileSystem + 'static> EngineLog<F> {
         policy.run(dir, &mut || storage.sync_dir(dir)).map_err(at("sync the directory"))?;
         let mark = SummaryMark::of(storage.as_ref(), dir, options.secret)
             .map_err(at("read or write summary-mark"))?;
-        let engine = opening::open(files, &storage, (dir, options, mark), &policy)?;
+        let engine = open_engine(files, &storage, (dir, options, mark), &policy)?;
         let dir = dir.to_path_buf();
         let log = Self { engine, storage, dir, mark, turn: Mutex::new(()), purges: Mutex::new(0) };
         log.compact_again()?;
@@ -489,4 +497,193 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
 
 fn decode_optional_mark(bytes: &[u8]) -> Option<Option<InstallMark>> {
     if bytes == NO_MARK { Some(None) } else { decode_install_mark(bytes).map(Some) }
+}
+
+// The first remaining file of each queue. Older files were deleted by a purge.
+//
+// Their numbers are stored in the log, because a start may find purged files under their old
+// names.
+
+/// The key of the stored number.
+const fn first_file_key(queue: Queue) -> &'static [u8] {
+    match queue {
+        Queue::Append => b"first-raftlog",
+        Queue::Rewrite => b"first-rewrite",
+    }
+}
+
+impl<F: FileSystem + 'static> EngineLog<F> {
+    /// Number of the first file after the last purge. All files before it were purged.
+    fn first_file_left(&self, queue: Queue) -> Option<FileNumber> {
+        let number = decode_index(&self.engine.get(NO_GROUP, first_file_key(queue))?)?;
+        Some(FileNumber(number.get()))
+    }
+
+    /// The first file of each queue now.
+    fn first_files(&self) -> [(Queue, FileNumber); 2] {
+        let queues = [(Queue::Append, LogQueue::Append), (Queue::Rewrite, LogQueue::Rewrite)];
+        queues.map(|(queue, known)| (queue, FileNumber(self.engine.file_span(known).0)))
+    }
+
+    /// Stores the first files if a purge has changed them. Not synced: without the record some
+    /// unneeded files remain.
+    fn note_first_files(&self, before: [(Queue, FileNumber); 2]) -> Result<(), RaftLogError> {
+        let mut batch = LogBatch::default();
+        let now = self.first_files().into_iter().zip(before);
+        for ((queue, first), _) in now.filter(|(now, before)| now != before) {
+            let number = encode_index(RaftIndex(first.0));
+            batch
+                .put(NO_GROUP, first_file_key(queue).to_vec(), number)
+                .map_err(|error| self.failed("prepare a batch", error))?;
+        }
+        let _turn = self.turn();
+        if batch.is_empty() { Ok(()) } else { self.commit(&mut batch, false) }
+    }
+
+    /// After a kill, purged files may be in use again. Then they count like all others.
+    fn lower_first_files(&self) -> Result<(), RaftLogError> {
+        let noted =
+            |(queue, first)| (queue, self.first_file_left(queue).map_or(first, |left| left.max(first)));
+        self.note_first_files(self.first_files().map(noted))
+    }
+}
+
+// The summary: one batch that repeats all values of all groups, and says where each log ends.
+//
+// 1. After each checkpoint, the log is synced.
+// 2. The summary follows at once. So wherever a start finds it, all bytes before it were synced.
+//
+// A summary and the batches after it need no older batch, except for the entries. So the loss of older
+// batches costs only entries, and two values reveal it. The batch that changes the entries changes them too.
+// - `last` shows that the end of a log is missing. It never exceeds the true end.
+// - `overwrites` shows that replaced entries have returned, because the batch that replaced them is missing.
+//
+// Not here: the removal of batches that raft-engine cannot read (`super::damaged_batches`).
+impl<F: FileSystem + 'static> EngineLog<F> {
+    /// Syncs the log, and writes a summary.
+    fn write_summary(&self) -> Result<(), RaftLogError> {
+        let _turn = self.turn();
+        self.write_marker()?;
+        let mut batch = self.summary().map_err(|error| self.failed("prepare a batch", error))?;
+        self.commit(&mut batch, true)
+    }
+
+    fn summary(&self) -> raft_engine::Result<LogBatch> {
+        let mut batch = LogBatch::default();
+        for group in self.groups() {
+            for key in [HARD_STATE, INSTALL, FIRST_KEPT, REPLICA, OVERWRITES] {
+                if let Some(value) = self.engine.get(group.get(), key) {
+                    batch.put(group.get(), key.to_vec(), value)?;
+                }
+            }
+            let last = self.lost_end(group).or_else(|| Some(self.span(group)?.last));
+            batch.put(group.get(), LAST.to_vec(), encode_index(last.unwrap_or(NO_ENTRIES)))?;
+        }
+        batch.put(NO_GROUP, SUMMARY.to_vec(), self.mark.0.unwrap_or_default().to_vec())?;
+        Ok(batch)
+    }
+
+    /// The last entry of `group`, if the files no longer have it.
+    fn lost_end(&self, group: GroupId) -> Option<RaftIndex> {
+        let last = decode_index(&self.engine.get(group.get(), LAST)?)?;
+        (last > self.span(group).map_or(NO_ENTRIES, |span| span.last)).then_some(last)
+    }
+
+    /// Checks that no entry of `group` is one that a later write has replaced.
+    fn check_overwrites(&self, group: GroupId) -> Result<(), RaftLogError> {
+        let Some(span) = self.span(group) else { return Ok(()) };
+        for EntryId { index, term } in self.value(group, OVERWRITES, decode_entry_ids)?.unwrap_or_default() {
+            // An entry that cannot be read is reported by the caller.
+            let Ok(found) = self.entry(group, index.max(span.first)) else { continue };
+            if found.term < term.get() || (found.index == index.get() && found.term != term.get()) {
+                let place = format!("group {group}, entry {}", found.index);
+                return Err(self.damaged(place, format!("term {term}"), format!("term {}", found.term)));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds what `write` changes about the end of a log with the entries `held`. Call it before the
+    /// entries are added. `changed` has the overwrites that earlier writes of the batch have changed.
+    fn note_changed_end(
+        &self,
+        batch: &mut LogBatch,
+        write: &GroupWrite,
+        held: Option<Span>,
+        changed: &mut BTreeMap<GroupId, Vec<EntryId>>,
+    ) -> raft_engine::Result<()> {
+        let region = write.group.get();
+        let replacing =
+            write.entries.first().filter(|first| held.is_some_and(|held| first.index <= held.last.get()));
+        if write.clear || replacing.is_some() {
+            let stored =
+                || self.value(write.group, OVERWRITES, decode_entry_ids).ok().flatten().unwrap_or_default();
+            let all = changed.entry(write.group).or_insert_with(stored);
+            all.retain(|old| replacing.is_some_and(|new| old.index.get() < new.index));
+            all.extend(replacing.map(|new| EntryId { index: RaftIndex(new.index), term: Term(new.term) }));
+            all.drain(..all.len().saturating_sub(OVERWRITES_MAX));
+            batch.put(region, OVERWRITES.to_vec(), encode_entry_ids(all))?;
+        }
+        let last = match write.entries.last().map(|entry| RaftIndex(entry.index)) {
+            Some(last) if held.is_none_or(|held| last < held.last) => last,
+            None if write.clear => NO_ENTRIES,
+            Some(_) | None => return Ok(()),
+        };
+        if let Some(lost) = self.lost_end(write.group).filter(|_| held.is_none() && !write.clear) {
+            // The entries before the lost ones do not connect to the new ones.
+            batch.add_command(region, Command::Compact { index: lost.get() });
+        }
+        batch.put(region, LAST.to_vec(), encode_index(last))
+    }
+}
+
+// Opens raft-engine, and keeps it from cutting synced data.
+//
+// raft-engine verifies the entries of the last batch in each file, and cuts the batch if they are
+// damaged. In a file that was synced, that is refused (`crate::raft_log::torn_tail`), so the opening
+// fails. If the batch still says which entries it has, an empty batch is appended to the file, and the
+// opening is repeated. Then only these entries are damaged, like any others, and not the whole log.
+
+/// Opens the files in `dir`.
+fn open_engine<F: FileSystem + 'static>(
+    files: F,
+    storage: &Arc<dyn Storage>,
+    (dir, options, mark): (&Path, EngineLogOptions, SummaryMark),
+    policy: &Arc<dyn SyncPolicy>,
+) -> Result<Engine<WatchedFiles<F>>, RaftLogError> {
+    let at = |action| move |source| disk_error(dir, action, source);
+    let (files, mut repeats) = (Arc::new(files), 0..REPEATS_MAX);
+    loop {
+        let opening = Arc::new(Opening::of(storage.as_ref(), dir, mark).map_err(at("list the directory"))?);
+        let (storage, policy) = (Arc::clone(storage), Arc::clone(policy));
+        let watched =
+            WatchedFiles::new(Arc::clone(&files), Arc::clone(&storage), policy, Arc::clone(&opening))
+                .map_err(at("start a thread"))?;
+        let config = options.config(dir)?;
+        let opened = catch_unwind(AssertUnwindSafe(|| {
+            let engine = Engine::open_with_file_system(config, Arc::new(watched))?;
+            if options.prefill_bytes > 0 && engine.is_empty() {
+                // The first file was created empty. Continue with one that is filled with zeros.
+                engine.purge_manager().must_purge_all_stale();
+            }
+            Ok(engine)
+        }));
+        let Some(lost) = opening.lost() else {
+            let engine = opened
+                .map_err(|panic| opening_panic(dir, panic.as_ref()))?
+                .map_err(|error| engine_error(dir, "open the raft log", error))?;
+            opening.is_done();
+            return Ok(engine);
+        };
+        drop(opened);
+        let Some((end, empty)) = lost.empty_batch.filter(|_| repeats.next().is_some()) else {
+            let (path, place) = (dir.to_path_buf(), "open the raft log".to_owned());
+            let expected = "data that was synced".to_owned();
+            return Err(RaftLogError::Damaged { path, place, expected, found: lost.found });
+        };
+        tracing::warn!("{}; only the entries of this batch are damaged", lost.found);
+        // The next opening syncs the file.
+        let file = storage.open(&lost.path, OpenMode::ReadWrite);
+        file.and_then(|file| file.write_at(Position(end), &[&empty])).map_err(at("append a batch"))?;
+    }
 }

@@ -15,13 +15,11 @@
 //! | `peers` | passes messages between the raft thread and the transport |
 //! | `recent_peers` | prevents two machines from using one node id |
 //! | `member_state` | what the node remembers of confirmations, views and readiness |
-//! | `echo` | measures round-trip times |
 //!
 //! Not here: connections (`crate::transport`), and where replicas belong (`crate::placement`).
 
 pub(super) mod cluster_time;
 pub(super) mod confirmation;
-mod echo;
 pub(super) mod lost_replicas;
 pub(super) mod member_state;
 pub(super) mod membership;

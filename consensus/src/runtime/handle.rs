@@ -11,7 +11,6 @@
 
 mod archive;
 mod files;
-mod reads;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -45,7 +44,12 @@ use crate::core::{GroupStatus, Input, Proposal, ProposeError, Token};
 use crate::entry::{self, Command};
 use crate::metrics::NodeMetrics;
 use crate::outcome::Outcome;
-use crate::transport::Network;
+use crate::transport::{Network, TransportError};
+
+/// First and longest wait for the answer to a read-index round. Then the round is repeated.
+const READ_ROUND: (Duration, Duration) = (Duration::from_millis(150), Duration::from_millis(1_200));
+/// Pause before a read is repeated.
+const READ_PAUSE: Duration = Duration::from_millis(10);
 
 /// A running node. Clones refer to the same node.
 #[derive(Clone, Debug)]
@@ -500,5 +504,101 @@ impl Drop for Waiting {
         if !self.is_over && self.shared.waiters.leave(self.token) {
             self.shared.inbox.push_input(Input::Forget { group: self.group, tokens: vec![self.token] });
         }
+    }
+}
+
+// Linearizable reads: the index that a read needs, and the wait until it is applied.
+impl NodeHandle {
+    /// The index that this node must have applied before it reads. The read then sees everything
+    /// that was acknowledged before this call.
+    ///
+    /// # Errors
+    /// [`ProposeError`]. A read never changes anything.
+    pub async fn read_index(&self, group: GroupId, within: Duration) -> Result<RaftIndex, ProposeError> {
+        let attempts = async {
+            let mut round = READ_ROUND.0;
+            loop {
+                let waiting = self.enter(group, 0, |token| Input::ReadIndex { group, token })?;
+                match waiting.told(round).await {
+                    Told::ReadIndex(index) => return Ok(index),
+                    // The round may be lost, or the network may need longer.
+                    Told::Failed(ProposeError::MayHaveCommitted { .. }) => {
+                        round = round.saturating_mul(2).min(READ_ROUND.1);
+                        self.shared.executor.sleep(READ_PAUSE).await;
+                    }
+                    // The leader may be new: try again.
+                    Told::Failed(
+                        ProposeError::NotReady { .. }
+                        | ProposeError::Busy { .. }
+                        | ProposeError::Superseded { .. }
+                        | ProposeError::NoLeader { .. },
+                    )
+                    | Told::Outcome(_) => self.shared.executor.sleep(READ_PAUSE).await,
+                    Told::Failed(
+                        error @ (ProposeError::NotLeader { .. }
+                        | ProposeError::TooLarge { .. }
+                        | ProposeError::Members { .. }
+                        | ProposeError::DiskFull { .. }
+                        | ProposeError::Stopping),
+                    ) => return Err(error),
+                }
+            }
+        };
+        let read = self.shared.executor.timeout(within, attempts);
+        read.await.unwrap_or(Err(ProposeError::NotReady { group }))
+    }
+
+    /// Returns once this node has applied entry `index` of `group`.
+    ///
+    /// # Errors
+    /// - [`ProposeError::NotReady`]: the entry was not applied within `within`, or this node has no
+    ///   running replica of the group.
+    /// - [`ProposeError::Stopping`]: the node is stopping.
+    pub async fn wait_applied(
+        &self,
+        group: GroupId,
+        index: RaftIndex,
+        within: Duration,
+    ) -> Result<(), ProposeError> {
+        let mut applied = self.shared.board.watch_applied(group).ok_or(ProposeError::NotReady { group })?;
+        let has_applied = async {
+            tokio::select! {
+                biased;
+                reached = applied.wait_for(|applied| *applied >= index) => reached.is_ok(),
+                () = self.halted(group) => false,
+            }
+        };
+        match self.shared.executor.timeout(within, has_applied).await {
+            Ok(true) => Ok(()),
+            Ok(false) if self.shared.board.is_stopping() => Err(ProposeError::Stopping),
+            Ok(false) | Err(_) => Err(ProposeError::NotReady { group }),
+        }
+    }
+
+    /// Returns once this node's replica of `group` is halted. It then applies nothing more.
+    async fn halted(&self, group: GroupId) {
+        let mut statuses = self.watch_statuses();
+        let halted = |status: &Arc<GroupStatus>| status.group == group && status.halted.is_some();
+        // An error means that the node has ended, and all its replicas with it.
+        drop(statuses.wait_for(|shown| shown.iter().any(halted)).await);
+    }
+}
+
+// Measures the round-trip time to another node.
+impl NodeHandle {
+    /// Sends `payload` to another node and back. Returns the round-trip time.
+    ///
+    /// # Errors
+    /// [`TransportError`]: the payload did not come back.
+    pub async fn echo(
+        &self,
+        peer: NodeId,
+        payload: &[u8],
+        within: Duration,
+    ) -> Result<Duration, TransportError> {
+        let transport = self.transport().ok_or(TransportError::UnknownNode { node: peer })?;
+        let begun = self.shared.clock.now();
+        transport.echo(peer, payload, within).await?;
+        Ok(self.shared.clock.now().saturating_sub(begun))
     }
 }

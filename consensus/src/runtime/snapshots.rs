@@ -1,9 +1,9 @@
 //! Snapshots in the runtime: exported, fetched and installed on other threads than the raft thread.
 //!
-//! - **Export** (`exporting`): a blocking thread lists the files of the newest checkpoint in a
+//! - **Export**: a blocking thread lists the files of the newest checkpoint in a
 //!   manifest. If that checkpoint is too old, it first requests a newer one. A pin keeps the files
 //!   until no node has fetched them for a while.
-//! - **Fetch** (`fetching`): one at a time for each group, on a blocking thread. It waits for the
+//! - **Fetch**: one at a time for each group, on a blocking thread. It waits for the
 //!   network and writes to staging. Any connected node may send the files. New snapshot metadata
 //!   ends an older fetch. Files that are used in place stay pinned until the snapshot is installed,
 //!   or until the core no longer needs it.
@@ -11,28 +11,26 @@
 //!   continues it if the raft log has an install mark. If the disk prevented it, it continues when
 //!   the replica restarts (`super::replicas::resuming`).
 //! - **Repair** (`repair`): the same for a replica that has all entries but has lost some segments.
-//! - **Cleanup** (`sweeping`): the staged files of a cancelled fetch are removed after a while.
+//! - **Cleanup**: the staged files of a cancelled fetch are removed after a while.
 //!
 //! When the node ends, the fetches end first, so that no thread accesses the data directory
 //! afterwards.
 //!
 //! Not here: manifests, staging, and the steps of the installation (`crate::snapshot`).
 
-mod exporting;
-mod fetching;
 pub(super) mod repair;
-mod sweeping;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_engine::directory::Clock;
-use tidelog_engine::replica::{Checkpoint, Engine, Pin};
-use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex};
+use tidelog_engine::replica::{Checkpoint, Engine, LogCheckpoint, Pin};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
 use tokio::sync::oneshot;
 
 use super::executor::{Executor, is_running};
@@ -40,16 +38,23 @@ use super::fatal::Fatal;
 use super::replicas::error::ReplicaError;
 use super::threads::apply_queue::{ApplyBox, ApplyInput};
 use super::threads::inbox::Inbox;
-use crate::core::{ExportRequest, FetchSnapshot, Input, InstallSnapshot};
+use crate::core::{ExportRequest, FetchSnapshot, Input, InstallSnapshot, Staged};
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
 use crate::metrics::NodeMetrics;
 use crate::raft_log::{RaftLog, RaftLogError};
 use crate::snapshot::{
-    ExportLimits, Exports, SnapshotError, SnapshotPart, SnapshotRequest, finish_repair, install,
-    staged_groups,
+    Ended, ExportLimits, Exports, FetchLimits, Fetcher, Next, SnapshotError, SnapshotPart, SnapshotRequest,
+    StagedSnapshot, are_in_place, build_manifest, discard_staged, finish_repair, install, staged_groups,
 };
 use crate::transport::{BulkObject, BulkSource, Network, ServeError};
+
+/// How long an export waits for a new checkpoint.
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(30);
+/// How long staged files are kept although no fetch needs them.
+const KEPT: Duration = Duration::from_secs(600);
+/// Pause before the next attempt, multiplied by the number of rounds without a byte.
+const FETCH_PAUSE: Duration = Duration::from_millis(200);
 
 /// Groups whose next checkpoint must be exported: the entry that it must include, and since when
 /// the export waits.
@@ -368,6 +373,289 @@ fn finish_install(
     };
     let request = InstallSnapshot { group, mark, hard_state: log.hard_state };
     switch(engine, raft_log, &request, &before).map(|_| true)
+}
+
+// Exports the newest checkpoint for followers. If it is too old, requests a newer one first.
+//
+// A snapshot must include its receiver as a member. So the core names an entry that the checkpoint
+// must include. If the newest checkpoint is older, a new one is requested, and exported as soon as
+// it is durable. The request is repeated about every second and dropped after 30 s. If a follower
+// still needs the snapshot, the core requests it again.
+impl SnapshotManager {
+    /// Exports the group's newest checkpoint, or requests a newer one.
+    fn export(self: &Arc<Self>, request: ExportRequest) {
+        let ExportRequest { group, at_least } = request;
+        // The core repeats its request every few seconds. Listing thousands of files takes longer.
+        if !locked(&self.exporting).insert(group) {
+            return;
+        }
+        let offered = self.offer(group, at_least);
+        locked(&self.exporting).remove(&group);
+        match offered {
+            Ok(true) => drop(locked(&self.wanted_exports).remove(&group)),
+            Ok(false) => {
+                locked(&self.wanted_exports).insert(group, (at_least, None));
+                self.apply.push(ApplyInput::CheckpointSoon(vec![group]));
+            }
+            Err(reason) => {
+                tracing::warn!(%group, "a follower needs a snapshot, but none can be exported: {reason}");
+            }
+        }
+    }
+
+    /// Exports the group's newest checkpoint for a peer that has requested it. If it is not new
+    /// enough, requests a newer one and returns an error.
+    fn offer_newest(&self, group: GroupId, at_least: RaftIndex) -> Result<(), ReplicaError> {
+        if !self.offer(group, at_least)? {
+            self.apply.push(ApplyInput::CheckpointSoon(vec![group]));
+            return Err(unavailable(group, "a newer checkpoint is being written"));
+        }
+        Ok(())
+    }
+
+    /// Called when a checkpoint of the group is durable. Exports it if an export waits for it.
+    pub(in crate::runtime) fn checkpointed(self: &Arc<Self>, group: GroupId) {
+        let wanted = locked(&self.wanted_exports).remove(&group);
+        if let Some((at_least, _)) = wanted {
+            self.spawn(move |snapshots| async move { snapshots.export(ExportRequest { group, at_least }) });
+        }
+    }
+
+    /// Repeats the requests for checkpoints, and drops those that have waited too long.
+    fn remind(&self, now: Duration) {
+        let mut wanted = locked(&self.wanted_exports);
+        wanted.retain(|_, (_, since)| now.saturating_sub(*since.get_or_insert(now)) < EXPORT_TIMEOUT);
+        if !wanted.is_empty() {
+            self.apply.push(ApplyInput::CheckpointSoon(wanted.keys().copied().collect()));
+        }
+    }
+
+    /// Exports the newest checkpoint. Returns false if it does not include the entry `at_least`.
+    fn offer(&self, group: GroupId, at_least: RaftIndex) -> Result<bool, ReplicaError> {
+        let Some(Open { engine, exports, .. }) = self.files() else { return Ok(true) };
+        let loaded = engine.load_checkpoint(group)?;
+        let checkpoint = loaded.ok_or_else(|| unavailable(group, "there is no checkpoint"))?.newest;
+        if checkpoint.applied.index < at_least {
+            return Ok(false);
+        }
+        // From now on, a trim cannot delete a file that is about to be listed.
+        let pin = engine.pin_checkpoint(&checkpoint);
+        let cluster = engine.identity().cluster;
+        let build = || build_manifest(engine.storage().as_ref(), engine.dir(), cluster, &checkpoint);
+        let mut examined = BTreeSet::new();
+        let manifest = loop {
+            match build() {
+                // Its frames may be whole, and only the header, the index or the footer damaged.
+                Err(SnapshotError::NotExportable { log, base, .. })
+                    if examined.insert((log, base)) && engine.look_again(log, base) => {}
+                built => break built?,
+            }
+        };
+        let offer = exports.offer(manifest, Arc::new(pin));
+        let offer = offer.ok_or_else(|| unavailable(group, "the limit for exported snapshots is reached"))?;
+        tracing::info!(%group, snapshot = %offer.snapshot, "exported a snapshot");
+        self.metrics.snapshots_offered.inc();
+        self.inbox.push_input(Input::SnapshotExported { group, offer });
+        Ok(true)
+    }
+}
+
+fn unavailable(group: GroupId, reason: &'static str) -> ReplicaError {
+    SnapshotError::Unavailable { group, reason }.into()
+}
+
+// Removes the staged files of a cancelled fetch, after ten minutes. Until then, the next fetch can
+// reuse them, even after a restart.
+//
+// Files that an installation needs are never removed. Before the installation ends, they are
+// pinned. After a crash, the install mark in the raft log protects them.
+impl SnapshotManager {
+    /// Removes staged files that were not needed for a long time.
+    fn sweep(self: &Arc<Self>, now: Duration) {
+        let mut due = Vec::new();
+        for (group, fetch) in locked(&self.fetches).iter_mut() {
+            if fetch.wanted.is_some() || fetch.pinned.is_some() {
+                fetch.idle_since = None;
+            } else if now.saturating_sub(*fetch.idle_since.get_or_insert(now)) >= KEPT {
+                fetch.idle_since = None;
+                due.push(*group);
+            }
+        }
+        for group in due {
+            self.spawn(move |snapshots| async move { snapshots.discard(group).await });
+        }
+    }
+
+    async fn discard(&self, group: GroupId) {
+        let staging_lock = locked(&self.fetches).get(&group).map(|fetch| Arc::clone(&fetch.staging_lock));
+        let Some(staging_lock) = staging_lock else { return };
+        // Locked until the files are removed, so that a new fetch waits.
+        let _guard = staging_lock.lock().await;
+        let Some(Open { engine, raft_log, .. }) = self.files() else { return };
+        if !staged_groups(engine.storage().as_ref(), engine.dir()).contains(&group) {
+            return;
+        }
+        let unmarked = raft_log.load(group).is_ok_and(|log| log.install.is_none());
+        let is_idle = |fetch: &Fetch| fetch.wanted.is_none() && fetch.pinned.is_none();
+        if !unmarked || !locked(&self.fetches).get(&group).is_some_and(is_idle) {
+            return;
+        }
+        match discard_staged(engine.storage(), engine.dir(), group) {
+            Ok(()) => tracing::info!(%group, "removed the staged files of a cancelled snapshot"),
+            Err(error) => {
+                tracing::warn!(%group, "cannot remove the staged files of a cancelled snapshot: {error}");
+            }
+        }
+    }
+}
+
+// Fetches a snapshot into staging. Any connected node may send the files.
+impl SnapshotManager {
+    /// Whether the snapshot with this metadata is still needed.
+    fn is_wanted(&self, offer: &FetchSnapshot) -> bool {
+        let fetches = locked(&self.fetches);
+        fetches.get(&offer.group).is_some_and(|fetch| fetch.wanted.as_ref() == Some(offer))
+            && locked(&self.open).is_some()
+    }
+
+    /// Fetches a snapshot, unless newer metadata has arrived. The core gets the result.
+    async fn fetch_now(&self, offer: FetchSnapshot) {
+        let staging_lock =
+            locked(&self.fetches).get(&offer.group).map(|fetch| Arc::clone(&fetch.staging_lock));
+        let Some(staging_lock) = staging_lock else { return };
+        let _guard = staging_lock.lock().await;
+        let result = match self.is_wanted(&offer) {
+            true => self.fetch_all(offer, Vec::new()).await,
+            false => return,
+        };
+        let FetchSnapshot { group, snapshot, .. } = offer;
+        let staged = match result {
+            Ok(Some((staged, pin))) => {
+                let StagedSnapshot { fetched_bytes, file_bytes, .. } = staged;
+                tracing::info!(%group, %snapshot, fetched_bytes, file_bytes, "staged a snapshot");
+                let reused = file_bytes.saturating_add(offer.manifest_bytes).saturating_sub(fetched_bytes);
+                self.metrics.snapshot_bytes_reused.inc_by(reused);
+                if let Some(fetch) = locked(&self.fetches).get_mut(&group) {
+                    fetch.pinned = Some(pin);
+                }
+                Staged::Ready
+            }
+            Ok(None) => return,
+            Err(reason) => {
+                tracing::warn!(%group, %snapshot, "cannot fetch a snapshot: {reason}");
+                Staged::Failed
+            }
+        };
+        self.inbox.push_input(Input::SnapshotStaged { group, snapshot, result: staged });
+    }
+
+    /// Releases the fetch of the group. Its snapshot was installed, or is no longer needed.
+    pub(in crate::runtime) fn release_fetch(&self, group: GroupId) {
+        if let Some(fetch) = locked(&self.fetches).get_mut(&group) {
+            fetch.pinned = None;
+            fetch.wanted = None;
+        }
+    }
+
+    /// Forgets that there was a fetch, and its lock. Only with the deliberate defect.
+    #[cfg(feature = "defects")]
+    pub(in crate::runtime) fn forget_fetch(&self, group: GroupId) {
+        if plays(Defect::ForgetFetch) {
+            locked(&self.fetches).remove(&group);
+        }
+    }
+
+    /// Fetches until all files are staged, or in place and pinned. Returns `None` if the snapshot is no
+    /// longer needed. Does not use local data in the `damaged` ranges.
+    async fn fetch_all(
+        &self,
+        offer: FetchSnapshot,
+        damaged: Vec<(LogId, Range<Offset>)>,
+    ) -> Result<Option<(StagedSnapshot, Pin)>, SnapshotError> {
+        // No checkpoint names the files of a former replica. The next checkpoint of any group may delete
+        // them before they are pinned, and compaction may replace them. Then they are fetched.
+        while let Some(staged) = self.fetch_files(offer, damaged.clone()).await? {
+            let Some(Open { engine, .. }) = self.files() else { break };
+            if let Some(pin) = engine.pin_existing(staged.reused.clone())
+                && are_in_place(engine.storage(), engine.dir(), &staged)?
+            {
+                return Ok(Some((staged, pin)));
+            }
+        }
+        Ok(None)
+    }
+
+    async fn fetch_files(
+        &self,
+        offer: FetchSnapshot,
+        mut damaged: Vec<(LogId, Range<Offset>)>,
+    ) -> Result<Option<StagedSnapshot>, SnapshotError> {
+        let Some(Open { engine, transport: Some(transport), .. }) = self.files() else {
+            return Ok(None);
+        };
+        let cluster = engine.identity().cluster;
+        let storage = Arc::clone(engine.storage());
+        let mut fetcher = Fetcher::new(storage, engine.dir(), cluster, offer, FetchLimits::default())
+            .map_err(|error| self.end_if_fatal(error))?;
+        damaged.extend(damage_known(&engine, offer.group));
+        fetcher.distrust(damaged);
+        drop(engine);
+        while self.is_wanted(&offer) {
+            if fetcher.settle_file().map_err(|error| self.end_if_fatal(error))? {
+                continue;
+            }
+            let connected: Vec<_> = transport.connected().iter().map(|peer| peer.node).collect();
+            fetcher.ask_also(&connected);
+            match fetcher.next_step().map_err(|error| self.end_if_fatal(error))? {
+                Next::Staged(staged) => return Ok(Some(staged)),
+                Next::Ask { from, request, position, attempt } => {
+                    self.executor.sleep(FETCH_PAUSE.saturating_mul(attempt)).await;
+                    let asked = (from, request, position);
+                    let how = self.transfer(&mut fetcher, transport.as_ref(), &offer, asked).await?;
+                    fetcher.ended(how).map_err(|error| self.end_if_fatal(error))?;
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    /// Runs one transfer until it ends. If the snapshot is no longer needed, ends the transfer at
+    /// once, so that its slot is free.
+    async fn transfer(
+        &self,
+        fetcher: &mut Fetcher,
+        transport: &dyn Network,
+        offer: &FetchSnapshot,
+        (from, request, position): (NodeId, Bytes, u64),
+    ) -> Result<Ended, SnapshotError> {
+        let mut transfer = match transport.fetch(from, request, position).await {
+            Ok(transfer) => transfer,
+            Err(error) => return Ok(Ended::Broken(error.to_string())),
+        };
+        while self.is_wanted(offer) {
+            match transfer.next().await {
+                Ok(Some(bytes)) => {
+                    self.metrics.snapshot_bytes_fetched.inc_by(u64::try_from(bytes.len()).unwrap_or(0));
+                    fetcher.arrived(&bytes).map_err(|error| self.end_if_fatal(error))?;
+                }
+                Ok(None) => return Ok(Ended::Complete),
+                Err(error) => return Ok(Ended::Broken(error.to_string())),
+            }
+        }
+        Ok(Ended::Broken("replaced by a newer snapshot, or this node is stopping".to_owned()))
+    }
+}
+
+/// The damaged ranges of the group's logs in its newest checkpoint. Damage before a log start must not keep a
+/// replica behind, so it is left out.
+fn damage_known(engine: &Engine, group: GroupId) -> Vec<(LogId, Range<Offset>)> {
+    let loaded = engine.load_checkpoint(group).ok().flatten();
+    let logs = loaded.into_iter().flat_map(|loaded| loaded.newest.logs);
+    let of_log = |log: LogCheckpoint| {
+        let readable = log.damage.into_iter().filter(move |range| range.end > log.state.start);
+        readable.map(move |range| (log.log, range))
+    };
+    logs.flat_map(of_log).collect()
 }
 
 #[cfg(test)]

@@ -38,7 +38,7 @@ pub use crate::invariants::{BrokenLog, LogInvariant};
 pub use error::{AppendError, AppendManyError, LogError, OutOfHandles, ReadError, SyncError};
 pub use old_segments::{Limit, OldSegments};
 pub use reading::reader::LogReader;
-pub use reading::scrub::SegmentExtent;
+pub use reading::reader::SegmentExtent;
 pub use reading::verify::{BadRange, Verified};
 pub use reading::watch::{Subscription, Visible};
 pub use recovery::report::{Finding, LogRecovery, QuarantinedPiece};

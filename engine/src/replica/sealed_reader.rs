@@ -19,7 +19,7 @@ use bytes::Bytes;
 use tidelog_wire::ids::{ClusterId, Offset, TimestampMs};
 
 use super::SegmentFile;
-use crate::log::reading::times::first_at_time;
+use crate::log::reading::reader::first_at_time;
 use crate::segment::LogTag;
 use crate::segment::batches::{Span, read_batches};
 use crate::segment::footer::{FooterFault, IndexEntry};

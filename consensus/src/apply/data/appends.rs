@@ -19,7 +19,7 @@ use tidelog_engine::segment::frame::chain_after;
 use tidelog_wire::batch::{AnyBatch, Batch, BatchError, BatchLimits};
 use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, LogId, Offset, TimestampMs};
 
-use super::{DataMachine, OpenedLog};
+use super::{DataMachine, OpenedLog, leader_epoch};
 use crate::apply::ApplyError;
 use crate::invariants::{Contradiction, GroupInvariant, at_most, check};
 use crate::outcome::{Outcome, Refusal};
@@ -217,11 +217,6 @@ fn judge(
     };
     let stamp = AppendStamp { raft_index: at.index, append_time, leader_epoch, chain: after };
     Ok(Judged::Valid(Candidate { producer: ProducerStamp::of(&batch), batch, stamp, resumes: false }))
-}
-
-pub(super) fn leader_epoch(config: LogConfig, at: EntryId) -> Option<LeaderEpoch> {
-    let term = i32::try_from(at.term.get()).ok()?;
-    config.epoch_base.checked_add(term).map(LeaderEpoch)
 }
 
 impl OpenedLog {

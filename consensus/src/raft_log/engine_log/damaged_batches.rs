@@ -7,7 +7,7 @@
 //! 3. Copy the damaged file to quarantine, and replace it by its batches after the damage.
 //!
 //! Nothing shows which entries the damaged batch had, or which older ones it replaced. So all entries before
-//! it are given up. The summary has all votes and other values, and the end of each log (`super::summary`).
+//! it are given up. The summary has all votes and other values, and the end of each log (`EngineLog::write_summary`).
 //! The start then halts each replica whose checkpoint does not cover its missing entries.
 //!
 //! After each step the log is an end of the old one that includes the summary. So a crash leaves either a

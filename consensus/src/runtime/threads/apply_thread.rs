@@ -27,7 +27,6 @@ use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::{GroupId, LogId};
 use tokio::sync::{mpsc, oneshot};
 
-use changes::leaves_several_voters;
 use removals::Removals;
 
 use super::apply_queue::{Applier, ApplyBox, ApplyInput, ROUNDS_MAX};
@@ -455,7 +454,12 @@ fn answer<T>(asked: oneshot::Sender<T>, with: T) {
     drop(asked.send(with));
 }
 
-mod changes;
+/// Whether the entry changes the members and leaves more than one voter.
+fn leaves_several_voters(committed: &Committed) -> bool {
+    let members = committed.members.as_ref();
+    members.is_some_and(|members| members.voters.len().saturating_add(members.outgoing.len()) > 1)
+}
+
 mod proposing;
 mod removals;
 #[cfg(test)]

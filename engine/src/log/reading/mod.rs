@@ -3,7 +3,5 @@
 pub(crate) mod hints;
 pub(crate) mod locate;
 pub(crate) mod reader;
-pub(crate) mod scrub;
-pub(crate) mod times;
 pub(crate) mod verify;
 pub(crate) mod watch;

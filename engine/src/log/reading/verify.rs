@@ -10,7 +10,7 @@
 //! The caller decides how much to read at a time and may pause between two pieces. No lock is held
 //! during reads, so the writer and other readers continue.
 //!
-//! Bytes in the page cache are not read from the disk again, except by the regular scrubs (`super::scrub`).
+//! Bytes in the page cache are not read from the disk again, except by the regular scrubs (`LogReader::scrub`).
 //!
 //! Not here: when to verify, and the repair of damage (`consensus`).
 

@@ -4,5 +4,4 @@ pub(crate) mod plan;
 pub(crate) mod replay;
 mod seal;
 pub(crate) mod sync;
-mod trim;
 pub(crate) mod writer;
