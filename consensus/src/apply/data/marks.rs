@@ -6,9 +6,14 @@
 //! **Cursors** are marks with names. A purge does not move them: if the log start is above a cursor, readers
 //! get the log start. The name's next generation gets only their names, at the first offset of the new log.
 //!
-//! A cursor is not stored as a consumer group without members, because another raft group would have it then.
-//! That group could not compare it with the log end, nor delete it with the log, and it never expires. A list
-//! of a log's cursors would need an answer from every group.
+//! **Why cursors are not stored as the offsets of a consumer group.** Those need no hand-over when a channel is
+//! created again, because the old offset stays in its raft group and the reader translates it. That works for
+//! readers that come by name, to the one group that has the name. Cursors are listed by log:
+//! - In the raft group of its name, a cursor could not be compared with the log end, and a list would need an
+//!   answer from every group.
+//! - In the raft group of its log, the old offset would be out of reach, because the next generation may be on
+//!   another group. So the hand-over would stay. The shared store would also need an index by log, and exceptions
+//!   from expiry, claims and limits. That is more code than the one field here.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError, RwLock};
