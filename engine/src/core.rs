@@ -17,7 +17,7 @@ use crate::directory::retention::FileRetention;
 use crate::locks::Arc;
 use crate::log::recovery::report::QuarantinedPiece;
 use crate::log::sessions::LogSessions;
-use crate::progress::Tally;
+use crate::report::progress::Tally;
 use crate::report::reporter::Reporter;
 use crate::segment;
 use crate::storage::io_errors::is_full;

@@ -49,7 +49,6 @@ pub mod log;
 pub mod offline;
 mod parallel;
 mod producers;
-mod progress;
 mod record_log;
 pub mod replica;
 mod report;

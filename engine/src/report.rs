@@ -4,6 +4,7 @@
 //! segment below the durable mark is first used.
 
 pub mod file;
+pub(crate) mod progress;
 pub(crate) mod reporter;
 
 use std::collections::BTreeMap;
