@@ -193,11 +193,11 @@ impl Broker {
         &self,
         wanted: &[(&str, Option<Generation>)],
     ) -> Result<Vec<Result<Generation, BrokerError>>, BrokerError> {
-        let (deadline, patience) = (self.deadline(), self.shared.effects.after(self.retry_time()));
+        let (deadline, retry_until) = (self.deadline(), self.shared.effects.after(self.retry_time()));
         // An outdated catalogue would lack a new channel, or name a generation that is deleted already.
         while !self.catch_up_catalogue().await {
             self.open()?;
-            if self.shared.effects.has_passed(patience) {
+            if self.shared.effects.has_passed(retry_until) {
                 return Err(ProposeError::NoLeader { group: GroupId::META }.into());
             }
             self.shared.effects.sleep(CATCH_UP_PAUSE).await;

@@ -29,7 +29,7 @@ pub const GROUP: GroupId = GroupId(1);
 /// Its cluster.
 pub const CLUSTER: ClusterId = ClusterId(7);
 /// Longest wait for a condition before a test fails.
-pub const PATIENCE: Duration = Duration::from_secs(60);
+pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Limits that no test reaches by accident.
 pub const LIMITS: Limits = Limits {
@@ -82,7 +82,7 @@ impl TestNode {
             };
             catalogue.wait_for(is_registered).await.unwrap();
         };
-        tokio::time::timeout(PATIENCE, ready).await.expect("the node serves");
+        tokio::time::timeout(TIMEOUT, ready).await.expect("the node serves");
     }
 
     /// A new broker that is attached to the node. The client `test` and clients without a name may do

@@ -61,7 +61,7 @@ pub use data::expiry::EXPIRY_MS;
 pub use data::marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks, SharedMarks};
 pub use early_syncs::EarlySync;
 pub use error::ApplyError;
-pub use expiry::{Expiries, PRODUCER_PATIENCE};
+pub use expiry::{Expiries, PRODUCER_EXPIRY_DELAY};
 pub(crate) use genesis::rebuilt_state;
 pub use genesis::{genesis_checkpoint, group_genesis};
 pub use readers::LogReaders;
@@ -94,12 +94,12 @@ pub struct Applied {
     pub outcomes: Vec<(Option<Token>, Outcome)>,
     /// The group's last applied entry.
     pub applied: EntryId,
-    /// The error that stopped the task, if any. Unless [`ApplyError::may_pass`], the group stays
+    /// The error that stopped the task, if any. Unless [`ApplyError::is_transient`], the group stays
     /// stopped until its replica is restarted.
     pub stopped: Option<ApplyError>,
     /// The entries that were not applied, starting with the one that stopped the task. They are
     /// committed, so the other replicas of the group apply them. Pass them again if
-    /// [`ApplyError::may_pass`].
+    /// [`ApplyError::is_transient`].
     pub rest: Vec<Committed>,
 }
 
@@ -237,7 +237,7 @@ impl Machines {
         let ApplyTask { group, mut entries } = task;
         let (mut outcomes, mut done) = (Vec::with_capacity(entries.len()), 0);
         let stopped = contain(group, || self.apply_all(group, &entries, &mut done, &mut outcomes)).err();
-        if let Some(error) = stopped.as_ref().filter(|error| !error.may_pass()) {
+        if let Some(error) = stopped.as_ref().filter(|error| !error.is_transient()) {
             self.stop(group, error);
         }
         let rest = entries.split_off(done.min(entries.len()));

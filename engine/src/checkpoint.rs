@@ -102,7 +102,7 @@ pub struct LogState {
 impl LogState {
     /// The state of a new log whose first offset is `first`.
     #[must_use]
-    pub fn beginning_at(first: Offset) -> Self {
+    pub fn starting_at(first: Offset) -> Self {
         Self { start: first, end: first, active_base: first, ..Self::default() }
     }
 

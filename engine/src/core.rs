@@ -161,7 +161,7 @@ impl Core {
         if let Err(error) = self.reserve.with_reserve(write, CheckpointError::is_full) {
             // The file may have got its name all the same. Then the next start needs what it names.
             if store::may_be_there(self.storage.as_ref(), &self.data_dir, checkpoint) {
-                self.retention.doubts(checkpoint.group);
+                self.retention.mark_write_in_doubt(checkpoint.group);
             }
             return Err(error);
         }

@@ -226,7 +226,7 @@ impl DataDirectory {
             lock,
             storage,
         };
-        core.look_at_checkpoints()?;
+        core.scan_checkpoints()?;
         laps.lap("checkpoints");
         match core.logs_on_disk(true) {
             Ok(logs) => core.retention.found_on_disk(&logs),

@@ -18,7 +18,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use cluster::{Cluster, PATIENCE, get, until};
+use cluster::{Cluster, TIMEOUT, get, until};
 use kafka_client::{Client, ask};
 use tidelog_wire::batch::{Batch, BatchLimits, Codec, ProducerStamp};
 use tidelog_wire::ids::{ProducerId, TimestampMs};
@@ -323,7 +323,7 @@ async fn hostile_bytes_close_their_connection_only() {
         let mut stream = TcpStream::connect(leader).await.unwrap();
         stream.write_all(bytes).await.unwrap();
         let mut answer = Vec::new();
-        let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await;
+        let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut answer)).await;
         // The node may reset the connection, because it did not read everything.
         read.expect("the node closes the connection").unwrap_or_default();
         assert!(answer.is_empty(), "{bytes:?}");

@@ -13,7 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
-use cluster::{Node, PATIENCE, Ports, get, until};
+use cluster::{Node, Ports, TIMEOUT, get, until};
 use kafka_client::{Client, ask};
 use rustix::process::Signal;
 use rustls::pki_types::pem::PemObject as _;
@@ -140,7 +140,7 @@ fn broker(metadata: &MetadataResponse) -> String {
 /// Reads until the node closes the connection.
 async fn rest(stream: &mut (impl tokio::io::AsyncRead + Unpin)) -> Vec<u8> {
     let mut answer = Vec::new();
-    let read = tokio::time::timeout(PATIENCE, stream.read_to_end(&mut answer)).await;
+    let read = tokio::time::timeout(TIMEOUT, stream.read_to_end(&mut answer)).await;
     // The node may reset the connection, because it did not read everything.
     read.expect("the node closes the connection").unwrap_or_default();
     answer

@@ -208,7 +208,7 @@ async fn a_node_whose_log_nobody_reads_serves_and_stops() {
     .await;
     let pid = rustix::process::Pid::from_raw(i32::try_from(node.id().unwrap()).unwrap()).unwrap();
     kill_process(pid, Signal::TERM).unwrap();
-    let ended = tokio::time::timeout(cluster::PATIENCE, node.wait()).await.expect("it ends").unwrap();
+    let ended = tokio::time::timeout(cluster::TIMEOUT, node.wait()).await.expect("it ends").unwrap();
     assert_eq!(ended.code(), Some(0));
     drop(reader);
     full.join().unwrap();

@@ -57,12 +57,12 @@ fn embedded(disk: &SimDisk, model: &mut Model, trust: Trust) {
     let opened = open_embedded(disk, trust);
     assert!(opened.is_some() || trust != Trust::Sound, "an undamaged directory opens");
     let Some(first) = opened else { return };
-    let seen = look_at_all(&first.1, model, trust);
+    let seen = inspect_all(&first.1, model, trust);
     drop(first);
     for crash in [Crash::ProcessOnly, Crash::LoseUnsynced] {
         disk.crash(crash);
         let Some(again) = open_again(open_embedded(disk, trust), trust) else { return };
-        goes_on(&seen, &look_at_all(&again.1, model, trust), crash);
+        goes_on(&seen, &inspect_all(&again.1, model, trust), crash);
     }
     disk.crash(Crash::ProcessOnly);
     let Some((engine, logs, read_only)) = open_again(open_embedded(disk, trust), trust) else { return };
@@ -115,7 +115,7 @@ fn open_embedded(disk: &SimDisk, trust: Trust) -> Option<Opened> {
     Some((engine, logs, read_only))
 }
 
-fn look_at_all(logs: &[BatchLog], model: &Model, trust: Trust) -> Vec<Seen> {
+fn inspect_all(logs: &[BatchLog], model: &Model, trust: Trust) -> Vec<Seen> {
     logs.iter().map(|log| look(&log.reader(), model, trust)).collect()
 }
 

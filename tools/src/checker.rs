@@ -68,7 +68,7 @@ impl<'a> Checker<'a> {
 
     /// Starts at `start` instead, because the log continues the previous generation of its channel.
     #[must_use]
-    pub const fn beginning_at(mut self, start: Offset) -> Self {
+    pub const fn starting_at(mut self, start: Offset) -> Self {
         self.next = start;
         self
     }

@@ -86,7 +86,7 @@ fn consensus(dir: &Path) -> Result<Opened> {
     let mut told = tell(&engine, took, before)?;
     if let [writer] = logs.as_slice() {
         told.all_headers =
-            Some(clock::time_of(|| writer.reader().look_at_all()).context("read all headers")?);
+            Some(clock::time_of(|| writer.reader().inspect_all()).context("read all headers")?);
     }
     Ok(told)
 }

@@ -49,7 +49,7 @@ pub(crate) struct OwnRules {
 #[derive(Debug, Default)]
 struct Names {
     whole: BTreeSet<Arc<str>>,
-    beginnings: BTreeSet<Arc<str>>,
+    prefixes: BTreeSet<Arc<str>>,
 }
 
 impl OwnRules {
@@ -67,11 +67,11 @@ impl OwnRules {
         }
         let mut allowed: BTreeMap<_, Names> = BTreeMap::new();
         for ((_, resource), granted) in all.iter().filter(|((rule, _), _)| rule.covers(principal)) {
-            let beginning = resource.name.strip_suffix('*');
-            let name: Arc<str> = beginning.unwrap_or(&resource.name).into();
+            let prefix = resource.name.strip_suffix('*');
+            let name: Arc<str> = prefix.unwrap_or(&resource.name).into();
             for operation in Operation::ALL.into_iter().filter(|operation| operation.is_in(granted)) {
                 let names = allowed.entry((resource.kind, operation)).or_default();
-                let set = if beginning.is_some() { &mut names.beginnings } else { &mut names.whole };
+                let set = if prefix.is_some() { &mut names.prefixes } else { &mut names.whole };
                 set.insert(Arc::clone(&name));
             }
         }
@@ -91,10 +91,10 @@ impl Names {
     fn drop_covered(&mut self) {
         let mut kept: Option<Arc<str>> = None;
         // In ascending order, the covered ones follow the one that covers them.
-        self.beginnings.retain(|beginning| {
-            let is_covered = kept.as_ref().is_some_and(|kept| beginning.starts_with(&**kept));
+        self.prefixes.retain(|prefix| {
+            let is_covered = kept.as_ref().is_some_and(|kept| prefix.starts_with(&**kept));
             if !is_covered {
-                kept = Some(Arc::clone(beginning));
+                kept = Some(Arc::clone(prefix));
             }
             !is_covered
         });
@@ -102,8 +102,8 @@ impl Names {
 
     fn cover(&self, name: &str) -> bool {
         let up_to_name = (Bound::Unbounded, Bound::Included(name));
-        let nearest = self.beginnings.range::<str, _>(up_to_name).next_back();
-        self.whole.contains(name) || nearest.is_some_and(|beginning| name.starts_with(&**beginning))
+        let nearest = self.prefixes.range::<str, _>(up_to_name).next_back();
+        self.whole.contains(name) || nearest.is_some_and(|prefix| name.starts_with(&**prefix))
     }
 }
 

@@ -167,7 +167,7 @@ impl Broker {
         }
         match name.strip_suffix(ANY) {
             Some(prefix) => {
-                let command = MetaCommand::ChangeDefaults { beginning: prefix.to_owned(), set, reset };
+                let command = MetaCommand::ChangeDefaults { prefix: prefix.to_owned(), set, reset };
                 self.change_catalogue(command).await.map(drop)
             }
             None => {

@@ -44,7 +44,7 @@ const WAITING_EVERY: Duration = Duration::from_secs(1);
 /// Least time between two assignments. So a thousand members that start together cause few of them.
 const ASSIGN_EVERY: Duration = Duration::from_millis(200);
 /// The group looks this often whether its topics have changed.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Finds a topic by its name.
 pub(super) type Find<'a> = &'a dyn Fn(&str) -> Option<Topic>;
@@ -76,7 +76,7 @@ pub(super) struct ConsumerProtocolGroup {
     topics_bytes: usize,
     targets: Targets,
     next_assignment: Duration,
-    next_look: Duration,
+    next_check: Duration,
 }
 
 impl ConsumerProtocolGroup {
@@ -93,7 +93,7 @@ impl ConsumerProtocolGroup {
             matching: BTreeMap::new(),
             topics_bytes: 0,
             targets: Targets::Outdated,
-            next_look: Duration::ZERO,
+            next_check: Duration::ZERO,
         }
     }
 
@@ -171,10 +171,10 @@ impl ConsumerProtocolGroup {
             let is_same = self.find_topics(find) == saved;
             self.targets = if is_same { Targets::Current(saved) } else { Targets::Outdated };
         }
-        if now < self.next_look {
+        if now < self.next_check {
             return;
         }
-        self.next_look = now.saturating_add(LOOK_EVERY);
+        self.next_check = now.saturating_add(CHECK_INTERVAL);
         if self.topics.iter().any(|(name, known)| find(name) != *known) {
             self.targets = Targets::Outdated;
         }

@@ -87,8 +87,8 @@ impl Broker {
             if part.next >= part.reader.start() || gathering.bytes > 0 && left == 0 {
                 continue;
             }
-            let patience = self.deadline();
-            let until = if gathering.bytes > 0 { deadline.min(patience) } else { patience };
+            let give_up_at = self.deadline();
+            let until = if gathering.bytes > 0 { deadline.min(give_up_at) } else { give_up_at };
             match read(&self.shared.effects, archive.clone(), part.reader.clone(), part.next, left, until)
                 .await
             {

@@ -300,12 +300,12 @@ impl Broker {
         budget: &mut impl ResponseBudget,
     ) -> Gathering {
         let has_some = gathering.bytes > 0;
-        let patience = if has_some { deadline } else { self.deadline() };
+        let give_up_at = if has_some { deadline } else { self.deadline() };
         let error = tokio::select! {
             biased;
             () = budget.grow(bytes) => None,
             () = self.stopped() => Some(BrokerError::from(ProposeError::Stopping)),
-            () = self.shared.effects.sleep_until(patience) => {
+            () = self.shared.effects.sleep_until(give_up_at) => {
                 Some(BrokerError::NotReady { what: "memory for the response".to_owned() })
             }
         };

@@ -214,7 +214,7 @@ mod tests {
     use tokio::sync::watch;
 
     use super::*;
-    use crate::test_node::{GROUP, PATIENCE, status};
+    use crate::test_node::{GROUP, TIMEOUT, status};
 
     /// Story: librdkafka does not retry a lookup of offsets, and reported an error to its user when
     /// the leadership had just been transferred.
@@ -230,14 +230,14 @@ mod tests {
         {
             let shown = watch::Sender::new(led_by(0, false));
             let asked =
-                tokio::spawn(check_settled(here, GROUP, shown.subscribe(), tokio::time::sleep(PATIENCE)));
+                tokio::spawn(check_settled(here, GROUP, shown.subscribe(), tokio::time::sleep(TIMEOUT)));
             tokio::task::yield_now().await;
             assert!(!asked.is_finished());
             shown.send_replace(led_by(leader, leader == 0));
             assert_eq!(asked.await.unwrap(), expected);
         }
         let shown = watch::Sender::new(led_by(0, false));
-        let found = check_settled(here, GROUP, shown.subscribe(), tokio::time::sleep(PATIENCE)).await;
+        let found = check_settled(here, GROUP, shown.subscribe(), tokio::time::sleep(TIMEOUT)).await;
         assert!(matches!(found, Err(BrokerError::NotReady { .. })), "{found:?}");
     }
 

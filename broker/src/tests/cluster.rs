@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use nodes::{Cluster, PATIENCE};
+use nodes::{Cluster, TIMEOUT};
 use tidelog_consensus::core::ProposeError;
 use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::ids::{LogId, NodeId, Offset, ProducerId, TimestampMs};
@@ -73,7 +73,7 @@ async fn until<T>(cluster: &Cluster, what: &str, attempt: impl AsyncFn() -> Opti
             }
         }
     };
-    tokio::time::timeout(PATIENCE, succeeded).await.unwrap_or_else(|_| panic!("{what}: {}", cluster.seen()))
+    tokio::time::timeout(TIMEOUT, succeeded).await.unwrap_or_else(|_| panic!("{what}: {}", cluster.seen()))
 }
 
 /// The brokers of the leader and of a node that follows it.

@@ -206,9 +206,7 @@ impl Catalogue {
                 Ok(Outcome::ChannelsCreated(channels.into_iter().map(create).collect()))
             }
             MetaCommand::ChangeChannel { generation, change } => self.change_channel(generation, change),
-            MetaCommand::ChangeDefaults { beginning, set, reset } => {
-                self.change_defaults(beginning, set, &reset)
-            }
+            MetaCommand::ChangeDefaults { prefix, set, reset } => self.change_defaults(prefix, set, &reset),
             MetaCommand::ChangeAccess(change) => self.change_access(change),
             MetaCommand::DeleteChannels(generations) => Ok(Outcome::ChannelsDeleted(
                 generations.into_iter().map(|generation| self.delete_channel(generation)).collect(),

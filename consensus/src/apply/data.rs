@@ -128,7 +128,7 @@ impl DataMachine {
         let DataState { closed, ends, consumers, mut marks } =
             DataState::decode(state).map_err(RestoreError::State)?;
         let consumers = ConsumerGroups::of(consumers);
-        readers.show_consumers(group, Some(consumers.clone()));
+        readers.publish_consumers(group, Some(consumers.clone()));
         let mut machine = Self {
             group,
             engine,
@@ -342,7 +342,7 @@ impl Drop for DataMachine {
         for log in self.logs.keys() {
             self.readers.remove(*log);
         }
-        self.readers.show_consumers(self.group, None);
+        self.readers.publish_consumers(self.group, None);
     }
 }
 
@@ -370,7 +370,7 @@ impl DataMachine {
             return Ok(Outcome::Refused(Refusal::TooManyLogs { max: LOGS_PER_GROUP_MAX }));
         }
         for (log, open) in new {
-            let state = LogState { chain: open.chain, ..LogState::beginning_at(open.begin.offset) };
+            let state = LogState { chain: open.chain, ..LogState::starting_at(open.begin.offset) };
             let config = LogConfig { segment_bytes: open.segment_bytes, epoch_base: open.epoch_base };
             let (writer, _) = self
                 .engine

@@ -95,7 +95,7 @@ impl ApplyError {
     /// full or the process had no free file descriptors. In both cases nothing was written, and the
     /// cause may go away.
     #[must_use]
-    pub const fn may_pass(&self) -> bool {
+    pub const fn is_transient(&self) -> bool {
         matches!(
             self,
             Self::CannotWrite { source: AppendError::DiskFull { .. } | AppendError::OutOfHandles(_), .. }
@@ -134,7 +134,7 @@ impl ApplyError {
         }
         match self {
             Self::CannotSync { source, .. } => source.leaves_disk_unknown(),
-            Self::Checkpoint { source: source @ CheckpointError::Io { .. }, .. } => !source.will_pass(),
+            Self::Checkpoint { source: source @ CheckpointError::Io { .. }, .. } => !source.is_transient(),
             Self::Entry(_)
             | Self::UnknownGroup { .. }
             | Self::OutOfOrder { .. }

@@ -17,17 +17,17 @@ use super::Machines;
 use crate::entry::{Command, LogCommand};
 
 /// Time that a leader waits before it proposes the removal. Clients retry for at most ten minutes.
-pub const PRODUCER_PATIENCE: Duration = Duration::from_secs(3_600);
+pub const PRODUCER_EXPIRY_DELAY: Duration = Duration::from_secs(3_600);
 /// Number of checks during that time.
-const LOOKS: u32 = 60;
+const CHECKS: u32 = 60;
 /// Maximum number of logs whose producers are removed after one check.
 const EXPIRIES_MAX: usize = 256;
 
 /// The pending producer expiries of the groups that this node leads.
 #[derive(Debug)]
 pub struct Expiries {
-    patience: Duration,
-    look_at: Duration,
+    delay: Duration,
+    check_at: Duration,
     /// Logs with expired producers. For each: when this node first saw it, and the append time
     /// before which its producers expire.
     waiting: BTreeMap<LogId, (Duration, TimestampMs)>,
@@ -35,16 +35,16 @@ pub struct Expiries {
 
 impl Default for Expiries {
     fn default() -> Self {
-        Self::after(PRODUCER_PATIENCE)
+        Self::after(PRODUCER_EXPIRY_DELAY)
     }
 }
 
 impl Expiries {
-    /// Starts empty. An expiry waits for `patience`, which must be longer than any client retries a
+    /// Starts empty. An expiry waits for `delay`, which must be longer than any client retries a
     /// batch.
     #[must_use]
-    pub const fn after(patience: Duration) -> Self {
-        Self { patience, look_at: Duration::ZERO, waiting: BTreeMap::new() }
+    pub const fn after(delay: Duration) -> Self {
+        Self { delay, check_at: Duration::ZERO, waiting: BTreeMap::new() }
     }
 
     /// Returns the commands that this node should propose at `now` for the groups `leading`. `now`
@@ -61,17 +61,17 @@ impl Expiries {
     ) -> Vec<(GroupId, Command)> {
         #[cfg(feature = "defects")]
         if crate::defects::plays(crate::defects::Defect::ExpireProducersEarly) {
-            self.patience = Duration::ZERO;
+            self.delay = Duration::ZERO;
         }
-        if now < self.look_at {
+        if now < self.check_at {
             return Vec::new();
         }
-        self.look_at = now.saturating_add(self.patience / LOOKS);
+        self.check_at = now.saturating_add(self.delay / CHECKS);
         let mut known = std::mem::take(&mut self.waiting);
         let mut due = Vec::new();
         for (group, log, before) in machines.expiring(leading) {
             let (since, before) = known.remove(&log).unwrap_or((now, before));
-            if now.saturating_sub(since) >= self.patience && due.len() < EXPIRIES_MAX {
+            if now.saturating_sub(since) >= self.delay && due.len() < EXPIRIES_MAX {
                 due.push((group, Command::Log { log, command: LogCommand::ExpireProducers { before } }));
             } else {
                 self.waiting.insert(log, (since, before));

@@ -84,7 +84,7 @@ impl LogReaders {
     }
 
     /// Shows the consumer groups of `group` to all readers, or none of them.
-    pub(super) fn show_consumers(&self, group: GroupId, shown: Option<ConsumerGroups>) {
+    pub(super) fn publish_consumers(&self, group: GroupId, shown: Option<ConsumerGroups>) {
         let mut consumers = self.consumers.write().unwrap_or_else(PoisonError::into_inner);
         match shown {
             Some(shown) => drop(consumers.insert(group, shown)),

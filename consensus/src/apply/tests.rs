@@ -173,7 +173,7 @@ fn a_full_disk_stops_apply_until_it_has_free_space() {
     world.disk.set_free_bytes(0);
     let task = world.next_task(plain(1, 1, 2));
     let applied = world.machines.apply(task.clone());
-    assert!(applied.stopped.is_some_and(|error| error.may_pass()));
+    assert!(applied.stopped.is_some_and(|error| error.is_transient()));
     world.disk.set_free_bytes(1 << 30);
     let again = world.machines.apply(task);
     assert!(again.stopped.is_none());
@@ -195,7 +195,7 @@ fn a_disk_too_full_to_empty_a_log_stops_apply_until_it_has_free_space() {
         matches!(stopped, ApplyError::CannotChange { source: LogError::DiskFull { .. }, .. }),
         "{stopped}"
     );
-    assert!(stopped.may_pass());
+    assert!(stopped.is_transient());
     world.disk.set_free_bytes(1 << 30);
     let again = world.machines.apply(task);
     assert!(again.stopped.is_none());

@@ -87,7 +87,7 @@ encode_enum! {
         /// Changes the default settings of all channels whose names have this prefix. Those in `reset`
         /// are removed, unless `set` has them.
         17 = ChangeDefaults {
-            beginning: String,
+            prefix: String,
             set: Settings,
             reset: Vec<Setting> as list Setting::ALL.len(),
         } => Member,

@@ -339,7 +339,7 @@ fn golden_of_changes() -> Vec<Golden> {
         case!(
             "change-defaults",
             Command::Meta(MetaCommand::ChangeDefaults {
-                beginning: "logs.".to_owned(),
+                prefix: "logs.".to_owned(),
                 set: [(Setting::RetentionRecords, 1_000), (Setting::SegmentMs, 3_600_000)].into(),
                 reset: vec![Setting::RetentionMs],
             })

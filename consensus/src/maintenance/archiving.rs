@@ -156,7 +156,7 @@ impl Archiving {
         let listed = self.scheduler.led_logs();
         self.details.retain(|segment, _| listed.contains(segment.log));
         self.archived.retain(|log| listed.contains(log));
-        let led = beginning_after(self.served, &listed.logs);
+        let led = starting_after(self.served, &listed.logs);
         self.failures.forget_old(self.node.clock().now());
         if !self.is_checked {
             self.archive.check().await?;
@@ -327,7 +327,7 @@ impl Archiving {
 }
 
 /// The sorted logs in the order of their turns, after `last` has had its turn.
-fn beginning_after(last: Option<LogId>, logs: &[Led]) -> Vec<Led> {
+fn starting_after(last: Option<LogId>, logs: &[Led]) -> Vec<Led> {
     let (served, waiting) = logs.split_at(logs.partition_point(|led| Some(led.log) <= last));
     [waiting, served].concat()
 }

@@ -260,8 +260,7 @@ mod tests {
         assert_eq!(pass(&minted, &[(GROUP, Term(2))]), (3, Some(Term(2)), 1), "the same channels");
         assert_eq!(pass(&catalogue, &[(GROUP, Term(3))]), (3, Some(Term(3)), 2), "a new term");
         let set = Settings::from([(Setting::RetentionRecords, 5)]);
-        let limited =
-            changed(MetaCommand::ChangeDefaults { beginning: String::new(), set, reset: Vec::new() });
+        let limited = changed(MetaCommand::ChangeDefaults { prefix: String::new(), set, reset: Vec::new() });
         assert_eq!(pass(&limited, &[(GROUP, Term(3))]), (3, Some(Term(3)), 3), "other defaults");
         let other = Arc::new(with_one_channel(4));
         assert_eq!(pass(&other, &[(GROUP, Term(3))]), (4, Some(Term(3)), 4), "another catalogue");

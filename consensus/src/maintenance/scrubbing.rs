@@ -32,7 +32,7 @@ const LIST_EVERY: Duration = Duration::from_secs(3600);
 /// Time between two writes of the progress.
 const SAVE_EVERY: Duration = Duration::from_secs(600);
 /// The metric with the age of the oldest part is updated at least this often.
-const SHOW_EVERY: Duration = Duration::from_secs(60);
+const PUBLISH_EVERY: Duration = Duration::from_secs(60);
 /// All of these are at most this part of the interval.
 const PART_OF_INTERVAL: u32 = 20;
 
@@ -76,9 +76,9 @@ impl RegularScrubs {
             }
             let now = clock.now();
             node.metrics().unverified_seconds.set(self.schedule.oldest(now).as_secs());
-            let show_at = now.saturating_add(self.at_most(SHOW_EVERY));
+            let publish_at = now.saturating_add(self.at_most(PUBLISH_EVERY));
             // If no part can be read now, `next_at` has passed.
-            let wake_at = if part.is_none() && next_at <= now { show_at } else { next_at.min(show_at) };
+            let wake_at = if part.is_none() && next_at <= now { publish_at } else { next_at.min(publish_at) };
             executor.sleep(wake_at.saturating_sub(now)).await;
         }
     }

@@ -11,7 +11,7 @@
 //! (`crate::apply::catalogue`), so the time begins when the limit is set.
 //!
 //! While the cluster is down, nobody can use a channel. So a leader deletes nothing before it has led for a
-//! while ([`patience_ms`]), and clients had the time to connect again. It waits again after a jump of the
+//! while ([`grace_ms`]), and clients had the time to connect again. It waits again after a jump of the
 //! cluster's time. As for the age of records, one wrong clock among three or more nodes does not matter
 //! ([`NodeHandle::cluster_time`]).
 //!
@@ -70,7 +70,7 @@ enum Due {
 
 /// How long a node must have led the meta group before it deletes a channel with this limit: an eighth of
 /// the limit, from five minutes to one hour.
-fn patience_ms(limit: i64) -> i64 {
+fn grace_ms(limit: i64) -> i64 {
     (limit / DELETED_AFTER).clamp(300_000, 3_600_000)
 }
 
@@ -194,8 +194,8 @@ fn due_of(
     if is_used {
         return (unused > limit / RECORDED_AFTER).then_some(Due::Record);
     }
-    let is_patient = led_ms.is_some_and(|led| led >= patience_ms(limit));
-    (is_patient && unused > limit.saturating_add(limit / DELETED_AFTER)).then_some(Due::Delete)
+    let has_waited = led_ms.is_some_and(|led| led >= grace_ms(limit));
+    (has_waited && unused > limit.saturating_add(limit / DELETED_AFTER)).then_some(Due::Delete)
 }
 
 #[cfg(test)]

@@ -69,7 +69,7 @@ impl Remains {
             if checkpoint.is_none() {
                 // Older segments may be gone, and the newest one has the last frame.
                 let newest = engine.log_as_of(log.log, log.config, RaftIndex(u64::MAX), 0)?;
-                log.state = LogState::beginning_at(newest.state.active_base);
+                log.state = LogState::starting_at(newest.state.active_base);
             }
             last = later(last, follow(engine, &mut log, applied.index)?);
         }

@@ -160,7 +160,7 @@ fn an_empty_log_keeps_its_first_offset_without_checkpoints() {
     rebuild::restore(&engine, (&catalogue, 3), &BTreeMap::from([(GROUP, newest)])).unwrap();
     let rebuilt = engine.load_checkpoint(GROUP).unwrap().unwrap().newest;
     let states: Vec<_> = rebuilt.logs.into_iter().map(|log| log.state).collect();
-    assert_eq!(states, [LogState::beginning_at(Offset(100)), LogState::beginning_at(Offset(100))]);
+    assert_eq!(states, [LogState::starting_at(Offset(100)), LogState::starting_at(Offset(100))]);
 }
 
 /// The voting node of two lost its raft log. It continued from its checkpoints, although the learner had more.

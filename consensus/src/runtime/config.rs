@@ -23,7 +23,7 @@ use super::executor::Executor;
 use super::fatal::Fatal;
 use super::observer::Observer;
 use super::threads::checkpoint_pace::CheckpointPace;
-use crate::apply::{APPLY_VERSION, PRODUCER_PATIENCE};
+use crate::apply::{APPLY_VERSION, PRODUCER_EXPIRY_DELAY};
 use crate::core::{CoreError, CoreLimits, Ticks};
 use crate::metrics::NodeMetrics;
 use crate::raft_log::{EngineLogOptions, OpenRaftLog, RaftLogError};
@@ -150,7 +150,7 @@ pub struct NodeTuning {
     /// The newest apply version that the node supports: at most [`APPLY_VERSION`], except in tests of an upgrade.
     pub apply_version_max: u16,
     /// How long a leader waits before it removes idle producers. Clients must give up a batch earlier.
-    pub producer_patience: Duration,
+    pub producer_expiry_delay: Duration,
     /// Time between two passes of retention and compaction, and between two updates of the cluster's time.
     pub retention_pause: Duration,
     /// The node verifies all of its data once in this time. Zero: it only verifies what it reads.
@@ -190,7 +190,7 @@ impl Default for NodeTuning {
             raft_log: EngineLogOptions::default(),
             transport: TransportTuning::default(),
             apply_version_max: APPLY_VERSION,
-            producer_patience: PRODUCER_PATIENCE,
+            producer_expiry_delay: PRODUCER_EXPIRY_DELAY,
             retention_pause: Duration::from_secs(5),
             scrub_interval: Duration::from_secs(14 * 86_400),
             scrub_pace: ScrubPace::default(),

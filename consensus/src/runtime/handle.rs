@@ -35,10 +35,10 @@ use super::executor::{Executor, Job};
 use super::full_disks::FullDisks;
 use super::snapshots::SnapshotManager;
 use super::threads::apply_queue::{ApplyBox, ApplyInput};
-use super::threads::board::Board;
 use super::threads::combining_queue::NotTaken;
 use super::threads::inbox::Inbox;
-use super::threads::waiters::{Told, Waiters};
+use super::threads::published::Published;
+use super::threads::waiters::{Reply, Waiters};
 use crate::apply::{Catalogue, ConsumerGroups, LogReaders, SharedMarks, versions};
 use crate::core::{GroupStatus, Input, Proposal, ProposeError, Token};
 use crate::entry::{self, Command};
@@ -70,7 +70,7 @@ pub enum Admission {
 /// State shared by all handles.
 pub(super) struct Shared {
     pub(super) identity: Identity,
-    pub(super) board: Arc<Board>,
+    pub(super) published: Arc<Published>,
     pub(super) inbox: Arc<Inbox>,
     pub(super) recent_peers: Arc<RecentPeers>,
     pub(super) apply: Arc<ApplyBox>,
@@ -150,7 +150,7 @@ impl NodeHandle {
     /// The groups that have a replica on this node.
     #[must_use]
     pub fn groups(&self) -> Vec<GroupId> {
-        self.shared.board.statuses.borrow().iter().map(|status| status.group).collect()
+        self.shared.published.statuses.borrow().iter().map(|status| status.group).collect()
     }
 
     /// Proposes `command` to `group` before it returns. The future gives the outcome once this node
@@ -187,7 +187,7 @@ impl NodeHandle {
         let shared = Arc::clone(&self.shared);
         let begun = shared.clock.now();
         let admitted = match appends_to {
-            Some(_) if shared.full_disks.refuses(shared.board.status(group).as_deref()) => {
+            Some(_) if shared.full_disks.refuses(shared.published.status(group).as_deref()) => {
                 Err(ProposeError::DiskFull { group })
             }
             Some(_) if *admission == Admission::Open => {
@@ -200,22 +200,22 @@ impl NodeHandle {
         let bytes = data.len();
         let proposal = Proposal { context: context.into(), data };
         let entered = match too_new {
-            Some(refusal) => Err(Told::Outcome(Outcome::Refused(refusal))),
+            Some(refusal) => Err(Reply::Outcome(Outcome::Refused(refusal))),
             None => admitted
                 .and_then(|()| {
                     self.enter(group, bytes, |token| Input::Propose { group, token, entry: proposal })
                 })
-                .map_err(Told::Failed),
+                .map_err(Reply::Failed),
         };
         async move {
-            let told = match entered {
-                Ok(waiting) => waiting.told(within).await,
-                Err(told) => told,
+            let reply = match entered {
+                Ok(waiting) => waiting.reply(within).await,
+                Err(reply) => reply,
             };
-            let result = match told {
-                Told::Outcome(outcome) => Ok(outcome),
-                Told::Failed(error) => Err(error),
-                Told::ReadIndex(_) => Err(ProposeError::MayHaveCommitted { group }),
+            let result = match reply {
+                Reply::Outcome(outcome) => Ok(outcome),
+                Reply::Failed(error) => Err(error),
+                Reply::ReadIndex(_) => Err(ProposeError::MayHaveCommitted { group }),
             };
             match &result {
                 Ok(Outcome::Appended { duplicate: false, .. }) => {
@@ -264,10 +264,10 @@ impl NodeHandle {
         input: impl FnOnce(Token) -> Input,
     ) -> Result<Waiting, ProposeError> {
         let shared = &self.shared;
-        if shared.board.is_stopping() {
+        if shared.published.is_stopping() {
             return Err(ProposeError::Stopping);
         }
-        let (token, told) = shared.waiters.enter();
+        let (token, reply) = shared.waiters.enter();
         shared.inbox.offer_input(input(token), bytes).map_err(|not_taken| {
             shared.waiters.leave(token);
             match not_taken {
@@ -278,7 +278,7 @@ impl NodeHandle {
                 NotTaken::Closed => ProposeError::Stopping,
             }
         })?;
-        Ok(Waiting { shared: Arc::clone(shared), group, token, told, is_over: false })
+        Ok(Waiting { shared: Arc::clone(shared), group, token, reply, is_over: false })
     }
 
     /// Requests a checkpoint of every group that has applied entries since its last one. Returns at
@@ -290,13 +290,13 @@ impl NodeHandle {
     /// The catalogue, as applied on this node.
     #[must_use]
     pub fn catalogue(&self) -> Arc<Catalogue> {
-        Arc::clone(&self.shared.board.catalogue.borrow())
+        Arc::clone(&self.shared.published.catalogue.borrow())
     }
 
     /// Watches the catalogue.
     #[must_use]
     pub fn watch_catalogue(&self) -> watch::Receiver<Arc<Catalogue>> {
-        self.shared.board.catalogue.subscribe()
+        self.shared.published.catalogue.subscribe()
     }
 
     /// A reader of `log`; `None` if the log is not open on this node.
@@ -351,7 +351,7 @@ impl NodeHandle {
     /// The latest published status of this node's replica of `group`.
     #[must_use]
     pub fn status(&self, group: GroupId) -> Option<Arc<GroupStatus>> {
-        self.shared.board.status(group)
+        self.shared.published.status(group)
     }
 
     /// Becomes `Some` if the node cannot continue with its data directory. Then stop the node, and
@@ -381,7 +381,7 @@ impl NodeHandle {
 
     /// The last entry of `group` that this node has applied; 0 if the group has no replica here.
     pub(super) fn applied(&self, group: GroupId) -> RaftIndex {
-        self.shared.board.watch_applied(group).map_or(RaftIndex::ZERO, |applied| *applied.borrow())
+        self.shared.published.watch_applied(group).map_or(RaftIndex::ZERO, |applied| *applied.borrow())
     }
 
     /// A new token without a waiter.
@@ -396,7 +396,7 @@ impl NodeHandle {
     /// The node that leads `group`, if known.
     #[must_use]
     pub fn leader(&self, group: GroupId) -> Option<NodeId> {
-        self.shared.board.leader(group)
+        self.shared.published.leader(group)
     }
 
     /// The append time for a record that arrives now: the time of this node, or that of the cluster if it
@@ -414,19 +414,19 @@ impl NodeHandle {
     /// The latest published status of every replica of this node.
     #[must_use]
     pub fn group_status(&self) -> Arc<Vec<Arc<GroupStatus>>> {
-        Arc::clone(&self.shared.board.statuses.borrow())
+        Arc::clone(&self.shared.published.statuses.borrow())
     }
 
     /// Watches the statuses of all replicas of this node.
     #[must_use]
     pub fn watch_statuses(&self) -> watch::Receiver<Arc<Vec<Arc<GroupStatus>>>> {
-        self.shared.board.statuses.subscribe()
+        self.shared.published.statuses.subscribe()
     }
 
     /// Becomes true when the node begins to stop.
     #[must_use]
     pub fn watch_stopping(&self) -> watch::Receiver<bool> {
-        self.shared.board.stopping.subscribe()
+        self.shared.published.stopping.subscribe()
     }
 
     /// Number of proposals and reads that wait for an answer on this node.
@@ -468,11 +468,11 @@ impl NodeHandle {
     /// Why the catalogue does not list this start of the node yet, according to the last attempt.
     #[must_use]
     pub fn unknown_because(&self) -> Option<String> {
-        self.shared.board.unknown.borrow().clone()
+        self.shared.published.unknown.borrow().clone()
     }
 
-    pub(super) fn show_unknown(&self, because: Option<String>) {
-        self.shared.board.unknown.send_replace(because);
+    pub(super) fn publish_unknown(&self, because: Option<String>) {
+        self.shared.published.unknown.send_replace(because);
     }
 }
 
@@ -481,20 +481,20 @@ struct Waiting {
     shared: Arc<Shared>,
     group: GroupId,
     token: Token,
-    told: oneshot::Receiver<Told>,
+    reply: oneshot::Receiver<Reply>,
     /// The answer has arrived, so the waiter is already removed.
     is_over: bool,
 }
 
 impl Waiting {
     /// Waits for the answer. Returns [`ProposeError::MayHaveCommitted`] after `within`.
-    async fn told(mut self, within: Duration) -> Told {
-        match self.shared.executor.timeout(within, &mut self.told).await {
-            Ok(Ok(told)) => {
+    async fn reply(mut self, within: Duration) -> Reply {
+        match self.shared.executor.timeout(within, &mut self.reply).await {
+            Ok(Ok(reply)) => {
                 self.is_over = true;
-                told
+                reply
             }
-            Ok(Err(_)) | Err(_) => Told::Failed(ProposeError::MayHaveCommitted { group: self.group }),
+            Ok(Err(_)) | Err(_) => Reply::Failed(ProposeError::MayHaveCommitted { group: self.group }),
         }
     }
 }
@@ -519,22 +519,22 @@ impl NodeHandle {
             let mut round = READ_ROUND.0;
             loop {
                 let waiting = self.enter(group, 0, |token| Input::ReadIndex { group, token })?;
-                match waiting.told(round).await {
-                    Told::ReadIndex(index) => return Ok(index),
+                match waiting.reply(round).await {
+                    Reply::ReadIndex(index) => return Ok(index),
                     // The round may be lost, or the network may need longer.
-                    Told::Failed(ProposeError::MayHaveCommitted { .. }) => {
+                    Reply::Failed(ProposeError::MayHaveCommitted { .. }) => {
                         round = round.saturating_mul(2).min(READ_ROUND.1);
                         self.shared.executor.sleep(READ_PAUSE).await;
                     }
                     // The leader may be new: try again.
-                    Told::Failed(
+                    Reply::Failed(
                         ProposeError::NotReady { .. }
                         | ProposeError::Busy { .. }
                         | ProposeError::Superseded { .. }
                         | ProposeError::NoLeader { .. },
                     )
-                    | Told::Outcome(_) => self.shared.executor.sleep(READ_PAUSE).await,
-                    Told::Failed(
+                    | Reply::Outcome(_) => self.shared.executor.sleep(READ_PAUSE).await,
+                    Reply::Failed(
                         error @ (ProposeError::NotLeader { .. }
                         | ProposeError::TooLarge { .. }
                         | ProposeError::Members { .. }
@@ -560,7 +560,8 @@ impl NodeHandle {
         index: RaftIndex,
         within: Duration,
     ) -> Result<(), ProposeError> {
-        let mut applied = self.shared.board.watch_applied(group).ok_or(ProposeError::NotReady { group })?;
+        let mut applied =
+            self.shared.published.watch_applied(group).ok_or(ProposeError::NotReady { group })?;
         let has_applied = async {
             tokio::select! {
                 biased;
@@ -570,7 +571,7 @@ impl NodeHandle {
         };
         match self.shared.executor.timeout(within, has_applied).await {
             Ok(true) => Ok(()),
-            Ok(false) if self.shared.board.is_stopping() => Err(ProposeError::Stopping),
+            Ok(false) if self.shared.published.is_stopping() => Err(ProposeError::Stopping),
             Ok(false) | Err(_) => Err(ProposeError::NotReady { group }),
         }
     }

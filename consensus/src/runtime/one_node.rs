@@ -17,7 +17,7 @@ use crate::metrics::NodeMetrics;
 use crate::raft_log::open_engine_log;
 
 /// How long a condition may take before a test fails.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The configuration of this node, with its data below `dir`.
 pub(super) fn config(dir: &TempDir) -> NodeConfig {
@@ -54,7 +54,7 @@ pub(super) fn config(dir: &TempDir) -> NodeConfig {
 pub(super) async fn serves(node: &NodeHandle) {
     let mut statuses = node.watch_statuses();
     let both = statuses.wait_for(|statuses| statuses.iter().all(|status| status.serves));
-    tokio::time::timeout(PATIENCE, both).await.expect("the node leads its groups").unwrap();
+    tokio::time::timeout(TIMEOUT, both).await.expect("the node leads its groups").unwrap();
 }
 
 /// The executor of the test's tokio runtime. In a test without one, it drops all tasks.

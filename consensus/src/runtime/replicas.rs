@@ -49,9 +49,9 @@ use super::executor::Executor;
 use super::snapshots::SnapshotManager;
 use super::snapshots::repair::Repair;
 use super::threads::apply_queue::{ApplyBox, ApplyInput};
-use super::threads::board::{Board, Statuses};
 use super::threads::checkpointer::CheckpointerInput;
 use super::threads::inbox::Inbox;
+use super::threads::published::{Published, Statuses};
 use super::threads::writer_queue::{ToWriter, WriterInput};
 use crate::apply::Catalogue;
 use crate::apply::catalogue::group_placement::GroupPlacement;
@@ -66,7 +66,7 @@ use beginning::{Beginning, Held};
 use error::ReplicaError;
 
 /// Time limit for the answer of a thread. On a full disk, the log writer waits for free space.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Time limit for a transfer of leadership.
 const TRANSFER_MAX: Duration = Duration::from_secs(2);
@@ -78,7 +78,7 @@ pub(super) struct Replicas {
     pub(super) raft_log: Arc<dyn RaftLog>,
     /// The votes that the start of the node found.
     pub(super) votes: BTreeMap<GroupId, Vote>,
-    pub(super) board: Arc<Board>,
+    pub(super) published: Arc<Published>,
     pub(super) inbox: Arc<Inbox>,
     pub(super) writer: ToWriter,
     pub(super) apply: Arc<ApplyBox>,
@@ -102,7 +102,7 @@ impl Replicas {
     ) -> Result<(), ReplicaError> {
         if let Some(successor) = self.successor(group, replica) {
             // If the newer replica is recorded but did not start, it starts now.
-            return match self.board.status(group) {
+            return match self.published.status(group) {
                 Some(_) => Err(ReplicaError::Replaced { group, replica, successor }),
                 None => self.restart(group, successor).await,
             };
@@ -147,8 +147,8 @@ impl Replicas {
             return;
         }
         if let Err(error) = self.restart(group, replica).await {
-            self.board.show([GroupStatus::halted(group, replica, error.halt_reason(group))]);
-        } else if self.board.statuses.borrow().iter().all(|status| status.halted.is_none()) {
+            self.published.publish([GroupStatus::halted(group, replica, error.halt_reason(group))]);
+        } else if self.published.statuses.borrow().iter().all(|status| status.halted.is_none()) {
             // No installation is unfinished, so no file is needed that no checkpoint names.
             self.engine.hold_unopened(false);
         }
@@ -202,13 +202,13 @@ impl Replicas {
     /// outcomes. Gives up after [`TRANSFER_MAX`].
     async fn transfer_leadership(&self, group: GroupId) {
         let leads = |status: &GroupStatus| status.role == Role::Leader;
-        if !self.board.status(group).is_some_and(|status| leads(&status)) {
+        if !self.published.status(group).is_some_and(|status| leads(&status)) {
             return;
         }
         self.inbox.push_input(Input::TransferLeader { group, to: None });
         let shown = |statuses: &Statuses| statuses.iter().find(|status| status.group == group).cloned();
         let handed = async {
-            let mut statuses = self.board.statuses.subscribe();
+            let mut statuses = self.published.statuses.subscribe();
             let follows = statuses.wait_for(|now| shown(now).is_none_or(|status| !leads(&status))).await;
             let last = follows.ok().and_then(|now| shown(&now)).map_or(RaftIndex::ZERO, |status| status.last);
             let settled = |now: &Statuses| shown(now).is_none_or(|status| status.applied >= last);
@@ -242,13 +242,13 @@ impl Replicas {
 
     /// Stops the replica of the group, and closes its state machine. Returns the logs that it had.
     async fn halt(&self, group: GroupId) -> Result<Vec<LogId>, ReplicaError> {
-        let mut statuses = self.board.statuses.subscribe();
+        let mut statuses = self.published.statuses.subscribe();
         self.inbox.push_input(Input::Stop { group });
         let gone = statuses.wait_for(|shown| shown.iter().all(|status| status.group != group));
-        match self.executor.timeout(PATIENCE, gone).await {
+        match self.executor.timeout(TIMEOUT, gone).await {
             Ok(Ok(_)) => {}
             Ok(Err(_)) => return Err(ReplicaError::Stopping),
-            Err(_) => return Err(ReplicaError::NoAnswer { limit: PATIENCE }),
+            Err(_) => return Err(ReplicaError::NoAnswer { limit: TIMEOUT }),
         }
         self.snapshots.release_fetch(group);
         #[cfg(feature = "defects")]
@@ -317,10 +317,10 @@ impl Replicas {
     }
 
     async fn answered<T>(&self, answer: oneshot::Receiver<T>) -> Result<T, ReplicaError> {
-        match self.executor.timeout(PATIENCE, answer).await {
+        match self.executor.timeout(TIMEOUT, answer).await {
             Ok(Ok(told)) => Ok(told),
             Ok(Err(_)) => Err(ReplicaError::Stopping),
-            Err(_) => Err(ReplicaError::NoAnswer { limit: PATIENCE }),
+            Err(_) => Err(ReplicaError::NoAnswer { limit: TIMEOUT }),
         }
     }
 

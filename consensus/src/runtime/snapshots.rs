@@ -447,7 +447,7 @@ impl SnapshotManager {
             match build() {
                 // Its frames may be whole, and only the header, the index or the footer damaged.
                 Err(SnapshotError::NotExportable { log, base, .. })
-                    if examined.insert((log, base)) && engine.look_again(log, base) => {}
+                    if examined.insert((log, base)) && engine.inspect_again(log, base) => {}
                 built => break built?,
             }
         };

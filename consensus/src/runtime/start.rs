@@ -41,10 +41,10 @@ use super::replicas::Replicas;
 use super::snapshots::{SnapshotManager, SnapshotWiring};
 use super::threads::apply_queue::ApplyBox;
 use super::threads::apply_thread::{ApplyLoop, ApplyState, ApplyThread};
-use super::threads::board::Board;
 use super::threads::checkpointer::{Checkpointer, CheckpointerInput, Measured};
 use super::threads::inbox::Inbox;
 use super::threads::log_reader::LogReader;
+use super::threads::published::Published;
 use super::threads::raft_thread::{RaftLoop, RaftThread};
 use super::threads::waiters::Waiters;
 use super::threads::writer::Writer;
@@ -72,7 +72,7 @@ const REPORTS_MAX: usize = 256;
 
 /// The queues and the shared state that connect the threads.
 struct Wiring {
-    board: Arc<Board>,
+    published: Arc<Published>,
     inbox: Arc<Inbox>,
     recent_peers: Arc<RecentPeers>,
     full_disks: Arc<FullDisks>,
@@ -87,12 +87,12 @@ struct Wiring {
 impl Wiring {
     fn new(machines: &Machines, absent: Vec<GroupStatus>, here: NodeId, config: &NodeConfig) -> Self {
         let (clock, executor) = (&config.clock, &config.executor);
-        let board = Board::new(machines.catalogue(), absent);
+        let published = Published::new(machines.catalogue(), absent);
         for (group, applied) in machines.all_applied() {
-            board.set_applied(group, applied.index);
+            published.set_applied(group, applied.index);
         }
         Self {
-            board: Arc::new(board),
+            published: Arc::new(published),
             inbox: Arc::new(Inbox::new(Arc::clone(executor))),
             recent_peers: Arc::new(RecentPeers::new(Arc::clone(clock))),
             full_disks: Arc::new(FullDisks::new(here, Arc::clone(clock))),
@@ -113,7 +113,7 @@ pub(crate) fn start(config: &NodeConfig, archive: Option<ArchiveLink>) -> Result
         recover(config)?;
     let wiring = Wiring::new(&machines, absent, identity.node, config);
     // The handle shows all replicas from the beginning, including those that did not start.
-    wiring.board.show(core.statuses());
+    wiring.published.publish(core.statuses());
     let readers = machines.readers();
     let this = Arc::new(OnceLock::new());
     let snapshots =
@@ -134,7 +134,7 @@ pub(crate) fn start(config: &NodeConfig, archive: Option<ArchiveLink>) -> Result
     let record = record(identity, config);
     let shared = Shared {
         identity,
-        board: wiring.board,
+        published: wiring.published,
         inbox: wiring.inbox,
         recent_peers: wiring.recent_peers,
         apply: wiring.apply,
@@ -200,7 +200,7 @@ impl Wiring {
             engine,
             raft_log,
             votes,
-            board: Arc::clone(&self.board),
+            published: Arc::clone(&self.published),
             inbox: Arc::clone(&self.inbox),
             writer: self.writer.0.clone(),
             apply: Arc::clone(&self.apply),
@@ -249,7 +249,7 @@ fn start_threads(
         raft: Arc::clone(&wiring.inbox),
         checkpointer: wiring.checkpointer.0.clone(),
         waiters: Arc::clone(&wiring.waiters),
-        board: Arc::clone(&wiring.board),
+        published: Arc::clone(&wiring.published),
         clock: Arc::clone(&config.clock),
         observer: config.observer.clone(),
         state: ApplyState::new(&config.tuning, &groups, config.clock.now()),
@@ -279,7 +279,7 @@ fn start_threads(
         log_reader: wiring.log_reader.0.clone(),
         peers: Arc::new(ToPeers { transport, snapshots: Arc::clone(snapshots) }),
         waiters: Arc::clone(&wiring.waiters),
-        board: Arc::clone(&wiring.board),
+        published: Arc::clone(&wiring.published),
         metrics: Arc::clone(&config.metrics),
         clock: Arc::clone(&config.clock),
         tick: config.tuning.tick,

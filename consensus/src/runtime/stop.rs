@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 use super::handle::{NodeHandle, Running};
 use super::threads::apply_queue::ApplyInput;
-use super::threads::board::Statuses;
+use super::threads::published::Statuses;
 use crate::core::{GroupStatus, Input, ProposeError, Role};
 
 /// How long a stop waits for other nodes to take over leadership.
@@ -31,7 +31,7 @@ const ASK_FIRST: Duration = Duration::from_millis(300);
 /// lags.
 const ASK_AGAIN: Duration = Duration::from_millis(500);
 /// Time between two checks for new leaders.
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a stop waits for the last checkpoints.
 const LAST_CHECKPOINTS: Duration = Duration::from_secs(10);
 
@@ -88,7 +88,7 @@ impl NodeHandle {
             );
         }
         self.hand_over().await;
-        if self.shared.board.stopping.send_replace(true) {
+        if self.shared.published.stopping.send_replace(true) {
             return;
         }
         let (done, finished) = oneshot::channel();
@@ -128,7 +128,7 @@ impl NodeHandle {
                     }
                 }
                 // The time limit is necessary, because a lost connection may change no status.
-                drop(self.shared.executor.timeout(LOOK_EVERY, statuses.changed()).await);
+                drop(self.shared.executor.timeout(CHECK_INTERVAL, statuses.changed()).await);
             }
         };
         if self.shared.executor.timeout(HAND_OVER, handed_over).await.is_err() {
@@ -161,7 +161,7 @@ impl NodeHandle {
     /// no checkpoints and drops unfinished work. The data directory can be opened again after all
     /// handles and readers are dropped.
     pub async fn abandon(&self) {
-        self.shared.board.stopping.send_replace(true);
+        self.shared.published.stopping.send_replace(true);
         if let Some(transport) = self.transport() {
             transport.stop().await;
         }

@@ -20,10 +20,10 @@ use super::executor::run;
 use super::fatal::Fatal;
 use super::one_node::executor;
 use super::threads::apply_queue::{ApplyBox, ApplyInput};
-use super::threads::board::Board;
 use super::threads::deferred::Peers;
 use super::threads::inbox::Inbox;
 use super::threads::log_reader::LogReader;
+use super::threads::published::Published;
 use super::threads::raft_thread::{RaftLoop, RaftThread};
 use super::threads::waiters::Waiters;
 use super::threads::writer::Writer;
@@ -38,7 +38,7 @@ use crate::raft_log::{GroupLog, GroupWrite, RaftLog, RaftLogError, SimLog, SimLo
 use crate::votes::Votes;
 
 const GROUP: GroupId = GroupId(1);
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 const TICK: Duration = Duration::from_millis(10);
 
 /// The time of all nodes. No node is more than two ticks ahead of the slowest one, so a thread that
@@ -167,7 +167,7 @@ struct TestNode {
     inbox: Arc<Inbox>,
     apply: Arc<ApplyBox>,
     ending: Sender<Infallible>,
-    board: Arc<Board>,
+    published: Arc<Published>,
     ended: Arc<Mutex<Vec<String>>>,
     threads: Vec<JoinHandle<()>>,
 }
@@ -188,7 +188,7 @@ impl TestNode {
         });
         let (votes, _) = Votes::open(storage.as_ref(), "/data".as_ref()).unwrap();
         let catalogue = Arc::new(Catalogue::genesis(&[GROUP], &[0, 1, 2].map(NodeId)));
-        let board = Arc::new(Board::new(catalogue, Vec::new()));
+        let published = Arc::new(Published::new(catalogue, Vec::new()));
         let inbox = Arc::new(Inbox::new(executor()));
         let (writer, inputs) = ToWriter::new();
         let apply = Arc::new(ApplyBox::new());
@@ -219,7 +219,7 @@ impl TestNode {
             log_reader,
             peers: Arc::new(Wire { from: NodeId(number), wires: Arc::clone(wires) }),
             waiters: Arc::new(Waiters::default()),
-            board: Arc::clone(&board),
+            published: Arc::clone(&published),
             metrics,
             clock: Arc::new(NodeClock { time: Arc::clone(time), node: usize::try_from(number).unwrap() }),
             tick: TICK,
@@ -234,11 +234,11 @@ impl TestNode {
             std::thread::spawn(move || run(&mut RaftLoop::new(raft))),
             std::thread::spawn(move || apply_nothing(&applied.0, &applied.1)),
         ];
-        Self { log, inbox, apply, ending: end, board, ended, threads }
+        Self { log, inbox, apply, ending: end, published, ended, threads }
     }
 
     fn status(&self) -> Option<GroupStatus> {
-        self.board.status(GROUP).map(|status| status.as_ref().clone())
+        self.published.status(GROUP).map(|status| status.as_ref().clone())
     }
 
     fn end(self) {
@@ -276,7 +276,7 @@ fn core(number: u64, raft_log: &Arc<dyn RaftLog>) -> NodeCore {
 /// Reports all committed entries as applied, without applying them.
 fn apply_nothing(queue: &ApplyBox, raft: &Arc<Inbox>) {
     while !queue.has_ended() {
-        queue.wait(PATIENCE);
+        queue.wait(TIMEOUT);
         for input in queue.taken() {
             if let ApplyInput::Apply(task) = input {
                 let index = task.entries.last().unwrap().index;
@@ -299,7 +299,7 @@ async fn until<T>(
     nodes: &[TestNode],
     mut found: impl FnMut(&BTreeMap<usize, GroupStatus>) -> Option<T>,
 ) -> T {
-    let mut shown = nodes[0].board.statuses.subscribe();
+    let mut shown = nodes[0].published.statuses.subscribe();
     let wait = async {
         loop {
             let statuses =
@@ -311,7 +311,7 @@ async fn until<T>(
             drop(tokio::time::timeout(Duration::from_millis(10), shown.changed()).await);
         }
     };
-    tokio::time::timeout(PATIENCE, wait).await.expect("the condition comes true")
+    tokio::time::timeout(TIMEOUT, wait).await.expect("the condition comes true")
 }
 
 fn leader(statuses: &BTreeMap<usize, GroupStatus>) -> Option<(usize, Term)> {

@@ -10,11 +10,10 @@
 //! | `log_reader` | reads old entries for lagging followers |
 //! | `combining_queue`, `locks` | a queue whose producers do the work themselves |
 //! | `waiters` | callers that wait for the result of a proposal |
-//! | `board` | publishes what the threads know |
+//! | `published` | publishes what the threads know |
 
 pub(super) mod apply_queue;
 pub(super) mod apply_thread;
-pub(super) mod board;
 pub(super) mod checkpoint_pace;
 pub(super) mod checkpointer;
 pub(super) mod combining_queue;
@@ -22,6 +21,7 @@ pub(super) mod deferred;
 pub(super) mod inbox;
 mod locks;
 pub(super) mod log_reader;
+pub(super) mod published;
 pub(super) mod raft_thread;
 pub(super) mod waiters;
 pub(super) mod writer;

@@ -29,7 +29,7 @@ use tidelog_wire::lengths::wide;
 use super::error::{SnapshotError, io};
 use super::manifest::{Manifest, ManifestFault, SegmentFile, digest};
 use super::request::{SnapshotPart, SnapshotRequest};
-use super::reuse::{Found, Part, complete, cut_back, look};
+use super::reuse::{Found, Part, complete, cut_back, find_local};
 use super::sources::Sources;
 use super::staging::{Kind, Staging};
 use super::verify::{Owner, is_same_sealed};
@@ -320,7 +320,7 @@ impl Fetcher {
             let damaged = self.damage.iter().any(reaches);
             // Once a first part is valid, it is better than the local file, which may be longer.
             let trust_own = !damaged && !files.distrusted && files.valid_bytes == 0;
-            match look(&self.staging, owner, &wanted, trust_own)? {
+            match find_local(&self.staging, owner, &wanted, trust_own)? {
                 Found::Part(part) => files.current = Some(part),
                 found @ (Found::Staged | Found::InPlace) => {
                     if matches!(found, Found::InPlace) {

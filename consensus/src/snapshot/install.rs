@@ -208,7 +208,7 @@ fn put_in_place(
             return Err(lost(format!("segment {} of log {log}", file.base)));
         }
     }
-    adopter.write_checkpoint(&checkpoint).map_err(|error| match (error.will_pass(), error) {
+    adopter.write_checkpoint(&checkpoint).map_err(|error| match (error.is_transient(), error) {
         // The checkpointer ends the process for the same error.
         (false, CheckpointError::Io { path, source, .. }) => super::error::unsynced(path)(source),
         (_, error) => failed(error.to_string()),

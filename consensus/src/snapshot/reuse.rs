@@ -43,7 +43,7 @@ pub(super) struct Part {
 
 /// Looks for local copies of `wanted`. Unless a complete one exists, creates an incomplete file in
 /// staging.
-pub(super) fn look(
+pub(super) fn find_local(
     staging: &Staging,
     owner: Owner,
     wanted: &SegmentFile,

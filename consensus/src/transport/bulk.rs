@@ -125,9 +125,9 @@ async fn serve_one(
                     refuse(&mut send, stall, "the response exceeds the size limit").await
                 }
                 // If the peer does not read the response, the response is dropped.
-                Ok(answer) => {
-                    timeout(stall, tell(&mut send, answer)).await.map_or(Ok(()), |told| told.or(Ok(())))
-                }
+                Ok(answer) => timeout(stall, send_answer(&mut send, answer))
+                    .await
+                    .map_or(Ok(()), |told| told.or(Ok(()))),
                 Err(reason) => refuse(&mut send, stall, &reason.to_string()).await,
             }
         }
@@ -144,7 +144,7 @@ async fn serve_one(
     }
 }
 
-async fn tell(send: &mut quinn::SendStream, answer: Bytes) -> Result<(), quinn::WriteError> {
+async fn send_answer(send: &mut quinn::SendStream, answer: Bytes) -> Result<(), quinn::WriteError> {
     let total = u64::try_from(answer.len()).unwrap_or(u64::MAX);
     send.write_all(&head(SERVED, 0, total)).await?;
     send.write_chunk(answer).await?;

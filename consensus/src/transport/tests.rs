@@ -29,7 +29,7 @@ use crate::core::Lane;
 const CLUSTER: ClusterId = ClusterId(0xabcd);
 const GROUP: GroupId = GroupId(3);
 /// Much longer than any step takes. A test that waits so long has failed.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Event {
@@ -91,7 +91,7 @@ struct TestNode {
 
 impl TestNode {
     async fn next(&mut self) -> Event {
-        timeout(PATIENCE, self.events.recv()).await.expect("an event in time").expect("a transport")
+        timeout(TIMEOUT, self.events.recv()).await.expect("an event in time").expect("a transport")
     }
 
     async fn up(&mut self) -> Identity {
@@ -184,12 +184,7 @@ fn start(authority: &Authority, hello: Identity, addresses: &[SocketAddr]) -> Te
 /// On a busy machine a test may pause for many seconds. Only tests about silent peers use a server's
 /// timeouts.
 fn patient() -> TransportTuning {
-    TransportTuning {
-        idle: PATIENCE,
-        handshake: PATIENCE,
-        bulk_stall: PATIENCE,
-        ..TransportTuning::default()
-    }
+    TransportTuning { idle: TIMEOUT, handshake: TIMEOUT, bulk_stall: TIMEOUT, ..TransportTuning::default() }
 }
 
 /// Waits until `condition` holds. For metrics and connections that another task updates a moment
@@ -200,7 +195,7 @@ async fn until(what: &str, condition: impl Fn() -> bool) {
             tokio::task::yield_now().await;
         }
     };
-    assert!(timeout(PATIENCE, holds).await.is_ok(), "never true: {what}");
+    assert!(timeout(TIMEOUT, holds).await.is_ok(), "never true: {what}");
 }
 
 /// Two connected nodes. Only node 0 knows the other's address, so there is never a second
@@ -256,11 +251,11 @@ async fn messages_arrive_in_order_on_each_lane() {
 async fn an_echo_comes_back_and_raft_never_sees_it() {
     let authority = Authority::create(CLUSTER).unwrap();
     let (zero, mut one) = pair(&authority).await;
-    zero.transport.echo(NodeId(1), &[7; 1024], PATIENCE).await.unwrap();
-    one.transport.echo(NodeId(0), &[7; ECHO_BYTES_MAX], PATIENCE).await.unwrap();
-    let refused = zero.transport.echo(NodeId(1), &[7; ECHO_BYTES_MAX + 1], PATIENCE).await;
+    zero.transport.echo(NodeId(1), &[7; 1024], TIMEOUT).await.unwrap();
+    one.transport.echo(NodeId(0), &[7; ECHO_BYTES_MAX], TIMEOUT).await.unwrap();
+    let refused = zero.transport.echo(NodeId(1), &[7; ECHO_BYTES_MAX + 1], TIMEOUT).await;
     assert!(matches!(refused, Err(TransportError::TooLarge { .. })), "{refused:?}");
-    let refused = zero.transport.echo(NodeId(5), &[7], PATIENCE).await;
+    let refused = zero.transport.echo(NodeId(5), &[7], TIMEOUT).await;
     assert!(matches!(refused, Err(TransportError::NotConnected { .. })), "{refused:?}");
     zero.transport.send(NodeId(1), Lane::Append, GROUP, numbered(1)).unwrap();
     assert!(matches!(one.next().await, Event::Message(_, _, GROUP, bytes) if bytes == numbered(1)));
@@ -349,7 +344,7 @@ async fn the_connection_of_a_killed_process_is_reset_by_the_next_process() {
     };
     zero.up_with(1).await;
     // From here on no task runs for the process, so dropping its state sends no goodbye.
-    let killed = tokio::task::spawn_blocking(move || process.shutdown_timeout(PATIENCE));
+    let killed = tokio::task::spawn_blocking(move || process.shutdown_timeout(TIMEOUT));
     killed.await.unwrap();
     drop(doomed);
     let socket = loop {

@@ -18,7 +18,7 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ReplicaId, TimestampMs};
 use tokio::time::timeout;
 
 use super::nodes::records::read_all;
-use super::nodes::{Cluster, PATIENCE};
+use super::nodes::{Cluster, TIMEOUT};
 
 /// Three nodes with some records, and the voters of each group.
 async fn three_with_records() -> (Cluster, LogId, BTreeMap<GroupId, Vec<ReplicaId>>) {
@@ -194,7 +194,7 @@ async fn an_old_copy_of_a_raft_log_is_detected_and_its_replicas_are_replaced() {
                 }
             }
         };
-        assert!(timeout(PATIENCE, leads_later).await.is_ok(), "group {group}: {}", cluster.seen());
+        assert!(timeout(TIMEOUT, leads_later).await.is_ok(), "group {group}: {}", cluster.seen());
     }
     for number in 0..100 {
         cluster.append(log, &format!("more {number} {}", "x".repeat(1_000))).await;

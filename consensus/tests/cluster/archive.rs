@@ -17,7 +17,7 @@ use tidelog_wire::protocol::{BackupProgress, BackupStep};
 use tokio::time::timeout;
 
 use super::disks::FaultyDisk;
-use super::nodes::{Cluster, PATIENCE};
+use super::nodes::{Cluster, TIMEOUT};
 
 const SEGMENT_BYTES: u16 = 4096;
 
@@ -163,7 +163,7 @@ impl Archived {
                 }
             }
         };
-        timeout(PATIENCE, ended).await.expect("the backup ends")
+        timeout(TIMEOUT, ended).await.expect("the backup ends")
     }
 
     async fn back_up(&self) {
@@ -251,7 +251,7 @@ async fn a_reported_gap_leaves_the_older_records_in_the_archive_until_they_expir
             cluster.something_changes().await;
         }
     };
-    timeout(PATIENCE, expired).await.expect("retention removes records before the gap");
+    timeout(TIMEOUT, expired).await.expect("retention removes records before the gap");
     assert!(archived.oldest_archived().await.is_some_and(|oldest| oldest <= Offset(15)));
     assert_eq!(archived.start_and_end(log).0, start);
     let metrics = archived.metrics();
@@ -344,7 +344,7 @@ async fn the_start_of_another_log_removes_no_record() {
             tokio::task::yield_now().await;
         }
     };
-    timeout(PATIENCE, is_decided).await.expect("the node looks at the object");
+    timeout(TIMEOUT, is_decided).await.expect("the node looks at the object");
     assert_eq!(
         (archived.start_and_end(log).0, archived.oldest_archived().await),
         (Offset(0), Some(Offset(0)))

@@ -17,7 +17,7 @@ use tidelog_wire::ids::{
     ChannelUuid, GroupId, LogId, Offset, Partition, ProducerId, RaftIndex, ReplicaId, TimestampMs,
 };
 
-use super::nodes::{Cluster, PATIENCE};
+use super::nodes::{Cluster, TIMEOUT};
 
 const NOW: TimestampMs = TimestampMs(1);
 const RECORDS: usize = 12;
@@ -145,7 +145,7 @@ async fn two_halted_replicas_have_more() -> (Cluster, LogId, GroupId) {
     let log = cluster.create_channel("flights", 1).await;
     let group = cluster.group_of(log);
     cluster.kill(0).await;
-    let opened = cluster.node(1).read_index(group, PATIENCE).await.unwrap();
+    let opened = cluster.node(1).read_index(group, TIMEOUT).await.unwrap();
     fill(&cluster, log, &[1, 2]).await;
     for node in [1, 2] {
         cluster.kill(node).await;

@@ -15,7 +15,7 @@ use tidelog_engine::storage::{DirEntry, DirectoryLock, File, FileFacts, OpenMode
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 use tokio::time::timeout;
 
-use super::nodes::{Cluster, PATIENCE, batch};
+use super::nodes::{Cluster, TIMEOUT, batch};
 
 /// The operating system's files, with disk errors that a test can switch on.
 #[derive(Debug, Default)]
@@ -155,7 +155,7 @@ impl Cluster {
         let Some(leader) = self.leads(log) else { return Err(ProposeError::NotReady { group }) };
         let command = Command::Append { log, append_time: TimestampMs(1), batch: batch(value) };
         // Longer than the test waits, so no result can be a timeout.
-        self.node(leader).submit(group, command, 2 * PATIENCE).await
+        self.node(leader).submit(group, command, 2 * TIMEOUT).await
     }
 
     /// The node that leads the log's group and serves, if there is one.
@@ -175,7 +175,7 @@ impl Cluster {
                 self.something_changes().await;
             }
         };
-        timeout(PATIENCE, answered).await.expect("the answer that was asked for");
+        timeout(TIMEOUT, answered).await.expect("the answer that was asked for");
     }
 }
 
@@ -235,7 +235,7 @@ async fn a_leader_refuses_appends_while_both_other_disks_are_full() {
             cluster.something_changes().await;
         }
     };
-    timeout(PATIENCE, refused).await.expect("the leader hears of the others' disks");
+    timeout(TIMEOUT, refused).await.expect("the leader hears of the others' disks");
 }
 
 /// Regression: after a write error a replica stopped until the node was restarted.
@@ -316,7 +316,7 @@ async fn damaged_bytes_are_fetched_from_another_replica_while_writes_go_on() {
             cluster.append(log, "meanwhile").await;
         }
     };
-    assert!(timeout(PATIENCE, mended).await.is_ok(), "they stay damaged");
+    assert!(timeout(TIMEOUT, mended).await.is_ok(), "they stay damaged");
     cluster.records(log, &[0, DAMAGED]).await;
 }
 
@@ -395,6 +395,6 @@ async fn stopped_by(cluster: &Cluster, node: usize, group: GroupId, code: &str) 
         let mut halted = statuses.iter().filter(|status| status.group == group);
         halted.any(|status| status.halted.as_ref().is_some_and(|why| why.to_string().contains(code)))
     });
-    let waited = timeout(PATIENCE, stopped).await.map(drop);
+    let waited = timeout(TIMEOUT, stopped).await.map(drop);
     assert!(waited.is_ok(), "node {node} does not stand still: {}", cluster.seen());
 }

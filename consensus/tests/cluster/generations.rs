@@ -8,7 +8,7 @@ use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset, Partition};
 use tokio::time::timeout;
 
-use super::nodes::{Cluster, PATIENCE, batch};
+use super::nodes::{Cluster, TIMEOUT, batch};
 
 /// The follower that is stopped in these tests.
 const AWAY: usize = 2;
@@ -67,7 +67,7 @@ impl Cluster {
                 self.append(other, "and another").await;
             }
         };
-        assert!(timeout(PATIENCE, gone).await.is_ok(), "{:?}", self.segments(AWAY, log));
+        assert!(timeout(TIMEOUT, gone).await.is_ok(), "{:?}", self.segments(AWAY, log));
     }
 }
 

@@ -34,7 +34,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use nodes::records::produce;
-use nodes::{Cluster, PATIENCE, batch};
+use nodes::{Cluster, TIMEOUT, batch};
 use tidelog_consensus::core::{ProposeError, Role};
 use tidelog_consensus::entry::{Command, MetaCommand, NewChannel};
 use tidelog_consensus::outcome::{Outcome, Refusal};
@@ -139,7 +139,7 @@ async fn leaders_killed_under_load_lose_nothing_acknowledged() {
             let name = format!("round {round}, producer {producer}");
             producers.spawn(produce(handles, (cluster.group_of(log), log), name, 40, progress));
         }
-        let enough = timeout(PATIENCE, produced.wait_for(|count| *count >= 60)).await.map(drop);
+        let enough = timeout(TIMEOUT, produced.wait_for(|count| *count >= 60)).await.map(drop);
         assert!(enough.is_ok(), "the producers got no further");
         let leader = cluster.leader_of(log).await;
         cluster.kill(leader).await;
@@ -188,7 +188,7 @@ async fn a_stopping_node_transfers_leadership() {
             cluster.ready().await;
         }
     };
-    let stopped = timeout(PATIENCE, transferred).await.expect("a stop transfers leadership first");
+    let stopped = timeout(TIMEOUT, transferred).await.expect("a stop transfers leadership first");
     assert_ne!(cluster.leader_of(log).await, stopped);
     cluster.append(log, "after").await;
 }
@@ -202,7 +202,7 @@ async fn a_follower_names_the_leader() {
     let follower = cluster.node((leader + 1) % 3);
     let command = Command::Append { log, append_time: TimestampMs(1), batch: batch("x") };
     let group = cluster.group_of(log);
-    let answer = follower.submit(group, command, PATIENCE).await;
+    let answer = follower.submit(group, command, TIMEOUT).await;
     let leader = NodeId(u64::try_from(leader).unwrap());
     assert_eq!(answer, Err(ProposeError::NotLeader { group, leader }));
 }
@@ -232,7 +232,7 @@ async fn without_a_quorum_an_append_is_not_acknowledged() {
             }
         }
     };
-    let answer = timeout(PATIENCE, stepped_down).await.expect("the leader steps down");
+    let answer = timeout(TIMEOUT, stepped_down).await.expect("the leader steps down");
     assert_eq!(answer, Err(ProposeError::NoLeader { group }));
 }
 
@@ -245,8 +245,8 @@ async fn a_read_barrier_on_a_follower_sees_what_was_acknowledged() {
     let follower = cluster.node((leader + 1) % 3);
     for number in 0..10_u64 {
         cluster.append(log, &format!("record {number}")).await;
-        let index = follower.read_index(group, PATIENCE).await.unwrap();
-        follower.wait_applied(group, index, PATIENCE).await.unwrap();
+        let index = follower.read_index(group, TIMEOUT).await.unwrap();
+        follower.wait_applied(group, index, TIMEOUT).await.unwrap();
         assert_eq!(follower.reader(log).unwrap().end(), Offset(number + 1));
     }
 }

@@ -39,7 +39,7 @@ use tokio::time::timeout;
 
 /// Deadline for a condition. After that the test fails. A loaded machine needs much more time than
 /// an idle one.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(120);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(120);
 
 const CLUSTER: ClusterId = ClusterId(0x51de_1069);
 
@@ -113,7 +113,7 @@ impl Cluster {
                 }
             }
         };
-        self.nodes[number] = Some(timeout(PATIENCE, started).await.expect("the directory is free"));
+        self.nodes[number] = Some(timeout(TIMEOUT, started).await.expect("the directory is free"));
     }
 
     /// Starts an additional node, which joins the others. Returns its number.
@@ -152,7 +152,7 @@ impl Cluster {
     /// Restarts a node that requests a new incarnation, like `tidelogd` does. Returns the reason.
     pub(crate) async fn begin_anew(&mut self, number: usize) -> String {
         let mut demanded = self.node(number).watch_reformat();
-        let demanded = timeout(PATIENCE, demanded.wait_for(Option::is_some));
+        let demanded = timeout(TIMEOUT, demanded.wait_for(Option::is_some));
         let Reformat { given_up, why } = demanded.await.expect("it demands one").unwrap().clone().unwrap();
         self.kill(number).await;
         self.start_as(number, Start::Rejoin { given_up }).await;
@@ -265,7 +265,7 @@ async fn port_is_free(address: SocketAddr) {
             tokio::task::yield_now().await;
         }
     };
-    assert!(timeout(PATIENCE, free).await.is_ok(), "{address} is still in use");
+    assert!(timeout(TIMEOUT, free).await.is_ok(), "{address} is still in use");
 }
 
 /// Free addresses on an IP address of their own. So no other test can take them while a node is

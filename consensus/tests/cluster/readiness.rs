@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::nodes::records::read_all;
 use super::nodes::waits::something_changes_at;
-use super::nodes::{Cluster, PATIENCE};
+use super::nodes::{Cluster, TIMEOUT};
 
 /// Nodes do not wait for each other in a circle. In every order of starts, each node that can have
 /// a leader becomes ready.
@@ -70,7 +70,7 @@ async fn a_node_that_lost_its_disk_is_ready_only_when_it_votes_and_holds_everyth
                 something_changes_at(node).await;
             }
         };
-        assert!(timeout(PATIENCE, ready).await.is_ok(), "{:?}", node.readiness().await);
+        assert!(timeout(TIMEOUT, ready).await.is_ok(), "{:?}", node.readiness().await);
         // From the first moment at which it is ready.
         assert_eq!(read_all(node, log).len(), 20);
         for status in node.group_status().iter() {

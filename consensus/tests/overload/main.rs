@@ -8,7 +8,7 @@
 mod nodes;
 
 use bytes::Bytes;
-use nodes::{Cluster, PATIENCE, batch};
+use nodes::{Cluster, TIMEOUT, batch};
 use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::entry::Command;
 use tidelog_consensus::outcome::Outcome;
@@ -86,7 +86,7 @@ async fn excess_load_is_refused_with_a_retry_hint_and_memory_stays_constant() {
         // A separate allocation, as for a batch from the network.
         let batch = Bytes::copy_from_slice(&template);
         let command = Command::Append { log, append_time: TimestampMs(1), batch };
-        under_way.spawn(node.submit(group, command, PATIENCE));
+        under_way.spawn(node.submit(group, command, TIMEOUT));
         while let Some(answer) = under_way.try_join_next() {
             answers.add(answer.unwrap());
         }

@@ -89,7 +89,7 @@ impl CheckpointError {
     /// Whether the cause was a lack of disk space or file descriptors, and no sync failed. A later
     /// checkpoint may then succeed.
     #[must_use]
-    pub fn will_pass(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         match self {
             Self::Io { source, .. } => self.is_full() || crate::storage::io_errors::is_out_of_handles(source),
             Self::TooLarge { .. } | Self::Broken(_) | Self::Newer { .. } | Self::AllBad { .. } => false,

@@ -109,6 +109,6 @@ fn a_write_refused_for_lack_of_space_or_handles_may_succeed_later() {
         disk.storage().create_dir(data).unwrap();
         disk.inject(Fault::next(Operation::Create, failure.clone()).on_path("checkpoints"));
         let refused = store::write(disk.storage().as_ref(), data, &full()).unwrap_err();
-        assert_eq!(refused.will_pass(), passes, "{failure:?}: {refused}");
+        assert_eq!(refused.is_transient(), passes, "{failure:?}: {refused}");
     }
 }

@@ -107,7 +107,7 @@ impl DiskReserve {
     }
 
     /// Queries the free space for an append. Allocates the reserve only if that cannot be avoided.
-    pub(crate) fn look_for_append(&self) -> DiskSpace {
+    pub(crate) fn measure_for_append(&self) -> DiskSpace {
         let held = self.holds();
         if held || self.misled.load(Ordering::Acquire) {
             return self.look();

@@ -115,7 +115,7 @@ pub(crate) const UNREAD: &str = "unread";
 /// Precedes the origin in the name of a permanent piece.
 const KEPT: &str = "kept-";
 /// How often the age of the pieces is checked while their total size is below the limit.
-const LOOK_EVERY_MS: u64 = 3_600_000;
+const CHECK_INTERVAL_MS: u64 = 3_600_000;
 
 /// The quarantine of one data directory.
 #[derive(Debug)]
@@ -310,10 +310,10 @@ impl Quarantine {
         bytes: u64,
         now: TimestampMs,
     ) -> Vec<Evicted> {
-        if let Some((held, looked_at)) = &mut own.held {
+        if let Some((held, checked_at)) = &mut own.held {
             *held = held.saturating_add(bytes);
-            let since = u64::try_from(now.get().saturating_sub(looked_at.get())).unwrap_or(u64::MAX);
-            if *held <= self.limits.bytes_max && since < LOOK_EVERY_MS {
+            let since = u64::try_from(now.get().saturating_sub(checked_at.get())).unwrap_or(u64::MAX);
+            if *held <= self.limits.bytes_max && since < CHECK_INTERVAL_MS {
                 return Vec::new();
             }
         }

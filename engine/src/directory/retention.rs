@@ -87,10 +87,10 @@ struct RetentionState {
     /// Logs found on disk that have not been opened.
     unopened: BTreeSet<LogId>,
     /// A checkpoint could not be read, so the files that it names are unknown.
-    blind: bool,
+    has_unreadable_checkpoint: bool,
     /// Groups with a checkpoint that failed to be written but may exist on disk. The files that it
     /// names may have no other reference.
-    doubted: BTreeSet<GroupId>,
+    writes_in_doubt: BTreeSet<GroupId>,
     /// Files that are being unlinked.
     unlinking: BTreeMap<SegmentKey, Offset>,
     /// Keeps all logs that were not opened, because a snapshot installation is unfinished.
@@ -128,7 +128,7 @@ impl FileRetention {
     pub(crate) fn named(&self, checkpoint: &Checkpoint, kept: usize) -> Vec<EntryId> {
         let logs = ranges(checkpoint);
         let mut state = self.state();
-        state.doubted.remove(&checkpoint.group);
+        state.writes_in_doubt.remove(&checkpoint.group);
         let known = state.named.entry(checkpoint.group).or_default();
         known.retain(|named| named.entry != checkpoint.applied);
         let sealed = checkpoint.logs.iter().map(|log| (log.log, log.state.sealed_end())).collect();
@@ -163,7 +163,7 @@ impl FileRetention {
     pub(crate) fn forget(&self, group: GroupId) {
         let mut state = self.state();
         state.named.remove(&group);
-        state.doubted.remove(&group);
+        state.writes_in_doubt.remove(&group);
     }
 
     /// Forgets the checkpoints of a group that are newer than `entry`.
@@ -175,14 +175,14 @@ impl FileRetention {
 
     /// Registers that a checkpoint of the group failed to be written but may exist. Nothing is
     /// unlinked until one succeeds.
-    pub(crate) fn doubts(&self, group: GroupId) {
-        self.state().doubted.insert(group);
+    pub(crate) fn mark_write_in_doubt(&self, group: GroupId) {
+        self.state().writes_in_doubt.insert(group);
     }
 
     /// Registers that a checkpoint could not be read. It may name logs that were not opened, so
     /// these are kept.
-    pub(crate) fn blind(&self) {
-        self.state().blind = true;
+    pub(crate) fn mark_unreadable_checkpoint(&self) {
+        self.state().has_unreadable_checkpoint = true;
     }
 
     /// Sets whether all logs that were not opened are kept, whatever the checkpoints name.
@@ -320,24 +320,28 @@ impl Drop for Due<'_> {
 
 impl RetentionState {
     fn sealed_end(&self, log: LogId) -> Option<Offset> {
-        if !self.doubted.is_empty() {
+        if !self.writes_in_doubt.is_empty() {
             return None;
         }
         let of_group = |kept: &&Vec<Named>| kept.iter().any(|named| named.logs.contains_key(&log));
         // An unreadable checkpoint no longer matters once there are two newer ones.
-        let kept = self.named.values().find(of_group).filter(|kept| !self.blind || kept.len() >= KEPT)?;
+        let kept = self
+            .named
+            .values()
+            .find(of_group)
+            .filter(|kept| !self.has_unreadable_checkpoint || kept.len() >= KEPT)?;
         kept.iter().map(|named| named.sealed.get(&log).copied()).min().flatten()
     }
 
     fn is_orphan(&self, log: LogId) -> bool {
         let named = || self.named.values().flatten().any(|named| named.logs.contains_key(&log));
         let pinned = || self.pins.values().any(|pinned| pinned.names_log(log));
-        let known = !self.blind && !self.unopened_held;
+        let known = !self.has_unreadable_checkpoint && !self.unopened_held;
         known && self.unopened.contains(&log) && !named() && !pinned()
     }
 
     fn must_stay(&self, key: SegmentKey, end: Offset) -> bool {
-        !self.doubted.is_empty()
+        !self.writes_in_doubt.is_empty()
             || self.named.values().flatten().any(|named| reaches_into(&named.logs, key, end))
             || self.pins.values().any(|pinned| pinned.names(key, end))
     }

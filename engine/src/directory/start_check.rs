@@ -56,7 +56,7 @@ pub(crate) fn take_identity(
 
 impl Core {
     /// Reads the checkpoints of every group, so that no file named by them is unlinked.
-    pub(crate) fn look_at_checkpoints(&self) -> Result<(), CheckpointError> {
+    pub(crate) fn scan_checkpoints(&self) -> Result<(), CheckpointError> {
         let (storage, data) = (self.storage.as_ref(), self.data_dir.as_path());
         for group in store::groups(storage, data)? {
             let dir = store::group_dir(data, group);
@@ -68,7 +68,7 @@ impl Core {
                 // Nothing is unlinked until a checkpoint of the group can be written. An empty
                 // directory belongs to a group that has ended and is ignored.
                 if !storage.list(&dir).is_ok_and(|found| found.is_empty()) {
-                    self.retention.doubts(group);
+                    self.retention.mark_write_in_doubt(group);
                 }
                 self.reporter.note("unlisted", dir.clone(), error.to_string());
             }
@@ -79,25 +79,25 @@ impl Core {
                     }
                     self.reporter.decided(loaded.rows);
                     for (entry, fault) in &loaded.bad {
-                        self.retention.blind();
+                        self.retention.mark_unreadable_checkpoint();
                         let row = table::of_fault(*fault).name;
                         self.displace(row, &dir.join(store::file_name(*entry)), &fault.to_string());
                     }
                 }
                 Ok(None) => self.reporter.decided(["checkpoint_none"]),
                 Err(error) => {
-                    self.retention.blind();
+                    self.retention.mark_unreadable_checkpoint();
                     let lost = self.mode == Mode::Embedded && group == GroupId::META && error.is_all_bad();
                     let row = if lost { table::decide(0, table::Seen::StartsLost).name } else { error.row() };
                     self.reporter.note(row, dir.clone(), error.to_string());
                 }
             }
-            self.look_at_strays(&dir);
+            self.scan_strays(&dir);
         }
         Ok(())
     }
 
-    fn look_at_strays(&self, dir: &Path) {
+    fn scan_strays(&self, dir: &Path) {
         let strays = match store::strays(self.storage.as_ref(), dir) {
             Ok(strays) => strays,
             Err(error) => return self.reporter.note("unlisted", dir.to_path_buf(), error.to_string()),
@@ -150,7 +150,7 @@ impl Core {
                 // An unreadable directory affects only its own logs. The `blind` flag prevents the
                 // removal of their files.
                 Err(error) if displacing => {
-                    self.retention.blind();
+                    self.retention.mark_unreadable_checkpoint();
                     self.reporter.note("unlisted", path, error.to_string());
                 }
                 Err(error) => return Err(error),

@@ -323,7 +323,7 @@ impl BatchLog {
             Some(left) => state.until_space_check = left,
             None => {
                 // A fenced log reports that it is fenced, whatever the disk has.
-                if !state.writer.is_fenced() && core.reserve.look_for_append().refuses_writes {
+                if !state.writer.is_fenced() && core.reserve.measure_for_append().refuses_writes {
                     return Err(AppendError::DiskFull { path: self.inner.engine.dir().to_path_buf() });
                 }
                 state.until_space_check = CHECK_SPACE_EVERY_BYTES;

@@ -29,7 +29,7 @@ use tidelog_wire::ids::{Chain, Offset, TimestampMs};
 use super::error::{LogError, ReadError};
 use super::recovery::actions::Recovery;
 use super::recovery::files::Listed;
-use super::segments::{Look, Segment, SegmentFacts};
+use super::segments::{Inspection, Segment, SegmentFacts};
 use super::sessions::{Ended, Session};
 use super::shared::LogShared;
 use crate::classifier::table::{Place, Seen, Verdict};
@@ -69,20 +69,20 @@ impl LogShared {
     ///   quarantine failed.
     /// - [`ReadError::OutOfRange`], [`ReadError::Removed`], [`ReadError::Reopened`]: meanwhile the
     ///   segment was trimmed, or the log was removed or opened again.
-    pub(crate) fn look_at(&self, segment: &Segment) -> Result<(), ReadError> {
-        if segment.facts().look == Look::Done {
+    pub(crate) fn inspect(&self, segment: &Segment) -> Result<(), ReadError> {
+        if segment.facts().inspection == Inspection::Done {
             return Ok(());
         }
         if let Ok(Some(facts)) = self.glance(segment, self.neighbours(segment)?) {
             let mut known = segment.facts();
             // Another thread may have been faster, and compaction may have replaced the file since then.
-            if known.look != Look::Done {
+            if known.inspection != Inspection::Done {
                 *known = facts;
             }
             return Ok(());
         }
         let mending = self.mending();
-        if segment.facts().look == Look::Done {
+        if segment.facts().inspection == Inspection::Done {
             return Ok(());
         }
         self.quarantine_covered(segment.base)?;
@@ -181,11 +181,11 @@ impl LogShared {
             taken = Err(LogError::Io { path: listed.path, action: "read the header or footer of", source });
         }
         let mut known = segment.facts();
-        let first = known.look == Look::Due;
+        let first = known.inspection == Inspection::Due;
         match &taken {
             // The segment was moved to quarantine or is missing.
             Ok(()) => *known = facts.unwrap_or_else(|| sealed(segment.base, Position::ZERO, None)),
-            Err(_) => known.look = Look::Refused,
+            Err(_) => known.inspection = Inspection::Refused,
         }
         drop(known);
         if taken.is_ok() || first {
@@ -274,7 +274,7 @@ impl Session for LogShared {
         Self::holds(self, checked)
     }
 
-    fn look_again(&self, base: Offset) -> Result<bool, ReadError> {
+    fn inspect_again(&self, base: Offset) -> Result<bool, ReadError> {
         let (segment, next) = {
             let mut view = self.view();
             let end = view.end;
@@ -289,13 +289,13 @@ impl Session for LogShared {
             if facts.state != SegmentState::Sealed || facts.unsynced.is_some() || facts.replaced.is_some() {
                 return Ok(false);
             }
-            facts.look = Look::Due;
+            facts.inspection = Inspection::Due;
         }
-        self.look_at(&segment)?;
+        self.inspect(&segment)?;
         Ok(true)
     }
 
-    fn look_at_all(&self) -> Result<(), ReadError> {
+    fn inspect_all(&self) -> Result<(), ReadError> {
         let mut outcome = Ok(());
         let mut at = self.view().start;
         loop {
@@ -303,7 +303,7 @@ impl Session for LogShared {
                 let mut view = self.view();
                 (view.segment_for(at), view.next_base(at), view.end)
             };
-            outcome = outcome.and(segment.map_or(Ok(()), |segment| self.look_at(&segment)));
+            outcome = outcome.and(segment.map_or(Ok(()), |segment| self.inspect(&segment)));
             if next >= end {
                 return outcome;
             }

@@ -212,7 +212,7 @@ fn is_sealed(reader: &LogReader, base: Offset) -> bool {
         let end = view.end;
         view.segments.get(base, end)
     };
-    let examined = segment.filter(|segment| reader.shared.look_at(segment).is_ok());
+    let examined = segment.filter(|segment| reader.shared.inspect(segment).is_ok());
     examined.is_some_and(|segment| segment.facts().state == SegmentState::Sealed)
 }
 
@@ -224,7 +224,7 @@ fn last_append(reader: &LogReader, base: Offset, end: Offset) -> Option<Timestam
         let log_end = view.end;
         view.segments.get(base, log_end)?
     };
-    shared.look_at(&segment).ok()?;
+    shared.inspect(&segment).ok()?;
     if segment.facts().end < end {
         return None;
     }

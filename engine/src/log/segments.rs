@@ -28,7 +28,7 @@ pub(crate) struct Segment {
 
 /// Whether the facts of a segment were checked against its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Look {
+pub(crate) enum Inspection {
     /// Not checked yet. The facts follow from the name of this segment and the next one.
     Due,
     /// The check failed and was reported. The next use checks again.
@@ -40,7 +40,7 @@ pub(crate) enum Look {
 /// The facts about a segment that may change.
 #[derive(Clone, Debug)]
 pub(crate) struct SegmentFacts {
-    pub(crate) look: Look,
+    pub(crate) inspection: Inspection,
     pub(crate) state: SegmentState,
     /// Next offset after the last record.
     pub(crate) end: Offset,
@@ -87,7 +87,7 @@ impl SegmentFacts {
         max_timestamp: Option<TimestampMs>,
     ) -> Self {
         Self {
-            look: Look::Done,
+            inspection: Inspection::Done,
             state,
             end,
             end_position,
@@ -103,7 +103,7 @@ impl SegmentFacts {
     /// Facts of a segment below the durable mark that was not used yet. `end` is the base offset of
     /// the next one.
     pub(crate) fn unseen(end: Offset) -> Self {
-        Self { look: Look::Due, ..Self::known(SegmentState::Sealed, end, Position::ZERO, None) }
+        Self { inspection: Inspection::Due, ..Self::known(SegmentState::Sealed, end, Position::ZERO, None) }
     }
 }
 

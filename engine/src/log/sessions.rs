@@ -31,12 +31,12 @@ pub(crate) trait Session: fmt::Debug + Send + Sync {
 
     /// Checks every segment that was not used yet. Returns the error of the first unusable one; all
     /// others are checked too.
-    fn look_at_all(&self) -> Result<(), ReadError>;
+    fn inspect_all(&self) -> Result<(), ReadError>;
 
     /// Checks again a segment that its writer could not seal because some frames could not be read.
     /// Skips segments that are unsynced or known to be damaged. Returns whether the segment was
     /// checked.
-    fn look_again(&self, base: Offset) -> Result<bool, ReadError>;
+    fn inspect_again(&self, base: Offset) -> Result<bool, ReadError>;
 }
 
 /// How the session of a log ended. All of its handles are invalid.

@@ -40,7 +40,7 @@ pub struct LogToOpen<'a> {
     pub log: LogId,
     /// The configuration, fixed when the log was created.
     pub config: LogConfig,
-    /// State of the log in the checkpoint, or [`LogState::beginning_at`] for a new log. `None`: a new
+    /// State of the log in the checkpoint, or [`LogState::starting_at`] for a new log. `None`: a new
     /// log that begins at offset 0.
     pub state: Option<&'a LogState>,
 }
@@ -141,7 +141,7 @@ impl Engine {
     /// Keeps the files of all logs that are not open until the next start. For a lost checkpoint
     /// that named some of them.
     pub fn keep_unopened(&self) {
-        self.core.retention.blind();
+        self.core.retention.mark_unreadable_checkpoint();
     }
 
     /// Writes a checkpoint, durably, and removes all but the two newest of its group. The segments
@@ -433,7 +433,7 @@ impl Engine {
         for base in bases {
             let is_active = base == state.active_base;
             let from = if is_active { state.active_position.max(FIRST_FRAME) } else { FIRST_FRAME };
-            self.look_into(*log, base, "walk", |file| {
+            self.inspect_file(*log, base, "walk", |file| {
                 let mut walk = Walk::new(file, tag, Depth::Full, from, file.len()?.max(from.get()), None);
                 while let Some(frame) = walk.next_valid()? {
                     let Some(batch) = frame.batch.filter(|batch| batch.base_offset == state.end) else {
@@ -456,7 +456,7 @@ impl Engine {
     }
 
     fn header_of(&self, log: LogId, base: Offset) -> Result<Option<SegmentHeader>, LogError> {
-        self.look_into(log, base, "read the header of", read_header)
+        self.inspect_file(log, base, "read the header of", read_header)
     }
 
     /// Visits the valid frames of a segment whose entries are not after `last`.
@@ -468,7 +468,7 @@ impl Engine {
         mut take: impl FnMut(&Walked),
     ) -> Result<(), LogError> {
         let tag = LogTag::of(self.core.identity.cluster, log);
-        self.look_into(log, base, "walk", |file| {
+        self.inspect_file(log, base, "walk", |file| {
             let mut walk = Walk::new(file, tag, Depth::Full, FIRST_FRAME, file.len()?, None);
             // A gap has no raft index. Compacted records are older than all entries of the raft log.
             let is_known = |frame: &Walked| frame.batch.is_none() || frame.header.raft_index <= last;
@@ -479,7 +479,7 @@ impl Engine {
         })
     }
 
-    fn look_into<T>(
+    fn inspect_file<T>(
         &self,
         log: LogId,
         base: Offset,

@@ -65,7 +65,7 @@ impl Engine {
         if let Some(shared) = self.core.sessions.latest(log) {
             // Segments that were not used since the start may lack a footer or belong to another
             // log.
-            shared.look_at_all().map_err(|error| match error {
+            shared.inspect_all().map_err(|error| match error {
                 ReadError::Io { path, action, source } => LogError::Io { path, action, source },
                 ReadError::Unusable(error) => *error,
                 ReadError::OutOfRange { .. }
@@ -94,7 +94,7 @@ impl Engine {
                 let file = match self.sealed_file(log, base)? {
                     // If some frames were unreadable when the segment should have been sealed, they
                     // may be readable now.
-                    None if self.look_again(log, base) => self.sealed_file(log, base)?,
+                    None if self.inspect_again(log, base) => self.sealed_file(log, base)?,
                     file => file,
                 };
                 file.ok_or(LogError::CannotServe { log, base })?
@@ -116,9 +116,9 @@ impl Engine {
     /// Examines a sealed segment again, as on its first use, if the log is open. Recovery then writes a
     /// damaged header, index or footer from the frames. Returns whether the segment was examined.
     #[must_use]
-    pub fn look_again(&self, log: LogId, base: Offset) -> bool {
+    pub fn inspect_again(&self, log: LogId, base: Offset) -> bool {
         let open = self.core.sessions.latest(log);
-        open.is_some_and(|shared| match shared.look_again(base) {
+        open.is_some_and(|shared| match shared.inspect_again(base) {
             Ok(looked) => looked,
             Err(error) => {
                 tracing::warn!(%log, %base, %error, "a segment cannot be sealed again yet");

@@ -1,7 +1,7 @@
 //! Progress of opening logs.
 //!
 //! One counter serves all openings. A [`Progress`] is notified after each log, and every
-//! [`TELL_EVERY_BYTES`] within a long log. No engine lock is held then, so it may call the engine.
+//! [`NOTIFY_EVERY_BYTES`] within a long log. No engine lock is held then, so it may call the engine.
 
 use std::fmt;
 
@@ -11,7 +11,7 @@ use crate::locks::Arc;
 use crate::locks::atomic::{AtomicU64, Ordering};
 
 /// Bytes verified between two notifications within one log.
-const TELL_EVERY_BYTES: u64 = 16 << 20;
+const NOTIFY_EVERY_BYTES: u64 = 16 << 20;
 
 /// Progress of opening. Counts only rise. Totals rise when more logs are requested.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -67,18 +67,18 @@ impl Tally {
     pub(crate) fn log_done(&self, segments: usize) {
         self.segments.fetch_add(wide(segments), Ordering::Relaxed);
         self.logs_done.fetch_add(1, Ordering::Relaxed);
-        self.tell();
+        self.notify();
     }
 
     /// Counts verified bytes.
     pub(crate) fn walked(&self, bytes: u64) {
         let before = self.bytes_walked.fetch_add(bytes, Ordering::Relaxed);
-        if before / TELL_EVERY_BYTES != before.saturating_add(bytes) / TELL_EVERY_BYTES {
-            self.tell();
+        if before / NOTIFY_EVERY_BYTES != before.saturating_add(bytes) / NOTIFY_EVERY_BYTES {
+            self.notify();
         }
     }
 
-    fn tell(&self) {
+    fn notify(&self) {
         if let Some(listener) = &self.listener {
             listener.opening(self.read());
         }

@@ -168,7 +168,7 @@ fn no_checkpoint_is_written_after_the_sync_of_an_idle_file_has_failed() {
     assert!(!engine.storage().close_idle(), "the file stays open");
     engine.storage().open(&segment_path(0), OpenMode::ReadWrite).unwrap().sync().unwrap();
     let refused = engine.write_checkpoint(&checkpoint).unwrap_err();
-    assert!(refused.to_string().starts_with("E0220") && !refused.will_pass(), "{refused}");
+    assert!(refused.to_string().starts_with("E0220") && !refused.is_transient(), "{refused}");
 }
 
 /// The machine may have no file descriptor left although this process is below its limit. Closing a

@@ -314,7 +314,7 @@ fn a_log_is_free_when_its_last_handle_is_dropped() {
 /// its first offset yet, so the caller names it at each start.
 #[test]
 fn a_log_can_begin_above_offset_0() {
-    let begin = LogState::beginning_at(Offset(100));
+    let begin = LogState::starting_at(Offset(100));
     for crash in [Crash::ProcessOnly, Crash::LoseUnsynced, Crash::PowerCut { seed: 3 }] {
         let disk = formatted(1);
         let before = engine(&disk);

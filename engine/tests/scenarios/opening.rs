@@ -134,7 +134,7 @@ fn a_segment_of_another_history_is_not_served() {
 
     let engine = engine(&disk);
     let (writer, _) = open(&engine, Some(&state));
-    writer.reader().look_at_all().unwrap();
+    writer.reader().inspect_all().unwrap();
     assert_eq!(writer.damage(), [Offset(base)..Offset(next)]);
     assert!(found_late(&engine).findings.iter().all(|one| one.seen == Seen::OtherHistory));
 }
@@ -148,7 +148,7 @@ fn a_segment_that_vanishes_later_costs_its_range() {
     let engine = engine(&disk);
     let (mut writer, _) = open(&engine, Some(&state));
     disk.storage().remove(&segment_path(second)).unwrap();
-    writer.reader().look_at_all().unwrap();
+    writer.reader().inspect_all().unwrap();
     assert_eq!(writer.damage(), [Offset(second)..Offset(third)]);
     assert!(!writer.reader().read(Offset(first), 10).unwrap().batches.is_empty());
     writer.set_log_start(Offset(third)).unwrap();

@@ -162,7 +162,7 @@ fn a_missing_segment_costs_its_range() {
     disk.storage().remove(&files[1].0).unwrap();
     let engine = engine(&disk);
     let (mut writer, _) = open(&engine, Some(&state));
-    writer.reader().look_at_all().unwrap();
+    writer.reader().inspect_all().unwrap();
     let recovery = found_late(&engine);
     let [range] = recovery.damage.as_slice() else { panic!("{:?}", recovery.damage) };
     assert_eq!(writer.damage(), recovery.damage);

@@ -27,7 +27,7 @@ use tokio::process::{Child, Command};
 pub(crate) use ports::Ports;
 
 /// Longest wait for a condition before a test fails.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Calls `ask` until it returns something.
 pub(crate) async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask: impl FnMut() -> F) -> T {
@@ -40,7 +40,7 @@ pub(crate) async fn until<T, F: Future<Output = Option<T>>>(what: &str, mut ask:
             }
         }
     };
-    tokio::time::timeout(PATIENCE, asked).await.unwrap_or_else(|_| panic!("no success in time: {what}"))
+    tokio::time::timeout(TIMEOUT, asked).await.unwrap_or_else(|_| panic!("no success in time: {what}"))
 }
 
 /// A process. It is killed when dropped.
@@ -56,7 +56,7 @@ pub(crate) struct Node {
 /// Runs `tidelogd` until it exits.
 pub(crate) async fn run(arguments: &[&str]) -> std::process::Output {
     let run = Command::new(env!("CARGO_BIN_EXE_tidelogd")).args(arguments).kill_on_drop(true).output();
-    tokio::time::timeout(PATIENCE, run).await.expect("tidelogd ends").unwrap()
+    tokio::time::timeout(TIMEOUT, run).await.expect("tidelogd ends").unwrap()
 }
 
 impl Node {
@@ -91,7 +91,7 @@ impl Node {
                 }
             }
         };
-        let found = tokio::time::timeout(PATIENCE, waited).await.expect("a start or an end");
+        let found = tokio::time::timeout(TIMEOUT, waited).await.expect("a start or an end");
         let json = found.ok_or_else(|| std::fs::read_to_string(&log).unwrap())?;
         let address = |name: &str| json[name].as_str().unwrap().parse().unwrap();
         Ok(Self { child, native: address("native"), admin: address("admin"), log, ports: None })
@@ -137,7 +137,7 @@ impl Node {
 
     /// Waits until the process exits.
     pub(crate) async fn ended(&mut self) -> ExitStatus {
-        tokio::time::timeout(PATIENCE, self.child.wait()).await.expect("it ends").unwrap()
+        tokio::time::timeout(TIMEOUT, self.child.wait()).await.expect("it ends").unwrap()
     }
 
     /// The log of the process.
@@ -288,7 +288,7 @@ impl Cluster {
                 }
             }
         };
-        tokio::time::timeout(PATIENCE, appended).await.expect("the cluster accepts every record");
+        tokio::time::timeout(TIMEOUT, appended).await.expect("the cluster accepts every record");
     }
 
     /// The address of a node for Kafka clients.

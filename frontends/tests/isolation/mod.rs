@@ -31,7 +31,7 @@ async fn a_node_that_is_cut_off_closes_its_connections_and_never_shortens_its_an
     let (mut idle, mut asking) = (Client::connect(addresses[0]).await, Client::connect(addresses[0]).await);
     let signal_others = |signal| [1, 2].map(|node| cluster.nodes[&node].signal(signal));
     signal_others(Signal::STOP);
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     // The others may have created this topic.
     let request = || MetadataRequest { allow_auto_topic_creation: false, ..metadata_of("new") };
     let mut codes = Vec::new();

@@ -7,7 +7,7 @@ use tidelog_wire::kafka::*;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
-use crate::cluster::PATIENCE;
+use crate::cluster::TIMEOUT;
 
 /// A connection, with or without TLS.
 pub(crate) trait Stream: AsyncRead + AsyncWrite + Unpin + Send {}
@@ -44,7 +44,7 @@ impl Client {
             self.stream.read_exact(&mut frame).await.ok()?;
             Some(decode_response(api, version, frame.freeze()).unwrap())
         };
-        tokio::time::timeout(PATIENCE, read).await.expect("an answer in time")
+        tokio::time::timeout(TIMEOUT, read).await.expect("an answer in time")
     }
 
     pub(crate) async fn ask(&mut self, version: i16, request: Request) -> Response {

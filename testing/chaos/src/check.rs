@@ -145,7 +145,7 @@ impl Checked {
         for node in &kept.nodes {
             self.replicas += 1;
             let named = |what: &str| format!("log {}, replica of node {node}: {what}", kept.log);
-            let mut checker = Checker::new(kept.log, ledger).beginning_at(start);
+            let mut checker = Checker::new(kept.log, ledger).starting_at(start);
             let mut reading = Reading { start, end, deadline, checker: &mut checker };
             if let Err(error) = self.read_replica(client, kept, *node, &mut reading).await {
                 self.violations.push(named(&error.to_string()));

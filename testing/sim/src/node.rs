@@ -287,7 +287,7 @@ impl SimNode {
                 bytes: settings.checkpoint_bytes,
                 interval: Duration::from_micros(settings.checkpoint_micros),
             },
-            producer_patience: Duration::from_micros(settings.expiry_micros),
+            producer_expiry_delay: Duration::from_micros(settings.expiry_micros),
             retention_pause: Duration::from_millis(400),
             // One of four nodes needs several runs.
             compaction_keys_max: if self.sessions.is_multiple_of(4) { KEYS_MAX } else { usize::MAX },

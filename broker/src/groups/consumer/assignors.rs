@@ -16,7 +16,7 @@ use crate::groups::positions::Topic;
 const ROUNDS_MAX: usize = 4;
 /// `uniform` looks at this many partitions to level the shares. Then it stops, and the shares of members
 /// with different subscriptions may be less equal.
-const LOOKS_MAX: usize = 4_000_000;
+const STEPS_MAX: usize = 4_000_000;
 
 /// Kafka has the same two.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -185,7 +185,7 @@ impl<'a> Shares<'a> {
     }
 
     fn level(&mut self) {
-        let mut looks = LOOKS_MAX;
+        let mut looks = STEPS_MAX;
         for _ in 0..ROUNDS_MAX {
             let mut has_moved = false;
             let sizes = self.of_members.iter().enumerate().map(|(member, share)| (share.len(), member));

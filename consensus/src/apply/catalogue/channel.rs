@@ -138,7 +138,7 @@ impl Channel {
     #[must_use]
     pub fn begin(&self, partition: Partition) -> LogState {
         let chain = self.chains.get(&partition).copied().unwrap_or_default();
-        LogState { chain, ..LogState::beginning_at(self.first_offset(partition)) }
+        LogState { chain, ..LogState::starting_at(self.first_offset(partition)) }
     }
 
     /// The group of a partition's log, if the partition exists.

@@ -37,7 +37,7 @@ impl Catalogue {
         let mut all = Cow::Borrowed(own);
         // The prefixes of a name are in order among themselves, so the longest one comes first.
         let up_to_name = self.defaults.range::<str, _>((Bound::Unbounded, Bound::Included(name))).rev();
-        for (_, defaults) in up_to_name.filter(|(beginning, _)| name.starts_with(beginning.as_str())) {
+        for (_, defaults) in up_to_name.filter(|(prefix, _)| name.starts_with(prefix.as_str())) {
             all.to_mut().inherit(defaults);
         }
         all
@@ -45,33 +45,32 @@ impl Catalogue {
 
     /// The defaults that belong to exactly this name prefix.
     #[must_use]
-    pub fn defaults_of(&self, beginning: &str) -> Option<&Settings> {
-        self.defaults.get(beginning)
+    pub fn defaults_of(&self, prefix: &str) -> Option<&Settings> {
+        self.defaults.get(prefix)
     }
 
     /// All defaults, by name prefix.
     pub fn defaults(&self) -> impl Iterator<Item = (&str, &Settings)> {
-        self.defaults.iter().map(|(beginning, settings)| (beginning.as_str(), settings))
+        self.defaults.iter().map(|(prefix, settings)| (prefix.as_str(), settings))
     }
 
     pub(super) fn change_defaults(
         &mut self,
-        beginning: String,
+        prefix: String,
         set: Settings,
         reset: &[Setting],
     ) -> Result<Outcome, Refusal> {
-        check_beginning(&beginning)?;
+        check_prefix(&prefix)?;
         check_settings(&set)?;
-        if !self.defaults.contains_key(&beginning) && count(self.defaults.len()) >= DEFAULTS_MAX {
+        if !self.defaults.contains_key(&prefix) && count(self.defaults.len()) >= DEFAULTS_MAX {
             return Err(Refusal::TooManyDefaults { max: DEFAULTS_MAX });
         }
-        let limits =
-            self.unused_limits(self.channels().filter(|channel| channel.name.starts_with(&beginning)));
+        let limits = self.unused_limits(self.channels().filter(|channel| channel.name.starts_with(&prefix)));
         let defaults = Arc::make_mut(&mut self.defaults);
-        let mut settings = defaults.remove(&beginning).unwrap_or_default();
+        let mut settings = defaults.remove(&prefix).unwrap_or_default();
         settings.change(set, reset);
         if !settings.is_empty() {
-            defaults.insert(beginning, settings);
+            defaults.insert(prefix, settings);
         }
         self.forget_uses(limits);
         Ok(Outcome::Noted)
@@ -79,10 +78,10 @@ impl Catalogue {
 }
 
 /// Checks that channels can have names with this prefix.
-pub(super) fn check_beginning(beginning: &str) -> Result<(), Refusal> {
-    if beginning.len() >= CHANNEL_NAME_BYTES_MAX {
+pub(super) fn check_prefix(prefix: &str) -> Result<(), Refusal> {
+    if prefix.len() >= CHANNEL_NAME_BYTES_MAX {
         return Err(Refusal::InvalidName { reason: NameProblem::TooLong });
     }
     // `.` alone is not a name, but names may begin with it.
-    check_name(&format!("{beginning}x")).map_err(|reason| Refusal::InvalidName { reason })
+    check_name(&format!("{prefix}x")).map_err(|reason| Refusal::InvalidName { reason })
 }

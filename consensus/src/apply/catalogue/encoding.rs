@@ -13,7 +13,7 @@ use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
 use super::channel::{Channel, ChannelState};
-use super::defaults::{DEFAULTS_MAX, check_beginning};
+use super::defaults::{DEFAULTS_MAX, check_prefix};
 use super::group_placement::{GroupPlacement, Replica, ReportedMembers, UNBOUND};
 use super::{
     ACLS_MAX, CHANNELS_MAX, CLAIMS_MAX, Catalogue, ENDED_GENERATIONS_MAX, EndedGeneration, GROUPS_MAX,
@@ -193,9 +193,8 @@ impl Catalogue {
 
     fn read_defaults(&mut self, from: &mut FieldReader<'_>) -> Result<(), MalformedField> {
         let defaults: BTreeMap<String, Settings> = from.map("defaults", items(DEFAULTS_MAX))?;
-        let is_valid = |(beginning, settings): (&String, &Settings)| {
-            !settings.is_empty() && check_beginning(beginning).is_ok()
-        };
+        let is_valid =
+            |(prefix, settings): (&String, &Settings)| !settings.is_empty() && check_prefix(prefix).is_ok();
         if !defaults.iter().all(is_valid) {
             return Err(MalformedField { field: "defaults", problem: "empty, or not for a channel name" });
         }

@@ -59,7 +59,10 @@ fn a_disk_that_gets_full_between_batches_repeats_and_loses_none() {
     world.disk.set_free_bytes(6_000);
     let mut applied = world.machines.apply(task);
     let before = applied.outcomes.len();
-    assert!(applied.stopped.is_some_and(|error| error.may_pass()) && (1..40).contains(&before), "{before}");
+    assert!(
+        applied.stopped.is_some_and(|error| error.is_transient()) && (1..40).contains(&before),
+        "{before}"
+    );
     assert_eq!(world.reader(1).end(), Offset(1 + 5 * u64::try_from(before).unwrap()));
     world.disk.set_free_bytes(1 << 30);
     let again = world.machines.apply(ApplyTask { group: DATA_GROUP, entries: applied.rest });

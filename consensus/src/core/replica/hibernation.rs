@@ -69,10 +69,10 @@ impl Hibernation {
 
     /// Whether the clock is stopped in this tick.
     pub(super) fn is_paused(&mut self, times: &Ticks) -> bool {
-        let patience = times.heartbeat.saturating_mul(2);
+        let timeout = times.heartbeat.saturating_mul(2);
         match self {
             Self::Asleep => true,
-            Self::Asking { ticks, .. } if *ticks < patience => {
+            Self::Asking { ticks, .. } if *ticks < timeout => {
                 *ticks = ticks.saturating_add(1);
                 true
             }

@@ -16,7 +16,7 @@ use tidelog_wire::ids::ReplicaId;
 use super::raft_node::RaftNode;
 
 /// Minimum time between two transfers because of a slow disk, as a multiple of `slow_disk`.
-const PATIENCE: u64 = 20;
+const TRANSFER_PAUSE_FACTOR: u64 = 20;
 
 /// Earlier commit indexes of a leader.
 #[derive(Clone, Copy, Debug, Default)]
@@ -64,7 +64,7 @@ impl Pace {
         if !is_slow || raft.clock < self.next_transfer_at {
             return false;
         }
-        self.next_transfer_at = raft.clock.saturating_add(slow_disk.saturating_mul(PATIENCE));
+        self.next_transfer_at = raft.clock.saturating_add(slow_disk.saturating_mul(TRANSFER_PAUSE_FACTOR));
         tracing::warn!(group = raft.group.get(), "slow disk on the leader: transferring leadership");
         true
     }

@@ -127,8 +127,8 @@ impl RaftNode {
     /// raft's own flag is not used: each quorum check clears it, so right after one all members
     /// look inactive.
     pub(super) fn heard_lately(&self, member: ReplicaId) -> bool {
-        let patience = u64::from(self.ticks.election_max);
-        self.heard_at.get(&member).is_some_and(|at| self.clock.saturating_sub(*at) <= patience)
+        let timeout = u64::from(self.ticks.election_max);
+        self.heard_at.get(&member).is_some_and(|at| self.clock.saturating_sub(*at) <= timeout)
     }
 
     /// Makes a follower campaign soon, because the connection to the leader is lost.

@@ -11,7 +11,7 @@ use tidelog_archive::Check;
 
 use super::failures::Part;
 use super::uploading::UPLOADS_MAX;
-use super::{Archiving, SEGMENTS_OF_LOG_MAX, beginning_after};
+use super::{Archiving, SEGMENTS_OF_LOG_MAX, starting_after};
 use crate::entry::{Command, LogCommand};
 use crate::maintenance::limits::{Limits, Removal};
 use crate::maintenance::scheduler::Led;
@@ -25,7 +25,7 @@ impl Archiving {
     /// Carries out the removals of a few logs, in turn. So uploads and checkpoints do not wait for all of them.
     pub(super) async fn remove_some(&mut self, led: &[Led]) -> Result<(), ReplicaError> {
         let mut left = REMOVALS_MAX;
-        for led in beginning_after(self.removed, led) {
+        for led in starting_after(self.removed, led) {
             let part = Part::Removal(led.log);
             let Some(asked) = self.may_try(part).then(|| self.archived.take_removal(led.log)).flatten()
             else {

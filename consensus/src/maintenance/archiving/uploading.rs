@@ -198,7 +198,7 @@ impl Uploader {
             let Some(_pin) = engine.pin_existing(vec![(log, base)]) else { return Ok(Inspected::NotNow) };
             let sealed = match engine.sealed_segment(log, base)? {
                 // Recovery can write a damaged index or footer again.
-                None if engine.look_again(log, base) => engine.sealed_segment(log, base)?,
+                None if engine.inspect_again(log, base) => engine.sealed_segment(log, base)?,
                 sealed => sealed,
             };
             drop(engine);

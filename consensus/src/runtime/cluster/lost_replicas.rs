@@ -51,7 +51,7 @@ struct Reading {
 
 impl LostReplicas {
     /// Adds what the files have to the status of each lost replica.
-    pub(super) async fn show_remains(&mut self, node: &NodeHandle, replicas: &Mutex<Replicas>) {
+    pub(super) async fn publish_remains(&mut self, node: &NodeHandle, replicas: &Mutex<Replicas>) {
         // Only the catalogue knows the logs that were opened after a checkpoint, and a start applies it again.
         let is_behind = |meta: Arc<GroupStatus>| meta.halted.is_none() && meta.applied < meta.committed;
         if node.status(GroupId::META).is_some_and(is_behind) {
@@ -77,7 +77,7 @@ impl LostReplicas {
             match replicas.remains((group, replica), catalogue, node.needs_rejoin()).await {
                 Ok(Some(remains)) if node.status(group).as_ref() == Some(status) => {
                     let (durable, committed) = (remains.last, remains.committed);
-                    node.shared.board.show([GroupStatus {
+                    node.shared.published.publish([GroupStatus {
                         durable,
                         committed,
                         ..GroupStatus::clone(status)

@@ -62,7 +62,7 @@ const ASKS_MAX: usize = 32;
 /// Maximum number of reports that are handled at once.
 const REPORTS_MAX: usize = 1024;
 /// Time limit until a placement proposal is applied.
-const PLAN_PATIENCE: Duration = Duration::from_secs(2);
+const PLAN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state and the connections of the task.
 pub(in crate::runtime) struct Membership {
@@ -141,9 +141,9 @@ impl Membership {
 
     async fn run_pass(&mut self) {
         let (catalogue, statuses) = (self.node.catalogue(), self.node.group_status());
-        self.tell_transport(&catalogue);
-        self.tell_full_disk();
-        self.state.lost.show_remains(&self.node, &self.replicas).await;
+        self.update_transport(&catalogue);
+        self.report_full_disk();
+        self.state.lost.publish_remains(&self.node, &self.replicas).await;
         if self.node.needs_rejoin() {
             return;
         }
@@ -165,7 +165,7 @@ impl Membership {
         self.plan(&catalogue).await;
     }
 
-    fn tell_transport(&mut self, catalogue: &Catalogue) {
+    fn update_transport(&mut self, catalogue: &Catalogue) {
         let Some(transport) = &self.transport else { return };
         let applied = self.node.applied(GroupId::META);
         let directory = directory(self.node.identity(), applied, catalogue);
@@ -186,7 +186,7 @@ impl Membership {
         }
     }
 
-    fn tell_full_disk(&self) {
+    fn report_full_disk(&self) {
         let due = self.transport.as_ref().filter(|_| self.node.shared.full_disks.is_notice_due());
         if let Some(transport) = due {
             transport.report_full_disk();
@@ -241,7 +241,7 @@ impl Membership {
         let shown = self.node.status(group).filter(|status| status.replica == replica);
         if let Some(reason) = shown.and_then(|status| status.halted.clone()) {
             let status = GroupStatus::halted(group, replica, reason.replaceable());
-            self.node.shared.board.show([status]);
+            self.node.shared.published.publish([status]);
         }
     }
 
@@ -404,7 +404,7 @@ impl Membership {
         let mut proposed = Vec::new();
         for command in placement::plan(catalogue, &alive) {
             tracing::info!(?command, "proposing a placement to the meta group");
-            let submitted = self.node.submit(GroupId::META, Command::Meta(command), PLAN_PATIENCE);
+            let submitted = self.node.submit(GroupId::META, Command::Meta(command), PLAN_TIMEOUT);
             proposed.push(self.node.shared.executor.start(submitted));
         }
         for outcome in proposed {

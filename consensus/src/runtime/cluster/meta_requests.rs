@@ -35,9 +35,9 @@ use crate::runtime::handle::{NodeHandle, WeakHandle};
 use crate::transport::{ANSWER_BYTES_MAX, AskSource, Asker, LaterAnswer, Network, TransportError};
 
 /// How long the leader waits until a command is applied.
-const ANSWER_PATIENCE: Duration = Duration::from_secs(2);
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time limit of one attempt.
-const PATIENCE: Duration = Duration::from_secs(3);
+const TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of nodes that one attempt asks.
 const HOPS_MAX: usize = 4;
 /// Pause between two attempts of [`NodeHandle::change_catalogue`].
@@ -140,7 +140,7 @@ fn grants_replica(outcome: &Outcome) -> bool {
 
 /// Has the leader of the meta group apply `command`. Makes one attempt with a time limit.
 pub(in crate::runtime) async fn ask_leader(node: &NodeHandle, command: MetaCommand) -> ForwardOutcome {
-    let within = node.shared.executor.timeout(PATIENCE, attempt(node, command));
+    let within = node.shared.executor.timeout(TIMEOUT, attempt(node, command));
     within.await.unwrap_or_else(|_| ForwardOutcome::timed_out())
 }
 
@@ -154,7 +154,7 @@ async fn forward(node: &NodeHandle, command: MetaCommand) -> ForwardOutcome {
         return ask_leader(node, command).await;
     };
     let asked = transport.ask(peer, Question::Relay(command).to_bytes());
-    let answer = node.shared.executor.timeout(PATIENCE, asked).await;
+    let answer = node.shared.executor.timeout(TIMEOUT, asked).await;
     answer.map_or_else(|_| ForwardOutcome::timed_out(), ForwardOutcome::of_answer)
 }
 
@@ -162,7 +162,7 @@ async fn attempt(node: &NodeHandle, command: MetaCommand) -> ForwardOutcome {
     let here = node.identity().node;
     let leader = node.leader(GroupId::META);
     if leader == Some(here) {
-        let submitted = node.submit(GroupId::META, Command::Meta(command), ANSWER_PATIENCE);
+        let submitted = node.submit(GroupId::META, Command::Meta(command), ANSWER_TIMEOUT);
         return ForwardOutcome::of(submitted.await);
     }
     match node.transport() {
@@ -227,7 +227,7 @@ impl NodeHandle {
         let (deadline, mut unknown) = (clock.now().saturating_add(within), None);
         loop {
             let result = if self.leader(group) == Some(self.identity().node) {
-                let left = deadline.saturating_sub(clock.now()).max(ANSWER_PATIENCE);
+                let left = deadline.saturating_sub(clock.now()).max(ANSWER_TIMEOUT);
                 self.submit(group, Command::Meta(command.clone()), left).await
             } else {
                 forward(self, command.clone()).await.into_result()
@@ -303,7 +303,7 @@ impl AskSource for Answers {
                     | MetaCommand::RegisterNode(_)
                     | MetaCommand::ReplaceReplica { group: GroupId::META, .. }
             );
-            let submitted = node.submit(GroupId::META, Command::Meta(command), ANSWER_PATIENCE);
+            let submitted = node.submit(GroupId::META, Command::Meta(command), ANSWER_TIMEOUT);
             let mut asked = ForwardOutcome::of(submitted.await);
             if let ForwardOutcome::Applied { outcome, replica } = &mut asked
                 && needs_replica
@@ -391,11 +391,11 @@ fn same_cluster(node: &NodeHandle, theirs: Option<Incarnation>) -> Result<(), As
 /// The replica of the meta group that a node may start. Waits up to 1 s until the catalogue on this node
 /// lists it, and until its predecessor is not needed any more.
 async fn meta_replica_of(node: &NodeHandle, asking: NodeId, incarnation: Incarnation) -> Option<ReplicaId> {
-    const PATIENCE: Duration = Duration::from_secs(1);
+    const TIMEOUT: Duration = Duration::from_secs(1);
     let mut catalogue = node.watch_catalogue();
     let replica = |catalogue: &Catalogue| may_start(catalogue, GroupId::META, asking, incarnation);
     let there = catalogue.wait_for(|catalogue| replica(catalogue).is_some());
-    let there = node.shared.executor.timeout(PATIENCE, there).await.ok()?.ok()?;
+    let there = node.shared.executor.timeout(TIMEOUT, there).await.ok()?.ok()?;
     replica(&there)
 }
 

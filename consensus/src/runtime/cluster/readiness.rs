@@ -116,7 +116,7 @@ impl NodeHandle {
             self.confirmation() != Confirmation::Missing || self.confirm_catalogue(CATCH_UP_MAX).await
         };
         Readiness {
-            ready: complete && registered && serves.await && !self.shared.board.is_stopping(),
+            ready: complete && registered && serves.await && !self.shared.published.is_stopping(),
             registered,
             halted: stopped.filter_map(halted).collect(),
             replicas,

@@ -11,7 +11,7 @@ use super::*;
 use crate::Node;
 use crate::entry::{Command, MetaCommand};
 use crate::runtime::SystemClock;
-use crate::runtime::one_node::{PATIENCE, config, serves};
+use crate::runtime::one_node::{TIMEOUT, config, serves};
 
 /// A clock that panics on the thread with the given name. All threads of a node use it.
 #[derive(Debug)]
@@ -54,10 +54,10 @@ async fn check_panic(thread: &'static str) {
     let answer = node.submit(GroupId::META, command(), Duration::from_secs(1));
     let expected = format!("E1130 thread {thread} ");
     let heard = heard.wait_for(|all| all.iter().any(|message| message.starts_with(&expected)));
-    drop(tokio::time::timeout(PATIENCE, heard).await.expect("the panic is reported").unwrap());
-    let answered = tokio::time::timeout(PATIENCE, answer).await;
+    drop(tokio::time::timeout(TIMEOUT, heard).await.expect("the panic is reported").unwrap());
+    let answered = tokio::time::timeout(TIMEOUT, answer).await;
     assert!(answered.is_ok(), "a caller gets an answer");
-    let ended = tokio::time::timeout(PATIENCE, node.stop()).await;
+    let ended = tokio::time::timeout(TIMEOUT, node.stop()).await;
     assert!(ended.is_ok(), "the node ends");
     drop(node);
 

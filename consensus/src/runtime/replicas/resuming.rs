@@ -70,7 +70,7 @@ impl Stopped {
         if plays(Defect::LeaveHaltedReplica) {
             return Vec::new();
         }
-        let waits = |status: &&Arc<GroupStatus>| status.halted.as_ref().is_some_and(may_pass);
+        let waits = |status: &&Arc<GroupStatus>| status.halted.as_ref().is_some_and(is_transient);
         let mut due = Vec::new();
         for status in statuses.iter().filter(waits) {
             let first = Attempt { at: now, pause: PAUSE.0 };
@@ -90,7 +90,7 @@ impl Stopped {
 }
 
 /// Whether the cause of the halt may go away, so that a restart can help.
-fn may_pass(reason: &HaltReason) -> bool {
+fn is_transient(reason: &HaltReason) -> bool {
     match reason {
         HaltReason::InstallUnfinished { .. } | HaltReason::Outside { .. } => !reason.lost_state(),
         HaltReason::CommittedConflict { .. }

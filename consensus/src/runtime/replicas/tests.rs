@@ -43,7 +43,7 @@ async fn a_replaced_replica_never_starts_again() {
         engine,
         raft_log,
         votes: BTreeMap::new(),
-        board: Arc::new(Board::new(Arc::new(Catalogue::genesis(&[GROUP], &[])), vec![successor])),
+        published: Arc::new(Published::new(Arc::new(Catalogue::genesis(&[GROUP], &[])), vec![successor])),
         inbox: Arc::clone(&inbox),
         writer: ToWriter::new().0,
         apply,

@@ -18,7 +18,7 @@ use crate::raft_log::{GroupWrite, InstallChange, InstallMark, SimLog, SimLogOpti
 use crate::runtime::threads::apply_queue::ApplyInput;
 use crate::snapshot::{FetchLimits, Fetcher, Manifest, staged_groups};
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The snapshot manager of a node that has applied entry 3. The only checkpoint is the group's
 /// first one.
@@ -80,7 +80,7 @@ impl Fixture {
     async fn settled(&self) {
         let tasks = std::mem::take(&mut *locked(&self.snapshots.tasks));
         for task in tasks {
-            tokio::time::timeout(PATIENCE, task).await.expect("the task ends").unwrap();
+            tokio::time::timeout(TIMEOUT, task).await.expect("the task ends").unwrap();
         }
     }
 

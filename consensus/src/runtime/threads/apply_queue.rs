@@ -31,7 +31,7 @@ const HERE_BYTES_MAX: usize = 256 << 10;
 /// Rounds that such a thread works before it wakes the apply thread.
 pub(super) const ROUNDS_MAX: u32 = 4;
 /// Rounds of the apply thread without a delay, after which it trusts the disk again.
-const DOUBT_ROUNDS: u32 = 16;
+const SLOW_ROUNDS: u32 = 16;
 
 /// An input of apply.
 pub(in crate::runtime) enum ApplyInput {
@@ -74,7 +74,7 @@ pub(super) trait Applier: Worker<ApplyInput, After = ()> + Send {
 pub(in crate::runtime) struct ApplyBox {
     pub(super) queue: CombiningQueue<ApplyInput, Box<dyn Applier>>,
     /// Rounds until the disk is trusted again.
-    doubt: AtomicU32,
+    slow_rounds: AtomicU32,
     /// Number of running syncs of segments.
     syncing: AtomicU32,
 }
@@ -82,7 +82,7 @@ pub(in crate::runtime) struct ApplyBox {
 impl ApplyBox {
     pub(in crate::runtime) fn new() -> Self {
         // The limits are for offered items only. The core bounds the committed entries.
-        Self { queue: CombiningQueue::new(0, 0), doubt: AtomicU32::new(0), syncing: AtomicU32::new(0) }
+        Self { queue: CombiningQueue::new(0, 0), slow_rounds: AtomicU32::new(0), syncing: AtomicU32::new(0) }
     }
 
     /// Queues an input and wakes the apply thread.
@@ -106,7 +106,7 @@ impl ApplyBox {
     }
 
     fn is_quick(&self, thread: &dyn Applier, items: &[ApplyInput]) -> bool {
-        if self.is_in_doubt() {
+        if self.is_slow() {
             return false;
         }
         let mut bytes = 0_usize;
@@ -118,20 +118,20 @@ impl ApplyBox {
         })
     }
 
-    fn is_in_doubt(&self) -> bool {
-        self.syncing.load(Ordering::Relaxed) > 0 || self.doubt.load(Ordering::Relaxed) > 0
+    fn is_slow(&self) -> bool {
+        self.syncing.load(Ordering::Relaxed) > 0 || self.slow_rounds.load(Ordering::Relaxed) > 0
     }
 
     /// Records that the disk was slow.
-    pub(super) fn doubt_disk(&self) {
-        self.doubt.store(DOUBT_ROUNDS, Ordering::Relaxed);
+    pub(super) fn mark_slow(&self) {
+        self.slow_rounds.store(SLOW_ROUNDS, Ordering::Relaxed);
     }
 
     /// Records a round of the apply thread without a delay.
     pub(super) fn trust_disk(&self) {
-        let less = |doubt: u32| Some(doubt.saturating_sub(1));
+        let less = |slow_rounds: u32| Some(slow_rounds.saturating_sub(1));
         // `less` returns a value in every case, so the update cannot fail.
-        let _before = self.doubt.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
+        let _before = self.slow_rounds.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less);
     }
 
     /// Runs `sync`, which syncs segments. The disk is suspected to be slow meanwhile.

@@ -30,11 +30,11 @@ use tokio::sync::{mpsc, oneshot};
 use removals::Removals;
 
 use super::apply_queue::{Applier, ApplyBox, ApplyInput, ROUNDS_MAX};
-use super::board::Board;
 use super::checkpoint_pace::Pacer;
 use super::checkpointer::CheckpointerInput;
 use super::combining_queue::{Worked, Worker};
 use super::inbox::Inbox;
+use super::published::Published;
 use super::waiters::Waiters;
 use crate::apply::{ApplyError, CheckpointDone, Expiries, Machines};
 use crate::core::{ApplyTask, Committed, Input, InstallSnapshot, Token};
@@ -46,7 +46,7 @@ use crate::runtime::observer::Observer;
 use crate::runtime::replicas::error::ReplicaError;
 
 /// Entries that did not fit on the disk are applied again after this time.
-const STALL_PATIENCE: Duration = Duration::from_millis(250);
+const STALL_RETRY_INTERVAL: Duration = Duration::from_millis(250);
 /// Interval of the apply thread's rounds if there are no inputs.
 const IDLE_WAIT: Duration = Duration::from_millis(100);
 /// If the inputs take this long, the disk counts as slow.
@@ -59,7 +59,7 @@ pub(in crate::runtime) struct ApplyThread {
     pub(in crate::runtime) raft: Arc<Inbox>,
     pub(in crate::runtime) checkpointer: Sender<CheckpointerInput>,
     pub(in crate::runtime) waiters: Arc<Waiters>,
-    pub(in crate::runtime) board: Arc<Board>,
+    pub(in crate::runtime) published: Arc<Published>,
     pub(in crate::runtime) clock: Arc<dyn Clock>,
     /// Sends reports to the meta group if another node leads it.
     pub(in crate::runtime) reports: mpsc::Sender<MetaCommand>,
@@ -105,7 +105,7 @@ impl ApplyState {
             reconciling: BTreeSet::new(),
             reconciled_at: Duration::ZERO,
             reported: false,
-            expiries: Expiries::after(tuning.producer_patience),
+            expiries: Expiries::after(tuning.producer_expiry_delay),
             removals: Removals::default(),
             installs: BTreeMap::new(),
             switching: BTreeMap::new(),
@@ -170,7 +170,7 @@ impl Worker<ApplyInput> for ApplyThread {
         }
         let slow = self.clock.now().saturating_sub(begun) >= SLOW;
         match (slow, round) {
-            (true, _) => self.mailbox.doubt_disk(),
+            (true, _) => self.mailbox.mark_slow(),
             (false, true) => self.mailbox.trust_disk(),
             (false, false) => {}
         }
@@ -241,12 +241,12 @@ impl ApplyThread {
     fn open(&mut self, group: GroupId) -> Result<(), ApplyError> {
         self.machines.reopen(group)?;
         self.begin(group);
-        self.show_catalogue();
+        self.publish_catalogue();
         Ok(())
     }
 
-    fn show_catalogue(&self) {
-        self.board.catalogue.send_if_modified(|shown| {
+    fn publish_catalogue(&self) {
+        self.published.catalogue.send_if_modified(|shown| {
             let now = self.machines.catalogue();
             let changed = !Arc::ptr_eq(shown, &now);
             *shown = now;
@@ -258,7 +258,7 @@ impl ApplyThread {
     fn begin(&mut self, group: GroupId) {
         self.state.pacer.add(group, self.clock.now());
         if let Some(applied) = self.machines.applied(group) {
-            self.board.set_applied(group, applied.index);
+            self.published.set_applied(group, applied.index);
         }
         self.state.reconcile_due = true;
     }
@@ -269,7 +269,7 @@ impl ApplyThread {
         self.drop_stalled(group);
         self.state.installs.remove(&group);
         self.state.leading.remove(&group);
-        self.board.forget(group);
+        self.published.forget(group);
         self.machines.closed_logs(group)
     }
 
@@ -318,9 +318,9 @@ impl ApplyThread {
         // Before the answers, so that a proposer finds the effect of its entry in the catalogue.
         if applied.outcomes.iter().any(|(_, outcome)| outcome.changes_intent()) {
             self.state.reconcile_due = true;
-            self.show_catalogue();
+            self.publish_catalogue();
         }
-        self.board.set_applied(group, applied.applied.index);
+        self.published.set_applied(group, applied.applied.index);
         let (mut told, now) = (Vec::with_capacity(applied.outcomes.len()), self.clock.now());
         for (token, outcome) in applied.outcomes {
             self.state.removals.applied(group, &outcome, now);
@@ -342,7 +342,7 @@ impl ApplyThread {
                     tracing::info!(%group, "the disk has free space again: apply continues");
                 }
             }
-            Some(error) if error.may_pass() => self.stall(group, applied.rest, &error),
+            Some(error) if error.is_transient() => self.stall(group, applied.rest, &error),
             Some(error) => {
                 self.halt(group, &error.into());
                 self.drop_stalled(group);
@@ -362,7 +362,7 @@ impl ApplyThread {
         if !self.state.leading.contains(&group) {
             self.waiters.release(group, &entries);
         }
-        let again_at = self.clock.now().saturating_add(STALL_PATIENCE);
+        let again_at = self.clock.now().saturating_add(STALL_RETRY_INTERVAL);
         self.state.stalled.insert(group, Stalled { entries, again_at });
     }
 
@@ -400,7 +400,7 @@ impl ApplyThread {
         match result.and_then(|()| Ok(self.machines.reopen(group)?)) {
             Ok(()) => {
                 self.begin(group);
-                self.board.catalogue.send_replace(self.machines.catalogue());
+                self.published.catalogue.send_replace(self.machines.catalogue());
                 self.state.reconcile_due = true;
                 self.raft.push_input(Input::SnapshotInstalled { group, snapshot });
             }
@@ -417,7 +417,7 @@ impl ApplyThread {
     /// Starts due checkpoints, and answers the request for the last ones once they are done.
     fn checkpoint(&mut self) {
         for group in self.state.pacer.due(self.clock.now()) {
-            let durable = self.board.status(group).map(|status| status.durable).unwrap_or_default();
+            let durable = self.published.status(group).map(|status| status.durable).unwrap_or_default();
             if let Some(job) = self.machines.checkpoint_job(group, durable) {
                 self.state.pacer.began(group);
                 self.checkpointer.send(CheckpointerInput::Checkpoint(Box::new(job))).unwrap_or_default();

@@ -47,13 +47,13 @@ pub(super) struct Pacer {
     pace: CheckpointPace,
     groups: BTreeMap<GroupId, Progress>,
     /// After [`Pacer::finish`]: the groups that have not started their last checkpoint.
-    owed: Option<BTreeSet<GroupId>>,
+    pending: Option<BTreeSet<GroupId>>,
 }
 
 impl Pacer {
     pub(super) fn new(pace: CheckpointPace, groups: &[GroupId], now: Duration) -> Self {
         let begin = |group: &GroupId| (*group, Progress { since: now, ..Progress::default() });
-        Self { pace, groups: groups.iter().map(begin).collect(), owed: None }
+        Self { pace, groups: groups.iter().map(begin).collect(), pending: None }
     }
 
     /// Adds a group.
@@ -64,8 +64,8 @@ impl Pacer {
     /// Removes a group. It then needs no last checkpoint.
     pub(super) fn remove(&mut self, group: GroupId) {
         self.groups.remove(&group);
-        if let Some(owed) = &mut self.owed {
-            owed.remove(&group);
+        if let Some(pending) = &mut self.pending {
+            pending.remove(&group);
         }
     }
 
@@ -98,7 +98,7 @@ impl Pacer {
 
     /// Makes each group take one last checkpoint.
     pub(in crate::runtime) fn finish(&mut self) {
-        self.owed = Some(self.groups.keys().copied().collect());
+        self.pending = Some(self.groups.keys().copied().collect());
     }
 
     /// Returns the groups whose checkpoint is due, and resets their progress. The caller reports
@@ -109,8 +109,8 @@ impl Pacer {
             let paced = progress.soon
                 || progress.bytes >= self.pace.bytes
                 || now.saturating_sub(progress.since) >= self.pace.interval;
-            let waits = progress.running || now < progress.held_until && self.owed.is_none();
-            if waits || !self.owed.as_mut().map_or(paced, |owed| owed.remove(group)) {
+            let waits = progress.running || now < progress.held_until && self.pending.is_none();
+            if waits || !self.pending.as_mut().map_or(paced, |pending| pending.remove(group)) {
                 continue;
             }
             *progress = Progress { since: now, held_until: progress.held_until, ..Progress::default() };
@@ -140,7 +140,7 @@ impl Pacer {
 
     /// Whether every group has taken its last checkpoint, or had nothing to write.
     pub(super) fn is_finished(&self) -> bool {
-        self.owed.as_ref().is_some_and(BTreeSet::is_empty)
+        self.pending.as_ref().is_some_and(BTreeSet::is_empty)
             && self.groups.values().all(|progress| !progress.running)
     }
 }

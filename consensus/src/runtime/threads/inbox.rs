@@ -128,7 +128,7 @@ struct Answers {
 
 impl Drop for Answers {
     fn drop(&mut self) {
-        self.waiters.tell_outcomes(std::mem::take(&mut self.outcomes));
+        self.waiters.complete_outcomes(std::mem::take(&mut self.outcomes));
     }
 }
 

@@ -29,12 +29,12 @@ use tidelog_engine::directory::Clock;
 use tidelog_wire::ids::GroupId;
 
 use super::apply_queue::{ApplyBox, ApplyInput};
-use super::board::Board;
 use super::checkpointer::CheckpointerInput;
 use super::combining_queue::{Worked, Worker};
 use super::deferred::{Last, Peers, Rest, send};
 use super::inbox::Inbox;
-use super::waiters::{Told, Waiters};
+use super::published::Published;
+use super::waiters::{Reply, Waiters};
 use super::writer_queue::{ToWriter, WriterInput};
 use crate::core::{Answer, Effects, Input, InstallSnapshot, LogRead, NodeCore, Outgoing, Role};
 use crate::metrics::NodeMetrics;
@@ -57,7 +57,7 @@ pub(in crate::runtime) struct RaftThread {
     pub(in crate::runtime) log_reader: Sender<LogRead>,
     pub(in crate::runtime) peers: Arc<dyn Peers>,
     pub(in crate::runtime) waiters: Arc<Waiters>,
-    pub(in crate::runtime) board: Arc<Board>,
+    pub(in crate::runtime) published: Arc<Published>,
     pub(in crate::runtime) metrics: Arc<NodeMetrics>,
     pub(in crate::runtime) clock: Arc<dyn Clock>,
     pub(in crate::runtime) tick: Duration,
@@ -197,7 +197,7 @@ impl EffectExecutor {
     fn watch_disk(&mut self) {
         let (asked, durable, before) = &mut self.persists;
         if *durable < *asked && *durable == *before {
-            self.thread.apply.doubt_disk();
+            self.thread.apply.mark_slow();
         }
         *before = *durable;
     }
@@ -263,11 +263,11 @@ impl EffectExecutor {
             thread.apply.put(ApplyInput::Apply(task));
         }
         for reply in effects.replies.drain(..) {
-            let told = match reply.answer {
-                Answer::Failed(failure) => Told::Failed(failure),
-                Answer::ReadIndex(index) => Told::ReadIndex(index),
+            let result = match reply.answer {
+                Answer::Failed(failure) => Reply::Failed(failure),
+                Answer::ReadIndex(index) => Reply::ReadIndex(index),
             };
-            thread.waiters.tell(reply.token, told);
+            thread.waiters.complete(reply.token, result);
         }
         for refusal in effects.refusals.drain(..) {
             thread.metrics.messages_refused.inc();
@@ -309,7 +309,7 @@ impl EffectExecutor {
                 Some(_) | None => thread.settling.remove(group),
             };
         }
-        thread.board.change(now.into_iter());
+        thread.published.change(now.into_iter());
     }
 }
 

@@ -22,7 +22,7 @@ use crate::outcome::Outcome;
 
 /// The answer to a waiter.
 #[derive(Debug, PartialEq, Eq)]
-pub(in crate::runtime) enum Told {
+pub(in crate::runtime) enum Reply {
     /// The command was applied.
     Outcome(Outcome),
     /// The read is possible once this entry is applied.
@@ -40,11 +40,11 @@ pub(in crate::runtime) struct Waiters {
 
 #[derive(Debug, Default)]
 struct State {
-    waiting: BTreeMap<Token, oneshot::Sender<Told>>,
+    waiting: BTreeMap<Token, oneshot::Sender<Reply>>,
     /// Number of outcomes so far.
     outcomes: u64,
     /// When the rate was last measured, and the number of outcomes at that time.
-    looked: (Duration, u64),
+    measured: (Duration, u64),
     per_second: u64,
 }
 
@@ -53,7 +53,7 @@ const ALWAYS_MAX: usize = 256;
 /// More may wait if they should get their outcome within this time.
 const WAIT_MAX_MS: u64 = 500;
 /// Time between two measurements of the rate.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// Maximum delay that a refused caller is told to wait. The minimum is [`RETRY_MS`].
 const RETRY_MAX_MS: u32 = 1000;
 
@@ -66,13 +66,13 @@ impl State {
         if waiting < ALWAYS_MAX {
             return Ok(());
         }
-        let (at, outcomes) = self.looked;
+        let (at, outcomes) = self.measured;
         let since = now.saturating_sub(at);
-        if since >= LOOK_EVERY {
+        if since >= CHECK_INTERVAL {
             let ms = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
             let rate = self.outcomes.saturating_sub(outcomes).saturating_mul(1000).checked_div(ms);
             self.per_second = rate.unwrap_or_default();
-            self.looked = (now, self.outcomes);
+            self.measured = (now, self.outcomes);
         }
         let waiting = u64::try_from(waiting).unwrap_or(u64::MAX);
         if waiting < self.per_second.saturating_mul(WAIT_MAX_MS) / 1000 {
@@ -103,25 +103,25 @@ impl Waiters {
     }
 
     /// Registers a waiter.
-    pub(in crate::runtime) fn enter(&self) -> (Token, oneshot::Receiver<Told>) {
+    pub(in crate::runtime) fn enter(&self) -> (Token, oneshot::Receiver<Reply>) {
         let token = self.token();
-        let (tell, told) = oneshot::channel();
-        self.locked().waiting.insert(token, tell);
-        (token, told)
+        let (sender, reply) = oneshot::channel();
+        self.locked().waiting.insert(token, sender);
+        (token, reply)
     }
 
     /// Answers the waiter of `token`, if there is still one.
-    pub(super) fn tell(&self, token: Token, told: Told) {
+    pub(super) fn complete(&self, token: Token, reply: Reply) {
         let waiter = self.locked().waiting.remove(&token);
         if let Some(waiter) = waiter {
             // An error means that the caller no longer waits.
-            drop(waiter.send(told));
+            drop(waiter.send(reply));
         }
     }
 
     /// Answers the waiters of these outcomes. Takes the lock only once and releases it before the
     /// first answer, because a caller may send its next proposal at once.
-    pub(super) fn tell_outcomes(&self, outcomes: Vec<(Token, Outcome)>) {
+    pub(super) fn complete_outcomes(&self, outcomes: Vec<(Token, Outcome)>) {
         let mut state = self.locked();
         state.outcomes += u64::try_from(outcomes.len()).unwrap_or(u64::MAX);
         let waiting = outcomes.into_iter().map(|(token, outcome)| (state.waiting.remove(&token), outcome));
@@ -129,7 +129,7 @@ impl Waiters {
         drop(state);
         for (waiter, outcome) in waiting {
             // An error means that the caller no longer waits.
-            drop(waiter.map(|waiter| waiter.send(Told::Outcome(outcome))));
+            drop(waiter.map(|waiter| waiter.send(Reply::Outcome(outcome))));
         }
     }
 
@@ -137,7 +137,7 @@ impl Waiters {
     /// replicas know their outcomes.
     pub(super) fn release(&self, group: GroupId, entries: &[Committed]) {
         for token in entries.iter().filter_map(|committed| committed.token) {
-            self.tell(token, Told::Failed(ProposeError::MayHaveCommitted { group }));
+            self.complete(token, Reply::Failed(ProposeError::MayHaveCommitted { group }));
         }
     }
 
@@ -164,7 +164,7 @@ mod tests {
     const GROUP: GroupId = GroupId(1);
 
     /// Requests `count` appends at `now`, and returns the accepted ones.
-    fn flood(waiters: &Waiters, now: Duration, count: usize) -> Vec<oneshot::Receiver<Told>> {
+    fn flood(waiters: &Waiters, now: Duration, count: usize) -> Vec<oneshot::Receiver<Reply>> {
         let mut taken = Vec::new();
         for _ in 0..count {
             match waiters.admit(GROUP, now) {
@@ -178,7 +178,7 @@ mod tests {
     fn serve(waiters: &Waiters, count: usize) {
         for _ in 0..count {
             let next = waiters.locked().waiting.keys().next().copied().unwrap();
-            waiters.tell_outcomes(vec![(next, Outcome::ProducersExpired)]);
+            waiters.complete_outcomes(vec![(next, Outcome::ProducersExpired)]);
         }
     }
 

@@ -105,9 +105,9 @@ async fn each_name_has_one_lookup_at_a_time_and_a_failed_one_keeps_the_old_addre
     let [at] = free_addresses::<1>();
     let target = DialTarget::new("node-1.tidelog:7411".parse().unwrap());
     let names = Script::of([unknown_name(), Ok(vec![at]), unknown_name()]);
-    assert_eq!(target.find(names.as_ref(), PATIENCE).await.unwrap_err().kind(), io::ErrorKind::NotFound);
-    assert_eq!(target.find(names.as_ref(), PATIENCE).await.unwrap(), [at]);
-    assert_eq!(target.find(names.as_ref(), PATIENCE).await.unwrap(), [at], "the resolver is down");
+    assert_eq!(target.find(names.as_ref(), TIMEOUT).await.unwrap_err().kind(), io::ErrorKind::NotFound);
+    assert_eq!(target.find(names.as_ref(), TIMEOUT).await.unwrap(), [at]);
+    assert_eq!(target.find(names.as_ref(), TIMEOUT).await.unwrap(), [at], "the resolver is down");
     for _ in 0..3 {
         assert_eq!(target.find(names.as_ref(), Duration::from_millis(1)).await.unwrap(), [at], "it hangs");
     }

@@ -107,7 +107,7 @@ async fn control_messages_overtake_a_64_mib_transfer() {
     }
     assert!(!fetched.is_finished());
     drop(release);
-    assert_eq!(timeout(PATIENCE, fetched).await.unwrap().unwrap(), 64 * MIB);
+    assert_eq!(timeout(TIMEOUT, fetched).await.unwrap().unwrap(), 64 * MIB);
     assert_eq!(one.transport.metrics().bulk_bytes_received.get(), 64 * MIB);
 }
 

@@ -106,7 +106,7 @@ async fn nodes_with_different_cluster_origins_do_not_connect_and_report_both() {
             }
         }
     };
-    let text = timeout(PATIENCE, dialled).await.unwrap();
+    let text = timeout(TIMEOUT, dialled).await.unwrap();
     assert!(text.contains(&ours.to_string()) && text.contains(&theirs.to_string()), "{text}");
     assert_eq!(zero.transport.connected(), []);
 }

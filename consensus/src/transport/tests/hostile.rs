@@ -36,7 +36,7 @@ impl HostilePeer {
         let (mut send, mut receive) = self.connection.open_bi().await?;
         let mut answer = [0; HELLO_LEN];
         if send.write_all(bytes).await.is_err() || receive.read_exact(&mut answer).await.is_err() {
-            return Err(timeout(PATIENCE, self.connection.closed()).await.unwrap());
+            return Err(timeout(TIMEOUT, self.connection.closed()).await.unwrap());
         }
         Ok(HelloFrame::decode(&answer).unwrap())
     }
@@ -47,7 +47,7 @@ impl HostilePeer {
 
     /// Waits until the node has closed the connection.
     async fn closed(&self) -> String {
-        timeout(PATIENCE, self.connection.closed()).await.unwrap().to_string()
+        timeout(TIMEOUT, self.connection.closed()).await.unwrap().to_string()
     }
 }
 

@@ -17,7 +17,7 @@ fn a_killed_peer_is_noticed_without_a_timeout() {
         // The first check of the port must find the peer alive.
         let checked = Instant::now() + Duration::from_millis(200);
         while Instant::now() < checked {
-            zero.transport.echo(NodeId(1), &[7], PATIENCE).await.unwrap();
+            zero.transport.echo(NodeId(1), &[7], TIMEOUT).await.unwrap();
         }
     });
     // Its tasks end without a word to the peer, and then its port is free.

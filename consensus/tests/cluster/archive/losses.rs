@@ -106,7 +106,7 @@ async fn one_failing_channel_does_not_stop_the_archiving_of_others() {
             archived.cluster.something_changes().await;
         }
     };
-    timeout(PATIENCE, copied).await.expect("the other channel is archived");
+    timeout(TIMEOUT, copied).await.expect("the other channel is archived");
 }
 
 /// The archive has a key, and loses the segment with its tombstone. The node has only the compacted form of that
@@ -137,7 +137,7 @@ async fn a_compacted_segment_is_uploaded_only_after_the_older_ones_are_compacted
             cluster.propose(cluster.group_of(log), || Command::Checkpoint).await;
         }
     };
-    timeout(PATIENCE, compacted).await.expect("compaction removes the key and its tombstone");
+    timeout(TIMEOUT, compacted).await.expect("compaction removes the key and its tombstone");
     assert_eq!(archive.manifest(&with_key).await.unwrap().frames, None, "the archive has the original");
 
     archive.remove(&with_tombstone).await.unwrap();

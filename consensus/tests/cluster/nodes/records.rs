@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::waits::something_changes_at;
-use super::{Cluster, PATIENCE, batch};
+use super::{Cluster, TIMEOUT, batch};
 
 impl Cluster {
     /// Repeats a command until a leader has applied it. The command may be applied twice.
@@ -46,7 +46,7 @@ impl Cluster {
                 self.something_changes().await;
             }
         };
-        match timeout(PATIENCE, tried).await {
+        match timeout(TIMEOUT, tried).await {
             Ok(outcome) => outcome,
             Err(_) => panic!("no leader of group {group} took the command: {}", self.seen()),
         }
@@ -85,7 +85,7 @@ impl Cluster {
                     something_changes_at(node).await;
                 }
             };
-            let Ok(values) = timeout(PATIENCE, served).await else {
+            let Ok(values) = timeout(TIMEOUT, served).await else {
                 panic!("node {number} does not serve all records below {end}: {}", self.seen())
             };
             assert_eq!(found.get_or_insert_with(|| values.clone()), &values, "node {number} and {nodes:?}");
@@ -170,6 +170,6 @@ pub(crate) async fn produce(
             }
         }
     };
-    timeout(PATIENCE, all).await.expect("everything is acknowledged in the end");
+    timeout(TIMEOUT, all).await.expect("everything is acknowledged in the end");
     offsets
 }

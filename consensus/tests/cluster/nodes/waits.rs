@@ -10,7 +10,7 @@ use tidelog_consensus::runtime::NodeHandle;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ReplicaId};
 use tokio::time::timeout;
 
-use super::{Cluster, PATIENCE};
+use super::{Cluster, TIMEOUT};
 
 impl Cluster {
     /// Waits until `condition` holds. `what` names it if it never does.
@@ -28,7 +28,7 @@ impl Cluster {
                 self.something_changes().await;
             }
         };
-        match timeout(PATIENCE, found).await {
+        match timeout(TIMEOUT, found).await {
             Ok(found) => found,
             Err(_) => panic!("never true: {what}{}", self.seen()),
         }
@@ -42,7 +42,7 @@ impl Cluster {
                     something_changes_at(node).await;
                 }
             };
-            if timeout(PATIENCE, ready).await.is_err() {
+            if timeout(TIMEOUT, ready).await.is_err() {
                 panic!("node {:?} is not ready: {:?}", node.identity().node, node.readiness().await);
             }
         }
@@ -51,7 +51,7 @@ impl Cluster {
     /// Waits until `condition` holds for the catalogue of a node.
     pub(crate) async fn knows(&self, number: usize, what: &str, condition: impl Fn(&Catalogue) -> bool) {
         let mut catalogue = self.node(number).watch_catalogue();
-        let known = timeout(PATIENCE, catalogue.wait_for(|catalogue| condition(catalogue))).await;
+        let known = timeout(TIMEOUT, catalogue.wait_for(|catalogue| condition(catalogue))).await;
         let known = known.is_ok_and(|known| known.is_ok());
         assert!(known, "the catalogue of node {number} never says: {what}{}", self.seen());
     }
@@ -134,7 +134,7 @@ impl Cluster {
                 self.something_changes().await;
             }
         };
-        match timeout(PATIENCE, there).await {
+        match timeout(TIMEOUT, there).await {
             Ok(found) => found,
             Err(_) => panic!("nodes {voters:?} do not become the voters: {}", self.seen()),
         }
@@ -144,8 +144,7 @@ impl Cluster {
     pub(crate) async fn status(&self, number: usize, group: GroupId) -> Arc<GroupStatus> {
         let mut statuses = self.node(number).watch_statuses();
         let of_group = |status: &&Arc<GroupStatus>| status.group == group;
-        let found =
-            timeout(PATIENCE, statuses.wait_for(|shown| shown.iter().any(|one| of_group(&one)))).await;
+        let found = timeout(TIMEOUT, statuses.wait_for(|shown| shown.iter().any(|one| of_group(&one)))).await;
         let shown = found.expect("the node has a replica").unwrap();
         Arc::clone(shown.iter().find(of_group).unwrap())
     }
@@ -158,7 +157,7 @@ impl Cluster {
                 something_changes_at(node).await;
             }
         };
-        assert!(timeout(PATIENCE, there).await.is_ok(), "node {number} did not catch up: {}", self.seen());
+        assert!(timeout(TIMEOUT, there).await.is_ok(), "node {number} did not catch up: {}", self.seen());
     }
 
     /// Appends to `log` until the running nodes have compacted every entry that a stopped node may
@@ -167,13 +166,13 @@ impl Cluster {
         let group = self.group_of(log);
         self.append(log, "filler").await;
         // The read index covers that record, which no stopped node has.
-        let newer = self.running().next().unwrap().read_index(group, PATIENCE).await.unwrap();
+        let newer = self.running().next().unwrap().read_index(group, TIMEOUT).await.unwrap();
         let compacted = async {
             while self.running().any(|node| node.status(group).is_none_or(|status| status.first <= newer)) {
                 self.append(log, "filler").await;
             }
         };
-        assert!(timeout(PATIENCE, compacted).await.is_ok(), "nothing is compacted: {}", self.seen());
+        assert!(timeout(TIMEOUT, compacted).await.is_ok(), "nothing is compacted: {}", self.seen());
     }
 
     /// Waits until a node's view of its groups changes, or for a short time.

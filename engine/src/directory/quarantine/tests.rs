@@ -245,7 +245,7 @@ fn a_piece_does_not_look_at_all_others() {
     disk.inject(Fault::next(Operation::Open, Failure::Io).on_path("0000000001-"));
     assert!((2..10).all(|now| cut_tail(&disk, &start, now).evicted.is_empty()));
     assert!(disk.open(&first.path, OpenMode::Read).is_err(), "not opened since");
-    let later = i64::try_from(LOOK_EVERY_MS).unwrap() + 10;
+    let later = i64::try_from(CHECK_INTERVAL_MS).unwrap() + 10;
     disk.inject(Fault::next(Operation::Open, Failure::Io).on_path("0000000001-"));
     assert!(cut_tail(&disk, &start, later).evicted.is_empty());
     assert!(disk.open(&first.path, OpenMode::Read).is_ok(), "all pieces are examined from time to time");

@@ -41,7 +41,7 @@ impl Frames {
         let Some(segment) = segment.filter(|_| sealed_end.is_some_and(|sealed| end <= sealed)) else {
             return Ok(None);
         };
-        shared.look_at(&segment)?;
+        shared.inspect(&segment)?;
         let source = shared.open_segment(&segment)?;
         let header = segment::read_header(source.file.as_ref())
             .map_err(|error| read_failed(&segment, "read the segment header", error))?;

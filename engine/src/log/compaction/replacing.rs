@@ -12,7 +12,7 @@ use tidelog_wire::ids::Offset;
 
 use crate::locks::Arc;
 use crate::log::error::LogError;
-use crate::log::segments::{Look, Segment};
+use crate::log::segments::{Inspection, Segment};
 use crate::log::shared::LogShared;
 use crate::storage::open_files::OpenSegment;
 
@@ -53,7 +53,7 @@ impl LogShared {
             if self.not_ended(&view).is_err() || !view.segments.is_current(segment) {
                 return Ok(Replaced::Gone);
             }
-            if facts.look != Look::Done {
+            if facts.inspection != Inspection::Done {
                 return Ok(Replaced::Waiting);
             }
             // Before the rename, so that no reader uses the facts of this segment for the new file.

@@ -177,7 +177,7 @@ impl LogReader {
                 }
                 (view.segment_for(at), limit, view.next_base(at))
             };
-            match segment.as_ref().map_or(Ok(()), |segment| self.look_at(segment, at)) {
+            match segment.as_ref().map_or(Ok(()), |segment| self.inspect(segment, at)) {
                 Err(ReadError::OutOfRange { .. }) => continue,
                 looked => looked?,
             }
@@ -238,7 +238,7 @@ impl LogReader {
         }
         let before = Offset(offset.get().saturating_sub(1));
         if let Some(segment) = &segment {
-            self.shared.look_at(segment)?;
+            self.shared.inspect(segment)?;
         }
         let Some(segment) = segment.filter(|segment| segment.facts().end >= offset) else {
             let (start, end) = (self.start(), self.end());
@@ -272,8 +272,8 @@ impl LogReader {
     ///
     /// # Errors
     /// The error of the first segment that cannot be used now. All others were checked too.
-    pub fn look_at_all(&self) -> Result<(), ReadError> {
-        self.shared.look_at_all()
+    pub fn inspect_all(&self) -> Result<(), ReadError> {
+        self.shared.inspect_all()
     }
 
     /// Runs `callback` once, when a record at or above `offset` becomes visible to this reader, or
@@ -291,7 +291,7 @@ impl LogReader {
 
     /// The chain of the history before a segment, if its header contains it.
     fn chain_before(&self, segment: &Segment) -> Result<Option<Chain>, ReadError> {
-        self.shared.look_at(segment)?;
+        self.shared.inspect(segment)?;
         if segment.facts().end <= segment.base {
             return Ok(None);
         }
@@ -361,8 +361,8 @@ impl LogReader {
     }
 
     /// Checks a segment before its first read. `at` is the first offset to be read.
-    fn look_at(&self, segment: &Segment, at: Offset) -> Result<(), ReadError> {
-        self.shared.look_at(segment).map_err(|error| self.named_unread(segment, at, error))
+    fn inspect(&self, segment: &Segment, at: Offset) -> Result<(), ReadError> {
+        self.shared.inspect(segment).map_err(|error| self.named_unread(segment, at, error))
     }
 
     /// Turns a disk read error into [`ReadError::Unreadable`]. The range is not marked as damaged,
@@ -562,7 +562,7 @@ impl LogReader {
         segment: &Segment,
         time: TimestampMs,
     ) -> Result<Option<(Offset, TimestampMs)>, ReadError> {
-        self.shared.look_at(segment)?;
+        self.shared.inspect(segment)?;
         let newest = {
             let facts = segment.facts();
             facts.summary.as_ref().map(|summary| summary.max_timestamp).or(facts.max_timestamp)

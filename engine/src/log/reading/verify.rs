@@ -157,7 +157,7 @@ impl LogReader {
         match self.ends_hold(&segment) {
             Ok(true) => None,
             Ok(false) => {
-                self.shared.look_again(segment.base).err().and_then(|error| refused(error.to_string()))
+                self.shared.inspect_again(segment.base).err().and_then(|error| refused(error.to_string()))
             }
             Err(error) => refused(error.to_string()),
         }

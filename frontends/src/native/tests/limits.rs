@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use tidelog_broker::test_node::PATIENCE;
+use tidelog_broker::test_node::TIMEOUT;
 
 /// Requests above the limit of a connection are not lost. The node reads them once there is a free
 /// slot.
@@ -117,7 +117,7 @@ async fn a_large_request_waits_outside_of_the_memory_until_a_stalled_one_is_clos
         assert_eq!(closed(), 0, "the small request has waited");
     };
     let both = async { tokio::join!(biased; waits, passes) };
-    tokio::time::timeout(PATIENCE, both).await.expect("the node closes the stalled connection");
+    tokio::time::timeout(TIMEOUT, both).await.expect("the node closes the stalled connection");
     assert_eq!(stalled.closed().await.0, u64::from(CloseCode::Stalled.number()));
 }
 

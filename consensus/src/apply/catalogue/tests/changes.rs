@@ -75,15 +75,15 @@ fn a_value_that_a_setting_cannot_have_changes_nothing() {
 #[test]
 fn the_longest_beginning_of_a_name_decides() {
     let mut catalogue = catalogue();
-    let default = |catalogue: &mut Catalogue, beginning: &str, set: &[(Setting, i64)], reset: &[Setting]| {
-        let (beginning, set) = (beginning.to_owned(), set.iter().copied().collect());
-        catalogue.apply(MetaCommand::ChangeDefaults { beginning, set, reset: reset.to_vec() })
+    let default = |catalogue: &mut Catalogue, prefix: &str, set: &[(Setting, i64)], reset: &[Setting]| {
+        let (prefix, set) = (prefix.to_owned(), set.iter().copied().collect());
+        catalogue.apply(MetaCommand::ChangeDefaults { prefix, set, reset: reset.to_vec() })
     };
     let [age, bytes] = [Setting::RetentionMs, Setting::RetentionBytes];
-    for (beginning, set) in
+    for (prefix, set) in
         [("", vec![(age, 1), (bytes, 1)]), ("logs.", vec![(age, 2)]), ("logs.b", vec![(age, 3)])]
     {
-        assert_eq!(default(&mut catalogue, beginning, &set, &[]), Outcome::Noted);
+        assert_eq!(default(&mut catalogue, prefix, &set, &[]), Outcome::Noted);
     }
     let generation = active(&mut catalogue, "logs.app", 1);
     let counting = |catalogue: &Catalogue| {

@@ -81,7 +81,7 @@ fn golden() -> Catalogue {
     catalogue.apply(allow("user:alice", "read,write", "channel:orders-*"));
     catalogue.apply(allow("client:*", "describe", "cluster"));
     let set = [(Setting::RetentionMs, 604_800_000)].into();
-    let change = MetaCommand::ChangeDefaults { beginning: "logs.".to_owned(), set, reset: Vec::new() };
+    let change = MetaCommand::ChangeDefaults { prefix: "logs.".to_owned(), set, reset: Vec::new() };
     assert_eq!(catalogue.apply(change), Outcome::Noted);
     let begin =
         |(offset, chain)| Beginning { offset: Offset(offset), chain: tidelog_wire::ids::Chain(chain) };

@@ -15,7 +15,7 @@ use crate::apply::genesis_checkpoint;
 use crate::core::Role;
 use crate::entry::{Command, MetaCommand};
 use crate::runtime::NodeHandle;
-use crate::runtime::one_node::{PATIENCE, config, serves};
+use crate::runtime::one_node::{TIMEOUT, config, serves};
 
 const GROUP: GroupId = GroupId(1);
 
@@ -28,7 +28,7 @@ async fn served() -> (TempDir, NodeConfig) {
     // torn tail.
     for _ in 0..2 {
         let command = Command::Meta(MetaCommand::MintProducer);
-        node.submit(GroupId::META, command, PATIENCE).await.unwrap();
+        node.submit(GroupId::META, command, TIMEOUT).await.unwrap();
     }
     node.abandon().await;
     let config = config(&dir);

@@ -12,20 +12,20 @@ use crate::core::{Input, Proposal, Token};
 use crate::entry::{self, Command};
 
 /// A proposal of `reconcile` without an answer is repeated after this time.
-const RECONCILE_PATIENCE: Duration = Duration::from_secs(1);
+const RECONCILE_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 impl ApplyThread {
     /// Proposes what brings the groups closer to the catalogue's intent, once the last proposals
     /// have answers.
     pub(super) fn reconcile(&mut self) {
         let now = self.clock.now();
-        let patient = now.saturating_sub(self.state.reconciled_at) < RECONCILE_PATIENCE;
-        if self.state.reported && !patient {
+        let is_recent = now.saturating_sub(self.state.reconciled_at) < RECONCILE_RETRY_INTERVAL;
+        if self.state.reported && !is_recent {
             self.state.reconcile_due = true;
         }
         if self.state.reconciling.is_empty() && !self.state.reconcile_due
-            || !self.state.reconciling.is_empty() && patient
-            || self.board.is_stopping()
+            || !self.state.reconciling.is_empty() && is_recent
+            || self.published.is_stopping()
         {
             return;
         }

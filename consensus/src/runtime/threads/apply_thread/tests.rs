@@ -7,7 +7,7 @@ use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::sim_disk::{Failure, Fault, Operation, SimDisk};
 use tidelog_wire::ids::{NodeId, Offset, RaftIndex, ReplicaId, TimestampMs};
 
-use super::super::waiters::Told;
+use super::super::waiters::Reply;
 use super::*;
 use crate::apply::{Catalogue, EarlySync};
 use crate::core::{Members, ProposeError};
@@ -53,7 +53,10 @@ impl World {
             raft: Arc::clone(&raft),
             checkpointer: asking,
             waiters: Arc::new(Waiters::default()),
-            board: Arc::new(Board::new(Arc::new(Catalogue::genesis(&[GROUP], &[NodeId(0)])), Vec::new())),
+            published: Arc::new(Published::new(
+                Arc::new(Catalogue::genesis(&[GROUP], &[NodeId(0)])),
+                Vec::new(),
+            )),
             clock: Arc::<SetClock>::clone(&clock),
             reports: mpsc::channel(1).0,
             observer: None,
@@ -67,7 +70,7 @@ impl World {
     }
 
     /// Applies an entry that was proposed here, and returns the proposer's answer.
-    fn apply_proposed(&mut self, index: u64) -> oneshot::Receiver<Told> {
+    fn apply_proposed(&mut self, index: u64) -> oneshot::Receiver<Reply> {
         let (token, told) = self.thread.waiters.enter();
         let entries = vec![Committed { token: Some(token), ..append(index) }];
         self.thread.take(ApplyInput::Apply(ApplyTask { group: GROUP, entries }));
@@ -75,7 +78,7 @@ impl World {
     }
 
     fn later(&mut self) {
-        *self.clock.0.lock().unwrap() += STALL_PATIENCE;
+        *self.clock.0.lock().unwrap() += STALL_RETRY_INTERVAL;
         self.thread.try_stalled();
     }
 
@@ -137,8 +140,8 @@ fn a_group_that_cannot_be_written_is_halted() {
     assert!(world.thread.state.stalled.is_empty());
 }
 
-const ELSEWHERE: Result<Told, oneshot::error::TryRecvError> =
-    Ok(Told::Failed(ProposeError::MayHaveCommitted { group: GROUP }));
+const ELSEWHERE: Result<Reply, oneshot::error::TryRecvError> =
+    Ok(Reply::Failed(ProposeError::MayHaveCommitted { group: GROUP }));
 
 /// Regression: a disk error halted the leader's replica, and another node led after 19 ms. The
 /// producer of a committed batch got no answer and waited 5 s for its timeout.
@@ -314,10 +317,10 @@ fn producers_expire_although_nothing_else_changes() {
 fn a_restarted_replica_of_the_meta_group_shows_its_catalogue() {
     let mut world = World::new();
     let thread = &mut world.thread;
-    thread.board.catalogue.send_replace(Arc::new(Catalogue::genesis(&[], &[])));
+    thread.published.catalogue.send_replace(Arc::new(Catalogue::genesis(&[], &[])));
     let (done, opened) = oneshot::channel();
     thread.take(ApplyInput::Open(GroupId::META, done));
     assert!(opened.blocking_recv().unwrap().is_ok());
-    assert_eq!(**thread.board.catalogue.borrow(), *thread.machines.catalogue());
+    assert_eq!(**thread.published.catalogue.borrow(), *thread.machines.catalogue());
     assert!(thread.machines.catalogue().group(GROUP).is_some());
 }

@@ -66,12 +66,12 @@ async fn answers_leave_before_commit_notices() {
 #[tokio::test]
 async fn the_callers_of_one_write_wake_together() {
     let (inbox, waiters) = (Inbox::new(Arc::new(TokioExecutor::current())), Arc::new(Waiters::default()));
-    let ((first, mut first_told), (second, mut second_told)) = (waiters.enter(), waiters.enter());
+    let ((first, mut first_reply), (second, mut second_reply)) = (waiters.enter(), waiters.enter());
     let outcomes = [first, second].map(|token| (token, Outcome::ProducersExpired)).to_vec();
     std::thread::scope(|scope| scope.spawn(|| inbox.answer(&waiters, outcomes)).join()).unwrap();
-    assert!(first_told.try_recv().is_err(), "the thread leaves it to a task");
-    first_told.await.unwrap();
-    assert!(second_told.try_recv().is_ok());
+    assert!(first_reply.try_recv().is_err(), "the thread leaves it to a task");
+    first_reply.await.unwrap();
+    assert!(second_reply.try_recv().is_ok());
 }
 
 /// Regression: 64 requests of 1 KiB need two packets. The last seven requests always took a sync of their

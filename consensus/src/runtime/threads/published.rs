@@ -20,7 +20,7 @@ pub(in crate::runtime) type Statuses = Arc<Vec<Arc<GroupStatus>>>;
 
 /// Statuses, applied indexes and the catalogue. Each can be watched.
 #[derive(Debug)]
-pub(in crate::runtime) struct Board {
+pub(in crate::runtime) struct Published {
     pub(in crate::runtime) statuses: watch::Sender<Statuses>,
     pub(in crate::runtime) catalogue: watch::Sender<Arc<Catalogue>>,
     applied: Mutex<BTreeMap<GroupId, watch::Sender<RaftIndex>>>,
@@ -30,22 +30,22 @@ pub(in crate::runtime) struct Board {
     pub(in crate::runtime) unknown: watch::Sender<Option<String>>,
 }
 
-impl Board {
+impl Published {
     /// `absent` are the replicas that did not start. The core does not know them.
     pub(in crate::runtime) fn new(catalogue: Arc<Catalogue>, absent: Vec<GroupStatus>) -> Self {
-        let board = Self {
+        let published = Self {
             statuses: watch::Sender::default(),
             catalogue: watch::Sender::new(catalogue),
             applied: Mutex::default(),
             stopping: watch::Sender::new(false),
             unknown: watch::Sender::new(None),
         };
-        board.show(absent);
-        board
+        published.publish(absent);
+        published
     }
 
     /// Publishes these statuses. Each replaces the previous status of its group.
-    pub(in crate::runtime) fn show(&self, now: impl IntoIterator<Item = GroupStatus>) {
+    pub(in crate::runtime) fn publish(&self, now: impl IntoIterator<Item = GroupStatus>) {
         self.change(now.into_iter().map(|status| (status.group, Some(status))));
     }
 
@@ -130,10 +130,10 @@ mod tests {
     /// woke up 40 times a second and looked at all groups.
     #[test]
     fn an_unchanged_status_wakes_no_watcher() {
-        let board = Board::new(Arc::new(Catalogue::genesis(&[], &[])), Vec::new());
-        let mut watching = board.statuses.subscribe();
+        let published = Published::new(Arc::new(Catalogue::genesis(&[], &[])), Vec::new());
+        let mut watching = published.statuses.subscribe();
         let mut woken = |change: Option<GroupStatus>| {
-            board.change(std::iter::once((GroupId(1), change)));
+            published.change(std::iter::once((GroupId(1), change)));
             let woken = watching.has_changed().unwrap();
             watching.mark_unchanged();
             woken
