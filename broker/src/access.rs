@@ -33,6 +33,8 @@ use std::sync::{Arc, PoisonError};
 
 use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::core::ProposeError;
+#[cfg(feature = "defects")]
+use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::runtime::Confirmation;
 use tidelog_tls::scram::{ScramHash, ScramKeys};
 use tidelog_wire::access::{Operation, Resource, ResourceKind};
@@ -219,6 +221,10 @@ impl Broker {
     /// The catalogue, for decisions about access. Fails while this node is cut off.
     fn access_catalogue(&self) -> Result<Arc<Catalogue>, BrokerError> {
         let handle = self.attached()?;
+        #[cfg(feature = "defects")]
+        if plays(Defect::ServeWhileCutOff) {
+            return Ok(handle.catalogue());
+        }
         if self.is_cut_off() { Err(unconfirmed()) } else { Ok(handle.catalogue()) }
     }
 }

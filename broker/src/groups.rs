@@ -12,7 +12,7 @@
 //!    an answer only when everything in it is durable. So the next leader continues with the same members
 //!    and assignments, and a failover causes no rebalance.
 //! 3. A commit is one raft entry, however many partitions it has. A commit that changes nothing costs no
-//!    entry: most clients repeat one every 5 s.
+//!    entry: most clients repeat one every 5 s. Each commit first confirms the catalogue with one read of the meta group.
 //!
 //! Offsets belong to a generation of the topic. If the topic is created again, a commit for the
 //! earlier generation reads as the first offset of the new log, so the group skips no record.

@@ -6,8 +6,8 @@
 //! simulation run activates one defect, and a checker must report it: this proves that the checkers
 //! work. A run uses one thread, so the active defect is thread-local.
 //!
-//! The last part of the table has bugs that the project really had and that somebody found by
-//! reading. `docs/defects.md` says what triggers each one, and which checker should see it.
+//! The second part of the table has bugs that the project really had and that somebody found by
+//! reading. The third part is in the broker. `docs/defects.md` says what triggers each one, and which checker should see it.
 
 use std::cell::Cell;
 
@@ -166,6 +166,23 @@ defects! {
     HaltForCoveredDamage: Quick,
     /// A replica that has lost state gives itself up although its group has no majority without it.
     GiveUpWithoutMajority: Quick,
+
+    /// A producer continues in a log with any batch, also with one that has overtaken its oldest one.
+    ResumeWithAnyBatch: Quick,
+    /// A coordinator acknowledges a commit as soon as it has proposed it.
+    AckCommitEarly: Quick,
+    /// A coordinator returns offsets without asking a quorum whether it still leads.
+    ReadOffsetsUnconfirmed: Quick,
+    /// A new coordinator begins without the members of its groups.
+    ForgetMembers: Quick,
+    /// Members get their answers before the change of their group is durable.
+    AnswerBeforeSave: Quick,
+    /// A classic group accepts commits of members that it has removed.
+    AcceptRemovedMember: Quick,
+    /// A partition goes to its next member before the last one has released it.
+    AssignBeforeRelease: Quick,
+    /// A node that is cut off decides by the permissions that it knows.
+    ServeWhileCutOff: Quick,
 }
 
 thread_local! {
@@ -186,7 +203,8 @@ pub fn play_on(defect: Defect, node: NodeId) {
 }
 
 /// Whether this defect is active on the current thread.
-pub(crate) fn plays(defect: Defect) -> bool {
+#[must_use]
+pub fn plays(defect: Defect) -> bool {
     PLAYED.get() == Some(defect)
 }
 

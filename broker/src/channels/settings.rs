@@ -155,6 +155,11 @@ impl Broker {
         self.check_settings(Operation::AlterConfigs, name)?;
         // Another node may have created or changed the channel a moment ago.
         let is_current = self.catch_up_catalogue().await;
+        let is_relative =
+            |change: &SettingChange| matches!(change, SettingChange::Append(_) | SettingChange::Subtract(_));
+        if !is_current && changes.values().any(is_relative) {
+            return Err(BrokerError::NotReady { what: format!("the newest value of a list of `{name}`") });
+        }
         let catalogue = self.open()?.catalogue();
         let subject = self.subject(&catalogue, name)?;
         let (set, reset) = resolved(changes, &catalogue.settings_with(subject.name, subject.own))?;

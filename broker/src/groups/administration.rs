@@ -84,6 +84,7 @@ impl ConsumerGroups<'_> {
         request: OffsetDeleteRequest,
     ) -> Result<OffsetDeleteResponse, ErrorCode> {
         let located = self.locate(Operation::Delete, &request.group_id, Missing::Leave).await?;
+        let located = located.with_current_topics().await?;
         let (is_stored, catalogue) = (located.read(|stored| stored.is_some()).await?, located.catalogue());
         let read = located.check(|group, _| match group.members() {
             0 if !is_stored => Err(ErrorCode::GROUP_ID_NOT_FOUND),

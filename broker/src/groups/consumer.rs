@@ -4,8 +4,8 @@
 //! Members send heartbeats and nothing else. Each heartbeat is answered at once:
 //! 1. *Assign.* If a member came, left or changed its subscription, or if topics changed, the group
 //!    enters a new epoch. Each member gets a target: the partitions that it will have (`assignors`).
-//! 2. *Release.* A member learns which partitions it must give up. The next heartbeat in which it does
-//!    not own them any more confirms that. A member that takes longer than its rebalance timeout is
+//! 2. *Release.* A member learns which partitions it must give up. The next heartbeat in which it owns
+//!    none of them confirms that. A member that takes longer than its rebalance timeout is
 //!    removed.
 //! 3. *Take.* The member enters the epoch of the group, and gets those partitions of its target that
 //!    nobody holds. It comes back every second for the others.
@@ -163,6 +163,16 @@ impl ConsumerProtocolGroup {
             assignment: (wants_assignment || has_changed).then(|| member.assigned.clone()),
             member_id: id,
         })
+    }
+
+    /// A member need not confirm the release of partitions that no longer exist. Answers leave them out, so it may
+    /// see no change that it could confirm.
+    pub(super) fn release_deleted(&mut self, id: &str, exists: impl Fn(&LogId) -> bool) {
+        let Some(member) = self.members.get_mut(id) else { return };
+        for log in member.releasing.extract_if(.., |log| !exists(log)) {
+            self.held.remove(&log);
+            self.unsaved.note(id);
+        }
     }
 
     /// Notices topics that were created, deleted or enlarged.

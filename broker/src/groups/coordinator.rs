@@ -13,6 +13,8 @@ use std::time::Duration;
 
 use tidelog_consensus::apply::{Catalogue, ConsumerGroup, ConsumerState};
 use tidelog_consensus::core::{ProposeError, Role};
+#[cfg(feature = "defects")]
+use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::{Command, ConsumerCommand, LOGS_PER_ENTRY_MAX, MembershipChange, MetaCommand};
 use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_consensus::runtime::{Confirmation, NodeHandle};
@@ -184,6 +186,8 @@ impl Coordinator {
         if all.get(&group).is_none_or(|led| led.term != term) {
             let shard = self.read_applied(group, |state| {
                 let stored = state.groups().map(|(name, stored)| (name, &stored.membership));
+                #[cfg(feature = "defects")]
+                let stored = stored.filter(|_| !plays(Defect::ForgetMembers));
                 Shard::load(self.settings, self.effects.now(), stored, &mut out)
             })?;
             let (claims_due, waiting) = (Duration::ZERO, BTreeMap::new());
@@ -352,6 +356,13 @@ impl Located<'_> {
         self.coordinator.node.catalogue()
     }
 
+    /// Completes once this node knows all changes of topics from before the call. Clients name topics, and offsets
+    /// belong to generations. With an old catalogue, a change would be for a deleted topic and have no effect.
+    pub(super) async fn with_current_topics(self) -> Result<Self, ErrorCode> {
+        let is_confirmed = self.coordinator.node.confirm_catalogue(CATALOGUE_MAX).await;
+        if is_confirmed { Ok(self) } else { Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS) }
+    }
+
     /// Completes once this node knows all topics that the last coordinator has assigned. Otherwise it would take
     /// their partitions for deleted, free them, and give them to a second member a moment later.
     pub(super) async fn catch_up(self) -> Result<(), ErrorCode> {
@@ -381,6 +392,10 @@ impl Located<'_> {
         self,
         read: impl FnOnce(Option<&ConsumerGroup>) -> T,
     ) -> Result<T, ErrorCode> {
+        #[cfg(feature = "defects")]
+        if plays(Defect::ReadOffsetsUnconfirmed) {
+            return self.coordinator.read_applied(self.group, |state| read(state.group(self.name)));
+        }
         self.confirm().await?;
         self.coordinator.read_applied(self.group, |state| read(state.group(self.name)))
     }
@@ -456,6 +471,10 @@ impl Located<'_> {
             return if self.confirm().await? == term { Ok(()) } else { Err(ErrorCode::NOT_COORDINATOR) };
         };
         let mut settle = Settle { located: self, term, number, is_decided: false };
+        #[cfg(feature = "defects")]
+        if plays(Defect::AckCommitEarly) {
+            return Ok(());
+        }
         let result = proposed.await;
         settle.is_decided = !matches!(result, Err(ProposeError::MayHaveCommitted { .. }));
         code_of(&result, ErrorCode::INVALID_COMMIT_OFFSET_SIZE)

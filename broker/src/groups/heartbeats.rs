@@ -74,7 +74,12 @@ impl ConsumerGroups<'_> {
         let asked = located.ask(bytes, |group, now, ticket, out| {
             let find = |name: &str| positions::topic(&catalogue, name);
             let group = group.consumer().ok_or(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
-            out.push((ticket, Reply::Heard(group.and_then(|group| group.heartbeat(now, heartbeat, &find)))));
+            let heard = group.and_then(|group| {
+                let exists = |log: &LogId| catalogue.channel_of(log.generation).is_some();
+                group.release_deleted(&heartbeat.sender.member_id, exists);
+                group.heartbeat(now, heartbeat, &find)
+            });
+            out.push((ticket, Reply::Heard(heard)));
         });
         let Reply::Heard(heard) = asked.await? else { return Err(ErrorCode::NOT_COORDINATOR) };
         Ok(answer(&located.catalogue(), heard?))

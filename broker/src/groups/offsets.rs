@@ -30,7 +30,8 @@ impl ConsumerGroups<'_> {
         let sender = Sender { member_id: request.member_id, instance_id: request.group_instance_id };
         let epoch = request.generation_id_or_member_epoch;
         let missing = if epoch < 0 { Missing::Create } else { Missing::Leave };
-        let located = self.locate(Operation::Read, &request.group_id, missing).await;
+        let located = self.locate(Operation::Read, &request.group_id, missing);
+        let located = async { located.await?.with_current_topics().await }.await;
         let known = located.map(Located::catalogue);
         // If a partition appears twice, its last offset counts.
         let mut set = BTreeMap::new();

@@ -99,7 +99,7 @@ impl ConsumerGroups<'_> {
     async fn info(self, name: &str) -> Result<Option<ConsumerGroupInfo>, ErrorCode> {
         let located = self.locate(Operation::Describe, name, Missing::Leave).await?;
         let stored = located.read(|stored| stored.map(ConsumerGroup::without_members)).await?;
-        let catalogue = located.catalogue();
+        let catalogue = located.with_current_topics().await?.catalogue();
         let active = located.check(|group, _| {
             Ok((group.members() > 0)
                 .then(|| (group.state(), group.assignor().to_owned(), members(&catalogue, group))))

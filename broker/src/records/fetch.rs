@@ -153,11 +153,16 @@ impl Broker {
     async fn part(&self, request: &LogFetch, checks: &mut Checks<'_>) -> Result<Part, BrokerError> {
         let LogFetch { log, offset: mut asked, bytes_max, .. } = *request;
         let may_lag = self.check_fetch(request, checks).await?;
-        let open = checks.handle.reader_with_marks(log);
-        let (reader, marks) = open.ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?;
+        let open = || {
+            let open = checks.handle.reader_with_marks(log);
+            open.ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })
+        };
+        let (mut reader, mut marks) = open()?;
         if asked > reader.end() && !may_lag {
             // Another replica may have told the client of newer records.
             self.catch_up(log).await?;
+            // A snapshot may have replaced the log meanwhile.
+            (reader, marks) = open()?;
         }
         let (start, end) = (marks.log_start(&reader), reader.end());
         let first = checks.catalogue.first_ever(log).unwrap_or(Offset::ZERO);

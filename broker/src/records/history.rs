@@ -52,7 +52,7 @@ impl Broker {
             };
             let here = self.look_up(log, any_replica, search).await?;
             // Neither search has seen records that left this node between them.
-            let now = self.only_archived(&reader);
+            let now = self.only_archived(&self.reader(log, any_replica).await?.0);
             if now.is_empty() || now.end == offsets.end {
                 let is_here = archived.zip(here).is_none_or(|((_, archived), (_, here))| here > archived);
                 return Ok(if is_here { here.or(archived) } else { archived });
@@ -68,7 +68,7 @@ impl Broker {
 
     /// Returns the largest leader epoch up to `epoch` that has records, and the offset after its
     /// last record. If the log has no records of so old epochs, returns `epoch` and the log start.
-    /// Only the leader answers.
+    /// Only the leader answers. Without [`Broker::catch_up`], it may lack records that another replica has served.
     pub async fn epoch_end(
         &self,
         log: LogId,

@@ -85,13 +85,13 @@ impl Broker {
                 Ok(self.start_of(&reader))
             }
             OffsetSpec::Latest => {
-                let (reader, _) = self.reader(log, true).await?;
                 if !any_replica {
                     let handle = self.open()?;
                     let group = self.led_group(handle, log)?;
                     read_barrier(handle, group, self.shared.limits.request).await?;
                 }
-                Ok(reader.end())
+                // Only now, because a snapshot may have replaced the log meanwhile.
+                Ok(self.reader(log, true).await?.0.end())
             }
             OffsetSpec::Time(time) => {
                 // Before the search, so that records which arrive meanwhile come after the answer.

@@ -16,6 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+#[cfg(feature = "defects")]
+use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::runtime::Admission;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LogId, ProducerId};
@@ -162,6 +164,8 @@ impl ProducePipeline {
         let result = batch.result.as_mut().await;
         let is_refused = !matches!(result, Some(Ok(_)));
         let order = is_refused.then(|| self.retries.refused(attempt, self.broker.may_write()));
+        #[cfg(feature = "defects")]
+        let order = if plays(Defect::ResumeWithAnyBatch) { order.map(|_| Order::Oldest) } else { order };
         batch.is_behind = order == Some(Order::Behind);
         batch.result = match (result, order, batch.log) {
             (Some(Err(BrokerError::UnknownProducer { .. })), Some(Order::Oldest), Some(log)) => {

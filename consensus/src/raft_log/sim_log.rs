@@ -7,6 +7,7 @@
 //!    it is used.
 //! 3. All data is also in memory. [`RaftLog::purge`] rewrites a large file from memory: it writes a
 //!    new file, syncs it and renames it.
+//! 4. If the disk is full, a write or a rewrite changes nothing, and may be repeated.
 //!
 //! The simulator can damage the data of one replica, or make the disk refuse to read it. For that,
 //! each read of a group first opens the file `group-GROUP-REPLICA` beside the log. Normally there is
@@ -32,6 +33,7 @@ use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
 
+use super::engine_error::disk_error;
 use super::sim_record::{Change, decode_record, encode_record};
 use super::values::{load_entries, span_after};
 use super::{GroupLog, GroupWrite, InstallChange, InstallMark, RaftLog, RaftLogError, Span, check_range};
@@ -105,14 +107,11 @@ impl SimLog {
     /// On return, the whole content is durable.
     ///
     /// # Errors
-    /// [`RaftLogError::Io`] if the disk failed.
+    /// [`RaftLogError::Io`] if the disk failed, [`RaftLogError::Full`] if it is full.
     pub fn open(storage: Arc<dyn Storage>, dir: &Path, options: SimLogOptions) -> Result<Self, RaftLogError> {
         let path = dir.join(FILE);
-        let (file, bytes) = open_file(storage.as_ref(), &path).map_err(|source| RaftLogError::Io {
-            path: path.clone(),
-            action: "open the raft log",
-            source,
-        })?;
+        let opened = open_file(storage.as_ref(), &path);
+        let (file, bytes) = opened.map_err(|source| disk_error(&path, "open the raft log", source))?;
         let mut state = State { file, end: 0, fenced: false, groups: BTreeMap::new() };
         let mut rest: &[u8] = &bytes;
         while let Some((changes, used)) = decode_record(Position(state.end), rest) {
@@ -187,7 +186,7 @@ impl SimLog {
 
     fn io(&self, action: &'static str) -> impl FnOnce(io::Error) -> RaftLogError {
         let path = self.path.clone();
-        move |source| RaftLogError::Io { path, action, source }
+        move |source| disk_error(&path, action, source)
     }
 
     fn append(&self, state: &mut State, changes: Vec<Change>, sync: bool) -> Result<(), RaftLogError> {
@@ -199,7 +198,14 @@ impl SimLog {
             .map_err(|kind| self.io("write a record")(kind.into()))?;
         state.fenced = true;
         if !changes.is_empty() {
-            state.file.write_at(Position(state.end), &[&record]).map_err(self.io("write a record"))?;
+            let written =
+                state.file.write_at(Position(state.end), &[&record]).map_err(self.io("write a record"));
+            if matches!(written, Err(RaftLogError::Full { .. })) {
+                let removed = state.file.truncate(state.end).and_then(|()| state.file.sync());
+                removed.map_err(self.io("remove a part of a record"))?;
+                state.fenced = false;
+            }
+            written?;
             state.end = state.end.saturating_add(u64::try_from(record.len()).unwrap_or(u64::MAX));
         }
         #[cfg(feature = "defects")]
@@ -384,8 +390,9 @@ impl RaftLog for SimLog {
             false => encode_record(Position::ZERO, &changes),
         };
         let record = record.ok_or(ErrorKind::FileTooLarge).map_err(|kind| self.io("rewrite")(kind.into()))?;
-        state.fenced = true;
-        replace_file(self.storage.as_ref(), &self.path, &record).map_err(self.io("rewrite"))?;
+        let replaced = replace_file(self.storage.as_ref(), &self.path, &record).map_err(self.io("rewrite"));
+        state.fenced = !matches!(replaced, Err(RaftLogError::Full { .. }));
+        replaced?;
         state.file =
             self.storage.open(&self.path, OpenMode::ReadWrite).map_err(self.io("open the new file"))?;
         state.end = u64::try_from(record.len()).unwrap_or(u64::MAX);

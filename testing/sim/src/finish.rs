@@ -66,6 +66,7 @@ impl World {
             if let Some(state) = self.nodes.get(&node) {
                 state.disk.clear_faults();
             }
+            self.free_disk(node);
             let is_old =
                 self.nodes.get(&node).is_some_and(|state| state.apply_version_max < TEST_APPLY_VERSION);
             if self.doomed.contains_key(&node) || is_old {

@@ -1,6 +1,6 @@
 //! A node of the simulated cluster: a machine with a disk and a clock, and the process that runs on it.
 //!
-//! [`SimNode::start`] starts the node that ships, with [`Node::start`]. Only what it runs on is
+//! [`SimNode::start`] starts the node that ships, with [`Node::start`] and a [`Broker`]. Only what it runs on is
 //! simulated ([`crate::environment`]), and its raft log: raft-engine needs real files, so
 //! [`SimLog`] takes its place. Both pass the same conformance tests.
 //!
@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_broker::{Broker, Effects, GroupSettings, Limits, Random};
 use tidelog_consensus::Node;
 use tidelog_consensus::apply::versions::TEST_APPLY_VERSION;
 use tidelog_consensus::apply::{Catalogue, Machines};
@@ -33,9 +34,10 @@ use tidelog_engine::segment::file_name;
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_wire::ids::{ClusterId, GroupId, Incarnation, LogId, NodeId, Offset, ReplicaId, TimestampMs};
+use tokio::sync::mpsc::UnboundedSender;
 
-use crate::clients::protocol::ClientId;
-use crate::clients::serve::Answer;
+use crate::chance::Chance;
+use crate::clients::protocol::{Call, Response};
 use crate::environment::network::{Link, Links};
 use crate::environment::observer::{Demands, Steps};
 use crate::environment::processes::{Process, Processes};
@@ -46,6 +48,38 @@ use crate::settings::Settings;
 pub const DATA: &str = "/data";
 /// Id of the simulated cluster.
 pub const CLUSTER: ClusterId = ClusterId(0x7469_6465);
+/// A member of a consumer group is removed if it is silent for this long, or late in a rebalance.
+pub(crate) const SESSION_MICROS: u64 = 2_500_000;
+/// The same time, as members send it.
+pub(crate) const SESSION_MS: i32 = 2_500;
+/// The free space of a disk that is not full.
+pub(crate) const FREE_BYTES: u64 = 1 << 40;
+
+/// The limits of the broker. Times are short, so that runs reach them.
+const LIMITS: Limits = Limits {
+    batch_bytes: 1 << 20,
+    fetch_bytes: 1 << 20,
+    fetch_wait: Duration::from_millis(100),
+    request: Duration::from_secs(2),
+    segment_bytes: 1 << 20,
+    groups: GroupSettings {
+        initial_delay: Duration::from_millis(100),
+        session: Duration::from_micros(SESSION_MICROS),
+        session_min: Duration::from_micros(SESSION_MICROS),
+        ..GroupSettings::DEFAULT
+    },
+};
+
+/// The random numbers of one process.
+#[derive(Debug)]
+struct Seeded(Mutex<Chance>);
+
+impl Random for Seeded {
+    fn number(&self) -> std::io::Result<u128> {
+        let mut chance = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        Ok(u128::from(chance.draw()) << 64 | u128::from(chance.draw()))
+    }
+}
 
 /// Something that a process of a node reports.
 #[derive(Debug)]
@@ -89,14 +123,14 @@ pub enum Report {
         /// The node that serves it.
         from: NodeId,
     },
-    /// The node answers a client.
-    Answers {
-        /// The client.
-        client: ClientId,
-        /// The client's number for the request.
-        number: u64,
-        /// The answer.
-        answer: Answer,
+    /// The node begins a request of a client.
+    Serves(Arc<Call>),
+    /// The node responds to it.
+    Responds(Arc<Call>, Response),
+    /// The node has dropped the unfinished requests of a connection that its client has closed.
+    HangsUp {
+        /// The number of the connection.
+        connection: u64,
     },
     /// The node says whether it is ready.
     IsReady(Readiness),
@@ -130,6 +164,8 @@ pub struct SimNode {
     pub unfinished: Vec<GroupId>,
     /// Whether the disk has refused an operation. Replicas may then halt, but have lost nothing.
     pub refuses: bool,
+    /// Whether another program has filled the disk.
+    pub is_full: bool,
     /// Whether the disk refuses to read something that all groups need. Then a start may fail.
     pub may_fail_to_start: bool,
     /// Whether the disk has lost the raft log, or is an old copy. The node may then give up its state.
@@ -149,6 +185,10 @@ pub struct Running {
     pub metrics: Arc<NodeMetrics>,
     /// Set once the node has started.
     pub handle: Option<NodeHandle>,
+    /// Its broker, which is ready once the node has started.
+    pub broker: Arc<Broker>,
+    /// The way to the task of each connection of a client, by its number.
+    pub connections: BTreeMap<u64, UnboundedSender<Arc<Call>>>,
     /// What the core wants to persist, until it is durable.
     pub persists: VecDeque<Persist>,
     /// Groups that were hibernated when the simulation looked last.
@@ -190,6 +230,7 @@ impl SimNode {
             apply_version_max: TEST_APPLY_VERSION,
             unfinished: Vec::new(),
             refuses: false,
+            is_full: false,
             may_fail_to_start: false,
             has_lost: false,
             damaged: BTreeSet::new(),
@@ -214,11 +255,19 @@ impl SimNode {
             archive: settings.archived_beyond.map(|_| archive(store)),
             ..self.config(settings, links, &process, &metrics)
         };
-        let starting = process.clone();
+        let effects = Effects {
+            executor: Arc::clone(&config.executor),
+            clock: Arc::clone(&config.clock),
+            random: Arc::new(Seeded(Mutex::new(Chance::new(settings.seed).fork(process.number)))),
+            processors: 1,
+        };
+        let broker = Arc::new(Broker::new(self.id, LIMITS, BTreeSet::new(), Arc::clone(&metrics), effects));
+        let (starting, attaching) = (process.clone(), Arc::clone(&broker));
         process.spawn(Box::pin(async move {
             match Node::start(config).await {
                 Ok(handle) => {
                     let mut demanded = handle.watch_reformat();
+                    attaching.attach(handle.clone());
                     starting.report(Report::Started(handle));
                     // An error means that the node has stopped.
                     let demanded = demanded.wait_for(Option::is_some).await.map(|reformat| reformat.clone());
@@ -233,6 +282,8 @@ impl SimNode {
             process,
             metrics,
             handle: None,
+            broker,
+            connections: BTreeMap::new(),
             persists: VecDeque::new(),
             hibernated: BTreeSet::new(),
             fetches: BTreeMap::new(),
@@ -292,8 +343,8 @@ impl SimNode {
             // One of four nodes needs several runs.
             compaction_keys_max: if self.sessions.is_multiple_of(4) { KEYS_MAX } else { usize::MAX },
             scrub_interval: Duration::from_micros(settings.scrub_micros),
-            // The disk is small. One thread, so that a seed always gives the same run.
-            reserve_bytes: 0,
+            reserve_bytes: settings.reserve_bytes,
+            // So that a seed always gives the same run.
             open_threads: 1,
             apply_version_max: self.apply_version_max,
             ..NodeTuning::default()
@@ -339,6 +390,7 @@ impl SimNode {
         // The copy has no faults. It also must not stop during the operations of a checker, if the
         // machine is to stop soon or has stopped.
         disk.crash(Crash::ProcessOnly);
+        disk.set_free_bytes(FREE_BYTES);
         SimLog::open(disk.storage(), &Path::new(DATA).join("raft"), SimLogOptions::default()).ok()
     }
 
@@ -371,6 +423,7 @@ impl SimNode {
     fn open_copy(&self, after_power_cut: bool) -> Option<Arc<Engine>> {
         let disk = self.disk.fork();
         disk.crash(if after_power_cut { Crash::LoseUnsynced } else { Crash::ProcessOnly });
+        disk.set_free_bytes(FREE_BYTES);
         let options = Options { reserve_bytes: 0, open_threads: 1, ..Options::new(TimestampMs(0)) };
         Engine::open(disk.storage(), Path::new(DATA), options).ok()
     }

@@ -57,14 +57,26 @@ pub struct Settings {
     pub readers: u64,
     /// One of so many reads is linearizable.
     pub current_one_in: u64,
-    /// Number of batches that a producer may have in flight.
-    pub in_flight: u64,
+    /// Number of members in each of two consumer groups, one for each protocol.
+    pub members: u64,
+    /// A member leaves, crashes or stalls at one of so many steps.
+    pub restart_one_in: u64,
+    /// Whether a user reads whose permission comes and goes.
+    pub has_guest: bool,
+    /// A client waits this long for a response.
+    pub request_micros: u64,
+    /// One of so many requests of clients is late by seconds.
+    pub late_request_one_in: u64,
+    /// One of so many produce requests has a batch that was damaged on its way.
+    pub corrupt_request_one_in: u64,
+    /// Number of batches that a producer may have in flight for each partition.
+    pub in_flight: usize,
     /// Usual pause of a producer between two batches.
     pub pause_micros: u64,
     /// Number of channel names.
     pub channels: u64,
     /// Number of partitions of each channel.
-    pub partitions: u64,
+    pub partitions: u32,
     /// Size at which a segment is sealed.
     pub segment_bytes: u64,
     /// What some of the channels keep.
@@ -78,6 +90,8 @@ pub struct Settings {
     pub admin_micros: u64,
     /// Conditions of the network.
     pub network: NetworkSettings,
+    /// Disk space that a node keeps for the time when its disk is full.
+    pub reserve_bytes: u64,
     /// Usual duration of a sync of the raft log.
     pub disk_micros: u64,
     /// A group is checkpointed after this many bytes of applied entries.
@@ -144,6 +158,8 @@ pub enum FaultKind {
     Pause,
     /// Sets a clock forwards or backwards.
     JumpClock,
+    /// Takes the free space of a disk for a while.
+    FillDisk,
 }
 
 /// Actions of the operator, and permanent losses.
@@ -189,7 +205,7 @@ impl OperatorKind {
 
 impl FaultKind {
     /// All kinds of faults.
-    pub const ALL: [Self; 15] = [
+    pub const ALL: [Self; 16] = [
         Self::CutLink,
         Self::CutOneWay,
         Self::Isolate,
@@ -205,6 +221,7 @@ impl FaultKind {
         Self::Transfer,
         Self::Pause,
         Self::JumpClock,
+        Self::FillDisk,
     ];
 
     /// The coverage counter of this kind of fault.
@@ -226,6 +243,7 @@ impl FaultKind {
             Self::Transfer => Seen::Transfer,
             Self::Pause => Seen::Pause,
             Self::JumpClock => Seen::JumpClock,
+            Self::FillDisk => Seen::FillDisk,
         }
     }
 
@@ -234,6 +252,25 @@ impl FaultKind {
     pub const fn name(self) -> &'static str {
         self.seen().name()
     }
+}
+
+impl NetworkSettings {
+    fn draw(chance: &mut Chance) -> Self {
+        Self {
+            loss_permille: if chance.one_in(2) { 0 } else { chance.between(1, 60) },
+            repeat_permille: if chance.one_in(2) { 0 } else { chance.between(1, 60) },
+            delay_micros: chance.between(100, 3_000),
+            late_one_in: 2_000,
+            answer_loss_permille: 0,
+        }
+    }
+}
+
+/// Some kinds of faults, each with its relative frequency. With few kinds, each of them is frequent.
+fn some_faults(chance: &mut Chance) -> Vec<(FaultKind, u64)> {
+    let share = if chance.one_in(2) { 600 } else { 150 };
+    let drawn = FaultKind::ALL.map(|kind| chance.permille(share).then(|| (kind, chance.between(1, 6))));
+    drawn.into_iter().flatten().collect()
 }
 
 /// In a quarter of the runs without a focus, raft entries are damaged.
@@ -246,24 +283,10 @@ impl Settings {
     #[must_use]
     pub fn of(seed: u64) -> Self {
         let mut chance = Chance::new(seed).fork(1);
-        let network = NetworkSettings {
-            loss_permille: if chance.one_in(2) { 0 } else { chance.between(1, 60) },
-            repeat_permille: if chance.one_in(2) { 0 } else { chance.between(1, 60) },
-            delay_micros: chance.between(100, 3_000),
-            late_one_in: 2_000,
-            answer_loss_permille: 0,
-        };
-        let mut faults: Vec<(FaultKind, u64)> = Vec::new();
         // Without other faults, all nodes are ready more often, and the operator replaces more disks.
         let has_faults = !chance.one_in(4);
-        // With few kinds, each of them is frequent.
-        let share = if chance.one_in(2) { 600 } else { 150 };
+        let faults = if has_faults { some_faults(&mut chance) } else { Vec::new() };
         let operator_share = if chance.one_in(2) { 600 } else { 200 };
-        for kind in FaultKind::ALL {
-            if has_faults && chance.permille(share) {
-                faults.push((kind, chance.between(1, 6)));
-            }
-        }
         let settings = Self {
             seed,
             focus: None,
@@ -273,16 +296,24 @@ impl Settings {
             producers: chance.between(1, 3),
             readers: 2,
             current_one_in: 3,
-            in_flight: chance.between(1, 4),
+            members: if chance.one_in(2) { 0 } else { chance.between(1, 3) },
+            restart_one_in: chance.between(10, 100),
+            has_guest: chance.one_in(4),
+            // Longer than the broker's own limit, or much shorter.
+            request_micros: if chance.one_in(4) { 2_500_000 } else { 400_000 },
+            late_request_one_in: if chance.one_in(2) { 2_000 } else { chance.between(50, 300) },
+            corrupt_request_one_in: 100,
+            in_flight: chance.pick(&[1, 2, 3, 5, 5]).unwrap_or(5),
             pause_micros: chance.between(300, 10_000),
             channels: chance.between(1, 3),
-            partitions: chance.between(1, 3),
+            partitions: chance.pick(&[1, 2, 3]).unwrap_or(1),
             segment_bytes: chance.between(4096, 16_384),
             kept: Kept::default(),
             tombstones_ms: None,
             archived_beyond: None,
             admin_micros: if chance.one_in(3) { 0 } else { chance.between(200_000, 2_000_000) },
-            network,
+            network: NetworkSettings::draw(&mut chance),
+            reserve_bytes: 0,
             disk_micros: chance.between(50, 3_000),
             checkpoint_bytes: if chance.one_in(3) {
                 chance.between(10_000, 50_000)
@@ -306,11 +337,21 @@ impl Settings {
             calm_micros: 30_000_000,
             scrub_micros: 20_000_000,
         };
-        let kept = settings.kept(Chance::new(seed).fork(3));
-        let archived_beyond = settings.archived_beyond(Chance::new(seed).fork(4));
-        let settings = Self { kept, archived_beyond, ..settings };
-        let tombstones_ms = settings.tombstones_ms(Chance::new(seed).fork(5));
-        Self { tombstones_ms, ..settings }.focused(Chance::new(seed).fork(2))
+        settings.with_limits().focused(Chance::new(seed).fork(2)).with_reserve()
+    }
+
+    /// Draws what the channels keep.
+    fn with_limits(mut self) -> Self {
+        self.kept = self.kept(Chance::new(self.seed).fork(3));
+        self.archived_beyond = self.archived_beyond(Chance::new(self.seed).fork(4));
+        self.tombstones_ms = self.tombstones_ms(Chance::new(self.seed).fork(5));
+        self
+    }
+
+    /// Only nodes whose disks become full have a reserve, because each copy of a disk takes time.
+    fn with_reserve(self) -> Self {
+        let fills = self.faults.iter().any(|(kind, _)| *kind == FaultKind::FillDisk);
+        Self { reserve_bytes: if fills { 64 << 10 } else { 0 }, ..self }
     }
 
     /// A quarter of the runs has an archive.

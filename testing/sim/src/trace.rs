@@ -49,6 +49,13 @@ impl Trace {
         }
     }
 
+    /// Adds a line that only explains other events. It costs nothing unless lines are kept.
+    pub(crate) fn explain(&mut self, at: Micros, words: impl FnOnce() -> String) {
+        if let Some(lines) = &mut self.lines {
+            lines.push(format!("{:4}.{:06} {}", at.0 / 1_000_000, at.0 % 1_000_000, words()));
+        }
+    }
+
     /// The hash of all events so far.
     pub(crate) const fn hash(&self) -> u64 {
         self.hash

@@ -20,11 +20,13 @@ use tidelog_wire::ids::{ChannelUuid, GroupId, NodeId, Term};
 
 use crate::chance::Chance;
 use crate::clients::Clients;
-use crate::clients::protocol::{ClientId, Request, Response};
+use crate::clients::connections::{Arrival, Connections};
+use crate::clients::protocol::ClientId;
 use crate::coverage::{Coverage, Seen};
 use crate::environment::network::Links;
 use crate::environment::processes::Processes;
 use crate::environment::store::Store;
+use crate::evidence::Served;
 use crate::faults::copies::OldDisk;
 use crate::faults::focus::Focused;
 use crate::faults::operator::{Loss, Survey};
@@ -32,7 +34,7 @@ use crate::faults::{FaultEnd, clock_error};
 use crate::node::{Report, Running, SimNode};
 use crate::oracle::{Oracles, Violation};
 use crate::schedule::{Micros, Schedule};
-use crate::settings::{OperatorKind, Settings};
+use crate::settings::{Focus, OperatorKind, Settings};
 use crate::trace::Trace;
 
 /// A run with more events and reports than this is stuck in a loop.
@@ -45,17 +47,7 @@ const SAMPLE_MICROS: u64 = 300_000;
 /// A scheduled event.
 #[derive(Debug)]
 pub(crate) enum Event {
-    Request {
-        node: NodeId,
-        client: ClientId,
-        number: u64,
-        request: Request,
-    },
-    Response {
-        client: ClientId,
-        number: u64,
-        response: Response,
-    },
+    Arrival(Arrival),
     Wake {
         client: ClientId,
     },
@@ -99,6 +91,11 @@ pub(crate) struct World {
     pub(crate) store: Arc<Store>,
     pub(crate) nodes: BTreeMap<NodeId, SimNode>,
     pub(crate) clients: Clients,
+    pub(crate) connections: Connections,
+    /// The requests that nodes work on, by number.
+    pub(crate) served: BTreeMap<u64, Served>,
+    /// The node that has last extended the session of each member of a consumer group.
+    pub(crate) coordinators: BTreeMap<ClientId, NodeId>,
     pub(crate) oracles: Oracles,
     pub(crate) trace: Trace,
     pub(crate) chance: Chance,
@@ -155,6 +152,9 @@ impl World {
             store,
             nodes: BTreeMap::new(),
             clients,
+            connections: Connections::default(),
+            served: BTreeMap::new(),
+            coordinators: BTreeMap::new(),
             oracles: Oracles::default(),
             trace: Trace::new(lines),
             chance,
@@ -208,7 +208,9 @@ impl World {
         self.schedule.after(SAMPLE_MICROS, Event::Sample);
         self.schedule.after(self.settings.fault_micros, Event::Fault);
         if self.settings.focus.is_some() {
-            self.schedule.after(1_000_000, Event::Trouble);
+            // A guest needs some seconds to get a permission.
+            let delay = if self.settings.focus == Some(Focus::CutOff) { 3_000_000 } else { 1_000_000 };
+            self.schedule.after(delay, Event::Trouble);
         }
         if self.settings.entry_damage_micros > 0 {
             self.schedule.after(self.settings.entry_damage_micros, Event::DamageEntries);
@@ -268,11 +270,7 @@ impl World {
 
     fn happen(&mut self, event: Event) -> Result<(), Violation> {
         match event {
-            Event::Request { node, client, number, request } => {
-                self.serve(node, client, number, request);
-                Ok(())
-            }
-            Event::Response { client, number, response } => self.client_hears(client, number, response),
+            Event::Arrival(arrival) => self.arrives(arrival),
             Event::Wake { client } => self.client_wakes(client),
             Event::Connections => {
                 self.links.tend(self.schedule.now());
@@ -326,7 +324,19 @@ impl World {
                 Ok(())
             }
             Report::IsReady(readiness) => self.is_ready(node, &readiness),
-            Report::Answers { client, number, answer } => self.answers(node, client, number, answer),
+            Report::Serves(call) => {
+                self.record_served(call);
+                Ok(())
+            }
+            Report::Responds(call, response) => {
+                self.record_response(&call, &response)?;
+                self.respond(call, response);
+                Ok(())
+            }
+            Report::HangsUp { connection } => {
+                self.record_dropped(node, Some(connection));
+                Ok(())
+            }
             Report::Begins(replicas) => self.record_start(node, &replicas),
             Report::Receives(input) => self.record_input(node, *input),
             Report::Demands(demands) => self.record_demands(node, *demands),
@@ -362,7 +372,7 @@ impl World {
                 Ok(())
             }
             // A server is started again.
-            None if self.nodes.get(&node).is_some_and(|state| state.may_fail_to_start) => {
+            None if self.nodes.get(&node).is_some_and(|state| state.may_fail_to_start || state.is_full) => {
                 self.crash(node, Crash::ProcessOnly);
                 Ok(())
             }
@@ -411,6 +421,10 @@ impl World {
         state.disk.crash(crash);
         drop(remains);
         let Some(running) = running else { return };
+        self.record_dropped(node, None);
+        if crash == Crash::ProcessOnly {
+            self.reset_connections(node);
+        }
         for write in running.persists.iter().flat_map(|persist| &persist.writes) {
             self.oracles.raft_logs.interrupted(node, write);
         }

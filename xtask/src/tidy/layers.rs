@@ -14,7 +14,7 @@ const LAYERS: [(&str, &[&str]); 14] = [
     ("frontends", &["archive", "broker", "consensus", "engine", "tls", "wire"]),
     ("client", &["tls", "wire"]),
     ("tools", &["archive", "client", "consensus", "engine", "tls", "wire"]),
-    ("testing/sim", &["archive", "consensus", "engine", "wire"]),
+    ("testing/sim", &["archive", "broker", "consensus", "engine", "tls", "wire"]),
     ("testing/crash", &["archive", "consensus", "engine", "wire"]),
     ("testing/chaos", &["client", "engine", "tls", "tools", "wire"]),
     ("benches", &["client", "consensus", "engine", "frontends", "tls", "tools", "wire"]),

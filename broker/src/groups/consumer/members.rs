@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+#[cfg(feature = "defects")]
+use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::Opaque;
 use tidelog_wire::access::Principal;
 use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
@@ -150,13 +152,15 @@ impl ConsumerMember {
         if !lost.is_empty() {
             self.release_end = now.saturating_add(self.rebalance_timeout);
             self.assigned.retain(|log| !lost.contains(log));
+            #[cfg(feature = "defects")]
+            held.retain(|log| !plays(Defect::AssignBeforeRelease) || !lost.contains(log));
             self.releasing.extend(lost);
         }
-        if let Some(owned) = owned {
-            for log in self.releasing.difference(owned) {
-                held.remove(log);
+        // All at once, and with the next epoch. So a late commit for a released partition has an old one.
+        if owned.is_some_and(|owned| owned.is_disjoint(&self.releasing)) {
+            for log in std::mem::take(&mut self.releasing) {
+                held.remove(&log);
             }
-            self.releasing.retain(|log| owned.contains(log));
         }
         if self.releasing.is_empty() {
             if self.epoch != epoch {

@@ -251,3 +251,29 @@ fn the_assignor_that_most_members_prefer_is_used() {
     }
     assert_eq!(group.assignor(), Assignor::Range);
 }
+
+/// Regression: a topic was deleted, and its member dropped the partitions before the group noticed that. Then it had
+/// nothing to confirm. It got no other partitions until its rebalance timeout had passed. The simulation found it.
+#[test]
+fn nobody_waits_for_the_release_of_a_deleted_topic() {
+    let mut group = alone();
+    assert_eq!(group.heartbeat(ms(20), owning("a", 2, &[]), &orders), heard("a", 2, 3, None));
+    assert_eq!(group.heartbeat(ms(2_000), unchanged("a", 2), &|_| None), heard("a", 2, 3, Some(&[])));
+    group.release_deleted("a", |_| false);
+    assert_eq!(group.heartbeat(ms(2_100), unchanged("a", 2), &|_| None), heard("a", 3, 3, None));
+}
+
+/// Regression: a member that had released only some partitions kept its epoch. Another member got these, and a late
+/// commit of the first one could undo its commits.
+#[test]
+fn a_partition_moves_only_when_its_last_member_cannot_commit_for_it_any_more() {
+    let mut group = alone();
+    group.heartbeat(ms(1_000), all_fields("b", 0, &[]), &orders).unwrap();
+    group.heartbeat(ms(1_100), unchanged("a", 2), &orders).unwrap();
+    group.heartbeat(ms(1_200), owning("a", 2, &[0, 1, 2]), &orders).unwrap();
+    assert_eq!(group.check(&sender("a", None), 2, &logs(&[3])), Ok(()));
+    assert_eq!(group.heartbeat(ms(1_300), unchanged("b", 3), &orders), heard("b", 3, 1, None));
+    group.heartbeat(ms(1_400), owning("a", 2, &[0, 1]), &orders).unwrap();
+    assert_eq!(group.check(&sender("a", None), 2, &logs(&[3])), Err(ErrorCode::STALE_MEMBER_EPOCH));
+    assert_eq!(group.heartbeat(ms(1_500), unchanged("b", 3), &orders), heard("b", 3, 3, Some(&[2, 3])));
+}

@@ -225,7 +225,12 @@ async fn diverging(
     if last_epoch < 0 {
         return Ok(None);
     }
-    let (epoch, end) = broker.epoch_end(log, LeaderEpoch(last_epoch)).await?;
+    let (mut epoch, mut end) = broker.epoch_end(log, LeaderEpoch(last_epoch)).await?;
+    if end < from {
+        // Another replica may have told the client of newer records.
+        broker.catch_up(log).await?;
+        (epoch, end) = broker.epoch_end(log, LeaderEpoch(last_epoch)).await?;
+    }
     // Compaction may have removed the records of the last epoch.
     let parts = end < from || epoch.get() < last_epoch && from > broker.compacted_to(log)?;
     Ok(parts.then(|| EpochEndOffset { epoch: epoch.get(), end_offset: offset(end.get()) }))

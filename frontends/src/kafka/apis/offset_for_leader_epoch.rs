@@ -1,8 +1,10 @@
 //! `OffsetForLeaderEpoch`: where a leader epoch ends. Only the leader answers.
 
-use tidelog_broker::{Broker, BrokerError, ChannelRef};
+use std::collections::BTreeMap;
+
+use tidelog_broker::{Broker, BrokerError, ChannelRef, OffsetQuery};
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::LeaderEpoch;
+use tidelog_wire::ids::{LeaderEpoch, LogId};
 use tidelog_wire::kafka::{
     ErrorCode, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderPartition,
     OffsetForLeaderPartitionResult, OffsetForLeaderTopicResult,
@@ -15,11 +17,12 @@ pub(super) async fn answer(
     broker: &Broker,
     request: OffsetForLeaderEpochRequest,
 ) -> OffsetForLeaderEpochResponse {
+    let behind = catch_up(broker, &request).await;
     let mut topics = Vec::with_capacity(request.topics.len());
     for asked in request.topics {
         let mut partitions = Vec::with_capacity(asked.partitions.len());
         for partition in &asked.partitions {
-            let found = epoch_end(broker, &asked.topic, partition).await;
+            let found = epoch_end(broker, (&asked.topic, partition), &behind).await;
             let result = found.unwrap_or_else(|error_code| OffsetForLeaderPartitionResult {
                 error_code,
                 ..OffsetForLeaderPartitionResult::default()
@@ -31,10 +34,25 @@ pub(super) async fn answer(
     OffsetForLeaderEpochResponse { topics, ..OffsetForLeaderEpochResponse::default() }
 }
 
+/// Waits until this node has the ends of all logs of the request, because a client takes a shorter log for a truncated
+/// one. Returns the logs for which that has failed.
+async fn catch_up(broker: &Broker, request: &OffsetForLeaderEpochRequest) -> BTreeMap<LogId, BrokerError> {
+    let logs = request.topics.iter().flat_map(|asked| {
+        let topic = ChannelRef::Name(&asked.topic);
+        asked
+            .partitions
+            .iter()
+            .flat_map(move |asked| broker.find_log(topic, asked.partition, Operation::Describe))
+    });
+    let ends: Vec<_> = logs.map(|log| (log, OffsetQuery::Latest)).collect();
+    let found = broker.list_offsets(&ends).await;
+    ends.into_iter().zip(found).filter_map(|((log, _), found)| Some((log, found.err()?))).collect()
+}
+
 async fn epoch_end(
     broker: &Broker,
-    topic: &str,
-    asked: &OffsetForLeaderPartition,
+    (topic, asked): (&str, &OffsetForLeaderPartition),
+    behind: &BTreeMap<LogId, BrokerError>,
 ) -> Result<OffsetForLeaderPartitionResult, ErrorCode> {
     let code = |error: BrokerError| errors::of_read(&error, true);
     let log = broker.find_log(ChannelRef::Name(topic), asked.partition, Operation::Describe).map_err(code)?;
@@ -43,6 +61,9 @@ async fn epoch_end(
     let current = broker.leader_epoch(log);
     if asked.leader_epoch < 0 || current.is_some_and(|current| epoch > current) {
         return Ok(OffsetForLeaderPartitionResult::default());
+    }
+    if let Some(error) = behind.get(&log) {
+        return Err(code(error.clone()));
     }
     let (found, end) = broker.epoch_end(log, epoch).await.map_err(code)?;
     // The current epoch may have no records yet.

@@ -1,17 +1,39 @@
-//! The simulated clients. They send requests over links that lose and delay messages, retry after a
-//! deadline, and report all responses to the checkers.
+//! The simulated clients. They behave as those of Kafka do, and reach the broker of a node over connections that
+//! break and stall.
+//!
+//! A client is a state machine. It acts when its timer expires, and when a response arrives. Each request gets
+//! exactly one response, which may be the end of its connection.
+//!
+//! | file | client |
+//! |---|---|
+//! | `producer` | an idempotent producer with up to five requests in flight |
+//! | `reader` | reads logs from any replica |
+//! | `member` | a member of a consumer group, with either protocol |
+//! | `group_tool` | reads and resets the offsets of these groups |
+//! | `admin` | creates, deletes and trims channels; changes users |
+//! | `bookmarks` | sets cursors |
+//! | `guest` | a user whose permission comes and goes |
 
 mod admin;
 mod batches;
 mod bookmarks;
+pub(crate) mod connections;
+mod group_tool;
+mod guest;
+mod member;
 mod producer;
 pub mod protocol;
 mod reader;
-pub mod serve;
+mod serve;
 
-use tidelog_wire::ids::NodeId;
+use std::collections::BTreeMap;
+use std::fmt::Debug;
 
-use self::protocol::{ClientId, Request, Response};
+use tidelog_wire::ids::{LogId, NodeId};
+use tidelog_wire::protocol::{ChannelInfo, ChannelState};
+
+use self::connections::Connections;
+use self::protocol::{Call, ClientId, Request, Response};
 use crate::chance::Chance;
 use crate::coverage::Coverage;
 use crate::oracle::{Oracles, Violation};
@@ -20,56 +42,83 @@ use crate::settings::Settings;
 use crate::world::{Event, World};
 use admin::Admin;
 use bookmarks::Bookmarks;
+use group_tool::GroupTool;
+use guest::Guest;
+use member::{Member, Protocol};
 use producer::Producer;
 use reader::Reader;
 
-/// A client waits this long for a response.
-const PATIENCE_MICROS: u64 = 400_000;
 /// While a run lingers, clients wake this many times less often, so that the groups hibernate.
 const RESTING: u64 = 1_000;
 /// But at least this often.
 const REST_MICROS_MAX: u64 = 10_000_000;
 
-/// All clients of a run.
-#[derive(Debug)]
-pub(crate) struct Clients {
-    all: Vec<Client>,
+trait Client: Debug {
+    /// Its timer has expired. Returns the time until the next one does.
+    fn wake(&mut self, context: &mut Context<'_>) -> u64;
+
+    /// It gets the response to a request.
+    fn hears(&mut self, call: &Call, response: Response, context: &mut Context<'_>) -> Result<(), Violation>;
+
+    /// At the end of a run: describes what it still waits for.
+    fn waiting(&self) -> Option<String> {
+        None
+    }
 }
 
+/// All clients of a run, each with its own random numbers.
 #[derive(Debug)]
-enum Client {
-    Producer(Producer),
-    Reader(Reader),
-    Admin(Admin),
-    Bookmarks(Bookmarks),
+pub(crate) struct Clients {
+    all: BTreeMap<ClientId, (Box<dyn Client>, Chance)>,
 }
 
 /// The parts of the world that a client uses.
-pub(crate) struct Context<'a> {
-    pub(crate) now: Micros,
-    pub(crate) nodes: &'a [NodeId],
-    pub(crate) settings: &'a Settings,
-    pub(crate) oracles: &'a mut Oracles,
-    pub(crate) coverage: &'a mut Coverage,
+struct Context<'a> {
+    id: ClientId,
+    now: Micros,
+    chance: &'a mut Chance,
+    nodes: &'a [NodeId],
+    settings: &'a Settings,
+    connections: &'a Connections,
+    oracles: &'a mut Oracles,
+    coverage: &'a mut Coverage,
     /// All faults have ended.
-    pub(crate) calm: bool,
+    calm: bool,
     /// Whether the admin may create a channel with one replica now.
-    pub(crate) may_request_one_replica: bool,
+    may_request_one_replica: bool,
     /// Whether the admin has done so.
-    pub(crate) asked_for_one_replica: bool,
+    asked_for_one_replica: bool,
     /// Requests to send after the client has returned.
-    out: Vec<(NodeId, u64, Request)>,
+    out: Vec<(NodeId, Request)>,
 }
 
 impl Context<'_> {
-    /// Sends a request.
-    pub(crate) fn send(&mut self, node: NodeId, number: u64, request: Request) {
-        self.out.push((node, number, request));
+    /// Sends a request to `node`, or to a random one.
+    fn send(&mut self, node: Option<NodeId>, request: Request) {
+        let node = node.unwrap_or_else(|| self.any_node());
+        self.out.push((node, request));
     }
 
-    /// The deadline of a request that the client sends now.
-    pub(crate) fn deadline(&self) -> Micros {
-        self.now.after(PATIENCE_MICROS)
+    fn any_node(&mut self) -> NodeId {
+        self.chance.pick(self.nodes).unwrap_or(NodeId(0))
+    }
+
+    /// Whether the client waits for no response.
+    fn is_idle(&self) -> bool {
+        !self.connections.is_waiting(self.id)
+    }
+
+    /// Asks a random node about a random channel.
+    fn find_any_channel(&mut self) {
+        let name = channel_name(self.chance.below(self.settings.channels));
+        self.send(None, Request::Metadata { name });
+    }
+
+    /// A random log of a channel that is active, and its leader.
+    fn any_log(&mut self, channel: Option<&ChannelInfo>) -> Option<(LogId, Option<NodeId>)> {
+        let active = channel.filter(|channel| channel.state == ChannelState::Active)?;
+        let logs: Vec<_> = active.partitions.iter().map(|found| (found.log, found.leader)).collect();
+        self.chance.pick(&logs)
     }
 }
 
@@ -78,82 +127,75 @@ impl Clients {
     const ADMIN: ClientId = ClientId(0);
 
     pub(crate) fn new(settings: &Settings, chance: &mut Chance) -> Self {
-        let mut all = vec![Client::Admin(Admin::new(settings, chance.fork(10)))];
+        let mut all: Vec<Box<dyn Client>> = vec![Box::new(Admin::new(settings)), Box::<Bookmarks>::default()];
         for number in 0..settings.producers {
-            all.push(Client::Producer(Producer::new(number, settings, chance.fork(100 + number))));
+            all.push(Box::new(Producer::new(channel_name(number % settings.channels), settings, chance)));
         }
         for _ in 0..settings.readers {
-            all.push(Client::Reader(Reader::new(chance.fork(200))));
+            all.push(Box::<Reader>::default());
         }
-        all.push(Client::Bookmarks(Bookmarks::new(chance.fork(300))));
-        Self { all }
+        let protocols = [Protocol::Classic, Protocol::Consumer].into_iter().filter(|_| settings.members > 0);
+        for (protocol, number) in protocols.zip(0..) {
+            let (group, topic) = (format!("{protocol:?}"), channel_name(number % settings.channels));
+            for number in 0..settings.members {
+                let instance_id = chance.one_in(3).then(|| format!("instance-{number}"));
+                all.push(Box::new(Member::new(protocol, (&group, &topic), instance_id)));
+            }
+            all.push(Box::new(GroupTool::new(group, topic)));
+        }
+        if settings.has_guest {
+            all.push(Box::<Guest>::default());
+        }
+        let numbered = all.into_iter().zip(0..).map(|(client, id)| (ClientId(id), (client, chance.fork(id))));
+        Self { all: numbered.collect() }
     }
 
     pub(crate) fn ids(&self) -> Vec<ClientId> {
-        (0..self.all.len()).map(ClientId).collect()
+        self.all.keys().copied().collect()
     }
 
     /// At the end of a run: describes what a client still waits for. `None` if no client waits.
     pub(crate) fn waiting(&self) -> Option<String> {
-        self.all.iter().find_map(|client| match client {
-            Client::Producer(producer) => producer.waiting(),
-            Client::Admin(admin) => admin.waiting(),
-            Client::Reader(_) | Client::Bookmarks(_) => None,
-        })
+        self.all.values().find_map(|(client, _)| client.waiting())
     }
 }
 
 /// The name of a channel.
-pub(crate) fn channel_name(number: u64) -> String {
+fn channel_name(number: u64) -> String {
     format!("channel-{number}")
 }
 
 impl World {
     /// Runs a client whose timer has expired, and starts its next timer.
     pub(crate) fn client_wakes(&mut self, id: ClientId) -> Result<(), Violation> {
-        let delay = self.with_client(id, |client, context| {
-            Ok(match client {
-                Client::Producer(producer) => producer.wake(context),
-                Client::Reader(reader) => reader.wake(context),
-                Client::Admin(admin) => admin.wake(context),
-                Client::Bookmarks(bookmarks) => bookmarks.wake(context),
-            })
-        })?;
-        if let Some(delay) = delay {
+        self.close_overdue(id)?;
+        if let Some(delay) = self.with_client(id, |client, context| Ok(client.wake(context)))? {
             let rest = delay.saturating_mul(RESTING).min(REST_MICROS_MAX);
             self.schedule.after(if self.lingers() { rest } else { delay }, Event::Wake { client: id });
         }
         Ok(())
     }
 
-    /// Delivers a response to a client.
-    pub(crate) fn client_hears(
-        &mut self,
-        id: ClientId,
-        number: u64,
-        response: Response,
-    ) -> Result<(), Violation> {
-        self.with_client(id, |client, context| match client {
-            Client::Producer(producer) => producer.hears(number, response, context),
-            Client::Reader(reader) => reader.hears(number, response, context),
-            Client::Admin(admin) => admin.hears(number, response, context),
-            Client::Bookmarks(bookmarks) => bookmarks.hears(number, response, context),
-        })?;
-        Ok(())
+    /// Delivers a response to its client.
+    fn client_hears(&mut self, call: &Call, response: Response) -> Result<(), Violation> {
+        self.with_client(call.client, |client, context| client.hears(call, response, context)).map(drop)
     }
 
     fn with_client<T>(
         &mut self,
         id: ClientId,
-        act: impl FnOnce(&mut Client, &mut Context<'_>) -> Result<T, Violation>,
+        act: impl FnOnce(&mut dyn Client, &mut Context<'_>) -> Result<T, Violation>,
     ) -> Result<Option<T>, Violation> {
         let nodes = self.node_ids();
         let may_request_one_replica = id == Clients::ADMIN && self.may_request_one_replica();
-        let Some(client) = self.clients.all.get_mut(id.0) else { return Ok(None) };
+        let Some((client, chance)) = self.clients.all.get_mut(&id) else { return Ok(None) };
         let mut context = Context {
+            id,
             now: self.schedule.now(),
+            chance,
             nodes: &nodes,
             settings: &self.settings,
+            connections: &self.connections,
             oracles: &mut self.oracles,
             coverage: &mut self.coverage,
             calm: self.calm,
@@ -161,12 +203,12 @@ impl World {
             asked_for_one_replica: false,
             out: Vec::new(),
         };
-        let done = act(client, &mut context)?;
+        let done = act(client.as_mut(), &mut context)?;
         if context.asked_for_one_replica {
             self.focused.one_replica_asked = self.schedule.now();
         }
-        for (node, number, request) in context.out {
-            self.request(id, node, number, request);
+        for (node, request) in context.out {
+            self.send(id, node, request);
         }
         Ok(Some(done))
     }

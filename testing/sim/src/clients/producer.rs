@@ -1,22 +1,26 @@
-//! An idempotent producer. It sends several batches to one log at the same time, and retries each
-//! of them until it knows the outcome. If this takes too long, it gives up all its batches and
-//! continues with a new producer id, as real producers do. Like a Kafka producer, it keeps its
-//! sequence if the channel is created again.
+//! An idempotent producer, as Kafka's clients have one.
+//!
+//! - It writes to all partitions of a channel. A request has one batch for each of the partitions that a node leads,
+//!   and a connection has up to five requests in flight.
+//! - After a failure, it waits for the other batches of the partition, and then goes back to the oldest one.
+//! - An acknowledged batch counts for all earlier ones: they are reported as delivered, too.
+//! - It keeps its batches and its sequence if the channel is created again.
+//! - Some of its batches are damaged on their way, so that a node refuses one and accepts the next.
+//! - If a batch takes too long, it gives up all of them, and continues with a new producer id.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
-use tidelog_consensus::apply::catalogue::channel::ChannelState;
-use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::MetaCommand;
-use tidelog_consensus::outcome::{Outcome, Refusal};
-use tidelog_wire::batch::Batch;
-use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Partition, ProducerId};
+use bytes::Bytes;
+use tidelog_broker::{Acknowledged, BrokerError, Produced, ProposeError};
+use tidelog_wire::batch::{Batch, HEADER_BYTES};
+use tidelog_wire::ids::{LogId, NodeId, ProducerId};
+use tidelog_wire::protocol::{ChannelInfo, ChannelState};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::batches::{batch, keyed};
-use super::{Context, channel_name};
+use super::batches::{batch, corrupted};
+use super::protocol::{Call, Request, Response, Topic, is_gone, leader_in};
+use super::{Client, Context};
 use crate::chance::Chance;
-use crate::clients::protocol::{Request, Response};
 use crate::coverage::Seen;
 use crate::oracle::acknowledged_durability::Stands;
 use crate::oracle::history::{BatchName, Read};
@@ -26,29 +30,48 @@ use crate::settings::Settings;
 
 /// Acknowledgements that each producer must receive after all faults have ended.
 const PROGRESS: u64 = 5;
-/// A producer whose oldest batch fails for so long looks up its channel again.
-const LOOK_AGAIN_MICROS: u64 = 5_000_000;
+/// Kafka's limit of `max.in.flight.requests.per.connection` for idempotent producers.
+const REQUESTS_MAX: usize = 5;
+/// Least time between two requests for metadata or an id.
+const ASK_MICROS: u64 = 20_000;
+
+/// The two ways to retry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Style {
+    /// Retries one batch at a time. New batches go to a new leader while the old one has not answered yet.
+    Java,
+    /// Retries all batches at once. Changes the leader only when all have their answer.
+    Librdkafka,
+}
 
 #[derive(Debug)]
 pub(super) struct Producer {
-    chance: Chance,
-    channel: String,
-    /// Whether its records have keys, because the channels are compacted.
-    has_keys: bool,
-    producer: Option<ProducerId>,
-    target: Option<(LogId, GroupId)>,
+    style: Style,
+    name: String,
+    /// Whether its requests have the id of the channel, and not the name.
+    sends_ids: bool,
+    id: Option<ProducerId>,
+    /// The channel, once the producer has found it.
+    topic: Option<Topic>,
+    queues: BTreeMap<u32, Queue>,
+    /// A response has shown that its metadata is outdated.
+    needs_metadata: bool,
+    /// When it may ask for metadata or an id again. `None` while it waits for the response.
+    may_ask: Option<Micros>,
+    acknowledged_in_calm: u64,
+}
+
+/// The batches for one partition.
+#[derive(Debug, Default)]
+struct Queue {
+    leader: Option<NodeId>,
     next_sequence: i32,
-    window: VecDeque<Pending>,
-    /// Whether a log has acknowledged a batch since its sequence began.
-    has_written: bool,
+    /// Those that are not delivered yet, oldest first.
+    batches: VecDeque<Pending>,
+    /// After a failure: nothing is sent before this time, and while a batch is in flight.
+    resumes: Option<Micros>,
     /// The log of its last acknowledged batch, when that was made, and when the answer arrived.
     last_stored: Option<(LogId, Micros, Micros)>,
-    /// Number and deadline of a request without a batch.
-    asked: Option<(u64, Micros)>,
-    /// The node that it considers the leader.
-    leader: Option<NodeId>,
-    numbers: u64,
-    acknowledged_in_calm: u64,
 }
 
 #[derive(Debug)]
@@ -56,315 +79,282 @@ struct Pending {
     batch: Batch,
     name: BatchName,
     made: Micros,
-    /// Request numbers of the attempts that may have appended the batch, or may still do so.
-    tries: Vec<u64>,
-    /// Time of the next attempt.
-    again: Micros,
-    /// The batch is acknowledged. It stays in the window until all earlier batches are acknowledged
-    /// too. The reason: a log remembers only the last five batches of a producer, and rejects a
-    /// retry of an older one.
-    done: bool,
-    /// It was the oldest batch when the log said that it does not know the producer.
-    resumes: bool,
+    state: State,
+    /// Whether the outcome of an earlier attempt is unknown.
+    may_be_stored: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    New,
+    InFlight { node: NodeId, was_oldest: bool },
+    Failed,
+}
+
+impl Queue {
+    /// The batch that may go to `node` now.
+    fn next(&mut self, style: Style, node: NodeId, now: Micros) -> Option<Bytes> {
+        let place = self.batches.iter().position(|batch| !matches!(batch.state, State::InFlight { .. }))?;
+        let nodes = self.batches.iter().filter_map(|batch| match batch.state {
+            State::InFlight { node, .. } => Some(node),
+            State::New | State::Failed => None,
+        });
+        let in_flight: Vec<NodeId> = nodes.collect();
+        if self.resumes.is_some_and(|resumes| now < resumes || !in_flight.is_empty()) {
+            return None;
+        }
+        self.resumes = None;
+        let next = self.batches.get_mut(place)?;
+        let must_wait = match style {
+            Style::Java => next.state == State::Failed && place > 0,
+            Style::Librdkafka => in_flight.iter().any(|other| *other != node),
+        };
+        (!must_wait).then(|| {
+            next.state = State::InFlight { node, was_oldest: place == 0 };
+            next.batch.bytes().clone()
+        })
+    }
+}
+
+impl Client for Producer {
+    fn wake(&mut self, context: &mut Context<'_>) -> u64 {
+        let timeout = context.settings.expiry_micros / 2;
+        let mut oldest = self.queues.values().filter_map(|queue| queue.batches.front());
+        if oldest.any(|oldest| oldest.made.after(timeout) <= context.now) {
+            self.give_up(context);
+        }
+        let is_lost = self.id.is_none() || self.needs_metadata;
+        if is_lost && self.may_ask.take_if(|time| *time <= context.now).is_some() {
+            let metadata = Request::Metadata { name: self.name.clone() };
+            context.send(None, if self.id.is_none() { Request::InitProducer } else { metadata });
+        }
+        if let (Some(id), Some(topic)) = (self.id, self.topic.clone()) {
+            if !context.calm || self.acknowledged_in_calm < PROGRESS {
+                self.make(id, context);
+            }
+            self.send(&topic, context);
+        }
+        context.chance.duration(context.settings.pause_micros)
+    }
+
+    fn hears(&mut self, call: &Call, response: Response, context: &mut Context<'_>) -> Result<(), Violation> {
+        let Request::Produce { batches, .. } = &call.request else {
+            self.may_ask = Some(context.now.after(ASK_MICROS));
+            if let Response::Producer(id) = response {
+                context.oracles.delivery.new_producer(id)?;
+                self.id = Some(id);
+            } else if let Response::Channel(Some(channel)) = response {
+                self.update(&channel);
+            }
+            return Ok(());
+        };
+        let results = if let Response::Produced(results) = response { results } else { Vec::new() };
+        let mut results = results.into_iter();
+        batches
+            .iter()
+            .try_for_each(|(partition, bytes)| self.settle(*partition, bytes, results.next(), context))
+    }
+
+    fn waiting(&self) -> Option<String> {
+        let (name, acknowledged) = (&self.name, self.acknowledged_in_calm);
+        if acknowledged < PROGRESS {
+            return Some(format!(
+                "a producer of {name} received only {acknowledged} of {PROGRESS} acknowledgements"
+            ));
+        }
+        let (partition, first) =
+            self.queues.iter().find_map(|(at, queue)| Some((at, queue.batches.front()?)))?;
+        Some(format!("a producer waits for the acknowledgement of {:?} in {name}/{partition}", first.name))
+    }
 }
 
 impl Producer {
-    pub(super) fn new(number: u64, settings: &Settings, chance: Chance) -> Self {
+    pub(super) fn new(name: String, settings: &Settings, chance: &mut Chance) -> Self {
         Self {
-            chance,
-            channel: channel_name(number.checked_rem(settings.channels).unwrap_or(0)),
-            has_keys: settings.tombstones_ms.is_some(),
-            producer: None,
-            target: None,
-            next_sequence: 0,
-            window: VecDeque::new(),
-            has_written: false,
-            last_stored: None,
-            asked: None,
-            leader: None,
-            numbers: 0,
+            style: if chance.one_in(2) { Style::Java } else { Style::Librdkafka },
+            name,
+            sends_ids: chance.one_in(2),
+            id: None,
+            topic: None,
+            queues: (0..settings.partitions).map(|partition| (partition, Queue::default())).collect(),
+            needs_metadata: true,
+            may_ask: Some(Micros(0)),
             acknowledged_in_calm: 0,
         }
     }
 
-    /// Describes what it still waits for at the end of a run.
-    pub(super) fn waiting(&self) -> Option<String> {
-        if self.acknowledged_in_calm < PROGRESS {
-            return Some(format!(
-                "a producer of {} received only {} of {PROGRESS} acknowledgements",
-                self.channel, self.acknowledged_in_calm
-            ));
+    /// Gives up all batches. Earlier attempts may still append them, but there are no new ones.
+    fn give_up(&mut self, context: &mut Context<'_>) {
+        self.queues.values_mut().for_each(|queue| *queue = Queue::default());
+        (self.id, self.needs_metadata) = (None, true);
+        context.coverage.note(Seen::GivenUp);
+    }
+
+    fn update(&mut self, channel: &ChannelInfo) {
+        // The node may not know the newest generation yet.
+        let is_old = matches!(self.topic, Some(Topic::Id(_, known)) if known > channel.generation);
+        if is_old || channel.state != ChannelState::Active {
+            return;
         }
-        let first = self.window.front()?;
-        Some(format!("a producer waits for the acknowledgement of {:?} in {:?}", first.name, self.target))
-    }
-
-    fn number(&mut self) -> u64 {
-        self.numbers = self.numbers.saturating_add(1);
-        self.numbers
-    }
-
-    /// The known leader, or a random node.
-    fn target_node(&mut self, context: &Context<'_>) -> NodeId {
-        let any_node = self.chance.pick(context.nodes).unwrap_or(NodeId(0));
-        self.leader.unwrap_or(any_node)
-    }
-
-    pub(super) fn wake(&mut self, context: &mut Context<'_>) -> u64 {
-        if self.asked.is_some_and(|(_, deadline)| deadline <= context.now) {
-            self.asked = None;
-            self.leader = None;
+        let by_id = Topic::Id(channel.uuid, channel.generation);
+        self.topic = Some(if self.sends_ids { by_id } else { Topic::Name(channel.name.clone()) });
+        self.needs_metadata = false;
+        for (queue, partition) in self.queues.values_mut().zip(&channel.partitions) {
+            queue.leader = partition.leader;
         }
-        match (self.producer, self.target) {
-            (None, _) => self.ask(Request::Change(MetaCommand::MintProducer), context),
-            (Some(_), None) => self.ask(Request::Lookup { name: self.channel.clone() }, context),
-            (Some(producer), Some((log, group))) => {
-                let patience = context.settings.expiry_micros / 2;
-                if self.window.front().is_some_and(|oldest| oldest.made.after(patience) <= context.now) {
-                    self.give_up();
-                    // The channel may be deleted, and its group lost. Then no node says that the log is closed.
-                    self.ask(Request::Lookup { name: self.channel.clone() }, context);
-                    context.coverage.note(Seen::GivenUp);
-                    return self.chance.duration(context.settings.pause_micros);
+    }
+
+    /// Makes a batch for one partition, or sometimes for all.
+    fn make(&mut self, producer: ProducerId, context: &mut Context<'_>) {
+        let settings = context.settings;
+        let (is_for_all, chosen) =
+            (context.chance.one_in(5), context.chance.below(settings.partitions.into()));
+        for (partition, queue) in &mut self.queues {
+            if queue.batches.len() >= settings.in_flight || !is_for_all && u64::from(*partition) != chosen {
+                continue;
+            }
+            let (sequence, has_keys) = (queue.next_sequence, settings.tombstones_ms.is_some());
+            let Some(batch) = batch(producer, sequence, has_keys, context.chance) else { continue };
+            queue.next_sequence += batch.count().cast_signed();
+            let (name, made) = (BatchName { producer, sequence }, context.now);
+            queue.batches.push_back(Pending { batch, name, made, state: State::New, may_be_stored: false });
+        }
+    }
+
+    /// Fills the connection to each leader with requests.
+    fn send(&mut self, topic: &Topic, context: &mut Context<'_>) {
+        let mut by_leader: BTreeMap<NodeId, Vec<(u32, &mut Queue)>> = BTreeMap::new();
+        for (partition, queue) in self.queues.iter_mut().filter(|(_, queue)| !queue.batches.is_empty()) {
+            let leader = *queue.leader.get_or_insert_with(|| context.any_node());
+            by_leader.entry(leader).or_default().push((*partition, queue));
+        }
+        for (node, mut queues) in by_leader {
+            for _ in context.connections.waiting(context.id, node)..REQUESTS_MAX {
+                let next = queues
+                    .iter_mut()
+                    .map(|(at, queue)| Some((*at, queue.next(self.style, node, context.now)?)));
+                let mut batches: Vec<_> = next.flatten().collect();
+                if !context.calm && context.chance.one_in(context.settings.corrupt_request_one_in) {
+                    batches.first_mut().into_iter().for_each(|(_, bytes)| *bytes = corrupted(bytes));
                 }
-                let window_max = context.settings.in_flight;
-                let below_max = u64::try_from(self.window.len()).is_ok_and(|len| len < window_max);
-                let done = context.calm && self.acknowledged_in_calm >= PROGRESS;
-                if below_max && !done {
-                    self.make(producer, context.now);
+                if batches.is_empty() {
+                    break;
                 }
-                self.send_due(log, group, context);
-            }
-        }
-        self.chance.duration(context.settings.pause_micros)
-    }
-
-    /// Gives up all batches of the window. Earlier attempts may still append them, but there are no
-    /// new ones.
-    fn give_up(&mut self) {
-        self.window.clear();
-        (self.producer, self.next_sequence, self.has_written) = (None, 0, false);
-        self.last_stored = None;
-    }
-
-    fn ask(&mut self, request: Request, context: &mut Context<'_>) {
-        if self.asked.is_none() {
-            let number = self.number();
-            self.asked = Some((number, context.deadline()));
-            let node = self.target_node(context);
-            context.send(node, number, request);
-        }
-    }
-
-    fn make(&mut self, producer: ProducerId, now: Micros) {
-        let sequence = self.next_sequence;
-        let new = if self.has_keys { keyed } else { batch };
-        let Some(batch) = new(producer, sequence, &mut self.chance) else { return };
-        self.next_sequence = sequence.saturating_add(i32::try_from(batch.count()).unwrap_or(1));
-        let name = BatchName { producer, sequence };
-        self.window.push_back(Pending {
-            batch,
-            name,
-            made: now,
-            tries: Vec::new(),
-            again: now,
-            done: false,
-            resumes: false,
-        });
-    }
-
-    fn send_due(&mut self, log: LogId, group: GroupId, context: &mut Context<'_>) {
-        let due: Vec<usize> = self
-            .window
-            .iter()
-            .enumerate()
-            .filter(|(_, pending)| !pending.done && pending.again <= context.now)
-            .map(|(place, _)| place)
-            .collect();
-        for place in due {
-            // The outcome of an earlier attempt is unknown. The leader may be down, so sometimes
-            // try another node.
-            if self.window.get(place).is_some_and(|pending| !pending.tries.is_empty())
-                && self.chance.one_in(2)
-            {
-                self.leader = None;
-            }
-            let (number, node, deadline) = (self.number(), self.target_node(context), context.deadline());
-            if let Some(pending) = self.window.get_mut(place) {
-                pending.tries.push(number);
-                pending.again = deadline;
-                context.oracles.generation_isolation.sent(log, xxh3_64(pending.batch.chain_input()));
-                let batch = pending.batch.bytes().clone();
-                let resuming = Some(pending.name.producer).filter(|_| pending.resumes);
-                context.send(node, number, Request::Produce { log, group, batch, resuming });
-                self.leader = Some(node);
+                context.coverage.add(Seen::WideProduce, u64::from(batches.len() > 1));
+                context.send(Some(node), Request::Produce { topic: topic.clone(), batches });
             }
         }
     }
 
-    pub(super) fn hears(
+    /// Takes the result of one batch. There is none if the connection has ended.
+    fn settle(
         &mut self,
-        number: u64,
-        response: Response,
+        partition: u32,
+        bytes: &Bytes,
+        produced: Option<Produced>,
         context: &mut Context<'_>,
     ) -> Result<(), Violation> {
-        if self.asked.is_some_and(|(asked, _)| asked == number) {
-            self.asked = None;
-            self.hears_answer(response);
-            return Ok(());
-        }
-        let open = |pending: &Pending| !pending.done && pending.tries.contains(&number);
-        let Some(place) = self.window.iter().position(open) else {
+        let Some(queue) = self.queues.get_mut(&partition) else { return Ok(()) };
+        // It may be delivered already, or given up.
+        let is_it =
+            |pending: &Pending| pending.batch.bytes().get(..HEADER_BYTES) == bytes.get(..HEADER_BYTES);
+        let Some(place) = queue.batches.iter().position(is_it) else {
             return Ok(());
         };
-        match response {
-            Response::Done(outcome) => self.hears_outcome(place, number, &outcome, context),
-            Response::Failed(failure) => {
-                self.leader = failure.leader();
-                // As above, for a producer with more patience.
-                let oldest = self.window.front();
-                if oldest.is_some_and(|oldest| oldest.made.after(LOOK_AGAIN_MICROS) <= context.now) {
-                    self.ask(Request::Lookup { name: self.channel.clone() }, context);
-                }
-                let pause = self.chance.between(1_000, 30_000);
-                if let Some(pending) = self.window.get_mut(place) {
-                    pending.again = context.now.after(pause);
-                    // After every other error, this attempt never appends the batch.
-                    if !matches!(failure, ProposeError::MayHaveCommitted { .. }) {
-                        pending.tries.retain(|sent| *sent != number);
-                    }
-                }
-                Ok(())
-            }
-            Response::Channel { .. } | Response::NoChannel | Response::Read { .. } | Response::NoLog => {
-                Ok(())
-            }
-        }
-    }
-
-    fn hears_answer(&mut self, response: Response) {
-        match response {
-            Response::Done(Outcome::ProducerMinted(producer)) => self.producer = Some(producer),
-            Response::Channel { generation, state: ChannelState::Active, groups } => {
-                // The node may not know the newest generation yet.
-                if self.target.is_some_and(|(log, _)| log.generation >= generation) {
-                    return;
-                }
-                self.window.clear();
-                let count = u64::try_from(groups.len()).unwrap_or(0);
-                let partition = Partition(u32::try_from(self.chance.below(count)).unwrap_or(0));
-                let place = usize::try_from(partition.get()).unwrap_or(0);
-                self.target = groups.get(place).map(|group| (LogId { generation, partition }, *group));
-                if !self.has_written {
-                    self.next_sequence = 0;
-                }
-            }
-            Response::Failed(failure) => self.leader = failure.leader(),
-            Response::Channel { .. }
-            | Response::Done(_)
-            | Response::NoChannel
-            | Response::Read { .. }
-            | Response::NoLog => self.leader = None,
-        }
-    }
-
-    /// The log does not know the producer of the batch at `place`. It must not have forgotten one that may still
-    /// retry a stored batch, because the producer would resume and store it twice.
-    fn check_forgotten(&self, place: usize, log: LogId, context: &Context<'_>) -> Result<(), Violation> {
-        let (Some((stored_in, made, heard)), Some(pending)) = (self.last_stored, self.window.get(place))
-        else {
-            return Ok(());
+        let (log, result) = produced.map_or((None, None), |produced| (produced.log, produced.result));
+        let unknown = |error: &BrokerError| {
+            matches!(error, BrokerError::Propose(ProposeError::MayHaveCommitted { .. }))
         };
-        let is_recent = made.after(context.settings.expiry_micros / 2) > context.now;
-        if stored_in == log && is_recent && pending.made > heard {
-            let seen = format!("log {log} does not know the producer of {:?}", pending.name);
-            return Err(Violation::of("a log remembers a producer while it may retry", seen));
+        let error = match (log, result) {
+            (Some(log), Some(Ok(acknowledged))) => {
+                self.acknowledged_in_calm += u64::from(context.calm);
+                return queue.delivered(place, log, &acknowledged, context);
+            }
+            (_, result) => result.and_then(Result::err).filter(|error| !unknown(error)),
+        };
+        let Some(pending) = queue.batches.get_mut(place) else { return Ok(()) };
+        let was_oldest = matches!(pending.state, State::InFlight { was_oldest: true, .. });
+        pending.state = State::Failed;
+        pending.may_be_stored |= error.is_none();
+        queue.resumes = Some(context.now.after(context.chance.between(1_000, 30_000)));
+        let last_stored = queue.last_stored.filter(|(stored_in, ..)| Some(*stored_in) == log);
+        let seen = || format!("log {log:?}, {:?}: {error:?}", pending.name);
+        match &error {
+            // A late batch for the old generation of the channel has begun the sequence in the new one.
+            Some(BrokerError::OutOfOrderSequence { .. })
+                if was_oldest
+                    && last_stored != queue.last_stored
+                    && context.oracles.delivery.has_repeated(pending.name.producer) =>
+            {
+                self.give_up(context);
+            }
+            Some(BrokerError::OutOfOrderSequence { .. }) if was_oldest => {
+                return Err(Violation::of("a refused batch is never overtaken", seen()));
+            }
+            // The producer would resume, and could store a batch twice.
+            Some(BrokerError::UnknownProducer { .. })
+                if last_stored.is_some_and(|(_, made, heard)| {
+                    made.after(context.settings.expiry_micros / 2) > context.now && pending.made > heard
+                }) =>
+            {
+                return Err(Violation::of("a log remembers a producer while it may retry", seen()));
+            }
+            Some(BrokerError::OutOfOrderSequence { .. } | BrokerError::UnknownProducer { .. }) => {
+                context.coverage.note(Seen::OutOfOrder);
+            }
+            Some(BrokerError::CorruptBatch { .. }) if pending.batch.bytes() != bytes => {
+                context.coverage.note(Seen::CorruptRefused);
+            }
+            Some(error) if is_gone(error) => {
+                context.coverage.note(Seen::ClosedRefused);
+                self.needs_metadata = true;
+            }
+            None | Some(BrokerError::Propose(_) | BrokerError::NotReady { .. }) => {
+                queue.leader = error.as_ref().and_then(leader_in);
+                self.needs_metadata = true;
+            }
+            Some(_) => return Err(Violation::of("valid batches for active channels are appended", seen())),
         }
         Ok(())
     }
+}
 
-    fn hears_outcome(
+impl Queue {
+    /// The batch at `place` is acknowledged. The producer reports it as delivered, and all earlier ones.
+    fn delivered(
         &mut self,
         place: usize,
-        number: u64,
-        outcome: &Outcome,
+        log: LogId,
+        acknowledged: &Acknowledged,
         context: &mut Context<'_>,
     ) -> Result<(), Violation> {
-        let Some((log, _)) = self.target else { return Ok(()) };
-        if let Outcome::Appended { base_offset, last_offset, chain, duplicate, .. } = outcome {
-            let Some(pending) = self.window.get_mut(place) else { return Ok(()) };
-            pending.done = true;
-            let (name, content) = (pending.name, xxh3_64(pending.batch.chain_input()));
-            if *duplicate && pending.tries == [number] {
-                return Err(Violation::of(
-                    "a permanently failed batch is never committed",
-                    format!(
-                        "log {log}: {name:?} was already at {base_offset}, although all earlier attempts \
-                         had failed"
-                    ),
-                ));
-            }
-            context.coverage.add(Seen::Resumed, u64::from(pending.resumes));
-            (self.has_written, self.last_stored) = (true, Some((log, pending.made, context.now)));
-            while self.window.front().is_some_and(|pending| pending.done) {
-                self.window.pop_front();
-            }
-            if context.calm {
-                self.acknowledged_in_calm = self.acknowledged_in_calm.saturating_add(1);
-            }
-            context.coverage.add(Seen::Duplicate, u64::from(*duplicate));
-            let (first, last) = (*base_offset, *last_offset);
-            let read = Read { first, last, name: Some(name), content, hash: content, is_whole: true };
-            return acknowledged(log, name, &read, *chain, context.oracles);
+        let delivered: Vec<Pending> = self.batches.drain(..=place).collect();
+        for pending in &delivered {
+            context.oracles.delivery.delivered(log, pending.name, xxh3_64(pending.batch.chain_input()))?;
         }
-        if let Outcome::Refused(Refusal::OutOfOrderSequence { expected, found, .. }) = outcome
-            && expected > found
-        {
-            return Err(Violation::of(
-                "a refused batch is never overtaken",
-                format!("log {log}: {outcome:?}"),
-            ));
+        let Some(Pending { batch, name, made, may_be_stored, .. }) = delivered.last() else { return Ok(()) };
+        if acknowledged.duplicate && !may_be_stored {
+            let seen =
+                format!("log {log}: all earlier attempts of {name:?} had failed, but {acknowledged:?}");
+            return Err(Violation::of("a permanently failed batch is never committed", seen));
         }
-        let is_unknown = matches!(outcome, Outcome::Refused(Refusal::UnknownProducer { .. }));
-        if is_unknown {
-            self.check_forgotten(place, log, context)?;
-        }
-        if is_unknown || matches!(outcome, Outcome::Refused(Refusal::OutOfOrderSequence { .. })) {
-            // An earlier batch has not arrived yet, or the log has forgotten the producer.
-            context.coverage.note(Seen::OutOfOrder);
-            let pause = self.chance.between(1_000, 20_000);
-            if let Some(pending) = self.window.get_mut(place) {
-                pending.again = context.now.after(pause);
-                pending.tries.retain(|sent| *sent != number);
-                pending.resumes |= is_unknown && place == 0;
-            }
-            return Ok(());
-        }
-        if matches!(outcome, Outcome::Refused(Refusal::LogClosed { .. })) {
-            context.coverage.note(Seen::ClosedRefused);
-            self.target = None;
-            self.window.clear();
-            return Ok(());
-        }
-        Err(Violation::of(
-            "valid batches for active channels are appended",
-            format!("log {log}: {outcome:?}"),
-        ))
+        self.last_stored = Some((log, *made, context.now));
+        context.coverage.add(Seen::Duplicate, u64::from(acknowledged.duplicate));
+        record(log, (*name, xxh3_64(batch.chain_input())), acknowledged, context.oracles)
     }
 }
 
 /// Reports an acknowledged batch to all checkers that use acknowledgements.
-fn acknowledged(
+fn record(
     log: LogId,
-    name: BatchName,
-    read: &Read,
-    chain: Chain,
+    (name, content): (BatchName, u64),
+    acknowledged: &Acknowledged,
     oracles: &mut Oracles,
 ) -> Result<(), Violation> {
-    let end = read.last.plus(1);
-    let stands = Stands { first: read.first, last: read.last, content: read.content };
-    oracles.exactly_once.stands(log, read)?;
-    oracles.chain_agreement.is(log, end, chain, || "an acknowledgement".to_owned())?;
-    oracles.high_watermark.told(log, end);
-    oracles.acknowledged_durability.acknowledged(log, name, stands, &oracles.history)
+    let (first, last) = (acknowledged.base_offset, acknowledged.last_offset);
+    let read = Read { first, last, name: Some(name), content, hash: content, is_whole: true };
+    oracles.exactly_once.stands(log, &read)?;
+    oracles.chain_agreement.is(log, last.plus(1), acknowledged.chain, || "an acknowledgement".to_owned())?;
+    oracles.high_watermark.told(log, last.plus(1));
+    oracles.acknowledged_durability.acknowledged(log, name, Stands { first, last, content }, &oracles.history)
 }

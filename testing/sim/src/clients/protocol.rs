@@ -1,105 +1,199 @@
-//! Requests of clients and responses of nodes: the part of the native protocol that the checkers
-//! need.
+//! Requests of clients and responses of nodes: what a front-end passes to the broker, and gets back.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use tidelog_consensus::apply::catalogue::channel::ChannelState;
-use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::entry::MetaCommand;
-use tidelog_consensus::outcome::Outcome;
-use tidelog_wire::ids::{Generation, GroupId, LogId, Offset, ProducerId};
+use tidelog_broker::{BrokerError, Fetched, Produced, Setting};
+use tidelog_wire::ids::{ChannelUuid, Generation, LogId, NodeId, Offset, ProducerId};
+use tidelog_wire::kafka::{
+    ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, ErrorCode, JoinGroupRequest,
+    JoinGroupResponse, SyncGroupRequest,
+};
+use tidelog_wire::protocol::{AccessRequest, ChannelInfo, NewChannel};
+
+/// The user whose permission comes and goes. All other clients are administrators.
+pub(crate) const GUEST: &str = "guest";
 
 /// Identifies a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct ClientId(pub usize);
+pub(crate) struct ClientId(pub(crate) u64);
+
+/// A request on its way.
+#[derive(Debug)]
+pub struct Call {
+    /// Counts the requests of all clients.
+    pub(crate) number: u64,
+    pub(crate) client: ClientId,
+    pub(crate) node: NodeId,
+    /// The number of its connection.
+    pub(crate) connection: u64,
+    pub(crate) request: Request,
+}
 
 /// A request of a client.
-#[derive(Clone, Debug)]
-pub enum Request {
-    /// Look up the channel with this name.
-    Lookup {
-        /// The name.
+#[derive(Debug)]
+pub(crate) enum Request {
+    Metadata {
         name: String,
     },
-    /// Append a batch.
+    InitProducer,
+    /// One batch for each of some partitions.
     Produce {
-        /// The log.
-        log: LogId,
-        /// The group of the log.
-        group: GroupId,
-        /// The batch.
-        batch: Bytes,
-        /// Its producer, if the log does not know it and this is its oldest batch.
-        resuming: Option<ProducerId>,
+        topic: Topic,
+        batches: Vec<(u32, Bytes)>,
     },
-    /// Change the catalogue.
-    Change(MetaCommand),
-    /// Raise the start of a log.
-    Trim {
-        /// The log.
+    /// Without an offset, reads from the log start.
+    Fetch {
         log: LogId,
-        /// The group of the log.
-        group: GroupId,
-        /// The new start.
+        from: Option<Offset>,
+        is_linearizable: bool,
+        /// Otherwise only the leader answers.
+        any_replica: bool,
+    },
+    Create {
+        channel: NewChannel,
+        settings: Vec<(Setting, String)>,
+    },
+    Delete {
+        name: String,
+        generation: Generation,
+    },
+    Trim {
+        log: LogId,
         start: Offset,
     },
-    /// Set or delete a cursor.
+    /// Without a `place`, deletes the cursor.
     Cursor {
-        /// The log.
         log: LogId,
-        /// The group of the log.
-        group: GroupId,
-        /// The name of the cursor.
         name: String,
-        /// The new offset. `None` deletes the cursor.
         place: Option<Offset>,
     },
-    /// Read the records that this node has.
-    Fetch {
-        /// The log.
-        log: LogId,
-        /// The first offset to read.
-        from: Offset,
+    Access(AccessRequest),
+    /// Reads a channel as the user [`GUEST`].
+    GuestFetch {
+        name: String,
     },
-    /// Linearizable read: includes everything that was acknowledged before.
-    FetchCurrent {
-        /// The log.
-        log: LogId,
-        /// The group of the log.
-        group: GroupId,
-        /// The first offset to read.
-        from: Offset,
+    /// A request about the consumer group of this name.
+    Group(String, GroupRequest),
+}
+
+/// How a produce request names its channel.
+#[derive(Clone, Debug)]
+pub(crate) enum Topic {
+    Name(String),
+    Id(ChannelUuid, Generation),
+}
+
+/// A request about a consumer group.
+#[derive(Debug)]
+pub(crate) enum GroupRequest {
+    FindCoordinator,
+    Join(JoinGroupRequest),
+    Sync(SyncGroupRequest),
+    Heartbeat(Sender),
+    Leave(Sender),
+    ConsumerHeartbeat(ConsumerGroupHeartbeatRequest),
+    /// Commits the same position for some partitions.
+    Commit {
+        sender: Sender,
+        topic: String,
+        partitions: Vec<Share>,
+        position: Position,
+    },
+    FetchOffsets {
+        topic: String,
     },
 }
 
-/// A response of a node.
-#[derive(Clone, Debug)]
+/// A member of a group. A tool has no id and the epoch -1.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Sender {
+    pub(crate) member_id: String,
+    pub(crate) instance_id: Option<String>,
+    pub(crate) epoch: i32,
+}
+
+/// A partition as a member knows it. Only the members of consumer protocol groups know the id of their topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Share {
+    pub(crate) topic: Option<ChannelUuid>,
+    pub(crate) partition: i32,
+}
+
+impl Share {
+    /// The assignment in the answer to a heartbeat, if it has one.
+    pub(crate) fn all_in(heard: &ConsumerGroupHeartbeatResponse) -> Option<BTreeSet<Self>> {
+        let topics = heard.assignment.as_ref()?.topic_partitions.iter();
+        let shares = topics.flat_map(|topic| {
+            topic
+                .partitions
+                .iter()
+                .map(|partition| Self { topic: Some(topic.topic_id), partition: *partition })
+        });
+        Some(shares.collect())
+    }
+}
+
+/// A committed offset. Its metadata tells which client has made it up, and when.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Position {
+    pub(crate) offset: i64,
+    pub(crate) metadata: String,
+}
+
+/// What a client gets for its request.
+#[derive(Debug)]
 pub enum Response {
-    /// The current generation of the channel name.
-    Channel {
-        /// The generation.
-        generation: Generation,
-        /// The state of the channel.
-        state: ChannelState,
-        /// The group of each partition's log.
-        groups: Vec<GroupId>,
-    },
-    /// This node knows no channel with this name.
-    NoChannel,
-    /// The outcome of the applied command.
-    Done(Outcome),
-    /// The command was not applied, or the outcome is unknown.
-    Failed(ProposeError),
-    /// The records that were read.
-    Read {
-        /// The oldest offset in the log.
-        start: Offset,
-        /// One past the last readable offset.
-        end: Offset,
-        /// The offset at which the read started.
-        from: Offset,
-        /// The batches, one after the other.
-        batches: Vec<Bytes>,
-    },
-    /// The log is not open on this node.
-    NoLog,
+    /// The connection has ended. The request may have taken effect, or may still do so.
+    Disconnected,
+    /// The broker has refused the request, or does not know its outcome.
+    Failed(BrokerError),
+    /// The same, for a request about a consumer group.
+    Refused(ErrorCode),
+    /// The request has taken effect.
+    Done,
+    /// The channel with the requested name, if the node knows one.
+    Channel(Option<ChannelInfo>),
+    /// A new producer id.
+    Producer(ProducerId),
+    /// A result for each batch.
+    Produced(Vec<Produced>),
+    /// The batches from this offset on.
+    Fetched(Offset, Fetched),
+    /// The coordinator of a group.
+    Coordinator(NodeId),
+    /// A member of a classic group has joined, or must do so with a new id.
+    Joined(JoinGroupResponse),
+    /// The assignment of a member of a classic group.
+    Synced(Bytes),
+    /// A consumer protocol group has accepted a heartbeat.
+    Heard(ConsumerGroupHeartbeatResponse),
+    /// The committed offsets, by partition.
+    Offsets(BTreeMap<i32, Position>),
+}
+
+impl Response {
+    /// The node to which the response refers its client.
+    pub(crate) const fn leader(&self) -> Option<NodeId> {
+        if let Self::Failed(error) = self { leader_in(error) } else { None }
+    }
+}
+
+/// The node to which an error refers its client.
+pub(crate) const fn leader_in(error: &BrokerError) -> Option<NodeId> {
+    if let BrokerError::Propose(tidelog_broker::ProposeError::NotLeader { leader, .. }) = error {
+        Some(*leader)
+    } else {
+        None
+    }
+}
+
+/// Whether the error says that the channel of a request is gone, as far as the node knows.
+pub(crate) const fn is_gone(error: &BrokerError) -> bool {
+    matches!(
+        error,
+        BrokerError::UnknownChannel { .. }
+            | BrokerError::UnknownLog { .. }
+            | BrokerError::GenerationMismatch { .. }
+    )
 }

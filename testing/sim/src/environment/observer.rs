@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tidelog_consensus::core::{
-    Committed, Compaction, Effects, FetchSnapshot, GroupStatus, Halt, Input, LeaderChange, NodeCore,
+    Answer, Committed, Compaction, Effects, FetchSnapshot, GroupStatus, Halt, Input, LeaderChange, NodeCore,
     Outgoing, Persist, Refusal, Token,
 };
 use tidelog_consensus::outcome::Outcome;
@@ -32,6 +32,8 @@ pub struct Demands {
     pub persists: Vec<Persist>,
     /// Committed entries, by group.
     pub committed: Vec<CommittedHere>,
+    /// The entries that linearizable reads must wait for.
+    pub read_indexes: Vec<(Token, RaftIndex)>,
     /// Changes of leadership.
     pub leadership: Vec<LeaderChange>,
     /// Replicas that have halted.
@@ -76,11 +78,11 @@ impl Observer for Steps {
             Input::Tick
             | Input::Message { .. }
             | Input::Propose { .. }
-            | Input::ReadIndex { .. }
             | Input::Applied { .. }
             | Input::SnapshotWithdrawn { .. }
             | Input::Forget { .. } => {}
             Input::Persisted { .. }
+            | Input::ReadIndex { .. }
             | Input::LogRead { .. }
             | Input::LogDamaged { .. }
             | Input::Checkpointed { .. }
@@ -111,11 +113,16 @@ impl Observer for Steps {
             .halts
             .iter()
             .map(|halt| (status(halt.group).map(|status| status.replica).unwrap_or_default(), halt.clone()));
+        let read_indexes = effects.replies.iter().filter_map(|reply| match reply.answer {
+            Answer::ReadIndex(index) => Some((reply.token, index)),
+            Answer::Failed(_) => None,
+        });
         self.process.report(Report::Demands(Box::new(Demands {
             inputs,
             sends: effects.sends.clone(),
             persists: effects.persists.clone(),
             committed: committed.collect(),
+            read_indexes: read_indexes.collect(),
             leadership: effects.leadership.clone(),
             halts: halts.collect(),
             refusals: effects.refusals.clone(),

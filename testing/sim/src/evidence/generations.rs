@@ -4,8 +4,10 @@ use tidelog_consensus::apply::catalogue::channel::Channel;
 use tidelog_consensus::core::Committed;
 use tidelog_consensus::entry::{Command, LogCommand, MetaCommand, decode};
 use tidelog_consensus::outcome::Outcome;
-use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
+use tidelog_wire::batch::BatchHeader;
+use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ProducerId};
 
+use super::requests::content;
 use crate::coverage::Seen;
 use crate::oracle::Result;
 use crate::world::World;
@@ -67,6 +69,10 @@ impl World {
                 Outcome::Appended { base_offset, duplicate, .. },
             ) => {
                 if !duplicate {
+                    self.coverage
+                        .add(Seen::Resumed, u64::from(matches!(command, Some(Command::Resume { .. }))));
+                    let producer = BatchHeader::parse(batch).map_or(-1, |header| header.producer_id);
+                    self.oracles.delivery.stored(ProducerId(producer), content(batch));
                     self.oracles.compaction.appended(*log, *base_offset, batch);
                 }
                 Ok(())

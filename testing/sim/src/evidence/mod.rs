@@ -6,8 +6,10 @@
 
 mod coverage;
 mod generations;
+mod requests;
 mod segments;
 
+pub(crate) use requests::Served;
 pub(crate) use segments::FILE_BYTES_MAX;
 
 use std::collections::BTreeSet;
@@ -114,6 +116,7 @@ impl World {
     pub(crate) fn record_input(&mut self, node: NodeId, input: Input) -> Result<(), Violation> {
         match input {
             Input::Persisted { number } => return self.record_persisted(node, number),
+            Input::ReadIndex { group, token } => self.oracles.high_watermark.begins(node, token, group),
             Input::Start(start) => return self.record_begun(node, &start),
             Input::Stop { group } => return self.record_stop(node, group),
             Input::ChangeMembers { change, .. } => {
@@ -131,10 +134,11 @@ impl World {
             }
             Input::LogDamaged { .. } => self.coverage.note(Seen::EntriesScrubbed),
             Input::SnapshotExported { .. } => self.coverage.note(Seen::SnapshotExported),
-            Input::SnapshotStaged { result, .. } => self.coverage.note(match result {
-                Staged::Ready => Seen::SnapshotStaged,
-                Staged::Failed => Seen::SnapshotGivenUp,
-            }),
+            Input::SnapshotStaged { result: Staged::Ready, .. } => {
+                self.coverage.note(Seen::SnapshotStaged);
+                self.damage_before_installation(node);
+            }
+            Input::SnapshotStaged { result: Staged::Failed, .. } => self.coverage.note(Seen::SnapshotGivenUp),
             Input::SnapshotInstalled { group, snapshot } => {
                 let fields = [("node", node.get()), ("group", group.get()), ("index", snapshot.index.get())];
                 self.trace.note(self.schedule.now(), "install", &fields);
@@ -151,7 +155,6 @@ impl World {
             | Input::Tick
             | Input::Message { .. }
             | Input::Propose { .. }
-            | Input::ReadIndex { .. }
             | Input::Applied { .. }
             | Input::Forget { .. } => {}
         }
@@ -275,6 +278,9 @@ impl World {
                 self.oracles.raft_logs.handed(node, group, index.get());
             }
         }
+        for (token, index) in &demands.read_indexes {
+            self.oracles.high_watermark.read_index(node, *token, *index)?;
+        }
         for refusal in &demands.refusals {
             let full = matches!(refusal.reason, MessageRefusal::TailFull { .. });
             self.coverage.note(if full { Seen::TailFull } else { Seen::MessageRefused });
@@ -310,6 +316,13 @@ impl World {
         let seen = format!("node {node}, group {group}, replica {replica}: {why}");
         self.trace.words(self.schedule.now(), "halt", &seen);
         self.coverage.note(Seen::ReplicaHalted);
+        // A segment that a snapshot reuses was damaged after its verification. Half of the installation is done.
+        let names_log = |log| seen.contains("E1237") && seen.contains(&format!("of log {log} "));
+        let is_reused = |state: &&mut SimNode| state.damaged.iter().copied().any(names_log);
+        if let Some(state) = self.nodes.get_mut(&node).filter(is_reused) {
+            self.coverage.note(Seen::ReusedSegmentDamaged);
+            state.forgot.insert((group, replica));
+        }
         let expected = self.nodes.get(&node).is_some_and(|state| {
             // Without its raft log, a node may not know which replica it had.
             let is_unknown = state.has_lost && replica == ReplicaId::ZERO;

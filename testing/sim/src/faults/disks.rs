@@ -1,4 +1,4 @@
-//! Disks that refuse operations for a while, and disks that lose a part of their data.
+//! Disks that are full or refuse operations for a while, and disks that lose a part of their data.
 //!
 //! A refused operation may halt a replica, but never the node, and nothing is lost. A lost part is
 //! restored from the other nodes. So both checkers are strict: a node that ends, or gives up more than
@@ -15,9 +15,9 @@ use super::FaultEnd;
 use super::focus::remove_files;
 use crate::coverage::Seen;
 use crate::evidence::FILE_BYTES_MAX;
-use crate::node::DATA;
+use crate::node::{DATA, FREE_BYTES};
 use crate::oracle::Violation;
-use crate::settings::Focus;
+use crate::settings::{Focus, OperatorKind};
 use crate::world::{Event, World};
 
 /// A segment begins with a header of at most this size.
@@ -69,6 +69,25 @@ impl World {
         if let Some(state) = self.nodes.get_mut(&node) {
             state.disk.clear_faults();
             state.may_fail_to_start = false;
+        }
+    }
+
+    /// Another program takes all or almost all free space of a node's disk for a while.
+    pub(super) fn fill_disk(&mut self, node: NodeId) -> bool {
+        let left = if self.chance.one_in(2) { 0 } else { self.chance.below(self.settings.reserve_bytes) };
+        let Some(state) = self.nodes.get_mut(&node).filter(|state| !state.is_full) else { return false };
+        state.is_full = true;
+        state.disk.set_free_bytes(left);
+        let length = self.chance.between(500_000, 5_000_000);
+        self.schedule.after(length, Event::FaultEnd(FaultEnd::DiskHasSpace { node }));
+        true
+    }
+
+    /// The disk of a node has free space again.
+    pub(crate) fn free_disk(&mut self, node: NodeId) {
+        if let Some(state) = self.nodes.get_mut(&node) {
+            state.is_full = false;
+            state.disk.set_free_bytes(FREE_BYTES);
         }
     }
 
@@ -222,6 +241,15 @@ impl World {
     pub(crate) fn damage_more(&mut self, node: NodeId) {
         let is_damaged = self.nodes.get(&node).is_some_and(|state| !state.damaged.is_empty());
         if self.settings.focus == Some(Focus::Repairs) && !self.calm && is_damaged && self.chance.one_in(8) {
+            self.damage_segment(&[node]);
+        }
+    }
+
+    /// A node has staged a snapshot. In some runs a segment is damaged now, which the snapshot may reuse.
+    pub(crate) fn damage_before_installation(&mut self, node: NodeId) {
+        let has_damage =
+            self.settings.focus.is_none() && self.settings.operator.contains(&OperatorKind::DamageSegment);
+        if has_damage && !self.calm && self.stable_members().is_some() && self.chance.one_in(2) {
             self.damage_segment(&[node]);
         }
     }

@@ -19,7 +19,7 @@ use crate::coverage::Seen;
 use crate::node::{DATA, SimNode};
 use crate::oracle::Violation;
 use crate::schedule::Micros;
-use crate::settings::Focus;
+use crate::settings::{FaultKind, Focus};
 use crate::world::{Event, World};
 
 /// Time after a request for a channel with one replica in which its group may still be chosen.
@@ -49,6 +49,13 @@ impl World {
             }
             Focus::SingleNode => return self.lose_part_of_single_node(),
             Focus::LostMajority => return self.damage_majority(),
+            Focus::CutOff => {
+                let kind = self.chance.pick(&[FaultKind::Isolate, FaultKind::Isolate, FaultKind::CutLink]);
+                let node = self.chance.pick(&self.node_ids());
+                let is_cut = kind.zip(node).is_some_and(|(kind, node)| self.cut_links(kind, node));
+                self.coverage.add(Seen::LongCut, u64::from(is_cut));
+                return Ok(());
+            }
             Focus::LateMessages => {
                 self.refuse_write();
                 self.chance.between(200_000, 900_000)
@@ -68,6 +75,9 @@ impl World {
             | Focus::LostAnswers
             | Focus::DisksInTurn
             | Focus::Snapshots
+            | Focus::Groups
+            | Focus::FullDisks
+            | Focus::Recreation
             | Focus::Repairs => return Ok(()),
         };
         self.schedule.after(pause, Event::Trouble);

@@ -10,6 +10,7 @@ mod second_machine;
 mod single_node;
 mod together;
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tidelog_consensus::runtime::Executor;
@@ -21,7 +22,8 @@ use crate::coverage::Seen;
 use crate::evidence::RAFT_LOG;
 use crate::node::Report;
 use crate::oracle::Violation;
-use crate::settings::FaultKind;
+use crate::oracle::broker::permissions::BOUND_MICROS;
+use crate::settings::{FaultKind, Focus};
 use crate::world::{Event, World};
 
 /// A random error of a clock in milliseconds: up to 20 seconds, or with `far` up to 30 days, as on
@@ -39,6 +41,8 @@ pub(crate) enum FaultEnd {
     JoinLinks,
     /// The disk of a node refuses nothing any more.
     DiskWorks { node: NodeId },
+    /// The disk of a node has free space again.
+    DiskHasSpace { node: NodeId },
     /// Kills a process again.
     KillAgain { node: NodeId },
     /// Cuts the power of all machines.
@@ -99,6 +103,7 @@ impl World {
             }
             FaultKind::StopNode => return self.stop(node),
             FaultKind::RefuseDisk => return self.refuse_disk(node),
+            FaultKind::FillDisk => return self.fill_disk(node),
             FaultKind::SlowDisk => {
                 let length = self.chance.between(100_000, 2_000_000);
                 process.inspect(|process| self.processes.slow_disk(*process, length));
@@ -159,6 +164,11 @@ impl World {
     fn stop(&mut self, node: NodeId) -> bool {
         let Some(running) = self.running(node) else { return false };
         let (Some(handle), process) = (running.handle.clone(), running.process.clone()) else { return false };
+        let (broker, mut stopping) = (Arc::clone(&running.broker), handle.watch_stopping());
+        process.spawn(Box::pin(async move {
+            drop(stopping.wait_for(|stopping| *stopping).await);
+            broker.begin_stop();
+        }));
         process.clone().spawn(Box::pin(async move {
             handle.stop().await;
             process.report(Report::Stopped);
@@ -183,7 +193,9 @@ impl World {
             }
         }
         let length = self.chance.between(100_000, 2_500_000);
-        self.schedule.after(length, Event::FaultEnd(FaultEnd::JoinLinks));
+        // The confirmation of a catalogue is valid for longer.
+        let more = if self.settings.focus == Some(Focus::CutOff) { 4 * BOUND_MICROS / 3 } else { 0 };
+        self.schedule.after(length + more, Event::FaultEnd(FaultEnd::JoinLinks));
         !cut.is_empty()
     }
 
@@ -239,6 +251,7 @@ impl World {
         match end {
             FaultEnd::JoinLinks => self.links.join(),
             FaultEnd::DiskWorks { node } => self.disk_works(node),
+            FaultEnd::DiskHasSpace { node } => self.free_disk(node),
             FaultEnd::KillAgain { node } => self.crash(node, Crash::ProcessOnly),
             FaultEnd::CutAll => self.cut_all_power(),
             FaultEnd::DecideAboutFailed { node } => self.decide_about_failed(node),

@@ -10,12 +10,13 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::apply::catalogue::group_placement::{GroupPlacement, UNBOUND};
 use tidelog_consensus::apply::catalogue::node_state::NodeState;
 use tidelog_consensus::apply::versions::TEST_APPLY_VERSION;
-use tidelog_consensus::entry::{MetaCommand, Replication};
+use tidelog_consensus::entry::{Command, MetaCommand, Replication};
 use tidelog_consensus::placement::refuse_removal;
 use tidelog_consensus::runtime::{Executor, GivenUp, NodeHandle, Readiness, Reformat, Start};
 use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
@@ -156,6 +157,15 @@ impl World {
         self.trace.note(self.schedule.now(), "drain", &[("node", node.get())]);
         self.change_asked = self.schedule.now();
         self.ask(leader, MetaCommand::DrainNode { node });
+    }
+
+    /// Has a node apply a command of the meta group. The operator looks at the catalogue to see whether it has.
+    fn ask(&mut self, node: NodeId, command: MetaCommand) {
+        let Some(running) = self.running(node) else { return };
+        let Some(handle) = running.handle.clone() else { return };
+        running.process.spawn(Box::pin(async move {
+            let _outcome = handle.submit(GroupId::META, Command::Meta(command), Duration::from_secs(2)).await;
+        }));
     }
 
     /// Whether the node runs with the data directory that the catalogue lists, and has lost no replica.
@@ -338,7 +348,7 @@ impl World {
     }
 
     /// The nodes of the cluster, if all of them run, and no node or group is being added or removed.
-    fn stable_members(&self) -> Option<Vec<NodeId>> {
+    pub(super) fn stable_members(&self) -> Option<Vec<NodeId>> {
         let (_, catalogue) = self.best_catalogue()?;
         // A requested change may not be in the catalogue yet.
         if self.schedule.now() < self.change_asked.after(CHANGE_MICROS) {

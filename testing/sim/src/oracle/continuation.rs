@@ -37,6 +37,11 @@ impl Continuation {
         known.range(..generation).next_back().copied()
     }
 
+    /// The newest generation of a channel that any node has shown.
+    pub(crate) fn newest(&self, name: &str) -> Option<Generation> {
+        self.names.get(name)?.last().copied()
+    }
+
     /// The first offset that a log must have. `None` if nothing is known about it.
     pub(crate) fn first(&self, log: LogId) -> Option<Offset> {
         let earlier = self.names.get(self.name_of.get(&log.generation)?)?.range(..log.generation);

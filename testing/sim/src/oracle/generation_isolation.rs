@@ -1,11 +1,11 @@
 //! **Generation isolation**: no generation of a channel contains data that was sent to another one.
 //!
 //! A channel may be deleted and created again while requests are in flight or a node is offline.
-//! Its generations must stay apart even then (docs/generations.md). The simulated producers never
-//! send the same content to two logs, so the content of a batch identifies its intended log. The
-//! checker gets all sent batches, all read batches, and the directory of each segment file.
+//! Its generations must stay apart even then (docs/generations.md). The content of a batch is unique. A request names
+//! its log by the id of the channel, or by the name, which stands for the generation that the node knows. The checker
+//! gets all sent batches, all read batches, and the directory of each segment file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_wire::ids::{Generation, LogId, NodeId};
 
@@ -14,16 +14,16 @@ use super::{Result, holds};
 
 const PROPERTY: &str = "generation isolation";
 
-/// The log to which each content was sent.
+/// The logs to which each content was sent.
 #[derive(Debug, Default)]
 pub(crate) struct GenerationIsolation {
-    sent: BTreeMap<u64, LogId>,
+    sent: BTreeMap<u64, BTreeSet<LogId>>,
 }
 
 impl GenerationIsolation {
     /// Records that a producer sends a batch to `log`. `content` is the hash of the batch.
     pub(crate) fn sent(&mut self, log: LogId, content: u64) {
-        self.sent.insert(content, log);
+        self.sent.entry(content).or_default().insert(log);
     }
 
     /// Checks a batch that was read from `log`.
@@ -32,8 +32,8 @@ impl GenerationIsolation {
     /// The batch was sent to another log, or was never sent.
     pub(crate) fn read(&self, node: NodeId, log: LogId, read: &Read) -> Result<()> {
         let sent = self.sent.get(&read.content);
-        holds(PROPERTY, sent == Some(&log), || {
-            let fate = sent.map_or("never sent".to_owned(), |sent| format!("sent to log {sent}"));
+        holds(PROPERTY, sent.is_some_and(|sent| sent.contains(&log)), || {
+            let fate = sent.map_or("never sent".to_owned(), |sent| format!("sent to {sent:?}"));
             let (first, last) = (read.first, read.last);
             format!("log {log} on node {node}, {first}..={last}: this batch was {fate}")
         })

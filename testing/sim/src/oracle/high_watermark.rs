@@ -11,6 +11,7 @@
 
 use std::collections::BTreeMap;
 
+use tidelog_consensus::core::Token;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
 
 use super::{Result, holds};
@@ -21,6 +22,8 @@ pub(crate) struct HighWatermark {
     known: BTreeMap<LogId, Offset>,
     /// The last entry of each group that some replica has applied.
     applied: BTreeMap<GroupId, RaftIndex>,
+    /// The unanswered reads of each core: their group, and its last applied entry when they began.
+    reads: BTreeMap<(NodeId, Token), (GroupId, RaftIndex)>,
 }
 
 impl HighWatermark {
@@ -35,10 +38,9 @@ impl HighWatermark {
         *known = end.max(*known);
     }
 
-    /// The last entry that some replica of the group has applied.
-    #[must_use]
-    pub(crate) fn committed(&self, group: GroupId) -> RaftIndex {
-        self.applied.get(&group).copied().unwrap_or_default()
+    /// Records that the core of a node begins a linearizable read.
+    pub(crate) fn begins(&mut self, node: NodeId, token: Token, group: GroupId) {
+        self.reads.insert((node, token), (group, self.applied.get(&group).copied().unwrap_or_default()));
     }
 
     /// Records that a replica of the group is the first one that has applied this entry.
@@ -47,18 +49,12 @@ impl HighWatermark {
         *last = index.max(*last);
     }
 
-    /// Checks the entry that a node waits for before a linearizable read. `least` is the value of
-    /// [`Self::committed`] at the start of the read.
+    /// Checks the entry that a node waits for before a linearizable read.
     ///
     /// # Errors
-    /// `found` is below `least`.
-    pub(crate) fn read_index(
-        &self,
-        node: NodeId,
-        group: GroupId,
-        found: RaftIndex,
-        least: RaftIndex,
-    ) -> Result<()> {
+    /// A replica had applied a later entry when the read began.
+    pub(crate) fn read_index(&mut self, node: NodeId, token: Token, found: RaftIndex) -> Result<()> {
+        let Some((group, least)) = self.reads.remove(&(node, token)) else { return Ok(()) };
         holds("linearizable high watermark", found >= least, || {
             format!(
                 "group {group}: a linearizable read on node {node} waited only for entry {found}, but entry \

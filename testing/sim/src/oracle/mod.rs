@@ -30,10 +30,15 @@
 //! | [`cursors`] | a cursor keeps its position, and belongs to one generation of its channel |
 //! | [`log_start`] | records are deleted only on request |
 //! | [`compaction`] | a compacted log has the last record of each key |
+//! | [`broker::delivery`] | a batch that its producer reports as delivered is stored |
+//! | [`broker::committed_offsets`] | an acknowledged commit is never lost or undone |
+//! | [`broker::membership`] | a member keeps its place and its partitions during its session |
+//! | [`broker::permissions`] | a removed right ends within 10 s |
 //!
-//! [`raft::raft_logs`], [`segments`] and [`history`] are not checkers. They provide data to the checkers.
+//! [`raft::raft_logs`], [`segments`], [`broker::register`] and [`history`] are not checkers. They provide data to the checkers.
 
 pub(crate) mod acknowledged_durability;
+pub(crate) mod broker;
 pub(crate) mod chain_agreement;
 pub(crate) mod compaction;
 pub(crate) mod continuation;
@@ -108,6 +113,10 @@ pub(crate) struct Oracles {
     pub(crate) cursors: cursors::Cursors,
     pub(crate) log_start: log_start::LogStart,
     pub(crate) compaction: compaction::Compaction,
+    pub(crate) delivery: broker::delivery::Delivery,
+    pub(crate) committed_offsets: broker::committed_offsets::CommittedOffsets,
+    pub(crate) membership: broker::membership::Membership,
+    pub(crate) permissions: broker::permissions::Permissions,
 }
 
 impl Oracles {

@@ -1,8 +1,8 @@
 //! Runs that concentrate on one kind of trouble.
 //!
 //! Some failures matter only in a certain moment, such as a power failure between two steps of a new
-//! group. In a run with all kinds of faults, the moment is rare, and other faults hide the effect. So one
-//! of three seeds has a [`Focus`]: it repeats one kind of trouble, and leaves out most others.
+//! group. In a run with all kinds of faults, the moment is rare, and other faults hide the effect. So about
+//! half of the seeds have a [`Focus`]: it repeats one kind of trouble, and leaves out most others.
 //!
 //! Not here: the trouble itself (`crate::faults`).
 
@@ -40,11 +40,19 @@ pub enum Focus {
     LateApply,
     /// A majority of a group loses its raft logs at once.
     LostMajority,
+    /// Members of consumer groups come and go while their coordinators fail.
+    Groups,
+    /// A node is cut off for longer than the confirmation of its catalogue is valid, and a permission changes.
+    CutOff,
+    /// Disks become full, also those of a majority.
+    FullDisks,
+    /// Channels are deleted and created again while producers and groups use them, and leaders change.
+    Recreation,
 }
 
 impl Focus {
     /// All kinds.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 18] = [
         Self::RefusedOperations,
         Self::NewGroups,
         Self::OnlyReplicas,
@@ -59,15 +67,23 @@ impl Focus {
         Self::Repairs,
         Self::LateApply,
         Self::LostMajority,
+        Self::Groups,
+        Self::CutOff,
+        Self::FullDisks,
+        Self::Recreation,
     ];
 }
 
 impl Settings {
-    /// Gives one of three runs a focus.
+    /// Gives about half of the runs a focus.
     pub(super) fn focused(self, mut chance: Chance) -> Self {
-        // The last kind takes its seeds from the mixed runs, so that seeds which found a bug keep their focus.
-        let [common @ .., last] = Focus::ALL;
-        let focus = if chance.one_in(3) { chance.pick(&common) } else { chance.one_in(40).then_some(last) };
+        // Those about the broker are for one of five of the other runs.
+        let [of_nodes @ .., _, _, _, _] = Focus::ALL;
+        let of_broker = [Focus::Groups, Focus::Groups, Focus::CutOff, Focus::FullDisks, Focus::Recreation];
+        let focus = match chance.one_in(3) {
+            true => chance.pick(&of_nodes),
+            false => chance.pick(&of_broker).filter(|_| chance.one_in(5)),
+        };
         let Some(focus) = focus else { return self };
         let few = Self {
             focus: Some(focus),
@@ -151,8 +167,35 @@ impl Settings {
                 // A hold on checkpoints expires after a minute.
                 self.calm_micros = 90_000_000;
             }
+            Focus::Groups | Focus::CutOff | Focus::FullDisks | Focus::Recreation => {
+                self.trouble_broker(focus, chance)
+            }
         }
         self
+    }
+
+    /// What is special about the runs that concentrate on the broker.
+    fn trouble_broker(&mut self, focus: Focus, chance: &mut Chance) {
+        use FaultKind::{CutPower, FillDisk, Isolate, KillProcess, Pause, StopNode, Transfer};
+        self.members = chance.between(2, 3);
+        self.fault_micros = chance.between(400_000, 1_500_000);
+        self.faults =
+            vec![(Transfer, 2), (Pause, 2), (Isolate, 2), (KillProcess, 1), (CutPower, 1), (StopNode, 1)];
+        if focus == Focus::FullDisks {
+            self.faults = vec![(FillDisk, 6), (KillProcess, 1), (CutPower, 1)];
+        } else if focus == Focus::Recreation {
+            (self.channels, self.producers, self.in_flight) = (1, 3, 5);
+            (self.admin_micros, self.corrupt_request_one_in) = (chance.between(100_000, 300_000), 10);
+        } else {
+            (self.producers, self.readers, self.pause_micros, self.storm_micros) =
+                (1, 1, 100_000, 20_000_000);
+            (self.partitions, self.expiry_micros) = (3, 3_600_000_000);
+            self.restart_one_in = chance.between(8, 30);
+            self.admin_micros *= 4;
+        }
+        if focus == Focus::CutOff {
+            (self.has_guest, self.faults) = (true, vec![(Transfer, 1)]);
+        }
     }
 
     /// Frequent changes of leaders while replicas move, and these faults.

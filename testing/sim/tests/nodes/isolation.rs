@@ -16,7 +16,7 @@ const LONG: Duration = Duration::from_secs(30);
 
 impl Cluster {
     /// Starts the nodes, and waits until node 0 leads the meta group and node 1 the idle data group.
-    async fn begin_settled(&mut self) -> GroupId {
+    pub(crate) async fn begin_settled(&mut self) -> GroupId {
         let (group, _) = self.begin().await;
         self.wait("the preferred nodes lead, and the data group hibernates", |cluster| {
             cluster.handles().iter().all(|node| {
@@ -29,7 +29,7 @@ impl Cluster {
         group
     }
 
-    fn cut(&self, one: u64, other: u64) {
+    pub(crate) fn cut(&self, one: u64, other: u64) {
         self.links.cut(NodeId(one), NodeId(other));
         self.links.cut(NodeId(other), NodeId(one));
     }

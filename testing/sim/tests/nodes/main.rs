@@ -6,6 +6,7 @@
 #![cfg(test)]
 #![cfg(feature = "defects")]
 
+mod broker;
 mod bugs;
 mod forwarding;
 mod isolation;

@@ -36,6 +36,12 @@ impl ElectionSafety {
         })
     }
 
+    /// Whether `node` is the last leader that `group` has elected, and that in `term`.
+    pub(crate) fn is_newest(&self, group: GroupId, term: Term, node: NodeId) -> bool {
+        self.leaders.range((group, term)..=(group, Term(u64::MAX))).next_back()
+            == Some((&(group, term), &node))
+    }
+
     /// Records entries that a replica of `group` writes to its raft log.
     pub(crate) fn writes(&mut self, group: GroupId, entries: &[Entry]) {
         let changes = entries.iter().filter(|entry| entry.get_entry_type() != EntryType::EntryNormal);

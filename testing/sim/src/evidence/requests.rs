@@ -1,0 +1,289 @@
+//! Tells the checkers about requests where the nodes serve them: when each begins, and how it ends.
+//!
+//! A client cannot know that, because requests may be late and responses lost.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tidelog_broker::{BrokerError, Fetched, ProposeError};
+use tidelog_consensus::apply::catalogue::channel::ChannelState;
+use tidelog_wire::access::Principal;
+use tidelog_wire::batch::CHAIN_FROM;
+use tidelog_wire::ids::{Generation, LogId, NodeId, Offset, Partition};
+use tidelog_wire::kafka::{ConsumerGroupHeartbeatRequest, ErrorCode};
+use tidelog_wire::protocol::AccessRequest;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::clients::protocol::{Call, GUEST, GroupRequest, Request, Response, Share, Topic};
+use crate::coverage::Seen;
+use crate::oracle::broker::register::Ending;
+use crate::oracle::{Result, Violation};
+use crate::schedule::Micros;
+use crate::world::World;
+
+/// A request that a node has begun.
+#[derive(Debug)]
+pub(crate) struct Served {
+    call: Arc<Call>,
+    began: Micros,
+    /// For a read of offsets: the generation of the channel on the node.
+    generation: Option<Generation>,
+}
+
+/// The hash of the bytes of a batch that no node may change.
+pub(super) fn content(batch: &[u8]) -> u64 {
+    xxh3_64(batch.get(CHAIN_FROM..).unwrap_or_default())
+}
+
+impl World {
+    /// A node begins a request.
+    pub(crate) fn record_served(&mut self, call: Arc<Call>) {
+        let (began, mut generation) = (self.schedule.now(), None);
+        match &call.request {
+            Request::Produce { topic, batches } => {
+                let generation = match topic {
+                    Topic::Name(name) => self.record_generation(call.node, name),
+                    Topic::Id(_, generation) => Some(*generation),
+                };
+                for ((partition, batch), generation) in batches.iter().zip(generation.iter().cycle()) {
+                    let log = LogId { generation: *generation, partition: Partition(*partition) };
+                    self.oracles.generation_isolation.sent(log, content(batch));
+                }
+            }
+            Request::Access(change) => {
+                if let Some(right) = right_of_guest(change) {
+                    self.oracles.permissions.right.begins(call.number, right, began);
+                }
+            }
+            Request::Group(group, GroupRequest::Commit { topic, partitions, position, .. }) => {
+                self.record_generation(call.node, topic);
+                let commit = (position.clone(), self.oracles.continuation.newest(topic));
+                for share in partitions {
+                    self.oracles.committed_offsets.of(group, share.partition).begins(
+                        call.number,
+                        commit.clone(),
+                        began,
+                    );
+                }
+            }
+            Request::Group(_, GroupRequest::FetchOffsets { topic }) => {
+                generation = self.record_generation(call.node, topic);
+            }
+            Request::Group(..) => self.doubt_if_overtaken(&call),
+            _ => {}
+        }
+        self.served.insert(call.number, Served { call, began, generation });
+    }
+
+    /// The generation of a channel that exists on a node.
+    fn record_generation(&mut self, node: NodeId, name: &str) -> Option<Generation> {
+        let catalogue = self.handle(node)?.catalogue();
+        let channel = catalogue.channel(name)?;
+        self.record_channel(channel);
+        matches!(channel.state, ChannelState::Creating | ChannelState::Active).then_some(channel.generation)
+    }
+
+    fn doubt_if_overtaken(&mut self, call: &Call) {
+        let newest = self.connections.newest(call.client);
+        if newest > call.number {
+            self.oracles.membership.doubts(call.client, newest);
+        }
+    }
+
+    /// A node drops the unfinished requests of one connection, or of all.
+    pub(crate) fn record_dropped(&mut self, node: NodeId, connection: Option<u64>) {
+        let is_dropped =
+            |call: &Call| call.node == node && connection.is_none_or(|only| only == call.connection);
+        let dropped: Vec<_> = self.served.extract_if(.., |_, served| is_dropped(&served.call)).collect();
+        dropped.iter().for_each(|(_, served)| self.record_ending(&served.call, Ending::Unknown));
+    }
+
+    /// Nothing that a request does can begin after now.
+    fn record_ending(&mut self, call: &Call, ending: Ending) {
+        let now = self.schedule.now();
+        match &call.request {
+            Request::Access(_) => self.oracles.permissions.right.ends(call.number, ending, now),
+            Request::Group(group, GroupRequest::Commit { partitions, .. }) => {
+                for share in partitions {
+                    self.oracles.committed_offsets.of(group, share.partition).ends(call.number, ending, now);
+                }
+            }
+            Request::Group(..) => self.doubt_if_overtaken(call),
+            _ => {}
+        }
+    }
+
+    /// A node responds.
+    pub(crate) fn record_response(&mut self, call: &Call, response: &Response) -> Result<()> {
+        let Some(served) = self.served.remove(&call.number) else { return Ok(()) };
+        self.record_ending(call, ending_of(response));
+        match (&call.request, response) {
+            (Request::Metadata { name }, _) => drop(self.record_generation(call.node, name)),
+            (Request::Group(group, request), _) => self.record_group(&served, (group, request), response)?,
+            (Request::Fetch { log, is_linearizable, .. }, Response::Fetched(from, fetched)) => {
+                self.coverage.add(Seen::ReadIndexServed, u64::from(*is_linearizable));
+                self.record_fetched(call.node, *log, *from, fetched)?;
+            }
+            (Request::GuestFetch { .. }, Response::Done | Response::Failed(BrokerError::Denied { .. })) => {
+                let is_allowed = matches!(response, Response::Done);
+                self.coverage.note(if is_allowed { Seen::GuestAllowed } else { Seen::GuestDenied });
+                self.oracles.permissions.decided(call.node, is_allowed, served.began)?;
+            }
+            (_, Response::Produced(batches)) => {
+                let errors = batches.iter().filter_map(|batch| batch.result.as_ref()?.as_ref().err());
+                errors.into_iter().try_for_each(|error| self.record_error(call.node, error))?;
+            }
+            (_, Response::Failed(error)) => self.record_error(call.node, error)?,
+            (_, _) => {}
+        }
+        Ok(())
+    }
+
+    /// Checks the batches of a fetch, and what else the node has of their log.
+    fn record_fetched(&mut self, node: NodeId, log: LogId, from: Offset, fetched: &Fetched) -> Result<()> {
+        self.oracles.read(node, log, from, &fetched.batches)?;
+        let Some(handle) = self.handle(node).cloned() else { return Ok(()) };
+        let Some(reader) = handle.reader(log) else { return Ok(()) };
+        let (start, (end, chain)) = (handle.log_start(log).unwrap_or(reader.start()), reader.end_and_chain());
+        let session = self.nodes.get(&node).map_or(0, |state| state.sessions);
+        self.oracles.monotonic_reads.readable(node, session, log, end)?;
+        self.record_log_start(node, log, start)?;
+        self.oracles.cursors.found(node, log, start, &handle.cursors(log).unwrap_or_default(), false)?;
+        self.oracles.chain_agreement.is(log, end, chain, || format!("a reader on node {node}"))
+    }
+
+    /// Counts an error. If it says that data cannot be read, the disk of the node must explain that.
+    fn record_error(&mut self, node: NodeId, error: &BrokerError) -> Result<()> {
+        let has_damage = self.nodes.get(&node).is_some_and(|state| !state.damaged.is_empty());
+        match error {
+            BrokerError::Propose(ProposeError::NotLeader { .. } | ProposeError::NoLeader { .. }) => {
+                self.coverage.note(Seen::ProposalNotLeader);
+            }
+            BrokerError::Propose(ProposeError::Superseded { .. }) => {
+                self.coverage.note(Seen::ProposalSuperseded)
+            }
+            BrokerError::Propose(ProposeError::MayHaveCommitted { .. }) => {
+                self.coverage.note(Seen::ProposalMayHaveCommitted);
+            }
+            BrokerError::Propose(ProposeError::Busy { .. }) => self.coverage.note(Seen::ProposalBusy),
+            BrokerError::Propose(ProposeError::DiskFull { .. }) => self.coverage.note(Seen::ProposalDiskFull),
+            BrokerError::DamagedRange { .. } if has_damage => {}
+            BrokerError::ReadFailed { .. } if self.death_in_operation(node).is_some() => {}
+            BrokerError::DamagedRange { .. }
+            | BrokerError::UnreadableRange { .. }
+            | BrokerError::ReadFailed { .. }
+            | BrokerError::NotArchived { .. } => {
+                return Err(Violation::of("committed data is readable", format!("node {node}: {error}")));
+            }
+            BrokerError::Unexpected { .. } => {
+                return Err(Violation::of(
+                    "an outcome belongs to its request",
+                    format!("node {node}: {error}"),
+                ));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn record_group(
+        &mut self,
+        served: &Served,
+        (group, request): (&str, &GroupRequest),
+        response: &Response,
+    ) -> Result<()> {
+        let (Served { call, began, .. }, now) = (served, self.schedule.now());
+        let is_coordinator = self.coordinates(call.node, group);
+        self.trace.explain(now, || {
+            format!("node {}, {:?} at {began}: {request:?}: {response:?}", call.node, call.client)
+        });
+        match (request, response) {
+            (GroupRequest::FetchOffsets { topic }, Response::Offsets(found)) => {
+                let generation =
+                    self.record_generation(call.node, topic).filter(|now| served.generation == Some(*now));
+                for partition in 0..self.settings.partitions.cast_signed() {
+                    let log =
+                        |generation| LogId { generation, partition: Partition(partition.cast_unsigned()) };
+                    let first =
+                        |generation| self.oracles.continuation.first(log(generation)).unwrap_or_default();
+                    let generation = generation.map(|generation| (generation, first(generation)));
+                    let (offsets, found) = (&mut self.oracles.committed_offsets, found.get(&partition));
+                    let is_continued = offsets.read((group, partition), found, (*began, generation))?;
+                    self.coverage.add(Seen::OffsetRead, u64::from(found.is_some()));
+                    self.coverage.add(Seen::OffsetContinued, u64::from(is_continued));
+                }
+            }
+            (GroupRequest::Commit { sender, partitions, .. }, Response::Done) => {
+                self.coverage.note(if sender.epoch < 0 { Seen::OffsetsReset } else { Seen::Committed });
+                self.oracles.membership.committed(call.client, (group, partitions), (*began, now))?;
+            }
+            (_, Response::Refused(error)) if expels(request, *error) => {
+                let is_newest = self.connections.newest(call.client) == call.number;
+                if is_coordinator && is_newest {
+                    self.oracles.membership.expelled(call.client, group, now)?;
+                }
+            }
+            (_, Response::Done | Response::Synced(_) | Response::Heard(_)) if !is_coordinator => {
+                self.oracles.membership.doubts(call.client, self.connections.newest(call.client));
+            }
+            (GroupRequest::ConsumerHeartbeat(beat), Response::Heard(heard))
+                if beat.member_epoch < 0 || must_release(beat, Share::all_in(heard)) => {}
+            (GroupRequest::Heartbeat(_), Response::Done) | (_, Response::Synced(_) | Response::Heard(_)) => {
+                let before = self.coordinators.insert(call.client, call.node);
+                let has_moved = before.is_some_and(|before| before != call.node);
+                let is_heartbeat = matches!(request, GroupRequest::Heartbeat(_))
+                    || matches!(request, GroupRequest::ConsumerHeartbeat(beat) if beat.member_epoch > 0);
+                self.coverage.add(Seen::MemberTakenOver, u64::from(has_moved && is_heartbeat));
+                self.oracles.membership.extends(call.client, call.number, *began);
+            }
+            (_, _) => {}
+        }
+        Ok(())
+    }
+
+    /// Whether a node leads the raft group that stores a consumer group, and no other one was elected since.
+    fn coordinates(&self, node: NodeId, name: &str) -> bool {
+        let status =
+            self.handle(node).and_then(|handle| handle.status(handle.catalogue().coordinator_group(name)?));
+        status.is_some_and(|status| self.oracles.election_safety.is_newest(status.group, status.term, node))
+    }
+}
+
+/// Whether an error says that its member has lost its place. After lost answers, a member may have an old epoch, but
+/// then it sends its partitions.
+fn expels(request: &GroupRequest, error: ErrorCode) -> bool {
+    let knows_epoch =
+        matches!(request, GroupRequest::ConsumerHeartbeat(beat) if beat.topic_partitions.is_none());
+    matches!(error, ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::ILLEGAL_GENERATION)
+        || error == ErrorCode::FENCED_MEMBER_EPOCH && knows_epoch
+}
+
+/// Whether the answer to a heartbeat takes a partition from its member.
+fn must_release(beat: &ConsumerGroupHeartbeatRequest, assigned: Option<BTreeSet<Share>>) -> bool {
+    let Some(assigned) = assigned else { return false };
+    // A heartbeat without partitions gets an assignment only if that has changed.
+    let Some(owned) = &beat.topic_partitions else { return true };
+    owned.iter().any(|topic| {
+        let share = |partition: &i32| Share { topic: Some(topic.topic_id), partition: *partition };
+        topic.partitions.iter().any(|partition| !assigned.contains(&share(partition)))
+    })
+}
+
+/// The right that a change leaves to the guest. `None` if it is about another user.
+fn right_of_guest(change: &AccessRequest) -> Option<bool> {
+    let (AccessRequest::Allow(acl) | AccessRequest::Withdraw(acl)) = change else { return None };
+    let is_guest = matches!(&acl.principal, Principal::User(name) if name == GUEST);
+    is_guest.then_some(matches!(change, AccessRequest::Allow(_)))
+}
+
+/// What a response says about a commit, or about a change of a right.
+const fn ending_of(response: &Response) -> Ending {
+    match response {
+        Response::Done => Ending::Acknowledged,
+        Response::Failed(BrokerError::Propose(ProposeError::MayHaveCommitted { .. }))
+        | Response::Refused(ErrorCode::COORDINATOR_NOT_AVAILABLE | ErrorCode::NOT_COORDINATOR) => {
+            Ending::Unknown
+        }
+        _ => Ending::Refused,
+    }
+}
