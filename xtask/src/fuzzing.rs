@@ -94,7 +94,7 @@ fn run_target(workspace: &Workspace, tree: &Tree, machine: &str, target: String,
 ///
 /// The flags are those of `cargo fuzz`, which takes longer to compile than it saves here. Build scripts
 /// and procedural macros do not get them, because the build names the machine that it is for.
-pub(crate) fn build(workspace: &Workspace, only: Option<&str>) -> Result<()> {
+fn build(workspace: &Workspace, only: Option<&str>) -> Result<()> {
     let machine = machine()?;
     let selection = only.map_or_else(|| vec!["--bins"], |target| vec!["--bin", target]);
     workspace.run(

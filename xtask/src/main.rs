@@ -25,8 +25,8 @@ const TASKS: [(&str, &str); 23] = [
     ("demo [ARGS]", "build the programs, then kill the leader of a cluster while a client writes to it"),
     ("test", "build the programs, then run every test of the workspace"),
     (
-        "verify",
-        "the gate: format, tidy, deny, clippy, docs, test, kafka, disaster, simulation, crash-states, defects, fuzz",
+        "verify [--long]",
+        "the gate: format, tidy, deny, clippy, docs, test, kafka, disaster, simulation, crash-states; --long adds defects, fuzz",
     ),
     ("format", "check that rustfmt would change nothing"),
     (
@@ -129,6 +129,11 @@ fn run(name: &str, mut options: pico_args::Arguments) -> Result<()> {
         }
         "chaos" => steps::chaos(&workspace, &options.finish()),
         "disaster" => steps::disaster(&workspace, &options.finish()),
+        "verify" => {
+            let steps = if options.contains("--long") { steps::long_gate() } else { steps::gate() };
+            reject_remaining(options)?;
+            gate::run(&workspace, &steps)
+        }
         "tidy" => {
             let mend = options.contains("--mend");
             reject_remaining(options)?;
@@ -156,7 +161,6 @@ fn run(name: &str, mut options: pico_args::Arguments) -> Result<()> {
 /// The function of a task without options.
 fn task_without_options(name: &str) -> Result<Task> {
     Ok(match name {
-        "verify" => |workspace| gate::run(workspace, &steps::gate()),
         "format" => steps::format,
         "deny" => steps::deny,
         "clippy" => steps::clippy,

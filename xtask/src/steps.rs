@@ -17,7 +17,7 @@ use crate::tree::Tree;
 
 /// Seeds that the gate simulates. The range includes both ends.
 pub(crate) const GATE_SEEDS: &str = "1..250";
-/// Seconds for which the gate runs each fuzz target.
+/// Seconds for which the long gate runs each fuzz target.
 pub(crate) const GATE_FUZZ_SECONDS: u32 = 4;
 /// The dependency checker. The version is pinned, so that the gate has the same result everywhere.
 const CARGO_DENY: Tool = Tool { package: "cargo-deny", program: "cargo-deny", version: "0.20.2" };
@@ -37,11 +37,7 @@ pub(crate) fn gate() -> Vec<Step> {
         Step::new("tidy", "rules of the tree that no compiler checks", "cargo xtask tidy", |workspace| {
             tidy(workspace, false)
         }),
-        // These two compile into folders of their own, so they never hold the lock of the main build.
-        Step::new("fuzz-build", "the fuzz targets compile", "cargo xtask fuzz", |workspace| {
-            fuzzing::build(workspace, None)
-        })
-        .beside(),
+        // It compiles into a folder of its own, so it never holds the lock of the main build.
         Step::new(
             "deny",
             "licences, banned crates and sources of all dependencies",
@@ -66,8 +62,6 @@ pub(crate) fn gate() -> Vec<Step> {
             |workspace| crash_states(workspace, true, &[]),
         )
         .beside(),
-        Step::new("defects", "the simulation detects each seeded bug", "cargo xtask defects", defects)
-            .beside(),
         Step::new("test", "every test of the workspace", "cargo xtask test", test),
         Step::new(
             "kafka",
@@ -81,10 +75,17 @@ pub(crate) fn gate() -> Vec<Step> {
             "cargo xtask disaster",
             |workspace| disaster(workspace, &[]),
         ),
-        Step::new("fuzz", "every decoder for some seconds", "cargo xtask fuzz", |workspace| {
-            fuzz(workspace, GATE_FUZZ_SECONDS, None)
-        }),
     ]
+}
+
+/// The gate, and the steps that are too slow for every change.
+pub(crate) fn long_gate() -> Vec<Step> {
+    let defects =
+        Step::new("defects", "the simulation detects each seeded bug", "cargo xtask defects", defects);
+    let fuzz = Step::new("fuzz", "every decoder for some seconds", "cargo xtask fuzz", |workspace| {
+        fuzz(workspace, GATE_FUZZ_SECONDS, None)
+    });
+    gate().into_iter().chain([defects, fuzz]).collect()
 }
 
 /// Checks the formatting without changing a file.
