@@ -102,7 +102,10 @@ impl Broker {
                 // The client gets the other records, and the next fetch reports the error.
                 Err(_) if gathering.bytes > 0 => break,
                 Err(error) => {
-                    *slot = Err(error);
+                    // A trim may have removed the records since the fetch began.
+                    let (log, asked, start) = (part.log, part.next, part.marks.log_start(&part.reader));
+                    let trimmed = BrokerError::OffsetOutOfRange { log, asked, start, end: part.reader.end() };
+                    *slot = Err(if asked < start { trimmed } else { error });
                     break;
                 }
             }

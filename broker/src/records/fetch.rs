@@ -346,7 +346,7 @@ struct Checks<'a> {
 pub(super) struct Part {
     pub(super) log: LogId,
     pub(super) reader: LogReader,
-    marks: SharedMarks,
+    pub(super) marks: SharedMarks,
     /// Whether the leader may have records beyond the end of this replica.
     may_lag: bool,
     /// The offset at which the fetch began.

@@ -41,6 +41,7 @@ impl Client for Bookmarks {
         context.chance.between(20_000, 200_000)
     }
 
+    #[expect(clippy::wildcard_enum_match_arm, reason = "every other response is a violation")]
     fn hears(&mut self, call: &Call, response: Response, context: &mut Context<'_>) -> Result<(), Violation> {
         let Request::Cursor { log, name, place } = &call.request else {
             let channel = if let Response::Channel(channel) = response { channel } else { None };

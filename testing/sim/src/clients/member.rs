@@ -89,7 +89,7 @@ impl Client for Member {
                 self.held = assignment.iter().map(share).collect();
                 context.oracles.membership.takes(context.id, &self.group, &self.held, context.now)?;
             }
-            (_, Response::Heard(heard)) => self.heard(heard, context)?,
+            (_, Response::Heard(heard)) => self.heard(&heard, context)?,
             (GroupRequest::Commit { .. }, Response::Done) => self.has_committed_in_calm |= context.calm,
             (_, Response::Refused(error)) => self.refused(request, error, context)?,
             (_, Response::Disconnected) => (self.coordinator, self.is_known) = (None, false),
@@ -282,11 +282,11 @@ impl Member {
 
     fn heard(
         &mut self,
-        heard: ConsumerGroupHeartbeatResponse,
+        heard: &ConsumerGroupHeartbeatResponse,
         context: &mut Context<'_>,
     ) -> Result<(), Violation> {
         (self.phase, self.sender.epoch, self.is_known) = (Phase::Stable, heard.member_epoch, true);
-        let Some(assigned) = Share::all_in(&heard) else { return Ok(()) };
+        let Some(assigned) = Share::all_in(heard) else { return Ok(()) };
         self.revoked = self.held.difference(&assigned).copied().collect();
         let new: BTreeSet<Share> = assigned.difference(&self.held).copied().collect();
         context.coverage.add(Seen::ConsumerAssigned, u64::from(!new.is_empty()));
@@ -308,7 +308,7 @@ impl Member {
             | ErrorCode::UNKNOWN_TOPIC_OR_PARTITION
             | ErrorCode::STALE_MEMBER_EPOCH => {}
             ErrorCode::REBALANCE_IN_PROGRESS | ErrorCode::FENCED_MEMBER_EPOCH => {
-                self.resign(Phase::Joining, context)
+                self.resign(Phase::Joining, context);
             }
             ErrorCode::UNKNOWN_MEMBER_ID | ErrorCode::ILLEGAL_GENERATION => {
                 context.coverage.note(Seen::MemberExpelled);

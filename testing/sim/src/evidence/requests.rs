@@ -2,6 +2,8 @@
 //!
 //! A client cannot know that, because requests may be late and responses lost.
 
+#![expect(clippy::wildcard_enum_match_arm, reason = "each checker needs only some requests and responses")]
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -160,7 +162,7 @@ impl World {
                 self.coverage.note(Seen::ProposalNotLeader);
             }
             BrokerError::Propose(ProposeError::Superseded { .. }) => {
-                self.coverage.note(Seen::ProposalSuperseded)
+                self.coverage.note(Seen::ProposalSuperseded);
             }
             BrokerError::Propose(ProposeError::MayHaveCommitted { .. }) => {
                 self.coverage.note(Seen::ProposalMayHaveCommitted);

@@ -168,7 +168,7 @@ impl Settings {
                 self.calm_micros = 90_000_000;
             }
             Focus::Groups | Focus::CutOff | Focus::FullDisks | Focus::Recreation => {
-                self.trouble_broker(focus, chance)
+                self.trouble_broker(focus, chance);
             }
         }
         self

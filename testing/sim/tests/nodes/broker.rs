@@ -110,3 +110,33 @@ fn a_node_with_an_old_catalogue_does_not_change_a_list() {
         assert!(matches!(refused, Err(BrokerError::NotReady { .. })), "{refused:?}");
     });
 }
+
+/// Trims a log while a fetch waits for its memory.
+struct Trimming(Arc<Broker>, LogId);
+
+impl ResponseBudget for Trimming {
+    async fn grow(&mut self, _: usize) {
+        self.0.trim(self.1, Offset(2)).await.unwrap();
+    }
+
+    fn shrink(&mut self, _: usize) {}
+}
+
+/// Regression: a trim overtook a fetch, which then looked for the records in the archive. The consumer got a storage
+/// error that said that the archive lacks them.
+#[test]
+fn a_fetch_that_a_trim_overtakes_is_out_of_range() {
+    Cluster::new(1).play(async |cluster| {
+        cluster.begin_settled().await;
+        let broker = cluster.broker(1);
+        let (log, offset) =
+            (broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap(), Offset(0));
+        let request =
+            FetchRequest { log, offset, max_bytes: 1_000, min_bytes: 1, max_wait_ms: 0, any_replica: false };
+        let fetched = broker.fetch(&request, &mut Trimming(Arc::clone(&broker), log)).await;
+        assert_eq!(
+            fetched,
+            Err(BrokerError::OffsetOutOfRange { log, asked: offset, start: Offset(2), end: Offset(3) })
+        );
+    });
+}
