@@ -74,7 +74,7 @@ impl Checked {
     /// Reads all records of all replicas. Returns the existing logs, for [`Checked::files`].
     ///
     /// # Errors
-    /// [`ChaosError::Client`] if no node returns the list of channels.
+    /// [`ChaosError::Client`](crate::error::ChaosError::Client) if no node returns the list of channels.
     pub(crate) async fn read_back(&mut self, client: &Client, ledger: &Ledger) -> Result<Vec<LogReplicas>> {
         let deadline = Instant::now() + CATCH_UP;
         let ask = async || Ok(client.metadata(None).await?.channels);
@@ -92,7 +92,7 @@ impl Checked {
     /// Returns the existing logs.
     ///
     /// # Errors
-    /// [`ChaosError::Client`] if no node returns the list of channels.
+    /// [`ChaosError::Client`](crate::error::ChaosError::Client) if no node returns the list of channels.
     pub(crate) async fn existing_logs(client: &Client) -> Result<Vec<LogReplicas>> {
         Ok(logs_of(&client.metadata(None).await?.channels))
     }

@@ -311,3 +311,39 @@ impl ConsumerGroup {
 fn offset_bytes<'a>(offsets: impl Iterator<Item = &'a ConsumerOffset>) -> u64 {
     offsets.map(|offset| wide(offset.metadata.len()) + OFFSET_BYTES).sum()
 }
+
+#[cfg(test)]
+mod tests {
+    use tidelog_wire::ids::{Generation, LeaderEpoch, Offset, Partition};
+
+    use super::*;
+
+    fn log(generation: u64) -> LogId {
+        LogId { generation: Generation(generation), partition: Partition(0) }
+    }
+
+    /// The size is updated by the difference of each commit, and a restart computes it again. Both must
+    /// be equal, or replicas would refuse different commits.
+    #[test]
+    fn the_size_is_the_same_after_a_restart() {
+        let mut state = ConsumerState::default();
+        let set = |logs: &[(u64, &str)]| -> Vec<(LogId, ConsumerOffset)> {
+            let offset = |metadata: &str| {
+                let (offset, leader_epoch) = (Offset(7), LeaderEpoch(-1));
+                ConsumerOffset { offset: offset.into(), leader_epoch, metadata: metadata.to_owned() }
+            };
+            logs.iter().map(|(generation, metadata)| (log(*generation), offset(metadata))).collect()
+        };
+        for (name, set, remove) in [
+            ("a", set(&[(1, "long metadata"), (2, "")]), vec![]),
+            ("a", set(&[(1, "short"), (1, "twice"), (3, "x")]), vec![log(1), log(2), log(9)]),
+            ("b", set(&[]), vec![log(1)]),
+            ("b", set(&[(1, "")]), vec![log(1)]),
+            ("b", set(&[]), vec![log(1)]),
+        ] {
+            state.commit(name, 1, set, &remove).unwrap();
+            let known = offset_bytes(state.groups.values().flat_map(|group| group.offsets.values()));
+            assert_eq!(state.bytes, known, "after a commit of {name}: {state:?}");
+        }
+    }
+}
