@@ -72,8 +72,10 @@ async fn damage_in_an_old_segment_that_nobody_reads_is_repaired() {
     overwrite(&segments[1], 100_000);
 
     cluster.until("the segment is as before", || content(&segments[1]) == whole).await;
-    assert!(cluster.damage_found(DAMAGED) > before);
-    assert!(cluster.node(DAMAGED).metrics().scrubbed_bytes.get() > 3_000_000);
+    // A scrub rests before it counts what it has found, so the repair may be faster.
+    cluster.until("the damage is counted", || cluster.damage_found(DAMAGED) > before).await;
+    let scrubbed = || cluster.node(DAMAGED).metrics().scrubbed_bytes.get();
+    cluster.until("all segments are verified", || scrubbed() > 3_000_000).await;
     cluster.records(log, &[0, DAMAGED]).await;
 }
 
