@@ -326,7 +326,9 @@ impl World {
         let expected = self.nodes.get(&node).is_some_and(|state| {
             // Without its raft log, a node may not know which replica it had.
             let is_unknown = state.has_lost && replica == ReplicaId::ZERO;
-            is_unknown || state.forgot.contains(&(group, replica)) || state.refuses && !why.lost_state()
+            // The recovery of a log may need more space than the reserve has.
+            let is_refused = state.refuses || state.is_full && seen.contains("E1263");
+            is_unknown || state.forgot.contains(&(group, replica)) || is_refused && !why.lost_state()
         });
         if expected || self.death_in_operation(node).is_some() {
             return Ok(());
