@@ -1,10 +1,10 @@
-//! Runs the simulator: a seed determines its run, the first seeds have no violation, and fixed bugs
-//! stay fixed.
+//! Runs the simulator: a seed determines its run, and some seeds have no violation.
 
 use tidelog_sim::coverage::Seen;
 use tidelog_sim::run::{play, play_all};
 
-/// Seeds that once found a bug, oldest first.
+/// Seeds that once found a bug, oldest first. A change of the simulator gives each seed another run, so these do not
+/// repeat their stories any more.
 const REGRESSIONS: [u64; 9] = [
     // A learner restarted within a running node while its group was hibernated. Nothing woke the group, so
     // the learner knew no leader until the next record.
