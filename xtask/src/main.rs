@@ -26,7 +26,7 @@ const TASKS: [(&str, &str); 23] = [
     ("test", "build the programs, then run every test of the workspace"),
     (
         "verify [--long]",
-        "the gate: format, tidy, deny, clippy, docs, test, kafka, disaster, simulation, crash-states; --long adds defects, fuzz",
+        "the gate: format, tidy, deny, clippy, docs, test, kafka, disaster, simulation; --long adds crash-states, more seeds, defects, fuzz",
     ),
     ("format", "check that rustfmt would change nothing"),
     (

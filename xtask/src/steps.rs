@@ -2,7 +2,7 @@
 //!
 //! The gate spends most of its time compiling, so the steps share two builds:
 //! - metadata, for clippy and the documentation;
-//! - the whole workspace in the dev profile, for all steps that run something. It contains the
+//! - the whole workspace in the profile `test`, for all steps that run something. It contains the
 //!   seeded defects, switched off. `demo` builds without them.
 
 use std::ffi::OsString;
@@ -16,7 +16,9 @@ use crate::tidy;
 use crate::tree::Tree;
 
 /// Seeds that the gate simulates. The range includes both ends.
-pub(crate) const GATE_SEEDS: &str = "1..250";
+pub(crate) const GATE_SEEDS: &str = "1..100";
+/// Further seeds of the long gate.
+const LONG_GATE_SEEDS: &str = "101..500";
 /// Seconds for which the long gate runs each fuzz target.
 pub(crate) const GATE_FUZZ_SECONDS: u32 = 4;
 /// The dependency checker. The version is pinned, so that the gate has the same result everywhere.
@@ -24,8 +26,8 @@ const CARGO_DENY: Tool = Tool { package: "cargo-deny", program: "cargo-deny", ve
 
 /// Cargo arguments of everything that the gate runs. Any other selection would enable other features
 /// of the dependencies, and compile them again.
-const TESTED: [&str; 4] =
-    ["--workspace", "--locked", "--features", "tidelog-sim/defects,tidelog-crash/defects"];
+const TESTED: [&str; 5] =
+    ["--workspace", "--locked", "--profile=test", "--features", "tidelog-sim/defects,tidelog-crash/defects"];
 /// Selects the test whose scheduler controls the engine's threads. The `interleave` feature is enabled for
 /// nothing else. With the whole workspace selected, as everywhere, only the engine compiles again.
 const INTERLEAVED: [&str; 4] = ["--features", "tidelog-engine/interleave", "--test", "interleavings"];
@@ -55,13 +57,6 @@ pub(crate) fn gate() -> Vec<Step> {
             |workspace| simulation(workspace, GATE_SEEDS),
         )
         .beside(),
-        Step::new(
-            "crashes",
-            "recovery from the disk states that a crash can leave",
-            "cargo xtask crash-states --quick",
-            |workspace| crash_states(workspace, true, &[]),
-        )
-        .beside(),
         Step::new("test", "every test of the workspace", "cargo xtask test", test),
         Step::new(
             "kafka",
@@ -80,12 +75,25 @@ pub(crate) fn gate() -> Vec<Step> {
 
 /// The gate, and the steps that are too slow for every change.
 pub(crate) fn long_gate() -> Vec<Step> {
-    let defects =
-        Step::new("defects", "the simulation detects each seeded bug", "cargo xtask defects", defects);
-    let fuzz = Step::new("fuzz", "every decoder for some seconds", "cargo xtask fuzz", |workspace| {
-        fuzz(workspace, GATE_FUZZ_SECONDS, None)
-    });
-    gate().into_iter().chain([defects, fuzz]).collect()
+    let slow = [
+        Step::new(
+            "crashes",
+            "recovery from the disk states that a crash can leave",
+            "cargo xtask crash-states --quick",
+            |workspace| crash_states(workspace, true, &[]),
+        ),
+        Step::new(
+            "seeds",
+            "more simulated clusters",
+            "cargo xtask simulation --seeds 101..500",
+            |workspace| simulation(workspace, LONG_GATE_SEEDS),
+        ),
+        Step::new("defects", "the simulation detects each seeded bug", "cargo xtask defects", defects),
+        Step::new("fuzz", "every decoder for some seconds", "cargo xtask fuzz", |workspace| {
+            fuzz(workspace, GATE_FUZZ_SECONDS, None)
+        }),
+    ];
+    gate().into_iter().chain(slow).collect()
 }
 
 /// Checks the formatting without changing a file.
@@ -144,7 +152,7 @@ pub(crate) fn test(workspace: &Workspace) -> Result<()> {
 ///
 /// This build of the engine is not optimized, because it compiles longer than it runs.
 pub(crate) fn interleavings(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
-    let unoptimized = ["--config", "profile.dev.package.tidelog-engine.opt-level=0"];
+    let unoptimized = ["--config", "profile.test.package.tidelog-engine.opt-level=0"];
     let test = cargo(["test"]).arguments(TESTED).arguments(INTERLEAVED).arguments(unoptimized);
     workspace.run(&test.arguments(["--"]).arguments(arguments))
 }
