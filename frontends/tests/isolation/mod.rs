@@ -76,3 +76,72 @@ async fn a_restarted_node_lets_its_first_clients_wait_for_its_confirmation() {
     signal_others(&cluster, Signal::CONT);
     assert!(try_metadata(&mut early, MetadataRequest::default()).await.is_some());
 }
+
+/// Checks that a leader names the end of its log only with a quorum. Without one, it cannot know whether another
+/// node leads and has served more records. `request` gets the leader epoch and the end. `named` returns the error
+/// code and the end in a response.
+async fn check_that_an_end_needs_a_quorum(
+    version: i16,
+    request: impl Fn(i32, i64) -> Request,
+    named: impl Fn(Response) -> (ErrorCode, i64),
+) {
+    let cluster = Cluster::start_with(&["--limits-request-ms", "2000"]).await;
+    // The leaders of a new cluster may still change.
+    let (leader, mut client, asked) = until("a leader that names its end", || async {
+        let leader = leaders(cluster.kafka(0), TOPIC).await[0];
+        let mut client = Client::connect(leader).await;
+        let appended = produced(client.ask(9, Request::Produce(produce(0, numbered(0..1), -1))).await);
+        let end = (appended.error_code == ErrorCode::NONE).then_some(appended.base_offset + 1)?;
+        let found = ask!(client, 9, Metadata, metadata_of(TOPIC));
+        let asked = request(found.topics.first()?.partitions.first()?.leader_epoch, end);
+        let response = client.ask(version, asked.clone()).await;
+        (named(response) == (ErrorCode::NONE, end)).then_some((leader, client, asked))
+    })
+    .await;
+    for node in (0..3).filter(|node| cluster.kafka(*node) != leader) {
+        cluster.nodes[&node].signal(Signal::STOP);
+    }
+    client.send(version, &asked).await;
+    // On a slow machine, the node may be cut off before it answers. Then it closes the connection.
+    if let Some((_, response)) = client.receive(asked.api(), version).await {
+        let (error_code, end) = named(response);
+        assert!(error_code != ErrorCode::NONE && end == -1, "{error_code:?} with the end {end}");
+    }
+}
+
+/// Regression: a leader answered `OffsetForLeaderEpoch` from its own log, although another replica had served newer
+/// records. A consumer takes such an end for a truncation, and fails or reads records again.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_without_a_quorum_names_no_end_of_its_epoch() {
+    let request = |leader_epoch, _| {
+        let partition = OffsetForLeaderPartition { leader_epoch, ..Default::default() };
+        let topic = OffsetForLeaderTopic { topic: TOPIC.to_owned(), partitions: vec![partition] };
+        Request::OffsetForLeaderEpoch(OffsetForLeaderEpochRequest {
+            topics: vec![topic],
+            ..Default::default()
+        })
+    };
+    let named = |response: Response| {
+        let Response::OffsetForLeaderEpoch(found) = &response else { panic!("{response:?}") };
+        let found = &found.topics[0].partitions[0];
+        (found.error_code, found.end_offset)
+    };
+    check_that_an_end_needs_a_quorum(4, request, named).await;
+}
+
+/// Regression: a consumer had read a record from another replica, and asked the leader for the next one. The leader
+/// did not catch up first. It answered that their logs diverge, which a consumer takes for a truncation.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_leader_without_a_quorum_tells_no_fetch_that_it_diverges() {
+    let request = |epoch, end: i64| {
+        let mut request = fetch(&[(0, end + 1, 1 << 20)], 1, 0);
+        request.topics[0].partitions[0].last_fetched_epoch = epoch;
+        Request::Fetch(request)
+    };
+    let named = |response: Response| {
+        let Response::Fetch(found) = &response else { panic!("{response:?}") };
+        let found = &found.responses[0].partitions[0];
+        (found.error_code, found.diverging_epoch.end_offset)
+    };
+    check_that_an_end_needs_a_quorum(12, request, named).await;
+}

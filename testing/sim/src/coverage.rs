@@ -122,7 +122,6 @@ counted! {
     SnapshotInterrupted "snapshot.interrupted" "A snapshot transfer was interrupted.",
     SnapshotStaged "snapshot.staged" "A snapshot was completely staged.",
     SnapshotReused "snapshot.reused_files" "A snapshot reused existing files.",
-    ReusedSegmentDamaged "snapshot.reused_file_damaged" "Such a file was damaged before the installation.",
     SnapshotGivenUp "snapshot.given_up" "A snapshot transfer was given up.",
     SnapshotInstalled "snapshot.installed" "A replica installed a snapshot.",
     SnapshotFinished "snapshot.finished_at_start"

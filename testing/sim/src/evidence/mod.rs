@@ -320,7 +320,6 @@ impl World {
         let names_log = |log| seen.contains("E1237") && seen.contains(&format!("of log {log} "));
         let is_reused = |state: &&mut SimNode| state.damaged.iter().copied().any(names_log);
         if let Some(state) = self.nodes.get_mut(&node).filter(is_reused) {
-            self.coverage.note(Seen::ReusedSegmentDamaged);
             state.forgot.insert((group, replica));
         }
         let expected = self.nodes.get(&node).is_some_and(|state| {

@@ -1,12 +1,13 @@
 //! Requests at a broker whose node is behind the others.
 
 use tidelog_broker::{Broker, BrokerError, ChannelRef, ResponseBudget, SettingChange};
+use tidelog_consensus::entry::{ChannelChange, LogCommand, Setting};
 use tidelog_wire::access::Operation;
 use tidelog_wire::kafka::{
     ErrorCode, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
-    OffsetFetchRequestGroup,
+    OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic, OffsetFetchRequestGroup,
 };
-use tidelog_wire::protocol::{self, FetchRequest};
+use tidelog_wire::protocol::{self, Answer, ConsumerRequest, FetchRequest};
 
 use super::*;
 
@@ -22,6 +23,50 @@ impl Cluster {
     fn broker(&self, number: usize) -> Arc<Broker> {
         Arc::clone(&self.nodes[number].running.as_ref().unwrap().broker)
     }
+
+    /// Creates the topic again and commits offset 3 for it. Then node 2, which knows only the old topic, becomes
+    /// the coordinator.
+    async fn begin_with_an_old_coordinator(&mut self) -> GroupId {
+        let group = self.begin_settled().await;
+        let first = self.broker(1);
+        assert_eq!(commit(&first, 1, "old topic").await, ErrorCode::NONE);
+        self.cut(0, 2);
+        first.delete_channel("orders", None).await.unwrap();
+        let new = protocol::NewChannel {
+            name: "orders".to_owned(),
+            partitions: 1,
+            replicas: None,
+            segment_bytes: None,
+        };
+        first.create_channel(new).await.unwrap();
+        assert_eq!(commit(&first, 3, "earlier").await, ErrorCode::NONE);
+        first.transfer_leader(group, NodeId(2)).await.unwrap();
+        self.wait("node 2 serves", |cluster| cluster.node(2).status(group).unwrap().serves).await;
+        let generation = |number| self.node(number).catalogue().channel("orders").unwrap().generation;
+        assert_ne!(generation(2), generation(1), "node 2 has an old catalogue");
+        group
+    }
+
+    /// Repairs all links, and returns the broker of node 1 once it is the coordinator again.
+    async fn preferred_coordinator(&self, group: GroupId) -> Arc<Broker> {
+        self.links.join();
+        self.wait("the preferred node leads", |cluster| {
+            cluster.node(2).leader(group) == Some(NodeId(1)) && cluster.node(1).status(group).unwrap().serves
+        })
+        .await;
+        self.broker(1)
+    }
+
+    /// Fills the raft log until node 2, which must be cut off, can catch up only with a snapshot.
+    async fn leave_behind(&self, group: GroupId, log: LogId) {
+        let status = |number| self.node(number).status(group).unwrap();
+        let deadline = self.now() + PATIENCE;
+        while status(0).first.min(status(1).first).get() <= status(2).last.get() + 1 {
+            assert!(self.now() < deadline, "the raft logs are not compacted");
+            let command = LogCommand::SetCursor { name: "filler".to_owned(), offset: Offset(3) };
+            self.done(group, Command::Log { log, command }, |_| true).await;
+        }
+    }
 }
 
 async fn commit(broker: &Broker, committed_offset: i64, metadata: &str) -> ErrorCode {
@@ -31,6 +76,23 @@ async fn commit(broker: &Broker, committed_offset: i64, metadata: &str) -> Error
     let topics = vec![OffsetCommitRequestTopic { name: "orders".to_owned(), partitions }];
     let request = OffsetCommitRequest { group_id: "billing".to_owned(), topics, ..Default::default() };
     broker.consumer_groups().commit_offsets(request).await.topics[0].partitions[0].error_code
+}
+
+async fn delete_offset(broker: &Broker) -> Result<ErrorCode, ErrorCode> {
+    let partitions = vec![OffsetDeleteRequestPartition { partition_index: 0 }];
+    let topics = vec![OffsetDeleteRequestTopic { name: "orders".to_owned(), partitions }];
+    let request = OffsetDeleteRequest { group_id: "billing".to_owned(), topics };
+    let deleted = broker.consumer_groups().delete_offsets(request).await;
+    deleted.map(|deleted| deleted.topics[0].partitions[0].error_code)
+}
+
+/// The committed offsets that `tidelog group describe` shows.
+async fn describe(broker: &Broker) -> Result<Vec<Option<Offset>>, BrokerError> {
+    let answer = broker.consumers(ConsumerRequest::Describe { name: "billing".to_owned() }).await;
+    answer.map(|answer| {
+        let Answer::ConsumerGroup(Some(info)) = &answer else { panic!("{answer:?}") };
+        info.partitions.iter().map(|partition| partition.committed).collect()
+    })
 }
 
 /// Regression: a leader was paused and replaced. Then a consumer asked it for an offset beyond its end. It caught up
@@ -64,27 +126,65 @@ fn a_deposed_leader_that_catches_up_with_a_snapshot_knows_the_new_end() {
     });
 }
 
+/// Regression: a node searched the archive for a time. Meanwhile a snapshot replaced its log, and the wanted record
+/// was then only in the archive. The node looked for such a move in the log from before, so it skipped the record.
+#[test]
+fn a_search_by_time_finds_a_record_that_a_snapshot_moves_to_the_archive() {
+    const TIME: TimestampMs = TimestampMs(1_000);
+    // Some operations of the simulated store fail, and their searches with them.
+    const SEARCHES: usize = 32;
+    let mut cluster = Cluster::new(1);
+    (cluster.settings.checkpoint_bytes, cluster.settings.archived_beyond) = (500, Some(0));
+    cluster.store = Some(Arc::new(Store::new(Chance::new(1))));
+    cluster.play(async |cluster| {
+        let (group, broker) = (cluster.begin_settled().await, cluster.broker(2));
+        let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
+        let set = [(Setting::LocalRetentionMs, 1)].into();
+        let change = ChannelChange::Settings { set, reset: Vec::new() };
+        let change = Command::Meta(MetaCommand::ChangeChannel { generation: log.generation, change });
+        cluster.done(GroupId::META, change, |outcome| *outcome == Outcome::Noted).await;
+        let start = |cluster: &Cluster, number| cluster.node(number).reader(log).map(|reader| reader.start());
+        cluster
+            .wait("only the archive has the old records", |cluster| start(cluster, 2) == Some(Offset(3)))
+            .await;
+        let append = Command::Append { log, append_time: TimestampMs(1), batch: batch_at(TIME, 3) };
+        cluster.done(group, append, |outcome| matches!(outcome, Outcome::Appended { .. })).await;
+        cluster.wait_for_records(log, 4).await;
+        cluster.cut(0, 2);
+        cluster.cut(1, 2);
+
+        // Each search asks the archive for the old records. It continues only when the test awaits it.
+        let before = cluster.node(2).reader(log).unwrap();
+        let mut searches: Vec<_> =
+            (0..SEARCHES).map(|_| Box::pin(broker.record_at_time(log, true, TIME))).collect();
+        for search in &mut searches {
+            assert!(search.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        }
+        cluster
+            .wait("the record leaves the other nodes", |cluster| start(cluster, 1) == Some(Offset(4)))
+            .await;
+        cluster.leave_behind(group, log).await;
+        cluster.links.join();
+        cluster.wait("node 2 catches up", |cluster| start(cluster, 2) == Some(Offset(4))).await;
+        assert_eq!(before.start(), Offset(3), "a snapshot has replaced the log");
+
+        let mut found = Vec::new();
+        for search in searches {
+            found.push(search.await);
+        }
+        found.retain(|found| !matches!(found, Err(BrokerError::NotReady { .. })));
+        found.dedup();
+        assert_eq!(found, [Ok(Some((Offset(3), TIME)))]);
+    });
+}
+
 /// Regression: a new coordinator did not know yet that a topic was created again. It stored a commit for the old
 /// topic, and acknowledged it. But reads returned the earlier commit for the new one, or its first offset.
 #[test]
 fn a_coordinator_with_an_old_catalogue_loses_no_commit() {
     Cluster::new(1).play(async |cluster| {
-        let group = cluster.begin_settled().await;
-        let (first, second) = (cluster.broker(1), cluster.broker(2));
-        assert_eq!(commit(&first, 1, "old topic").await, ErrorCode::NONE);
-        cluster.cut(0, 2);
-        first.delete_channel("orders", None).await.unwrap();
-        let new = protocol::NewChannel {
-            name: "orders".to_owned(),
-            partitions: 1,
-            replicas: None,
-            segment_bytes: None,
-        };
-        first.create_channel(new).await.unwrap();
-        assert_eq!(commit(&first, 3, "earlier").await, ErrorCode::NONE);
-        first.transfer_leader(group, NodeId(2)).await.unwrap();
-        cluster.wait("node 2 serves", |cluster| cluster.node(2).status(group).unwrap().serves).await;
-        let result = commit(&second, 3, "later").await;
+        let group = cluster.begin_with_an_old_coordinator().await;
+        let result = commit(&cluster.broker(2), 3, "later").await;
         cluster.links.join();
         let all = OffsetFetchRequestGroup { group_id: "billing".to_owned(), ..Default::default() };
         cluster.pause(Duration::from_secs(10)).await;
@@ -92,6 +192,41 @@ fn a_coordinator_with_an_old_catalogue_loses_no_commit() {
         let found = cluster.broker(coordinator).consumer_groups().fetch_offsets(all).await;
         let expected = if result == ErrorCode::NONE { "later" } else { "earlier" };
         assert_eq!(found.topics[0].partitions[0].metadata.as_deref(), Some(expected), "{result:?}");
+    });
+}
+
+/// Regression: a new coordinator did not know yet that a topic was created again. It looked for an offset of the old
+/// topic, deleted nothing, and acknowledged the deletion. The offset of the new topic stayed.
+#[test]
+fn a_coordinator_with_an_old_catalogue_loses_no_deletion_of_an_offset() {
+    Cluster::new(1).play(async |cluster| {
+        let group = cluster.begin_with_an_old_coordinator().await;
+        let mut result = delete_offset(&cluster.broker(2)).await;
+        let coordinator = cluster.preferred_coordinator(group).await;
+        // A client retries after these codes.
+        if matches!(result, Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS | ErrorCode::NOT_COORDINATOR)) {
+            result = delete_offset(&coordinator).await;
+        }
+        assert_eq!(result, Ok(ErrorCode::NONE));
+        let all = OffsetFetchRequestGroup { group_id: "billing".to_owned(), ..Default::default() };
+        let found = coordinator.consumer_groups().fetch_offsets(all).await;
+        assert!(found.error_code == ErrorCode::NONE && found.topics.is_empty(), "{found:?}");
+    });
+}
+
+/// Regression: a new coordinator did not know yet that a topic was created again. It left out the offset of the new
+/// topic, so `tidelog group describe` showed a group without commits.
+#[test]
+fn a_coordinator_with_an_old_catalogue_hides_no_commit_in_a_description() {
+    Cluster::new(1).play(async |cluster| {
+        let group = cluster.begin_with_an_old_coordinator().await;
+        let mut committed = describe(&cluster.broker(2)).await;
+        // A client retries after these errors.
+        if matches!(committed, Err(BrokerError::NotReady { .. } | BrokerError::Propose(_))) {
+            let coordinator = cluster.preferred_coordinator(group).await;
+            committed = describe(&coordinator).await;
+        }
+        assert_eq!(committed, Ok(vec![Some(Offset(3))]));
     });
 }
 

@@ -1,8 +1,10 @@
 //! Replicas that have lost entries of their raft logs.
 
+use std::future::poll_fn;
 use std::path::Path;
 
 use tidelog_consensus::core::{GroupStatus, Role};
+use tidelog_consensus::entry::LogCommand;
 use tidelog_consensus::runtime::Confirmation;
 use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_sim::node::DATA;
@@ -16,6 +18,26 @@ impl Cluster {
         let path = dir.join(format!("entries-{}-{}", status.group, status.replica));
         let marks = storage.open(&path, OpenMode::CreateNew).unwrap();
         marks.write_at(Position::ZERO, &[&status.durable.index.get().to_le_bytes()]).unwrap();
+    }
+
+    /// Changes a bit in the footer of the first segment on a node.
+    fn damage_footer(&self, number: usize) {
+        let disk = &self.nodes[number].disk;
+        let logs = Path::new(DATA).join("logs");
+        let path = disk.files().into_iter().filter(|path| path.starts_with(&logs)).min().unwrap();
+        let length = disk.storage().open(&path, OpenMode::Read).unwrap().len().unwrap();
+        disk.flip_bit(&path, Position(length - 1), 0).unwrap();
+        disk.drop_caches();
+    }
+
+    /// Returns in the step in which `holds` becomes true, before the nodes go on.
+    async fn stop_at(&self, what: &str, holds: impl Fn(&Self) -> bool) {
+        let deadline = self.now() + PATIENCE;
+        poll_fn(|_| {
+            assert!(self.now() < deadline, "never true: {what}");
+            if holds(self) { Poll::Ready(()) } else { Poll::Pending }
+        })
+        .await;
     }
 }
 
@@ -47,5 +69,48 @@ fn a_replica_gives_itself_up_only_once_its_group_has_a_majority_without_it() {
         let is_new = |cluster: &Cluster| own(cluster).is_some_and(|status| status.replica != damaged.replica);
         cluster.wait("the replica is replaced", is_new).await;
         cluster.wait_for_records(log, 4).await;
+    });
+}
+
+/// Story: the disk damaged a segment after a new replica had verified it for its snapshot, and before the
+/// installation. The installation can neither end nor be undone. The node must come back without an operator.
+#[test]
+fn a_replica_is_replaced_if_a_reused_segment_is_damaged_before_the_installation() {
+    Cluster::new(1).play(async |cluster| {
+        let (group, log) = cluster.begin().await;
+        let seal = Command::Log { log, command: LogCommand::EndSegment { base: Offset::ZERO } };
+        cluster.done(group, seal, |_| true).await;
+        let own = |cluster: &Cluster| cluster.node(0).status(group);
+        let sealed = cluster.handles().iter().map(|node| node.status(group).unwrap().last).max().unwrap();
+        let mut end = 3;
+        // Then each snapshot has the sealed segment.
+        while cluster.handles().iter().any(|node| node.status(group).unwrap().first <= sealed) {
+            cluster.append(group, log, end).await;
+            cluster.pause(Duration::from_millis(500)).await;
+            end += 1;
+        }
+        cluster.append(group, log, end).await;
+        cluster.wait_for_records(log, end + 1).await;
+        let lost = own(cluster).unwrap();
+        cluster.kill(0);
+        cluster.damage_last_entry(0, &lost);
+        cluster.start(0).await;
+
+        let metrics = Arc::clone(&cluster.nodes[0].running.as_ref().unwrap().metrics);
+        cluster.stop_at("a snapshot reuses the segment", |_| metrics.snapshot_bytes_reused.get() > 0).await;
+        cluster.damage_footer(0);
+        let halted = |cluster: &Cluster| own(cluster).and_then(|status| status.halted.clone());
+        let names_staging =
+            |cluster: &Cluster| halted(cluster).is_some_and(|why| why.to_string().contains("E1237"));
+        cluster.stop_at("the new replica halts", names_staging).await;
+
+        let second = own(cluster).unwrap().replica;
+        let is_third = |cluster: &Cluster| own(cluster).is_some_and(|status| status.replica > second);
+        cluster.wait("a third replica takes its place", is_third).await;
+        let is_whole = |cluster: &Cluster| {
+            let reader = cluster.node(0).reader(log).filter(|reader| reader.end() > Offset(end));
+            reader.is_some_and(|reader| reader.verify(Offset::ZERO, u64::MAX).is_ok())
+        };
+        cluster.wait("it has all records, undamaged", is_whole).await;
     });
 }

@@ -53,6 +53,8 @@ struct Cluster {
     links: Arc<Links>,
     nodes: Vec<SimNode>,
     started: Handles,
+    /// The object store of all nodes. `None`: each process has its own.
+    store: Option<Arc<Store>>,
     /// The process of the test itself.
     test: Process<Report>,
 }
@@ -71,7 +73,7 @@ impl Cluster {
         };
         let nodes = voters.iter().map(node).collect();
         let test = processes.begin(Arc::default());
-        Self { settings, processes, links, nodes, started: Handles::default(), test }
+        Self { settings, processes, links, nodes, started: Handles::default(), store: None, test }
     }
 
     fn now(&self) -> Duration {
@@ -80,7 +82,7 @@ impl Cluster {
 
     async fn start(&mut self, number: u64) {
         let node = &mut self.nodes[usize::try_from(number).unwrap()];
-        let store = Arc::new(Store::new(Chance::new(1)));
+        let store = self.store.clone().unwrap_or_else(|| Arc::new(Store::new(Chance::new(1))));
         node.start(&self.settings, &self.processes, &self.links, &store);
         let process = node.running.as_ref().unwrap().process.number;
         while !self.started.lock().unwrap().contains_key(&process) {
@@ -168,8 +170,13 @@ impl Cluster {
 
 /// A batch with one record.
 fn batch(value: u64) -> Bytes {
+    batch_at(TimestampMs(1), value)
+}
+
+/// A batch with one record that has this time.
+fn batch_at(time: TimestampMs, value: u64) -> Bytes {
     let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    let pushed = batch.push(TimestampMs(1), None, Some(&value.to_le_bytes()), &[]);
+    let pushed = batch.push(time, None, Some(&value.to_le_bytes()), &[]);
     assert_eq!(pushed.unwrap(), Pushed::Taken);
     batch.build(None).unwrap().into_bytes()
 }
