@@ -71,7 +71,8 @@ fn wait_for_records(cluster: &Cluster, nodes: &[&str], expected: &Records) {
 /// gap. And if the archived part ended with removed records, consumers repeated one request without a pause.
 #[test]
 fn a_compacted_channel_keeps_the_last_record_of_each_key_on_all_nodes() {
-    let cluster = Cluster::configured("[checkpoint]\nseconds = 1\n");
+    // The removal of a tombstone takes a dozen passes. With the default of 5 s, that is as long as a test waits.
+    let cluster = Cluster::configured("[checkpoint]\nseconds = 1\n[maintenance]\ninterval_ms = 500\n");
     cluster.create("carriers", &COMPACTED);
     let flights = flights();
     let nodes = ["0", "1", "2"];
