@@ -1,8 +1,7 @@
 //! `kafka`: one node and its Kafka clients, beside the native client and the hardware.
 //!
-//! - [`produce`]: four producers with large batches.
+//! - [`produce`]: four producers with large batches, and 64 single records in flight.
 //! - [`consume`]: one consumer, with the data in the page cache.
-//! - [`single`]: 64 single records in flight.
 //! - [`crowd`]: a busy client beside 1,000 connections that do little.
 //!
 //! The node is a process of its own. Clients and node share this machine's processors. The native
@@ -18,7 +17,6 @@ mod consume;
 mod crowd;
 mod node;
 mod produce;
-mod single;
 
 use std::path::Path;
 use std::time::Duration;
@@ -35,8 +33,7 @@ use crate::new_folder;
 use crate::options::{KafkaPart, Options};
 use crate::slices::{Load, Slices, Total};
 use node::Node;
-use produce::{PRODUCERS, RECORDS, disk};
-use single::{IN_FLIGHT, KafkaSingles};
+use produce::{PRODUCERS, RECORDS, SINGLES, disk};
 
 /// Name of the disk alone in reports.
 const DISK: &str = "write + fdatasync of each batch";
@@ -148,11 +145,10 @@ impl Measuring<'_> {
     fn single(&self) -> Result<Report> {
         let (topic, Self { node, value, files, .. }) = ("bench-single", self);
         node.create(topic, 1)?;
-        let mut singles = KafkaSingles::open(node, topic, value, IN_FLIGHT)?;
         let loads = [
-            (DISK, disk(files, &["singles"], IN_FLIGHT.try_into()?)?),
-            ("native client", single::native(node, topic, value)?),
-            ("Kafka clients", Box::new(|length| singles.run(length))),
+            (DISK, disk(files, &["singles"], SINGLES.producers.try_into()?)?),
+            ("native client", produce::native_singles(node, topic, value)?),
+            ("Kafka clients", produce::kafka_singles(node, topic, value)?),
         ];
         let (report, [_, native, kafka]) = self.compare("64 single records of 1 KiB in flight", loads)?;
         let cpu = ratio(kafka.node_us_per_record, native.node_us_per_record);

@@ -458,17 +458,6 @@ impl Client {
     pub async fn create_channels(
         &self,
         channels: Vec<NewChannel>,
-    ) -> Result<Vec<Result<CreatedChannel, ErrorReply>>, ClientError> {
-        self.create_channels_with(channels, &ChannelOptions::default()).await
-    }
-
-    /// As [`Client::create_channels`], with the same options for all channels.
-    ///
-    /// # Errors
-    /// As [`Client::create_channels`].
-    pub async fn create_channels_with(
-        &self,
-        channels: Vec<NewChannel>,
         options: &ChannelOptions,
     ) -> Result<Vec<Result<CreatedChannel, ErrorReply>>, ClientError> {
         let mut outcomes = Vec::with_capacity(channels.len());

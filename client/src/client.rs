@@ -192,7 +192,7 @@ impl Client {
 
     /// Closes all connections. Close producers first: their unsent records fail.
     pub async fn close(self) {
-        self.cluster.close().await;
+        self.cluster.dialer.close().await;
     }
 
     /// A call without a payload, with the usual time limits.

@@ -131,7 +131,7 @@ type Slot = Arc<tokio::sync::Mutex<Option<Arc<Link>>>>;
 pub(crate) struct Cluster {
     pub(crate) options: ClientOptions,
     profile: Profile,
-    dialer: Dialer,
+    pub(crate) dialer: Dialer,
     view: Mutex<View>,
     links: Mutex<BTreeMap<NodeId, Slot>>,
 }
@@ -227,7 +227,7 @@ impl Cluster {
             let (cluster, request) = (self.clone(), Request::Metadata { channels: channels.clone() });
             asked.spawn(async move {
                 let answer = cluster.call(node, Lane::Control, &request, Bytes::new(), deadline).await;
-                (is_expected, Some(node), metadata_of(node, answer))
+                (is_expected, Some(node), answer.and_then(|answer| metadata_of(node, answer)))
             });
         }
         let names = channels.as_deref().unwrap_or_default();
@@ -235,8 +235,8 @@ impl Cluster {
         let (mut fatal, mut best) = (None, None::<MetadataInfo>);
         let mut until = deadline;
         while let Ok(Some(joined)) = tokio::time::timeout_at(until, asked.join_next()).await {
-            let (is_expected, node, answer) =
-                joined.unwrap_or_else(|error| (false, None, Err(NoMetadata::Tried(error.to_string()))));
+            let (is_expected, node, answer) = joined
+                .unwrap_or_else(|error| (false, None, Err(CallError::Sent { reason: error.to_string() })));
             silent.retain(|silent| Some(*silent) != node);
             expected -= usize::from(is_expected);
             match answer {
@@ -252,9 +252,10 @@ impl Cluster {
                     }
                     until = until.min(Instant::now() + BETTER);
                 }
-                Err(NoMetadata::Fatal(error)) => fatal = Some(*error),
-                Err(NoMetadata::Untrusted(reason)) => untrusted.push(reason),
-                Err(NoMetadata::Tried(reason)) => tried.push(reason),
+                Err(CallError::Fatal(error)) => fatal = Some(*error),
+                Err(CallError::Untrusted { reason }) => untrusted.push(reason),
+                // These reasons contain the node's name.
+                Err(CallError::NotSent { reason } | CallError::Sent { reason }) => tried.push(reason),
             }
             if best.is_some() && expected == 0 {
                 break;
@@ -428,11 +429,6 @@ impl Cluster {
         self.dialer.dial(node, &addresses, &self.profile, &self.options).await
     }
 
-    /// Closes all connections. Waits a short time until the nodes have received the close.
-    pub(crate) async fn close(&self) {
-        self.dialer.close().await;
-    }
-
     pub(crate) fn suspect(&self, node: NodeId) {
         let mut view = self.view();
         view.suspects.insert(node, Instant::now() + SUSPECT);
@@ -466,23 +462,12 @@ impl Cluster {
     }
 }
 
-/// Why a node returned no metadata.
-enum NoMetadata {
-    Tried(String),
-    Untrusted(String),
-    Fatal(Box<ClientError>),
-}
-
-fn metadata_of(node: NodeId, answer: Result<AnswerFrame, CallError>) -> Result<MetadataInfo, NoMetadata> {
-    let tried = |reason: String| Err(NoMetadata::Tried(format!("node {node}: {reason}")));
-    match answer {
-        Ok(AnswerFrame { answer: Ok(Answer::Metadata(info)), .. }) => Ok(info),
-        Ok(AnswerFrame { answer: Ok(_), .. }) => tried("it answers with something else".to_owned()),
-        Ok(AnswerFrame { answer: Err(reply), .. }) => tried(reply.to_string()),
-        Err(CallError::Fatal(error)) => Err(NoMetadata::Fatal(error)),
-        Err(CallError::Untrusted { reason }) => Err(NoMetadata::Untrusted(reason)),
-        // These reasons contain the node's name.
-        Err(CallError::NotSent { reason } | CallError::Sent { reason }) => Err(NoMetadata::Tried(reason)),
+fn metadata_of(node: NodeId, frame: AnswerFrame) -> Result<MetadataInfo, CallError> {
+    let failed = |reason: String| Err(CallError::Sent { reason: format!("node {node}: {reason}") });
+    match frame.answer {
+        Ok(Answer::Metadata(info)) => Ok(info),
+        Ok(_) => failed("it answers with something else".to_owned()),
+        Err(reply) => failed(reply.to_string()),
     }
 }
 

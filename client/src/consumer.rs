@@ -82,16 +82,8 @@ pub struct Consumer {
     prefetch: Option<Prefetch>,
     /// Fetched and verified batches that no poll has returned yet.
     buffered: VecDeque<(Offset, AnyBatch)>,
-    /// Information from the answer that contained them.
-    info: Option<FetchInfo>,
-}
-
-/// Information in a fetch answer besides its batches.
-#[derive(Clone, Copy, Debug)]
-struct FetchInfo {
-    high_watermark: Offset,
-    log_start: Offset,
-    node: NodeId,
+    /// The answer that contained them, without records.
+    info: Option<Fetched>,
 }
 
 type Answered = Result<(NodeId, AnswerFrame), ClientError>;
@@ -180,21 +172,20 @@ impl Consumer {
     pub async fn poll(&mut self) -> Result<Fetched, ClientError> {
         loop {
             let before = self.next;
-            let info = match self.info.filter(|_| !self.buffered.is_empty()) {
+            let info = match self.info.clone().filter(|_| !self.buffered.is_empty()) {
                 Some(info) => info,
                 None => self.fetch_batches().await?,
             };
             let records = self.take_records()?;
-            let FetchInfo { high_watermark, log_start, node } = info;
             // Batches without records only move the position. The caller waits for records.
-            if !records.is_empty() || self.next == before || self.next >= high_watermark {
-                return Ok(Fetched { records, high_watermark, log_start, node });
+            if !records.is_empty() || self.next == before || self.next >= info.high_watermark {
+                return Ok(Fetched { records, ..info });
             }
         }
     }
 
     /// Fetches, verifies and buffers the next batches.
-    async fn fetch_batches(&mut self) -> Result<FetchInfo, ClientError> {
+    async fn fetch_batches(&mut self) -> Result<Fetched, ClientError> {
         let was_finished = self.prefetch.as_ref().is_some_and(|prefetch| prefetch.task.is_finished());
         let mut answered = self.await_fetch().await;
         if was_finished && answered.as_ref().map_or(true, |(_, found)| found.payload.is_empty()) {
@@ -217,8 +208,8 @@ impl Consumer {
         if next > self.next && next < high_watermark {
             self.prefetch = Some(self.fetch(next));
         }
-        let info = FetchInfo { high_watermark, log_start, node };
-        (self.buffered, self.info) = (batches, Some(info));
+        let info = Fetched { records: Vec::new(), high_watermark, log_start, node };
+        (self.buffered, self.info) = (batches, Some(info.clone()));
         Ok(info)
     }
 

@@ -381,16 +381,13 @@ impl Producer {
 
     /// Sends the queued records, waits for them, and returns the statistics. Returns at the latest
     /// after the delivery timeout.
-    pub async fn close(self) -> ProducerSummary {
-        let Self { shared, queues, tasks, .. } = self;
-        drop(queues);
-        for task in tasks {
+    pub async fn close(mut self) -> ProducerSummary {
+        self.queues.clear();
+        for task in &mut self.tasks {
             // If a task panicked, the deliveries of its records return an error.
             drop(task.await);
         }
-        let read =
-            |summary: &Mutex<PartitionSummary>| *summary.lock().unwrap_or_else(PoisonError::into_inner);
-        ProducerSummary { partitions: shared.summaries.iter().map(read).collect() }
+        self.summary()
     }
 }
 

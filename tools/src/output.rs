@@ -81,6 +81,12 @@ impl Output {
         line(json.as_deref().unwrap_or(text));
     }
 
+    /// As [`Output::show`]. A warning is the last line of the text, and the field `warning` in JSON.
+    pub(crate) fn show_with_warning(&self, text: &str, json: Value, warning: Option<&str>) {
+        let last = warning.map(|warning| format!("\nwarning: {warning}")).unwrap_or_default();
+        self.show(&format!("{text}{last}"), &with(json, "warning", warning));
+    }
+
     pub(crate) fn fail(&self, error: &CliError) {
         if self.json && !self.answered.get() {
             let outcome = self.changes.then(|| error.outcome().name());

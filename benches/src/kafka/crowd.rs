@@ -30,7 +30,7 @@ use tokio::task::JoinSet;
 
 use super::connection::{self, FETCH_VERSION};
 use super::node::Node;
-use super::single::KafkaSingles;
+use super::produce::{KafkaProducers, SINGLES, Shape};
 use crate::clock::{self, Limit};
 
 const CONNECTIONS: u32 = 1000;
@@ -57,11 +57,12 @@ pub(super) fn measure(node: &Node, value: &Bytes, quick: bool) -> Result<Report>
     node.create(TOPIC, 2)?;
     eprintln!("measuring: a busy client beside {CONNECTIONS} others");
     allow_open_files()?;
-    let mut busy = KafkaSingles::open(node, TOPIC, value, 1)?;
+    let mut busy = KafkaProducers::open(node, TOPIC, 0, value, Shape { producers: 1, ..SINGLES })?;
+    let mut append = || clock::time_of(|| busy.produce(|sent| sent == 0));
     let samples = if quick { SAMPLES_QUICK } else { SAMPLES };
     let mut appends = |into: &mut Vec<Duration>| {
         node.settle()?;
-        (0..samples).try_for_each(|_| busy.append().map(|took| into.push(took)))?;
+        (0..samples).try_for_each(|_| append().map(|took| into.push(took)))?;
         usage::resident_kib(node.pid).context("ask for the memory of the node")
     };
     appends(&mut Vec::new())?;

@@ -1,8 +1,13 @@
-//! Appends by four producers, each with its own connection and partition: batches of 1,000 records
-//! of 1 KiB, five in flight.
+//! Appends of records of 1 KiB, by Kafka clients and by native ones.
+//!
+//! - Batches: four producers, each with its own connection and partition. Each has five batches of 1,000
+//!   records in flight.
+//! - Single records: 64 producers have one record in flight each. They share one connection, as the tasks of
+//!   one program do.
 //!
 //! Every record is encoded and every batch gets its checksum during the measurement.
 
+use std::collections::VecDeque;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,8 +15,9 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
 use tidelog_client::{Client, ClientOptions, NewRecord, Producer, ProducerOptions};
+use tidelog_tools::measure::load;
 use tidelog_tools::measure::payload::Payload;
-use tidelog_wire::batch::{Batch, Codec, ProducerStamp};
+use tidelog_wire::batch::{Codec, ProducerStamp};
 use tidelog_wire::limits::{BATCH_BYTES_DEFAULT, KIB, MIB};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
 
@@ -25,61 +31,106 @@ use crate::slices::{Load, in_parallel, repeat};
 pub(super) const PRODUCERS: u32 = 4;
 /// Records in a batch.
 pub(super) const RECORDS: u32 = 1000;
-/// Batches in flight of one producer. A node remembers as many to recognise retries.
-const IN_FLIGHT: u32 = 5;
 
-/// Builds the next batch of a producer.
-pub(super) fn next_batch(producer: &mut ProducerStamp, records: u32, value: &[u8]) -> Result<Batch> {
-    let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-    for _ in 0..records {
-        ensure!(builder.push(clock::wall(), None, Some(value), &[])? != Pushed::Full, "the batch is full");
-    }
-    let batch = builder.build(Some(*producer)).context("build a batch")?;
-    let after = i64::from(producer.first_sequence) + i64::from(records);
-    producer.first_sequence = i32::try_from(after & i64::from(i32::MAX)).unwrap_or(0);
-    Ok(batch)
+/// How the producers of one connection append.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Shape {
+    pub(super) producers: usize,
+    /// Batches in flight of each producer. A node remembers five to recognise retries.
+    pub(super) in_flight: usize,
+    /// Records in a batch.
+    pub(super) records: u32,
 }
 
-/// A producer that uses Kafka's protocol.
-struct KafkaProducer<'a> {
+const BATCHES: Shape = Shape { producers: 1, in_flight: 5, records: RECORDS };
+pub(super) const SINGLES: Shape = Shape { producers: 64, in_flight: 1, records: 1 };
+
+/// Producers that share one connection with Kafka's protocol.
+pub(super) struct KafkaProducers<'a> {
     connection: Connection,
     topic: &'a str,
     partition: i32,
-    stamp: ProducerStamp,
     value: &'a [u8],
+    shape: Shape,
+    /// They take turns. The first one sends the next batch.
+    stamps: VecDeque<ProducerStamp>,
 }
 
-impl<'a> KafkaProducer<'a> {
-    fn open(node: &Node, topic: &'a str, partition: u32, value: &'a [u8]) -> Result<Self> {
+impl<'a> KafkaProducers<'a> {
+    pub(super) fn open(
+        node: &Node,
+        topic: &'a str,
+        partition: u32,
+        value: &'a [u8],
+        shape: Shape,
+    ) -> Result<Self> {
         let mut connection = Connection::open(node.kafka)?;
-        let stamp = connection.init_producer()?;
-        Ok(Self { connection, topic, partition: partition.try_into()?, stamp, value })
+        let stamps = (0..shape.producers).map(|_| connection.init_producer()).collect::<Result<_>>()?;
+        Ok(Self { connection, topic, partition: partition.try_into()?, value, shape, stamps })
     }
 
-    /// Keeps batches in flight while `more` says so. Returns the number of durable records.
-    fn produce(&mut self, more: impl Fn(u64) -> bool) -> Result<u64> {
-        let (mut in_flight, mut sent, mut durable) = (0, 0, 0);
+    /// Keeps batches in flight while `more` accepts the number of sent records. Returns that number once all
+    /// are durable.
+    pub(super) fn produce(&mut self, more: impl Fn(u64) -> bool) -> Result<u64> {
+        let (mut in_flight, mut sent) = (0, 0);
         loop {
-            while in_flight < IN_FLIGHT && more(sent) {
-                let batch = next_batch(&mut self.stamp, RECORDS, self.value)?;
-                self.connection.put_batch(self.topic, self.partition, batch)?;
-                self.connection.flush()?;
+            while in_flight < self.shape.producers * self.shape.in_flight && more(sent) {
+                self.put_batch()?;
                 in_flight += 1;
-                sent += u64::from(RECORDS);
+                sent += u64::from(self.shape.records);
             }
             if in_flight == 0 {
-                return Ok(durable);
+                return Ok(sent);
+            }
+            // Everything that can be sent is sent before the client waits.
+            if !self.connection.has_more() {
+                self.connection.flush()?;
             }
             self.connection.acknowledged()?;
             in_flight -= 1;
-            durable += u64::from(RECORDS);
         }
     }
+
+    /// Builds the batch of the next producer, and passes it to the connection.
+    fn put_batch(&mut self) -> Result<()> {
+        let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+        for _ in 0..self.shape.records {
+            let pushed = builder.push(clock::wall(), None, Some(self.value), &[])?;
+            ensure!(pushed != Pushed::Full, "the batch is full");
+        }
+        let stamp = self.stamps.pop_front().context("there is no producer")?;
+        let first_sequence = stamp.first_sequence.wrapping_add_unsigned(self.shape.records) & i32::MAX;
+        self.stamps.push_back(ProducerStamp { first_sequence, ..stamp });
+        let batch = builder.build(Some(stamp)).context("build a batch")?;
+        self.connection.put_batch(self.topic, self.partition, batch)
+    }
+}
+
+/// Single records from producers that use Kafka's protocol.
+pub(super) fn kafka_singles<'a>(node: &Node, topic: &'a str, value: &'a [u8]) -> Result<Load<'a>> {
+    let mut producers = KafkaProducers::open(node, topic, 0, value, SINGLES)?;
+    Ok(Box::new(move |length| {
+        let limit = Limit::of(length);
+        producers.produce(|_| !limit.is_over())
+    }))
+}
+
+/// Single records from producers of one native client.
+pub(super) fn native_singles<'a>(node: &'a Node, channel: &str, value: &Bytes) -> Result<Load<'a>> {
+    let (runtime, clients, channels) = (&node.host.runtime, [node.client.clone()], [channel.to_owned()]);
+    let mut load = runtime
+        .block_on(load::Load::open(&clients, &channels, SINGLES.producers, value))
+        .context("make a producer")?;
+    Ok(Box::new(move |length| {
+        runtime.block_on(load.stretch(length)).context("append with the native client")?;
+        Ok(load.take().samples.len().try_into()?)
+    }))
 }
 
 /// Producers that use Kafka's protocol, each on a thread of its own.
 pub(super) fn kafka<'a>(node: &Node, topic: &'a str, value: &'a [u8]) -> Result<Load<'a>> {
-    let producers = (0..PRODUCERS).map(|partition| KafkaProducer::open(node, topic, partition, value));
+    let producers =
+        (0..PRODUCERS).map(|partition| KafkaProducers::open(node, topic, partition, value, BATCHES));
     let mut producers = producers.collect::<Result<Vec<_>>>()?;
     Ok(Box::new(move |length| {
         let limit = Limit::of(length);
@@ -89,7 +140,7 @@ pub(super) fn kafka<'a>(node: &Node, topic: &'a str, value: &'a [u8]) -> Result<
 
 /// Fills partition 0 of `topic` with about `records` records.
 pub(super) fn fill(node: &Node, topic: &str, value: &[u8], records: u64) -> Result<()> {
-    KafkaProducer::open(node, topic, 0, value)?.produce(|sent| sent < records).map(drop)
+    KafkaProducers::open(node, topic, 0, value, BATCHES)?.produce(|sent| sent < records).map(drop)
 }
 
 /// Native producers, each with a client and a task of its own.

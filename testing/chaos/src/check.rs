@@ -62,15 +62,6 @@ struct Reading<'a, 'b> {
 }
 
 impl Checked {
-    /// Adds the results of another phase.
-    pub(crate) fn add(&mut self, other: Self) {
-        self.logs += other.logs;
-        self.replicas += other.replicas;
-        self.records += other.records;
-        self.files += other.files;
-        self.violations.extend(other.violations);
-    }
-
     /// Reads all records of all replicas. Returns the existing logs, for [`Checked::files`].
     ///
     /// # Errors

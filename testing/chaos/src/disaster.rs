@@ -31,9 +31,8 @@ use tidelog_tools::files::remove_folder;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::Instant;
 
-use crate::error::Result;
+use crate::error::{ChaosError, Result};
 use crate::run::Place;
-use site::Programs;
 use world::{History, World};
 
 /// Ports of one job: enough for three attempts to place three nodes.
@@ -130,18 +129,18 @@ impl Summary {
 /// # Errors
 /// This machine cannot run the test. Violations are no errors, but part of the summary.
 pub(crate) async fn run(options: &Options, place: &Place) -> Result<Summary> {
-    let programs = Programs::find(options.programs.as_deref(), &place.server)?;
+    let path = options.programs.as_ref().map_or_else(|| place.server.clone(), |dir| dir.join("tidelogd"));
+    let server = std::path::absolute(&path).map_err(|source| ChaosError::Start { path, source })?;
     let (began, mut summary) = (Instant::now(), Summary::default());
     let (mut seeds, mut idle): (_, Vec<u16>) = (options.seeds.clone(), (0..options.jobs).collect());
     let (tasks, mut running) = (LocalSet::new(), JoinSet::new());
     loop {
         while let Some((job, seed)) = idle.pop().and_then(|job| Some((job, seeds.next()?))) {
             let first = options.first_port + job * PORTS_PER_JOB;
-            let place = Place { seed, dir: place.dir.join(format!("seed-{seed}")), ..place.clone() };
-            let programs = programs.clone();
+            let place = Place { seed, dir: place.dir.join(format!("seed-{seed}")), server: server.clone() };
             let task = async move {
                 let mut history = History::new();
-                let run = World::run(&place, programs, first..first + PORTS_PER_JOB, &mut history);
+                let run = World::run(&place, first..first + PORTS_PER_JOB, &mut history);
                 let outcome = Box::pin(run).await;
                 (job, place, history, outcome)
             };

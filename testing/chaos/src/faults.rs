@@ -91,8 +91,6 @@ impl Fault {
         [Self::PowerCut, Self::SlowDisk, Self::PowerCut, Self::FullDisk, Self::PowerCut];
 }
 
-const CUT: Rule = Rule { cut: true, loss_percent: 0, delay: Duration::ZERO };
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Directions {
     Both,
@@ -156,11 +154,11 @@ impl TestCluster {
                     self.cluster.start_all(&[node], StartMode::Resume).await?;
                 }
             }
-            Fault::Isolate => self.bad_network(node, &others, CUT, Directions::Both).await,
-            Fault::Mute => self.bad_network(node, &others, CUT, Directions::From).await,
+            Fault::Isolate => self.bad_network(node, &others, Rule::CUT, Directions::Both).await,
+            Fault::Mute => self.bad_network(node, &others, Rule::CUT, Directions::From).await,
             Fault::OneWay => {
                 let other = self.rng.choice(&others).copied();
-                self.bad_network(node, other.as_slice(), CUT, Directions::From).await;
+                self.bad_network(node, other.as_slice(), Rule::CUT, Directions::From).await;
             }
             Fault::Delay => {
                 let delay = Duration::from_millis(self.rng.u64(LATE_MS));

@@ -74,16 +74,6 @@ impl Pauses {
     }
 }
 
-/// How a writer chooses partitions.
-#[derive(Clone, Copy, Debug)]
-enum Route {
-    /// The client chooses, by key if there is one.
-    Left,
-    Named {
-        partitions: u32,
-    },
-}
-
 impl Load {
     /// Creates the steady channels and starts the writers.
     ///
@@ -104,9 +94,9 @@ impl Load {
         });
         let mut tasks = JoinSet::new();
         for (name, partitions) in STEADY {
-            for route in [Route::Left, Route::Named { partitions }] {
+            for partitions in [None, Some(partitions)] {
                 let (shared, rng) = (Arc::clone(&shared), rng.fork());
-                tasks.spawn(async move { shared.write_on(name, route, rng).await });
+                tasks.spawn(async move { shared.write_on(name, partitions, rng).await });
             }
         }
         let (recreating, rng) = (Arc::clone(&shared), rng.fork());
@@ -166,10 +156,10 @@ impl Shared {
     }
 
     /// Writes to a steady channel. Starts a new producer after each failure.
-    async fn write_on(self: Arc<Self>, channel: &'static str, route: Route, mut rng: Rng) {
+    async fn write_on(self: Arc<Self>, channel: &'static str, partitions: Option<u32>, mut rng: Rng) {
         while !self.is_stopping() {
             match self.client.producer(channel, options()).await {
-                Ok(producer) => self.write(producer, route, rng.fork(), &AtomicBool::new(false)).await,
+                Ok(producer) => self.write(producer, partitions, rng.fork(), &AtomicBool::new(false)).await,
                 Err(_) => self.pause(PAUSE).await,
             }
         }
@@ -186,8 +176,7 @@ impl Shared {
             *self.recreated.lock().unwrap_or_else(PoisonError::into_inner) += 1;
             let generation = producer.generation();
             let over = AtomicBool::new(false);
-            let route = Route::Named { partitions: RECREATED_PARTITIONS };
-            let writing = self.write(producer, route, rng.fork(), &over);
+            let writing = self.write(producer, Some(RECREATED_PARTITIONS), rng.fork(), &over);
             let exists_for = Duration::from_millis(rng.u64(GENERATION_MS));
             let living = async {
                 self.pause(exists_for).await;
@@ -219,8 +208,9 @@ impl Shared {
         }
     }
 
-    /// Writes bursts until the load stops, `over` is set, or a record fails.
-    async fn write(&self, producer: Producer, route: Route, mut rng: Rng, over: &AtomicBool) {
+    /// Writes bursts until the load stops, `over` is set, or a record fails. Each record goes to a
+    /// random one of the `partitions`. Without that number the client chooses, by key if there is one.
+    async fn write(&self, producer: Producer, partitions: Option<u32>, mut rng: Rng, over: &AtomicBool) {
         let generation = producer.generation();
         let writer = self.ledger().add_writer(generation);
         let (under_way, outcomes) = mpsc::channel(UNDER_WAY_MAX);
@@ -233,10 +223,7 @@ impl Shared {
                 pace.tick().await;
                 for _ in 0..self.burst {
                     let written = self.ledger().send(writer);
-                    let partition = match route {
-                        Route::Left => None,
-                        Route::Named { partitions } => Some(rng.u32(..partitions)),
-                    };
+                    let partition = partitions.map(|partitions| rng.u32(..partitions));
                     let record = NewRecord { partition, ..self.ledger().record(written, generation) };
                     let Ok(delivery) = producer.send(record).await else {
                         self.ledger().refused(written);

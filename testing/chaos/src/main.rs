@@ -39,14 +39,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use clap::{Args, Parser, Subcommand, ValueEnum};
+use clap::{Parser, Subcommand};
 use indicatif::ProgressBar;
 use serde::Serialize;
 use tidelog_tools::files::remove_folder;
 use tidelog_tools::signals::interrupted;
 
 use error::ChaosError;
-use faults::Fault;
 use returns::{after_kill, catch_up};
 use run::{Place, Plan};
 
@@ -64,7 +63,7 @@ struct Arguments {
     #[command(subcommand)]
     task: Option<Task>,
     #[command(flatten)]
-    faults: Faults,
+    plan: Plan,
     /// Parent folder for the files of the run. The run deletes its files if it passes.
     #[arg(long, global = true, default_value = ".")]
     dir: PathBuf,
@@ -74,29 +73,6 @@ struct Arguments {
     /// Print the report as JSON.
     #[arg(long, global = true)]
     json: bool,
-}
-
-#[derive(Debug, Args)]
-struct Faults {
-    /// Duration of the faults in minutes. From 10 minutes on, the run fails if a kind of fault
-    /// never occurred.
-    #[arg(long, default_value_t = 10.0, value_parser = minutes)]
-    minutes: f64,
-    /// Seed of an earlier run, to repeat its faults. Random by default.
-    #[arg(long)]
-    seed: Option<u64>,
-    /// Records that each of the five writers sends every 20 ms.
-    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=1000))]
-    burst: u64,
-    /// Make the disks skip all syncs and report success. The run must then find violations.
-    #[arg(long)]
-    skip_syncs: bool,
-    /// Kinds of faults to omit.
-    #[arg(long, value_delimiter = ',', value_name = "FAULT,...")]
-    without: Vec<Fault>,
-    /// Inject only these kinds of faults, for example `replace_in_turn`.
-    #[arg(long, value_delimiter = ',', value_name = "FAULT,...", conflicts_with = "without")]
-    only: Vec<Fault>,
 }
 
 #[derive(Debug, Subcommand)]
@@ -124,11 +100,6 @@ enum Task {
     },
 }
 
-fn minutes(text: &str) -> Result<f64, String> {
-    let minutes: f64 = text.parse().map_err(|_| format!("`{text}` is not a number"))?;
-    if (0.05..=1440.0).contains(&minutes) { Ok(minutes) } else { Err("0.05 to 1440 minutes".to_owned()) }
-}
-
 fn main() -> ExitCode {
     match begin(&Arguments::parse()) {
         Ok((text, is_good)) => {
@@ -144,7 +115,7 @@ fn main() -> ExitCode {
 
 /// Runs the test or a measurement. Returns its report, and whether it passed.
 fn begin(arguments: &Arguments) -> Result<(String, bool), Box<dyn std::error::Error>> {
-    let seed = arguments.faults.seed.unwrap_or_else(|| fastrand::u32(..).into());
+    let seed = arguments.plan.seed.unwrap_or_else(|| fastrand::u32(..).into());
     let beside = std::env::current_exe()?.with_file_name("tidelogd");
     let server = std::path::absolute(arguments.tidelogd.as_ref().unwrap_or(&beside))?;
     let (name, is_disaster) = match &arguments.task {
@@ -162,7 +133,7 @@ fn begin(arguments: &Arguments) -> Result<(String, bool), Box<dyn std::error::Er
     progress.enable_steady_tick(Duration::from_millis(200));
     let outcome: Result<_, Box<dyn std::error::Error>> = runtime.block_on(async {
         tokio::select! {
-            outcome = Box::pin(execute(arguments, place.clone(), &progress)) => outcome.map_err(Into::into),
+            outcome = Box::pin(execute(arguments, &place, &progress)) => outcome.map_err(Into::into),
             ended = interrupted() => Err(ended.map_or_else(Into::into, |()| INTERRUPTED.into())),
         }
     });
@@ -176,25 +147,25 @@ fn begin(arguments: &Arguments) -> Result<(String, bool), Box<dyn std::error::Er
 
 async fn execute(
     arguments: &Arguments,
-    place: Place,
+    place: &Place,
     progress: &ProgressBar,
 ) -> Result<(String, bool), ChaosError> {
     let json = arguments.json;
     match &arguments.task {
         None => {
-            let report = run::run(&plan(&arguments.faults, place, json), progress).await?;
+            let report = run::run(&arguments.plan, place, progress, json).await?;
             Ok((shown(&report, json, report.text()), report.is_good()))
         }
         Some(Task::Disaster(options)) => {
-            let summary = disaster::run(options, &place).await?;
+            let summary = disaster::run(options, place).await?;
             Ok((shown(&summary, json, summary.text()), summary.is_good()))
         }
         Some(Task::CatchUp { mib, channels }) => {
-            let (report, is_good) = catch_up::run(&place, mib << 20, *channels, progress).await?;
+            let (report, is_good) = catch_up::run(place, mib << 20, *channels, progress).await?;
             Ok((shown(&report, json, report.to_string()), is_good))
         }
         Some(Task::AfterKill { mib, rounds }) => {
-            let (report, is_good) = after_kill::run(&place, mib << 20, *rounds, progress).await?;
+            let (report, is_good) = after_kill::run(place, mib << 20, *rounds, progress).await?;
             Ok((shown(&report, json, report.to_string()), is_good))
         }
     }
@@ -202,13 +173,4 @@ async fn execute(
 
 fn shown(report: &impl Serialize, json: bool, text: String) -> String {
     if json { serde_json::to_string(report).unwrap_or_default() } else { text }
-}
-
-fn plan(faults: &Faults, place: Place, silent: bool) -> Plan {
-    let Faults { minutes, burst, skip_syncs, ref without, ref only, .. } = *faults;
-    let mut without = without.clone();
-    if !only.is_empty() {
-        without.extend(Fault::value_variants().iter().filter(|fault| !only.contains(fault)));
-    }
-    Plan { place, time: Duration::from_secs_f64(minutes * 60.0), burst, skip_syncs, without, silent }
 }

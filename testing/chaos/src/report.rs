@@ -32,7 +32,7 @@ pub(crate) struct Records {
     pub(crate) unknown: u64,
 }
 
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Report {
     /// Seed of the run. It repeats the same faults.
     pub(crate) seed: u64,
@@ -58,19 +58,7 @@ pub(crate) struct Report {
 impl Report {
     /// The report of a run that has not started.
     pub(crate) fn new(seed: u64, kinds: &[Fault]) -> Self {
-        Self {
-            seed,
-            seconds: 0,
-            faults: BTreeMap::new(),
-            not_done: kinds.iter().copied().collect(),
-            all_demanded: false,
-            records: Records::default(),
-            recreated: 0,
-            disks_that_lost: 0,
-            datagrams: (0, 0),
-            checked: Checked::default(),
-            kept: None,
-        }
+        Self { seed, not_done: kinds.iter().copied().collect(), ..Self::default() }
     }
 
     /// Adds a fault to the statistics.

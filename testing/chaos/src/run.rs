@@ -14,12 +14,12 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use clap::Args;
 use fastrand::Rng;
 use indicatif::ProgressBar;
 use tidelog_tools::files::remove_folder;
 use tokio::time::Instant;
 
-use crate::check::Checked;
 use crate::cluster::{Cluster, Setup, StartMode, new_authority};
 use crate::disk::Disk;
 use crate::error::{ChaosError, Result};
@@ -48,19 +48,39 @@ pub(crate) struct Place {
     pub(crate) dir: PathBuf,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Debug, Args)]
 pub(crate) struct Plan {
-    pub(crate) place: Place,
-    /// Duration of the faults in both phases together.
-    pub(crate) time: Duration,
-    /// Records that each writer sends every 20 ms.
-    pub(crate) burst: u64,
-    /// Make the disks skip all syncs once the cluster is ready. The run must then fail.
-    pub(crate) skip_syncs: bool,
+    /// Duration of the faults in minutes. From 10 minutes on, the run fails if a kind of fault
+    /// never occurred.
+    #[arg(long, default_value_t = 10.0, value_parser = minutes)]
+    minutes: f64,
+    /// Seed of an earlier run, to repeat its faults. Random by default.
+    #[arg(long)]
+    pub(crate) seed: Option<u64>,
+    /// Records that each of the five writers sends every 20 ms.
+    #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    burst: u64,
+    /// Make the disks skip all syncs and report success. The run must then find violations.
+    #[arg(long)]
+    skip_syncs: bool,
     /// Kinds of faults to omit.
-    pub(crate) without: Vec<Fault>,
-    /// Do not print single faults.
-    pub(crate) silent: bool,
+    #[arg(long, value_delimiter = ',', value_name = "FAULT,...")]
+    without: Vec<Fault>,
+    /// Inject only these kinds of faults, for example `replace_in_turn`.
+    #[arg(long, value_delimiter = ',', value_name = "FAULT,...", conflicts_with = "without")]
+    only: Vec<Fault>,
+}
+
+fn minutes(text: &str) -> Result<f64, String> {
+    let minutes: f64 = text.parse().map_err(|_| format!("`{text}` is not a number"))?;
+    if (0.05..=1440.0).contains(&minutes) { Ok(minutes) } else { Err("0.05 to 1440 minutes".to_owned()) }
+}
+
+impl Plan {
+    /// Duration of the faults in both phases together.
+    fn time(&self) -> Duration {
+        Duration::from_secs_f64(self.minutes * 60.0)
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -87,9 +107,9 @@ impl Phase {
     /// about as long.
     fn share(self, plan: &Plan) -> Duration {
         match self {
-            _ if Self::of(plan).len() == 1 => plan.time,
-            Self::Processes => plan.time * 2 / 3,
-            Self::Disks => plan.time / 3,
+            _ if Self::of(plan).len() == 1 => plan.time(),
+            Self::Processes => plan.time() * 2 / 3,
+            Self::Disks => plan.time() / 3,
         }
     }
 
@@ -106,159 +126,157 @@ impl Phase {
             Self::Processes => &Fault::ON_PROCESSES,
             Self::Disks => &Fault::ON_DISKS,
         };
-        kinds.iter().copied().filter(|fault| !plan.without.contains(fault)).collect()
+        let is_wanted = |fault: &Fault| plan.only.is_empty() || plan.only.contains(fault);
+        kinds.iter().copied().filter(|fault| is_wanted(fault) && !plan.without.contains(fault)).collect()
     }
 }
 
-/// Executes `plan`. The report contains all violations of the cluster.
+/// A run in progress.
+struct Run<'a> {
+    plan: &'a Plan,
+    place: &'a Place,
+    progress: &'a ProgressBar,
+    is_silent: bool,
+    report: Report,
+}
+
+/// Executes `plan`. The report contains all violations of the cluster. A silent run does not print single
+/// faults.
 ///
 /// # Errors
 /// [`ChaosError`] if this machine cannot run the test.
-pub(crate) async fn run(plan: &Plan, progress: &ProgressBar) -> Result<Report> {
+pub(crate) async fn run(
+    plan: &Plan,
+    place: &Place,
+    progress: &ProgressBar,
+    is_silent: bool,
+) -> Result<Report> {
     let began = Instant::now();
     let phases = Phase::of(plan);
     if phases.contains(&Phase::Disks) {
-        probe(plan)?;
+        probe(place)?;
     }
     let kinds: Vec<Fault> = phases.iter().flat_map(|phase| phase.kinds(plan)).collect();
-    let mut report = Report::new(plan.place.seed, &kinds);
-    report.all_demanded = plan.time >= ALL_DEMANDED;
-    let mut rng = Rng::with_seed(plan.place.seed);
+    let report = Report { all_demanded: plan.time() >= ALL_DEMANDED, ..Report::new(place.seed, &kinds) };
+    let mut run = Run { plan, place, progress, is_silent, report };
+    let mut rng = Rng::with_seed(place.seed);
     for phase in phases {
-        let outcome = phase_of(plan, phase, rng.fork(), &mut report, progress).await;
-        match outcome {
-            Err(error) if error.is_finding() => report.checked.violations.push(error.to_string()),
+        match run.phase(phase, rng.fork()).await {
+            Err(error) if error.is_finding() => run.report.checked.violations.push(error.to_string()),
             outcome => outcome?,
         }
-        if !report.checked.violations.is_empty() {
-            report.kept = Some(plan.place.dir.clone());
+        if !run.report.checked.violations.is_empty() {
+            run.report.kept = Some(place.dir.clone());
             break;
         }
     }
-    report.seconds = began.elapsed().as_secs();
-    Ok(report)
+    run.report.seconds = began.elapsed().as_secs();
+    Ok(run.report)
 }
 
 /// Checks that disks can be mounted, before the first phase starts.
-fn probe(plan: &Plan) -> Result<()> {
-    let mounted = Disk::mount(&plan.place.dir.join("probe"), plan.place.seed).map(drop);
+fn probe(place: &Place) -> Result<()> {
+    let mounted = Disk::mount(&place.dir.join("probe"), place.seed).map(drop);
     if mounted.is_err() {
-        remove_folder(&plan.place.dir)?;
+        remove_folder(&place.dir)?;
     }
     Ok(mounted?)
 }
 
-async fn phase_of(
-    plan: &Plan,
-    phase: Phase,
-    mut rng: Rng,
-    report: &mut Report,
-    progress: &ProgressBar,
-) -> Result<()> {
-    progress.set_message(format!("{}: starting {NODES} nodes", phase.folder()));
-    let mut test_cluster = set(plan, phase, &mut rng).await?;
-    let outcome = play(&mut test_cluster, plan, phase, rng, report, progress).await;
-    // Check the acknowledged records even if the phase failed.
-    let kept = finish(&mut test_cluster, phase, report, progress).await;
-    if !report.checked.violations.is_empty() || outcome.is_err() || kept.is_err() {
-        for (node, disk) in &test_cluster.disks {
-            // Report the earlier error in any case.
-            if let Err(error) = disk.copy_out() {
-                progress.suspend(|| eprintln!("cannot copy the disk of node {node}: {error}"));
+impl Run<'_> {
+    async fn phase(&mut self, phase: Phase, mut rng: Rng) -> Result<()> {
+        self.progress.set_message(format!("{}: starting {NODES} nodes", phase.folder()));
+        let mut test_cluster = self.set(phase, &mut rng).await?;
+        let outcome = self.play(&mut test_cluster, phase, rng).await;
+        // Check the acknowledged records even if the phase failed.
+        let kept = self.finish(&mut test_cluster, phase).await;
+        if !self.report.checked.violations.is_empty() || outcome.is_err() || kept.is_err() {
+            for (node, disk) in &test_cluster.disks {
+                // Report the earlier error in any case.
+                if let Err(error) = disk.copy_out() {
+                    self.progress.suspend(|| eprintln!("cannot copy the disk of node {node}: {error}"));
+                }
             }
         }
+        outcome.and(kept)
     }
-    outcome.and(kept)
-}
 
-/// Starts a new cluster and its load.
-async fn set(plan: &Plan, phase: Phase, rng: &mut Rng) -> Result<TestCluster> {
-    let dir: &Path = &plan.place.dir.join(phase.folder());
-    let setup = Setup { spare: phase.spare(), is_proxied: true, ..Setup::new(NODES, &SETTINGS) };
-    let cluster = Cluster::create(dir, &plan.place.server, &new_authority(rng)?, setup)?;
-    let nodes: Vec<u64> = (0..NODES).collect();
-    let mut disks = BTreeMap::new();
-    if phase == Phase::Disks {
-        for node in &nodes {
-            disks.insert(*node, Disk::mount(&cluster.layout.data_dir(*node), rng.u64(..))?);
+    /// Starts a new cluster and its load.
+    async fn set(&self, phase: Phase, rng: &mut Rng) -> Result<TestCluster> {
+        let dir: &Path = &self.place.dir.join(phase.folder());
+        let setup = Setup { spare: phase.spare(), is_proxied: true, ..Setup::new(NODES, &SETTINGS) };
+        let cluster = Cluster::create(dir, &self.place.server, &new_authority(rng)?, setup)?;
+        let nodes: Vec<u64> = (0..NODES).collect();
+        let mut disks = BTreeMap::new();
+        if phase == Phase::Disks {
+            for node in &nodes {
+                disks.insert(*node, Disk::mount(&cluster.layout.data_dir(*node), rng.u64(..))?);
+            }
         }
-    }
-    let addresses = cluster.setup.nodes().map(|node| Ok((node, cluster.peer_addresses(node)?)));
-    let proxy =
-        Proxy::start(addresses.collect::<Result<_>>()?, rng.fork()).await.map_err(ChaosError::Proxy)?;
-    // After a failure, the nodes must end before their disks.
-    let mut cluster = cluster;
-    cluster.start_all(&nodes, StartMode::Bootstrap).await?;
-    let client = cluster.client()?;
-    let load = Load::start(cluster.client()?, plan.burst, rng.fork()).await?;
-    if plan.skip_syncs {
-        disks.values().for_each(Disk::skip_syncs);
-    }
-    Ok(TestCluster { cluster, nodes, proxy, disks, disks_that_lost: 0, client, load, rng: rng.fork() })
-}
-
-async fn play(
-    test_cluster: &mut TestCluster,
-    plan: &Plan,
-    phase: Phase,
-    mut rng: Rng,
-    report: &mut Report,
-    progress: &ProgressBar,
-) -> Result<()> {
-    let mut faults = FaultSequence::new(&phase.kinds(plan), rng.fork());
-    test_cluster.progress().await?;
-    let until = Instant::now() + phase.share(plan);
-    while Instant::now() < until {
-        tokio::time::sleep(Duration::from_millis(rng.u64(CALM_MS))).await;
-        let Some(fault) = faults.draw() else { break };
-        let acknowledged = test_cluster.load.ledger().counts().0;
-        progress.set_message(format!("{}: {fault:?}, {acknowledged} acknowledged", phase.folder()));
-        let began = Instant::now();
-        test_cluster.load.forget_pauses();
-        test_cluster.inject(fault).await?;
-        let (took, pause) = (began.elapsed(), test_cluster.load.longest_pause());
-        report.done(fault, took, pause);
-        if !plan.silent {
-            let (took, pause) = (took.as_millis(), pause.as_millis());
-            progress.suspend(|| {
-                eprintln!("{fault:?}: recovered after {took} ms, longest pause of a log {pause} ms");
-            });
+        let addresses = cluster.setup.nodes().map(|node| Ok((node, cluster.peer_addresses(node)?)));
+        let proxy =
+            Proxy::start(addresses.collect::<Result<_>>()?, rng.fork()).await.map_err(ChaosError::Proxy)?;
+        // After a failure, the nodes must end before their disks.
+        let mut cluster = cluster;
+        cluster.start_all(&nodes, StartMode::Bootstrap).await?;
+        let client = cluster.client()?;
+        let load = Load::start(cluster.client()?, self.plan.burst, rng.fork()).await?;
+        if self.plan.skip_syncs {
+            disks.values().for_each(Disk::skip_syncs);
         }
+        Ok(TestCluster { cluster, nodes, proxy, disks, disks_that_lost: 0, client, load, rng: rng.fork() })
     }
-    Ok(())
-}
 
-/// Stops the load and checks the cluster.
-async fn finish(
-    test_cluster: &mut TestCluster,
-    phase: Phase,
-    report: &mut Report,
-    progress: &ProgressBar,
-) -> Result<()> {
-    progress.set_message(format!("{}: checking all records", phase.folder()));
-    test_cluster.load.stop().await;
-    let mut checked = Checked::default();
-    let outcome = check(test_cluster, &mut checked).await;
-    checked.violations.extend(test_cluster.cluster.ended().iter().cloned());
-    let ledger = test_cluster.load.ledger();
-    let (acknowledged, refused, unknown) = ledger.counts();
-    report.records.acknowledged += acknowledged;
-    report.records.refused += refused;
-    report.records.unknown += unknown;
-    report.disks_that_lost += test_cluster.disks_that_lost;
-    report.recreated += test_cluster.load.recreated().saturating_sub(1);
-    let (sent_on, lost) = test_cluster.proxy.counts();
-    report.datagrams = (report.datagrams.0 + sent_on, report.datagrams.1 + lost);
-    report.checked.add(checked);
-    outcome
-}
+    async fn play(&mut self, test_cluster: &mut TestCluster, phase: Phase, mut rng: Rng) -> Result<()> {
+        let mut faults = FaultSequence::new(&phase.kinds(self.plan), rng.fork());
+        test_cluster.progress().await?;
+        let until = Instant::now() + phase.share(self.plan);
+        while Instant::now() < until {
+            tokio::time::sleep(Duration::from_millis(rng.u64(CALM_MS))).await;
+            let Some(fault) = faults.draw() else { break };
+            let acknowledged = test_cluster.load.ledger().counts().0;
+            self.progress.set_message(format!("{}: {fault:?}, {acknowledged} acknowledged", phase.folder()));
+            let began = Instant::now();
+            test_cluster.load.forget_pauses();
+            test_cluster.inject(fault).await?;
+            let (took, pause) = (began.elapsed(), test_cluster.load.longest_pause());
+            self.report.done(fault, took, pause);
+            if !self.is_silent {
+                let (took, pause) = (took.as_millis(), pause.as_millis());
+                self.progress.suspend(|| {
+                    eprintln!("{fault:?}: recovered after {took} ms, longest pause of a log {pause} ms");
+                });
+            }
+        }
+        Ok(())
+    }
 
-async fn check(test_cluster: &mut TestCluster, checked: &mut Checked) -> Result<()> {
-    let ledger = test_cluster.load.ledger().clone();
-    let kept = checked.read_back(&test_cluster.client, &ledger).await;
-    // Stop the nodes in any case, because the report includes unclean shutdowns.
-    test_cluster.cluster.stop_all().await?;
-    checked.files(&kept?, |node| test_cluster.cluster.layout.data_dir(node))
+    /// Stops the load and checks the cluster.
+    async fn finish(&mut self, test_cluster: &mut TestCluster, phase: Phase) -> Result<()> {
+        self.progress.set_message(format!("{}: checking all records", phase.folder()));
+        test_cluster.load.stop().await;
+        let outcome = self.check(test_cluster).await;
+        let report = &mut self.report;
+        report.checked.violations.extend(test_cluster.cluster.ended().iter().cloned());
+        let ledger = test_cluster.load.ledger();
+        let (acknowledged, refused, unknown) = ledger.counts();
+        report.records.acknowledged += acknowledged;
+        report.records.refused += refused;
+        report.records.unknown += unknown;
+        report.disks_that_lost += test_cluster.disks_that_lost;
+        report.recreated += test_cluster.load.recreated().saturating_sub(1);
+        let (sent_on, lost) = test_cluster.proxy.counts();
+        report.datagrams = (report.datagrams.0 + sent_on, report.datagrams.1 + lost);
+        outcome
+    }
+
+    async fn check(&mut self, test_cluster: &mut TestCluster) -> Result<()> {
+        let ledger = test_cluster.load.ledger().clone();
+        let kept = self.report.checked.read_back(&test_cluster.client, &ledger).await;
+        // Stop the nodes in any case, because the report includes unclean shutdowns.
+        test_cluster.cluster.stop_all().await?;
+        self.report.checked.files(&kept?, |node| test_cluster.cluster.layout.data_dir(node))
+    }
 }
 
 #[cfg(test)]
@@ -271,12 +289,12 @@ mod tests {
     fn a_phase_without_faults_is_omitted() {
         let time = Duration::from_secs(600);
         let plan = |without: &[Fault]| Plan {
-            place: Place { seed: 1, server: PathBuf::new(), dir: PathBuf::new() },
-            time,
+            minutes: 10.0,
+            seed: None,
             burst: 1,
             skip_syncs: false,
             without: without.to_vec(),
-            silent: true,
+            only: Vec::new(),
         };
         assert_eq!(Phase::of(&plan(&[Fault::Wipe])), [Phase::Processes, Phase::Disks]);
         let alone = plan(&Fault::ON_DISKS);

@@ -8,7 +8,7 @@ use tidelog_client::Client;
 use tidelog_wire::access::{Acl, Operation, Operations, Principal, Resource};
 
 use crate::error::{CliError, Result};
-use crate::output::{Output, row, table, with};
+use crate::output::{Output, row, table};
 
 /// The commands for permissions.
 #[derive(Debug, Subcommand)]
@@ -59,13 +59,8 @@ fn json(acl: &Acl) -> Value {
 
 /// Prints what the client may do with the resource after a change. The warning says why the rule has no
 /// effect yet.
-fn show(acl: &Acl, warning: Option<String>, output: &Output) {
-    let (mut text, mut json) = (cells(acl).join(" "), json(acl));
-    if let Some(warning) = warning {
-        text.push_str(&format!("\nwarning: {warning}"));
-        json = with(json, "warning", warning);
-    }
-    output.show(&text, &json);
+fn show(acl: &Acl, warning: Option<&str>, output: &Output) {
+    output.show_with_warning(&cells(acl).join(" "), json(acl), warning);
 }
 
 pub(crate) async fn run(command: Permission, client: &Client, output: &Output) -> Result<()> {
@@ -74,7 +69,7 @@ pub(crate) async fn run(command: Permission, client: &Client, output: &Output) -
             let acl = rule.acl();
             client.allow(acl.clone()).await?;
             let warning = missing_user(client, &acl.principal).await?;
-            show(&present(client, acl).await?, warning, output);
+            show(&present(client, acl).await?, warning.as_deref(), output);
         }
         Permission::List => {
             let acls = client.acls().await?;

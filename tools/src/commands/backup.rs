@@ -17,17 +17,16 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
-use serde::Serialize;
 use serde_json::json;
 use tidelog_archive::{ArchiveId, BackupName};
 use tidelog_client::{BackupProgress, BackupStep, Client, ClientError};
-use tidelog_wire::ids::{GroupId, LogId, Offset, Partition};
+use tidelog_wire::ids::{GroupId, LogId, Partition};
 use tokio::time::{Duration, Instant};
 
 use crate::concurrently::each;
 use crate::error::{CliError, Result};
 use crate::online::{self, Patience};
-use crate::output::{Answer, Output, row, table};
+use crate::output::{Output, row, table};
 use crate::values::channel_name;
 use crate::{progress, times};
 pub(super) use place::Place;
@@ -83,38 +82,9 @@ impl Backup {
     }
 }
 
-#[derive(Debug, Serialize)]
-struct Taken {
-    name: String,
-    /// Name of the cluster in the store.
-    cluster: String,
-    read_back: bool,
-    partitions: Vec<SavedPartition>,
-}
-
-#[derive(Debug, Serialize)]
-struct SavedPartition {
-    channel: String,
-    partition: Partition,
-    log: String,
-    /// The end of the partition in the backup.
-    archived: Offset,
-}
-
-impl Answer for Taken {
-    fn text(&self) -> String {
-        let rows =
-            self.partitions.iter().map(|saved| row(&[&saved.channel, &saved.partition, &saved.archived]));
-        let checked =
-            if self.read_back { "read back from the store" } else { "the store lists all its objects" };
-        let (table, Self { name, cluster, .. }) = (table(&["channel", "partition", "end"], rows), self);
-        format!("{table}\ncluster {cluster}\nbackup {name} is complete, and {checked}")
-    }
-}
-
 pub(crate) async fn run(backup: Backup, profile: Option<&Path>, output: &Output) -> Result<()> {
     match backup.action {
-        None => output.print(&take(backup.take, &online::reach(profile, Patience::Work).await?).await?),
+        None => take(backup.take, &online::reach(profile, Patience::Work).await?, output).await?,
         Some(Action::List(place)) => output.print(&list::list(&place.open_alone(profile).await?).await?),
         Some(Action::Delete { name, place }) => {
             let archive = place.open_alone(profile).await?;
@@ -128,7 +98,11 @@ pub(crate) async fn run(backup: Backup, profile: Option<&Path>, output: &Output)
     Ok(())
 }
 
-async fn take(Take { name, channels, quick, wait_seconds }: Take, client: &Client) -> Result<Taken> {
+async fn take(
+    Take { name, channels, quick, wait_seconds }: Take,
+    client: &Client,
+    output: &Output,
+) -> Result<()> {
     let info = client.archive().await?;
     for channel in &channels {
         client.channel(channel).await?;
@@ -155,17 +129,22 @@ async fn take(Take { name, channels, quick, wait_seconds }: Take, client: &Clien
         return Err(unexpected(GroupId::META));
     };
     asking.bar.finish_and_clear();
-    let mut partitions = Vec::new();
+    let (mut rows, mut partitions) = (Vec::new(), Vec::new());
     for (channel, generation, ends) in channels {
-        partitions.extend((0..).map(Partition).zip(ends).map(|(partition, archived)| SavedPartition {
-            channel: channel.clone(),
-            partition,
-            log: LogId { generation, partition }.to_string(),
-            archived,
-        }));
+        for (partition, end) in (0..).map(Partition).zip(ends) {
+            let log = LogId { generation, partition }.to_string();
+            rows.push(row(&[&channel, &partition, &end]));
+            partitions
+                .push(json!({ "channel": channel, "partition": partition, "log": log, "archived": end }));
+        }
     }
+    // The name of the cluster in the store.
     let cluster = ArchiveId { cluster: info.cluster, origin: info.origin }.to_string();
-    Ok(Taken { name, cluster, read_back: !quick, partitions })
+    let checked = if quick { "the store lists all its objects" } else { "read back from the store" };
+    let table = table(&["channel", "partition", "end"], rows);
+    let json = json!({ "name": name, "cluster": cluster, "read_back": !quick, "partitions": partitions });
+    output.show(&format!("{table}\ncluster {cluster}\nbackup {name} is complete, and {checked}"), &json);
+    Ok(())
 }
 
 /// For example `20261226-013000-9f3a`. The random end keeps two backups in one second apart.

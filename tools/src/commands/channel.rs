@@ -11,42 +11,10 @@ use tokio::time::Instant;
 
 use crate::arguments::Channel;
 use crate::commands::status;
-use crate::commands::status::view::{CHAIN_LEGEND, ChannelView, PARTITION_HEAD, partition_row};
+use crate::commands::status::view::{CHAIN_LEGEND, PARTITION_HEAD, partition_row};
 use crate::error::{CliError, Result};
-use crate::output::{Answer, Failure, Output, row, table};
+use crate::output::{Failure, Output, row, table, with};
 use crate::progress;
-
-#[derive(Serialize)]
-struct Described {
-    #[serde(flatten)]
-    channel: ChannelView,
-    settings: Vec<SettingInfo>,
-}
-
-impl Answer for Described {
-    fn text(&self) -> String {
-        let Self { channel, settings } = self;
-        let partitions = channel.partitions.iter().map(|partition| partition_row(channel, partition));
-        format!(
-            "{}\n\n{}\n{CHAIN_LEGEND}",
-            table(&["setting", "value", ""], settings.iter().map(setting_row)),
-            table(&PARTITION_HEAD, partitions)
-        )
-    }
-}
-
-/// The settings of all channels whose names begin alike.
-#[derive(Serialize)]
-struct Defaults {
-    name: String,
-    settings: Vec<SettingInfo>,
-}
-
-impl Answer for Defaults {
-    fn text(&self) -> String {
-        table(&["setting", "value", ""], self.settings.iter().map(setting_row))
-    }
-}
 
 fn setting_row(setting: &SettingInfo) -> Vec<String> {
     let note = match (setting.is_enforced, setting.is_set) {
@@ -117,13 +85,18 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
     Ok(())
 }
 
+/// Shows a channel, or the default settings of all channels with a prefix.
 async fn describe(client: &Client, name: &str, output: &Output) -> Result<()> {
-    if name.ends_with('*') {
-        output.print(&Defaults { name: name.to_owned(), settings: client.settings(name).await? });
+    let (partitions, json) = if name.ends_with('*') {
+        (String::new(), json!({ "name": name }))
     } else {
         let channel = status::channel(client, name).await?;
-        output.print(&Described { channel, settings: client.settings(name).await? });
-    }
+        let rows = channel.partitions.iter().map(|partition| partition_row(&channel, partition));
+        (format!("\n\n{}\n{CHAIN_LEGEND}", table(&PARTITION_HEAD, rows)), json!(channel))
+    };
+    let settings = client.settings(name).await?;
+    let text = table(&["setting", "value", ""], settings.iter().map(setting_row));
+    output.show(&format!("{text}{partitions}"), &with(json, "settings", json!(settings)));
     Ok(())
 }
 
@@ -149,7 +122,7 @@ async fn create_many(
     let mut names = names.into_iter();
     for portion in channel_portions(channels) {
         let (first, size) = (names.len() == asked, portion.len());
-        match client.create_channels_with(portion, options).await {
+        match client.create_channels(portion, options).await {
             Ok(outcomes) => {
                 for (outcome, name) in outcomes.into_iter().zip(names.by_ref()) {
                     if let Err(reply) = outcome {

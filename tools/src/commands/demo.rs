@@ -18,7 +18,6 @@ pub(crate) mod timing;
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use indicatif::ProgressBar;
@@ -33,7 +32,7 @@ use crate::commands::consume::End;
 use crate::commands::local::server_program;
 use crate::commands::produce;
 use crate::commands::produce::input::{KeyColumn, Line, Lines, read_ahead};
-use crate::commands::produce::{Chunks, Sent};
+use crate::commands::produce::{Chunks, Summary};
 use crate::commands::status;
 use crate::error::{CliError, Result};
 use crate::files;
@@ -44,7 +43,7 @@ use crate::progress::{self, interrupted_or};
 use comparison::Comparison;
 use report::{NodeReport, Report};
 use source::{Extent, Source};
-use timing::AckTimes;
+use timing::Failover;
 
 const CHANNEL: &str = "flights";
 /// Largest number of records per batch. Short inputs use smaller batches, so that the kill happens
@@ -55,7 +54,7 @@ const BATCHES_MIN: u64 = 100;
 /// The column with the airline, which is the key of a flight.
 const KEY: KeyColumn = KeyColumn { column: 10, delimiter: b',' };
 /// Time limit for an election and for replicas to catch up.
-const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// Time between two checks.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
 
@@ -123,8 +122,8 @@ impl Run {
         client.create_channel(channel).await?;
         say("three nodes are ready; sending the records");
 
-        let (sent, times, kill) = self.stream(&client, &layout, extent).await?;
-        let records = sent.tally.records();
+        let (sent, kill, failover) = self.stream(&client, &layout, extent).await?;
+        let records = sent.records;
         say("all records are acknowledged; waiting until all replicas have them");
         let chains = agreed(&profile, records).await?;
         let mut nodes = Vec::new();
@@ -137,12 +136,12 @@ impl Run {
             source: self.source.path().to_owned(),
             sent: extent,
             acknowledged: records,
-            acknowledged_bytes: sent.tally.bytes(),
+            acknowledged_bytes: sent.bytes,
             retries: sent.retries,
-            took: sent.took,
+            seconds: sent.seconds,
             killed: kill.node,
             killed_at: kill.acknowledged,
-            failover: times.failover(kill.at),
+            failover,
             nodes,
         })
     }
@@ -154,19 +153,24 @@ impl Run {
     }
 
     /// Sends the whole input. Meanwhile it kills the leader and starts it again.
-    async fn stream(&self, client: &Client, layout: &Layout, size: Extent) -> Result<(Sent, AckTimes, Kill)> {
+    async fn stream(
+        &self,
+        client: &Client,
+        layout: &Layout,
+        size: Extent,
+    ) -> Result<(Summary, Kill, Option<Failover>)> {
         let batch_records =
             u32::try_from(size.records / BATCHES_MIN).unwrap_or(u32::MAX).clamp(1, BATCH_RECORDS_MAX);
         let (acknowledged, watched) = watch::channel(0);
         let (killed, held) = watch::channel(false);
         let chunks = hold_back(self.source.lines(Some(KEY))?, batch_records, size.records * 2 / 3, held)?;
-        let times = Arc::new(Mutex::new(AckTimes::default()));
+        let mut times = Vec::new();
         let shape = "{wide_bar} {human_pos} of {human_len} records acknowledged, {per_sec}";
         let (bar, started) = (progress::styled(ProgressBar::new(size.records), shape), Instant::now());
         let counted = {
-            let (times, bar) = (Arc::clone(&times), bar.clone());
+            let (times, bar) = (&mut times, &bar);
             move |records| {
-                times.lock().unwrap_or_else(PoisonError::into_inner).acknowledged(started.elapsed());
+                times.push(started.elapsed());
                 bar.set_position(records);
                 acknowledged.send_replace(records);
             }
@@ -189,8 +193,8 @@ impl Run {
             return Err(failure);
         }
         let kill = kill?;
-        let times = std::mem::take(&mut *times.lock().unwrap_or_else(PoisonError::into_inner));
-        Ok((sent, times, kill))
+        let failover = Failover::find(&times, kill.at);
+        Ok((sent.summary, kill, failover))
     }
 
     /// Kills the leader when `records` are acknowledged. Returns when its process has ended.
@@ -283,36 +287,41 @@ fn hold_back(
 
 /// Waits until another node than `former` leads the only partition.
 async fn next_leader(client: &Client, former: Option<NodeId>) -> Result<NodeId> {
-    let elected = async {
-        loop {
-            let channel = client.channel(CHANNEL).await?;
-            let leader = channel.partitions.first().and_then(|partition| partition.leader);
-            if let Some(leader) = leader.filter(|leader| Some(*leader) != former) {
-                return Ok(leader);
-            }
-            tokio::time::sleep(LOOK_EVERY).await;
-        }
+    let elected = async || {
+        let channel = client.channel(CHANNEL).await?;
+        let leader = channel.partitions.first().and_then(|partition| partition.leader);
+        Ok(leader.filter(|leader| Some(*leader) != former))
     };
-    let limit = CliError::NoLeader { seconds: PATIENCE.as_secs() };
-    tokio::time::timeout(PATIENCE, elected).await.unwrap_or(Err(limit))
+    wait_for(elected, CliError::NoLeader { seconds: PATIENCE.as_secs() }).await
 }
 
 /// Waits until all replicas have `records` records. Returns their chains at that offset.
 async fn agreed(profile: &Path, records: u64) -> Result<Vec<(NodeId, Option<tidelog_wire::ids::Chain>)>> {
     let client = online::connect(Some(profile), Patience::Work)?;
-    let caught_up = async {
+    let caught_up = async || {
+        let channel = status::channel(&client, CHANNEL).await?;
+        let replicas = channel.partitions.first().map(|partition| partition.replicas.as_slice());
+        let replicas = replicas.unwrap_or_default();
+        let have_all = replicas.len() == 3 && replicas.iter().all(|replica| replica.offset.get() >= records);
+        Ok(have_all.then(|| replicas.iter().map(|replica| (replica.node, replica.chain)).collect()))
+    };
+    wait_for(caught_up, CliError::NotCaughtUp { seconds: PATIENCE.as_secs(), records }).await
+}
+
+/// Repeats `check` until it finds a result or fails. Returns `late` after [`PATIENCE`].
+pub(crate) async fn wait_for<T>(
+    mut check: impl AsyncFnMut() -> Result<Option<T>>,
+    late: CliError,
+) -> Result<T> {
+    let found = async {
         loop {
-            let channel = status::channel(&client, CHANNEL).await?;
-            let replicas = channel.partitions.first().map(|partition| partition.replicas.as_slice());
-            let replicas = replicas.unwrap_or_default();
-            if replicas.len() == 3 && replicas.iter().all(|replica| replica.offset.get() >= records) {
-                return Ok(replicas.iter().map(|replica| (replica.node, replica.chain)).collect());
+            if let Some(found) = check().await? {
+                return Ok(found);
             }
             tokio::time::sleep(LOOK_EVERY).await;
         }
     };
-    let limit = CliError::NotCaughtUp { seconds: PATIENCE.as_secs(), records };
-    tokio::time::timeout(PATIENCE, caught_up).await.unwrap_or(Err(limit))
+    tokio::time::timeout(PATIENCE, found).await.unwrap_or(Err(late))
 }
 
 /// Reports a step. Ignores a closed terminal, because the nodes must still be stopped.

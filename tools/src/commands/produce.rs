@@ -26,7 +26,7 @@ use crate::online::{self, Patience};
 use crate::output::{Failure, Output};
 use crate::progress::{self, interrupted_or};
 use input::{InputError, KeyColumn, Line, Lines, read_ahead};
-pub(crate) use summary::Tally;
+pub(crate) use summary::Summary;
 
 /// Limit of records that wait for an acknowledgement.
 const PENDING_MAX: usize = 64 * 1024;
@@ -46,13 +46,9 @@ pub(crate) struct Shape {
 }
 
 pub(crate) struct Sent {
-    pub(crate) tally: Tally,
-    pub(crate) retries: u64,
-    pub(crate) took: Duration,
+    pub(crate) summary: Summary,
     /// Why some records were not acknowledged.
     pub(crate) failure: Option<CliError>,
-    /// The outcome of the records that were not acknowledged.
-    outcome: Outcome,
 }
 
 /// Sends the records and prints how many were acknowledged, also after a failure.
@@ -69,19 +65,17 @@ pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Outpu
         let lines = lines(produce.file.as_deref(), key)?;
         let chunks = read_ahead(lines, records_max).map_err(|source| CliError::Runtime { source })?;
         let counted = |records| bar.set_position(records);
-        Ok(send(client, &produce.channel, shape, chunks, counted).await)
+        send(client, &produce.channel, shape, chunks, counted).await
     };
-    let sent = Box::pin(sent).await.and_then(|sent| sent).unwrap_or_else(|failure| Sent {
-        tally: Tally::default(),
-        retries: 0,
-        took: started.elapsed(),
+    let Sent { mut summary, failure } = Box::pin(sent).await.unwrap_or_else(|failure| Sent {
+        summary: Summary { seconds: started.elapsed().as_secs_f64(), ..Summary::default() },
         failure: Some(failure),
-        outcome: Outcome::NotCommitted,
     });
     bar.finish_and_clear();
-    let failure = sent.failure.as_ref().map(|error| Failure::new(error, sent.outcome));
-    output.print(&sent.tally.summary(sent.retries, sent.took, failure));
-    sent.failure.map_or(Ok(()), Err)
+    let outcome = if summary.has_unknown { Outcome::Unknown } else { Outcome::NotCommitted };
+    summary.failure = failure.as_ref().map(|error| Failure::new(error, outcome));
+    output.print(&summary);
+    failure.map_or(Ok(()), Err)
 }
 
 /// Sends `chunks` to a channel. Calls `acknowledged` with the number of records that a majority has
@@ -101,8 +95,8 @@ pub(crate) async fn send(
     let producer = client.producer(channel, options).await?;
     let started = Instant::now();
     let (pending, deliveries) = mpsc::channel(PENDING_MAX);
-    let mut tally = Tally::default();
-    let mut collecting = Box::pin(collect(&mut tally, deliveries, acknowledged));
+    let mut summary = Summary::default();
+    let mut collecting = Box::pin(collect(&mut summary, deliveries, acknowledged));
     let feeding = Box::pin(feed(&producer, shape, chunks, pending));
     let sending = async {
         Ok(tokio::select! {
@@ -124,10 +118,10 @@ pub(crate) async fn send(
         }
     };
     drop(collecting);
-    let is_known = answered && tally.unknown() == 0;
-    let outcome = if is_known { Outcome::NotCommitted } else { Outcome::Unknown };
-    let retries = producer.summary().retries();
-    Ok(Sent { tally, retries, took: started.elapsed(), failure, outcome })
+    summary.has_unknown |= !answered;
+    summary.retries = producer.summary().retries();
+    summary.seconds = started.elapsed().as_secs_f64();
+    Ok(Sent { summary, failure })
 }
 
 /// A record that the producer has accepted.
@@ -171,7 +165,7 @@ fn record(line: Line, Shape { partition, tombstones, .. }: Shape) -> NewRecord {
 
 /// Counts acknowledgements until every sent record has its result. Returns the first failure.
 async fn collect(
-    tally: &mut Tally,
+    summary: &mut Summary,
     mut deliveries: mpsc::Receiver<Pending>,
     mut acknowledged: impl FnMut(u64),
 ) -> Option<CliError> {
@@ -179,21 +173,13 @@ async fn collect(
     while let Some(pending) = deliveries.recv().await {
         match pending.delivery.delivered().await {
             Ok(delivered) => {
-                tally.acknowledged(
-                    Partition(delivered.partition),
-                    1,
-                    pending.bytes,
-                    delivered.offset,
-                    delivered.offset,
-                );
-                acknowledged(tally.records());
+                summary.acknowledged(Partition(delivered.partition), delivered.offset, pending.bytes);
+                acknowledged(summary.records);
             }
             Err(error) => {
                 // Accept no more records, but count those that are already sent.
                 deliveries.close();
-                if error.may_have_committed() {
-                    tally.add_unknown();
-                }
+                summary.has_unknown |= error.may_have_committed();
                 failure = failure.or(Some(CliError::from(error)));
             }
         }

@@ -26,26 +26,21 @@ use view::{ChannelView, GroupReplica, GroupView, LogReplica, NodeView, Partition
 pub(crate) type Answers = BTreeMap<NodeId, Result<NodeStatus, ClientError>>;
 
 pub(crate) async fn run(client: &Client, output: &Output) -> Result<()> {
-    output.print(&gather(client).await?);
-    Ok(())
-}
-
-/// Returns the current state of the cluster.
-pub(crate) async fn gather(client: &Client) -> Result<Status> {
     let metadata = client.metadata(None).await?;
     let answers = ask_all(client, &metadata).await;
     let mut channels = Vec::new();
     for channel in &metadata.channels {
         channels.push(channel_view(client, channel, &answers).await);
     }
-    Ok(Status {
+    output.print(&Status {
         cluster_id: metadata.cluster,
         nodes: metadata.nodes.iter().map(|node| node_view(node, answers.get(&node.node))).collect(),
         groups: group_views(&answers),
         channels,
         removed: removed(&answers),
         warning: (metadata.nodes.len() == 2).then_some(TWO_NODES),
-    })
+    });
+    Ok(())
 }
 
 /// Returns the current state of one channel.
@@ -170,7 +165,7 @@ async fn channel_view(client: &Client, channel: &ChannelInfo, answers: &Answers)
 
 async fn partition_view(client: &Client, partition: &PartitionInfo, answers: &Answers) -> PartitionView {
     let ends = ends(partition.log, answers);
-    let leader = leader_of(partition, answers);
+    let leader = leader_of(partition.group, answers);
     let of_leader = leader.and_then(|leader| ends.get(&leader));
     let common = ends.values().map(|(_, end)| *end).min();
     let mut replicas = Vec::new();
@@ -211,13 +206,12 @@ fn ends(log: LogId, answers: &Answers) -> BTreeMap<NodeId, (Offset, Offset)> {
         .collect()
 }
 
-/// The node that reports to lead the partition's group, with the highest term. The metadata may be
-/// older than these reports.
-fn leader_of(partition: &PartitionInfo, answers: &Answers) -> Option<NodeId> {
-    let leading = answers.iter().filter_map(|(node, answer)| {
-        let groups = &answer.as_ref().ok()?.groups;
-        let group = groups.iter().find(|group| group.group == partition.group)?;
-        (group.role == ReplicaRole::Leader).then_some((group.term, *node))
-    });
+/// The node that reports to lead a group, with the highest term. The metadata may be older than these
+/// reports.
+pub(crate) fn leader_of(group: GroupId, answers: &Answers) -> Option<NodeId> {
+    let leads = |found: &&GroupInfo| found.group == group && found.role == ReplicaRole::Leader;
+    let leading = answers
+        .iter()
+        .filter_map(|(node, answer)| Some((answer.as_ref().ok()?.groups.iter().find(leads)?.term, *node)));
     leading.max().map(|(_, node)| node)
 }

@@ -3,7 +3,7 @@
 #![expect(clippy::disallowed_methods, reason = "writes the file with a password")]
 
 use std::ops::Range;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
@@ -17,30 +17,15 @@ use tokio::process::{Child, Command};
 
 use super::kafka::{Kafka, patiently};
 use super::store::Store;
-use crate::cluster::{self, Cluster, ProcessSignal, StartMode};
+use crate::cluster::{Cluster, ProcessSignal, Setup, StartMode};
 use crate::error::{ChaosError, Result};
+use crate::run::Place;
 
 /// Longest run of a command.
 const COMMAND_MAX: Duration = Duration::from_secs(180);
 /// Settings of every node. Slow ticks save processor time, and avoid elections on a busy machine.
 const SETTINGS: [&str; 4] =
     ["--segment-bytes=64KiB", "--checkpoint-seconds=2", "--raft-data-groups=2", "--raft-tick-ms=50"];
-
-/// The programs under test.
-#[derive(Clone, Debug)]
-pub(super) struct Programs {
-    tidelog: PathBuf,
-    tidelogd: PathBuf,
-}
-
-impl Programs {
-    /// The programs in `dir`. Without it: `server`, and the command line beside it.
-    pub(super) fn find(dir: Option<&Path>, server: &Path) -> Result<Self> {
-        let path = dir.map_or_else(|| server.to_owned(), |dir| dir.join("tidelogd"));
-        let tidelogd = std::path::absolute(&path).map_err(|source| ChaosError::Start { path, source })?;
-        Ok(Self { tidelog: tidelogd.with_file_name("tidelog"), tidelogd })
-    }
-}
 
 /// A command that has ended.
 #[derive(Debug)]
@@ -83,14 +68,6 @@ pub(super) struct ListedBackup {
     pub(super) name: String,
 }
 
-/// Everything that differs between the clusters of a seed.
-pub(super) struct Setup<'a> {
-    pub(super) dir: PathBuf,
-    pub(super) nodes: u64,
-    pub(super) authority: &'a Authority,
-    pub(super) store: Store,
-}
-
 #[derive(Debug)]
 pub(super) struct Site {
     cluster: Cluster,
@@ -106,15 +83,21 @@ pub(super) struct Site {
 
 impl Site {
     /// Bootstraps a cluster, and waits until it is ready.
-    pub(super) async fn start(setup: Setup<'_>, programs: &Programs, ports: Range<u16>) -> Result<Self> {
-        let Setup { dir, nodes, authority, store } = setup;
-        let mut setup = cluster::Setup { ports, ..cluster::Setup::new(nodes, &SETTINGS) };
+    pub(super) async fn start(
+        place: Place,
+        nodes: u64,
+        ports: Range<u16>,
+        authority: &Authority,
+        store: Store,
+    ) -> Result<Self> {
+        let Place { dir, server, .. } = place;
+        let mut setup = Setup { ports, ..Setup::new(nodes, &SETTINGS) };
         setup.flags.push(format!("--archive-url={}", store.url()));
-        let mut cluster = Cluster::create(&dir, &programs.tidelogd, authority, setup)?;
+        let mut cluster = Cluster::create(&dir, &server, authority, setup)?;
         let nodes: Vec<u64> = (0..nodes).collect();
         let (open, login) = nodes.iter().map(|node| cluster.kafka(*node)).collect::<Result<_>>()?;
         let (client, kafka, tidelog) =
-            (client(&cluster.layout)?, Kafka { open, login }, programs.tidelog.clone());
+            (client(&cluster.layout)?, Kafka { open, login }, server.with_file_name("tidelog"));
         cluster.start_all(&nodes, StartMode::Bootstrap).await?;
         let mut site = Self { cluster, tidelog, dir, nodes, client, kafka, store, name: String::new() };
         site.name = site.ask::<Listed>(&["backup", "list"]).await?.cluster;

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use fastrand::Rng;
@@ -11,7 +10,7 @@ use tokio::time::Instant;
 
 use super::kafka::Producer;
 use super::model::Model;
-use super::site::{Programs, Setup, Site};
+use super::site::Site;
 use super::steps::Step;
 use super::store::Store;
 use crate::cluster::new_authority;
@@ -51,8 +50,7 @@ impl History {
 
 /// What a new cluster needs.
 struct Ground {
-    dir: PathBuf,
-    programs: Programs,
+    place: Place,
     ports: Range<u16>,
     authority: Authority,
 }
@@ -61,17 +59,12 @@ impl Ground {
     async fn start(&self, number: u64, store: Store, rng: &mut Rng, history: &mut History) -> Result<Site> {
         let nodes = if rng.u8(..3) == 0 { 3 } else { 1 };
         history.note(&format!("start cluster-{number} with {nodes} nodes and the archive {}", store.url()));
-        let setup = Setup {
-            dir: self.dir.join(format!("cluster-{number}")),
-            nodes,
-            authority: &self.authority,
-            store,
-        };
-        Site::start(setup, &self.programs, self.ports.clone()).await
+        let place = Place { dir: self.place.dir.join(format!("cluster-{number}")), ..self.place.clone() };
+        Site::start(place, nodes, self.ports.clone(), &self.authority, store).await
     }
 
     fn new_store(&self, number: u64) -> Result<Store> {
-        Store::create(self.dir.join(format!("archive-{number}")))
+        Store::create(self.place.dir.join(format!("archive-{number}")))
     }
 }
 
@@ -100,15 +93,9 @@ pub(super) struct World<'a> {
 
 impl<'a> World<'a> {
     /// Runs one seed up to its first violation. No process is left on return.
-    pub(super) async fn run(
-        place: &Place,
-        programs: Programs,
-        ports: Range<u16>,
-        history: &'a mut History,
-    ) -> Result<()> {
+    pub(super) async fn run(place: &Place, ports: Range<u16>, history: &'a mut History) -> Result<()> {
         let mut rng = Rng::with_seed(place.seed);
-        let mut ground =
-            Ground { dir: place.dir.clone(), programs, ports, authority: new_authority(&mut rng)? };
+        let mut ground = Ground { place: place.clone(), ports, authority: new_authority(&mut rng)? };
         let site = ground.start(0, ground.new_store(0)?, &mut rng, history).await?;
         let (producers, producer_ids, passwords) = Default::default();
         let mut world =

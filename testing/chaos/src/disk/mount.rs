@@ -157,8 +157,7 @@ impl Drop for Disk {
 }
 
 fn start(disk: &SimDisk, sync: &Arc<Sync>, folder: &Path) -> io::Result<BackgroundSession> {
-    let served =
-        Served { tree: Mutex::new(Tree::new(disk.storage())), sync: Arc::clone(sync), no_time: UNIX_EPOCH };
+    let served = Served { tree: Mutex::new(Tree::new(disk.storage())), sync: Arc::clone(sync) };
     let mut config = Config::default();
     config.mount_options =
         vec![MountOption::FSName("tidelog-chaos".to_owned()), MountOption::NoAtime, MountOption::NoExec];
@@ -169,8 +168,6 @@ fn start(disk: &SimDisk, sync: &Arc<Sync>, folder: &Path) -> io::Result<Backgrou
 struct Served {
     tree: Mutex<Tree>,
     sync: Arc<Sync>,
-    /// The timestamp of all files.
-    no_time: SystemTime,
 }
 
 impl Served {
@@ -187,10 +184,10 @@ impl Served {
             ino: INodeNo(facts.number),
             size,
             blocks: size.div_ceil(512),
-            atime: self.no_time,
-            mtime: self.no_time,
-            ctime: self.no_time,
-            crtime: self.no_time,
+            atime: UNIX_EPOCH,
+            mtime: UNIX_EPOCH,
+            ctime: UNIX_EPOCH,
+            crtime: UNIX_EPOCH,
             kind,
             perm,
             nlink: 1,

@@ -13,7 +13,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
-use super::rules::{Fate, Rules};
+use super::rules::Rules;
 
 /// Most delayed datagrams. The proxy drops further ones, like a router with a full queue.
 const LATE_MAX: usize = 8192;
@@ -94,11 +94,11 @@ impl Shared {
             let Ok((len, source)) = socket.recv_from(&mut buffer).await else { continue };
             let sender = self.nodes.iter().find(|(_, addresses)| addresses.own == source);
             let (Some((from, _)), Some(datagram)) = (sender, buffer.get(..len)) else { continue };
-            let fate = self.rules.lock().unwrap_or_else(PoisonError::into_inner).fate(*from, to, &mut rng);
-            match fate {
-                Fate::Lost => self.count_lost(),
-                Fate::SentOn(Duration::ZERO) => self.send(*from, to, datagram).await,
-                Fate::SentOn(delay) => self.send_late(*from, to, Bytes::copy_from_slice(datagram), delay),
+            let delay = self.rules.lock().unwrap_or_else(PoisonError::into_inner).delay(*from, to, &mut rng);
+            match delay {
+                None => self.count_lost(),
+                Some(Duration::ZERO) => self.send(*from, to, datagram).await,
+                Some(delay) => self.send_late(*from, to, Bytes::copy_from_slice(datagram), delay),
             }
         }
     }
@@ -178,7 +178,7 @@ mod tests {
         let (proxy, [first, second], [_, second_addresses]) = two().await;
         let unknown = UdpSocket::bind("127.0.0.1:0").await.unwrap();
         unknown.send_to(b"let me in", second_addresses.advertised).await.unwrap();
-        proxy.rules().set(0, 1, Rule { cut: true, ..Rule::default() });
+        proxy.rules().set(0, 1, Rule::CUT);
         first.send_to(b"lost", second_addresses.advertised).await.unwrap();
         // The proxy handles datagrams in order, so when the count is reached, it has handled both.
         tokio::time::timeout(PATIENCE, async {

@@ -8,20 +8,15 @@ use fastrand::Rng;
 /// State of the network from one node to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Rule {
-    /// Drop all datagrams.
-    pub(crate) cut: bool,
     /// Percentage of datagrams to drop.
     pub(crate) loss_percent: u64,
     /// Delay of all other datagrams.
     pub(crate) delay: Duration,
 }
 
-/// Decision about a datagram.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Fate {
-    Lost,
-    /// It is forwarded after this delay.
-    SentOn(Duration),
+impl Rule {
+    /// Drops all datagrams.
+    pub(crate) const CUT: Self = Self { loss_percent: 100, delay: Duration::ZERO };
 }
 
 /// Rules for all pairs of nodes. Without a rule the network works normally.
@@ -32,13 +27,10 @@ pub(crate) struct Rules {
 }
 
 impl Rules {
-    /// Decides about the next datagram.
-    pub(crate) fn fate(&self, from: u64, to: u64, rng: &mut Rng) -> Fate {
-        let Some(rule) = self.rows.get(&(from, to)) else { return Fate::SentOn(Duration::ZERO) };
-        if rule.cut || rng.u64(..100) < rule.loss_percent {
-            return Fate::Lost;
-        }
-        Fate::SentOn(rule.delay)
+    /// Returns the delay of the next datagram, or `None` if it is lost.
+    pub(crate) fn delay(&self, from: u64, to: u64, rng: &mut Rng) -> Option<Duration> {
+        let rule = self.rows.get(&(from, to)).copied().unwrap_or_default();
+        (rng.u64(..100) >= rule.loss_percent).then_some(rule.delay)
     }
 
     /// Sets the rule for one direction of a pair.
@@ -55,33 +47,31 @@ impl Rules {
 mod tests {
     use super::*;
 
-    const CUT: Rule = Rule { cut: true, loss_percent: 0, delay: Duration::ZERO };
-
     #[test]
     fn a_cut_in_one_direction_leaves_the_other() {
         let (mut rules, mut rng) = (Rules::default(), Rng::with_seed(1));
-        rules.set(0, 1, CUT);
-        assert_eq!(rules.fate(0, 1, &mut rng), Fate::Lost);
-        assert_eq!(rules.fate(1, 0, &mut rng), Fate::SentOn(Duration::ZERO));
+        rules.set(0, 1, Rule::CUT);
+        assert_eq!(rules.delay(0, 1, &mut rng), None);
+        assert_eq!(rules.delay(1, 0, &mut rng), Some(Duration::ZERO));
     }
 
     #[test]
     fn a_cut_lasts_until_the_network_is_healed() {
         let (mut rules, mut rng) = (Rules::default(), Rng::with_seed(1));
-        rules.set(1, 0, CUT);
-        assert!((0..100).all(|_| rules.fate(1, 0, &mut rng) == Fate::Lost));
+        rules.set(1, 0, Rule::CUT);
+        assert!((0..100).all(|_| rules.delay(1, 0, &mut rng).is_none()));
         rules.heal();
-        assert_eq!(rules.fate(1, 0, &mut rng), Fate::SentOn(Duration::ZERO));
+        assert_eq!(rules.delay(1, 0, &mut rng), Some(Duration::ZERO));
     }
 
     #[test]
     fn a_rule_drops_its_percentage_and_delays_the_rest() {
         let (mut rules, mut rng) = (Rules::default(), Rng::with_seed(1));
         let delay = Duration::from_millis(30);
-        rules.set(0, 1, Rule { cut: false, loss_percent: 20, delay });
-        let fates: Vec<Fate> = (0..1000).map(|_| rules.fate(0, 1, &mut rng)).collect();
-        let lost = fates.iter().filter(|fate| **fate == Fate::Lost).count();
+        rules.set(0, 1, Rule { loss_percent: 20, delay });
+        let fates: Vec<_> = (0..1000).map(|_| rules.delay(0, 1, &mut rng)).collect();
+        let lost = fates.iter().filter(|fate| fate.is_none()).count();
         assert!((150..250).contains(&lost), "{lost} of 1000");
-        assert!(fates.iter().all(|fate| *fate == Fate::Lost || *fate == Fate::SentOn(delay)));
+        assert!(fates.iter().all(|fate| fate.is_none() || *fate == Some(delay)));
     }
 }

@@ -43,7 +43,6 @@ use crate::output::Output;
 use crate::progress::{self, interrupted_or};
 pub(crate) use arguments::Append;
 use baseline::Baseline;
-use pages::Watch;
 
 /// Length of a period of load between two measurements of the baseline.
 const BASELINE_EVERY: Duration = Duration::from_millis(200);
@@ -129,23 +128,8 @@ async fn measured(sync_file: Option<&Path>, profile: &Path, sharing: usize, aske
     load.warm_up().await?;
     baseline.warm_up().await?;
 
-    let mut watch = Watch::start(&nodes, asked.slots() > 1).await;
-    let begun = Instant::now();
-    let end = begun + Duration::from_secs(asked.seconds);
-    let bar = progress::styled(ProgressBar::new(asked.seconds), "{wide_bar} {pos} of {len} s");
-    while Instant::now() < end {
-        bar.set_position(begun.elapsed().as_secs());
-        if asked.slots() == 1 {
-            baseline.sample_around(PAUSE, &mut load).await?;
-        } else {
-            load.stretch(BASELINE_EVERY).await?;
-            for _ in 0..BASELINE_SAMPLES {
-                baseline.sample().await?;
-            }
-        }
-    }
-    bar.finish_and_clear();
-    let seen = watch.finish(&nodes).await;
+    let appends = Box::pin(alternate(&asked, &mut load, &mut baseline));
+    let seen = pages::around(&nodes, asked.slots() > 1, appends).await?;
     let report = report::report(&asked, nodes.len(), &load.take(), &baseline, &seen);
     load.close().await;
     let delete = |name: String| {
@@ -154,6 +138,26 @@ async fn measured(sync_file: Option<&Path>, profile: &Path, sharing: usize, aske
     };
     each(channels, OPENED_AT_ONCE, delete).await?;
     Ok(report)
+}
+
+/// Measures the load and the baseline in turn, for the time of the run.
+async fn alternate(asked: &Append, load: &mut Load, baseline: &mut Baseline) -> Result<()> {
+    let begun = Instant::now();
+    let end = begun + Duration::from_secs(asked.seconds);
+    let bar = progress::styled(ProgressBar::new(asked.seconds), "{wide_bar} {pos} of {len} s");
+    while Instant::now() < end {
+        bar.set_position(begun.elapsed().as_secs());
+        if asked.slots() == 1 {
+            baseline.sample_around(PAUSE, load).await?;
+        } else {
+            load.stretch(BASELINE_EVERY).await?;
+            for _ in 0..BASELINE_SAMPLES {
+                baseline.sample().await?;
+            }
+        }
+    }
+    bar.finish_and_clear();
+    Ok(())
 }
 
 /// The leader of the first channel.

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use clap::Args;
-use tidelog_client::NewChannel;
+use tidelog_client::{ChannelOptions, NewChannel};
 use tokio::time::Instant;
 
 use super::Place;
@@ -76,7 +76,7 @@ async fn measure(dir: &Path, channels: Channels) -> Result<Report> {
         segment_bytes: None,
     });
     let begun = Instant::now();
-    let made = client.create_channels(new.collect()).await?;
+    let made = client.create_channels(new.collect(), &ChannelOptions::default()).await?;
     let create_s = begun.elapsed().as_secs_f64();
     let refused = u64::try_from(made.iter().filter(|made| made.is_err()).count()).unwrap_or(u64::MAX);
     tokio::time::sleep(SETTLE).await;

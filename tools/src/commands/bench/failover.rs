@@ -17,6 +17,7 @@
 mod report;
 mod writer;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -24,13 +25,13 @@ use clap::Args;
 use indicatif::ProgressBar;
 use tidelog_client::{Client, NewChannel};
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex};
-use tidelog_wire::protocol::{GroupInfo, ReplicaRole};
+use tidelog_wire::protocol::ReplicaRole;
 use tokio::time::Instant;
 
 use super::Place;
-use crate::commands::demo::on_own_cluster;
-use crate::commands::demo::timing::AckTimes;
+use crate::commands::demo::{PATIENCE, on_own_cluster, timing, wait_for};
 use crate::commands::local::server_program;
+use crate::commands::status::{ask, leader_of};
 use crate::error::{CliError, Result};
 use crate::local::{self, Ending, Layout, Shape};
 use crate::online::{self, Patience};
@@ -44,10 +45,6 @@ const NODES: u64 = 3;
 const CHANNEL: &str = "measured";
 /// The channel that loads the cluster.
 const LOAD: &str = "load";
-/// Time limit for an election and for replicas to catch up.
-const PATIENCE: Duration = Duration::from_secs(60);
-/// Time between two checks.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
 /// Number of writes to wait for after a kill: enough that the pause around the kill is the longest
 /// one.
 const WRITES_AFTER: usize = 50;
@@ -155,11 +152,9 @@ impl Rounds {
         let killed = Instant::now();
         self.end(leader, Ending::Kill).await?;
         self.writer.acknowledged(WRITES_AFTER, PATIENCE).await?;
-        let mut times = AckTimes::default();
-        for write in self.writer.between(from, Instant::now()) {
-            times.acknowledged(write.end.saturating_duration_since(from));
-        }
-        let failover = times.failover(killed.saturating_duration_since(from));
+        let writes = self.writer.between(from, Instant::now());
+        let times: Vec<Duration> = writes.iter().map(|write| write.end - from).collect();
+        let failover = timing::Failover::find(&times, killed - from);
         self.revive().await?;
         failover.map(|failover| failover.since_kill).ok_or(CliError::NoLeader { seconds: 0 })
     }
@@ -194,45 +189,26 @@ impl Rounds {
 
     /// The node that reports to lead the measured channel.
     async fn leader(&self) -> Result<NodeId> {
-        let found = async {
-            loop {
-                for node in self.layout.nodes().map(NodeId) {
-                    let groups = self.look.node_status(node, false).await.map(|status| status.groups);
-                    let leads =
-                        |group: &GroupInfo| group.group == self.group && group.role == ReplicaRole::Leader;
-                    if groups.is_ok_and(|groups| groups.iter().any(leads)) {
-                        return node;
-                    }
-                }
-                tokio::time::sleep(LOOK_EVERY).await;
-            }
-        };
-        let limit = CliError::NoLeader { seconds: PATIENCE.as_secs() };
-        tokio::time::timeout(PATIENCE, found).await.map_err(|_| limit)
+        let nodes = || self.layout.nodes().map(NodeId);
+        let found = async || Ok(leader_of(self.group, &ask(&self.look, nodes(), false).await));
+        wait_for(found, CliError::NoLeader { seconds: PATIENCE.as_secs() }).await
     }
 
     /// Waits until every group has a leader, and its followers have all entries that are committed
     /// now.
     async fn settled(&self) -> Result<()> {
-        let mut goals: std::collections::BTreeMap<GroupId, RaftIndex> = std::collections::BTreeMap::new();
-        let settling = async {
-            loop {
-                let mut settled = 0;
-                for node in self.layout.nodes().map(NodeId) {
-                    let Ok(status) = self.look.node_status(node, false).await else { continue };
-                    for group in status.groups.iter().filter(|group| group.role == ReplicaRole::Leader) {
-                        let goal = *goals.entry(group.group).or_insert(group.committed);
-                        let follows = group.peers.iter().all(|peer| peer.active && peer.match_index >= goal);
-                        settled += usize::from(follows && group.peers.len() > 1);
-                    }
-                }
-                if settled > 0 && settled >= goals.len() {
-                    return;
-                }
-                tokio::time::sleep(LOOK_EVERY).await;
+        let mut goals: BTreeMap<GroupId, RaftIndex> = BTreeMap::new();
+        let settling = async || {
+            let answers = ask(&self.look, self.layout.nodes().map(NodeId), false).await;
+            let groups = answers.values().flatten().flat_map(|status| &status.groups);
+            let mut settled = 0;
+            for group in groups.filter(|group| group.role == ReplicaRole::Leader) {
+                let goal = *goals.entry(group.group).or_insert(group.committed);
+                let follows = group.peers.iter().all(|peer| peer.active && peer.match_index >= goal);
+                settled += usize::from(follows && group.peers.len() > 1);
             }
+            Ok((settled > 0 && settled >= goals.len()).then_some(()))
         };
-        let limit = CliError::NotCaughtUp { seconds: PATIENCE.as_secs(), records: 0 };
-        tokio::time::timeout(PATIENCE, settling).await.map_err(|_| limit)
+        wait_for(settling, CliError::NotCaughtUp { seconds: PATIENCE.as_secs(), records: 0 }).await
     }
 }

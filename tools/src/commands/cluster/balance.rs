@@ -1,6 +1,5 @@
 //! Transfers leadership, and spreads replicas and leaders.
 
-use serde::Serialize;
 use serde_json::json;
 use tidelog_client::{Balance, Client, NodeStatus};
 use tidelog_wire::ids::{GroupId, NodeId};
@@ -8,67 +7,42 @@ use tidelog_wire::protocol::{GroupInfo, ReplicaRole};
 
 use super::arguments::TransferLeader;
 use crate::error::{CliError, Result};
-use crate::output::{Answer, Failure, Output};
-
-#[derive(Serialize)]
-struct Transferred {
-    groups: Vec<TransferredGroup>,
-    /// Why the remaining transfers were not made.
-    #[serde(flatten)]
-    failure: Option<Failure>,
-}
-
-#[derive(Serialize)]
-struct TransferredGroup {
-    group: GroupId,
-    to: NodeId,
-}
-
-impl Answer for Transferred {
-    fn text(&self) -> String {
-        if self.groups.is_empty() {
-            let text = if self.failure.is_some() {
-                "no leadership was transferred"
-            } else {
-                "the node leads no group"
-            };
-            return text.to_owned();
-        }
-        let line = |group: &TransferredGroup| {
-            format!("group {}: leadership transferred to node {}", group.group, group.to)
-        };
-        self.groups.iter().map(line).collect::<Vec<_>>().join("\n")
-    }
-}
+use crate::output::{Failure, Output, with};
 
 /// Transfers leadership. When it returns, the new leaders lead.
 pub(super) async fn transfer(transfer: &TransferLeader, client: &Client, output: &Output) -> Result<()> {
     let to = transfer.to.map(NodeId);
     let mut groups = Vec::new();
     match (transfer.group, transfer.node, to) {
-        (Some(group), _, Some(to)) => groups.push(TransferredGroup { group: GroupId(group), to }),
+        (Some(group), _, Some(to)) => groups.push((GroupId(group), to)),
         (_, Some(node), to) => {
             let status = client.node_status(NodeId(node), false).await?;
             for group in led(&status) {
                 match to.filter(|to| *to != NodeId(node)).or_else(|| most_advanced(group)) {
-                    Some(to) => groups.push(TransferredGroup { group: group.group, to }),
+                    Some(to) => groups.push((group.group, to)),
                     None => return Err(CliError::NoTransferTarget { group: group.group }),
                 }
             }
         }
         (Some(_) | None, None, _) => {}
     }
-    let mut failed = None;
-    let mut transferred = Vec::with_capacity(groups.len());
-    for group in groups {
-        if let Err(error) = client.transfer_leader(group.group, group.to).await {
+    let (mut failed, mut lines, mut transferred) = (None, Vec::new(), Vec::new());
+    for (group, to) in groups {
+        if let Err(error) = client.transfer_leader(group, to).await {
             failed = Some(error);
             break;
         }
-        transferred.push(group);
+        lines.push(format!("group {group}: leadership transferred to node {to}"));
+        transferred.push(json!({ "group": group, "to": to }));
     }
-    let failure = failed.as_ref().map(|error| Failure::new(error, error.outcome()));
-    output.print(&Transferred { groups: transferred, failure });
+    let text = match (lines.is_empty(), &failed) {
+        (false, _) => lines.join("\n"),
+        (true, Some(_)) => "no leadership was transferred".to_owned(),
+        (true, None) => "the node leads no group".to_owned(),
+    };
+    // A failure says why the remaining transfers were not made.
+    let json = failed.as_ref().map_or(json!({}), |error| json!(Failure::new(error, error.outcome())));
+    output.show(&text, &with(json, "groups", transferred));
     failed.map_or(Ok(()), |error| Err(error.into()))
 }
 

@@ -22,11 +22,11 @@ use tidelog_engine::offline::{self, LogFiles};
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::ids::{Chain, LogId, NodeId, Offset};
 use tidelog_wire::protocol::{ChannelInfo, PartitionInfo};
-use tokio::task::JoinSet;
 
 use super::arguments::Compare;
 use crate::commands::status::view::shown;
 use crate::commands::status::{Answers, ask_all};
+use crate::concurrently::each;
 use crate::error::{CliError, Result};
 use crate::online::{self, Patience};
 use crate::output::{Answer, Output};
@@ -127,21 +127,18 @@ pub(crate) async fn online(compare: &Compare, profile: Option<&Path>, output: &O
     let logs: usize = metadata.channels.iter().map(|channel| channel.partitions.len()).sum();
     let bar = progress::steps(logs, "comparing logs");
     let mut compared = Compared { reads_bytes: "`--deep`", ..Compared::default() };
-    let mut asked = JoinSet::new();
+    let mut asked = Vec::new();
     for (channel, partition) in partitions(&metadata.channels) {
         let name = format!("{}/{}", channel.name, partition.log.partition);
         let common = common(&name, partition, &nodes, &mut compared.missing);
-        asked.spawn(chains(client.clone(), name, partition.log, common));
-        if asked.len() >= ASKED_MAX
-            && let Some(found) = asked.join_next().await
-        {
-            compared.add(found);
-            bar.inc(1);
-        }
+        asked.push((name, partition.log, common));
     }
-    while let Some(found) = asked.join_next().await {
+    let ask = |(name, log, common)| {
+        let (found, bar) = (chains(client.clone(), name, log, common), bar.clone());
+        async move { Ok(found.await).inspect(|_| bar.inc(1)) }
+    };
+    for found in each(asked, ASKED_MAX, ask).await? {
         compared.add(found);
-        bar.inc(1);
     }
     bar.finish_and_clear();
     if compare.deep {
@@ -224,15 +221,7 @@ async fn chains(client: Client, name: String, log: LogId, replicas: Vec<(NodeId,
 }
 
 impl Compared {
-    fn add(&mut self, found: Result<Chains, tokio::task::JoinError>) {
-        let Chains { name, offset, chains } = match found {
-            Ok(chains) => chains,
-            Err(error) => {
-                let (log, side) = ("?".to_owned(), "?".to_owned());
-                self.missing.push(Missing { log, side, why: error.to_string() });
-                return;
-            }
-        };
+    fn add(&mut self, Chains { name, offset, chains }: Chains) {
         let known: Vec<_> = chains.iter().filter_map(|(_, chain)| chain.as_ref().ok()).collect();
         let differs = known.windows(2).any(|pair| matches!(pair, [one, other] if one != other));
         let all_known = known.len() == chains.len() && !known.is_empty();
@@ -307,12 +296,12 @@ pub(crate) fn offline(dirs: &[PathBuf], output: &Output) -> Result<()> {
 mod tests {
     use super::*;
 
-    fn chains(chains: &[Option<u64>]) -> Result<Chains, tokio::task::JoinError> {
+    fn chains(chains: &[Option<u64>]) -> Chains {
         let answer = |(node, chain): (u64, &Option<u64>)| {
             (NodeId(node), chain.map(Chain).ok_or_else(|| "no answer".to_owned()))
         };
         let chains = (0..).zip(chains).map(answer).collect();
-        Ok(Chains { name: "flights/0".to_owned(), offset: Some(Offset(7)), chains })
+        Chains { name: "flights/0".to_owned(), offset: Some(Offset(7)), chains }
     }
 
     #[test]

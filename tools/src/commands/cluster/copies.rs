@@ -16,9 +16,9 @@ use std::time::Duration;
 use tidelog_client::{Client, ClusterInfo, NodeState, Want};
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::protocol::{GroupInfo, PeerInfo, ReplicaRole};
-use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+use crate::commands::status::ask;
 use crate::error::{CliError, Result};
 use crate::local::Layout;
 
@@ -100,24 +100,18 @@ fn has_only_vote(group: &tidelog_client::MemberGroup, node: NodeId) -> bool {
 }
 
 /// The replicas that the members report. Members that do not answer are omitted.
-async fn reported(client: &Client, info: &ClusterInfo) -> Vec<(NodeId, GroupInfo)> {
-    let mut asked = JoinSet::new();
-    for member in info.nodes.iter().filter(|member| member.state != NodeState::Removed) {
-        let (client, at) = (client.clone(), member.info.node);
-        asked.spawn(async move {
-            let groups = client.node_status(at, false).await.map(|status| status.groups).unwrap_or_default();
-            groups.into_iter().map(|group| (at, group)).collect::<Vec<_>>()
-        });
-    }
-    asked.join_all().await.into_iter().flatten().collect()
+async fn reported(client: &Client, info: &ClusterInfo) -> Vec<GroupInfo> {
+    let members = info.nodes.iter().filter(|member| member.state != NodeState::Removed);
+    let answers = ask(client, members.map(|member| member.info.node), false).await;
+    answers.into_values().flatten().flat_map(|status| status.groups).collect()
 }
 
 /// The first reason why a group needs `node`.
-fn lacking(info: &ClusterInfo, known: &[(NodeId, GroupInfo)], node: NodeId, change: Change) -> Option<Lack> {
+fn lacking(info: &ClusterInfo, known: &[GroupInfo], node: NodeId, change: Change) -> Option<Lack> {
     let on_node = info.groups.iter().filter(|group| group.wanted.iter().any(|replica| replica.node == node));
     on_node.into_iter().find_map(|group| {
-        let leaders = known.iter().map(|(_, found)| found);
-        let leaders = leaders.filter(|found| found.group == group.group && found.role == ReplicaRole::Leader);
+        let leaders =
+            known.iter().filter(|found| found.group == group.group && found.role == ReplicaRole::Leader);
         match leaders.max_by_key(|leader| leader.term) {
             Some(leader) => lacking_in(leader, node, change).map(Lack::Replicas),
             None => Some(Lack::NoLeader(group.group)),
@@ -170,7 +164,7 @@ mod tests {
 
     /// A group with its leader on node 0. Each member has a node, whether it is a learner, and
     /// whether it is current.
-    fn group(members: &[(u64, bool, bool)]) -> (ClusterInfo, Vec<(NodeId, GroupInfo)>) {
+    fn group(members: &[(u64, bool, bool)]) -> (ClusterInfo, Vec<GroupInfo>) {
         let replica = |node: u64| ReplicaId(node + 1);
         let peer = |(node, learner, caught_up): &(u64, bool, bool)| PeerInfo {
             node: NodeId(*node),
@@ -206,7 +200,7 @@ mod tests {
         };
         let info =
             ClusterInfo { cluster: ClusterId(1), current: true, nodes: Vec::new(), groups: vec![member] };
-        (info, vec![(NodeId(0), leader)])
+        (info, vec![leader])
     }
 
     /// Node 2 had just returned and was still empty. `replace-node 1` was accepted, because a

@@ -23,27 +23,9 @@ use crate::progress;
 /// Time limit for the question whether an earlier replacement still runs.
 const ASK_MAX_SECONDS: u64 = 15;
 
-/// Prints the outcome of a change. `more` adds the new place of the node's old data, or how to prevent a
-/// later loss.
-fn print(node: NodeId, outcome: &str, more: Option<More>, output: &Output) {
-    let (mut text, mut json) = (format!("node {node} {outcome}"), json!({ "node": node }));
-    match more {
-        Some(More::MovedTo(path)) => {
-            text.push_str(&format!("; its old data is in {}", path.display()));
-            json = with(json, "moved_to", path.display().to_string());
-        }
-        Some(More::Warning(warning)) => {
-            text.push_str(&format!("\nwarning: {warning}"));
-            json = with(json, "warning", warning);
-        }
-        None => {}
-    }
-    output.show(&text, &json);
-}
-
-enum More {
-    MovedTo(PathBuf),
-    Warning(String),
+/// Prints the outcome of a change.
+fn print(node: NodeId, outcome: &str, warning: Option<&str>, output: &Output) {
+    output.show_with_warning(&format!("node {node} {outcome}"), json!({ "node": node }), warning);
 }
 
 /// Returns a client of the cluster in `dir`, or else of the cluster that `profile` names.
@@ -91,7 +73,7 @@ pub(super) async fn add(add: AddNode, profile: Option<&Path>, output: &Output) -
             "is a member and has its replicas; an earlier call created it, so repeat the command to add another node"
         }
     };
-    print(node, outcome, warning.map(More::Warning), output);
+    print(node, outcome, warning.as_deref(), output);
     Ok(())
 }
 
@@ -150,9 +132,8 @@ async fn keep(client: &Client, node: NodeId, seconds: u64, output: &Output) -> R
 pub(super) async fn remove(remove: RemoveNode, profile: Option<&Path>, output: &Output) -> Result<()> {
     let node = NodeId(remove.node);
     let client = client(profile, remove.dir.as_deref()).await?;
-    let state = |info: &ClusterInfo| {
-        info.nodes.iter().find(|member| member.info.node == node).map(|member| member.state)
-    };
+    let state = |info: &ClusterInfo| settle::state(info, node);
+    let stays = |info: &ClusterInfo| state(info) == Some(NodeState::Active);
     let info = client.cluster().await?;
     match state(&info) {
         // `add-node` created this node, but it never became a member.
@@ -175,9 +156,9 @@ pub(super) async fn remove(remove: RemoveNode, profile: Option<&Path>, output: &
             }
             client.drain_node(node).await?;
             let what = "moving replicas off the node";
-            let gone = |info: &ClusterInfo| settle::held(info, node).filter(|_| !stays(info, node));
+            let gone = |info: &ClusterInfo| settle::held(info, node).filter(|_| !stays(info));
             let info = settle::until(&client, what, remove.waiting.change_seconds, gone).await?;
-            if stays(&info, node) {
+            if stays(&info) {
                 return Err(CliError::RemovalCancelled { node: node.get() });
             }
             client.forget_node(node).await?;
@@ -201,12 +182,6 @@ pub(super) async fn remove(remove: RemoveNode, profile: Option<&Path>, output: &
 fn is_created(dir: Option<&Path>, node: NodeId) -> Result<bool> {
     let Some(dir) = dir else { return Ok(false) };
     Ok(Layout::existing(dir)?.begun_node() == Some(node.get()))
-}
-
-/// Whether the removal was cancelled.
-fn stays(info: &ClusterInfo, node: NodeId) -> bool {
-    let mut members = info.nodes.iter();
-    members.any(|member| member.info.node == node && member.state == NodeState::Active)
 }
 
 /// Replaces a node's data directory by an empty one, which the other nodes fill.
@@ -238,8 +213,10 @@ pub(super) async fn replace(replace: ReplaceNode, profile: Option<&Path>, output
         progress::during("waiting until the node is ready with its new directory", replacing).await?;
     settle::all(&client, "copying data to the node", replace.waiting.change_seconds, node).await?;
     Layout::existing(&replace.dir)?.set_joined(node.get())?;
-    let outcome = "is a member again and has its replicas";
-    print(node, outcome, moved_to.map(More::MovedTo), output);
+    let moved_to = moved_to.map(|path| path.display().to_string());
+    let place = moved_to.as_ref().map(|path| format!("; its old data is in {path}")).unwrap_or_default();
+    let text = format!("node {node} is a member again and has its replicas{place}");
+    output.show(&text, &with(json!({ "node": node }), "moved_to", moved_to));
     Ok(())
 }
 

@@ -67,10 +67,11 @@ pub(super) async fn members(
 /// [`CliError::AlreadyRemoved`] if another command has removed the node; as [`until`] otherwise.
 pub(super) async fn all(client: &Client, what: &str, seconds: u64, node: NodeId) -> Result<()> {
     let deadline = Instant::now() + Duration::from_secs(seconds);
+    let has_left = |info: &ClusterInfo| state(info, node) == Some(NodeState::Removed);
     loop {
         let left = deadline.saturating_duration_since(Instant::now()).as_secs();
-        let missing = |info: &ClusterInfo| unsettled(info, node).filter(|_| !has_left(info, node));
-        if has_left(&until(client, what, left, missing).await?, node) {
+        let missing = |info: &ClusterInfo| unsettled(info, node).filter(|_| !has_left(info));
+        if has_left(&until(client, what, left, missing).await?) {
             return Err(CliError::AlreadyRemoved { node: node.get() });
         }
         // A change has several steps. It is complete when no next step is planned.
@@ -84,15 +85,14 @@ pub(super) async fn all(client: &Client, what: &str, seconds: u64, node: NodeId)
     }
 }
 
-/// Whether the membership of `node` has ended.
-fn has_left(info: &ClusterInfo, node: NodeId) -> bool {
-    let mut nodes = info.nodes.iter();
-    nodes.any(|member| member.info.node == node && member.state == NodeState::Removed)
+/// The state of `node`. `None` if it has never been a member.
+pub(super) fn state(info: &ClusterInfo, node: NodeId) -> Option<NodeState> {
+    info.nodes.iter().find(|member| member.info.node == node).map(|member| member.state)
 }
 
 /// What is missing until `node` is an active member with all of its replicas.
 pub(super) fn unsettled(info: &ClusterInfo, node: NodeId) -> Missing {
-    match info.nodes.iter().find(|member| member.info.node == node).map(|member| member.state) {
+    match state(info, node) {
         Some(NodeState::Active) => {}
         None => return Some(format!("node {node} has not joined yet")),
         Some(NodeState::Joining | NodeState::Draining | NodeState::Removed) => {

@@ -16,7 +16,7 @@ use tidelog_client::{
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::protocol::{GroupInfo, ReplicaRole};
 
-use crate::commands::status::{Answers, ask};
+use crate::commands::status::{Answers, ask, leader_of};
 use crate::error::{CliError, Result};
 use crate::online::{self, Patience};
 use crate::output::Output;
@@ -26,9 +26,6 @@ use view::{GroupView, MemberView, NodeView, ReplicaReport, View};
 /// What to do if the meta group has no leader.
 const NO_META_LEADER: &str = "the meta group has no leader: start the nodes that do not answer; if their disks are lost, see \
                               docs/operations/lost-quorum.md";
-
-/// The leader of each group with its report.
-type Leaders<'a> = BTreeMap<GroupId, (NodeId, &'a GroupInfo)>;
 
 /// Prints the status of the cluster.
 ///
@@ -83,19 +80,17 @@ fn nodes_of(profile: &Path) -> Result<BTreeSet<NodeId>> {
 }
 
 fn view(info: Option<&ClusterInfo>, answers: &Answers, planned: &[String]) -> View {
-    let leaders = leaders(answers);
     let (mut nodes, mut groups): (Vec<_>, Vec<_>) = match info {
         Some(info) => (
-            info.nodes.iter().map(|member| member_view(info, member, answers, &leaders)).collect(),
-            info.groups.iter().map(|group| group_view(info, group, answers, &leaders)).collect(),
+            info.nodes.iter().map(|member| member_view(info, member, answers)).collect(),
+            info.groups.iter().map(|group| group_view(info, group, answers)).collect(),
         ),
-        None => (
-            answers.iter().map(|(node, answer)| reported_node(*node, Some(answer), &leaders)).collect(),
-            reported_groups(answers, &leaders),
-        ),
+        None => {
+            (answers.keys().map(|node| reported_node(*node, answers)).collect(), reported_groups(answers))
+        }
     };
     if info.is_some_and(|info| !info.current) {
-        add_reported(&mut nodes, &mut groups, answers, &leaders);
+        add_reported(&mut nodes, &mut groups, answers);
     }
     let in_progress = match info.filter(|info| info.current) {
         Some(info) => changes(info, answers, &nodes, &groups, planned),
@@ -155,24 +150,10 @@ fn missing(node: NodeId, answer: &Result<NodeStatus, ClientError>) -> Option<Str
     })
 }
 
-/// The leader of each group. If several nodes claim to lead, the one with the highest term does.
-fn leaders(answers: &Answers) -> Leaders<'_> {
-    let mut leaders = Leaders::new();
-    for (node, status) in answers.iter().filter_map(|(node, answer)| Some((node, answer.as_ref().ok()?))) {
-        for group in status.groups.iter().filter(|group| group.role == ReplicaRole::Leader) {
-            let known = leaders.get(&group.group);
-            if known.is_none_or(|(_, known)| known.term < group.term) {
-                leaders.insert(group.group, (*node, group));
-            }
-        }
-    }
-    leaders
-}
-
 /// A node of the catalogue, with its own report if it answered.
-fn member_view(info: &ClusterInfo, member: &MemberNode, answers: &Answers, leaders: &Leaders) -> NodeView {
+fn member_view(info: &ClusterInfo, member: &MemberNode, answers: &Answers) -> NodeView {
     let node = member.info.node;
-    let reported = reported_node(node, answers.get(&node), leaders);
+    let reported = reported_node(node, answers);
     let wanted = info.groups.iter().flat_map(|group| &group.wanted);
     let replicas = wanted.filter(|replica| replica.node == node && replica.want != Want::Gone).count();
     NodeView {
@@ -192,11 +173,11 @@ fn member_view(info: &ClusterInfo, member: &MemberNode, answers: &Answers, leade
 }
 
 /// A node without its entry in the catalogue.
-fn reported_node(
-    node: NodeId,
-    answer: Option<&Result<NodeStatus, ClientError>>,
-    leaders: &Leaders,
-) -> NodeView {
+fn reported_node(node: NodeId, answers: &Answers) -> NodeView {
+    let answer = answers.get(&node);
+    let leads = |group: &&GroupInfo| {
+        group.role == ReplicaRole::Leader && leader_of(group.group, answers) == Some(node)
+    };
     let status = answer.and_then(|answer| answer.as_ref().ok());
     let expires =
         |status: &NodeStatus| status.certificate_expires.map_or_else(|| "never".to_owned(), rfc3339);
@@ -206,7 +187,7 @@ fn reported_node(
         ready: status.is_some_and(|status| status.ready),
         version: status.map(|status| status.info.version.clone()),
         apply_version: None,
-        leads: leaders.values().filter(|(leader, _)| *leader == node).count(),
+        leads: status.map_or(0, |status| status.groups.iter().filter(leads).count()),
         replicas: None,
         certificate_expires: status.map(expires),
         native: status.map(|status| status.info.native.clone()),
@@ -216,7 +197,7 @@ fn reported_node(
 }
 
 /// A group of the catalogue, with the reports of its replicas.
-fn group_view(info: &ClusterInfo, group: &MemberGroup, answers: &Answers, leaders: &Leaders) -> GroupView {
+fn group_view(info: &ClusterInfo, group: &MemberGroup, answers: &Answers) -> GroupView {
     let members = group.wanted.iter().map(|replica| {
         let status = answers.get(&replica.node).and_then(|answer| answer.as_ref().ok());
         let mut groups = status.into_iter().flat_map(|status| &status.groups);
@@ -243,14 +224,14 @@ fn group_view(info: &ClusterInfo, group: &MemberGroup, answers: &Answers, leader
     let known = group.leader.filter(|_| info.current);
     GroupView {
         id: group.group,
-        leader: leaders.get(&group.group).map(|(node, _)| *node).or(known),
+        leader: leader_of(group.group, answers).or(known),
         members: members.collect(),
         settled: Some(group.is_settled()),
     }
 }
 
 /// The groups that nodes report, if no catalogue is available.
-fn reported_groups(answers: &Answers, leaders: &Leaders) -> Vec<GroupView> {
+fn reported_groups(answers: &Answers) -> Vec<GroupView> {
     let mut groups: BTreeMap<GroupId, Vec<MemberView>> = BTreeMap::new();
     for (node, status) in answers.iter().filter_map(|(node, answer)| Some((node, answer.as_ref().ok()?))) {
         for group in &status.groups {
@@ -259,26 +240,18 @@ fn reported_groups(answers: &Answers, leaders: &Leaders) -> Vec<GroupView> {
             groups.entry(group.group).or_default().push(member);
         }
     }
-    let view = |(id, members): (GroupId, Vec<MemberView>)| {
-        let leader = leaders.get(&id).map(|(node, _)| *node);
-        GroupView { id, leader, members, settled: None }
-    };
+    let view = |(id, members)| GroupView { id, leader: leader_of(id, answers), members, settled: None };
     groups.into_iter().map(view).collect()
 }
 
 /// Adds the nodes, groups and replicas that answered and that an old catalogue lacks.
-fn add_reported(
-    nodes: &mut Vec<NodeView>,
-    groups: &mut Vec<GroupView>,
-    answers: &Answers,
-    leaders: &Leaders,
-) {
-    for (node, answer) in answers {
+fn add_reported(nodes: &mut Vec<NodeView>, groups: &mut Vec<GroupView>, answers: &Answers) {
+    for node in answers.keys() {
         if nodes.iter().all(|known| known.id != *node) {
-            nodes.push(reported_node(*node, Some(answer), leaders));
+            nodes.push(reported_node(*node, answers));
         }
     }
-    for reported in reported_groups(answers, leaders) {
+    for reported in reported_groups(answers) {
         let Some(known) = groups.iter_mut().find(|known| known.id == reported.id) else {
             groups.push(reported);
             continue;

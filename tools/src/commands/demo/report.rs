@@ -21,7 +21,7 @@ pub(crate) struct Report {
     pub(crate) acknowledged: u64,
     pub(crate) acknowledged_bytes: u64,
     pub(crate) retries: u64,
-    pub(crate) took: Duration,
+    pub(crate) seconds: f64,
     pub(crate) killed: NodeId,
     pub(crate) killed_at: u64,
     pub(crate) failover: Option<Failover>,
@@ -107,7 +107,7 @@ impl Serialize for Report {
             "chains_equal": self.chains_equal(),
             "chains": self.nodes.iter().map(|node| node.chain.map(shown)).collect::<Vec<_>>(),
             "retries": self.retries,
-            "seconds": self.took.as_secs_f64(),
+            "seconds": self.seconds,
             "broken": self.broken(),
         });
         json.serialize(serializer)
@@ -139,7 +139,7 @@ impl Answer for Report {
              chains        {chains} on {} replicas\n\n{}",
             self.acknowledged,
             self.acknowledged_bytes,
-            self.took.as_secs_f64(),
+            self.seconds,
             self.retries,
             self.killed,
             self.killed_at,
@@ -164,7 +164,7 @@ mod tests {
             acknowledged: 9,
             acknowledged_bytes: 90,
             retries: 1,
-            took: Duration::from_secs(1),
+            seconds: 1.0,
             killed: NodeId(2),
             killed_at: 3,
             failover: Some(Failover {

@@ -6,12 +6,6 @@
 
 use std::time::Duration;
 
-/// Times of acknowledgements since the start of the stream.
-#[derive(Debug, Default)]
-pub(crate) struct AckTimes {
-    times: Vec<Duration>,
-}
-
 /// The pause in the stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Failover {
@@ -21,20 +15,16 @@ pub(crate) struct Failover {
     pub(crate) since_kill: Duration,
 }
 
-impl AckTimes {
-    pub(crate) fn acknowledged(&mut self, at: Duration) {
-        self.times.push(at);
-    }
-
-    /// The longest pause that ends after the kill; `None` without an acknowledgement before and
-    /// after it.
-    pub(crate) fn failover(&self, killed: Duration) -> Option<Failover> {
-        let pairs = self.times.windows(2).filter_map(|pair| match pair {
+impl Failover {
+    /// The longest pause between the `times` of acknowledgements that ends after the kill; `None` without an
+    /// acknowledgement before and after it.
+    pub(crate) fn find(times: &[Duration], killed: Duration) -> Option<Self> {
+        let pairs = times.windows(2).filter_map(|pair| match pair {
             [before, after] if *after > killed => Some((*before, *after)),
             _ => None,
         });
         let (before, after) = pairs.max_by_key(|(before, after)| after.saturating_sub(*before))?;
-        Some(Failover { pause: after.saturating_sub(before), since_kill: after.saturating_sub(killed) })
+        Some(Self { pause: after.saturating_sub(before), since_kill: after.saturating_sub(killed) })
     }
 }
 
@@ -42,13 +32,13 @@ impl AckTimes {
 mod tests {
     use super::*;
 
-    fn times(milliseconds: &[u64]) -> AckTimes {
-        AckTimes { times: milliseconds.iter().copied().map(Duration::from_millis).collect() }
+    fn find(times_ms: &[u64], killed: Duration) -> Option<Failover> {
+        Failover::find(&Vec::from_iter(times_ms.iter().copied().map(Duration::from_millis)), killed)
     }
 
     #[test]
     fn the_pause_around_the_kill_is_found() {
-        let failover = times(&[10, 20, 30, 430, 440]).failover(Duration::from_millis(35)).unwrap();
+        let failover = find(&[10, 20, 30, 430, 440], Duration::from_millis(35)).unwrap();
         assert_eq!(failover.pause, Duration::from_millis(400));
         assert_eq!(failover.since_kill, Duration::from_millis(395));
     }
@@ -56,13 +46,13 @@ mod tests {
     /// The answer at 36 ms was sent before the leader died, so it does not end the pause.
     #[test]
     fn an_answer_sent_before_the_kill_does_not_shorten_the_failover() {
-        let failover = times(&[10, 20, 30, 36, 430, 440]).failover(Duration::from_millis(35)).unwrap();
+        let failover = find(&[10, 20, 30, 36, 430, 440], Duration::from_millis(35)).unwrap();
         assert_eq!(failover.since_kill, Duration::from_millis(395));
     }
 
     #[test]
     fn without_acknowledgements_on_both_sides_there_is_no_failover() {
-        assert_eq!(times(&[10, 20]).failover(Duration::from_millis(35)), None);
-        assert_eq!(times(&[]).failover(Duration::ZERO), None);
+        assert_eq!(find(&[10, 20], Duration::from_millis(35)), None);
+        assert_eq!(find(&[], Duration::ZERO), None);
     }
 }

@@ -110,7 +110,7 @@ pub(super) async fn import(
         return Err(failure);
     }
     let end = receiver.settled_end().await?;
-    let appended = sent.tally.records();
+    let appended = sent.summary.records;
     if end.get() != resumed_at.get() + appended {
         let why = format!("it ends at {end} after an import of {} records", resumed_at.get() + appended);
         return Err(CliError::SourceMismatch { log, offset: end, why });

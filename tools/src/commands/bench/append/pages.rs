@@ -8,10 +8,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use tidelog_client::ProfileNode;
-use tokio::sync::oneshot;
-use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use crate::error::Result;
 use crate::local::Page;
 
 /// Time between two reads.
@@ -35,49 +34,30 @@ pub(super) struct Seen {
     pub(super) during: Vec<Range<Instant>>,
 }
 
-/// The task that reads the pages. It returns the periods with checkpoints.
-type Looking = JoinHandle<Vec<Range<Instant>>>;
-
-/// Reads the pages until [`Watch::finish`].
-pub(super) struct Watch {
-    before: Vec<Counts>,
-    looking: Option<(oneshot::Sender<()>, Looking)>,
+/// Reads the pages before and after `work`. With `often` it also reads them many times a second meanwhile.
+pub(super) async fn around(
+    nodes: &[ProfileNode],
+    often: bool,
+    work: impl Future<Output = Result<()>>,
+) -> Result<Seen> {
+    let (before, mut seen) = (look(nodes).await, Seen::default());
+    tokio::select! {
+        done = work => done?,
+        () = watch(nodes, &mut seen.during), if often => {}
+    }
+    for (now, before) in look(nodes).await.iter().zip(&before) {
+        seen.syncs += now.syncs.saturating_sub(before.syncs);
+        seen.checkpoints += now.checkpoints.saturating_sub(before.checkpoints);
+    }
+    Ok(seen)
 }
 
-impl Watch {
-    /// Starts. With `often` it reads the pages many times a second.
-    pub(super) async fn start(nodes: &[ProfileNode], often: bool) -> Self {
-        let before = look(nodes).await;
-        let looking = often.then(|| {
-            let (stop, stopped) = oneshot::channel();
-            (stop, tokio::spawn(watch(nodes.to_vec(), stopped)))
-        });
-        Self { before, looking }
-    }
-
-    /// Stops and returns the results.
-    pub(super) async fn finish(&mut self, nodes: &[ProfileNode]) -> Seen {
-        let mut seen = Seen::default();
-        if let Some((stop, looking)) = self.looking.take() {
-            drop(stop);
-            seen.during = looking.await.unwrap_or_default();
-        }
-        for (now, before) in look(nodes).await.iter().zip(&self.before) {
-            seen.syncs += now.syncs.saturating_sub(before.syncs);
-            seen.checkpoints += now.checkpoints.saturating_sub(before.checkpoints);
-        }
-        seen
-    }
-}
-
-async fn watch(nodes: Vec<ProfileNode>, mut stopped: oneshot::Receiver<()>) -> Vec<Range<Instant>> {
-    let mut during: Vec<Range<Instant>> = Vec::new();
-    let (mut since, mut before) = (Instant::now(), look(&nodes).await);
+/// Adds the periods with checkpoints to `during`. Never returns.
+async fn watch(nodes: &[ProfileNode], during: &mut Vec<Range<Instant>>) {
+    let (mut since, mut before) = (Instant::now(), look(nodes).await);
     loop {
-        if tokio::time::timeout(LOOK_EVERY, &mut stopped).await.is_ok() {
-            return during;
-        }
-        let (at, now) = (Instant::now(), look(&nodes).await);
+        tokio::time::sleep(LOOK_EVERY).await;
+        let (at, now) = (Instant::now(), look(nodes).await);
         let busy = now.iter().zip(&before).any(|(now, before)| {
             now.checkpoints > before.checkpoints
                 || now.checkpoints_running > 0
