@@ -158,22 +158,14 @@ impl Broker {
         // Another node may have created the channel a moment ago.
         self.catch_up_catalogue().await;
         let generation = existing(&self.open()?.catalogue(), name)?.generation;
-        self.change_channel(generation, ChannelChange::Partitions { count: partitions }).await?;
+        let change = ChannelChange::Partitions { count: partitions };
+        self.change_catalogue(MetaCommand::ChangeChannel { generation, change }).await?;
         let partitions = usize::try_from(partitions).unwrap_or(usize::MAX);
         self.until(deadline, |catalogue| {
             let channel = catalogue.channel_of(generation);
             channel.is_none_or(|channel| channel.groups.len() >= partitions && !channel.is_growing())
         })
         .await
-    }
-
-    /// Changes a channel, from any node.
-    pub(crate) async fn change_channel(
-        &self,
-        generation: Generation,
-        change: ChannelChange,
-    ) -> Result<(), BrokerError> {
-        self.change_catalogue(MetaCommand::ChangeChannel { generation, change }).await.map(drop)
     }
 
     /// As [`Broker::delete_channels`], for one channel.

@@ -207,20 +207,14 @@ impl BrokerError {
         }
     }
 
-    /// The error for an outcome that is not the expected one of a command for `log`.
-    pub(crate) fn of_outcome(log: LogId, outcome: &Outcome) -> Self {
-        match outcome {
-            Outcome::Refused(refusal) => Self::of_refusal(log, refusal),
-            outcome => Self::unexpected(outcome),
-        }
-    }
-
     pub(crate) fn unexpected(outcome: &Outcome) -> Self {
         Self::Unexpected { outcome: format!("{outcome:?}") }
     }
 
+    /// The error for an outcome that is not the expected one of a command for `log`.
     #[expect(clippy::wildcard_enum_match_arm, reason = "every other refusal keeps its own text")]
-    pub(crate) fn of_refusal(log: LogId, refusal: &Refusal) -> Self {
+    pub(crate) fn of_outcome(log: LogId, outcome: &Outcome) -> Self {
+        let Outcome::Refused(refusal) = outcome else { return Self::unexpected(outcome) };
         match refusal {
             Refusal::LogUnknown { .. } => Self::NotReady { what: format!("log {log}") },
             Refusal::LogClosed { .. } => {

@@ -4,7 +4,7 @@
 //! unknown. So a log of a channel in creation is left to its group, which knows whether the log is
 //! open.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::apply::catalogue::channel::ChannelState;
@@ -39,13 +39,6 @@ pub(crate) fn group_of(catalogue: &Catalogue, log: LogId) -> Result<GroupId, Bro
 /// The nodes to ask for the leaders of groups without a replica on this node.
 pub(crate) fn expected_leaders(handle: &NodeHandle) -> BTreeMap<GroupId, NodeId> {
     placement::expected_leaders(&handle.catalogue(), &handle.serving_nodes())
-}
-
-/// This node, and the members that are connected to it.
-pub(crate) fn connected(handle: &NodeHandle) -> BTreeSet<NodeId> {
-    let peers =
-        handle.transport().into_iter().flat_map(|transport| transport.connected()).map(|hello| hello.node);
-    peers.chain([handle.identity().node]).collect()
 }
 
 /// The error for a log whose channel the catalogue does not have.

@@ -71,7 +71,7 @@ use crate::core::{ApplyTask, CheckpointFacts, Committed, Token};
 use crate::entry::{self, Command, Ends};
 use crate::invariants::{GroupInvariant, at_most, check, contain, equal};
 use crate::outcome::{Outcome, Refusal};
-use data::{Append, ClosedLogs, DataMachine, RestoreError, with_damage};
+use data::{Append, ClosedLogs, DataMachine, with_damage};
 use reconcile::GroupProgress;
 
 /// The state machines of all groups of one node.
@@ -215,11 +215,7 @@ impl Machines {
             Machine::Catalogue
         } else {
             let (engine, readers) = (Arc::clone(&self.engine), self.readers.clone());
-            let restored = DataMachine::restore(group, engine, readers, checkpoint.logs, &checkpoint.state);
-            Machine::Logs(Box::new(restored.map_err(|error| match error {
-                RestoreError::State(what) => bad_state(what),
-                RestoreError::Apply(error) => error,
-            })?))
+            Machine::Logs(Box::new(DataMachine::restore(engine, readers, checkpoint)?))
         };
         Ok(GroupMachine {
             applied,

@@ -13,7 +13,7 @@ use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, BackupLog, Manifes
 use tidelog_engine::replica::{Checkpoint, LogCheckpoint, LogState};
 use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, LogId, Offset};
 
-use crate::apply::catalogue::channel::{Channel, ChannelState};
+use crate::apply::catalogue::channel::Channel;
 use crate::apply::{Catalogue, Positions};
 
 /// Folder of the data directory for pieces of archived segments.
@@ -103,7 +103,7 @@ impl ArchivedState {
 
     /// The channels that nobody has deleted.
     pub fn channels(&self) -> impl Iterator<Item = &Channel> {
-        self.catalogue.iter().flat_map(Catalogue::channels).filter(|channel| is_live(channel))
+        self.catalogue.iter().flat_map(Catalogue::channels).filter(|channel| channel.is_live())
     }
 
     /// The offsets of a log. If only the catalogue knows it, it has no records yet.
@@ -192,11 +192,6 @@ impl ArchivedState {
         }
         Ok(logs)
     }
-}
-
-/// Whether nobody has deleted the channel.
-pub(crate) fn is_live(channel: &Channel) -> bool {
-    matches!(channel.state, ChannelState::Creating | ChannelState::Active)
 }
 
 /// Whether a backup of the channels `wanted` has this one.

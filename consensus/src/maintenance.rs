@@ -56,6 +56,6 @@ pub(crate) fn start(node: &NodeHandle, config: &NodeConfig, backups: Option<mpsc
     scheduler.repeat(pause, CompactionGoals::new(scheduler.clone(), pause, archived));
     scheduler.repeat(pause, Compactor::new(node.clone(), tuning));
     if !tuning.scrub_interval.is_zero() && !node.needs_rejoin() {
-        scheduler.spawn(RegularScrubs::new(node.clone(), tuning).run());
+        node.spawn(RegularScrubs::new(node.clone(), tuning).run());
     }
 }

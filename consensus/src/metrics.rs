@@ -104,17 +104,6 @@ macro_rules! metrics {
     };
 }
 
-/// Progress of recovery at the start of a node.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RecoveryProgress {
-    /// Groups whose log and state are recovered.
-    pub groups_done: u64,
-    /// All groups of this node.
-    pub groups: u64,
-    /// Progress of opening their logs.
-    pub opening: OpenProgress,
-}
-
 metrics! {
     /// The metrics of consensus and of the engine.
     pub struct NodeMetrics {
@@ -255,18 +244,6 @@ impl NodeMetrics {
     pub fn recovered(&self) -> RecoveryCounts {
         *self.recovered.lock().unwrap_or_else(PoisonError::into_inner)
     }
-
-    /// Current progress of recovery.
-    #[must_use]
-    pub fn recovery(&self) -> RecoveryProgress {
-        let opening = OpenProgress {
-            logs_done: self.logs_opened.get(),
-            logs: self.logs_to_open.get(),
-            segments: self.segments_found.get(),
-            bytes_walked: self.bytes_walked.get(),
-        };
-        RecoveryProgress { groups_done: self.recovered_groups.get(), groups: self.groups.get(), opening }
-    }
 }
 
 impl Progress for NodeMetrics {
@@ -344,7 +321,9 @@ mod tests {
         let reported = |logs_done| OpenProgress { logs_done, logs: 9, segments: logs_done, bytes_walked: 0 };
         metrics.opening(reported(9));
         metrics.opening(reported(8));
-        assert_eq!(metrics.recovery().opening, reported(9));
+        let shown =
+            [&metrics.logs_opened, &metrics.logs_to_open, &metrics.segments_found, &metrics.bytes_walked];
+        assert_eq!(shown.map(Gauge::get), [9, 9, 9, 0]);
     }
 
     #[test]

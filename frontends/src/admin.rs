@@ -16,14 +16,13 @@ mod routes;
 mod tests;
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use crate::{FrontEnd, StartError, Stopping};
+use crate::{FrontEnd, StartError};
 use tidelog_broker::Broker;
 
 #[derive(Clone)]
@@ -33,45 +32,39 @@ struct AdminState {
     hosts: Arc<BTreeSet<String>>,
 }
 
-/// The admin front-end, before or after its start.
+/// The running admin front-end.
 #[derive(Debug)]
 pub(crate) struct AdminFrontEnd {
-    listener: Option<std::net::TcpListener>,
-    hosts: Arc<BTreeSet<String>>,
-    running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+    /// The server stops when this is dropped.
+    stop: oneshot::Sender<()>,
+    task: JoinHandle<()>,
 }
 
 impl AdminFrontEnd {
-    /// A front-end for `listener`. It accepts requests for `hosts`, which are in lower case.
-    pub(crate) fn new(listener: std::net::TcpListener, hosts: BTreeSet<String>) -> Self {
-        Self { listener: Some(listener), hosts: Arc::new(hosts), running: None }
+    /// Starts to serve `broker` on `listener`. Accepts requests for `hosts`, which are in lower case.
+    pub(crate) fn start(
+        broker: Arc<Broker>,
+        listener: std::net::TcpListener,
+        hosts: BTreeSet<String>,
+    ) -> Result<Self, StartError> {
+        let failed = |source| StartError { front_end: "admin", source };
+        listener.set_nonblocking(true).map_err(failed)?;
+        let listener = tokio::net::TcpListener::from_std(listener).map_err(failed)?;
+        let (stop, stopped) = oneshot::channel();
+        let state = AdminState { broker, hosts: Arc::new(hosts) };
+        let guard = axum::middleware::from_fn_with_state(state.clone(), hosts::guard);
+        let router = routes::router(state).layer(guard);
+        let task = tokio::spawn(listener::serve(listener, router, async { drop(stopped.await) }));
+        Ok(Self { stop, task })
     }
 }
 
 impl FrontEnd for AdminFrontEnd {
-    fn start(&mut self, broker: Arc<Broker>) -> Result<SocketAddr, StartError> {
-        let failed = |source| StartError { front_end: "admin", source };
-        let listener = self.listener.take().ok_or_else(|| failed(std::io::ErrorKind::NotConnected.into()))?;
-        listener.set_nonblocking(true).map_err(failed)?;
-        let listener = tokio::net::TcpListener::from_std(listener).map_err(failed)?;
-        let address = listener.local_addr().map_err(failed)?;
-        let (stop, stopped) = oneshot::channel();
-        let state = AdminState { broker, hosts: Arc::clone(&self.hosts) };
-        let guard = axum::middleware::from_fn_with_state(state.clone(), hosts::guard);
-        let router = routes::router(state).layer(guard);
-        // The server stops when the sender sends a message or is dropped.
-        let task = tokio::spawn(listener::serve(listener, router, async { drop(stopped.await) }));
-        self.running = Some((stop, task));
-        Ok(address)
-    }
-
-    fn stop(&mut self, within: Duration) -> Stopping<'_> {
-        Box::pin(async move {
-            let Some((stop, mut task)) = self.running.take() else { return };
-            drop(stop);
-            if tokio::time::timeout(within, &mut task).await.is_err() {
-                task.abort();
-            }
-        })
+    async fn stop(self, within: Duration) {
+        let Self { stop, mut task } = self;
+        drop(stop);
+        if tokio::time::timeout(within, &mut task).await.is_err() {
+            task.abort();
+        }
     }
 }

@@ -44,16 +44,16 @@ use connection::Arrival;
 use entrance::{Entrance, Place};
 use login::Hashing;
 use sessions::Sessions;
+use tidelog_engine::directory::{Clock as _, SystemClock};
 use tidelog_tls::HostCredentials;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::budget::{RequestBudget, TotalBudget};
-use crate::clock;
 use crate::listeners::{ListenerName, Security};
 use crate::native::NativeLimits;
-use crate::{FrontEnd, StartError, Stopping};
+use crate::{FrontEnd, StartError};
 use tidelog_broker::Broker;
 
 /// Pause while no connection can be accepted, for example because the process has too many open files.
@@ -118,27 +118,15 @@ struct Shared {
     denials: Lines,
 }
 
+/// The running front-end for Kafka clients.
 #[derive(Debug)]
 pub(crate) struct KafkaFrontEnd {
-    sockets: Vec<KafkaSocket>,
-    settings: KafkaSettings,
-    request_budget: Arc<RequestBudget>,
-    running: Option<(Arc<Shared>, JoinSet<()>)>,
-}
-
-impl KafkaFrontEnd {
-    /// Creates a front-end that serves on `sockets`.
-    pub(crate) fn new(
-        sockets: Vec<KafkaSocket>,
-        settings: KafkaSettings,
-        request_budget: Arc<RequestBudget>,
-    ) -> Self {
-        Self { sockets, settings, request_budget, running: None }
-    }
+    shared: Arc<Shared>,
+    accepting: JoinSet<()>,
 }
 
 impl KafkaSocket {
-    fn open(self) -> io::Result<(Arc<Listener>, SocketAddr, tokio::net::TcpListener)> {
+    fn open(self) -> io::Result<(Arc<Listener>, tokio::net::TcpListener)> {
         let Self { name, socket, security, tls } = self;
         socket.set_nonblocking(true)?;
         let address = socket.local_addr()?;
@@ -150,23 +138,27 @@ impl KafkaSocket {
             ));
         }
         let listener = Listener { name, security, tls, is_local: address.ip().is_loopback() };
-        Ok((Arc::new(listener), address, tokio::net::TcpListener::from_std(socket)?))
+        Ok((Arc::new(listener), tokio::net::TcpListener::from_std(socket)?))
     }
 }
 
-impl FrontEnd for KafkaFrontEnd {
-    fn start(&mut self, broker: Arc<Broker>) -> Result<SocketAddr, StartError> {
-        let failed = |source| StartError { front_end: "kafka", source };
-        let opened = std::mem::take(&mut self.sockets).into_iter().map(KafkaSocket::open);
-        let opened: Vec<_> = opened.collect::<io::Result<_>>().map_err(failed)?;
-        let first = opened.first().ok_or_else(|| failed(io::ErrorKind::NotConnected.into()))?.1;
-        let connections = self.settings.limits.connections;
+impl KafkaFrontEnd {
+    /// Starts to serve `broker` on `sockets`.
+    pub(crate) fn start(
+        broker: Arc<Broker>,
+        sockets: Vec<KafkaSocket>,
+        settings: KafkaSettings,
+        request_budget: Arc<RequestBudget>,
+    ) -> Result<Self, StartError> {
+        let opened: io::Result<Vec<_>> = sockets.into_iter().map(KafkaSocket::open).collect();
+        let opened = opened.map_err(|source| StartError { front_end: "kafka", source })?;
+        let connections = settings.limits.connections;
         let shared = Arc::new(Shared {
             broker,
-            settings: self.settings,
+            settings,
             finishing: watch::Sender::new(false),
-            budget: TotalBudget::new(self.settings.limits.all_answer_bytes),
-            request_budget: Arc::clone(&self.request_budget),
+            budget: TotalBudget::new(settings.limits.all_answer_bytes),
+            request_budget,
             slots: Arc::new(Semaphore::new(connections)),
             entrance: Entrance::new(connections.div_ceil(2)),
             hashing: Hashing::default(),
@@ -175,24 +167,23 @@ impl FrontEnd for KafkaFrontEnd {
             denials: Lines::default(),
         });
         let mut accepting = JoinSet::new();
-        for (listener, _, socket) in opened {
+        for (listener, socket) in opened {
             accepting.spawn(accept(socket, listener, Arc::clone(&shared)));
         }
-        self.running = Some((shared, accepting));
-        Ok(first)
+        Ok(Self { shared, accepting })
     }
+}
 
-    fn stop(&mut self, within: Duration) -> Stopping<'_> {
-        Box::pin(async move {
-            let Some((shared, mut accepting)) = self.running.take() else { return };
-            shared.finishing.send_replace(true);
-            let ended = async { while accepting.join_next().await.is_some() {} };
-            if tokio::time::timeout(within, ended).await.is_err() {
-                tracing::warn!("the stop interrupts Kafka requests, because it took too long");
-                // Ends all connections, too.
-                accepting.abort_all();
-            }
-        })
+impl FrontEnd for KafkaFrontEnd {
+    async fn stop(self, within: Duration) {
+        let Self { shared, mut accepting } = self;
+        shared.finishing.send_replace(true);
+        let ended = async { while accepting.join_next().await.is_some() {} };
+        if tokio::time::timeout(within, ended).await.is_err() {
+            tracing::warn!("the stop interrupts Kafka requests, because it took too long");
+            // Ends all connections, too.
+            accepting.abort_all();
+        }
     }
 }
 
@@ -262,25 +253,19 @@ fn take_places(
 }
 
 /// Limits the log lines that clients can cause.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Lines {
-    started: std::time::Instant,
-    /// Milliseconds from `started` to the next line.
+    clock: SystemClock,
+    /// The time of the next line, in milliseconds.
     next_ms: AtomicU64,
     hidden: AtomicU64,
-}
-
-impl Default for Lines {
-    fn default() -> Self {
-        Self { started: clock::instant(), next_ms: AtomicU64::new(0), hidden: AtomicU64::new(0) }
-    }
 }
 
 impl Lines {
     /// Whether a line may be written now: `Some` with the number of lines left out since the last
     /// one.
     fn next(&self) -> Option<u64> {
-        let now = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+        let now = u64::try_from(self.clock.now().as_millis()).unwrap_or(u64::MAX);
         let next = self.next_ms.load(Ordering::Relaxed);
         let after = now.saturating_add(LINE_EVERY_MS);
         let is_time = now >= next

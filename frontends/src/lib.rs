@@ -76,24 +76,19 @@
 
 mod admin;
 mod budget;
-mod clock;
 mod config;
 mod kafka;
 mod listeners;
 mod log_lines;
 mod native;
-mod random;
 mod server;
 
-use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
-use std::pin::Pin;
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::Duration;
 
 use config::{ConfigError, Invocation};
+#[cfg(doc)]
 use tidelog_broker::Broker;
 
 /// Exit code for a wrong configuration. Nothing was started.
@@ -122,18 +117,12 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// One protocol that a node serves.
-pub(crate) trait FrontEnd: Send {
-    /// Starts to serve `broker`, and returns the local address. Call it inside a tokio runtime.
-    fn start(&mut self, broker: Arc<Broker>) -> Result<SocketAddr, StartError>;
-
+/// One protocol that a node serves. It serves from its creation on, which needs a tokio runtime.
+pub(crate) trait FrontEnd {
     /// Refuses new requests, answers those under way, and completes within `within`. The server has
     /// called [`Broker::begin_stop`] before, so no request waits for records that may never come.
-    fn stop(&mut self, within: Duration) -> Stopping<'_>;
+    async fn stop(self, within: Duration);
 }
-
-/// Completes once a front-end has stopped.
-pub(crate) type Stopping<'a> = Pin<Box<dyn Future<Output = ()> + Send + 'a>>;
 
 /// A front-end did not start.
 #[derive(Debug, thiserror::Error)]

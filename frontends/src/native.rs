@@ -29,7 +29,7 @@ mod stream;
 mod tests;
 
 use std::io;
-use std::net::{SocketAddr, UdpSocket};
+use std::net::UdpSocket;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -41,7 +41,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 
 use crate::budget::{RequestBudget, TotalBudget};
-use crate::{FrontEnd, StartError, Stopping};
+use crate::{FrontEnd, StartError};
 use tidelog_broker::Broker;
 
 /// Longest time without traffic before a connection is closed.
@@ -136,40 +136,44 @@ struct Shared {
     request_budget: Arc<RequestBudget>,
 }
 
-/// The native front-end.
+/// The running native front-end.
 pub(crate) struct NativeFrontEnd {
-    socket: Option<UdpSocket>,
-    credentials: Credentials,
-    limits: NativeLimits,
-    request_budget: Arc<RequestBudget>,
-    running: Option<Running>,
-}
-
-struct Running {
     endpoint: Endpoint,
     shared: Arc<Shared>,
     accepting: JoinHandle<()>,
 }
 
 impl NativeFrontEnd {
-    /// Creates a front-end that serves on `socket` with the certificate in `credentials`.
-    pub(crate) fn new(
+    /// Starts to serve `broker` on `socket`, with the certificate in `credentials`.
+    pub(crate) fn start(
+        broker: Arc<Broker>,
         socket: UdpSocket,
-        credentials: Credentials,
+        credentials: &Credentials,
         limits: NativeLimits,
         request_budget: Arc<RequestBudget>,
-    ) -> Self {
-        Self { socket: Some(socket), credentials, limits, request_budget, running: None }
+    ) -> Result<Self, StartError> {
+        let endpoint =
+            open(socket, credentials).map_err(|source| StartError { front_end: "native", source })?;
+        let shared = Arc::new(Shared {
+            broker,
+            cluster: credentials.cluster(),
+            limits,
+            under_way: watch::Sender::new(0),
+            streams: watch::Sender::new(0),
+            finishing: watch::Sender::new(false),
+            budget: TotalBudget::new(limits.all_answer_bytes),
+            request_budget,
+        });
+        let accepting = tokio::spawn(accept(endpoint.clone(), Arc::clone(&shared)));
+        Ok(Self { endpoint, shared, accepting })
     }
+}
 
-    fn open(&mut self) -> io::Result<Endpoint> {
-        let socket = self.socket.take().ok_or(io::ErrorKind::NotConnected)?;
-        let mut config =
-            tidelog_tls::server_config(&self.credentials, Protocol::Native).map_err(io::Error::other)?;
-        config.transport_config(Arc::new(transport()));
-        let endpoint = tidelog_tls::endpoint_config(&self.credentials);
-        Endpoint::new(endpoint, Some(config), socket, Arc::new(quinn::TokioRuntime))
-    }
+fn open(socket: UdpSocket, credentials: &Credentials) -> io::Result<Endpoint> {
+    let mut config = tidelog_tls::server_config(credentials, Protocol::Native).map_err(io::Error::other)?;
+    config.transport_config(Arc::new(transport()));
+    let endpoint = tidelog_tls::endpoint_config(credentials);
+    Endpoint::new(endpoint, Some(config), socket, Arc::new(quinn::TokioRuntime))
 }
 
 fn transport() -> TransportConfig {
@@ -186,50 +190,29 @@ fn transport() -> TransportConfig {
 }
 
 impl FrontEnd for NativeFrontEnd {
-    fn start(&mut self, broker: Arc<Broker>) -> Result<SocketAddr, StartError> {
-        let failed = |source| StartError { front_end: "native", source };
-        let endpoint = self.open().map_err(failed)?;
-        let address = endpoint.local_addr().map_err(failed)?;
-        let shared = Arc::new(Shared {
-            broker,
-            cluster: self.credentials.cluster(),
-            limits: self.limits,
-            under_way: watch::Sender::new(0),
-            streams: watch::Sender::new(0),
-            finishing: watch::Sender::new(false),
-            budget: TotalBudget::new(self.limits.all_answer_bytes),
-            request_budget: Arc::clone(&self.request_budget),
-        });
-        let accepting = tokio::spawn(accept(endpoint.clone(), Arc::clone(&shared)));
-        self.running = Some(Running { endpoint, shared, accepting });
-        Ok(address)
-    }
-
-    fn stop(&mut self, within: Duration) -> Stopping<'_> {
-        Box::pin(async move {
-            let Some(Running { endpoint, shared, accepting }) = self.running.take() else { return };
-            let deadline = tokio::time::Instant::now() + within;
-            // New connections are refused. Existing ones get all their responses.
-            endpoint.set_server_config(None);
-            let mut under_way = shared.under_way.subscribe();
-            let answered = under_way.wait_for(|requests| *requests == 0);
-            if tokio::time::timeout_at(deadline, answered).await.is_err() {
-                tracing::warn!("the stop interrupts native requests, because it took too long");
-            }
-            shared.finishing.send_replace(true);
-            let mut streams = shared.streams.subscribe();
-            let acknowledged = streams.wait_for(|streams| *streams == 0);
-            if tokio::time::timeout_at(deadline, acknowledged).await.is_err() {
-                tracing::warn!("some clients did not read their last responses in time and are disconnected");
-            }
-            let code = VarInt::from_u32(CloseCode::Stopping.number());
-            endpoint.close(code, b"this node is stopping: use another one");
-            accepting.abort();
-            // Gives the clients a moment to receive the close. Otherwise they notice it by a
-            // timeout. A client that has ended without a close would delay the stop by seconds.
-            let farewell = deadline.min(tokio::time::Instant::now() + FAREWELL);
-            drop(tokio::time::timeout_at(farewell, endpoint.wait_idle()).await);
-        })
+    async fn stop(self, within: Duration) {
+        let Self { endpoint, shared, accepting } = self;
+        let deadline = tokio::time::Instant::now() + within;
+        // New connections are refused. Existing ones get all their responses.
+        endpoint.set_server_config(None);
+        let mut under_way = shared.under_way.subscribe();
+        let answered = under_way.wait_for(|requests| *requests == 0);
+        if tokio::time::timeout_at(deadline, answered).await.is_err() {
+            tracing::warn!("the stop interrupts native requests, because it took too long");
+        }
+        shared.finishing.send_replace(true);
+        let mut streams = shared.streams.subscribe();
+        let acknowledged = streams.wait_for(|streams| *streams == 0);
+        if tokio::time::timeout_at(deadline, acknowledged).await.is_err() {
+            tracing::warn!("some clients did not read their last responses in time and are disconnected");
+        }
+        let code = VarInt::from_u32(CloseCode::Stopping.number());
+        endpoint.close(code, b"this node is stopping: use another one");
+        accepting.abort();
+        // Gives the clients a moment to receive the close. Otherwise they notice it by a
+        // timeout. A client that has ended without a close would delay the stop by seconds.
+        let farewell = deadline.min(tokio::time::Instant::now() + FAREWELL);
+        drop(tokio::time::timeout_at(farewell, endpoint.wait_idle()).await);
     }
 }
 

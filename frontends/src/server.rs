@@ -14,10 +14,12 @@ mod renewal;
 mod run;
 mod signals;
 
+use tidelog_broker::{Random as _, SystemRandom};
+
 pub(crate) use error::ServerError;
 pub(crate) use run::run;
 
 /// Returns a random number for ids that must be unique.
 fn random() -> Result<u128, ServerError> {
-    crate::random::number().map_err(|source| ServerError::System { action: "draw a random number", source })
+    SystemRandom.number().map_err(|source| ServerError::System { action: "draw a random number", source })
 }

@@ -34,13 +34,7 @@ impl Broker {
             AccessRequest::Acls => {
                 self.check_cluster(Operation::Describe)?;
                 self.catch_up_catalogue().await;
-                let catalogue = self.open()?.catalogue();
-                let acls = catalogue.acls().iter().map(|((principal, resource), operations)| Acl {
-                    principal: principal.clone(),
-                    resource: resource.clone(),
-                    operations: operations.clone(),
-                });
-                return Ok(Answer::Acls(acls.collect()));
+                return Ok(Answer::Acls(self.open()?.catalogue().rules().collect()));
             }
             AccessRequest::SaltCluster => {
                 let catalogue = self.newest_users().await?;

@@ -109,8 +109,7 @@ impl Broker {
                 found.filter(|found| self.may(Operation::Describe, ResourceKind::Channel, &found.name))
             }
         };
-        let kept = found.filter(|found| matches!(found.state, ChannelState::Creating | ChannelState::Active));
-        let Some(found) = kept else {
+        let Some(found) = found.filter(|found| found.is_live()) else {
             let name = match channel {
                 ChannelRef::Name(name) => name.to_owned(),
                 ChannelRef::Uuid(uuid) => uuid.to_string(),

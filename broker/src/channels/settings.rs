@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::apply::catalogue::AUTO_COPIES;
-use tidelog_consensus::apply::catalogue::channel::{Channel, ChannelState};
+use tidelog_consensus::apply::catalogue::channel::Channel;
 use tidelog_consensus::entry::settings::{Support, Value, ValueType};
 use tidelog_consensus::entry::{ChannelChange, MetaCommand, Setting, Settings};
 use tidelog_wire::access::Operation;
@@ -170,16 +170,14 @@ impl Broker {
         if only_check || (is_current && after == *subject.own) {
             return Ok(());
         }
-        match name.strip_suffix(ANY) {
-            Some(prefix) => {
-                let command = MetaCommand::ChangeDefaults { prefix: prefix.to_owned(), set, reset };
-                self.change_catalogue(command).await.map(drop)
-            }
+        let command = match name.strip_suffix(ANY) {
+            Some(prefix) => MetaCommand::ChangeDefaults { prefix: prefix.to_owned(), set, reset },
             None => {
                 let generation = existing(&catalogue, name)?.generation;
-                self.change_channel(generation, ChannelChange::Settings { set, reset }).await
+                MetaCommand::ChangeChannel { generation, change: ChannelChange::Settings { set, reset } }
             }
-        }
+        };
+        self.change_catalogue(command).await.map(drop)
     }
 
     /// The settings of a prefix need a permission for the cluster.
@@ -268,9 +266,8 @@ impl Broker {
 
 /// The channel with this name, unless it is being deleted.
 pub(crate) fn existing<'a>(catalogue: &'a Catalogue, name: &str) -> Result<&'a Channel, BrokerError> {
-    let kept = |channel: &&Channel| matches!(channel.state, ChannelState::Creating | ChannelState::Active);
     let unknown = || BrokerError::UnknownChannel { name: name.to_owned() };
-    catalogue.channel(name).filter(kept).ok_or_else(unknown)
+    catalogue.channel(name).filter(|channel| channel.is_live()).ok_or_else(unknown)
 }
 
 /// The values to set and the settings to reset. A change of a list begins with its `current` value.

@@ -11,7 +11,6 @@ use tidelog_consensus::placement;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, NodeId};
 
-use crate::place::connected;
 use crate::{Broker, BrokerError};
 
 /// What distributes replicas and leaders evenly, one text for each step.
@@ -29,7 +28,7 @@ impl Broker {
         self.check_cluster(Operation::Alter)?;
         let handle = self.open()?;
         self.check_leads(handle, GroupId::META)?;
-        if let Some(reason) = placement::refuse_removal(&handle.catalogue(), node, &connected(handle)) {
+        if let Some(reason) = placement::refuse_removal(&handle.catalogue(), node, &handle.connected()) {
             return Err(BrokerError::Unsafe { node, reason: reason.to_string() });
         }
         self.change_member(node, MetaCommand::DrainNode { node }).await
@@ -56,7 +55,7 @@ impl Broker {
         self.check_cluster(Operation::Alter)?;
         let handle = self.open()?;
         self.check_leads(handle, GroupId::META)?;
-        for [to, from] in placement::move_votes(&handle.catalogue(), node, &connected(handle)) {
+        for [to, from] in placement::move_votes(&handle.catalogue(), node, &handle.connected()) {
             // Proposed together, so that no other plan can come between the two.
             let (to, from) = tokio::join!(self.meta(to), self.meta(from));
             for outcome in [to?, from?] {
@@ -84,7 +83,7 @@ impl Broker {
         self.check_cluster(if dry_run { Operation::Describe } else { Operation::Alter })?;
         let handle = self.open()?;
         self.check_leads(handle, GroupId::META)?;
-        let (catalogue, alive) = (handle.catalogue(), connected(handle));
+        let (catalogue, alive) = (handle.catalogue(), handle.connected());
         let preferred = placement::preferred_leaders(&catalogue);
         let mut balance = Balance { replicas: placement::rebalance(&catalogue, &alive), leaders: Vec::new() };
         for status in handle.group_status().iter() {

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 use tidelog_consensus::core::GroupStatus;
-use tidelog_consensus::metrics::RecoveryProgress;
+use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::placement::{Missing, ReplicaReadiness};
 use tidelog_consensus::runtime;
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId};
@@ -106,17 +106,14 @@ pub struct Recovery {
     pub bytes_walked: u64,
 }
 
-impl From<RecoveryProgress> for Recovery {
-    fn from(progress: RecoveryProgress) -> Self {
-        let RecoveryProgress { groups_done, groups, opening } = progress;
-        Self {
-            groups_done,
-            groups,
-            logs_done: opening.logs_done,
-            logs: opening.logs,
-            segments: opening.segments,
-            bytes_walked: opening.bytes_walked,
-        }
+fn recovery(metrics: &NodeMetrics) -> Recovery {
+    Recovery {
+        groups_done: metrics.recovered_groups.get(),
+        groups: metrics.groups.get(),
+        logs_done: metrics.logs_opened.get(),
+        logs: metrics.logs_to_open.get(),
+        segments: metrics.segments_found.get(),
+        bytes_walked: metrics.bytes_walked.get(),
     }
 }
 
@@ -169,7 +166,7 @@ impl Broker {
                 .and_then(|handle| handle.unknown_because())
                 .filter(|_| !found.registered),
             entries_to_apply: groups.iter().map(|status| lag(status)).sum(),
-            recovery: self.shared.metrics.recovery().into(),
+            recovery: recovery(&self.shared.metrics),
             recovery_notes: handle.map(|handle| handle.recovery_notes().to_vec()).unwrap_or_default(),
         }
     }

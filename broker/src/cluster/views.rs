@@ -100,7 +100,7 @@ impl Broker {
 
     /// This node, and the members that are connected to it.
     pub fn connected(&self) -> BTreeSet<NodeId> {
-        self.attached().map(place::connected).unwrap_or_default()
+        self.attached().map(NodeHandle::connected).unwrap_or_default()
     }
 
     /// Returns nodes and groups as members, with the target of each group. [`ClusterInfo::current`]

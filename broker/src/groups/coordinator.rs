@@ -163,7 +163,7 @@ impl Coordinator {
         group: GroupId,
         read: impl FnOnce(&ConsumerState) -> T,
     ) -> Result<T, ErrorCode> {
-        Ok(self.node.consumer_groups(group).ok_or(ErrorCode::NOT_COORDINATOR)?.read(read))
+        Ok(self.node.readers().consumer_groups(group).ok_or(ErrorCode::NOT_COORDINATOR)?.read(read))
     }
 
     /// Reads the shard of `group`.

@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_consensus::apply::catalogue::CommittedLog;
-use tidelog_consensus::apply::catalogue::channel::{Channel, ChannelState};
+use tidelog_consensus::apply::catalogue::channel::ChannelState;
 use tidelog_consensus::apply::{Catalogue, ConsumerGroup};
 use tidelog_consensus::entry::{ConsumerOffset, LOGS_PER_ENTRY_MAX};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
@@ -22,7 +22,7 @@ pub(super) struct Topic {
 
 /// The log of a topic's partition, if they exist.
 pub(super) fn log_of(catalogue: &Catalogue, topic: &str, partition: i32) -> Option<LogId> {
-    let channel = catalogue.channel(topic).filter(|channel| exists(channel))?;
+    let channel = catalogue.channel(topic).filter(|channel| channel.is_live())?;
     let partition = Partition(u32::try_from(partition).ok()?);
     channel.group(partition)?;
     Some(LogId { generation: channel.generation, partition })
@@ -33,13 +33,6 @@ pub(super) fn topic(catalogue: &Catalogue, name: &str) -> Option<Topic> {
     let channel = catalogue.channel(name).filter(|channel| channel.state == ChannelState::Active)?;
     let partitions = u32::try_from(channel.groups.len()).ok()?;
     Some(Topic { generation: channel.generation, partitions })
-}
-
-const fn exists(channel: &Channel) -> bool {
-    match channel.state {
-        ChannelState::Creating | ChannelState::Active => true,
-        ChannelState::Deleting | ChannelState::Deleted => false,
-    }
 }
 
 /// The committed offsets of partitions that exist now.
@@ -60,7 +53,7 @@ pub(super) fn current(catalogue: &Catalogue, group: &ConsumerGroup) -> BTreeMap<
     }
     // The new topic may have fewer partitions.
     current.retain(|log, _| {
-        let channel = catalogue.channel_of(log.generation).filter(|channel| exists(channel));
+        let channel = catalogue.channel_of(log.generation).filter(|channel| channel.is_live());
         channel.is_some_and(|channel| channel.group(log.partition).is_some())
     });
     current

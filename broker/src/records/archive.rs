@@ -6,7 +6,7 @@
 
 use std::ops::Range;
 
-use tidelog_archive::{ArchiveError, ArchiveId, ArchiveReader, ArchivedRead};
+use tidelog_archive::{ArchiveError, ArchiveId, ArchiveReader};
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
@@ -63,16 +63,14 @@ impl Broker {
         if offsets.is_empty() {
             return Ok(None);
         }
-        let Some(archive) = self.open()?.archive_reader() else {
-            return Err(BrokerError::NotReady { what: format!("the archive of log {log}") });
-        };
+        let archive = self.open()?.archive_reader().cloned();
         let question = move |archive: ArchiveReader| async move {
             match time {
                 Some(time) => archive.offset_at_time(log, offsets, time).await,
                 None => archive.newest_record(log, offsets).await,
             }
         };
-        ask(&self.shared.effects, archive.clone(), reader.clone(), self.deadline(), question).await
+        ask(&self.shared.effects, archive, reader.clone(), self.deadline(), question).await
     }
 
     /// Reads records that only the archive has, after those on this node. A slow store delays nothing else:
@@ -89,21 +87,21 @@ impl Broker {
             }
             let give_up_at = self.deadline();
             let until = if gathering.bytes > 0 { deadline.min(give_up_at) } else { give_up_at };
-            match read(&self.shared.effects, archive.clone(), part.reader.clone(), part.next, left, until)
-                .await
-            {
+            let (log, from) = (part.log, part.next);
+            let read =
+                move |archive: ArchiveReader| async move { archive.read(log, from, left.max(1)).await };
+            match ask(&self.shared.effects, archive.clone(), part.reader.clone(), until, read).await {
                 Ok(read) => {
-                    let before = part.next;
                     let (bytes, _) = part.take(read.batches, read.next, left, gathering.bytes == 0);
                     gathering.bytes += bytes;
                     // These offsets have no records any more. The next ones may be on this node.
-                    gathering.full &= gathering.bytes > 0 || part.next == before;
+                    gathering.full &= gathering.bytes > 0 || part.next == from;
                 }
                 // The client gets the other records, and the next fetch reports the error.
                 Err(_) if gathering.bytes > 0 => break,
                 Err(error) => {
                     // A trim may have removed the records since the fetch began.
-                    let (log, asked, start) = (part.log, part.next, part.marks.log_start(&part.reader));
+                    let (asked, start) = (from, part.marks.log_start(&part.reader));
                     let trimmed = BrokerError::OffsetOutOfRange { log, asked, start, end: part.reader.end() };
                     *slot = Err(if asked < start { trimmed } else { error });
                     break;
@@ -114,26 +112,10 @@ impl Broker {
     }
 }
 
-async fn read(
-    effects: &Effects,
-    archive: Option<ArchiveReader>,
-    reader: LogReader,
-    from: Offset,
-    left: usize,
-    until: Deadline,
-) -> Result<ArchivedRead, BrokerError> {
-    let log = reader.log();
-    let Some(archive) = archive else {
-        return Err(BrokerError::NotReady { what: format!("the archive of log {log}") });
-    };
-    let read = move |archive: ArchiveReader| async move { archive.read(log, from, left.max(1)).await };
-    ask(effects, archive, reader, until, read).await
-}
-
 /// Asks the archive for records before those of `reader`, on a thread that may block.
 async fn ask<T, F>(
     effects: &Effects,
-    archive: ArchiveReader,
+    archive: Option<ArchiveReader>,
     reader: LogReader,
     until: Deadline,
     question: impl FnOnce(ArchiveReader) -> F + Send + 'static,
@@ -143,6 +125,8 @@ where
     F: Future<Output = Result<T, ArchiveError>> + Send,
 {
     let log = reader.log();
+    let archive =
+        archive.ok_or_else(|| BrokerError::NotReady { what: format!("the archive of log {log}") })?;
     let asked = effects.blocking(async move {
         let archive = archive.before(&reader).map_err(|error| moved(log, &error))?;
         question(archive).await.map_err(|error| unread(log, &error))

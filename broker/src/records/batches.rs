@@ -17,6 +17,7 @@ use bytes::Bytes;
 use tidelog_consensus::entry::{Setting, Settings};
 use tidelog_wire::batch::{AnyBatch, Batch, BatchError, BatchHeader, BatchLimits, Codec, HEADER_BYTES};
 use tidelog_wire::ids::TimestampMs;
+use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{DECOMPRESSED_BYTES_MAX, MIB};
 use tidelog_wire::records::{Summary, verify};
 
@@ -199,10 +200,9 @@ pub(super) fn compacted(checked: Checked) -> Result<(Bytes, u64), BrokerError> {
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "every other fault names the rule that it breaks")]
 fn refusal(error: BatchError) -> BrokerError {
-    let count = |bytes: usize| u64::try_from(bytes).unwrap_or(u64::MAX);
     match error {
         BatchError::TooLarge { bytes, max } => {
-            BrokerError::BatchTooLarge { bytes: count(bytes), max: count(max) }
+            BrokerError::BatchTooLarge { bytes: wide(bytes), max: wide(max) }
         }
         BatchError::Crc { .. } => BrokerError::CorruptBatch { reason: error.to_string() },
         other => BrokerError::InvalidBatch { reason: other.to_string() },

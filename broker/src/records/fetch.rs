@@ -154,7 +154,7 @@ impl Broker {
         let LogFetch { log, offset: mut asked, bytes_max, .. } = *request;
         let may_lag = self.check_fetch(request, checks).await?;
         let open = || {
-            let open = checks.handle.reader_with_marks(log);
+            let open = checks.handle.readers().reader_with_marks(log);
             open.ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })
         };
         let (mut reader, mut marks) = open()?;
@@ -544,7 +544,7 @@ mod tests {
             let part = Part {
                 log,
                 reader,
-                marks: node.handle().reader_with_marks(log).unwrap().1,
+                marks: node.handle().readers().reader_with_marks(log).unwrap().1,
                 may_lag: true,
                 first: next,
                 next,

@@ -129,8 +129,7 @@ impl ProducePipeline {
         deadline: Deadline,
     ) -> Later<Option<Result<Acknowledged, BrokerError>>> {
         let (broker, batch) = (Arc::clone(&self.broker), batch.unwrap_or_else(Checked::skipped));
-        let appended =
-            broker.appended(log, batch.len(), broker.submit_batch(admission, log, batch, resuming));
+        let appended = broker.appended(log, broker.submit_batch(admission, log, batch, resuming));
         Box::pin(async move { broker.shared.effects.by(deadline, appended).await })
     }
 

@@ -57,10 +57,7 @@ impl Broker {
         log: LogId,
         batch: impl Into<Checked>,
     ) -> Later<Result<Acknowledged, BrokerError>> {
-        let batch: Checked = batch.into();
-        let (bytes, submitted) =
-            (batch.len(), self.submit_batch(&mut Admission::default(), log, batch, None));
-        self.acknowledge(log, bytes, submitted)
+        self.acknowledge(log, self.submit_batch(&mut Admission::default(), log, batch.into(), None))
     }
 
     /// Appends a batch of the log's source, unchanged, if the log ends at the offset and with the chain
@@ -71,18 +68,15 @@ impl Broker {
         end: (Offset, Chain),
         (batch, after): (impl Into<Checked>, Option<Chain>),
     ) -> Later<Result<Acknowledged, BrokerError>> {
-        let batch: Checked = batch.into();
-        let (bytes, submitted) = (batch.len(), self.submit_copy(log, end, (batch, after)));
-        self.acknowledge(log, bytes, submitted)
+        self.acknowledge(log, self.submit_copy(log, end, (batch.into(), after)))
     }
 
     fn acknowledge(
         self: &Arc<Self>,
         log: LogId,
-        bytes: usize,
         submitted: Result<Submitted, BrokerError>,
     ) -> Later<Result<Acknowledged, BrokerError>> {
-        let (broker, appended) = (Arc::clone(self), self.appended(log, bytes, submitted));
+        let (broker, appended) = (Arc::clone(self), self.appended(log, submitted));
         Box::pin(async move {
             match appended.await {
                 Ok(acknowledged) => Ok(acknowledged),
@@ -91,16 +85,15 @@ impl Broker {
         })
     }
 
-    /// Waits for the outcome of a batch of so many `bytes`, and counts it.
+    /// Waits for the outcome of a batch, and counts it.
     pub(super) fn appended(
         self: &Arc<Self>,
         log: LogId,
-        bytes: usize,
         submitted: Result<Submitted, BrokerError>,
     ) -> impl Future<Output = Result<Acknowledged, BrokerError>> + use<> {
         let (broker, started) = (Arc::clone(self), self.shared.effects.now());
         async move {
-            let (records, answer) = submitted?;
+            let (records, bytes, answer) = submitted?;
             let acknowledged = acknowledged(log, &answer.await?)?;
             broker.shared.counts.count_append(&acknowledged, records, bytes);
             let took = broker.shared.effects.now().saturating_sub(started);
@@ -141,7 +134,7 @@ impl Broker {
         self.check_log(Operation::Write, log)?;
         // A stopping node has handed over its leadership and still names the new leader.
         let group = self.led_group(handle, log)?;
-        let append_time = handle.append_time();
+        let (bytes, append_time) = (batch.len(), handle.append_time());
         let (batch, records) = {
             let (catalogue, defaults) = (handle.catalogue(), Settings::new());
             let channel = catalogue.channel_of(log.generation);
@@ -155,7 +148,7 @@ impl Broker {
         };
         let answer: Later<_> =
             Box::pin(handle.submit_next(admission, group, command, self.shared.limits.request));
-        Ok((records, answer))
+        Ok((records, bytes, answer))
     }
 
     fn submit_copy(
@@ -167,7 +160,7 @@ impl Broker {
         let handle = self.attached()?;
         self.check_log(Operation::Write, log)?;
         let group = self.led_group(handle, log)?;
-        let append_time = handle.append_time();
+        let (bytes, append_time) = (batch.len(), handle.append_time());
         // The settings of the channel held for the source, too, or they were different there.
         let (batch, records) = match after {
             Some(_) => compacted(batch)?,
@@ -175,12 +168,12 @@ impl Broker {
         };
         let command = Command::Copy { log, append_time, base, chain, after, batch };
         let answer: Later<_> = Box::pin(self.open()?.submit(group, command, self.shared.limits.request));
-        Ok((records, answer))
+        Ok((records, bytes, answer))
     }
 }
 
-/// Records in a batch, and the outcome to come.
-pub(super) type Submitted = (u64, Later<Result<Outcome, ProposeError>>);
+/// Records and bytes of a batch, and the outcome to come.
+pub(super) type Submitted = (u64, usize, Later<Result<Outcome, ProposeError>>);
 
 /// The replicas of this node, to be watched.
 pub(super) type Statuses = watch::Receiver<Arc<Vec<Arc<GroupStatus>>>>;

@@ -166,7 +166,7 @@ impl Catalogue {
             next_generation: Generation(1),
             next_producer: ProducerId(1),
             ended: PersistentMap::default(),
-            ends: RecentEnds::new(),
+            ends: RecentEnds::default(),
             last_generations: PersistentMap::default(),
             epoch_floor: LeaderEpoch(0),
             users: Arc::default(),
@@ -240,11 +240,7 @@ impl Catalogue {
 
     fn mint_replica(&mut self) -> Result<ReplicaId, Refusal> {
         let minted = self.next_replica;
-        let next = minted
-            .get()
-            .checked_add(1)
-            .ok_or_else(|| Refusal::Exhausted { counter: "replica ids".to_owned() })?;
-        self.next_replica = ReplicaId(next);
+        self.next_replica = ReplicaId(next_id(minted.get(), "replica ids")?);
         Ok(minted)
     }
 }
@@ -253,6 +249,11 @@ impl Catalogue {
 /// number plus one.
 pub(super) fn genesis_members(nodes: impl Iterator<Item = NodeId>) -> Vec<(ReplicaId, NodeId)> {
     nodes.map(|node| (ReplicaId(node.get().saturating_add(1)), node)).collect()
+}
+
+/// The id after `last`. `counter` names these ids if there is none.
+fn next_id(last: u64, counter: &str) -> Result<u64, Refusal> {
+    last.checked_add(1).ok_or_else(|| Refusal::Exhausted { counter: counter.to_owned() })
 }
 
 fn count(len: usize) -> u32 {

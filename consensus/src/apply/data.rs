@@ -117,16 +117,15 @@ struct OpenedLog {
 }
 
 impl DataMachine {
-    /// Restores a machine from the logs and the state of a checkpoint.
+    /// Restores a machine from a checkpoint.
     pub(super) fn restore(
-        group: GroupId,
         engine: Arc<Engine>,
         readers: LogReaders,
-        logs: Vec<LogCheckpoint>,
-        state: &[u8],
-    ) -> Result<Self, RestoreError> {
+        Checkpoint { group, applied, logs, state, .. }: Checkpoint,
+    ) -> Result<Self, ApplyError> {
+        let bad_state = |what| ApplyError::BadState { group, applied, what };
         let DataState { closed, ends, consumers, mut marks } =
-            DataState::decode(state).map_err(RestoreError::State)?;
+            DataState::decode(&state).map_err(bad_state)?;
         let consumers = ConsumerGroups::of(consumers);
         readers.publish_consumers(group, Some(consumers.clone()));
         let mut machine = Self {
@@ -150,8 +149,7 @@ impl DataMachine {
             .collect();
         let opened = machine.engine.open_logs(&wanted);
         for (log, opened) in logs.into_iter().zip(opened) {
-            let (writer, _) = opened
-                .map_err(|source| RestoreError::Apply(machine.cannot(log.log, "open the log", source)))?;
+            let (writer, _) = opened.map_err(|source| machine.cannot(log.log, "open the log", source))?;
             writer.restore_damage(&log.damage);
             writer.restore_compacted(log.compacted);
             let marks = marks.remove(&log.log).unwrap_or_default();
@@ -161,7 +159,7 @@ impl DataMachine {
             Ok(machine)
         } else {
             let problem = "of a log that is not open";
-            Err(RestoreError::State(MalformedField { field: "marks", problem }))
+            Err(bad_state(MalformedField { field: "marks", problem }))
         }
     }
 
@@ -344,14 +342,6 @@ impl Drop for DataMachine {
         }
         self.readers.publish_consumers(self.group, None);
     }
-}
-
-/// A machine could not be restored.
-pub(super) enum RestoreError {
-    /// The state does not decode.
-    State(MalformedField),
-    /// A log does not open.
-    Apply(ApplyError),
 }
 
 // Opens and closes the logs of a data group.

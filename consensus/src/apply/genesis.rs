@@ -19,13 +19,13 @@ use super::{Catalogue, GENESIS_VERSION, Marks};
 #[must_use]
 pub fn group_genesis(group: GroupId, placement: &GroupPlacement) -> Checkpoint {
     let members = Members::of_voters(placement.genesis.clone());
-    first_checkpoint(group, placement.genesis_version, members, DataState::genesis().encode())
+    first_checkpoint(group, placement.genesis_version, members, DataState::default().encode())
 }
 
 /// The state of a data group of which only the log files are left. `archived_from` has the first offset of each
 /// log whose oldest records may be only in the archive.
 pub(crate) fn rebuilt_state(archived_from: BTreeMap<LogId, Offset>) -> Bytes {
-    let mut state = DataState::genesis();
+    let mut state = DataState::default();
     let marks = |(log, from)| (log, Marks { archived_from: Some(from), ..Marks::default() });
     state.marks = archived_from.into_iter().map(marks).collect();
     Bytes::from(state.encode())
@@ -42,7 +42,7 @@ pub fn genesis_checkpoint(group: GroupId, nodes: &[NodeId], data_groups: &[Group
         let nodes: Vec<NodeId> = nodes.into_iter().collect();
         Catalogue::genesis(data_groups, &nodes).encode()
     } else {
-        DataState::genesis().encode()
+        DataState::default().encode()
     };
     first_checkpoint(group, GENESIS_VERSION, Members::of_voters(replicas), state)
 }

@@ -17,7 +17,7 @@ pub(super) const CHANNELS_ENDED_MAX: usize = 10_000;
 const WEIGHT_MAX: usize = 120_000;
 
 /// Ends by key, in the order of their insertion. Clones share them.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct RecentEnds<K: Ord> {
     by_key: PersistentMap<K, (u64, Ends)>,
     /// Derived from `by_key`.
@@ -27,10 +27,6 @@ pub(super) struct RecentEnds<K: Ord> {
 }
 
 impl<K: Clone + Ord> RecentEnds<K> {
-    pub(super) fn new() -> Self {
-        Self { by_key: PersistentMap::default(), order: PersistentMap::default(), weight: 0 }
-    }
-
     pub(super) fn get(&self, key: &K) -> Option<&Ends> {
         self.by_key.get(key).map(|(_, ends)| ends)
     }
@@ -71,7 +67,7 @@ impl<K: Clone + Ord> RecentEnds<K> {
 }
 
 /// A list of: order (8), key, ends; ascending by order.
-impl<K: Clone + Ord + Field> Field for RecentEnds<K> {
+impl<K: Clone + Default + Ord + Field> Field for RecentEnds<K> {
     fn write(&self, out: &mut FieldWriter) {
         out.each(self.order.iter(), CHANNELS_ENDED_MAX, |out, (at, key)| {
             out.put(at).put(key).put(self.get(key).unwrap_or(&Ends::new()));
@@ -79,7 +75,7 @@ impl<K: Clone + Ord + Field> Field for RecentEnds<K> {
     }
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
-        let mut ends = Self::new();
+        let mut ends = Self::default();
         for (at, (key, of_key)) in from.map::<u64, (K, Ends)>(field, CHANNELS_ENDED_MAX)? {
             if ends.by_key.contains_key(&key) {
                 return Err(MalformedField { field, problem: "a channel that is listed twice" });
@@ -104,7 +100,7 @@ mod tests {
     /// A channel that was deleted last stays, however old it is. The ones deleted first are dropped.
     #[test]
     fn the_ends_that_were_added_first_are_dropped_first() {
-        let mut recent = RecentEnds::new();
+        let mut recent = RecentEnds::default();
         let many = u64::try_from(CHANNELS_ENDED_MAX).unwrap();
         for number in (0..=many).rev() {
             recent.insert(number, ends(number));
@@ -119,7 +115,7 @@ mod tests {
 
     #[test]
     fn the_encoding_is_lossless_and_keeps_the_order() {
-        let mut recent = RecentEnds::new();
+        let mut recent = RecentEnds::default();
         for key in [3_u64, 1, 2] {
             recent.insert(key, ends(key));
         }

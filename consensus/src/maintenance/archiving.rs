@@ -73,12 +73,12 @@ pub(super) fn start(
 ) -> Arc<ArchivedLogs> {
     let archived = Arc::new(ArchivedLogs::default());
     let (tasks, logs) = (scheduler.clone(), Arc::clone(&archived));
-    scheduler.spawn(async move {
+    scheduler.node.spawn(async move {
         let mut catalogue = tasks.node.watch_catalogue();
         drop(catalogue.wait_for(|catalogue| catalogue.origin().is_some()).await);
         let Some(uploader) = Uploader::new(tasks.node.clone(), config, logs) else { return };
         // A task of their own, because one pass may take hours.
-        tasks.spawn(Backups::new(uploader.clone()).run(requests));
+        tasks.node.spawn(Backups::new(uploader.clone()).run(requests));
         uploader.open_reader(cache).await;
         Archiving::new(tasks, uploader).run().await;
     });

@@ -32,7 +32,7 @@ use crate::apply::catalogue::channel::Channel;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
 use crate::entry::settings::RATIO_MAX;
-use crate::entry::{Command, LogCommand, Setting};
+use crate::entry::{LogCommand, Setting};
 
 /// Number of passes before the second proposal of a goal.
 const REST: u32 = 12;
@@ -96,9 +96,7 @@ impl Task for CompactionGoals {
         let mut outcomes = Vec::new();
         for (Led { group, log, .. }, _, goal) in goals {
             self.note_proposal(log, goal, clock_now);
-            outcomes.push(
-                self.scheduler.propose(group, Command::Log { log, command: LogCommand::Compact { goal } }),
-            );
+            outcomes.push(self.scheduler.propose(group, log, LogCommand::Compact { goal }));
         }
         for outcome in outcomes {
             outcome.await;

@@ -11,7 +11,7 @@ use crate::apply::Catalogue;
 use crate::apply::catalogue::channel::Channel;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
-use crate::entry::{Command, LogCommand, Setting};
+use crate::entry::{LogCommand, Setting};
 use crate::runtime::NodeHandle;
 
 /// A segment ends after this part of the time, or of the records, that the log keeps.
@@ -67,16 +67,12 @@ pub(super) enum Due {
 }
 
 impl Due {
-    pub(super) const fn command(&self, log: LogId) -> Command {
+    pub(super) const fn command(&self) -> LogCommand {
         match *self {
-            Self::Start(Removal { to, .. }) => {
-                Command::Log { log, command: LogCommand::SetLogStart { start: to } }
-            }
-            Self::LocalStart(Removal { to, .. }) => {
-                Command::Log { log, command: LogCommand::SetLocalStart { start: to } }
-            }
-            Self::Gap { to, .. } => Command::Log { log, command: LogCommand::SkipArchive { start: to } },
-            Self::SegmentEnd { base } => Command::Log { log, command: LogCommand::EndSegment { base } },
+            Self::Start(Removal { to, .. }) => LogCommand::SetLogStart { start: to },
+            Self::LocalStart(Removal { to, .. }) => LogCommand::SetLocalStart { start: to },
+            Self::Gap { to, .. } => LogCommand::SkipArchive { start: to },
+            Self::SegmentEnd { base } => LogCommand::EndSegment { base },
         }
     }
 }

@@ -154,7 +154,7 @@ impl Retention {
                  are full, and `archive.when_disk_full` is `remove`; make the archive available or add disk space"
             );
         }
-        self.scheduler.propose(limited.group, due.command(limited.log))
+        self.scheduler.propose(limited.group, limited.log, due.command())
     }
 }
 

@@ -18,7 +18,7 @@ use tidelog_wire::ids::{GroupId, LogId, Term};
 use crate::apply::Catalogue;
 use crate::apply::catalogue::channel::{Channel, ChannelState};
 use crate::core::Role;
-use crate::entry::Command;
+use crate::entry::{Command, LogCommand};
 use crate::outcome::Outcome;
 use crate::runtime::NodeHandle;
 
@@ -111,15 +111,10 @@ impl Scheduler {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Runs a task that sets its own pace, until the node stops.
-    pub(super) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.node.spawn(task);
-    }
-
     /// Runs the passes of `task` with a `pause` between them, until the node stops.
     pub(super) fn repeat(&self, pause: Duration, mut task: impl Task) {
         let executor = self.node.executor();
-        self.spawn(async move {
+        self.node.spawn(async move {
             loop {
                 task.run_pass().await;
                 executor.sleep(pause).await;
@@ -152,6 +147,15 @@ impl Scheduler {
     pub(super) fn propose(
         &self,
         group: GroupId,
+        log: LogId,
+        command: LogCommand,
+    ) -> impl Future<Output = Option<Outcome>> + Send + use<> {
+        self.submit(group, Command::Log { log, command })
+    }
+
+    fn submit(
+        &self,
+        group: GroupId,
         command: Command,
     ) -> impl Future<Output = Option<Outcome>> + Send + use<> {
         // As a task, so that the time limits of many proposals run at the same time.
@@ -165,7 +169,7 @@ impl Scheduler {
 
     /// Makes all replicas of the group take a checkpoint. Does not wait for it.
     pub(super) fn propose_checkpoint(&self, group: GroupId) {
-        let outcome = self.propose(group, Command::Checkpoint);
+        let outcome = self.submit(group, Command::Checkpoint);
         self.node.executor().spawn(Box::pin(async move { drop(outcome.await) }));
     }
 }

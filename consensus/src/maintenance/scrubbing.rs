@@ -112,7 +112,7 @@ impl RegularScrubs {
     /// Lists all parts of the node.
     async fn list(&mut self, now: Duration) {
         let node = &self.reader.node;
-        let open: BTreeSet<LogId> = node.logs().into_iter().collect();
+        let open: BTreeSet<LogId> = node.readers().logs().into_iter().collect();
         let readers: Vec<LogReader> = open.iter().filter_map(|log| node.reader(*log)).collect();
         let listed =
             node.with_files(move |_, _| readers.iter().flat_map(segments).collect::<BTreeMap<_, _>>());

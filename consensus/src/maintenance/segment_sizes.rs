@@ -8,7 +8,7 @@
 use std::sync::Arc;
 
 use super::scheduler::{Led, PROPOSALS_MAX, Scheduler, Selected, Selection, Task};
-use crate::entry::{Command, LogCommand};
+use crate::entry::LogCommand;
 
 /// Number of logs that a pass checks if all had their sizes before.
 const IN_TURN: usize = 64;
@@ -58,8 +58,7 @@ impl Task for SegmentSizes {
         };
         let mut proposed = Vec::new();
         for (led, bytes) in checks.differing(sizes, differs) {
-            let command = Command::Log { log: led.log, command: LogCommand::SetSegmentBytes { bytes } };
-            proposed.push(scheduler.propose(led.group, command));
+            proposed.push(scheduler.propose(led.group, led.log, LogCommand::SetSegmentBytes { bytes }));
         }
         for outcome in proposed {
             outcome.await;

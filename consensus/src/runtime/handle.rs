@@ -39,7 +39,7 @@ use super::threads::combining_queue::NotTaken;
 use super::threads::inbox::Inbox;
 use super::threads::published::Published;
 use super::threads::waiters::{Reply, Waiters};
-use crate::apply::{Catalogue, ConsumerGroups, LogReaders, SharedMarks, versions};
+use crate::apply::{Catalogue, LogReaders, versions};
 use crate::core::{GroupStatus, Input, Proposal, ProposeError, Token};
 use crate::entry::{self, Command};
 use crate::metrics::NodeMetrics;
@@ -305,10 +305,10 @@ impl NodeHandle {
         self.shared.readers.reader(log)
     }
 
-    /// As [`NodeHandle::reader`], with the marks of the log.
+    /// The open logs of this node with their marks, and its consumer groups.
     #[must_use]
-    pub fn reader_with_marks(&self, log: LogId) -> Option<(LogReader, SharedMarks)> {
-        self.shared.readers.reader_with_marks(log)
+    pub fn readers(&self) -> &LogReaders {
+        &self.shared.readers
     }
 
     /// The oldest offset of a log that can be read. It is below the start of the reader if only the archive
@@ -328,19 +328,6 @@ impl NodeHandle {
     #[must_use]
     pub fn cursors(&self, log: LogId) -> Option<BTreeMap<String, Offset>> {
         self.shared.readers.cursors(log)
-    }
-
-    /// The consumer groups that `group` stores, as applied on this node; `None` if the group has no
-    /// replica here.
-    #[must_use]
-    pub fn consumer_groups(&self, group: GroupId) -> Option<ConsumerGroups> {
-        self.shared.readers.consumer_groups(group)
-    }
-
-    /// The logs that are open on this node.
-    #[must_use]
-    pub fn logs(&self) -> Vec<LogId> {
-        self.shared.readers.logs()
     }
 
     /// The logs that are open on this node and have a compaction goal.
@@ -373,10 +360,6 @@ impl NodeHandle {
     /// Whether this node has lost replicas, and starts none before it has a new incarnation.
     pub(crate) fn needs_rejoin(&self) -> bool {
         self.shared.lost_state
-    }
-
-    pub(super) fn has_joined(&self) -> bool {
-        self.shared.joined
     }
 
     /// The last entry of `group` that this node has applied; 0 if the group has no replica here.
@@ -469,10 +452,6 @@ impl NodeHandle {
     #[must_use]
     pub fn unknown_because(&self) -> Option<String> {
         self.shared.published.unknown.borrow().clone()
-    }
-
-    pub(super) fn publish_unknown(&self, because: Option<String>) {
-        self.shared.published.unknown.send_replace(because);
     }
 }
 

@@ -245,11 +245,7 @@ impl Replicas {
         let mut statuses = self.published.statuses.subscribe();
         self.inbox.push_input(Input::Stop { group });
         let gone = statuses.wait_for(|shown| shown.iter().all(|status| status.group != group));
-        match self.executor.timeout(TIMEOUT, gone).await {
-            Ok(Ok(_)) => {}
-            Ok(Err(_)) => return Err(ReplicaError::Stopping),
-            Err(_) => return Err(ReplicaError::NoAnswer { limit: TIMEOUT }),
-        }
+        self.answered(gone).await?;
         self.snapshots.release_fetch(group);
         #[cfg(feature = "defects")]
         self.snapshots.forget_fetch(group);
@@ -316,7 +312,8 @@ impl Replicas {
         self.answered(told).await
     }
 
-    async fn answered<T>(&self, answer: oneshot::Receiver<T>) -> Result<T, ReplicaError> {
+    /// Waits for a thread. `answer` fails if that has ended.
+    async fn answered<T, E>(&self, answer: impl Future<Output = Result<T, E>>) -> Result<T, ReplicaError> {
         match self.executor.timeout(TIMEOUT, answer).await {
             Ok(Ok(told)) => Ok(told),
             Ok(Err(_)) => Err(ReplicaError::Stopping),

@@ -11,7 +11,7 @@
 //!
 //! Not here: what a handle does while the node runs (`super::handle`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -96,9 +96,6 @@ impl NodeHandle {
         if executor.timeout(LAST_CHECKPOINTS, finished).await.is_err() {
             tracing::warn!("the last checkpoints took too long; the next start replays the raft log instead");
         }
-        if let Some(transport) = self.transport() {
-            transport.stop().await;
-        }
         self.end().await;
     }
 
@@ -142,12 +139,7 @@ impl NodeHandle {
     /// The groups among `groups` that no other node leads although another voter is connected.
     fn without_another_leader(&self, groups: &[GroupId]) -> Vec<Arc<GroupStatus>> {
         let here = self.identity().node;
-        let connected: BTreeSet<NodeId> = self
-            .transport()
-            .iter()
-            .flat_map(|transport| transport.connected())
-            .map(|peer| peer.node)
-            .collect();
+        let connected = self.connected_peers();
         let is_open = |status: &&Arc<GroupStatus>| {
             let mut voters = status.members.voters.iter().filter_map(|voter| status.members.node_of(*voter));
             groups.contains(&status.group)
@@ -162,16 +154,16 @@ impl NodeHandle {
     /// handles and readers are dropped.
     pub async fn abandon(&self) {
         self.shared.published.stopping.send_replace(true);
-        if let Some(transport) = self.transport() {
-            transport.stop().await;
-        }
         self.end().await;
     }
 
-    /// Joins the threads in the order in which work passes through them. The log writer, the log
-    /// reader and the checkpointer end when all senders of their channels are dropped. Only tasks
-    /// and threads that end earlier hold such senders.
+    /// Stops the transport, and joins the threads in the order in which work passes through them. The log writer, the
+    /// log reader and the checkpointer end when all senders of their channels are dropped. Only tasks and threads that
+    /// end earlier hold such senders.
     async fn end(&self) {
+        if let Some(transport) = self.transport() {
+            transport.stop().await;
+        }
         let running = self.shared.running.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(Running { threads, ending, tasks }) = running else { return };
         for task in tasks {

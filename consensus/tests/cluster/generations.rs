@@ -43,7 +43,7 @@ impl Cluster {
         self.until("the channel is deleted", || {
             self.handles().iter().all(|node| {
                 node.catalogue().channel_of(generation).is_none()
-                    && node.logs().iter().all(|log| log.generation != generation)
+                    && node.readers().logs().iter().all(|log| log.generation != generation)
             })
         })
         .await;

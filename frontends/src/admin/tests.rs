@@ -1,4 +1,5 @@
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -30,8 +31,8 @@ fn serve() -> Served {
     ));
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let hosts = BTreeSet::from(["tidelog.example.com".to_owned()]);
-    let mut front_end = AdminFrontEnd::new(listener, hosts);
-    let address = front_end.start(Arc::clone(&broker)).unwrap();
+    let address = listener.local_addr().unwrap();
+    let front_end = AdminFrontEnd::start(Arc::clone(&broker), listener, hosts).unwrap();
     Served { front_end, address, broker }
 }
 
@@ -226,7 +227,7 @@ async fn a_request_for_another_host_is_told_which_setting_allows_it() {
 
 #[tokio::test]
 async fn a_stopped_front_end_no_longer_answers() {
-    let mut served = serve();
+    let served = serve();
     served.front_end.stop(Duration::from_secs(5)).await;
     assert!(TcpStream::connect(served.address).await.is_err());
 }

@@ -28,6 +28,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use tidelog_wire::lengths::wide;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use tidelog_broker::Principal;
@@ -111,7 +112,7 @@ impl RequestBudget {
         let place = {
             let mut state = self.state();
             state.arrivals += 1;
-            let place = (state.clock.saturating_add(count(bytes)), state.arrivals);
+            let place = (state.clock.saturating_add(wide(bytes)), state.arrivals);
             state.waiting.insert(place, Waiter { owner: owner.clone(), bytes, _granted: granted });
             state.grant(self.bytes);
             place
@@ -146,17 +147,13 @@ impl State {
             }
             self.used += bytes;
             self.used_by.insert(owner.clone(), own);
-            self.clock = self.clock.saturating_add(count(bytes.div_ceil(self.waiting.len())));
+            self.clock = self.clock.saturating_add(wide(bytes.div_ceil(self.waiting.len())));
             granted.push(*place);
         }
         for place in granted {
             self.waiting.remove(&place);
         }
     }
-}
-
-fn count(bytes: usize) -> u64 {
-    u64::try_from(bytes).unwrap_or(u64::MAX)
 }
 
 /// A place in the queue, and then a part of the budget. Dropping it gives up either.

@@ -11,23 +11,16 @@ use tidelog_wire::protocol::NodeInfo;
 use super::connection::Client;
 use crate::listeners::{ByListener, ListenerName};
 
-/// A broker that Kafka clients can reach.
-pub(super) struct Reachable {
-    pub(super) id: i32,
-    pub(super) host: String,
-    pub(super) port: i32,
-}
-
 /// The brokers that a client should use.
-pub(super) fn serving(client: &Client, nodes: &[NodeInfo]) -> Vec<Reachable> {
+pub(super) fn serving(client: &Client, nodes: &[NodeInfo]) -> Vec<NodeEndpoint> {
     let gone = client.broker.gone_nodes();
     let mut brokers = reachable(nodes, &client.listener.name);
-    brokers.retain(|broker| !u64::try_from(broker.id).is_ok_and(|id| gone.contains(&NodeId(id))));
+    brokers.retain(|broker| !u64::try_from(broker.node_id).is_ok_and(|id| gone.contains(&NodeId(id))));
     brokers
 }
 
 /// The nodes that have this listener, with its addresses. Others cannot be reached the same way.
-fn reachable(nodes: &[NodeInfo], listener: &ListenerName) -> Vec<Reachable> {
+fn reachable(nodes: &[NodeInfo], listener: &ListenerName) -> Vec<NodeEndpoint> {
     let reachable = nodes.iter().filter_map(|node| {
         let addresses: ByListener<Address> = node.kafka.as_deref()?.parse().ok()?;
         let address = addresses.get(listener)?;
@@ -35,7 +28,8 @@ fn reachable(nodes: &[NodeInfo], listener: &ListenerName) -> Vec<Reachable> {
             Host::Ip(ip) => ip.to_string(),
             Host::Name(name) => name.as_str().to_owned(),
         };
-        Some(Reachable { id: i32::try_from(node.node.get()).ok()?, host, port: i32::from(address.port()) })
+        let (node_id, port) = (i32::try_from(node.node.get()).ok()?, i32::from(address.port()));
+        Some(NodeEndpoint { node_id, host, port, rack: None })
     });
     reachable.collect()
 }
@@ -44,7 +38,7 @@ fn reachable(nodes: &[NodeInfo], listener: &ListenerName) -> Vec<Reachable> {
 pub(super) fn address_of(client: &Client, node: NodeId) -> Option<(String, i32)> {
     let nodes = client.broker.metadata(Some(&[])).ok()?.nodes;
     let id = i32::try_from(node.get()).ok()?;
-    let found = reachable(&nodes, &client.listener.name).into_iter().find(|node| node.id == id)?;
+    let found = reachable(&nodes, &client.listener.name).into_iter().find(|node| node.node_id == id)?;
     Some((found.host, found.port))
 }
 
@@ -70,14 +64,16 @@ pub(super) fn endpoints<'a>(
         return Vec::new();
     }
     let nodes = client.broker.metadata(Some(&[])).map(|found| found.nodes).unwrap_or_default();
-    let named = reachable(&nodes, &client.listener.name).into_iter().filter(|node| named.contains(&node.id));
-    named.map(|Reachable { id, host, port }| NodeEndpoint { node_id: id, host, port, rack: None }).collect()
+    reachable(&nodes, &client.listener.name)
+        .into_iter()
+        .filter(|node| named.contains(&node.node_id))
+        .collect()
 }
 
 /// The node that creates and deletes topics: the leader of the meta group. -1 if unknown.
-pub(super) fn controller(broker: &Broker, brokers: &[Reachable]) -> i32 {
+pub(super) fn controller(broker: &Broker, brokers: &[NodeEndpoint]) -> i32 {
     let leader = broker.meta_leader().and_then(|node| i32::try_from(node.get()).ok());
-    leader.filter(|leader| brokers.iter().any(|broker| broker.id == *leader)).unwrap_or(-1)
+    leader.filter(|leader| brokers.iter().any(|broker| broker.node_id == *leader)).unwrap_or(-1)
 }
 
 #[cfg(test)]

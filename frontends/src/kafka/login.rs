@@ -29,6 +29,7 @@ mod users;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tidelog_broker::{Random as _, SystemRandom};
 use tidelog_tls::scram::ScramHash;
 use tidelog_wire::kafka::{
     ErrorCode, Request, RequestHeader, Response, SaslAuthenticateResponse, SaslHandshakeRequest,
@@ -154,7 +155,7 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
 ) -> Result<User, End> {
     let shared = &arrival.shared;
     let offered = Mechanism::offered(arrival.listener.security, arrival.listener.is_local);
-    let random = crate::random::number()?;
+    let random = SystemRandom.number()?;
     let users = Users::of(&shared.broker, &shared.hashing).ok_or(Broken::UnknownUsers)?;
     let mut login = Login::Begun;
     let mut knows_all_users = true;

@@ -3,6 +3,7 @@ mod limits;
 mod packets;
 mod stops;
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,8 +63,8 @@ async fn serve_with(limits: NativeLimits) -> Served {
     let authority = Authority::create(CLUSTER).unwrap();
     let own = credentials(&authority, &authority.issue_node(NodeId(0)).unwrap());
     let (socket, budget) = (UdpSocket::bind("127.0.0.1:0").unwrap(), RequestBudget::new(limits.bytes));
-    let mut front_end = NativeFrontEnd::new(socket, own, limits, budget);
-    let address = front_end.start(Arc::clone(&broker)).unwrap();
+    let address = socket.local_addr().unwrap();
+    let front_end = NativeFrontEnd::start(Arc::clone(&broker), socket, &own, limits, budget).unwrap();
     Served { front_end, address, authority, broker, _node: node }
 }
 
@@ -456,7 +457,7 @@ async fn connections_beyond_the_limit_are_refused_and_those_there_go_on() {
 
 #[tokio::test]
 async fn a_stopping_node_answers_what_is_under_way_and_says_goodbye() {
-    let mut served = serve().await;
+    let served = serve().await;
     let client = Client::connect(&served).await;
     let mut pipeline = client.greet().await;
     let log = pipeline.create("orders").await;
@@ -476,7 +477,7 @@ async fn a_stopping_node_answers_what_is_under_way_and_says_goodbye() {
 /// to its limit.
 #[tokio::test]
 async fn a_client_that_does_not_read_cannot_keep_a_node_from_stopping() {
-    let mut served = serve().await;
+    let served = serve().await;
     let (deaf, client) = (Client::connect(&served).await, Client::connect(&served).await);
     let mut pipeline = client.greet().await;
     let log = pipeline.create("orders").await;

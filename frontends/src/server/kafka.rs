@@ -4,6 +4,7 @@ use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use tidelog_broker::Broker;
 use tidelog_engine::storage::Storage;
 use tidelog_tls::{HostCredentials, PemFile};
 use tidelog_wire::address::Host;
@@ -11,6 +12,7 @@ use tidelog_wire::ids::TimestampMs;
 
 use super::credentials::read_text;
 use super::error::ServerError;
+use crate::StartError;
 use crate::budget::RequestBudget;
 use crate::config::{Configuration, Endpoints, Settings};
 use crate::kafka::{KafkaFrontEnd, KafkaSettings, KafkaSocket};
@@ -80,14 +82,15 @@ pub(super) fn unfit(
     expired.into_iter().chain(unnamed).collect()
 }
 
-/// The front-end for these sockets. `None` if there are none.
-pub(super) fn front_end(
+/// Starts the front-end for these sockets. `None` if there are none.
+pub(super) fn start(
+    broker: &Arc<Broker>,
     configuration: &Configuration,
     sockets: ByListener<TcpListener>,
     credentials: Option<&HostCredentials>,
     limits: NativeLimits,
     requests: Arc<RequestBudget>,
-) -> Option<KafkaFrontEnd> {
+) -> Result<Option<KafkaFrontEnd>, StartError> {
     let sockets = sockets.into_iter().map(|(name, socket)| KafkaSocket {
         security: configuration.kafka_security(&name),
         tls: credentials.cloned(),
@@ -95,8 +98,10 @@ pub(super) fn front_end(
         socket,
     });
     let sockets: Vec<_> = sockets.collect();
+    let settings = settings(&configuration.settings, limits);
     (!sockets.is_empty())
-        .then(|| KafkaFrontEnd::new(sockets, settings(&configuration.settings, limits), requests))
+        .then(|| KafkaFrontEnd::start(Arc::clone(broker), sockets, settings, requests))
+        .transpose()
 }
 
 fn settings(settings: &Settings, limits: NativeLimits) -> KafkaSettings {

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_wire::lengths::narrow;
+
 use crate::budget::RequestBudget;
 use crate::config::Settings;
 use crate::native::NativeLimits;
@@ -23,8 +25,8 @@ const ANSWER_BYTES_PER_SECOND_MIN: usize = 256 << 10;
 pub(super) fn of_requests(settings: &Settings) -> Limits {
     let offsets_kept = Duration::from_secs(settings.kafka_offsets_hours.saturating_mul(3_600));
     Limits {
-        batch_bytes: size(settings.batch_bytes),
-        fetch_bytes: size(settings.fetch_bytes),
+        batch_bytes: narrow(settings.batch_bytes),
+        fetch_bytes: narrow(settings.fetch_bytes),
         fetch_wait: Duration::from_millis(settings.fetch_wait_ms),
         request: Duration::from_millis(settings.request_ms),
         segment_bytes: settings.segment_bytes,
@@ -36,9 +38,9 @@ pub(super) fn of_requests(settings: &Settings) -> Limits {
 pub(super) fn of_connections(settings: &Settings) -> NativeLimits {
     let protocols = if settings.kafka_listen.is_empty() { 1 } else { 2 };
     NativeLimits {
-        connections: size(settings.connections),
-        requests: size(settings.in_flight),
-        bytes: size(settings.in_flight_bytes),
+        connections: narrow(settings.connections),
+        requests: narrow(settings.in_flight),
+        bytes: narrow(settings.in_flight_bytes),
         all_answer_bytes: ALL_ANSWER_BYTES_MAX / protocols,
         stall: ANSWER_STALL,
         hello: HELLO_MAX,
@@ -48,9 +50,5 @@ pub(super) fn of_connections(settings: &Settings) -> NativeLimits {
 
 /// The memory for the requests of all listeners.
 pub(super) fn request_budget(settings: &Settings) -> Arc<RequestBudget> {
-    RequestBudget::new(size(settings.in_flight_bytes).saturating_mul(FULL_CONNECTIONS_MAX))
-}
-
-fn size(number: u64) -> usize {
-    usize::try_from(number).unwrap_or(usize::MAX)
+    RequestBudget::new(narrow(settings.in_flight_bytes).saturating_mul(FULL_CONNECTIONS_MAX))
 }

@@ -19,6 +19,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_engine::directory::{Clock as _, SystemClock};
 use tidelog_engine::storage::Storage;
 use tidelog_tls::{Credentials, HostCredentials};
 use tidelog_wire::address::Host;
@@ -28,7 +29,6 @@ use tokio::signal::unix::Signal;
 use super::credentials::{self, PemPaths};
 use super::error::ServerError;
 use super::kafka::{self, HostFiles, Unfit};
-use crate::clock;
 use tidelog_broker::Broker;
 
 /// Interval between two checks of the files.
@@ -52,7 +52,7 @@ pub(super) enum Renewed {
 impl Renewed {
     /// Uses the certificate in the files from now on. Returns `false` if it is in use already.
     fn renew(&self, storage: &dyn Storage) -> Result<bool, ServerError> {
-        let now = clock::wall();
+        let now = SystemClock::default().wall();
         Ok(match self {
             Self::Node { paths, node, credentials } => {
                 credentials.renew(&credentials::load(storage, paths, *node)?, now)?
@@ -99,7 +99,7 @@ impl Renewal {
         let mut complaints: Vec<Option<Complaint>> = vec![None; self.renewed.len()];
         let mut warned = Vec::new();
         while !self.broker.is_stopping() {
-            warned = self.warn(&warned, clock::wall());
+            warned = self.warn(&warned, SystemClock::default().wall());
             let trigger = tokio::select! {
                 _ = hangups.recv() => Trigger::Signal,
                 () = tokio::time::sleep(LOOK_EVERY) => Trigger::Timer,
@@ -220,7 +220,7 @@ mod tests {
         assert_eq!(scene.check(Trigger::Signal, None), None);
         assert_eq!(counts.certificate_renewals.get(), 0);
 
-        let end = TimestampMs(clock::wall().get() / 1000 * 1000 + 3_600_000);
+        let end = TimestampMs(SystemClock::default().wall().get() / 1000 * 1000 + 3_600_000);
         let authority = authority.expiring(end);
         write(folder, &authority.issue_node(NodeId(0)).unwrap());
         assert_eq!(scene.check(Trigger::Timer, None), None);
@@ -247,7 +247,7 @@ mod tests {
     #[tokio::test]
     async fn a_certificate_that_kafka_clients_refuse_is_found_while_the_node_runs() {
         let (mut scene, folder) = (scene().0, tempfile::tempdir().unwrap());
-        let end = TimestampMs(clock::wall().get() / 1000 * 1000 + 3_600_000);
+        let end = TimestampMs(SystemClock::default().wall().get() / 1000 * 1000 + 3_600_000);
         let authority = HostAuthority::create().unwrap().expiring(end);
         let host = |number: u8| format!("kafka-{number}.example.com").parse::<Host>().unwrap();
         let issue = |number| write(folder.path(), &authority.issue_server(&[host(number)]).unwrap());
@@ -256,11 +256,11 @@ mod tests {
         let files = HostFiles { cert: path("n.pem"), key: path("n.key"), client_ca: None };
         let credentials = files.load(&OsStorage).unwrap();
         scene.renewal.renewed = vec![Renewed::Host { files, credentials, hosts: vec![host(0)] }];
-        assert_eq!(scene.renewal.warn(&[], clock::wall()), []);
+        assert_eq!(scene.renewal.warn(&[], SystemClock::default().wall()), []);
 
         issue(1);
         assert_eq!(scene.check(Trigger::Timer, None), None);
-        let found = scene.renewal.warn(&[], clock::wall());
+        let found = scene.renewal.warn(&[], SystemClock::default().wall());
         assert!(matches!(&found[..], [Unfit::Host { host: named, .. }] if *named == host(0)), "{found:?}");
         let found = scene.renewal.warn(&found, end);
         assert!(matches!(&found[..], [Unfit::Expired { .. }, Unfit::Host { .. }]), "{found:?}");

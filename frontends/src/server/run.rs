@@ -295,8 +295,7 @@ async fn start(
     );
     let broker = Arc::new(broker);
     broker.attach_credentials(prepared.credentials.clone(), prepared.host_credentials.clone());
-    let mut admin = AdminFrontEnd::new(admin, settings.admin_hosts.clone());
-    admin.start(Arc::clone(&broker))?;
+    let admin = AdminFrontEnd::start(Arc::clone(&broker), admin, settings.admin_hosts.clone())?;
 
     let config = node_config(configuration, &prepared, &endpoints, metrics)?;
     let handle = Node::start(config).await?;
@@ -304,15 +303,16 @@ async fn start(
         tracing::info!("recovery: {note}");
     }
     broker.attach(handle.clone());
-    let credentials = prepared.credentials.clone();
     let (limits, requests) = (limits::of_connections(settings), limits::request_budget(settings));
-    let mut native = NativeFrontEnd::new(native, credentials, limits, Arc::clone(&requests));
-    native.start(Arc::clone(&broker))?;
-    let mut kafka =
-        kafka::front_end(configuration, kafka, prepared.host_credentials.as_ref(), limits, requests);
-    if let Some(kafka) = &mut kafka {
-        kafka.start(Arc::clone(&broker))?;
-    }
+    let native = NativeFrontEnd::start(
+        Arc::clone(&broker),
+        native,
+        &prepared.credentials,
+        limits,
+        Arc::clone(&requests),
+    )?;
+    let kafka =
+        kafka::start(&broker, configuration, kafka, prepared.host_credentials.as_ref(), limits, requests)?;
     announce(configuration, &handle, &endpoints, &prepared)?;
     let Prepared { storage, credentials, paths, host_credentials, .. } = prepared;
     let own = Renewed::Node { paths, node: NodeId(settings.node), credentials };
@@ -368,7 +368,7 @@ fn announce(
     Ok(())
 }
 
-async fn stop(mut serving: Serving) {
+async fn stop(serving: Serving) {
     serving.renewal.abort();
     let mut stopping = serving.handle.watch_stopping();
     let refusing = async {
@@ -378,9 +378,8 @@ async fn stop(mut serving: Serving) {
         serving.broker.begin_stop();
     };
     tokio::join!(serving.handle.stop(), refusing);
-    let kafka = serving.kafka.as_mut();
-    let kafka = async move {
-        if let Some(kafka) = kafka {
+    let kafka = async {
+        if let Some(kafka) = serving.kafka {
             kafka.stop(DRAIN_MAX).await;
         }
     };
@@ -473,6 +472,7 @@ fn tuning(settings: &Settings) -> NodeTuning {
             interval: Duration::from_secs(settings.checkpoint_seconds),
         },
         apply_version_max: known.unwrap_or(APPLY_VERSION).min(TEST_APPLY_VERSION),
+        retention_pause: Duration::from_millis(settings.maintenance_interval_ms),
         scrub_interval: Duration::from_secs(settings.scrub_days.saturating_mul(86_400)),
         scrub_pace: ScrubPace {
             bytes_per_second_max: settings.scrub_bandwidth,

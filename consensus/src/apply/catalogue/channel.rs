@@ -103,6 +103,12 @@ pub struct Channel {
 }
 
 impl Channel {
+    /// Whether nobody has deleted it.
+    #[must_use]
+    pub const fn is_live(&self) -> bool {
+        matches!(self.state, ChannelState::Creating | ChannelState::Active)
+    }
+
     /// Whether its groups are still opening the logs of added partitions.
     #[must_use]
     pub fn is_growing(&self) -> bool {

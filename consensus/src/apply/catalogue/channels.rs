@@ -77,9 +77,7 @@ impl Catalogue {
     /// A channel that was created with more copies than `nodes`, and its number of copies.
     #[must_use]
     pub fn asks_for_more(&self, nodes: usize) -> Option<(&Channel, u32)> {
-        let kept =
-            |channel: &&Channel| matches!(channel.state, ChannelState::Creating | ChannelState::Active);
-        self.channels.values().filter(kept).find_map(|channel| {
+        self.channels.values().filter(|channel| channel.is_live()).find_map(|channel| {
             // All groups of a channel have the same replication.
             match self.groups.get(channel.groups.first()?)?.replication {
                 Replication::Fixed(copies) if items(copies) > nodes => Some((channel, copies)),
@@ -185,10 +183,7 @@ impl Catalogue {
         check_settings(&settings)?;
         check_start(start, new.partitions)?;
         let generation = self.next_generation;
-        let next = generation
-            .get()
-            .checked_add(1)
-            .ok_or_else(|| Refusal::Exhausted { counter: "generations".to_owned() })?;
+        let next = super::next_id(generation.get(), "generations")?;
         let last_epoch = match start {
             ChannelStart::Continue | ChannelStart::At(_) => self.last_epoch(&new.name),
             ChannelStart::Restored { epoch_base, .. } => {

@@ -93,11 +93,7 @@ impl Catalogue {
         if self.claims.size() + new > items(CLAIMS_MAX) {
             return Err(Refusal::ClaimsFull { max: CLAIMS_MAX });
         }
-        let number = self
-            .last_claim
-            .max(above)
-            .checked_add(1)
-            .ok_or(Refusal::Exhausted { counter: "claims".to_owned() })?;
+        let number = super::next_id(self.last_claim.max(above), "claims")?;
         self.last_claim = number;
         for name in names {
             self.claims.insert_mut(name, Claim { group, number });

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use tidelog_wire::access::{Acl, Operations, Principal, Resource, UserKeys};
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{GroupId, NodeId};
@@ -175,19 +174,13 @@ impl Catalogue {
     }
 
     fn read_access(&mut self, from: &mut FieldReader<'_>) -> Result<(), MalformedField> {
-        let users: BTreeMap<String, UserKeys> = from.map("users", items(USERS_MAX))?;
-        let acls: BTreeMap<(Principal, Resource), _> = from.map("acls", items(ACLS_MAX))?;
-        let rule = |((principal, resource), operations): (&(Principal, Resource), &Operations)| Acl {
-            principal: principal.clone(),
-            resource: resource.clone(),
-            operations: operations.clone(),
-        };
-        let is_valid = users.iter().all(|(name, keys)| check_user(name, keys).is_ok())
-            && acls.iter().all(|acl| check_acl(&rule(acl)).is_ok());
+        self.users = Arc::new(from.map("users", items(USERS_MAX))?);
+        self.acls = Arc::new(from.map("acls", items(ACLS_MAX))?);
+        let is_valid = self.user_keys().all(|(name, keys)| check_user(name, keys).is_ok())
+            && self.rules().all(|acl| check_acl(&acl).is_ok());
         if !is_valid {
             return Err(MalformedField { field: "acls", problem: "a user or a rule that is not allowed" });
         }
-        (self.users, self.acls) = (Arc::new(users), Arc::new(acls));
         Ok(())
     }
 

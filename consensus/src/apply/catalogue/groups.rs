@@ -160,10 +160,7 @@ impl Catalogue {
             return Err(Refusal::TooManyGroups { max: GROUPS_MAX });
         }
         let group = self.next_group;
-        let next = group
-            .get()
-            .checked_add(1)
-            .ok_or_else(|| Refusal::Exhausted { counter: "group ids".to_owned() })?;
+        let next = super::next_id(group.get(), "group ids")?;
         let count = nodes.len();
         let on: Vec<(NodeId, Incarnation)> = nodes
             .into_iter()

@@ -112,9 +112,7 @@ impl Catalogue {
     /// created in between. Without this, those channels would never take records.
     fn open_again(&mut self, alone: &BTreeMap<GroupId, BTreeSet<LogId>>) {
         let channels = self.channels.clone();
-        let takes_records =
-            |channel: &&Channel| matches!(channel.state, ChannelState::Creating | ChannelState::Active);
-        for channel in channels.values().filter(takes_records) {
+        for channel in channels.values().filter(|channel| channel.is_live()) {
             let lacks =
                 |(log, group): &(LogId, GroupId)| alone.get(group).is_some_and(|open| !open.contains(log));
             let lacking: BTreeSet<GroupId> = channel.logs().filter(lacks).map(|(_, group)| group).collect();

@@ -17,7 +17,7 @@ use tidelog_wire::ids::{Generation, LeaderEpoch};
 pub(in crate::apply) const CLOSED_MAX: usize = 10_000;
 
 /// Closed generations. See the module documentation.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ClosedGenerations {
     last_epochs: BTreeMap<Generation, LeaderEpoch>,
     /// All generations up to this one are closed, unless their logs are open.
@@ -29,10 +29,6 @@ pub(super) struct ClosedGenerations {
 encode_struct!(ClosedGenerations { forgotten_to, forgotten_epoch, last_epochs: map CLOSED_MAX });
 
 impl ClosedGenerations {
-    pub(super) const fn new() -> Self {
-        Self { last_epochs: BTreeMap::new(), forgotten_to: Generation(0), forgotten_epoch: LeaderEpoch(0) }
-    }
-
     /// Adds a generation. A known one does not change.
     pub(super) fn close(&mut self, generation: Generation, last_epoch: LeaderEpoch) {
         self.last_epochs.entry(generation).or_insert(last_epoch);
@@ -58,7 +54,7 @@ mod tests {
     /// epoch that is high enough.
     #[test]
     fn forgotten_generations_stay_closed() {
-        let mut closed = ClosedGenerations::new();
+        let mut closed = ClosedGenerations::default();
         for generation in 1..=u64::try_from(CLOSED_MAX).unwrap() + 3 {
             let epoch = if generation == 2 { 900 } else { 7 };
             closed.close(Generation(generation), LeaderEpoch(epoch));

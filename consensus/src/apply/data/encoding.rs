@@ -46,8 +46,8 @@ impl Positions {
     }
 }
 
-/// The state of a data group without its logs.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The state of a data group without its logs. The default is the state of a new group.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(in crate::apply) struct DataState {
     pub(super) closed: ClosedGenerations,
     /// The ends of closed logs, by generation.
@@ -60,16 +60,6 @@ pub(in crate::apply) struct DataState {
 encode_struct!(DataState { closed, ends, consumers, marks: map items(LOGS_PER_GROUP_MAX) });
 
 impl DataState {
-    /// The state of a new machine.
-    pub(in crate::apply) fn genesis() -> Self {
-        Self {
-            closed: ClosedGenerations::new(),
-            ends: RecentEnds::new(),
-            consumers: ConsumerState::default(),
-            marks: BTreeMap::new(),
-        }
-    }
-
     /// Removes the marks of all logs for which `kept` is false.
     pub(in crate::apply) fn retain(&mut self, kept: impl Fn(LogId) -> bool) {
         self.marks.retain(|log, _| kept(*log));
@@ -154,7 +144,7 @@ mod tests {
     #[test]
     fn format_1_data_machine_bytes_never_change() {
         let golden = include_bytes!("../../../testdata/format-1/data-machine.bin");
-        let mut state = DataState { consumers: consumers(), marks: marks(), ..DataState::genesis() };
+        let mut state = DataState { consumers: consumers(), marks: marks(), ..DataState::default() };
         state.closed.close(Generation(3), LeaderEpoch(17));
         state.closed.close(Generation(9), LeaderEpoch(0));
         let end = LogEnd { offset: Offset(100), cursors: ["billing".to_owned()].into() };
@@ -167,18 +157,18 @@ mod tests {
     /// archive. The node could not load the new checkpoint.
     #[test]
     fn a_dropped_log_leaves_no_position_behind() {
-        let mut state = DataState { marks: marks(), ..DataState::genesis() };
+        let mut state = DataState { marks: marks(), ..DataState::default() };
         state.retain(|_| true);
         assert_eq!(state.marks, marks());
         state.retain(|_| false);
-        assert_eq!(state, DataState::genesis());
+        assert_eq!(state, DataState::default());
     }
 
     /// Another version or kind, a reserved byte that is not zero, a missing byte and an additional
     /// byte are all rejected.
     #[test]
     fn data_machine_bytes_that_are_not_ours_are_refused() {
-        let golden = DataState::genesis().encode();
+        let golden = DataState::default().encode();
         for at in 0..4 {
             let mut bytes = golden.clone();
             if let Some(byte) = bytes.get_mut(at) {

@@ -14,7 +14,7 @@ use tidelog_wire::ids::Offset;
 
 use super::Archiving;
 use super::archived_logs::Details;
-use crate::entry::{Command, LogCommand, Setting};
+use crate::entry::{LogCommand, Setting};
 use crate::maintenance::limits::{Limits, Removal};
 use crate::maintenance::scheduler::Led;
 use crate::outcome::Outcome;
@@ -26,7 +26,7 @@ impl Archiving {
         self.raise_start(led).await?;
         let Led { group, term, log } = led;
         // A closed log has no start here. The one of its reader may be above records that only the archive has.
-        let start = self.node.archive_start(log);
+        let start = self.node.readers().archive_start(log);
         let start = start.filter(|start| *start > Offset::ZERO || self.archived.knows(log, term));
         let (Some(start), Some(reader)) = (start, self.node.reader(log)) else { return Ok(()) };
         self.learn(led).await?;
@@ -35,12 +35,7 @@ impl Archiving {
             if let Some(recorded) =
                 replaced.last().filter(|recorded| (start.plus(1)..=reader.start()).contains(recorded))
             {
-                self.scheduler
-                    .propose(
-                        group,
-                        Command::Log { log, command: LogCommand::SetLogStart { start: *recorded } },
-                    )
-                    .await;
+                self.scheduler.propose(group, log, LogCommand::SetLogStart { start: *recorded }).await;
                 return Ok(());
             }
             self.archive.record_start(log, start, &replaced).await?;
@@ -56,7 +51,7 @@ impl Archiving {
     /// Raises the start of a log whose oldest archived records have expired.
     async fn raise_start(&mut self, led: Led) -> Result<(), ReplicaError> {
         let Led { group, log, .. } = led;
-        let (start, first) = (self.node.log_start(log), self.node.archive_start(log));
+        let (start, first) = (self.node.log_start(log), self.node.readers().archive_start(log));
         let (Some(reader), Some(start), Some(first)) = (self.node.reader(log), start, first) else {
             return Ok(());
         };
@@ -82,10 +77,7 @@ impl Archiving {
         // The limits may have changed a moment ago.
         let Some(catalogue) = self.scheduler.current_catalogue().await else { return Ok(()) };
         if catalogue.channel_of(log.generation).is_some_and(|now| Limits::of(&catalogue, now) == limits) {
-            let raised = self
-                .scheduler
-                .propose(group, Command::Log { log, command: LogCommand::SetLogStart { start: to } })
-                .await;
+            let raised = self.scheduler.propose(group, log, LogCommand::SetLogStart { start: to }).await;
             if let Some(Outcome::LogStartSet { .. }) = raised {
                 Removal { from: first, to, setting, bytes }.report(&self.node, log, "from the archive");
             }

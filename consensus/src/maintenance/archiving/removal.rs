@@ -12,7 +12,7 @@ use tidelog_archive::Check;
 use super::failures::Part;
 use super::uploading::UPLOADS_MAX;
 use super::{Archiving, SEGMENTS_OF_LOG_MAX, starting_after};
-use crate::entry::{Command, LogCommand};
+use crate::entry::LogCommand;
 use crate::maintenance::limits::{Limits, Removal};
 use crate::maintenance::scheduler::Led;
 use crate::outcome::Outcome;
@@ -72,11 +72,11 @@ impl Archiving {
             return Ok(());
         }
         let Some(catalogue) = self.scheduler.current_catalogue().await else { return Ok(()) };
-        let command = Command::Log { log, command: LogCommand::SetLocalStart { start: removal.to } };
+        let command = LogCommand::SetLocalStart { start: removal.to };
         let channel = catalogue.channel_of(log.generation);
         if channel.is_some_and(|channel| Limits::of(&catalogue, channel).is_locally_like(&limits))
             && removal.to >= least()
-            && let Some(Outcome::LogStartSet { .. }) = self.scheduler.propose(group, command).await
+            && let Some(Outcome::LogStartSet { .. }) = self.scheduler.propose(group, log, command).await
         {
             removal.report(&self.node, log, "from the nodes; the archive has them");
             if removal.to < wanted.to {

@@ -29,7 +29,7 @@ use tidelog_wire::protocol::{BackupProgress, BackupStep};
 use tokio::sync::watch;
 
 use super::uploading::Uploader;
-use crate::archived::{ArchivedState, UnknownCheckpoint, is_live, is_wanted};
+use crate::archived::{ArchivedState, UnknownCheckpoint, is_wanted};
 use crate::entry::{Command, LogCommand};
 use crate::maintenance::scheduler::{ANSWER_MAX, PROPOSALS_MAX};
 use crate::runtime::ReplicaError;
@@ -213,7 +213,7 @@ impl Saving {
     fn name_of(&self, log: LogId) -> Option<String> {
         let catalogue = self.uploader.node.catalogue();
         let channel = catalogue.channel_of(log.generation)?;
-        (is_live(channel) && is_wanted(channel, &self.step.channels)).then(|| channel.name.clone())
+        (channel.is_live() && is_wanted(channel, &self.step.channels)).then(|| channel.name.clone())
     }
 
     async fn end_segments(&self, logs: &[&LogCheckpoint]) -> Result<(), Setback> {
@@ -269,7 +269,7 @@ impl Saving {
             return Err(self.needs_checkpoint());
         }
         // Retention may have removed records since the checkpoint, and a restore must not take them for lost.
-        let start = node.archive_start(log).unwrap_or_default();
+        let start = node.readers().archive_start(log).unwrap_or_default();
         Ok(self.uploader.archive.record_start(log, start, &[]).await?)
     }
 

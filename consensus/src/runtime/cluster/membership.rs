@@ -20,7 +20,7 @@
 //! Not here: the registration of this node (`super::register`), and how replicas start and stop
 //! (`crate::runtime::replicas`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::mem::{Discriminant, discriminant};
 use std::sync::Arc;
 use std::time::Duration;
@@ -181,7 +181,7 @@ impl Membership {
         } else {
             self.state.known = Some(before);
         }
-        if first_named && self.node.has_joined() {
+        if first_named && self.node.shared.joined {
             transport.introduce_anew();
         }
     }
@@ -398,11 +398,9 @@ impl Membership {
         if !leads {
             return;
         }
-        let connected =
-            self.transport.iter().flat_map(|transport| transport.connected()).map(|hello| hello.node);
-        let alive: BTreeSet<NodeId> = connected.chain([self.node.identity().node]).collect();
+
         let mut proposed = Vec::new();
-        for command in placement::plan(catalogue, &alive) {
+        for command in placement::plan(catalogue, &self.node.connected()) {
             tracing::info!(?command, "proposing a placement to the meta group");
             let submitted = self.node.submit(GroupId::META, Command::Meta(command), PLAN_TIMEOUT);
             proposed.push(self.node.shared.executor.start(submitted));

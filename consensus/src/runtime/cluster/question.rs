@@ -66,9 +66,15 @@ encode_enum! {
 }
 
 impl NodeHandle {
-    pub(super) fn connected_peers(&self) -> BTreeSet<NodeId> {
+    pub(in crate::runtime) fn connected_peers(&self) -> BTreeSet<NodeId> {
         let peers = self.transport().into_iter().flat_map(|transport| transport.connected());
         peers.map(|hello| hello.node).collect()
+    }
+
+    /// This node, and the members that are connected to it.
+    #[must_use]
+    pub fn connected(&self) -> BTreeSet<NodeId> {
+        self.connected_peers().into_iter().chain([self.identity().node]).collect()
     }
 
     /// Asks one node. `None` without a valid answer `within` this time.

@@ -76,8 +76,7 @@ impl NodeHandle {
         let mut leaders: Vec<NodeId> = statuses.iter().filter_map(|status| status.leader).collect();
         // A halted replica does not know its leader.
         if statuses.iter().any(|status| status.halted.is_some()) {
-            let connected = self.transport().into_iter().flat_map(|transport| transport.connected());
-            leaders.extend(connected.map(|hello| hello.node));
+            leaders.extend(self.connected_peers());
         }
         leaders.sort_unstable();
         leaders.dedup();

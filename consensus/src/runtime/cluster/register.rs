@@ -71,7 +71,7 @@ impl Registration {
                 let asked = self.node.leader(GroupId::META);
                 let outcome = self.attempt(step).await;
                 let reason = outcome.as_ref().err().map(ToString::to_string);
-                self.node.publish_unknown(reason.clone());
+                self.node.shared.published.unknown.send_replace(reason.clone());
                 // Only after the longest pause, because no node leads right after a start.
                 if let Some(reason) = reason.filter(|reason| *reason != told && pause == PAUSE.1) {
                     tracing::warn!("this node is not registered in the catalogue yet: {reason}; retrying");

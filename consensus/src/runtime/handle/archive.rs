@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use tidelog_archive::{ArchiveId, ArchiveReader};
-use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::{BackupProgress, BackupStep};
 use tokio::sync::oneshot;
 
@@ -38,11 +37,6 @@ impl NodeHandle {
     pub(crate) fn set_archive_reader(&self, reader: ArchiveReader) {
         let is_first = self.shared.archive.as_ref().is_some_and(|archive| archive.reader.set(reader).is_ok());
         debug_assert!(is_first, "a node with an archive opens one reader");
-    }
-
-    /// The oldest offset of a log that the archive must keep. `None` if the log is not open on this node.
-    pub(crate) fn archive_start(&self, log: LogId) -> Option<Offset> {
-        self.shared.readers.archive_start(log)
     }
 
     /// Begins or continues the part of one group in a backup, and returns how far it is. This node must lead

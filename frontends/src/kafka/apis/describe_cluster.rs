@@ -1,10 +1,10 @@
 //! `DescribeCluster`: the brokers and the controller.
 
 use tidelog_wire::kafka::{
-    DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse, ErrorCode,
+    DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse, ErrorCode, NodeEndpoint,
 };
 
-use crate::kafka::brokers::{Reachable, controller, serving};
+use crate::kafka::brokers::{controller, serving};
 use crate::kafka::connection::Client;
 
 /// `endpoint_type` of brokers. Clients of controllers are not served.
@@ -12,22 +12,18 @@ const BROKERS: i8 = 1;
 
 pub(super) fn answer(client: &Client, request: &DescribeClusterRequest) -> DescribeClusterResponse {
     let broker = &client.broker;
+    let failed = |error_code, message| DescribeClusterResponse {
+        error_code,
+        error_message: Some(message),
+        ..DescribeClusterResponse::default()
+    };
     if request.endpoint_type != BROKERS {
-        return DescribeClusterResponse {
-            error_code: ErrorCode::INVALID_REQUEST,
-            error_message: Some("this node serves clients of brokers (endpoint type 1) only".to_owned()),
-            ..DescribeClusterResponse::default()
-        };
+        let message = "this node serves clients of brokers (endpoint type 1) only";
+        return failed(ErrorCode::INVALID_REQUEST, message.to_owned());
     }
     let found = match broker.metadata(Some(&[])) {
         Ok(found) => found,
-        Err(error) => {
-            return DescribeClusterResponse {
-                error_code: ErrorCode::LEADER_NOT_AVAILABLE,
-                error_message: Some(error.to_string()),
-                ..DescribeClusterResponse::default()
-            };
-        }
+        Err(error) => return failed(ErrorCode::LEADER_NOT_AVAILABLE, error.to_string()),
     };
     let brokers = serving(client, &found.nodes);
     DescribeClusterResponse {
@@ -35,8 +31,8 @@ pub(super) fn answer(client: &Client, request: &DescribeClusterRequest) -> Descr
         controller_id: controller(broker, &brokers),
         brokers: brokers
             .into_iter()
-            .map(|Reachable { id, host, port }| DescribeClusterBroker {
-                broker_id: id,
+            .map(|NodeEndpoint { node_id, host, port, .. }| DescribeClusterBroker {
+                broker_id: node_id,
                 host,
                 port,
                 ..DescribeClusterBroker::default()

@@ -147,9 +147,9 @@ async fn read(
         let channel = last.get_or_insert_with(|| find(&client.broker, version, &key));
         let asked = match channel {
             Ok(channel) => resolve(&client.broker, version, channel, &partition).await,
-            Err(error_code) => Asked::Known(failed(*error_code)),
+            Err(error_code) => Err(*error_code),
         };
-        match asked {
+        match asked.unwrap_or_else(|error_code| Asked::Known(failed(error_code))) {
             Asked::Read(fetch) => {
                 places.push((place, fetch));
                 data.push((key, None, PartitionData::default()));
@@ -191,27 +191,23 @@ fn find(broker: &Broker, version: i16, key: &Key) -> Result<FoundChannel, ErrorC
     }
 }
 
-async fn resolve(broker: &Broker, version: i16, channel: &FoundChannel, partition: &FetchPartition) -> Asked {
-    let log = match channel.log(partition.partition) {
-        Ok(log) => log,
-        Err(error) => return Asked::Known(failed(errors::of_read(&error, version >= NOT_AVAILABLE_FROM))),
-    };
-    if let Err(error_code) = check_epoch(channel.leader_epoch(log.partition), partition.current_leader_epoch)
-    {
-        return Asked::Known(failed(error_code));
-    }
-    let Ok(from) = u64::try_from(partition.fetch_offset).map(Offset) else {
-        return Asked::Known(failed(ErrorCode::OFFSET_OUT_OF_RANGE));
-    };
-    match diverging(broker, log, from, partition.last_fetched_epoch).await {
-        Ok(None) => {}
-        Ok(Some(diverging_epoch)) => {
-            return Asked::Known(PartitionData { diverging_epoch, ..PartitionData::default() });
-        }
-        Err(error) => return Asked::Known(failed(errors::of_read(&error, true))),
+async fn resolve(
+    broker: &Broker,
+    version: i16,
+    channel: &FoundChannel,
+    partition: &FetchPartition,
+) -> Result<Asked, ErrorCode> {
+    let log = channel.log(partition.partition);
+    let log = log.map_err(|error| errors::of_read(&error, version >= NOT_AVAILABLE_FROM))?;
+    check_epoch(channel.leader_epoch(log.partition), partition.current_leader_epoch)?;
+    let from =
+        u64::try_from(partition.fetch_offset).map(Offset).map_err(|_| ErrorCode::OFFSET_OUT_OF_RANGE)?;
+    let diverged = diverging(broker, log, from, partition.last_fetched_epoch).await;
+    if let Some(diverging_epoch) = diverged.map_err(|error| errors::of_read(&error, true))? {
+        return Ok(Asked::Known(PartitionData { diverging_epoch, ..PartitionData::default() }));
     }
     let bytes_max = usize::try_from(partition.partition_max_bytes).unwrap_or(0);
-    Asked::Read(LogFetch { log, offset: from, bytes_max, any_replica: false })
+    Ok(Asked::Read(LogFetch { log, offset: from, bytes_max, any_replica: false }))
 }
 
 /// Where the client's log and this one part, if the client has read records that this log does not

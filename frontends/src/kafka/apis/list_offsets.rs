@@ -84,11 +84,7 @@ fn response(
     }
 }
 
+/// No offset, no time and no leader epoch.
 fn nothing() -> ListOffsetsPartitionResponse {
-    ListOffsetsPartitionResponse {
-        offset: -1,
-        timestamp: -1,
-        leader_epoch: -1,
-        ..ListOffsetsPartitionResponse::default()
-    }
+    ListOffsetsPartitionResponse::default()
 }

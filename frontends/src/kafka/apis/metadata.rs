@@ -11,21 +11,18 @@ use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{ChannelUuid, NodeId};
 use tidelog_wire::kafka::{
     ErrorCode, MetadataRequest, MetadataRequestTopic, MetadataResponse, MetadataResponseBroker,
-    MetadataResponsePartition, MetadataResponseTopic,
+    MetadataResponsePartition, MetadataResponseTopic, NodeEndpoint,
 };
 use tidelog_wire::protocol::{ChannelInfo, ChannelState, MetadataInfo, NewChannel, PartitionInfo};
 
-use crate::kafka::brokers::{Reachable, controller, serving};
+use crate::kafka::brokers::{controller, serving};
 use crate::kafka::connection::Client;
 use crate::kafka::{KafkaSettings, errors};
 use tidelog_broker::{Broker, BrokerError, ChannelRef};
 
-/// What a client asks about.
-enum Asked {
-    Name(String),
-    /// A topic that this node does not know, or that the client may not see.
-    Unknown(MetadataResponseTopic),
-}
+/// The name of a topic that a client asks about. The error is the answer for a topic that this node does not know, or
+/// that the client may not see.
+type Asked = Result<String, MetadataResponseTopic>;
 
 pub(super) async fn answer(client: &Client, version: i16, request: MetadataRequest) -> MetadataResponse {
     let broker = &client.broker;
@@ -38,13 +35,7 @@ pub(super) async fn answer(client: &Client, version: i16, request: MetadataReque
     let is_certain = topics.iter().flatten().all(is_shown) || broker.catch_up_catalogue().await;
     let asked: Option<Vec<Asked>> =
         topics.map(|topics| topics.into_iter().map(|topic| find(broker, topic)).collect());
-    let names: Option<Vec<String>> = asked.as_ref().map(|asked| {
-        let names = asked.iter().filter_map(|asked| match asked {
-            Asked::Name(name) => Some(name.clone()),
-            Asked::Unknown(_) => None,
-        });
-        names.collect()
-    });
+    let names: Option<Vec<String>> = asked.as_ref().map(|asked| asked.iter().flatten().cloned().collect());
     let (wants, settings) = (request.allow_auto_topic_creation, &client.shared.settings);
     let (mut found, failed) = match look(broker, names.as_deref(), wants, settings).await {
         Ok(found) => found,
@@ -59,9 +50,9 @@ pub(super) async fn answer(client: &Client, version: i16, request: MetadataReque
     let topics = match asked {
         None => listed(&found.channels).map(|channel| topic(broker, &brokers, &connected, channel)).collect(),
         Some(asked) => {
-            let answer = |asked| match asked {
-                Asked::Unknown(unknown) => unknown,
-                Asked::Name(name) => match channels.get(name.as_str()) {
+            let answer = |asked: Asked| match asked {
+                Err(unknown) => unknown,
+                Ok(name) => match channels.get(name.as_str()) {
                     Some(channel) => topic(broker, &brokers, &connected, channel),
                     None => {
                         let error_code =
@@ -86,11 +77,11 @@ pub(super) async fn answer(client: &Client, version: i16, request: MetadataReque
         controller_id: controller(broker, &brokers),
         brokers: brokers
             .into_iter()
-            .map(|Reachable { id, host, port }| MetadataResponseBroker {
-                node_id: id,
+            .map(|NodeEndpoint { node_id, host, port, rack }| MetadataResponseBroker {
+                node_id,
                 host,
                 port,
-                rack: None,
+                rack,
             })
             .collect(),
         topics,
@@ -110,7 +101,7 @@ fn retried(topic: MetadataResponseTopic) -> MetadataResponseTopic {
 /// Finds the name of a topic that the client may see.
 fn find(broker: &Broker, topic: MetadataRequestTopic) -> Asked {
     let unknown = |error_code, name| {
-        Asked::Unknown(MetadataResponseTopic {
+        Err(MetadataResponseTopic {
             error_code,
             name,
             topic_id: topic.topic_id,
@@ -119,11 +110,11 @@ fn find(broker: &Broker, topic: MetadataRequestTopic) -> Asked {
     };
     match topic.name {
         Some(name) => match broker.check(Operation::Describe, ResourceKind::Channel, &name) {
-            Ok(()) => Asked::Name(name),
+            Ok(()) => Ok(name),
             Err(error) => unknown(errors::of_any(&error), Some(name)),
         },
         None => match broker.channel_name(topic.topic_id) {
-            Some(name) => Asked::Name(name),
+            Some(name) => Ok(name),
             None => unknown(ErrorCode::UNKNOWN_TOPIC_ID, None),
         },
     }
@@ -199,7 +190,7 @@ async fn look(
 /// `connected`: the nodes whose replicas are in sync, as far as this node can tell.
 fn topic(
     broker: &Broker,
-    brokers: &[Reachable],
+    brokers: &[NodeEndpoint],
     connected: &BTreeSet<NodeId>,
     channel: &ChannelInfo,
 ) -> MetadataResponseTopic {
@@ -223,14 +214,14 @@ fn topic(
 
 fn partition(
     broker: &Broker,
-    brokers: &[Reachable],
+    brokers: &[NodeEndpoint],
     connected: &BTreeSet<NodeId>,
     info: &PartitionInfo,
 ) -> MetadataResponsePartition {
     let id = |node: &NodeId| i32::try_from(node.get()).ok();
     let leader = info.leader.as_ref().and_then(id);
     // A leader without an address for Kafka clients cannot be used.
-    let leader = leader.filter(|leader| brokers.iter().any(|broker| broker.id == *leader));
+    let leader = leader.filter(|leader| brokers.iter().any(|broker| broker.node_id == *leader));
     let (isr_nodes, offline_replicas) = in_sync(&info.replicas, connected);
     MetadataResponsePartition {
         error_code: if leader.is_some() { ErrorCode::NONE } else { ErrorCode::LEADER_NOT_AVAILABLE },

@@ -37,7 +37,7 @@ async fn slow_proxy(node: SocketAddr, held: &watch::Sender<bool>) -> SocketAddr 
 /// stopped. The node closed the endpoint, and the unacknowledged bytes were lost.
 #[tokio::test]
 async fn a_slow_client_gets_all_of_a_large_answer_from_a_stopping_node() {
-    let mut served = serve().await;
+    let served = serve().await;
     let (log, batch) = filled(&mut Client::connect(&served).await.greet().await).await;
     let own = credentials(&served.authority, &served.authority.issue_client("test").unwrap());
     let config = tidelog_tls::client_config(&own, Protocol::Native).unwrap();
@@ -51,7 +51,7 @@ async fn a_slow_client_gets_all_of_a_large_answer_from_a_stopping_node() {
         tokio::task::yield_now().await;
     }
     // The node has written the response, and hardly any byte of it has arrived.
-    let mut under_way = served.front_end.running.as_ref().unwrap().shared.under_way.subscribe();
+    let mut under_way = served.front_end.shared.under_way.subscribe();
     under_way.wait_for(|requests| *requests == 0).await.unwrap();
 
     served.broker.begin_stop();
