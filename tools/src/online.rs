@@ -5,10 +5,14 @@
 //! shows that no node runs, and the command fails at once. Otherwise it reports within a second
 //! which nodes it waits for.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::Duration;
 
-use tidelog_client::{Client, ClientOptions, Profile};
+use tidelog_client::{Client, ClientError, ClientOptions, Profile};
+use tidelog_wire::ids::NodeId;
+use tidelog_wire::protocol::NodeStatus;
+use tokio::task::JoinSet;
 
 use crate::error::{CliError, Result};
 use crate::local::Layout;
@@ -16,6 +20,19 @@ use crate::progress;
 
 /// Time without an answer after which the command reports that it waits.
 const NOTICE_AFTER: Duration = Duration::from_millis(500);
+
+/// The report of each node, or why it did not answer.
+pub(crate) type Answers = BTreeMap<NodeId, Result<NodeStatus, ClientError>>;
+
+/// Asks nodes for their reports, all at once, so that several timeouts do not add up.
+pub(crate) async fn ask(client: &Client, nodes: impl IntoIterator<Item = NodeId>, logs: bool) -> Answers {
+    let mut asked = JoinSet::new();
+    for node in nodes {
+        let client = client.clone();
+        asked.spawn(async move { (node, client.node_status(node, logs).await) });
+    }
+    asked.join_all().await.into_iter().collect()
+}
 
 /// How long a command waits for nodes that do not answer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

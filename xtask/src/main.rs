@@ -21,12 +21,13 @@ use std::process::ExitCode;
 use crate::programs::{Failure, Result, Workspace};
 
 /// Every task with its options and its purpose, as `--help` prints them.
-const TASKS: [(&str, &str); 23] = [
+const TASKS: [(&str, &str); 24] = [
     ("demo [ARGS]", "build the programs, then kill the leader of a cluster while a client writes to it"),
-    ("test", "build the programs, then run every test of the workspace"),
+    ("test", "build the programs, then run the tests of the workspace"),
+    ("slow-tests", "run the few tests that take minutes, and the engine's threads in a few orders"),
     (
         "verify [--long]",
-        "the gate: format, tidy, deny, clippy, docs, test, kafka, disaster, simulation; --long adds crash-states, more seeds, defects, fuzz",
+        "the gate: format, tidy, deny, clippy, test, kafka, disaster, simulation; --long adds docs, slow-tests, crash-states, more seeds, defects, fuzz",
     ),
     ("format", "check that rustfmt would change nothing"),
     (
@@ -166,6 +167,7 @@ fn task_without_options(name: &str) -> Result<Task> {
         "clippy" => steps::clippy,
         "docs" => steps::docs,
         "test" => steps::test,
+        "slow-tests" => steps::slow_tests,
         "defects" => steps::defects,
         _ => return Err(Failure::Usage { problem: format!("there is no task `{name}`") }),
     })

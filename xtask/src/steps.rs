@@ -24,10 +24,6 @@ pub(crate) const GATE_FUZZ_SECONDS: u32 = 4;
 /// The dependency checker. The version is pinned, so that the gate has the same result everywhere.
 const CARGO_DENY: Tool = Tool { package: "cargo-deny", program: "cargo-deny", version: "0.20.2" };
 
-/// Cargo arguments of everything that the gate runs. Any other selection would enable other features
-/// of the dependencies, and compile them again.
-const TESTED: [&str; 5] =
-    ["--workspace", "--locked", "--profile=test", "--features", "tidelog-sim/defects,tidelog-crash/defects"];
 /// Selects the test whose scheduler controls the engine's threads. The `interleave` feature is enabled for
 /// nothing else. With the whole workspace selected, as everywhere, only the engine compiles again.
 const INTERLEAVED: [&str; 4] = ["--features", "tidelog-engine/interleave", "--test", "interleavings"];
@@ -48,7 +44,6 @@ pub(crate) fn gate() -> Vec<Step> {
         )
         .beside(),
         Step::new("clippy", "no warnings", "cargo xtask clippy", clippy),
-        Step::new("docs", "the documentation builds, and its links work", "cargo xtask docs", docs),
         Step::new("build", "all programs and tests", "cargo xtask test", build),
         Step::new(
             "simulation",
@@ -57,7 +52,7 @@ pub(crate) fn gate() -> Vec<Step> {
             |workspace| simulation(workspace, GATE_SEEDS),
         )
         .beside(),
-        Step::new("test", "every test of the workspace", "cargo xtask test", test),
+        Step::new("test", "the tests of the workspace", "cargo xtask test", test),
         Step::new(
             "kafka",
             "real Kafka clients against a local cluster",
@@ -76,6 +71,8 @@ pub(crate) fn gate() -> Vec<Step> {
 /// The gate, and the steps that are too slow for every change.
 pub(crate) fn long_gate() -> Vec<Step> {
     let slow = [
+        Step::new("docs", "the documentation builds, and its links work", "cargo xtask docs", docs),
+        Step::new("slow tests", "the tests that take minutes", "cargo xtask slow-tests", slow_tests),
         Step::new(
             "crashes",
             "recovery from the disk states that a crash can leave",
@@ -137,14 +134,19 @@ pub(crate) fn docs(workspace: &Workspace) -> Result<()> {
     )
 }
 
-/// Builds the programs, because some tests start them. Then runs all tests, and the engine's
-/// threads in a few different orders.
+/// Builds the programs, because some tests start them. Then runs all tests but the slow ones.
 pub(crate) fn test(workspace: &Workspace) -> Result<()> {
     build(workspace)?;
     // The tests of clusters mostly wait for elections and disks, so twice as many run at a time.
     let threads = 2 * std::thread::available_parallelism().map_or(1, usize::from);
-    let tests = cargo(["test", "--no-fail-fast"]).arguments(TESTED);
-    workspace.run(&tests.variable("RUST_TEST_THREADS", threads.to_string()))?;
+    let tests = tested(workspace, ["test", "--no-fail-fast"]);
+    workspace.run(&tests.variable("RUST_TEST_THREADS", threads.to_string()))
+}
+
+/// Runs the tests that are marked as ignored, and the engine's threads in a few different orders.
+pub(crate) fn slow_tests(workspace: &Workspace) -> Result<()> {
+    let tests = tested(workspace, ["test", "--no-fail-fast", "--bins", "--tests"]);
+    workspace.run(&tests.arguments(["--", "--ignored"]))?;
     interleavings(workspace, &[])
 }
 
@@ -153,14 +155,14 @@ pub(crate) fn test(workspace: &Workspace) -> Result<()> {
 /// This build of the engine is not optimized, because it compiles longer than it runs.
 pub(crate) fn interleavings(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
     let unoptimized = ["--config", "profile.test.package.tidelog-engine.opt-level=0"];
-    let test = cargo(["test"]).arguments(TESTED).arguments(INTERLEAVED).arguments(unoptimized);
+    let test = tested(workspace, ["test"]).arguments(INTERLEAVED).arguments(unoptimized);
     workspace.run(&test.arguments(["--"]).arguments(arguments))
 }
 
 /// Builds all programs, and the tests too: without them, the dependencies would have other features
 /// and compile again.
 pub(crate) fn build(workspace: &Workspace) -> Result<()> {
-    workspace.run(&cargo(["build", "--bins", "--tests"]).arguments(TESTED))
+    workspace.run(&tested(workspace, ["build", "--bins", "--tests"]))
 }
 
 /// Builds all programs, and returns the one with the given name.
@@ -237,6 +239,15 @@ pub(crate) fn demo(workspace: &Workspace, arguments: &[OsString]) -> Result<()> 
 
 fn cargo<const N: usize>(arguments: [&str; N]) -> Program {
     Program::new("cargo").arguments(arguments)
+}
+
+/// A cargo command for the build that the gate runs. Any other selection of packages would enable other
+/// features of the dependencies, and compile them again.
+fn tested<const N: usize>(workspace: &Workspace, arguments: [&str; N]) -> Program {
+    cargo(arguments)
+        .arguments(["--workspace", "--locked", "--profile=test"])
+        .arguments(["--features", "tidelog-sim/defects,tidelog-crash/defects"])
+        .variable("RUSTC_WORKSPACE_WRAPPER", workspace.root.join("xtask/rustc-for-tests.sh"))
 }
 
 /// Installs a component of the Rust toolchain if it is missing.

@@ -15,10 +15,17 @@ use tidelog_wire::ids::{GroupId, LogId, Offset};
 use super::data::consumers::ConsumerGroups;
 use super::data::marks::SharedMarks;
 
+/// What readers know of an open log.
+#[derive(Clone, Debug)]
+struct Open {
+    reader: LogReader,
+    marks: SharedMarks,
+}
+
 /// The readers and cursors of all open logs. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct LogReaders {
-    by_log: Arc<RwLock<BTreeMap<LogId, (LogReader, SharedMarks)>>>,
+    by_log: Arc<RwLock<BTreeMap<LogId, Open>>>,
     /// The logs of `by_log` that have a compaction goal.
     with_goal: Arc<RwLock<BTreeSet<LogId>>>,
     consumers: Arc<RwLock<BTreeMap<GroupId, ConsumerGroups>>>,
@@ -28,20 +35,20 @@ impl LogReaders {
     /// The reader of a log, if it is open here.
     #[must_use]
     pub fn reader(&self, log: LogId) -> Option<LogReader> {
-        self.by_log.read().unwrap_or_else(PoisonError::into_inner).get(&log).map(|open| open.0.clone())
+        self.by_log.read().unwrap_or_else(PoisonError::into_inner).get(&log).map(|open| open.reader.clone())
     }
 
     /// The reader of a log and its marks, if it is open here.
     #[must_use]
     pub fn reader_with_marks(&self, log: LogId) -> Option<(LogReader, SharedMarks)> {
-        self.by_log.read().unwrap_or_else(PoisonError::into_inner).get(&log).cloned()
+        self.open(log).map(|open| (open.reader, open.marks))
     }
 
     /// The oldest offset of a log that can be read, from the nodes or from the archive. `None` if the log is
     /// not open here.
     #[must_use]
     pub fn log_start(&self, log: LogId) -> Option<Offset> {
-        self.reader_with_marks(log).map(|(reader, marks)| marks.log_start(&reader))
+        self.open(log).map(|open| open.marks.log_start(&open.reader))
     }
 
     /// The oldest offset of a log that the archive must keep: the log start, or less if the archive has a
@@ -50,14 +57,13 @@ impl LogReaders {
     pub fn archive_start(&self, log: LogId) -> Option<Offset> {
         // In this order, because apply marks a gap before it raises the log start.
         let start = self.log_start(log)?;
-        let (_, marks) = self.reader_with_marks(log)?;
-        Some(marks.read(|marks| marks.before_gap).map_or(start, |from| from.min(start)))
+        Some(self.open(log)?.marks.read(|marks| marks.before_gap).map_or(start, |from| from.min(start)))
     }
 
     /// Up to where the replicas compact a log. `None` if the log is not open here.
     #[must_use]
     pub fn compaction_goal(&self, log: LogId) -> Option<CompactionGoal> {
-        self.reader_with_marks(log).map(|(_, marks)| marks.goal())
+        self.open(log).map(|open| open.marks.goal())
     }
 
     /// The positions of all cursors of a log, each at least its log start. `None` if the log is not
@@ -65,8 +71,7 @@ impl LogReaders {
     /// current positions, ask the leader after a read barrier.
     #[must_use]
     pub fn cursors(&self, log: LogId) -> Option<BTreeMap<String, Offset>> {
-        let (_, marks) = self.reader_with_marks(log)?;
-        let cursors = marks.read(|marks| marks.cursors.clone());
+        let cursors = self.open(log)?.marks.read(|marks| marks.cursors.clone());
         let start = self.log_start(log)?;
         Some(cursors.into_iter().map(|(name, offset)| (name, offset.max(start))).collect())
     }
@@ -87,6 +92,10 @@ impl LogReaders {
         }
     }
 
+    fn open(&self, log: LogId) -> Option<Open> {
+        self.by_log.read().unwrap_or_else(PoisonError::into_inner).get(&log).cloned()
+    }
+
     /// The logs that are open here.
     #[must_use]
     pub fn logs(&self) -> Vec<LogId> {
@@ -103,7 +112,7 @@ impl LogReaders {
     #[must_use]
     pub fn damaged_logs(&self) -> Vec<LogId> {
         let by_log = self.by_log.read().unwrap_or_else(PoisonError::into_inner);
-        by_log.iter().filter(|(_, open)| !open.0.file_damage().is_empty()).map(|(log, _)| *log).collect()
+        by_log.iter().filter(|(_, open)| !open.reader.file_damage().is_empty()).map(|(log, _)| *log).collect()
     }
 
     /// Notes that an open log has a compaction goal. It keeps one until it is closed.
@@ -115,7 +124,8 @@ impl LogReaders {
         if marks.goal() != CompactionGoal::default() {
             self.note_goal(log);
         }
-        self.by_log.write().unwrap_or_else(PoisonError::into_inner).insert(log, (reader, marks));
+        let open = Open { reader, marks };
+        self.by_log.write().unwrap_or_else(PoisonError::into_inner).insert(log, open);
     }
 
     pub(super) fn remove(&self, log: LogId) {

@@ -178,7 +178,7 @@ settings! {
     checkpoint_bytes: u64 = "checkpoint.bytes", "64MiB", Bytes { min: 64 << 10, max: 16 << 30 };
     #[doc = "Seconds until a group with newly applied entries writes a checkpoint."]
     checkpoint_seconds: u64 = "checkpoint.seconds", "30", Number { min: 1, max: 86_400 };
-    #[doc = "Milliseconds between two passes of retention and compaction."]
+    #[doc = "Milliseconds between two passes of retention and compaction, and between two updates of the cluster's time."]
     maintenance_interval_ms: u64 = "maintenance.interval_ms", "5000", Number { min: 100, max: 60_000 };
     #[doc = "Days in which the node reads and verifies all of its data once, to find damage of the disk while other nodes still have the records. 0 switches this off."]
     scrub_days: u64 = "scrub.days", "14", Number { min: 0, max: 3_650 };

@@ -107,6 +107,9 @@ async fn check_that_an_end_needs_a_quorum(
         let (error_code, end) = named(response);
         assert!(error_code != ErrorCode::NONE && end == -1, "{error_code:?} with the end {end}");
     }
+    cluster.nodes.values().for_each(|node| node.signal(Signal::CONT));
+    // So the node has not crashed.
+    until_brokers(leader, &[0, 1, 2]).await;
 }
 
 /// Regression: a leader answered `OffsetForLeaderEpoch` from its own log, although another replica had served newer

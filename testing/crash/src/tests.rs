@@ -52,6 +52,7 @@ fn kills(workload: &str) -> Outcome {
 /// which it synced and acknowledged. Nothing ever synced the name of the file, so a power failure
 /// lost the file with the entries.
 #[test]
+#[ignore = "slow: cargo xtask slow-tests"]
 fn a_raft_log_file_without_a_durable_name_is_synced_before_use() {
     for workload in ["raft", "recycled"] {
         assert_eq!(kills(workload).tally.violations, []);
@@ -62,6 +63,7 @@ fn a_raft_log_file_without_a_durable_name_is_synced_before_use() {
 /// power failed. A sector of the first batch was lost. At the start, raft-engine checks only the
 /// entries of the last batch, so it accepted the torn ones, and the group did not load.
 #[test]
+#[ignore = "slow: cargo xtask slow-tests"]
 fn no_valid_batch_follows_torn_entries() {
     for workload in ["raft", "recycled"] {
         assert_eq!(run(workload, &Plan { again_one_in: 0, ..plan(2) }).tally.violations, []);
@@ -73,6 +75,7 @@ fn no_valid_batch_follows_torn_entries() {
 /// names it. A power failure then moved the segment back to the staging directory, and its records
 /// were reported as damaged.
 #[test]
+#[ignore = "slow: cargo xtask slow-tests"]
 fn an_installed_segment_without_a_durable_name_is_synced_before_use() {
     assert_eq!(kills("install").tally.violations, []);
 }

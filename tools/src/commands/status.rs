@@ -15,15 +15,12 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
 use tidelog_wire::protocol::{
     ChannelInfo, GroupInfo, MetadataInfo, NodeStatus, PartitionInfo, RemovedInfo, ReplicaRole,
 };
-use tokio::task::JoinSet;
 
 use crate::commands::local::TWO_NODES;
 use crate::error::Result;
+use crate::online::{Answers, ask};
 use crate::output::Output;
 use view::{ChannelView, GroupReplica, GroupView, LogReplica, NodeView, PartitionView, Status};
-
-/// The report of each node, or why it did not answer.
-pub(crate) type Answers = BTreeMap<NodeId, Result<NodeStatus, ClientError>>;
 
 pub(crate) async fn run(client: &Client, output: &Output) -> Result<()> {
     let metadata = client.metadata(None).await?;
@@ -49,16 +46,6 @@ pub(crate) async fn channel(client: &Client, name: &str) -> Result<ChannelView> 
     let answers = ask_all(client, &metadata).await;
     let channel = client.channel(name).await?;
     Ok(channel_view(client, &channel, &answers).await)
-}
-
-/// Asks nodes for their reports, all at once, so that several timeouts do not add up.
-pub(crate) async fn ask(client: &Client, nodes: impl IntoIterator<Item = NodeId>, logs: bool) -> Answers {
-    let mut asked = JoinSet::new();
-    for node in nodes {
-        let client = client.clone();
-        asked.spawn(async move { (node, client.node_status(node, logs).await) });
-    }
-    asked.join_all().await.into_iter().collect()
 }
 
 /// Asks all nodes for their reports with the state of their logs.

@@ -54,25 +54,29 @@ pub(super) struct Progress {
 /// | 20 |    4 | `age`       | seconds since the last verification                          |
 /// | 24 |    2 | `kind`      | 1: a segment; 2: the checkpoints and the raft log of a group |
 /// | 26 |    2 | reserved    | zero, enforced                                               |
-fn encode_part(out: &mut FieldWriter, (part, age): (Part, Duration)) {
-    let (owner, base, partition, kind) = match part {
-        Part::Segment(log, base) => (log.generation.get(), base, log.partition, SEGMENT),
-        Part::Group(group) => (group.get(), Offset::ZERO, Partition(0), GROUP),
-    };
-    let age = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
-    out.put(&owner).put(&base).put(&partition).put(&age).put(&kind).put(&0_u16);
-}
+struct PartFields;
 
-fn decode_part(from: &mut FieldReader<'_>) -> Result<(Part, Duration), MalformedField> {
-    let (owner, base, partition) = (from.get::<u64>("owner")?, from.get("base")?, from.get("partition")?);
-    let (age, kind) = (from.get::<u32>("age")?, from.get::<u16>("kind")?);
-    from.only("reserved", 0_u16)?;
-    let part = match kind {
-        SEGMENT => Part::Segment(LogId { generation: Generation(owner), partition }, base),
-        GROUP => Part::Group(GroupId(owner)),
-        _ => return Err(MalformedField { field: "kind", problem: "unknown" }),
-    };
-    Ok((part, Duration::from_secs(age.into())))
+impl PartFields {
+    fn encode(out: &mut FieldWriter, (part, age): (Part, Duration)) {
+        let (owner, base, partition, kind) = match part {
+            Part::Segment(log, base) => (log.generation.get(), base, log.partition, SEGMENT),
+            Part::Group(group) => (group.get(), Offset::ZERO, Partition(0), GROUP),
+        };
+        let age = u32::try_from(age.as_secs()).unwrap_or(u32::MAX);
+        out.put(&owner).put(&base).put(&partition).put(&age).put(&kind).put(&0_u16);
+    }
+
+    fn decode(from: &mut FieldReader<'_>) -> Result<(Part, Duration), MalformedField> {
+        let (owner, base, partition) = (from.get::<u64>("owner")?, from.get("base")?, from.get("partition")?);
+        let (age, kind) = (from.get::<u32>("age")?, from.get::<u16>("kind")?);
+        from.only("reserved", 0_u16)?;
+        let part = match kind {
+            SEGMENT => Part::Segment(LogId { generation: Generation(owner), partition }, base),
+            GROUP => Part::Group(GroupId(owner)),
+            _ => return Err(MalformedField { field: "kind", problem: "unknown" }),
+        };
+        Ok((part, Duration::from_secs(age.into())))
+    }
 }
 
 impl Progress {
@@ -81,7 +85,7 @@ impl Progress {
         let count = u32::try_from(parts.len()).unwrap_or(u32::MAX);
         let mut out = FieldWriter::new();
         out.put(&FORMAT).put(&0_u16).put(&self.written_at).put(&count);
-        parts.iter().for_each(|part| encode_part(&mut out, *part));
+        parts.iter().for_each(|part| PartFields::encode(&mut out, *part));
         let fields = out.into_bytes();
         [crc32c::crc32c(&fields).to_le_bytes().as_slice(), &fields].concat()
     }
@@ -98,7 +102,7 @@ impl Progress {
         if from.left().len() != usize::try_from(count).unwrap_or(usize::MAX).saturating_mul(PART_BYTES) {
             return Err(MalformedField { field: "count", problem: "does not match the length" });
         }
-        let parts = (0..count).map(|_| decode_part(&mut from)).collect::<Result<_, _>>()?;
+        let parts = (0..count).map(|_| PartFields::decode(&mut from)).collect::<Result<_, _>>()?;
         Ok(Self { written_at, parts })
     }
 

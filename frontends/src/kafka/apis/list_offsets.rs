@@ -45,12 +45,14 @@ pub(super) async fn answer(
     let mut found = broker.list_offsets(&valid).await.into_iter();
     let mut responses = queries.into_iter().map(|query| match query? {
         Some(query) => Ok(response(broker, query, found.next().unwrap_or(Ok(None)).map_err(code)?)),
-        None => Ok(nothing()),
+        None => Ok(ListOffsetsPartitionResponse::default()),
     });
     let topics = request.topics.into_iter().map(|topic| {
         let partitions = topic.partitions.iter().zip(&mut responses).map(|(asked, response)| {
-            let response = response
-                .unwrap_or_else(|error_code| ListOffsetsPartitionResponse { error_code, ..nothing() });
+            let response = response.unwrap_or_else(|error_code| ListOffsetsPartitionResponse {
+                error_code,
+                ..Default::default()
+            });
             ListOffsetsPartitionResponse { partition_index: asked.partition_index, ..response }
         });
         ListOffsetsTopicResponse { partitions: partitions.collect(), name: topic.name }
@@ -74,17 +76,12 @@ fn response(
     (log, query): (LogId, OffsetQuery),
     found: FoundOffset,
 ) -> ListOffsetsPartitionResponse {
-    let Some((at, time)) = found else { return nothing() };
+    let Some((at, time)) = found else { return ListOffsetsPartitionResponse::default() };
     let epoch = broker.leader_epoch(log).filter(|_| query == OffsetQuery::Latest);
     ListOffsetsPartitionResponse {
         offset: offset(at.get()),
         timestamp: time.map_or(-1, TimestampMs::get),
         leader_epoch: epoch.map_or(-1, |epoch| epoch.get()),
-        ..nothing()
+        ..Default::default()
     }
-}
-
-/// No offset, no time and no leader epoch.
-fn nothing() -> ListOffsetsPartitionResponse {
-    ListOffsetsPartitionResponse::default()
 }

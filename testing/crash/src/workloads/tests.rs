@@ -39,6 +39,7 @@ impl Task for Repeat {
 /// So two runs had different results, and the printed command could rebuild a state without the
 /// violation.
 #[test]
+#[ignore = "slow: cargo xtask slow-tests"]
 fn workloads_and_recoveries_are_deterministic() {
     for name in NAMES {
         named(name, &Repeat, false).unwrap();

@@ -89,6 +89,9 @@ fn a_replica_is_replaced_if_a_reused_segment_is_damaged_before_the_installation(
             cluster.pause(Duration::from_millis(500)).await;
             end += 1;
         }
+        // Damage in an entry that a checkpoint covers would cost nothing.
+        let process = cluster.nodes[0].running.as_ref().unwrap().process.number;
+        cluster.processes.hang(process, "checkpointer", 60_000_000);
         cluster.append(group, log, end).await;
         cluster.wait_for_records(log, end + 1).await;
         let lost = own(cluster).unwrap();

@@ -24,11 +24,11 @@ use tidelog_wire::ids::{Chain, LogId, NodeId, Offset};
 use tidelog_wire::protocol::{ChannelInfo, PartitionInfo};
 
 use super::arguments::Compare;
+use crate::commands::status::ask_all;
 use crate::commands::status::view::shown;
-use crate::commands::status::{Answers, ask_all};
 use crate::concurrently::each;
 use crate::error::{CliError, Result};
-use crate::online::{self, Patience};
+use crate::online::{self, Answers, Patience};
 use crate::output::{Answer, Output};
 use crate::progress;
 use bytes::{Bytes, Missing, Replica};

@@ -18,9 +18,9 @@ use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::protocol::{GroupInfo, PeerInfo, ReplicaRole};
 use tokio::time::Instant;
 
-use crate::commands::status::ask;
 use crate::error::{CliError, Result};
 use crate::local::Layout;
+use crate::online::ask;
 
 /// Time limit until the other nodes have leaders and have caught up.
 const SUFFICE_MAX: Duration = Duration::from_secs(15);

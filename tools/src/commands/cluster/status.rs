@@ -16,9 +16,9 @@ use tidelog_client::{
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::protocol::{GroupInfo, ReplicaRole};
 
-use crate::commands::status::{Answers, ask, leader_of};
+use crate::commands::status::leader_of;
 use crate::error::{CliError, Result};
-use crate::online::{self, Patience};
+use crate::online::{self, Answers, Patience, ask};
 use crate::output::Output;
 use crate::times::rfc3339;
 use view::{GroupView, MemberView, NodeView, ReplicaReport, View};

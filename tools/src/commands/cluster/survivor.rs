@@ -26,9 +26,9 @@ use tidelog_wire::protocol::ReplicaRole;
 
 use super::arguments::Recover;
 use super::status::ask_each;
-use crate::commands::status::Answers;
 use crate::error::{CliError, Result};
 use crate::files;
+use crate::online::Answers;
 use crate::output::Output;
 use crate::times::now;
 

@@ -116,12 +116,20 @@ pub(super) async fn verify(
         });
     }
     let mut all = Bytes::default();
-    for (found, lacking) in nodes.join_all().await {
-        all.replicas += found.replicas;
-        all.bytes = all.bytes.saturating_add(found.bytes);
-        all.damaged.extend(found.damaged);
-        all.compacted.extend(found.compacted);
-        missing.extend(lacking);
+    while let Some(node) = nodes.join_next().await {
+        match node {
+            Ok((found, lacking)) => {
+                all.replicas += found.replicas;
+                all.bytes = all.bytes.saturating_add(found.bytes);
+                all.damaged.extend(found.damaged);
+                all.compacted.extend(found.compacted);
+                missing.extend(lacking);
+            }
+            Err(error) => {
+                let (log, side) = ("?".to_owned(), "?".to_owned());
+                missing.push(Missing { log, side, why: error.to_string() });
+            }
+        }
     }
     bar.finish_and_clear();
     all.compare_compacted();

@@ -1,0 +1,9 @@
+#!/bin/sh
+# Runs rustc for a crate of the workspace, and does not optimize test programs.
+#
+# Cargo optimizes the tests of a package as much as its library. That takes minutes for the
+# consensus crate, and its tests run hardly faster.
+for argument; do
+    if [ "$argument" = --test ]; then exec "$@" -Copt-level=0; fi
+done
+exec "$@"
