@@ -94,6 +94,8 @@ fn a_replica_is_replaced_if_a_reused_segment_is_damaged_before_the_installation(
         cluster.processes.hang(process, "checkpointer", 60_000_000);
         cluster.append(group, log, end).await;
         cluster.wait_for_records(log, end + 1).await;
+        // A node publishes its status with a delay.
+        cluster.pause(Duration::from_secs(1)).await;
         let lost = own(cluster).unwrap();
         cluster.kill(0);
         cluster.damage_last_entry(0, &lost);
