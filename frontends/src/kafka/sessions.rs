@@ -4,11 +4,16 @@
 //! A session belongs to its connection, which has at most one. So no other client can use or displace it, and it needs
 //! no timer. A client that has lost its session names all partitions again, and loses nothing else.
 //!
+//! Some clients, such as librdkafka, ask for no session. Their connection gets an **implicit** one, which they cannot
+//! see: the node compares each request with the one before, and answers for an idle partition with the ends that it has
+//! read last.
+//!
 //! | limit | beyond it |
 //! |---|---|
 //! | [`PARTITIONS_MAX`] partitions in all sessions of a node, about 500 bytes each | a fetch gets no session, or its session ends |
 //! | [`FAILED_MAX`] partitions with errors in one response | the session ends. So a client without permissions holds little |
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -19,8 +24,15 @@ use tidelog_wire::kafka::{ErrorCode, FetchPartition, FetchRequest, PartitionData
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::partitions::offset;
+
 const PARTITIONS_MAX: usize = 200_000;
 pub(super) const FAILED_MAX: usize = 1_000;
+/// A request with fewer partitions gets no implicit session: reading all of them costs little.
+const IMPLICIT_PARTITIONS_MIN: usize = 64;
+
+/// The name and the id of a topic. A request has one of them.
+pub(super) type Topic = (Arc<str>, ChannelUuid);
 
 /// A partition as requests name it: by the name of its topic, or by its id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -34,15 +46,22 @@ impl Key {
     pub(super) fn has_topic_of(&self, other: &Self) -> bool {
         self.topic_id == other.topic_id && self.topic == other.topic
     }
+
+    fn new((topic, topic_id): &Topic, partition: i32) -> Self {
+        Self { topic: Arc::clone(topic), topic_id: *topic_id, partition }
+    }
+
+    pub(super) fn topic(&self) -> Topic {
+        (Arc::clone(&self.topic), self.topic_id)
+    }
 }
 
 /// The partitions that a request names.
 pub(super) fn named(request: &FetchRequest) -> Vec<(Key, FetchPartition)> {
     let mut all = Vec::new();
     for asked in &request.topics {
-        let (topic, topic_id) = (Arc::<str>::from(asked.topic.as_str()), asked.topic_id);
-        let key = |partition| Key { topic: Arc::clone(&topic), topic_id, partition };
-        all.extend(asked.partitions.iter().map(|partition| (key(partition.partition), partition.clone())));
+        let topic = (asked.topic.as_str().into(), asked.topic_id);
+        all.extend(asked.partitions.iter().map(|asked| (Key::new(&topic, asked.partition), asked.clone())));
     }
     all
 }
@@ -56,11 +75,9 @@ pub(super) struct Sessions {
 
 #[derive(Debug)]
 pub(super) struct Session {
-    pub(super) id: i32,
-    /// The epoch of the next request.
-    epoch: i32,
+    kind: Kind,
     version: i16,
-    partitions: BTreeMap<Key, Cached>,
+    partitions: BTreeMap<Topic, BTreeMap<i32, Cached>>,
     /// The partitions to read. `watch` has the others.
     active: BTreeSet<Key>,
     pub(super) watch: LogWatch<Key>,
@@ -68,11 +85,21 @@ pub(super) struct Session {
     places: OwnedSemaphorePermit,
 }
 
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    /// The client has asked for the session. `epoch` is that of its next request.
+    Incremental { id: i32, epoch: i32 },
+    /// Each request and each response names all partitions. `requests` counts them.
+    Implicit { requests: u64 },
+}
+
+#[derive(Debug, Default)]
 struct Cached {
     asked: FetchPartition,
-    /// The high watermark and the log start that the client knows.
-    reported: Option<(i64, i64)>,
+    /// The high watermark and the log start of the last read, unless it has failed.
+    ends: Option<(i64, i64)>,
+    /// In an implicit session: the number of the last request that has named the partition.
+    named_by: u64,
 }
 
 impl Default for Sessions {
@@ -85,84 +112,179 @@ impl Sessions {
     /// Opens a session with the partitions of a request, unless that exceeds a limit.
     pub(super) fn open(&self, broker: &Arc<Broker>, version: i16, request: &FetchRequest) -> Option<Session> {
         let number = self.opened.fetch_add(1, Ordering::Relaxed) % i32::MAX.unsigned_abs();
-        let mut session = Session {
-            id: i32::try_from(number + 1).ok()?,
-            epoch: 1,
+        let kind = Kind::Incremental { id: i32::try_from(number + 1).ok()?, epoch: 1 };
+        let mut session = self.empty(broker, kind, version)?;
+        session.update(request).then_some(session)
+    }
+
+    /// The implicit session for a request that names all of its partitions. Continues `last`, if that is one.
+    /// Returns `None` if the request has too few partitions, names one twice, or exceeds a limit.
+    pub(super) fn implicit(
+        &self,
+        broker: &Arc<Broker>,
+        last: Option<Session>,
+        version: i16,
+        request: &FetchRequest,
+    ) -> Option<Session> {
+        let last = last.filter(|last| last.is_implicit() && last.version == version);
+        let held = last.as_ref().map_or(0, |last| last.places.num_permits());
+        let named: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
+        // Half of the places stay for the clients that ask for a session.
+        let free = self.places.available_permits().saturating_sub(PARTITIONS_MAX / 2);
+        if !(IMPLICIT_PARTITIONS_MIN..=held + free).contains(&named) {
+            return None;
+        }
+        let mut session = last.or_else(|| self.empty(broker, Kind::Implicit { requests: 0 }, version))?;
+        session.replace(request, named).then_some(session)
+    }
+
+    fn empty(&self, broker: &Arc<Broker>, kind: Kind, version: i16) -> Option<Session> {
+        Some(Session {
+            kind,
             version,
             partitions: BTreeMap::new(),
             active: BTreeSet::new(),
             watch: LogWatch::new(Arc::clone(broker)),
             places: Arc::clone(&self.places).try_acquire_many_owned(0).ok()?,
-        };
-        session.update(request).then_some(session)
+        })
     }
 }
 
 impl Session {
+    /// The id that the client knows. 0 says that it has no session.
+    pub(super) const fn id(&self) -> i32 {
+        match self.kind {
+            Kind::Incremental { id, .. } => id,
+            Kind::Implicit { .. } => 0,
+        }
+    }
+
+    pub(super) const fn is_implicit(&self) -> bool {
+        matches!(self.kind, Kind::Implicit { .. })
+    }
+
     /// Continues the session with its next request. After an error, the client begins a new one.
     pub(super) fn resume(mut self, version: i16, request: &FetchRequest) -> Result<Self, ErrorCode> {
-        if request.session_id != self.id || version != self.version {
+        let Kind::Incremental { id, epoch } = self.kind else {
+            return Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
+        };
+        if request.session_id != id || version != self.version {
             return Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
         }
-        if request.session_epoch != self.epoch {
+        if request.session_epoch != epoch {
             return Err(ErrorCode::INVALID_FETCH_SESSION_EPOCH);
         }
-        self.epoch = self.epoch.checked_add(1).unwrap_or(1);
+        self.kind = Kind::Incremental { id, epoch: epoch.checked_add(1).unwrap_or(1) };
         if self.update(request) { Ok(self) } else { Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND) }
     }
 
     /// Removes, adds and changes partitions. Returns `false` if they exceed a limit.
     fn update(&mut self, request: &FetchRequest) -> bool {
         for forgotten in &request.forgotten_topics_data {
-            let (topic, topic_id) = (Arc::<str>::from(forgotten.topic.as_str()), forgotten.topic_id);
-            for partition in &forgotten.partitions {
-                let key = Key { topic: Arc::clone(&topic), topic_id, partition: *partition };
-                self.partitions.remove(&key);
-                self.active.remove(&key);
-                self.watch.remove(&key);
-            }
+            let topic = (forgotten.topic.as_str().into(), forgotten.topic_id);
+            forgotten.partitions.iter().for_each(|partition| self.forget(&Key::new(&topic, *partition)));
         }
         for (key, asked) in named(request) {
-            let reported = self.partitions.get(&key).and_then(|cached| cached.reported);
-            self.partitions.insert(key.clone(), Cached { asked, reported });
+            self.partitions.entry(key.topic()).or_default().entry(key.partition).or_default().asked = asked;
             self.watch.remove(&key);
             self.active.insert(key);
         }
-        request.topics.iter().all(|topic| topic.topic.len() <= CHANNEL_NAME_BYTES_MAX) && self.take_places()
+        self.take_places(request)
     }
 
-    fn take_places(&mut self) -> bool {
-        let (held, needed) = (self.places.num_permits(), self.partitions.len());
+    /// Makes the `named` partitions of the request those of an implicit session. Only new and changed ones
+    /// become due. Returns `false` if one is named twice, or if they exceed a limit.
+    fn replace(&mut self, request: &FetchRequest, named: usize) -> bool {
+        let Kind::Implicit { requests } = &mut self.kind else { return false };
+        *requests += 1;
+        let number = *requests;
+        for asked in request.topics.iter().filter(|topic| !topic.partitions.is_empty()) {
+            let topic: Topic = (asked.topic.as_str().into(), asked.topic_id);
+            let partitions = self.partitions.entry(topic.clone()).or_default();
+            for asked in &asked.partitions {
+                let cached = partitions.entry(asked.partition).or_default();
+                let named_by = std::mem::replace(&mut cached.named_by, number);
+                if named_by == number {
+                    return false;
+                }
+                if named_by == 0 || cached.asked != *asked {
+                    cached.asked = asked.clone();
+                    let key = Key::new(&topic, asked.partition);
+                    self.watch.remove(&key);
+                    self.active.insert(key);
+                }
+            }
+        }
+        if self.len() > named {
+            let dropped = self.partitions.iter().flat_map(|(topic, partitions)| {
+                let dropped = partitions.iter().filter(|(_, cached)| cached.named_by != number);
+                dropped.map(|(partition, _)| Key::new(topic, *partition))
+            });
+            dropped.collect::<Vec<_>>().iter().for_each(|key| self.forget(key));
+        }
+        self.take_places(request)
+    }
+
+    fn forget(&mut self, key: &Key) {
+        if let Entry::Occupied(mut partitions) = self.partitions.entry(key.topic()) {
+            partitions.get_mut().remove(&key.partition);
+            if partitions.get().is_empty() {
+                partitions.remove();
+            }
+        }
+        self.active.remove(key);
+        self.watch.remove(key);
+    }
+
+    fn len(&self) -> usize {
+        self.partitions.values().map(BTreeMap::len).sum()
+    }
+
+    /// Takes one place for each partition. Returns `false` if there are too few, or if a name is too long for one.
+    fn take_places(&mut self, request: &FetchRequest) -> bool {
+        let (held, needed) = (self.places.num_permits(), self.len());
         drop(self.places.split(held.saturating_sub(needed)));
         let more = u32::try_from(needed.saturating_sub(held)).unwrap_or(u32::MAX);
         let more = Arc::clone(self.places.semaphore()).try_acquire_many_owned(more);
-        more.map(|more| self.places.merge(more)).is_ok()
+        request.topics.iter().all(|topic| topic.topic.len() <= CHANNEL_NAME_BYTES_MAX)
+            && more.map(|more| self.places.merge(more)).is_ok()
+    }
+
+    /// Returns the high watermark and the log start that were read last, for each partition of a topic.
+    pub(super) fn ends(&self, topic: &Topic) -> impl Fn(i32) -> Option<(i64, i64)> {
+        let partitions = self.partitions.get(topic);
+        move |partition| partitions?.get(&partition)?.ends
     }
 
     /// The partitions to read now.
     pub(super) fn due(&mut self) -> Vec<(Key, FetchPartition)> {
         self.active.extend(self.watch.take_due());
-        self.active
-            .iter()
-            .filter_map(|key| Some((key.clone(), self.partitions.get(key)?.asked.clone())))
-            .collect()
+        let asked = |key: &Key| Some(self.partitions.get(&key.topic())?.get(&key.partition)?.asked.clone());
+        self.active.iter().filter_map(|key| Some((key.clone(), asked(key)?))).collect()
     }
 
-    /// Notes the result of a read of `log`. Returns whether the client must get it.
-    pub(super) fn note(&mut self, key: &Key, log: Option<LogId>, data: &PartitionData) -> bool {
-        let Some(cached) = self.partitions.get_mut(key) else { return true };
-        let Some(log) = log else {
-            cached.reported = None;
+    /// Notes the result of a read. `read` has the log and the offset at which the read has ended, unless it has
+    /// failed. Returns whether the result ends the wait of the client.
+    pub(super) fn note(&mut self, key: &Key, read: Option<(LogId, Offset)>, data: &PartitionData) -> bool {
+        let cached = self.partitions.get_mut(&key.topic()).and_then(|topic| topic.get_mut(&key.partition));
+        let Some(cached) = cached else { return true };
+        let Some((log, next)) = read else {
+            cached.ends = None;
             return true;
         };
         let ends = Some((data.high_watermark, data.log_start_offset));
-        let is_news = std::mem::replace(&mut cached.reported, ends) != ends || !data.records.0.is_empty();
-        let end = u64::try_from(data.high_watermark)
-            .ok()
-            .filter(|_| cached.asked.fetch_offset == data.high_watermark);
-        if end.is_some_and(|end| self.watch.add(key.clone(), log, Offset(end))) {
+        let has_moved = std::mem::replace(&mut cached.ends, ends) != ends;
+        let has_records = !data.records.0.is_empty();
+        // Not the offset that the client has asked for: those before the end may have no records.
+        let is_idle = !has_records && offset(next.get()) >= data.high_watermark;
+        if is_idle && self.watch.add(key.clone(), log, next) {
             self.active.remove(key);
         }
-        is_news
+        match self.kind {
+            Kind::Incremental { .. } => has_records || has_moved,
+            // Each response has the ends. If they ended the wait, a client that names other partitions each time
+            // would never wait.
+            Kind::Implicit { .. } => !is_idle,
+        }
     }
 }

@@ -1,5 +1,6 @@
 //! `Fetch`: committed batches of several partitions, with or without a [session](crate::kafka::sessions).
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -7,8 +8,8 @@ use std::time::Duration;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
 use tidelog_wire::kafka::{
-    Batches, EpochEndOffset, ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchableTopicResponse,
-    PartitionData,
+    Batches, EpochEndOffset, ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchTopic,
+    FetchableTopicResponse, PartitionData,
 };
 
 use crate::budget::ResponseBudget;
@@ -16,7 +17,7 @@ use crate::kafka::brokers::{endpoints, leader_hint};
 use crate::kafka::connection::Client;
 use crate::kafka::errors;
 use crate::kafka::partitions::{check_epoch, offset, topic_ref};
-use crate::kafka::sessions::{self, FAILED_MAX, Key, Session};
+use crate::kafka::sessions::{self, FAILED_MAX, Key, Session, Topic};
 use tidelog_broker::{Broker, BrokerError, FetchLimits, Fetched, FoundChannel, LogFetch};
 
 /// First version that names topics by id.
@@ -36,8 +37,8 @@ enum Asked {
     Known(PartitionData),
 }
 
-/// The answer for a partition, and its log if it was read without an error.
-type Read = (Key, Option<LogId>, PartitionData);
+/// The answer for a partition, and its log and next offset if it was read without an error.
+type Read = (Key, Option<(LogId, Offset)>, PartitionData);
 
 /// Waits for records, and returns the response with the budget for its batches.
 pub(super) async fn answer(
@@ -51,36 +52,59 @@ pub(super) async fn answer(
     let mut budget = ResponseBudget::new(Arc::clone(&client.budget));
     // The fetches of a connection run one after the other.
     let mut slot = client.session.lock().await;
-    let (mut session, found) = if [NO_SESSION, NEW_SESSION].contains(&request.session_epoch) {
-        slot.take_if(|session| request.session_epoch == NEW_SESSION || session.id == request.session_id);
-        let open = || client.shared.sessions.open(&client.broker, version, &request);
-        let session = (request.session_epoch == NEW_SESSION).then(open).flatten();
-        (session, read(client, version, sessions::named(&request), limits, &mut budget).await)
-    } else {
-        let session = slot.take().ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
-        match session.and_then(|session| session.resume(version, &request)) {
-            Ok(mut session) => {
-                let found = read_changes(client, version, &mut session, limits, &mut budget).await;
-                (Some(session), found)
+    client.fetches.fetch_add(1, Ordering::Relaxed);
+    let session = match session_of(client, &mut slot, version, &request) {
+        Ok(session) => session,
+        Err(error_code) => return (FetchResponse { error_code, ..FetchResponse::default() }, None),
+    };
+    let (mut session, found) = match session {
+        Some(mut session) if request.session_epoch != NEW_SESSION => {
+            let found = read_changes(client, version, &mut session, limits, &mut budget).await;
+            (Some(session), found)
+        }
+        mut session => {
+            let found = read(client, version, sessions::named(&request), limits, &mut budget).await;
+            if let Some(session) = &mut session {
+                for (key, read, data) in &found {
+                    session.note(key, *read, data);
+                }
             }
-            Err(error_code) => return (FetchResponse { error_code, ..FetchResponse::default() }, None),
+            (session, found)
         }
     };
-    session.take_if(|_| found.iter().filter(|(_, log, _)| log.is_none()).count() > FAILED_MAX);
-    let session_id = session.as_ref().map_or(0, |session| session.id);
-    if let Some(session) = session.as_mut().filter(|_| request.session_epoch == NEW_SESSION) {
-        for (key, log, data) in &found {
-            session.note(key, *log, data);
-        }
-    }
+    let failures = found.iter().filter(|(_, read, _)| read.is_none()).count();
+    let node_endpoints = endpoints(client, found.iter().map(|(_, _, data)| &data.current_leader));
+    let responses = match &session {
+        Some(session) if session.is_implicit() => with_idle(&request, session, found),
+        _ => by_topic(found),
+    };
+    session.take_if(|_| failures > FAILED_MAX);
+    let session_id = session.as_ref().map_or(0, Session::id);
     if session.is_some() {
         *slot = session;
     }
-    let node_endpoints = endpoints(client, found.iter().map(|(_, _, data)| &data.current_leader));
-    (
-        FetchResponse { session_id, responses: by_topic(found), node_endpoints, ..FetchResponse::default() },
-        Some(budget),
-    )
+    (FetchResponse { session_id, responses, node_endpoints, ..FetchResponse::default() }, Some(budget))
+}
+
+/// The session for a request. Takes that of the connection from `slot`, unless the request does not concern it.
+fn session_of(
+    client: &Client,
+    slot: &mut Option<Session>,
+    version: i16,
+    request: &FetchRequest,
+) -> Result<Option<Session>, ErrorCode> {
+    let (sessions, broker) = (&client.shared.sessions, &client.broker);
+    match request.session_epoch {
+        NO_SESSION => {
+            let last = slot.take_if(|session| session.is_implicit() || session.id() == request.session_id);
+            Ok(slot.is_none().then(|| sessions.implicit(broker, last, version, request)).flatten())
+        }
+        NEW_SESSION => {
+            *slot = None;
+            Ok(sessions.open(broker, version, request))
+        }
+        _ => slot.take().ok_or(ErrorCode::FETCH_SESSION_ID_NOT_FOUND)?.resume(version, request).map(Some),
+    }
 }
 
 /// Waits until partitions of a session have changed, and returns those.
@@ -105,7 +129,7 @@ async fn read_changes(
             session.watch.expire();
             found = read(client, version, session.due(), FetchLimits { wait, ..limits }, budget).await;
         }
-        found.retain(|(key, log, data)| session.note(key, *log, data));
+        found.retain(|(key, read, data)| session.note(key, *read, data));
         if !found.is_empty() || !session.watch.wait().await {
             return found;
         }
@@ -129,8 +153,31 @@ fn by_topic(found: Vec<Read>) -> Vec<FetchableTopicResponse> {
     topics
 }
 
-/// Reads the partitions, each time beginning with another one. So a busy partition does not fill
-/// every response.
+/// Answers for each partition of the request: with what was `found`, or with the ends that the session knows.
+fn with_idle(request: &FetchRequest, session: &Session, found: Vec<Read>) -> Vec<FetchableTopicResponse> {
+    let mut by_topic: BTreeMap<Topic, BTreeMap<i32, PartitionData>> = BTreeMap::new();
+    for (key, _, data) in found {
+        by_topic.entry(key.topic()).or_default().insert(key.partition, data);
+    }
+    let answer = |asked: &FetchTopic| {
+        let topic = (asked.topic.as_str().into(), asked.topic_id);
+        let (ends, found) = (session.ends(&topic), by_topic.entry(topic.clone()).or_default());
+        let partitions = asked.partitions.iter().map(|asked| {
+            let data = found.remove(&asked.partition);
+            // The session has read each of its partitions.
+            let idle = || {
+                ends(asked.partition).map_or_else(|| failed(ErrorCode::UNKNOWN_SERVER_ERROR), without_records)
+            };
+            PartitionData { partition_index: asked.partition, ..data.unwrap_or_else(idle) }
+        });
+        let partitions = partitions.collect();
+        FetchableTopicResponse { topic: asked.topic.clone(), topic_id: asked.topic_id, partitions }
+    };
+    request.topics.iter().map(answer).collect()
+}
+
+/// Reads the partitions, for each request beginning with another one. So a busy partition does not
+/// fill every response.
 async fn read(
     client: &Client,
     version: i16,
@@ -161,14 +208,14 @@ async fn read(
             }
         }
     }
-    let turn = client.fetches.fetch_add(1, Ordering::Relaxed);
+    let turn = client.fetches.load(Ordering::Relaxed);
     let first = turn.checked_rem(places.len()).unwrap_or(0);
     places.rotate_left(first);
     let requests: Vec<LogFetch> = places.iter().map(|(_, fetch)| *fetch).collect();
     let fetched = client.broker.fetch_many(&requests, limits, budget).await;
     for ((place, LogFetch { log, .. }), fetched) in places.into_iter().zip(fetched) {
         let Some((_, read, slot)) = data.get_mut(place) else { continue };
-        *read = fetched.is_ok().then_some(log);
+        *read = fetched.as_ref().ok().map(|fetched| (log, fetched.next_offset));
         *slot = fetched.map_or_else(
             |error| PartitionData {
                 current_leader: leader_hint(&client.broker, Some(log), &error),
@@ -234,12 +281,16 @@ async fn diverging(
 
 fn found(fetched: Fetched) -> PartitionData {
     let Fetched { high_watermark, log_start, batches, .. } = fetched;
+    let ends = (offset(high_watermark.get()), offset(log_start.get()));
+    PartitionData { records: Batches(batches), ..without_records(ends) }
+}
+
+fn without_records((high_watermark, log_start_offset): (i64, i64)) -> PartitionData {
+    // Without transactions every committed record is stable.
     PartitionData {
-        high_watermark: offset(high_watermark.get()),
-        // Without transactions every committed record is stable.
-        last_stable_offset: offset(high_watermark.get()),
-        log_start_offset: offset(log_start.get()),
-        records: Batches(batches),
+        high_watermark,
+        last_stable_offset: high_watermark,
+        log_start_offset,
         ..PartitionData::default()
     }
 }
