@@ -81,6 +81,12 @@ impl Answer for Summary {
                 text.push_str(&table(&["partition", "records", "first", "last"], rows));
             }
         }
+        if self.failure.is_some() && self.records > 0 {
+            text.push_str(
+                "\nThese records are stored. The error is about the others: if you send the same input again, \
+                 these are stored twice.",
+            );
+        }
         text
     }
 }
@@ -110,6 +116,17 @@ mod tests {
         assert_eq!(json.get("first_offset"), Some(&serde_json::Value::Null));
         assert_eq!(json.get("error").unwrap(), "no node answers");
         assert_eq!(json.get("outcome").unwrap(), "not_committed");
+    }
+
+    /// Regression: one partition had no leader. The error said "nothing was done: try again", and a second run
+    /// stored the records of the other partitions twice.
+    #[test]
+    fn a_failure_after_some_records_warns_of_duplicates() {
+        let failure = Failure::new(&"no leader", Outcome::NotCommitted);
+        let mut summary = Summary { failure: Some(failure), ..Summary::default() };
+        assert!(!summary.text().contains("twice"));
+        summary.acknowledged(Partition(0), Offset(0), 1);
+        assert!(summary.text().contains("twice"), "{}", summary.text());
     }
 
     #[test]
