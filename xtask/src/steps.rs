@@ -35,14 +35,6 @@ pub(crate) fn gate() -> Vec<Step> {
         Step::new("tidy", "rules of the tree that no compiler checks", "cargo xtask tidy", |workspace| {
             tidy(workspace, false)
         }),
-        // It compiles into a folder of its own, so it never holds the lock of the main build.
-        Step::new(
-            "deny",
-            "licences, banned crates and sources of all dependencies",
-            "cargo xtask deny",
-            deny,
-        )
-        .beside(),
         Step::new("clippy", "no warnings", "cargo xtask clippy", clippy),
         Step::new("build", "all programs and tests", "cargo xtask test", build),
         Step::new(
@@ -50,6 +42,14 @@ pub(crate) fn gate() -> Vec<Step> {
             "a cluster with injected faults, in virtual time, once for each seed",
             "cargo xtask simulation",
             |workspace| simulation(workspace, GATE_SEEDS),
+        )
+        .beside(),
+        // Compiling the checker takes minutes. The builds use both processors, but the tests do not.
+        Step::new(
+            "deny",
+            "licences, banned crates and sources of all dependencies",
+            "cargo xtask deny",
+            deny,
         )
         .beside(),
         Step::new("test", "the tests of the workspace", "cargo xtask test", test),
@@ -122,9 +122,11 @@ pub(crate) fn deny(workspace: &Workspace) -> Result<()> {
 
 pub(crate) fn clippy(workspace: &Workspace) -> Result<()> {
     ensure_component(workspace, "clippy", "clippy")?;
-    let (clippy, strict) = (["clippy", "--workspace", "--locked"], ["--", "-D", "warnings"]);
-    workspace.run(&cargo(clippy).arguments(["--all-targets"]).arguments(strict))?;
-    workspace.run(&cargo(clippy).arguments(INTERLEAVED).arguments(strict))
+    workspace.run(&strict_clippy(&["--all-targets"]))
+}
+
+fn strict_clippy(selection: &[&str]) -> Program {
+    cargo(["clippy", "--workspace", "--locked"]).arguments(selection).arguments(["--", "-D", "warnings"])
 }
 
 pub(crate) fn docs(workspace: &Workspace) -> Result<()> {
@@ -147,6 +149,7 @@ pub(crate) fn test(workspace: &Workspace) -> Result<()> {
 pub(crate) fn slow_tests(workspace: &Workspace) -> Result<()> {
     let tests = tested(workspace, ["test", "--no-fail-fast", "--bins", "--tests"]);
     workspace.run(&tests.arguments(["--", "--ignored"]))?;
+    workspace.run(&strict_clippy(&INTERLEAVED))?;
     interleavings(workspace, &[])
 }
 
