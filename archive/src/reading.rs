@@ -340,6 +340,17 @@ impl ArchiveReader {
         self.search(log, offsets, None).await
     }
 
+    /// The append time of the first batch in the segment that contains `offset`. Reads only its manifest.
+    ///
+    /// # Errors
+    /// As [`ArchiveReader::read`].
+    pub async fn segment_begun(&self, log: LogId, offset: Offset) -> Result<TimestampMs, ArchiveError> {
+        let (shared, before) = (&self.shared, self.before.as_ref());
+        let listing = shared.listings.get(&shared.archive, (log, before), offset.plus(1)).await?;
+        let (segment, _) = listing.find(offset).ok_or_else(|| listing.lacks(log, before, offset))?;
+        Ok(shared.fetcher.manifest(segment).await?.appended.first)
+    }
+
     /// Without a `time`, searches for the largest one.
     async fn search(&self, log: LogId, offsets: Range<Offset>, time: Option<TimestampMs>) -> Found {
         match self.shared.search((log, self.before.as_ref()), offsets.clone(), time).await {

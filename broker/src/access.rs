@@ -26,9 +26,12 @@
 //! | `describe` | the cluster | see nodes, users and rules |
 //! | `alter` | the cluster | change them, and everything inside of consumer groups |
 
+mod refusals;
 pub(crate) mod rules;
+pub(crate) mod throttle;
 mod users;
 
+use std::net::SocketAddr;
 use std::sync::{Arc, PoisonError};
 
 use tidelog_consensus::apply::Catalogue;
@@ -47,8 +50,18 @@ impl Broker {
     /// Returns the broker for one connection. It shares everything with this one, and allows each call
     /// only if `principal` has the permission.
     pub fn serve_as(self: &Arc<Self>, principal: Principal) -> Arc<Self> {
-        let caller = Caller::new(principal, &self.shared.admins);
-        Arc::new(Self { shared: Arc::clone(&self.shared), caller })
+        self.serve_from(principal, None)
+    }
+
+    /// As [`Broker::serve_as`]. The log names `address` if a request is refused. Its port is 0 if that is unknown.
+    pub fn serve_from(self: &Arc<Self>, principal: Principal, address: Option<SocketAddr>) -> Arc<Self> {
+        let caller = Caller::new(principal.clone(), &self.shared.admins);
+        Arc::new(Self { shared: Arc::clone(&self.shared), caller, principal: Some(principal), address })
+    }
+
+    /// The broker of the node itself, which may do everything. For results that all clients share.
+    pub(crate) fn own(&self) -> Self {
+        Self::of(Arc::clone(&self.shared))
     }
 
     /// The client whose permissions limit the calls. `None` for the node itself and administrators.
@@ -112,7 +125,9 @@ impl Broker {
     /// [`BrokerError::Denied`]; [`BrokerError::NotReady`] if this node may not know all rules yet.
     pub fn check(&self, operation: Operation, kind: ResourceKind, name: &str) -> Result<(), BrokerError> {
         let allowed = self.allows(operation, kind, Some(name))?;
-        self.deny_unless(allowed, operation, kind, || Resource { kind, name: name.to_owned() }.to_string())
+        self.deny_unless(allowed, operation, (kind, Some(name)), || {
+            Resource { kind, name: name.to_owned() }.to_string()
+        })
     }
 
     /// Whether a permission exists. For lists, which leave out what the client may not see.
@@ -141,7 +156,7 @@ impl Broker {
         let (kind, catalogue) = (ResourceKind::Channel, self.attached()?.catalogue());
         let name = catalogue.name_of(log.generation);
         let allowed = self.allows(operation, kind, name)?;
-        self.deny_unless(allowed, operation, kind, || {
+        self.deny_unless(allowed, operation, (kind, name), || {
             match name.filter(|name| self.may(Operation::Describe, kind, name)) {
                 Some(name) => Resource { kind, name: name.to_owned() }.to_string(),
                 None => format!("log {log}"),
@@ -170,7 +185,9 @@ impl Broker {
     /// fails until the cluster has its origin, because earlier ids would be the same in every cluster.
     pub(crate) fn check_producer(&self) -> Result<(), BrokerError> {
         let allowed = self.allows(Operation::Write, ResourceKind::Channel, None)?;
-        self.deny_unless(allowed, Operation::Write, ResourceKind::Cluster, || "any channel".to_owned())?;
+        self.deny_unless(allowed, Operation::Write, (ResourceKind::Cluster, None), || {
+            "any channel".to_owned()
+        })?;
         self.attached()?;
         self.origin().map(drop).ok_or_else(|| ProposeError::NoLeader { group: GroupId::META }.into())
     }
@@ -197,12 +214,13 @@ impl Broker {
         Ok(own.allow(operation, kind, name))
     }
 
-    /// Returns the error for a client that is not `allowed` something. `resource` names it.
+    /// Returns the error for a client that is not `allowed` something, and logs it. `resource` names it for the client,
+    /// which may not be allowed to learn its `name`.
     fn deny_unless(
         &self,
         allowed: bool,
         operation: Operation,
-        kind: ResourceKind,
+        (kind, name): (ResourceKind, Option<&str>),
         resource: impl FnOnce() -> String,
     ) -> Result<(), BrokerError> {
         match &self.caller {
@@ -211,8 +229,10 @@ impl Broker {
                     return Err(unconfirmed());
                 }
                 self.shared.counts.denied.inc();
-                let principal = principal.clone();
-                Err(BrokerError::Denied { principal, operation, kind, resource: resource() })
+                let (principal, resource) = (principal.clone(), resource());
+                let named = name.map(|name| Resource { kind, name: name.to_owned() }.to_string());
+                self.log_denial(operation, named.as_ref().unwrap_or(&resource));
+                Err(BrokerError::Denied { principal, operation, kind, resource })
             }
             Caller::Limited { .. } | Caller::Unlimited => Ok(()),
         }

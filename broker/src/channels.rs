@@ -7,6 +7,7 @@
 pub(crate) mod lookup;
 pub(crate) mod settings;
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tidelog_consensus::apply::Catalogue;
@@ -19,12 +20,12 @@ use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::protocol::{
-    CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChannel, CursorInfo, NewChannel,
+    CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChannel, CursorInfo, EventKind, NewChannel,
 };
 
 use super::{Broker, BrokerError, Random, read_barrier};
 use crate::effects::Deadline;
-use settings::{NewSettings, existing};
+use settings::NewSettings;
 
 /// Pause before this node asks again whether its catalogue is current.
 const CATCH_UP_PAUSE: Duration = Duration::from_millis(50);
@@ -153,11 +154,36 @@ impl Broker {
     /// [`BrokerError`]. After [`ProposeError::MayHaveCommitted`] the channel may have the
     /// partitions, and the call may be repeated.
     pub async fn set_partitions(&self, name: &str, partitions: u32) -> Result<(), BrokerError> {
-        self.check_channel(Operation::Alter, name)?;
+        self.configure_channel(name, None, Some(partitions), &BTreeMap::new()).await
+    }
+
+    /// Changes the settings of a channel, and then its number of partitions. If a generation is given, only that
+    /// one is changed. The settings stay changed if the partitions fail.
+    pub async fn configure_channel(
+        &self,
+        name: &str,
+        generation: Option<Generation>,
+        partitions: Option<u32>,
+        changes: &BTreeMap<String, settings::SettingChange>,
+    ) -> Result<(), BrokerError> {
+        // Settings and partitions need different permissions. Without one of them, nothing is changed.
+        if partitions.is_some() {
+            self.check_channel(Operation::Alter, name)?;
+        }
+        if !changes.is_empty() || partitions.is_none() {
+            self.change_settings_of((name, generation), changes, false).await?;
+        }
+        match partitions {
+            Some(partitions) => self.grow(name, generation, partitions).await,
+            None => Ok(()),
+        }
+    }
+
+    async fn grow(&self, name: &str, asked: Option<Generation>, partitions: u32) -> Result<(), BrokerError> {
         let deadline = self.deadline();
         // Another node may have created the channel a moment ago.
         self.catch_up_catalogue().await;
-        let generation = existing(&self.open()?.catalogue(), name)?.generation;
+        let generation = settings::current_generation(&self.open()?.catalogue(), name, asked)?;
         let change = ChannelChange::Partitions { count: partitions };
         self.change_catalogue(MetaCommand::ChangeChannel { generation, change }).await?;
         let partitions = usize::try_from(partitions).unwrap_or(usize::MAX);
@@ -244,12 +270,25 @@ impl Broker {
         self.check_log(Operation::Delete, log)?;
         let handle = self.open()?;
         let group = self.led_group(handle, log)?;
+        let before = handle.log_start(log).unwrap_or_default();
         let submitted = handle.submit(
             group,
             Command::Log { log, command: LogCommand::SetLogStart { start: to } },
             self.shared.limits.request,
         );
-        match submitted.await? {
+        let outcome = submitted.await;
+        let verb = match &outcome {
+            Ok(Outcome::LogStartSet { .. }) => Some("deleted"),
+            Err(ProposeError::MayHaveCommitted { .. }) => Some("may have deleted"),
+            _ => None,
+        };
+        if let Some(verb) = verb.filter(|_| to > before) {
+            self.note_event(
+                EventKind::Trim,
+                format!("{verb} the offsets {before}..{to} in {}", handle.describe_log(log)),
+            );
+        }
+        match outcome? {
             Outcome::LogStartSet { start } => Ok(start),
             outcome => Err(BrokerError::of_outcome(log, &outcome)),
         }
@@ -291,7 +330,11 @@ impl Broker {
 
     /// Changes the catalogue, from any node. A refusal of the whole command is an error.
     pub(crate) async fn change_catalogue(&self, command: MetaCommand) -> Result<Outcome, BrokerError> {
-        match self.open()?.change_catalogue(command, self.retry_time()).await? {
+        let handle = self.open()?;
+        match handle
+            .change_catalogue(command.caused_by(handle.cause(self.actor())), self.retry_time())
+            .await?
+        {
             Outcome::Refused(refusal) => Err((&refusal).into()),
             outcome => Ok(outcome),
         }
@@ -308,6 +351,7 @@ impl Broker {
     pub(crate) async fn meta(&self, command: MetaCommand) -> Result<Outcome, BrokerError> {
         let handle = self.open()?;
         self.check_leads(handle, GroupId::META)?;
+        let command = command.caused_by(handle.cause(self.actor()));
         Ok(handle.submit(GroupId::META, Command::Meta(command), self.shared.limits.request).await?)
     }
 

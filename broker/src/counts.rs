@@ -2,13 +2,17 @@
 //!
 //! Not here: the metrics of consensus and engine (`tidelog_consensus::metrics`).
 
-use tidelog_consensus::metrics::{Counter, Histogram};
+use std::time::Duration;
+
+use tidelog_consensus::metrics::{Counter, Histogram, Histograms};
 
 tidelog_consensus::metrics! {
     /// Counters of the front-ends.
     pub struct FrontEndCounts {
         /// Time from receiving a batch to its acknowledgement.
         append_latency: Histogram = "tidelog_append_seconds",
+        /// Time from receiving a request to its answer, by `protocol` and `api`. It includes the wait of a fetch.
+        request_latency: Histograms = "tidelog_request_seconds",
         /// Acknowledged batches, without duplicates.
         appends: Counter = "tidelog_appends_total",
         /// Records in acknowledged batches.
@@ -19,6 +23,8 @@ tidelog_consensus::metrics! {
         append_duplicates: Counter = "tidelog_append_duplicates_total",
         /// Completed fetches.
         fetches: Counter = "tidelog_fetches_total",
+        /// Records in fetch responses.
+        fetch_records: Counter = "tidelog_fetch_records_total",
         /// Bytes of batches in fetch responses.
         fetch_bytes: Counter = "tidelog_fetch_bytes_total",
         /// Accepted native connections.
@@ -53,5 +59,12 @@ tidelog_consensus::metrics! {
         kafka_logins_failed: Counter = "tidelog_kafka_logins_failed_total",
         /// Received Kafka requests.
         kafka_requests: Counter = "tidelog_kafka_requests_total",
+    }
+}
+
+impl FrontEndCounts {
+    /// Counts an answered request. The names of protocol and API are constants, which bounds the number of series.
+    pub fn observe_request(&self, protocol: &'static str, api: &'static str, took: Duration) {
+        self.request_latency.get_or_create(&[("protocol", protocol), ("api", api)]).observe(took);
     }
 }

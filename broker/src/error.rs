@@ -155,6 +155,11 @@ pub enum BrokerError {
     #[error("{reason}")]
     NotArchived { reason: String },
     #[error(
+        "E2165 node {node} got the request {what}, but its answer did not arrive; the request may have taken effect: \
+         look at the result before you repeat it"
+    )]
+    NoAnswer { node: NodeId, what: &'static str },
+    #[error(
         "E2121 the outcome `{outcome}` does not belong to the request: this is a bug, report it with the node's log"
     )]
     Unexpected { outcome: String },
@@ -202,6 +207,7 @@ impl BrokerError {
             | Self::ConsumersActive { .. } => (ErrorCode::InvalidRequest, Retry::Never),
             Self::Denied { .. } => (ErrorCode::Unauthorized, Retry::Never),
             Self::ReadFailed { .. } | Self::NotArchived { .. } => (ErrorCode::Internal, Retry::Never),
+            Self::NoAnswer { .. } => (ErrorCode::TimedOutMayHaveCommitted, Retry::MayHaveCommitted),
             // Something was done, but not what was asked for.
             Self::Unexpected { .. } => (ErrorCode::Internal, Retry::MayHaveCommitted),
         }

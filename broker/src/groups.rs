@@ -32,6 +32,7 @@
 //! | `stored` | what both types replicate |
 //! | `patterns` | which topics a regular expression selects |
 //! | `positions` | which log a committed offset belongs to |
+//! | `progress` | how far each group has read, for its lag |
 //! | `messages`, `subscriptions` | what members send |
 
 mod administration;
@@ -46,6 +47,7 @@ mod messages;
 mod offsets;
 mod patterns;
 mod positions;
+mod progress;
 mod requests;
 mod shard;
 mod state;

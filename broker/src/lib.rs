@@ -19,6 +19,10 @@
 //! | `channels` | create, change, delete and trim channels; settings, cursors, producer ids |
 //! | `groups` | consumer groups: members, assignments and offsets |
 //! | `cluster` | nodes, distribution of replicas and leaders, readiness |
+//! | `health` | the health verdict |
+//! | `requests` | requests of the native protocol, on this node or on the one that must answer |
+//! | `events` | the list of events; acknowledging losses |
+//! | `usage`, `metrics_page` | sizes, rates and lags; the page for Prometheus |
 //! | `place` | which group carries a log |
 //! | `effects` | time, threads and random numbers |
 //! | `error` | [`BrokerError`] |
@@ -39,17 +43,22 @@ mod cluster;
 mod counts;
 mod effects;
 mod error;
+mod events;
 mod groups;
+mod health;
 mod metrics_page;
 mod place;
 mod records;
+mod requests;
 #[cfg(any(test, feature = "test-node"))]
 pub mod test_node;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 use std::collections::BTreeSet;
 use std::future::Future;
+use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -65,6 +74,7 @@ use tidelog_wire::ids::{GroupId, Incarnation, LogId, NodeId, TimestampMs};
 use tokio::sync::{Semaphore, watch};
 
 use access::rules::Caller;
+use access::throttle::Throttle;
 pub use channels::lookup::{ChannelRef, FoundChannel};
 pub use channels::settings::{DescribedSetting, NewSettings, SettingChange, SettingSource};
 pub use cluster::members::Balance;
@@ -82,6 +92,8 @@ pub use records::offsets::{FoundOffset, OffsetQuery};
 pub use records::pipeline::{PartitionBatch, ProducePipeline, Produced};
 pub use records::produce::Acknowledged;
 pub use records::sizes::LogSize;
+#[cfg(feature = "traces")]
+pub use records::traces::AppendTrace;
 pub use records::watch::LogWatch;
 pub use tidelog_consensus::apply::catalogue::{CHANNELS_MAX, PARTITIONS_MAX};
 pub use tidelog_consensus::entry::settings::{Setting, ValueType};
@@ -114,6 +126,10 @@ pub struct Limits {
 pub struct Broker {
     shared: Arc<Shared>,
     caller: Caller,
+    /// Who the client is, also if it is an administrator. `None` for the node itself.
+    principal: Option<Principal>,
+    /// Where the client connects from, for the log.
+    address: Option<SocketAddr>,
 }
 
 /// What all brokers of a node share.
@@ -129,8 +145,18 @@ struct Shared {
     credentials: OnceLock<(Credentials, Option<HostCredentials>)>,
     coordinator: OnceLock<Arc<Coordinator>>,
     time_lookups: Arc<Semaphore>,
+    browsing: Arc<Semaphore>,
     batch_checks: Arc<Semaphore>,
     verifying: Arc<Semaphore>,
+    /// Turns for requests to other nodes.
+    forwarding: Semaphore,
+    health: health::Monitor,
+    usage: usage::Usage,
+    #[cfg(feature = "traces")]
+    tracer: OnceLock<records::traces::Tracer>,
+    refusals: Throttle,
+    /// For the events of Kafka clients that move offsets back.
+    rewinds: Throttle,
     stopping: watch::Sender<bool>,
 }
 
@@ -165,12 +191,25 @@ impl Broker {
             credentials: OnceLock::new(),
             coordinator: OnceLock::new(),
             time_lookups: Arc::new(Semaphore::new(TIME_LOOKUPS_MAX)),
+            browsing: Arc::new(Semaphore::new(records::browse::BROWSING_MAX)),
             batch_checks: Arc::new(Semaphore::new(records::batches::threads(effects.processors))),
             verifying: Arc::new(Semaphore::new(1)),
+            forwarding: Semaphore::new(requests::forwarding::OPEN_MAX),
+            health: health::Monitor::new(&effects),
+            refusals: Throttle::default(),
+            rewinds: Throttle::default(),
+            usage: usage::Usage::new(&effects),
+            #[cfg(feature = "traces")]
+            tracer: OnceLock::new(),
             stopping: watch::Sender::new(false),
             effects,
         };
-        Self { shared: Arc::new(shared), caller: Caller::Unlimited }
+        Self::of(Arc::new(shared))
+    }
+
+    /// The broker of the node itself.
+    fn of(shared: Arc<Shared>) -> Self {
+        Self { shared, caller: Caller::Unlimited, principal: None, address: None }
     }
 
     /// Starts to serve requests through the running node. A second call changes nothing.
@@ -180,6 +219,7 @@ impl Broker {
         coordinator.get_or_init(|| {
             Coordinator::start(handle.clone(), effects.clone(), settings, stopping.subscribe())
         });
+        handle.serve_brokers(requests::forwarding::service(Arc::downgrade(&self.shared)));
         if self.shared.handle.set(handle).is_err() {
             tracing::warn!("a broker was attached twice");
         }

@@ -1,14 +1,25 @@
 //! The page of metrics for Prometheus, in its text format 0.0.4.
 //!
-//! Each request builds a registry. It gets the declared metrics of broker, consensus and transport, and the
-//! values of this file, which are read at that moment.
+//! Each request builds a registry. It gets the declared metrics of broker, consensus and transport, and values
+//! that are read at that moment. A value that is unknown has no sample.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `verdict` | the health of the cluster |
+//! | `names` | channels and consumer groups, with a bounded number of series |
+//! | `process` | processor time, memory and files |
+//! | `samples` | a family whose values are read for one page |
+
+mod names;
+mod process;
+mod samples;
+mod verdict;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
-use prometheus_client::encoding::{EncodeMetric, MetricEncoder, prometheus_text};
-use prometheus_client::metrics::MetricType;
+use prometheus_client::encoding::prometheus_text;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use tidelog_consensus::core::{GroupStatus, Role};
@@ -18,6 +29,10 @@ use tidelog_wire::ids::{NodeId, TimestampMs};
 use tidelog_wire::lengths::wide;
 
 use crate::Broker;
+use samples::{Samples, label};
+
+/// Longest wait for a part of the page. Prometheus gets the rest without it.
+const PART_WITHIN: Duration = Duration::from_secs(2);
 
 /// Adds gauges with their current values. The comment of a gauge is its help text. A gauge whose value is
 /// `None` is left out.
@@ -33,25 +48,24 @@ fn gauge(page: &mut Registry, name: &str, help: &str, value: Option<u64>) {
     }
 }
 
-/// The samples of one gauge, with their labels. Unlike the families of the library, it keeps their order, and the
-/// page explains it even if it has none.
-#[derive(Debug)]
-struct Samples(Vec<(Vec<(&'static str, u64)>, u64)>);
-
-impl EncodeMetric for Samples {
-    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        self.0.iter().try_for_each(|(labels, value)| encoder.encode_family(labels)?.encode_gauge(value))
-    }
-
-    fn metric_type(&self) -> MetricType {
-        MetricType::Gauge
-    }
-}
-
 impl Broker {
     /// All metrics of this node, for Prometheus. `log_lines_lost` comes from the program that writes the log.
     pub async fn metrics_page(&self, log_lines_lost: u64) -> String {
-        let (readiness, metrics, mut page) = (self.readiness().await, self.metrics(), Registry::default());
+        let (own, effects) = (self.own(), &self.shared.effects);
+        let (deadline, handle) = (effects.after(PART_WITHIN), self.attached().ok());
+        let (readiness, health, sizes, lags) = tokio::join!(
+            Box::pin(self.readiness()),
+            Box::pin(async { effects.by(deadline, own.health()).await?.ok() }),
+            Box::pin(async { effects.by(deadline, own.replica_sizes(handle?)).await }),
+            Box::pin(async {
+                effects.by(deadline, own.own_lags(handle?)).await.filter(|_| !own.is_cut_off())
+            }),
+        );
+        let process =
+            effects.by(effects.after(PART_WITHIN), effects.blocking(async { process::read() })).await;
+        let (metrics, mut page) = (self.metrics(), Registry::default());
+        verdict::publish(&mut page, health.as_deref());
+        process.into_iter().flatten().flatten().for_each(|process| process.publish(&mut page));
         self.counts().register(&mut page);
         let help = "Log lines dropped because standard error was not read in time.";
         register(&mut page, "tidelog_log_lines_lost_total", help, ConstCounter::new(log_lines_lost));
@@ -70,7 +84,16 @@ impl Broker {
             /// Committed entries that this node has not applied yet.
             "tidelog_recovery_entries_to_apply" readiness.entries_to_apply;
         }
-        if let Some(handle) = self.shared.handle.get() {
+        if let Some(handle) = handle {
+            let (usage, sizes) = (&self.shared.usage, sizes.as_ref().map(|sizes| sizes.1.as_slice()));
+            names::channels(
+                &mut page,
+                usage,
+                &handle.catalogue(),
+                sizes.unwrap_or_default(),
+                health.as_deref(),
+            );
+            names::consumer_groups(&mut page, usage.names_max(), lags.as_ref().map(|lags| lags.as_slice()));
             raft(&mut page, self.node(), &handle.group_status());
             if let Some(transport) = handle.transport() {
                 transport.metrics().publish(&mut page);
@@ -112,8 +135,8 @@ const GROUP_GAUGES: [GroupGauge; 7] = [
 
 fn raft(page: &mut Registry, here: NodeId, groups: &[Arc<GroupStatus>]) {
     for (name, help, read) in GROUP_GAUGES {
-        let samples = groups.iter().map(|status| (vec![("group", status.group.get())], read(status)));
-        register(page, name, help, Samples(samples.collect()));
+        let samples = groups.iter().map(|status| (vec![label("group", status.group.get())], read(status)));
+        register(page, name, help, Samples::gauges(samples));
     }
     let mut lags = Vec::new();
     for status in groups {
@@ -123,12 +146,12 @@ fn raft(page: &mut Registry, here: NodeId, groups: &[Arc<GroupStatus>]) {
         peers.sort_unstable_by_key(|peer| peer.replica);
         let newest: BTreeMap<_, _> = peers.into_iter().map(|peer| (peer.node, peer.matched)).collect();
         for (node, matched) in newest {
-            let labels = vec![("group", status.group.get()), ("node", node.get())];
+            let labels = vec![label("group", status.group.get()), label("node", node.get())];
             lags.push((labels, status.last.get().saturating_sub(matched.get())));
         }
     }
     let help = "Entries that the newest replica on `node` lacks, as reported by its leader.";
-    register(page, "tidelog_replication_lag_entries", help, Samples(lags));
+    register(page, "tidelog_replication_lag_entries", help, Samples::gauges(lags));
 }
 
 /// What the engine kept, cut and quarantined at this start, and the damage that it found later.
@@ -156,9 +179,9 @@ fn recovered(page: &mut Registry, counts: RecoveryCounts) {
         "tidelog_recovery_damaged_offsets" counts.damaged_offsets;
         /// Offsets that cannot be read because of disk errors.
         "tidelog_recovery_unread_offsets" counts.unread_offsets;
-        /// Total duration of the recovery of all logs, in microseconds.
-        "tidelog_recovery_microseconds" counts.took_us;
     }
+    let took = ConstGauge::new(Duration::from_micros(counts.took_us).as_secs_f64());
+    register(page, "tidelog_recovery_seconds", "Total duration of the recovery of all logs.", took);
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! | `produce`, `batches` | appends: one validation, then one proposal a batch |
 //! | `pipeline`, `retries` | requests with many batches, and their order on a connection |
 //! | `fetch` | reads from one or several logs, waiting for new records |
+//! | `browse` | pages of decoded records, for people |
 //! | `watch` | which of many logs have new records |
 //! | `offsets` | ends of a log, and what its replica on this node lacks |
 //! | `history` | records by time, ends of leader epochs |
@@ -13,6 +14,7 @@
 
 mod archive;
 pub(crate) mod batches;
+pub(crate) mod browse;
 pub(crate) mod fetch;
 mod history;
 pub(crate) mod offsets;
@@ -20,5 +22,7 @@ pub(crate) mod pipeline;
 pub(crate) mod produce;
 mod retries;
 pub(crate) mod sizes;
+#[cfg(feature = "traces")]
+pub(crate) mod traces;
 mod verify;
 pub(crate) mod watch;

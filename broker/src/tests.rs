@@ -1,9 +1,12 @@
 //! Scenarios over a real node. Rules that need no node have their tests beside them.
 
 mod access;
+mod browse;
 mod cluster;
 mod continued;
+mod events;
 mod settings;
+mod usage;
 
 use std::path::{Path, PathBuf};
 

@@ -10,8 +10,8 @@ use tidelog_wire::ids::{
 use tidelog_wire::protocol::{
     AccessRequest, Answer, AnswerFrame, ArchiveInfo, BackupProgress, BackupStep, CHANNELS_PER_REQUEST_MAX,
     ChannelOptions, ClusterInfo, Commit, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerRequest,
-    CreatedChannel, CursorInfo, ErrorReply, NewChannel, NodeStatus, OFFSETS_PER_REQUEST_MAX, OffsetSpec,
-    Request, Retry, SettingInfo, VerifiedPart,
+    CreatedChannel, CursorInfo, DELETIONS_PER_REQUEST_MAX, ErrorReply, NewChannel, NodeStatus,
+    OFFSETS_PER_REQUEST_MAX, OffsetSpec, Request, Retry, SettingInfo, VerifiedPart,
 };
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -25,12 +25,12 @@ use crate::link::Lane;
 const COMMITS_BYTES_MAX: usize = 48 << 10;
 /// Upper limit for the bytes of a commit without its metadata.
 const COMMIT_BYTES: usize = 48;
-/// Most bytes of channel names in one request, so that its header stays within the limit.
+/// Most bytes of names in one request, so that its header stays within the limit.
 const NAME_BYTES_PER_REQUEST_MAX: usize = 32 * 1024;
 /// Number of further nodes to ask if the first one returned outdated members.
 const MORE_NODES: usize = 8;
 /// Timeout for their answers.
-const ANOTHER_NODE: Duration = Duration::from_secs(2);
+pub(crate) const ANOTHER_NODE: Duration = Duration::from_secs(2);
 
 /// Sends a request, and takes the result from its answer. An answer of another kind is an error.
 macro_rules! ask {
@@ -42,6 +42,7 @@ macro_rules! ask {
         }
     }};
 }
+pub(crate) use ask;
 
 impl Client {
     /// Creates a channel. On return its logs are open. If the outcome is unknown, the client does
@@ -260,7 +261,7 @@ impl Client {
     }
 
     /// Makes the call, and returns the node that answered and its answer.
-    async fn answer(&self, call: Call<'_>) -> Result<(NodeId, Answer), ClientError> {
+    pub(crate) async fn answer(&self, call: Call<'_>) -> Result<(NodeId, Answer), ClientError> {
         let (node, answered) = self.call(&call).await?;
         let refused = |reply| ClientError::Refused { node, what: call.request.name().to_owned(), reply };
         Ok((node, answered.answer.map_err(refused)?))
@@ -271,7 +272,7 @@ pub(crate) fn leader_of(channel: &str, log: LogId) -> Target {
     Target::Leader { channel: channel.to_owned(), log }
 }
 
-fn unexpected(node: NodeId, request: &Request) -> ClientError {
+pub(crate) fn unexpected(node: NodeId, request: &Request) -> ClientError {
     let (what, outcome) = (request.name().to_owned(), Outcome::unanswered(request));
     ClientError::UnexpectedAnswer { node, what, outcome }
 }
@@ -365,14 +366,26 @@ impl Client {
     /// # Errors
     /// [`ClientError::Timeout`] if the leader of a raft group does not answer.
     pub async fn consumer_groups(&self) -> Result<Vec<ConsumerGroupSummary>, ClientError> {
-        let mut groups = Vec::new();
+        let stored = self.consumer_groups_by_raft_group().await?;
+        let mut groups: Vec<_> = stored.into_iter().flat_map(|(_, groups)| groups).collect();
+        groups.sort_by(|one, other| one.name.cmp(&other.name));
+        Ok(groups)
+    }
+
+    /// Returns the consumer groups that each raft group stores.
+    ///
+    /// # Errors
+    /// As [`Client::consumer_groups`].
+    pub async fn consumer_groups_by_raft_group(
+        &self,
+    ) -> Result<Vec<(GroupId, Vec<ConsumerGroupSummary>)>, ClientError> {
+        let mut stored = Vec::new();
         let raft_groups = self.cluster().await?.groups.into_iter().map(|group| group.group);
         for stored_by in raft_groups.filter(|group| *group != GroupId::META) {
             let request = Request::Consumers(ConsumerRequest::List { stored_by });
-            ask!(self, Target::Any, request, Answer::ConsumerGroups(found) => groups.extend(found))?;
+            ask!(self, Target::Any, request, Answer::ConsumerGroups(found) => stored.push((stored_by, found)))?;
         }
-        groups.sort_by(|one, other| one.name.cmp(&other.name));
-        Ok(groups)
+        Ok(stored)
     }
 
     /// Returns one consumer group with its members and committed offsets. `None` if it does not exist.
@@ -401,6 +414,43 @@ impl Client {
             self.done(Target::Any, request).await?;
         }
         Ok(())
+    }
+
+    /// As [`Client::set_consumer_offsets`], for a reader that stores its progress: it causes no event.
+    /// Without `offsets` it only checks that the client may commit and that the group has no members.
+    ///
+    /// # Errors
+    /// As [`Client::set_consumer_offsets`].
+    pub async fn commit_offsets(&self, name: &str, offsets: &[(LogId, Offset)]) -> Result<(), ClientError> {
+        for offsets in offsets.chunks(OFFSETS_PER_REQUEST_MAX).chain(offsets.is_empty().then_some(offsets)) {
+            let (name, offsets) = (name.to_owned(), offsets.to_vec());
+            self.done(Target::Any, Request::Consumers(ConsumerRequest::CommitOffsets { name, offsets }))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Deletes those of these consumer groups that have no members, hundreds with each request. Returns the
+    /// names that no longer exist. `stored_by` comes from [`Client::consumer_groups_by_raft_group`].
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`], [`ClientError::MayHaveCommitted`]. Some groups may
+    /// have been deleted before the error, and a repeated call deletes the others.
+    pub async fn delete_empty_consumer_groups(
+        &self,
+        stored_by: GroupId,
+        names: &[String],
+    ) -> Result<Vec<String>, ClientError> {
+        let longest = names.iter().map(String::len).max().unwrap_or(0).max(1);
+        let mut deleted = Vec::new();
+        for names in names.chunks((NAME_BYTES_PER_REQUEST_MAX / longest).clamp(1, DELETIONS_PER_REQUEST_MAX))
+        {
+            let request =
+                Request::Consumers(ConsumerRequest::DeleteEmpty { stored_by, names: names.to_vec() });
+            let gone = ask!(self, Target::Any, request, Answer::ConsumerGroups(gone) => gone)?;
+            deleted.extend(gone.into_iter().map(|group| group.name));
+        }
+        Ok(deleted)
     }
 
     /// Gives a consumer group commits from a backup, for those logs for which it has none. On return it has

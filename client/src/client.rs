@@ -158,7 +158,21 @@ impl Client {
         options: ConsumerOptions,
     ) -> Result<Consumer, ClientError> {
         let info = self.active_channel(channel).await?;
-        let log = log_of(&info, partition)?;
+        self.consumer_of_log(channel, log_of(&info, partition)?, start, options).await
+    }
+
+    /// As [`Client::consumer`], for a log from [`Client::active_channel`]. So all consumers of a caller read
+    /// the same generation, and need no metadata of their own.
+    ///
+    /// # Errors
+    /// Those of [`Client::offset_at`].
+    pub async fn consumer_of_log(
+        &self,
+        channel: &str,
+        log: LogId,
+        start: Start,
+        options: ConsumerOptions,
+    ) -> Result<Consumer, ClientError> {
         Consumer::start(self.clone(), channel.to_owned(), log, start, options).await
     }
 
@@ -171,7 +185,11 @@ impl Client {
         log_of(&info, partition)
     }
 
-    async fn active_channel(&self, name: &str) -> Result<Arc<ChannelInfo>, ClientError> {
+    /// As [`Client::channel`], but waits until the logs of a new channel are open.
+    ///
+    /// # Errors
+    /// As [`Client::channel`], and [`ClientError::Timeout`].
+    pub async fn active_channel(&self, name: &str) -> Result<Arc<ChannelInfo>, ClientError> {
         let deadline = self.deadline();
         loop {
             let info = self.channel(name).await?;

@@ -20,7 +20,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
 use tidelog_wire::limits;
-use tidelog_wire::protocol::{Answer, AnswerFrame, ChannelInfo, MetadataInfo, PartitionInfo, Request};
+use tidelog_wire::protocol::{
+    Answer, AnswerFrame, ChannelInfo, MetadataInfo, NodeInfo, PartitionInfo, Request,
+};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
@@ -31,7 +33,7 @@ use crate::options::ClientOptions;
 use crate::profile::Profile;
 
 /// Most nodes that one metadata request asks.
-const ASKED_MAX: usize = 16;
+pub(crate) const ASKED_MAX: usize = 16;
 /// Most cached channels. Beyond this limit the client clears the cache.
 const CHANNELS_MAX: usize = 10_000;
 /// How long to wait for a more complete answer after an incomplete one.
@@ -157,6 +159,22 @@ impl Cluster {
         nodes
     }
 
+    /// As [`Cluster::nodes`], followed by all other nodes of the profile. An old catalogue may lack those.
+    pub(crate) fn nodes_ever_named(&self) -> Vec<NodeId> {
+        let mut nodes = self.nodes();
+        let others: Vec<_> = self.view().seeds.keys().filter(|node| !nodes.contains(node)).copied().collect();
+        nodes.extend(others);
+        nodes
+    }
+
+    /// Stores the addresses of nodes that the latest metadata does not have.
+    pub(crate) fn add_nodes<'a>(&self, nodes: impl Iterator<Item = &'a NodeInfo>) {
+        let mut view = self.view();
+        for node in nodes {
+            view.learned.entry(node.node).or_insert_with(|| node.native.clone());
+        }
+    }
+
     /// Whether the client has a connection to any node.
     pub(crate) fn is_linked(&self) -> bool {
         !self.view().linked.is_empty()
@@ -276,7 +294,7 @@ impl Cluster {
     }
 
     /// Describes a node that did not answer, with its addresses.
-    fn silence(&self, node: NodeId, what: &str) -> String {
+    pub(crate) fn silence(&self, node: NodeId, what: &str) -> String {
         format!("node {node} at {} {what}", self.view().addresses(node).join(", "))
     }
 

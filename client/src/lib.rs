@@ -48,6 +48,7 @@ mod consumer;
 mod dial;
 mod error;
 mod link;
+mod monitoring;
 mod options;
 mod producer;
 mod profile;
@@ -68,5 +69,9 @@ pub use tidelog_wire::protocol::{
     ConsumerPartitionInfo, CreatedChannel, CursorInfo, ErrorCode, ErrorReply, MemberGroup, MemberNode,
     MetadataInfo, NewChannel, NodeInfo, NodeState, NodeStatus, PartitionInfo, Retry, SettingInfo,
     VerifiedPart, Want, WantedReplica,
+};
+pub use tidelog_wire::protocol::{
+    ChannelUsage, Event, EventKind, EventPage, EventsRequest, Finding, GroupLag, GroupLagDetail, GroupLags,
+    Health, Level, PartitionLag,
 };
 pub use tidelog_wire::records::{Record, RecordHeader};

@@ -17,6 +17,7 @@
 
 mod consumers;
 mod ends;
+pub mod events;
 mod log;
 mod meta;
 pub mod settings;
@@ -38,8 +39,8 @@ pub use ends::{Beginning, CURSORS_CONTINUED_MAX, ClosedLogs, Ends, LogEnd};
 pub use log::LogCommand;
 pub(crate) use meta::Proposer;
 pub use meta::{
-    AccessChange, ChannelChange, ChannelStart, MEMBERS_MAX, MetaCommand, NewChannel, NodeRecord, Replication,
-    Want,
+    AccessChange, Audited, ChannelChange, ChannelStart, MEMBERS_MAX, MetaCommand, NewChannel, NodeRecord,
+    Replication, Want,
 };
 pub use settings::{Setting, Settings};
 

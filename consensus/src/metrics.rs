@@ -1,10 +1,11 @@
 //! The metrics of a node below its broker, and the way to declare metrics.
 //!
 //! [`metrics!`](crate::metrics!) declares a metric with its field, its name and its help text in one place.
-//! The types and the text format are those of the crate `prometheus-client`. Histograms have the same buckets
-//! on every node, so those of several nodes can be added.
+//! Counters, gauges and the text format are those of the crate `prometheus-client`.
 //!
 //! Not here: values that are read when the page is requested, such as raft's, and the page (the broker).
+
+mod histogram;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -12,24 +13,21 @@ use std::time::Duration;
 
 pub use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
-pub use prometheus_client::metrics::histogram::Histogram;
 use prometheus_client::registry::Metric;
 pub use prometheus_client::registry::Registry;
 use tidelog_engine::directory::{OpenProgress, Progress, RecoveryCounts};
 
 use crate::entry::settings::{RETENTION, Setting};
-
-/// Upper bounds of the buckets of all histograms, in microseconds.
-const BOUNDS_US: [u32; 22] = [
-    50, 75, 100, 150, 200, 300, 500, 750, 1_000, 1_500, 2_000, 3_000, 5_000, 7_500, 10_000, 20_000, 50_000,
-    100_000, 250_000, 500_000, 1_000_000, 5_000_000,
-];
+pub use histogram::{Buckets, Histogram};
 
 /// A value that rises and falls.
 pub type Gauge = prometheus_client::metrics::gauge::Gauge<u64, AtomicU64>;
 
 /// One counter for each value of a label.
 pub type Counters = Family<[(&'static str, &'static str); 1], Counter>;
+
+/// One histogram for each pair of values of two labels.
+pub type Histograms = Family<[(&'static str, &'static str); 2], Histogram>;
 
 /// A type that [`metrics!`](crate::metrics!) can declare. Clones share their value.
 pub trait Declarable: Metric + Clone {
@@ -55,10 +53,15 @@ impl Declarable for Gauge {
     }
 }
 
-/// Of durations in seconds.
 impl Declarable for Histogram {
     fn unused() -> Self {
-        Self::new(BOUNDS_US.map(|bound| f64::from(bound) / 1e6))
+        Self::default()
+    }
+}
+
+impl Declarable for Histograms {
+    fn unused() -> Self {
+        Self::default()
     }
 }
 
@@ -331,7 +334,7 @@ mod tests {
         let (metrics, mut page, mut text) = (NodeMetrics::default(), Registry::default(), String::new());
         metrics.drills.inc();
         for us in [40, 60, 900, 7_000_000] {
-            metrics.append_time.observe(Duration::from_micros(us).as_secs_f64());
+            metrics.append_time.observe(Duration::from_micros(us));
         }
         metrics.publish(&mut page);
         prometheus_client::encoding::prometheus_text::encode(&mut text, &page).unwrap();

@@ -20,7 +20,10 @@ impl Node {
     pub async fn start(config: NodeConfig) -> Result<NodeHandle, StartError> {
         let executor = Arc::clone(&config.executor);
         let started = executor.start_blocking(async move {
-            let linked = config.archive.as_ref().map(|archive| ArchiveLink::new(archive.url.clone()));
+            let linked = config
+                .archive
+                .as_ref()
+                .map(|archive| ArchiveLink::new(archive.url.clone(), archive.segment_age));
             let (link, backups) = linked.unzip();
             let node = runtime::start(&config, link)?;
             maintenance::start(&node, &config, backups);

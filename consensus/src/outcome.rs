@@ -68,6 +68,8 @@ encode_enum! {
         19 = ProducerMinted(producer: ProducerId),
         /// The command was committed and changed nothing.
         20 = Refused(refusal: Refusal),
+        /// The catalogue has the notes of a node, or already had them.
+        21 = Recorded,
     }
 }
 
@@ -94,6 +96,7 @@ impl Outcome {
             | Self::CheckpointDue
             | Self::ProducersExpired
             | Self::ProducerMinted(_)
+            | Self::Recorded
             | Self::Refused(_) => false,
         }
     }

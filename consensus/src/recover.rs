@@ -24,6 +24,8 @@
 //! checkpoint is first rebuilt from the group's log files (`rebuild`). Often nothing else is lost
 //! then, and the raft log and the votes file stay.
 //!
+//! Every recovery first notes its loss, so that the health verdict shows it later (`unreported`).
+//!
 //! **Limit.** After the last checkpoint of a group, a replica on another node may have become a
 //! voter. A node takes a checkpoint as soon as that happens, so this is missed only if the raft log
 //! was lost at that very moment.
@@ -37,8 +39,10 @@ pub mod majority;
 mod rebuild;
 mod remains;
 mod state;
+pub mod survey;
 #[cfg(test)]
 mod tests;
+pub(crate) mod unreported;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -194,6 +198,7 @@ pub fn examine(storage: &Arc<dyn Storage>, dir: &Path, now: TimestampMs) -> Resu
 /// [`RecoverError`].
 pub fn accept_loss(storage: &Arc<dyn Storage>, dir: &Path, now: TimestampMs) -> Result<Loss, RecoverError> {
     let (engine, state) = open(storage, dir, now)?;
+    note_loss(&engine, &state, now)?;
     if state.unreadable.is_empty() {
         return recover_groups(storage, dir, (engine, state));
     }
@@ -205,6 +210,28 @@ pub fn accept_loss(storage: &Arc<dyn Storage>, dir: &Path, now: TimestampMs) -> 
         Err(RecoverError::NothingLost { .. }) => Ok(found),
         Err(error) => Err(error),
     }
+}
+
+/// Notes the loss, unless other voters have all entries.
+fn note_loss(engine: &Engine, state: &State, now: TimestampMs) -> Result<(), RecoverError> {
+    let Loss { kept, by_files, .. } = state.loss(engine)?;
+    let cut = kept.into_keys().filter(|group| !state.intact.contains(group));
+    let mut groups: BTreeSet<GroupId> = cut.collect();
+    let mut parts = Vec::new();
+    if groups.contains(&GroupId::META) {
+        parts.push("the newest changes of channels, users and permissions may be lost");
+    }
+    if groups.iter().any(|group| *group != GroupId::META) {
+        parts.push("its raft log was lost, so the newest records and commits may be lost");
+    }
+    if !by_files.is_empty() {
+        parts.push("checkpoints were rebuilt, without cursors and the offsets of consumer groups");
+    }
+    groups.extend(by_files);
+    if !parts.is_empty() {
+        unreported::add(engine, now, (&state.catalogue, &groups), &parts.join("; "))?;
+    }
+    Ok(())
 }
 
 fn recover_groups(
@@ -314,5 +341,6 @@ fn open(
         }
     }
     (state.is_whole, state.continuing) = (is_whole, continuing);
+    state.intact = intact.iter().map(|known| known.group).collect();
     Ok((engine, state))
 }

@@ -8,7 +8,8 @@
 //! | `cluster` | the node as a member: registration, its replicas and groups, readiness |
 //! | `replicas` | starts, restarts, repairs and removes replicas |
 //! | `snapshots` | sends and receives the data of replicas |
-//! | `archive_link` | passes requests for backups from the handle to maintenance |
+//! | `events` | sends what the node has seen to the list of events |
+//! | `archive_link` | passes requests for backups from the handle to maintenance, and the state of the archive back |
 //! | `config`, `executor` | what the caller provides: settings and a clock; threads and tasks |
 //! | `full_disks`, `disk_forecast` | full disks, and when a disk will be full |
 //! | `fatal` | errors after which the process must end |
@@ -55,6 +56,7 @@ mod archive_link;
 mod cluster;
 mod config;
 mod disk_forecast;
+mod events;
 mod executor;
 mod fatal;
 mod full_disks;
@@ -77,7 +79,7 @@ mod threads;
 pub(crate) use archive_link::{ArchiveLink, BackupRequest};
 pub use cluster::confirmation::Confirmation;
 pub use cluster::lost_replicas::succession;
-pub use cluster::member_state::Readiness;
+pub use cluster::member_state::{BrokerService, Readiness};
 pub use cluster::membership::directory;
 pub use cluster::meta_requests::ForwardOutcome;
 pub use cluster::registration_step::{NextAction, NotRegistered, RegistrationStep};

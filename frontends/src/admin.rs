@@ -1,35 +1,103 @@
-//! Admin HTTP: the state of a node for operators and their tools.
+//! Admin HTTP: the JSON API, the console, probes and metrics.
 //!
-//! It is plain HTTP without authentication. So the configuration allows only loopback addresses,
-//! and no request changes anything. It starts before recovery, so that `/readyz` can report the
-//! progress.
+//! It starts before recovery, so that `/readyz` can report the progress. A request passes these parts:
 //!
-//! `routes` declares each route once; the OpenAPI document is made from the same table. `listener`
-//! limits connections and their time. `hosts` rejects requests of foreign web pages.
+//! | file | task |
+//! |---|---|
+//! | `listener`, `stall` | TLS; limits of connections and of their time |
+//! | `guard`, `hosts` | refuses requests of other sites; limits of bodies, time and event streams; security headers |
+//! | `worker` | a thread of its own, so that pages delay neither probes nor clients |
+//! | `visitor`, `logins`, `forms` | who sends the request, and what this visitor may do |
+//! | `api`, `console` | translate JSON and forms into `operations` |
+//! | `operations` | calls of the broker, for the whole cluster |
+//! | `problem` | errors |
+//!
+//! `listen.metrics` is a second front-end of this kind, which has only the probes and the metrics.
 
+mod api;
+mod console;
+mod forms;
+mod guard;
 mod hosts;
 mod listener;
-mod openapi;
-mod page;
-mod routes;
+mod logins;
+mod operations;
+mod problem;
+mod stall;
 #[cfg(test)]
 mod tests;
+mod visitor;
+mod worker;
 
 use std::collections::BTreeSet;
+use std::io;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::oneshot;
+use axum::Router;
+use axum::extract::DefaultBodyLimit;
+use tidelog_broker::Broker;
+use tidelog_tls::HostCredentials;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 
 use crate::{FrontEnd, StartError};
-use tidelog_broker::Broker;
+use logins::Logins;
+use operations::BackupStore;
+use visitor::WithoutLogin;
+use worker::Worker;
 
+/// How a node serves admin HTTP.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct AdminSettings {
+    /// Allowed names in `Host` in lower case, in addition to IP addresses and `localhost`.
+    pub(crate) hosts: BTreeSet<String>,
+    /// The certificate. Only a listener on a loopback address may lack it.
+    pub(crate) tls: Option<HostCredentials>,
+    /// Whether the node serves Kafka clients without a login.
+    pub(crate) has_anonymous_clients: bool,
+    /// The store with the backups.
+    pub(crate) archive_url: Option<String>,
+}
+
+/// What a listener serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Purpose {
+    Everything,
+    /// Only probes and metrics, for everyone.
+    Probes,
+}
+
+/// A listener, and the address that decides who may use it.
+struct Bound {
+    listener: TcpListener,
+    address: SocketAddr,
+}
+
+impl Bound {
+    fn of(listener: TcpListener) -> io::Result<Self> {
+        Ok(Self { address: listener.local_addr()?, listener })
+    }
+}
+
+/// What all requests of a listener share.
 #[derive(Clone)]
-struct AdminState {
+pub(crate) struct AdminState {
+    /// The broker of the node, which may do everything. Handlers get theirs from the visitor.
     broker: Arc<Broker>,
-    /// Allowed names in `Host`, in addition to IP addresses and `localhost`.
-    hosts: Arc<BTreeSet<String>>,
+    purpose: Purpose,
+    /// Allowed names in `Host`. `None` allows all.
+    hosts: Option<Arc<BTreeSet<String>>>,
+    tls: Option<HostCredentials>,
+    without_login: WithoutLogin,
+    logins: Arc<Logins>,
+    /// Name of the session's cookie.
+    cookie: Arc<str>,
+    store: Option<Arc<BackupStore>>,
+    /// Places for event streams.
+    streams: Arc<Semaphore>,
+    worker: tokio::runtime::Handle,
 }
 
 /// The running admin front-end.
@@ -38,33 +106,88 @@ pub(crate) struct AdminFrontEnd {
     /// The server stops when this is dropped.
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
+    worker: Worker,
 }
 
 impl AdminFrontEnd {
-    /// Starts to serve `broker` on `listener`. Accepts requests for `hosts`, which are in lower case.
+    /// Starts to serve the API and the console on `listener`.
     pub(crate) fn start(
         broker: Arc<Broker>,
-        listener: std::net::TcpListener,
+        listener: TcpListener,
+        settings: AdminSettings,
+    ) -> Result<Self, StartError> {
+        let routes = api::router(Purpose::Everything).merge(console::router());
+        Bound::of(listener)
+            .and_then(|bound| Self::serve(broker, bound, settings, Purpose::Everything, routes))
+            .map_err(|source| StartError { front_end: "admin", source })
+    }
+
+    /// Starts to serve only `/healthz`, `/readyz` and `/metrics`, without TLS and without a login. `hosts` counts
+    /// only on a loopback address: elsewhere, everyone who reaches the port may read the answers anyway.
+    pub(crate) fn start_probes(
+        broker: Arc<Broker>,
+        listener: TcpListener,
         hosts: BTreeSet<String>,
     ) -> Result<Self, StartError> {
-        let failed = |source| StartError { front_end: "admin", source };
-        listener.set_nonblocking(true).map_err(failed)?;
-        let listener = tokio::net::TcpListener::from_std(listener).map_err(failed)?;
+        let settings = AdminSettings { hosts, ..AdminSettings::default() };
+        Bound::of(listener)
+            .and_then(|bound| {
+                Self::serve(broker, bound, settings, Purpose::Probes, api::router(Purpose::Probes))
+            })
+            .map_err(|source| StartError { front_end: "metrics", source })
+    }
+
+    fn serve(
+        broker: Arc<Broker>,
+        Bound { listener, address }: Bound,
+        AdminSettings { hosts, tls, has_anonymous_clients, archive_url }: AdminSettings,
+        purpose: Purpose,
+        routes: Router<AdminState>,
+    ) -> io::Result<Self> {
+        let is_local = address.ip().is_loopback();
+        let without_login = match purpose {
+            Purpose::Probes => WithoutLogin::View,
+            Purpose::Everything if is_local && has_anonymous_clients => WithoutLogin::Anonymous,
+            Purpose::Everything if is_local => WithoutLogin::View,
+            Purpose::Everything if tls.is_some() => WithoutLogin::Nothing,
+            Purpose::Everything => return Err(io::Error::other(format!("{address} needs a certificate"))),
+        };
+        listener.set_nonblocking(true)?;
+        let (listener, worker) = (tokio::net::TcpListener::from_std(listener)?, Worker::start()?);
+        // Browsers send a cookie to all ports of a host. With the prefix, they take it only from this host, over TLS.
+        let prefix = if tls.is_some() { "__Host-" } else { "" };
+        let state = AdminState {
+            purpose,
+            hosts: (is_local || purpose == Purpose::Everything).then(|| Arc::new(hosts)),
+            tls: tls.clone(),
+            without_login,
+            logins: Logins::new(Arc::clone(&broker))?,
+            cookie: format!("{prefix}tidelog-{}-{}", broker.node(), address.port()).into(),
+            store: archive_url.map(|url| Arc::new(BackupStore::new(url))),
+            streams: Arc::new(Semaphore::new(listener::STREAMS_MAX)),
+            worker: worker.handle(),
+            broker,
+        };
+        let router = routes
+            .fallback(api::unknown_path)
+            .method_not_allowed_fallback(api::unknown_method)
+            // The guard has a limit of its own.
+            .layer(DefaultBodyLimit::disable())
+            .layer(axum::middleware::from_fn_with_state(state.clone(), guard::guard))
+            .with_state(state);
         let (stop, stopped) = oneshot::channel();
-        let state = AdminState { broker, hosts: Arc::new(hosts) };
-        let guard = axum::middleware::from_fn_with_state(state.clone(), hosts::guard);
-        let router = routes::router(state).layer(guard);
-        let task = tokio::spawn(listener::serve(listener, router, async { drop(stopped.await) }));
-        Ok(Self { stop, task })
+        let task = tokio::spawn(listener::serve(listener, tls, router, async { drop(stopped.await) }));
+        Ok(Self { stop, task, worker })
     }
 }
 
 impl FrontEnd for AdminFrontEnd {
     async fn stop(self, within: Duration) {
-        let Self { stop, mut task } = self;
+        let Self { stop, mut task, worker } = self;
         drop(stop);
         if tokio::time::timeout(within, &mut task).await.is_err() {
             task.abort();
         }
+        drop(worker);
     }
 }

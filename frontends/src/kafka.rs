@@ -12,7 +12,6 @@
 //! |---|---|
 //! | `connection` | order of answers, slow and hostile clients |
 //! | `frames` | reads requests, and writes answers |
-//! | `entrance` | limits for clients that have not logged in |
 //! | `login` | users and their passwords |
 //! | `apis` | one file for each API |
 //! | `brokers`, `partitions` | what several APIs share |
@@ -27,7 +26,6 @@
 mod apis;
 mod brokers;
 mod connection;
-mod entrance;
 mod errors;
 mod frames;
 mod login;
@@ -37,22 +35,21 @@ mod sessions;
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use connection::Arrival;
-use entrance::{Entrance, Place};
 use login::Hashing;
 use sessions::Sessions;
-use tidelog_engine::directory::{Clock as _, SystemClock};
 use tidelog_tls::HostCredentials;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::budget::{RequestBudget, TotalBudget};
+use crate::entrance::{Entrance, Place};
 use crate::listeners::{ListenerName, Security};
-use crate::native::NativeLimits;
+use crate::log_lines::Lines;
+use crate::native::{NativeLimits, report_connections};
 use crate::{FrontEnd, StartError};
 use tidelog_broker::Broker;
 
@@ -60,8 +57,6 @@ use tidelog_broker::Broker;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long clients wait in the backlog of a node that has started and is not confirmed yet.
 const FIRST_CONFIRMATION_MAX: Duration = Duration::from_secs(5);
-/// Least time between two log lines about broken connections.
-const LINE_EVERY_MS: u64 = 1_000;
 
 /// How the node treats Kafka clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -166,6 +161,7 @@ impl KafkaFrontEnd {
             lines: Lines::default(),
             denials: Lines::default(),
         });
+        report_connections(&shared.broker, "Kafka connections", &shared.slots);
         let mut accepting = JoinSet::new();
         for (listener, socket) in opened {
             accepting.spawn(accept(socket, listener, Arc::clone(&shared)));
@@ -250,43 +246,4 @@ fn take_places(
         }
     };
     Some((Arc::clone(&shared.slots).try_acquire_owned().ok()?, entering))
-}
-
-/// Limits the log lines that clients can cause.
-#[derive(Debug, Default)]
-struct Lines {
-    clock: SystemClock,
-    /// The time of the next line, in milliseconds.
-    next_ms: AtomicU64,
-    hidden: AtomicU64,
-}
-
-impl Lines {
-    /// Whether a line may be written now: `Some` with the number of lines left out since the last
-    /// one.
-    fn next(&self) -> Option<u64> {
-        let now = u64::try_from(self.clock.now().as_millis()).unwrap_or(u64::MAX);
-        let next = self.next_ms.load(Ordering::Relaxed);
-        let after = now.saturating_add(LINE_EVERY_MS);
-        let is_time = now >= next
-            && self.next_ms.compare_exchange(next, after, Ordering::Relaxed, Ordering::Relaxed).is_ok();
-        if is_time {
-            return Some(self.hidden.swap(0, Ordering::Relaxed));
-        }
-        self.hidden.fetch_add(1, Ordering::Relaxed);
-        None
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_flood_of_broken_connections_writes_one_line() {
-        let lines = Lines::default();
-        let written: Vec<_> = (0..1_000).filter_map(|_| lines.next()).collect();
-        assert!(written.len() <= 2, "{written:?}");
-        assert_eq!(written.first(), Some(&0));
-    }
 }

@@ -77,13 +77,16 @@
 mod admin;
 mod budget;
 mod config;
+mod entrance;
 mod kafka;
 mod listeners;
 mod log_lines;
 mod native;
+mod refusal;
 mod server;
 
 use std::io;
+use std::path::Path;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -103,15 +106,24 @@ const EXIT_CONFIGURATION: u8 = 2;
 pub fn run() -> ExitCode {
     let loaded =
         config::load(std::env::args_os().skip(1), std::env::vars_os(), |path| std::fs::read_to_string(path));
+    let arguments: Vec<String> =
+        std::env::args_os().map(|word| word.to_string_lossy().into_owned()).collect();
+    let advice = |data_dir: Option<&Path>| {
+        refusal::advice(&arguments, std::env::var_os("TIDELOG_CONFIG").map(Into::into), data_dir)
+    };
     match loaded {
         Ok(Invocation::Print(text)) => {
             print!("{text}");
             ExitCode::SUCCESS
         }
-        Ok(Invocation::Run { configuration, mode }) => server::run(&configuration, mode).into(),
-        Err(ConfigError::Usage(error)) => error.exit(),
+        Ok(Invocation::Run { configuration, mode }) => {
+            server::run(&configuration, mode, &advice(Some(&configuration.settings.data_dir))).into()
+        }
+        Err(ConfigError::Usage(error)) if !error.use_stderr() => error.exit(),
         Err(error) => {
-            eprintln!("{error}");
+            // The text for a wrong flag has several lines.
+            let separator = if matches!(error, ConfigError::Usage(_)) { "" } else { "; " };
+            eprintln!("{error}{separator}{}", advice(None));
             ExitCode::from(EXIT_CONFIGURATION)
         }
     }

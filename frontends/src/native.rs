@@ -36,6 +36,7 @@ use std::time::Duration;
 use quinn::{Endpoint, IdleTimeout, TransportConfig, VarInt};
 use tidelog_tls::{Credentials, Protocol};
 use tidelog_wire::ids::ClusterId;
+use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::FrameLimits;
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
@@ -216,9 +217,17 @@ impl FrontEnd for NativeFrontEnd {
     }
 }
 
+/// Lets the health verdict warn before all `slots` are taken. They must all be free now.
+pub(crate) fn report_connections(broker: &Broker, what: &'static str, slots: &Arc<Semaphore>) {
+    let (max, slots) = (slots.available_permits(), Arc::clone(slots));
+    let read = move || (wide(max.saturating_sub(slots.available_permits())), wide(max));
+    broker.report_limit(what, read, "close idle clients, or raise `limits.connections` and restart the node");
+}
+
 /// Accepts connections until the endpoint is closed.
 async fn accept(endpoint: Endpoint, shared: Arc<Shared>) {
     let slots = Arc::new(Semaphore::new(shared.limits.connections));
+    report_connections(&shared.broker, "native connections", &slots);
     while let Some(incoming) = endpoint.accept().await {
         let scarce = slots.available_permits() < shared.limits.connections / 2;
         if scarce && incoming.may_retry() {

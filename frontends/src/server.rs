@@ -1,6 +1,7 @@
 //! Starts and stops the whole node.
 
 mod access;
+mod admin;
 mod credentials;
 mod directory;
 mod error;
@@ -13,6 +14,8 @@ mod profile;
 mod renewal;
 mod run;
 mod signals;
+#[cfg(feature = "otlp")]
+mod traces;
 
 use tidelog_broker::{Random as _, SystemRandom};
 

@@ -2,6 +2,8 @@
 #![expect(clippy::disallowed_methods, reason = "tests read and write the files of the processes they start")]
 
 #[cfg(test)]
+mod admin;
+#[cfg(test)]
 mod cluster;
 
 use std::io::Write as _;

@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use bytes::Bytes;
 use clap::{Args, Parser, Subcommand, ValueHint};
 use tidelog_client::Start;
 
@@ -11,12 +12,17 @@ use crate::commands::bench::Bench;
 use crate::commands::certs::Certs;
 use crate::commands::cluster::arguments::Cluster;
 use crate::commands::cursor::Cursor;
+use crate::commands::events::Events;
 use crate::commands::group::Group;
+use crate::commands::health::HealthFlags;
 use crate::commands::import::Import;
 use crate::commands::restore::Restore;
 use crate::commands::segment::arguments::Segment;
 use crate::commands::user::User;
-use crate::values::{Retention, Server, channel_name, channel_pattern, delimiter, setting, size, start};
+use crate::doctor::Doctor;
+use crate::values::{
+    Retention, Server, channel_name, channel_pattern, delimiter, header, setting, size, start,
+};
 
 /// tidelog: a durable, replicated stream log.
 ///
@@ -30,7 +36,7 @@ use crate::values::{Retention, Server, channel_name, channel_pattern, delimiter,
 /// at the same offset, they hold the same records up to there.
 ///
 /// Exit codes: 0 success, 1 failure or damage found, 2 wrong usage, 3 no damage found but not
-/// everything could be verified (`segment verify`).
+/// everything could be verified (`segment verify`). `health` has a code for each level.
 #[derive(Debug, Parser)]
 #[command(name = "tidelog", version, max_term_width = 110, propagate_version = true)]
 pub(crate) struct Arguments {
@@ -73,17 +79,33 @@ pub(crate) enum Command {
     /// Creates certificates for clusters that `tidelog up` does not manage.
     #[command(subcommand)]
     Certs(Certs),
-    /// Shows nodes, groups and channels, and whether the replicas of each partition are equal.
+    /// Shows what is wrong, which data is at risk, and what to do next.
     ///
-    /// A group is a set of replicas that agree by Raft; it replicates the logs of some partitions.
+    /// One running node suffices. Exit codes: 0 healthy, 3 unknown, 4 degraded, 5 unavailable, 6 data
+    /// lost; 1 if --acknowledge has failed, 2 wrong usage.
+    Health(HealthFlags),
+    /// Shows what has happened: leader changes, repairs, members, backups, and who changed what.
+    Events(Events),
+    /// Shows the health verdict, nodes and channels, and whether the replicas of each partition are equal.
+    ///
     /// The chain of a log is a running hash of its history. The command compares the chains of all
     /// replicas at one common offset: equal chains prove that the replicas hold the same records.
-    Status,
+    /// Exits with 1 if something is unavailable, or if the health is unknown.
+    Status {
+        /// Also shows the raft groups. A group is a set of replicas that agree by Raft; it replicates the
+        /// logs of some partitions. The JSON always has them.
+        #[arg(long)]
+        groups: bool,
+    },
+    /// Says what is wrong with a cluster or a stopped node, which data is at risk, and what to run next.
+    ///
+    /// It changes nothing. Its exit codes are those of `health`. See docs/operations/doctor.md.
+    Doctor(Doctor),
     /// Adds, removes, replaces and compares nodes, and balances replicas and leaders.
     #[command(subcommand)]
     Cluster(Cluster),
     /// Creates, lists, describes, deletes and trims channels.
-    #[command(subcommand)]
+    #[command(subcommand, visible_alias = "topic")]
     Channel(Channel),
     /// Sends records to a channel, one per line, from a file or standard input.
     ///
@@ -208,6 +230,9 @@ pub(crate) struct RestartNode {
     /// other replicas are down or lack records.
     #[arg(long)]
     pub(crate) force: bool,
+    /// Returns as soon as the node answers. It cannot become ready while the cluster has no majority.
+    #[arg(long)]
+    pub(crate) no_wait: bool,
 }
 
 #[derive(Debug, Args)]
@@ -276,7 +301,7 @@ pub(crate) enum Channel {
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
         partitions: Option<u32>,
     },
-    /// Lists all channels.
+    /// Lists all channels with their sizes and rates.
     List,
     /// Shows one channel, its settings and its partitions.
     Describe {
@@ -305,6 +330,9 @@ pub(crate) enum Channel {
         /// First offset to keep.
         #[arg(long, value_name = "OFFSET")]
         to: u64,
+        /// Trims the channel only if it still has this generation.
+        #[arg(long, value_name = "G")]
+        generation: Option<u64>,
     },
 }
 
@@ -332,6 +360,9 @@ pub(crate) struct Produce {
     /// Sends all records to this partition, whatever their keys are.
     #[arg(long, value_name = "P")]
     pub(crate) partition: Option<u32>,
+    /// Adds this header to each record. Can be repeated.
+    #[arg(long = "header", short = 'H', value_name = "NAME=VALUE", value_parser = header)]
+    pub(crate) headers: Vec<(Bytes, Option<Bytes>)>,
 }
 
 #[derive(Debug, Args)]
@@ -362,6 +393,13 @@ pub(crate) struct Consume {
     /// Reads the replica on this node, whether it is the leader or not.
     #[arg(long, value_name = "ID")]
     pub(crate) node: Option<u64>,
+    /// Starts at the committed offsets of this consumer group, and commits the records that were written
+    /// out. --from applies to partitions without a commit. The group must have no members.
+    #[arg(long, value_name = "GROUP", conflicts_with = "node")]
+    pub(crate) group: Option<String>,
+    /// Prints the headers of each record and a tab before its value. The JSON always has them.
+    #[arg(long)]
+    pub(crate) headers: bool,
 }
 
 #[cfg(test)]
@@ -402,6 +440,12 @@ mod tests {
             "channel create a b c",
             "channel create many --count 1000",
             "group reset billing --to 7d --channel orders --partition 1 --apply",
+            "group delete --empty --prefix test- --apply",
+            "topic list",
+            "health --acknowledge 3 --wait 10",
+            "events --follow --kind leader,member --kind loss --count 0",
+            "produce a -H k=v --header k=",
+            "consume a --group g --follow --headers",
             "user set alice --password-file -",
             "acl add user:alice read,write channel:orders-*",
             "acl remove client:* all cluster",
@@ -418,6 +462,13 @@ mod tests {
             "cluster transfer-leader --group 1",
             "cluster transfer-leader --group 1 --node 1 --to 2",
             "cluster recover --data-dir d --yes",
+            "group delete",
+            "group delete billing --empty",
+            "group delete billing --prefix b",
+            "group delete billing --apply",
+            "events --kind weather",
+            "produce a --header k:v",
+            "consume a --group g --node 1",
             "group reset billing",
             "group reset billing --to 0 --partition 1",
             "user set alice secret",

@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use tidelog_client::{ClientError, Level};
 use tidelog_consensus::recover::RecoverError;
 use tidelog_engine::offline::OfflineError;
 use tidelog_engine::offline::repair::RepairError;
@@ -281,6 +282,25 @@ pub enum CliError {
         "E3286 this cluster has no archive; nothing was changed: name one with --from, or set `archive.url` on all nodes"
     )]
     NoArchive,
+    #[error("E3311 the health verdict is `{}`: follow the next step of each finding", level.name())]
+    NotHealthy { level: Level },
+    #[error("E3312 the health of the cluster is unknown: {why}")]
+    HealthUnknown { why: String },
+    #[error("E3313 {why}: `tidelog health` shows the cause and the next step")]
+    NotServed { why: &'static str },
+    #[error(
+        "E3314 channel `{channel}`: cannot read {partitions}: any others were printed, and `tidelog health` shows the next \
+         step; cause: {source}"
+    )]
+    PartitionsUnread { channel: String, partitions: String, source: Box<ClientError> },
+    #[error(
+        "E3315 consumer group `{name}`: cannot commit, so the next run prints the last records again; cause: {source}"
+    )]
+    NotCommitted { name: String, source: Box<ClientError> },
+    #[error(
+        "E3316 some coordinators did not answer, so the list may lack consumer groups: `tidelog health` shows the cause"
+    )]
+    GroupsMissing,
     #[error(transparent)]
     Checkpoint(#[from] tidelog_consensus::archived::UnknownCheckpoint),
     #[error(transparent)]
@@ -292,14 +312,23 @@ pub enum CliError {
     #[error(transparent)]
     Repair(#[from] RepairError),
     #[error(transparent)]
-    Client(#[from] tidelog_client::ClientError),
+    Client(#[from] ClientError),
     #[error(transparent)]
     Tls(#[from] tidelog_tls::TlsError),
 }
 
 impl CliError {
-    /// 1 for a failure, 2 for wrong usage, 3 if `segment verify` could not verify everything.
+    /// 1 for a failure, 2 for wrong usage, 3 if `segment verify` could not verify everything or the health
+    /// is unknown, 4 to 6 for the levels of the health verdict.
     pub(crate) fn exit_code(&self) -> ExitCode {
+        if let Self::NotHealthy { level } = self {
+            return ExitCode::from(match level {
+                Level::Healthy => 0,
+                Level::Degraded => 4,
+                Level::Unavailable => 5,
+                Level::DataLost => 6,
+            });
+        }
         let is_wrong_usage = matches!(
             self,
             Self::NoProfile
@@ -312,7 +341,7 @@ impl CliError {
         );
         if is_wrong_usage {
             ExitCode::from(2)
-        } else if matches!(self, Self::NotFullyVerified { .. }) {
+        } else if matches!(self, Self::NotFullyVerified { .. } | Self::HealthUnknown { .. }) {
             ExitCode::from(3)
         } else {
             ExitCode::FAILURE

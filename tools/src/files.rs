@@ -142,18 +142,30 @@ pub(crate) fn open_log(path: &Path) -> Result<File> {
     OpenOptions::new().create(true).append(true).open(path).map_err(failed(path, "open the log"))
 }
 
+/// Creates a file that only this user can read. It must not exist.
+pub(crate) fn create_private(path: &Path) -> Result<File> {
+    OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(failed(path, "create it"))
+}
+
+/// The lines within the last `bytes` of a file. A part of a line is left out, unless there is nothing else.
+pub(crate) fn tail(path: &Path, bytes: u64) -> Result<String> {
+    let read = || {
+        let mut file = File::open(path)?;
+        let start = file.metadata()?.len().saturating_sub(bytes);
+        file.seek(SeekFrom::Start(start))?;
+        let mut end = Vec::new();
+        file.take(bytes).read_to_end(&mut end)?;
+        let text = String::from_utf8_lossy(&end);
+        let whole = text.split_once('\n').map(|(_, rest)| rest).filter(|rest| start > 0 && !rest.is_empty());
+        io::Result::Ok(whole.unwrap_or(&text).to_owned())
+    };
+    read().map_err(failed(path, "read it"))
+}
+
 /// The last `count` lines of a log, joined by ` | `; empty if it cannot be read.
 #[must_use]
 pub fn last_lines(path: &Path, count: usize) -> String {
-    let read = || {
-        let mut file = File::open(path)?;
-        let length = file.metadata()?.len();
-        file.seek(SeekFrom::Start(length.saturating_sub(TAIL_BYTES)))?;
-        let mut bytes = Vec::new();
-        file.take(TAIL_BYTES).read_to_end(&mut bytes)?;
-        io::Result::Ok(String::from_utf8_lossy(&bytes).into_owned())
-    };
-    let text = read().unwrap_or_default();
+    let text = tail(path, TAIL_BYTES).unwrap_or_default();
     let lines: Vec<&str> = text.lines().collect();
     lines.get(lines.len().saturating_sub(count)..).unwrap_or_default().join(" | ")
 }

@@ -10,6 +10,7 @@ mod arguments;
 pub mod checker;
 mod commands;
 mod concurrently;
+mod doctor;
 pub mod error;
 pub mod files;
 pub mod ledger;
@@ -30,8 +31,8 @@ use serde_json::json;
 
 use arguments::{Arguments, Command};
 use commands::{
-    acl, backup, bench, certs, channel, cluster, consume, cursor, demo, group, import, produce, restore,
-    segment, status, user,
+    acl, backup, bench, certs, channel, cluster, consume, cursor, demo, events, group, health, import,
+    produce, restore, segment, status, user,
 };
 use error::CliError;
 use online::Patience;
@@ -72,7 +73,10 @@ async fn run(arguments: Arguments, output: &Output) -> Result<(), CliError> {
         Command::Demo(demo) => Box::pin(demo::run(demo, output)).await,
         Command::Bench(bench) => Box::pin(bench::run(bench, profile, output)).await,
         Command::Certs(certs) => certs::run(certs, output),
-        Command::Status => status::run(&online(Patience::Look).await?, output).await,
+        Command::Health(flags) => Box::pin(health::run(flags, profile, output)).await,
+        Command::Doctor(flags) => Box::pin(doctor::run(flags, profile, output)).await,
+        Command::Events(flags) => events::run(flags, &online(Patience::Work).await?, output).await,
+        Command::Status { groups } => Box::pin(status::run(groups, profile, output)).await,
         Command::Cluster(cluster) => Box::pin(cluster::run(cluster, profile, output)).await,
         Command::Channel(channel) => channel::run(channel, &online(Patience::Work).await?, output).await,
         Command::Produce(produce) => produce::run(produce, profile, output).await,

@@ -35,7 +35,7 @@ use crate::error::{CliError, Result};
 
 pub use admin::Page;
 pub use bring::{Brought, clear, start};
-pub(crate) use bring::{Stopped, check_stopped, restart_node, stop};
+pub(crate) use bring::{Stopped, Until, check_stopped, restart_node, stop};
 pub(crate) use change::{NewNode, add_node, begun_node, end_node, make_node, replace_node};
 pub use layout::{Layout, Shape};
 pub(crate) use ports::is_remote;

@@ -21,7 +21,9 @@ impl Command {
             Self::Channel(channel) => !matches!(channel, Channel::List | Channel::Describe { .. }),
             Self::Cursor(cursor) => !matches!(cursor, Cursor::Get { .. } | Cursor::List { .. }),
             Self::Group(Group::Reset(reset)) => reset.apply,
-            Self::Group(group) => matches!(group, Group::Delete { .. }),
+            Self::Group(Group::Delete(delete)) => delete.name.is_some() || delete.apply,
+            Self::Health(flags) => flags.acknowledge.is_some(),
+            Self::Consume(consume) => consume.group.is_some(),
             Self::User(user) => !matches!(user, User::List),
             Self::Acl(acl) => !matches!(acl, Permission::List),
             Self::Cluster(Cluster::Rebalance { dry_run }) => !dry_run,
@@ -33,8 +35,10 @@ impl Command {
             | Self::Demo(_)
             | Self::Bench(_)
             | Self::Certs(_)
-            | Self::Status
-            | Self::Consume(_)
+            | Self::Status { .. }
+            | Self::Events(_)
+            | Self::Doctor(_)
+            | Self::Group(Group::List | Group::Describe { .. })
             | Self::Segment(_)
             | Self::Version
             | Self::Completions { .. } => false,
@@ -48,6 +52,7 @@ impl CliError {
     pub(crate) fn outcome(&self) -> Outcome {
         match self {
             Self::Client(error) => error.outcome(),
+            Self::NotCommitted { source, .. } => source.outcome(),
             // The cluster continues with the change. Or the records were appended, and some
             // replicas are behind.
             Self::NotSettled { .. } | Self::NotCaughtUp { .. } => Outcome::Committed,
@@ -109,6 +114,11 @@ impl CliError {
             | Self::NotCreated { .. }
             | Self::NoCursor { .. }
             | Self::NoGroup { .. }
+            | Self::NotHealthy { .. }
+            | Self::HealthUnknown { .. }
+            | Self::NotServed { .. }
+            | Self::PartitionsUnread { .. }
+            | Self::GroupsMissing
             | Self::Password { .. }
             | Self::NoUser { .. }
             | Self::NoRule { .. }
@@ -148,6 +158,9 @@ mod tests {
             "cursor set a c 1",
             "cursor delete a c",
             "group delete a",
+            "group delete --empty --apply",
+            "health --acknowledge 1",
+            "consume a --group g",
             "group reset a --to earliest --apply",
             "user set a",
             "acl add user:a read cluster",
@@ -159,6 +172,8 @@ mod tests {
         let reading = [
             "consume a",
             "channel list",
+            "health",
+            "group delete --empty",
             "cursor get a c",
             "user list",
             "acl list",

@@ -66,18 +66,19 @@ impl Output {
     }
 
     pub(crate) fn print(&self, answer: &impl Answer) {
+        self.stream(answer);
+    }
+
+    /// Prints one of many results. Returns whether anything still reads the output.
+    pub(crate) fn stream(&self, answer: &impl Answer) -> bool {
         self.answered.set(true);
-        if self.json {
-            line(&to_json(answer));
-        } else {
-            line(&answer.text());
-        }
+        line(&if self.json { to_json(answer) } else { answer.text() })
     }
 
     /// Prints a result that has no type of its own, in one of its two forms.
     pub(crate) fn show(&self, text: &str, json: &Value) {
         self.answered.set(true);
-        let json = self.json.then(|| json.to_string());
+        let json = self.json.then(|| to_json(json));
         line(json.as_deref().unwrap_or(text));
     }
 
@@ -121,19 +122,35 @@ impl Display for Ranges {
     }
 }
 
-/// A value as one line of JSON.
-fn to_json(answer: &impl Serialize) -> String {
-    serde_json::to_string(answer).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"))
+/// A value as one line of JSON that cannot control a terminal.
+pub(crate) fn to_json(answer: &impl Serialize) -> String {
+    let json = serde_json::to_string(answer).unwrap_or_else(|error| format!("{{\"error\":\"{error}\"}}"));
+    // JSON demands escapes only below U+0020. The others can occur only inside of strings.
+    if !json.contains(is_control) {
+        return json;
+    }
+    let escaped = |character| match is_control(character) {
+        true => format!("\\u{:04x}", u32::from(character)),
+        false => character.to_string(),
+    };
+    json.chars().map(escaped).collect()
 }
 
-fn line(text: &str) {
+/// Prints a line. Returns whether it was written.
+fn line(text: &str) -> bool {
     let mut out = io::stdout().lock();
     let written = writeln!(out, "{text}").and_then(|()| out.flush());
-    if let Err(error) = written
+    if let Err(error) = &written
         && error.kind() != io::ErrorKind::BrokenPipe
     {
         eprintln!("error: cannot write the result: {error}");
     }
+    written.is_ok()
+}
+
+/// Prints a warning to standard error. The command goes on even if nothing reads that.
+pub(crate) fn warn(text: &str) {
+    drop(writeln!(io::stderr(), "warning: {}", printable(text)));
 }
 
 /// Adds a field to a JSON object, unless its value is `None`.
@@ -157,9 +174,33 @@ pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 
-/// Formats a table with aligned columns. Numbers are aligned to the right.
+/// The text of a value, or `unknown`.
+pub(crate) fn or_unknown(value: Option<impl ToString>) -> String {
+    value.map_or_else(|| "unknown".to_owned(), |value| value.to_string())
+}
+
+/// Text that somebody else has chosen, as one line that cannot control a terminal. Control characters, and
+/// those that reorder or break lines, become escapes such as `\n` and `\u{1b}`.
+pub(crate) fn printable(text: &str) -> String {
+    let mut line = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_control(character) {
+            line.extend(character.escape_default());
+        } else {
+            line.push(character);
+        }
+    }
+    line
+}
+
+fn is_control(character: char) -> bool {
+    character.is_control() || matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+/// Formats a table with aligned columns. Numbers are aligned to the right. No cell can break its line.
 pub(crate) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) -> String {
-    let rows: Vec<Vec<String>> = rows.into_iter().collect();
+    let printable_row = |row: Vec<String>| row.iter().map(|cell| printable(cell)).collect();
+    let rows: Vec<Vec<String>> = rows.into_iter().map(printable_row).collect();
     let mut widths: Vec<usize> = head.iter().map(|cell| cell.chars().count()).collect();
     for row in &rows {
         for (width, cell) in widths.iter_mut().zip(row) {
@@ -183,6 +224,14 @@ pub(crate) fn table(head: &[&str], rows: impl IntoIterator<Item = Vec<String>>) 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn hostile_text_neither_breaks_a_table_nor_controls_the_terminal() {
+        let hostile = "a\n\u{1b}[2J\u{9b}\u{202e}ü";
+        assert_eq!(table(&["group"], [row(&[&hostile])]), "group\na\\n\\u{1b}[2J\\u{9b}\\u{202e}ü");
+        assert_eq!(to_json(&hostile), "\"a\\n\\u001b[2J\\u009b\\u202eü\"");
+        assert_eq!(serde_json::from_str::<String>(&to_json(&hostile)).unwrap(), hostile);
+    }
 
     #[test]
     fn columns_are_aligned_and_numbers_to_the_right() {

@@ -58,6 +58,11 @@ pub(crate) fn rfc3339(time: TimestampMs) -> String {
         .map_or_else(|_| format!("{} ms", time.get()), |time| time.to_string())
 }
 
+/// As [`rfc3339`], without a fraction of a second.
+pub(crate) fn to_the_second(time: TimestampMs) -> String {
+    rfc3339(TimestampMs(time.get().saturating_sub(time.get().rem_euclid(1000))))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

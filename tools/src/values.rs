@@ -2,6 +2,7 @@
 
 use std::path::PathBuf;
 
+use bytes::Bytes;
 use clap::{Args, ValueHint};
 use tidelog_client::Start;
 use tidelog_wire::ids::{Offset, TimestampMs};
@@ -192,6 +193,13 @@ pub(crate) fn setting(text: &str) -> Result<(String, String), &'static str> {
         .split_once('=')
         .ok_or("expected the name and the value of a setting, such as retention.ms=604800000")?;
     Ok((name.trim().to_owned(), value.trim().to_owned()))
+}
+
+/// A header of a record. Its value may be empty, and may contain `=`.
+pub(crate) fn header(text: &str) -> Result<(Bytes, Option<Bytes>), &'static str> {
+    let (name, value) =
+        text.split_once('=').ok_or("expected the name and the value of a header, such as source=billing")?;
+    Ok((name.to_owned().into(), Some(value.to_owned().into())))
 }
 
 #[cfg(test)]

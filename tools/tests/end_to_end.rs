@@ -7,6 +7,8 @@ mod commands;
 #[cfg(test)]
 mod damage;
 #[cfg(test)]
+mod doctor;
+#[cfg(test)]
 mod operations;
 
 use cluster::{

@@ -21,16 +21,20 @@
 mod access;
 mod answer;
 mod backup;
+mod browse;
 mod cluster;
 mod codec;
 mod consumers;
 mod error;
+mod events;
 mod failure;
 mod frame;
+mod health;
 mod hello;
 mod request;
 #[cfg(test)]
 mod tests;
+mod usage;
 
 pub use access::AccessRequest;
 pub use answer::{
@@ -39,18 +43,33 @@ pub use answer::{
     RemovedInfo, ReplicaRole, SettingInfo, VerifiedPart,
 };
 pub use backup::{ArchiveInfo, BackupProgress, BackupStep};
+pub use browse::{BROWSED_RECORDS_MAX, BrowseFrom, BrowseRequest, Browsed, BrowsedRecord, Excerpt};
 pub use cluster::{ClusterInfo, MemberGroup, MemberNode, NodeState, Want, WantedReplica};
-pub use codec::{AnswerFrame, RequestFrame, encode_answer, encode_request};
+pub use codec::{AnswerFrame, Forwarded, RequestFrame, encode_answer, encode_request};
 pub use consumers::{
     Commit, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo, ConsumerPartitionInfo,
-    ConsumerRequest, OFFSETS_PER_REQUEST_MAX,
+    ConsumerRequest, DELETIONS_PER_REQUEST_MAX, OFFSETS_PER_REQUEST_MAX,
 };
 pub use error::ProtocolError;
+pub use events::{
+    AFFECTED_LISTED_MAX, EVENT_TEXT_BYTES_MAX, EVENTS_PER_ANSWER_MAX, Event, EventKind, EventPage,
+    EventsRequest,
+};
 pub use failure::{ErrorCode, ErrorReply, Retry};
 pub use frame::{Frame, FrameLimits, LENGTHS_BYTES};
+pub use health::{
+    Affected, AffectedChannel, ArchiveReport, CertificatePurpose, CertificateReport, DamagedLog, DiskReport,
+    Drill, Finding, FindingKind, GroupHealth, GroupState, Health, HealthRequest, Level, LimitUse, LossBudget,
+    NextStep, NodeHealth, NodeReport, Presence, ReplicaReport, Transfer,
+};
 pub use hello::{Hello, HelloAnswer, HelloRefusal, ServerLimits, Welcome};
 pub use request::{
     CHANNELS_PER_REQUEST_MAX, ChannelOptions, ChannelStart, FetchRequest, NewChannel, OffsetSpec, Request,
+};
+pub use usage::{
+    ChannelUsage, CoordinatedGroups, GroupLag, GroupLagDetail, GroupLags, POSITIONS_PER_REQUEST_MAX,
+    PartitionLag, ReadPosition, ReplicaSize, SAMPLE_SECONDS, Sample, TREND_SECONDS, Traffic, Unread,
+    UsageAnswer, UsageRequest,
 };
 
 /// Oldest protocol version that this build speaks.

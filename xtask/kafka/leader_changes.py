@@ -67,7 +67,7 @@ class Faults:
         self.cluster = cluster
         self.random = random.Random(seed)
         self.changes = collections.Counter()
-        nodes = json.loads(cluster.administer("status", "--json"))["nodes"]
+        nodes = json.loads(cluster.administer("status", "--json", check=False))["nodes"]
         self.addresses = {node["id"]: node["admin"] for node in nodes}
         # The term and the leader of each data group.
         self.leaders = {}

@@ -57,16 +57,21 @@ pub(crate) fn suite(workspace: &Workspace, source: &Path, numbers: &[OsString]) 
 
 /// Returns the Python of a virtual environment that has the pinned packages.
 fn install_python(workspace: &Workspace, folder: &Path) -> Result<PathBuf> {
+    install_packages(workspace, folder, REQUIREMENTS)
+}
+
+/// As [`install_python`], for the packages in the file `requirements`.
+pub(crate) fn install_packages(workspace: &Workspace, folder: &Path, requirements: &str) -> Result<PathBuf> {
     let environment = folder.join("python");
     let python = environment.join("bin/python");
     let pip = |command: &[&str]| {
         Program::new(&python).arguments(["-m", "pip", "--disable-pip-version-check"]).arguments(command)
     };
     // Without the network, this succeeds if all versions are there.
-    let offline = pip(&["install", "--no-index", "--requirement", REQUIREMENTS]);
+    let offline = pip(&["install", "--no-index", "--requirement", requirements]);
     if !workspace.succeeds(&offline) {
         workspace.run(&Program::new("python3").arguments(["-m", "venv"]).arguments([&environment]))?;
-        workspace.run(&pip(&["install", "--requirement", REQUIREMENTS]))?;
+        workspace.run(&pip(&["install", "--requirement", requirements]))?;
     }
     Ok(python)
 }

@@ -7,9 +7,12 @@
 //! This program compiles before anything else can, so it has one small dependency. No crate of the
 //! product depends on it.
 
+mod console;
+mod faults;
 mod fuzzing;
 mod gate;
 mod kafka_clients;
+mod monitoring;
 mod programs;
 mod steps;
 mod stores;
@@ -21,7 +24,7 @@ use std::process::ExitCode;
 use crate::programs::{Failure, Result, Workspace};
 
 /// Every task with its options and its purpose, as `--help` prints them.
-const TASKS: [(&str, &str); 24] = [
+const TASKS: [(&str, &str); 28] = [
     ("demo [ARGS]", "build the programs, then kill the leader of a cluster while a client writes to it"),
     ("test", "build the programs, then run the tests of the workspace"),
     ("slow-tests", "run the few tests that take minutes, and the engine's threads in a few orders"),
@@ -67,6 +70,19 @@ const TASKS: [(&str, &str); 24] = [
         "kafka-suite --librdkafka DIR [N...]",
         "run librdkafka's own tests from its built source tree DIR; see docs/kafka-librdkafka.md",
     ),
+    (
+        "faults [NAME...]",
+        "provoke faults on real nodes; verdict, alerts and the doctor must see and heal them",
+    ),
+    (
+        "monitoring",
+        "check alert rules, dashboard and traces with promtool, Prometheus and a receiver of OTLP",
+    ),
+    (
+        "monitoring-cost [--programs DIR] [ARGS]",
+        "measure verdict, scrapes and console with 10,000 partitions and 1,000 consumer groups",
+    ),
+    ("console [NAME...]", "test the console in headless Chromium, and save screenshots: cluster, login"),
     ("catch-up [ARGS]", "measure how a node catches up with 1 GiB: --mib N, --channels N, --json"),
     ("stores [NAME...]", "archive and restore with real object stores: azure, azure-tls, s3, s3-tls"),
     ("after-kill [ARGS]", "measure how a killed node with 10 GiB restarts: --mib N, --rounds N, --json"),
@@ -120,6 +136,13 @@ fn run(name: &str, mut options: pico_args::Arguments) -> Result<()> {
             let source = options.value_from_os_str("--librdkafka", |source| std::path::absolute(source))?;
             kafka_clients::suite(&workspace, &source, &options.finish())
         }
+        "faults" => faults::run(&workspace, &options.finish()),
+        "monitoring-cost" => {
+            let programs =
+                options.opt_value_from_os_str("--programs", |folder| std::path::absolute(folder))?;
+            monitoring::cost(&workspace, programs, &options.finish())
+        }
+        "console" => console::run(&workspace, &options.finish()),
         "stores" => stores::run(&workspace, &options.finish()),
         "interleavings" => steps::interleavings(&workspace, &options.finish()),
         "soak-engine" => steps::soak_engine(&workspace, &options.finish()),
@@ -169,6 +192,7 @@ fn task_without_options(name: &str) -> Result<Task> {
         "test" => steps::test,
         "slow-tests" => steps::slow_tests,
         "defects" => steps::defects,
+        "monitoring" => monitoring::run,
         _ => return Err(Failure::Usage { problem: format!("there is no task `{name}`") }),
     })
 }

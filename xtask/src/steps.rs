@@ -1,7 +1,7 @@
 //! The steps of the gate, and the tasks that build and run a program.
 //!
 //! The gate spends most of its time compiling, so the steps share two builds:
-//! - metadata, for clippy and the documentation;
+//! - metadata, for clippy;
 //! - the whole workspace in the profile `test`, for all steps that run something. It contains the
 //!   seeded defects, switched off. `demo` builds without them.
 
@@ -35,21 +35,13 @@ pub(crate) fn gate() -> Vec<Step> {
         Step::new("tidy", "rules of the tree that no compiler checks", "cargo xtask tidy", |workspace| {
             tidy(workspace, false)
         }),
-        Step::new("clippy", "no warnings", "cargo xtask clippy", clippy),
+        Step::new("clippy", "no warnings", "cargo xtask clippy", clippy).beside(),
         Step::new("build", "all programs and tests", "cargo xtask test", build),
         Step::new(
             "simulation",
             "a cluster with injected faults, in virtual time, once for each seed",
             "cargo xtask simulation",
             |workspace| simulation(workspace, GATE_SEEDS),
-        )
-        .beside(),
-        // Compiling the checker takes minutes. The builds use both processors, but the tests do not.
-        Step::new(
-            "deny",
-            "licences, banned crates and sources of all dependencies",
-            "cargo xtask deny",
-            deny,
         )
         .beside(),
         Step::new("test", "the tests of the workspace", "cargo xtask test", test),
@@ -71,6 +63,12 @@ pub(crate) fn gate() -> Vec<Step> {
 /// The gate, and the steps that are too slow for every change.
 pub(crate) fn long_gate() -> Vec<Step> {
     let slow = [
+        Step::new(
+            "deny",
+            "licences, banned crates and sources of all dependencies",
+            "cargo xtask deny",
+            deny,
+        ),
         Step::new("docs", "the documentation builds, and its links work", "cargo xtask docs", docs),
         Step::new("slow tests", "the tests that take minutes", "cargo xtask slow-tests", slow_tests),
         Step::new(
@@ -85,6 +83,18 @@ pub(crate) fn long_gate() -> Vec<Step> {
             "cargo xtask simulation --seeds 101..500",
             |workspace| simulation(workspace, LONG_GATE_SEEDS),
         ),
+        Step::new("faults", "the doctor heals faults of real nodes", "cargo xtask faults", |workspace| {
+            crate::faults::run(workspace, &[])
+        }),
+        Step::new(
+            "monitoring",
+            "alert rules, dashboard and traces work with real programs",
+            "cargo xtask monitoring",
+            crate::monitoring::run,
+        ),
+        Step::new("console", "the console in a real browser", "cargo xtask console", |workspace| {
+            crate::console::run(workspace, &[])
+        }),
         Step::new("defects", "the simulation detects each seeded bug", "cargo xtask defects", defects),
         Step::new("fuzz", "every decoder for some seconds", "cargo xtask fuzz", |workspace| {
             fuzz(workspace, GATE_FUZZ_SECONDS, None)
@@ -122,11 +132,16 @@ pub(crate) fn deny(workspace: &Workspace) -> Result<()> {
 
 pub(crate) fn clippy(workspace: &Workspace) -> Result<()> {
     ensure_component(workspace, "clippy", "clippy")?;
-    workspace.run(&strict_clippy(&["--all-targets"]))
+    workspace.run(&strict_clippy(workspace, &["--all-targets"]))
 }
 
-fn strict_clippy(selection: &[&str]) -> Program {
-    cargo(["clippy", "--workspace", "--locked"]).arguments(selection).arguments(["--", "-D", "warnings"])
+/// Clippy has a folder of its own, so it never holds the lock of the build that runs beside it.
+fn strict_clippy(workspace: &Workspace, selection: &[&str]) -> Program {
+    cargo(["clippy", "--workspace", "--locked"])
+        .arguments(selection)
+        .arguments(["--", "-D", "warnings"])
+        .variable("CARGO_TARGET_DIR", workspace.target.join("clippy"))
+        .variable("CARGO_PROFILE_DEV_DEBUG", "0")
 }
 
 pub(crate) fn docs(workspace: &Workspace) -> Result<()> {
@@ -149,7 +164,7 @@ pub(crate) fn test(workspace: &Workspace) -> Result<()> {
 pub(crate) fn slow_tests(workspace: &Workspace) -> Result<()> {
     let tests = tested(workspace, ["test", "--no-fail-fast", "--bins", "--tests"]);
     workspace.run(&tests.arguments(["--", "--ignored"]))?;
-    workspace.run(&strict_clippy(&INTERLEAVED))?;
+    workspace.run(&strict_clippy(workspace, &INTERLEAVED))?;
     interleavings(workspace, &[])
 }
 
@@ -240,7 +255,7 @@ pub(crate) fn demo(workspace: &Workspace, arguments: &[OsString]) -> Result<()> 
         .run(&Program::new(workspace.target.join("debug/tidelog")).arguments(["demo"]).arguments(arguments))
 }
 
-fn cargo<const N: usize>(arguments: [&str; N]) -> Program {
+pub(crate) fn cargo<const N: usize>(arguments: [&str; N]) -> Program {
     Program::new("cargo").arguments(arguments)
 }
 

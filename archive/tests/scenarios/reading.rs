@@ -351,3 +351,14 @@ fn a_damaged_object_is_never_returned() {
     let error = now(world.reader.read(LOG, Offset(2), 1)).unwrap_err();
     assert!(matches!(error, ArchiveError::Damaged { .. }), "{error}");
 }
+
+#[test]
+fn the_begin_of_a_segment_is_the_append_time_of_its_first_batch_and_needs_no_piece() {
+    let world = World::new(Load { batches: 400, ..SMALL }, 100);
+    for file in world.node.sealed() {
+        let begun = now(world.reader.segment_begun(LOG, Offset(file.end.get() - 1))).unwrap();
+        assert_eq!(Some(begun), world.node.reader().append_time_from(file.base).unwrap());
+    }
+    assert_eq!(world.pieces_read(), 0);
+    assert!(now(world.reader.segment_begun(LOG, world.end)).is_err());
+}

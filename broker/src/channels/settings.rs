@@ -16,7 +16,7 @@ use tidelog_consensus::apply::catalogue::channel::Channel;
 use tidelog_consensus::entry::settings::{Support, Value, ValueType};
 use tidelog_consensus::entry::{ChannelChange, MetaCommand, Setting, Settings};
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::LogId;
+use tidelog_wire::ids::{Generation, LogId};
 
 use crate::cluster::views::CURRENT_MAX;
 use crate::{Broker, BrokerError};
@@ -152,6 +152,16 @@ impl Broker {
         changes: &BTreeMap<String, SettingChange>,
         only_check: bool,
     ) -> Result<(), BrokerError> {
+        self.change_settings_of((name, None), changes, only_check).await
+    }
+
+    /// As [`Broker::change_settings`]. If a generation is given, only that one is changed.
+    pub(super) async fn change_settings_of(
+        &self,
+        (name, generation): (&str, Option<Generation>),
+        changes: &BTreeMap<String, SettingChange>,
+        only_check: bool,
+    ) -> Result<(), BrokerError> {
         self.check_settings(Operation::AlterConfigs, name)?;
         // Another node may have created or changed the channel a moment ago.
         let is_current = self.catch_up_catalogue().await;
@@ -161,6 +171,9 @@ impl Broker {
             return Err(BrokerError::NotReady { what: format!("the newest value of a list of `{name}`") });
         }
         let catalogue = self.open()?.catalogue();
+        if generation.is_some() {
+            current_generation(&catalogue, name, generation)?;
+        }
         let subject = self.subject(&catalogue, name)?;
         let (set, reset) = resolved(changes, &catalogue.settings_with(subject.name, subject.own))?;
         self.check_promises(&set, subject.replicas)?;
@@ -268,6 +281,19 @@ impl Broker {
 pub(crate) fn existing<'a>(catalogue: &'a Catalogue, name: &str) -> Result<&'a Channel, BrokerError> {
     let unknown = || BrokerError::UnknownChannel { name: name.to_owned() };
     catalogue.channel(name).filter(|channel| channel.is_live()).ok_or_else(unknown)
+}
+
+/// The generation of an existing channel, which must be `asked` if that is given.
+pub(super) fn current_generation(
+    catalogue: &Catalogue,
+    name: &str,
+    asked: Option<Generation>,
+) -> Result<Generation, BrokerError> {
+    let current = existing(catalogue, name)?.generation;
+    match asked.filter(|asked| *asked != current) {
+        Some(asked) => Err(BrokerError::GenerationMismatch { asked, current }),
+        None => Ok(current),
+    }
 }
 
 /// The values to set and the settings to reset. A change of a list begins with its `current` value.

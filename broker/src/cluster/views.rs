@@ -274,7 +274,7 @@ fn replicas(handle: &NodeHandle, catalogue: &Catalogue, group: GroupId) -> Vec<N
     wanted.map(|(_, replica)| replica.node).collect()
 }
 
-fn group_info(status: &GroupStatus) -> GroupInfo {
+pub(crate) fn group_info(status: &GroupStatus) -> GroupInfo {
     let peers = status.peers.iter().map(|peer| PeerInfo {
         node: peer.node,
         replica: peer.replica,
@@ -304,7 +304,7 @@ fn group_info(status: &GroupStatus) -> GroupInfo {
     }
 }
 
-fn member_node(node: NodeId, member: &Node) -> MemberNode {
+pub(crate) fn member_node(node: NodeId, member: &Node) -> MemberNode {
     let record = member.record.as_ref();
     MemberNode {
         info: record.map_or_else(|| unregistered(node), node_info),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_consensus::apply::{Catalogue, ConsumerGroup};
+use tidelog_consensus::entry::events::quoted;
 use tidelog_consensus::entry::{ConsumerCommand, LOGS_PER_ENTRY_MAX};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LogId};
@@ -10,6 +11,7 @@ use tidelog_wire::kafka::{
     DescribedGroup, DescribedGroupMember, ErrorCode, ListedGroup, OffsetDeleteRequest, OffsetDeleteResponse,
     OffsetDeleteResponsePartition, OffsetDeleteResponseTopic,
 };
+use tidelog_wire::protocol::EventKind;
 
 use super::coordinator::{Located, Missing};
 use super::group::{CLASSIC, CONSUMER, Group};
@@ -68,6 +70,12 @@ impl ConsumerGroups<'_> {
 
     /// Deletes a group with its offsets, unless it has members.
     pub async fn delete(self, name: &str) -> Result<(), ErrorCode> {
+        self.delete_without_event(name).await?;
+        self.client.note_event(EventKind::Group, format!("deleted consumer group {}", quoted(name)));
+        Ok(())
+    }
+
+    pub(super) async fn delete_without_event(self, name: &str) -> Result<(), ErrorCode> {
         let located = self.locate(Operation::Delete, name, Missing::Leave).await?;
         let mut exists = false;
         let delete = |stored: Option<&ConsumerGroup>, is_settled: bool, _| {
@@ -110,29 +118,37 @@ impl ConsumerGroups<'_> {
             OffsetDeleteResponseTopic { partitions: partitions.collect(), name: topic.name }
         });
         let topics = topics.collect();
-        delete_standing_for(located, &catalogue, &logs).await?;
+        if delete_standing_for(located, &catalogue, &logs).await? {
+            let (name, of) = (quoted(located.name), catalogue.affected(logs));
+            self.client.note_event(
+                EventKind::Group,
+                format!("deleted the offsets of consumer group {name} in {of}"),
+            );
+        }
         Ok(OffsetDeleteResponse { topics, ..OffsetDeleteResponse::default() })
     }
 }
 
-/// Deletes the offsets that stand for `logs`: with one raft entry, unless it exceeds the limit of an entry.
+/// Deletes the offsets that stand for `logs`: with one raft entry, unless it exceeds the limit of an entry. Returns
+/// whether there were any.
 async fn delete_standing_for(
     located: Located<'_>,
     catalogue: &Catalogue,
     logs: &BTreeSet<LogId>,
-) -> Result<(), ErrorCode> {
-    let mut is_done = false;
+) -> Result<bool, ErrorCode> {
+    let (mut is_done, mut has_deleted) = (false, false);
     while !is_done {
         let command = |stored: Option<&ConsumerGroup>, _, claim| {
             let remove = stored.map(|stored| positions::standing_for(catalogue, stored, logs));
             let remove = remove.unwrap_or_default();
             is_done = remove.len() < LOGS_PER_ENTRY_MAX;
+            has_deleted |= !remove.is_empty();
             let (name, set) = (located.name.to_owned(), Vec::new());
             (!remove.is_empty()).then_some(ConsumerCommand::Commit { name, claim, set, remove })
         };
         located.commit(|_, _| Ok(()), command).await?;
     }
-    Ok(())
+    Ok(has_deleted)
 }
 
 fn listed(name: &str, kind: &str, protocol_type: &str, state: &str) -> ListedGroup {

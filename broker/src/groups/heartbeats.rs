@@ -81,8 +81,11 @@ impl ConsumerGroups<'_> {
             });
             out.push((ticket, Reply::Heard(heard)));
         });
-        let Reply::Heard(heard) = asked.await? else { return Err(ErrorCode::NOT_COORDINATOR) };
-        Ok(answer(&located.catalogue(), heard?))
+        let log = |code: &ErrorCode| self.client.log_group_limit("heartbeat", name, *code);
+        let Reply::Heard(heard) = asked.await.inspect_err(log)? else {
+            return Err(ErrorCode::NOT_COORDINATOR);
+        };
+        Ok(answer(&located.catalogue(), heard.inspect_err(log)?))
     }
 
     /// Describes a consumer protocol group with its members. `None` if it has no such members.

@@ -70,7 +70,11 @@ impl ConsumerGroups<'_> {
                     Reply::Joined(not_joined(ErrorCode::INCONSISTENT_GROUP_PROTOCOL, join.sender.member_id)),
                 )),
             });
-            let Reply::Joined(response) = asked.await? else { return Err(ErrorCode::NOT_COORDINATOR) };
+            let log = |code: &ErrorCode| self.client.log_group_limit("join", located.name, *code);
+            let Reply::Joined(response) = asked.await.inspect_err(log)? else {
+                return Err(ErrorCode::NOT_COORDINATOR);
+            };
+            log(&response.error_code);
             Ok(response)
         };
         joined.await.unwrap_or_else(|error_code| not_joined(error_code, member_id))
@@ -93,7 +97,10 @@ impl ConsumerGroups<'_> {
                 Some(group) => group.sync(now, ticket, sync, out),
                 None => out.push((ticket, Reply::Synced(not_synced(ErrorCode::UNKNOWN_MEMBER_ID)))),
             });
-            let Reply::Synced(response) = asked.await? else { return Err(ErrorCode::NOT_COORDINATOR) };
+            let log = |code: &ErrorCode| self.client.log_group_limit("sync", located.name, *code);
+            let Reply::Synced(response) = asked.await.inspect_err(log)? else {
+                return Err(ErrorCode::NOT_COORDINATOR);
+            };
             Ok(response)
         };
         synced.await.unwrap_or_else(not_synced)

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_consensus::apply::{Catalogue, ConsumerGroup};
+use tidelog_consensus::entry::events::quoted;
 use tidelog_consensus::entry::{
     CommittedOffset, ConsumerCommand, ConsumerOffset, LOGS_PER_ENTRY_MAX, METADATA_BYTES_MAX,
 };
@@ -14,6 +15,7 @@ use tidelog_wire::kafka::{
     OffsetFetchRequestTopic, OffsetFetchResponseGroup, OffsetFetchResponsePartition,
     OffsetFetchResponseTopic,
 };
+use tidelog_wire::protocol::EventKind;
 
 use super::coordinator::{Located, Missing};
 use super::group::Group;
@@ -53,8 +55,9 @@ impl ConsumerGroups<'_> {
         }
         if !set.is_empty()
             && let Ok(located) = located
-            && let Err(error_code) = commit(located, (&sender, epoch), set.into_iter().collect()).await
+            && let Err(error_code) = self.commit(located, (&sender, epoch), set.into_iter().collect()).await
         {
+            self.client.log_group_limit("commit", located.name, error_code);
             for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
                 if partition.error_code == ErrorCode::NONE {
                     partition.error_code = error_code;
@@ -118,24 +121,40 @@ impl ConsumerGroups<'_> {
         }
         Ok(positions::by_topic(&catalogue, &stored))
     }
-}
 
-/// Commits all of `set`: with one raft entry, unless it exceeds the limit of an entry.
-async fn commit(
-    located: Located<'_>,
-    (sender, epoch): (&Sender, i32),
-    set: Offsets,
-) -> Result<(), ErrorCode> {
-    for part in set.chunks(LOGS_PER_ENTRY_MAX) {
-        let logs: BTreeSet<LogId> = part.iter().map(|(log, _)| *log).collect();
-        let check = |group: &mut Group, now| group.check_commit(now, sender, epoch, &logs);
-        located
-            .commit(check, |stored, is_settled, claim| {
+    /// Commits all of `set`: with one raft entry, unless it exceeds the limit of an entry.
+    async fn commit(
+        self,
+        located: Located<'_>,
+        (sender, epoch): (&Sender, i32),
+        set: Offsets,
+    ) -> Result<(), ErrorCode> {
+        // Kafka's tools reset a group with the same request with which a consumer without membership commits. Only
+        // an offset that moves back tells them apart.
+        let mut rewound = Vec::new();
+        for part in set.chunks(LOGS_PER_ENTRY_MAX) {
+            let logs: BTreeSet<LogId> = part.iter().map(|(log, _)| *log).collect();
+            let check = |group: &mut Group, now| group.check_commit(now, sender, epoch, &logs);
+            let change = |stored: Option<&ConsumerGroup>, is_settled, claim| {
+                if let Some(stored) = stored.filter(|_| epoch < 0) {
+                    let moves_back = |(log, new): &&(LogId, ConsumerOffset)| {
+                        stored.offsets.get(log).is_some_and(|old| new.offset.0 < old.offset.0)
+                    };
+                    rewound.extend(part.iter().filter(moves_back).map(|(log, _)| *log));
+                }
                 command(located, (stored, is_settled, claim), part.to_vec())
-            })
-            .await?;
+            };
+            located.commit(check, change).await?;
+        }
+        let (client, shared) = (self.client, &self.client.shared);
+        if !rewound.is_empty()
+            && shared.rewinds.admit(shared.effects.now(), &client.principal, located.name).is_some()
+        {
+            let (name, of) = (quoted(located.name), located.catalogue().affected(rewound));
+            client.note_event(EventKind::Group, format!("moved consumer group {name} back in {of}"));
+        }
+        Ok(())
     }
-    Ok(())
 }
 
 fn check_offset(

@@ -59,7 +59,8 @@ impl<'a> ConsumerGroups<'a> {
         'a: 'b,
     {
         self.check_group(operation, name)?;
-        self.coordinator()?.locate(name, missing).await
+        let located = self.coordinator()?.locate(name, missing).await;
+        located.inspect_err(|code| self.client.log_group_limit("request", name, *code))
     }
 
     /// Checks the name of a group, and whether the client may do this with the group.
@@ -76,7 +77,7 @@ impl<'a> ConsumerGroups<'a> {
     }
 
     /// Whether a list shows this group to the client. As in Kafka, the permission to see the cluster is enough.
-    pub(super) fn may_see(self, name: &str) -> bool {
+    pub(crate) fn may_see(self, name: &str) -> bool {
         self.client.may(Operation::Describe, ResourceKind::Cluster, "")
             || self.client.may(Operation::Describe, ResourceKind::ConsumerGroup, name)
     }

@@ -164,7 +164,6 @@ impl Shard {
     }
 
     /// A group that has members, or that had some a moment ago.
-    #[cfg(test)]
     pub(super) fn group(&self, name: &str) -> Option<&Group> {
         self.hosted.get(name).map(|hosted| &hosted.group)
     }

@@ -5,15 +5,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use futures_util::future::join_all;
 use tidelog_consensus::apply::{Catalogue, ConsumerGroup};
 use tidelog_consensus::core::ProposeError;
+use tidelog_consensus::entry::events::{listed, quoted};
 use tidelog_consensus::entry::{CommittedOffset, ConsumerOffset, METADATA_BYTES_MAX, TEXT_BYTES_MAX};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, Offset};
 use tidelog_wire::kafka::{DescribedGroupMember, ErrorCode, ListedGroup};
 use tidelog_wire::protocol::{
     Answer, Commit, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo, ConsumerPartitionInfo,
-    ConsumerRequest, OFFSETS_PER_REQUEST_MAX,
+    ConsumerRequest, DELETIONS_PER_REQUEST_MAX, EventKind, OFFSETS_PER_REQUEST_MAX,
 };
 
 use super::administration::members;
@@ -45,8 +47,12 @@ impl Broker {
                 groups.info(&name).await.map(|info| Answer::ConsumerGroup(info.map(Box::new)))
             }
             ConsumerRequest::SetOffsets { offsets, .. } => {
+                groups.reset_offsets(&name, offsets).await.map(|()| Answer::Done)
+            }
+            ConsumerRequest::CommitOffsets { offsets, .. } => {
                 groups.set_offsets(&name, offsets).await.map(|()| Answer::Done)
             }
+            ConsumerRequest::DeleteEmpty { names, .. } => return self.delete_empty(group, names).await,
             ConsumerRequest::AddCommits { commits, .. } => {
                 groups.add_commits(&name, commits).await.map(|()| Answer::Done)
             }
@@ -55,7 +61,49 @@ impl Broker {
                 Err(error) => Err(error),
             },
         };
-        answer.map_err(|error| of_group(error, group, name))
+        answer
+            .inspect_err(|error| self.log_group_limit("commit", &name, *error))
+            .map_err(|error| of_group(error, group, name))
+    }
+
+    /// Deletes those of these consumer groups that `stored_by` stores and that have no members. Returns the
+    /// ones that no longer exist. All deletions are proposed at once, so they share their syncs.
+    async fn delete_empty(&self, stored_by: GroupId, mut names: Vec<String>) -> Result<Answer, BrokerError> {
+        let catalogue = self.open()?.catalogue();
+        // A name without a claim stays in the list: an earlier attempt may have deleted its consumer group.
+        names.retain(|name| catalogue.claim(name).is_none_or(|claim| claim.group == stored_by));
+        let groups = self.consumer_groups();
+        let results = join_all(names.iter().map(|name| groups.delete_without_event(name))).await;
+        let (mut gone, mut deleted, mut is_complete) = (Vec::new(), Vec::new(), true);
+        for (name, result) in names.iter().zip(results) {
+            deleted.extend(result.is_ok().then_some(name.as_str()));
+            match result {
+                Ok(()) | Err(ErrorCode::GROUP_ID_NOT_FOUND) => gone.push(name),
+                Err(ErrorCode::NON_EMPTY_GROUP) => {}
+                Err(_) if catalogue.coordinator_group(name) != Some(stored_by) => {}
+                Err(_) => is_complete = false,
+            }
+        }
+        if !deleted.is_empty() {
+            let names = listed(deleted.iter().map(|name| quoted(name)));
+            self.note_event(EventKind::Group, format!("deleted consumer groups without members: {names}"));
+        }
+        if !is_complete {
+            return Err(ProposeError::MayHaveCommitted { group: stored_by }.into());
+        }
+        let dead =
+            |name: &String| ConsumerGroupSummary { name: name.clone(), state: "Dead".to_owned(), members: 0 };
+        Ok(Answer::ConsumerGroups(gone.into_iter().map(dead).collect()))
+    }
+
+    fn check_deletions(&self, names: &[String]) -> Result<(), BrokerError> {
+        self.check_lists()?;
+        if names.len() > DELETIONS_PER_REQUEST_MAX {
+            let reason =
+                format!("{} consumer groups, at most {DELETIONS_PER_REQUEST_MAX} are allowed", names.len());
+            return Err(BrokerError::InvalidRequest { reason });
+        }
+        names.iter().try_for_each(|name| self.check(Operation::Delete, ResourceKind::ConsumerGroup, name))
     }
 
     /// Checks permissions and limits. Returns the raft group that the request is for, and the name of its consumer group.
@@ -67,7 +115,11 @@ impl Broker {
             }
             ConsumerRequest::Describe { name } => (Operation::Describe, name, Vec::new()),
             ConsumerRequest::Delete { name } => (Operation::Delete, name, Vec::new()),
-            ConsumerRequest::SetOffsets { name, offsets } => {
+            ConsumerRequest::DeleteEmpty { stored_by, names } => {
+                return self.check_deletions(names).map(|()| (*stored_by, String::new()));
+            }
+            ConsumerRequest::SetOffsets { name, offsets }
+            | ConsumerRequest::CommitOffsets { name, offsets } => {
                 (Operation::Read, name, offsets.iter().map(|(log, _)| *log).collect())
             }
             ConsumerRequest::AddCommits { commits, .. }
@@ -128,6 +180,20 @@ impl ConsumerGroups<'_> {
         }))
     }
 
+    /// Sets offsets, and notes the event of a reset.
+    async fn reset_offsets(self, name: &str, offsets: Vec<(LogId, Offset)>) -> Result<(), ErrorCode> {
+        let catalogue = self.coordinator()?.node.catalogue();
+        let moves = listed(offsets.iter().map(|(log, offset)| {
+            format!("{}/{} to {offset}", catalogue.name_of(log.generation).unwrap_or_default(), log.partition)
+        }));
+        self.set_offsets(name, offsets).await?;
+        if !moves.is_empty() {
+            self.client
+                .note_event(EventKind::Group, format!("reset consumer group {}: {moves}", quoted(name)));
+        }
+        Ok(())
+    }
+
     async fn set_offsets(self, name: &str, offsets: Vec<(LogId, Offset)>) -> Result<(), ErrorCode> {
         let located = self.locate(Operation::Read, name, Missing::Create).await?;
         // No client has read a record there, so the leader epoch is unknown.
@@ -182,7 +248,7 @@ fn summary((group, members): (ListedGroup, usize)) -> ConsumerGroupSummary {
 }
 
 /// The logs that a member reads.
-fn assigned(catalogue: &Catalogue, member: &DescribedGroupMember) -> Vec<LogId> {
+pub(super) fn assigned(catalogue: &Catalogue, member: &DescribedGroupMember) -> Vec<LogId> {
     let partitions = subscriptions::partitions(&member.member_assignment).into_iter().flatten();
     let log_of = |(topic, partition)| positions::log_of(catalogue, topic, i32::try_from(partition).ok()?);
     partitions.filter_map(log_of).collect()

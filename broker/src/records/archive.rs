@@ -34,7 +34,7 @@ impl Broker {
         self.check_cluster(Operation::Alter)?;
         let handle = self.open()?;
         self.check_leads(handle, step.group)?;
-        handle.back_up(step).await.ok_or_else(|| BrokerError::InvalidRequest {
+        handle.back_up(step, self.actor()).await.ok_or_else(|| BrokerError::InvalidRequest {
             reason: "this node has no archive: set `archive.url` in the configuration of every node"
                 .to_owned(),
         })

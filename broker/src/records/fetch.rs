@@ -27,8 +27,9 @@ use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
+use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::BATCH_BYTES_CAP;
-use tidelog_wire::protocol::FetchRequest;
+use tidelog_wire::protocol::{FetchRequest, Traffic};
 use tokio::sync::Notify;
 
 use crate::effects::Deadline;
@@ -222,7 +223,6 @@ impl Broker {
             };
         }
         self.shared.counts.fetches.inc();
-        self.shared.counts.fetch_bytes.inc_by(u64::try_from(gathering.bytes).unwrap_or(u64::MAX));
         self.fetched(gathering.parts)
     }
 
@@ -253,7 +253,8 @@ impl Broker {
     fn fetched(&self, parts: Vec<Result<Part, BrokerError>>) -> Vec<Result<Fetched, BrokerError>> {
         let (catalogue, mut readable) = (self.attached().map(NodeHandle::catalogue), None);
         let result = |part: Result<Part, BrokerError>| {
-            let Part { log, reader, marks, next, gap_to, batches, .. } = part?;
+            let Part { log, reader, marks, next, gap_to, batches, .. } =
+                part.inspect_err(|error| self.note_read_error(error))?;
             if batches.is_empty() {
                 place::group_of(catalogue.as_ref().map_err(Clone::clone)?, log)?;
             }
@@ -261,12 +262,28 @@ impl Broker {
                 self.check_log(Operation::Read, log)?;
                 readable = Some(log.generation);
             }
+            self.count_fetched(log, &batches);
             let (high_watermark, log_start) = (reader.end(), marks.log_start(&reader));
             // A restored log can have gaps without a goal.
             let compacted_to = marks.goal().keys.max(gap_to);
             Ok(Fetched { high_watermark, log_start, next_offset: next, compacted_to, batches })
         };
         parts.into_iter().map(result).collect()
+    }
+
+    fn count_fetched(&self, log: LogId, batches: &[Bytes]) {
+        if batches.is_empty() {
+            return;
+        }
+        let records = |batch: &Bytes| u64::try_from(BatchHeader::parse(batch).ok()?.record_count).ok();
+        let records_out = batches.iter().filter_map(records).sum();
+        let bytes_out = wide(batches.iter().map(Bytes::len).sum());
+        self.shared.counts.fetch_records.inc_by(records_out);
+        self.shared.counts.fetch_bytes.inc_by(bytes_out);
+        self.shared
+            .usage
+            .traffic
+            .count(log.generation, Traffic { records_out, bytes_out, ..Traffic::default() });
     }
 
     /// Reads what is there, within the budget.

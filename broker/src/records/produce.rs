@@ -11,11 +11,12 @@ use tidelog_consensus::outcome::Outcome;
 use tidelog_consensus::runtime::Admission;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
+use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::BATCH_BYTES_CAP;
+use tidelog_wire::protocol::Traffic;
 use tokio::sync::watch;
 
 use super::batches::{Checked, compacted, validated};
-use crate::counts::FrontEndCounts;
 use crate::effects::Deadline;
 use crate::{Broker, BrokerError, Effects, Later};
 
@@ -94,12 +95,31 @@ impl Broker {
         let (broker, started) = (Arc::clone(self), self.shared.effects.now());
         async move {
             let (records, bytes, answer) = submitted?;
-            let acknowledged = acknowledged(log, &answer.await?)?;
-            broker.shared.counts.count_append(&acknowledged, records, bytes);
-            let took = broker.shared.effects.now().saturating_sub(started);
-            broker.shared.counts.append_latency.observe(took.as_secs_f64());
-            Ok(acknowledged)
+            let result = answer.await.map_err(Into::into).and_then(|outcome| acknowledged(log, &outcome));
+            let (bytes, took) = (wide(bytes), broker.shared.effects.now().saturating_sub(started));
+            #[cfg(feature = "traces")]
+            broker.trace_append(log, (records, bytes), took, &result);
+            if let Ok(acknowledged) = &result {
+                broker.count_append(log, acknowledged, (records, bytes));
+                broker.shared.counts.append_latency.observe(took);
+            }
+            result
         }
+    }
+
+    fn count_append(&self, log: LogId, acknowledged: &Acknowledged, (records_in, bytes_in): (u64, u64)) {
+        let counts = &self.shared.counts;
+        if acknowledged.duplicate {
+            counts.append_duplicates.inc();
+            return;
+        }
+        counts.appends.inc();
+        counts.append_records.inc_by(records_in);
+        counts.append_bytes.inc_by(bytes_in);
+        self.shared
+            .usage
+            .traffic
+            .count(log.generation, Traffic { records_in, bytes_in, ..Traffic::default() });
     }
 
     pub(super) fn next_leader_deadline(&self) -> Deadline {
@@ -202,18 +222,6 @@ async fn next_leader(
 
 fn leader_in(statuses: &[Arc<GroupStatus>], group: GroupId) -> Option<NodeId> {
     statuses.iter().find(|status| status.group == group)?.leader
-}
-
-impl FrontEndCounts {
-    fn count_append(&self, acknowledged: &Acknowledged, records: u64, bytes: usize) {
-        if acknowledged.duplicate {
-            self.append_duplicates.inc();
-            return;
-        }
-        self.appends.inc();
-        self.append_records.inc_by(records);
-        self.append_bytes.inc_by(u64::try_from(bytes).unwrap_or(u64::MAX));
-    }
 }
 
 fn acknowledged(log: LogId, outcome: &Outcome) -> Result<Acknowledged, BrokerError> {

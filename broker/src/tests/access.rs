@@ -17,11 +17,19 @@ use crate::test_node::{CLUSTER as CLUSTER_ID, acl, change_access};
 const FREE: &[(&str, &str)] = &[
     ("compacted_to", "says nothing about the records"),
     ("takes_batches", "only saves work: the append has the check"),
+    ("answer", "calls a method with a check"),
+    ("call", "the node that answers has the check"),
+    ("call_node", "the node that answers has the check"),
+    ("call_all", "the node that answers has the check"),
+    ("report_limit", "part of the start"),
+    ("attach_admin_certificate", "part of the start"),
+    ("watch_health", "part of the start"),
     ("new", "creates the node's own broker"),
     ("attach", "part of the start"),
     ("attach_credentials", "part of the start"),
     ("begin_stop", "part of the stop"),
     ("serve_as", "creates a broker with fewer permissions"),
+    ("serve_from", "creates a broker with fewer permissions"),
     ("consumer_groups", "each of its requests has a check, which the Kafka front-end tests"),
     ("stopped", "part of the stop"),
     ("limited_client", "says who calls"),
@@ -47,6 +55,8 @@ const FREE: &[(&str, &str)] = &[
     ("kafka_certificate_expires", "state of this node"),
     ("readiness", "state of this node"),
     ("metrics_page", "state of this node"),
+    ("start_sampling", "part of the start"),
+    ("trace_appends", "part of the start"),
     ("meta_leader", "clients must find it"),
     ("echo", "returns what the client sent"),
     ("is_channel_name", "a rule"),
@@ -101,14 +111,18 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         denied("newest_record", SEE, &broker.newest_record(log).await),
         denied("epoch_end", SEE, &broker.epoch_end(log, LeaderEpoch(1)).await),
         denied("verify", READ, &broker.verify(log, Offset(0)).await),
+        denied("browse", READ, &broker.browse(browse_request(log)).await),
         denied("cursors", SEE, &broker.cursors(log, None).await),
         denied("settings", (Operation::DescribeConfigs, CHANNEL), &broker.settings("orders")),
         denied("find_log", READ, &broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read)),
         denied("find_channel", READ, &broker.find_channel(ChannelRef::Name("orders"), Operation::Read)),
         denied("archive", SEE_CLUSTER, &broker.archive().await),
+        denied("health", SEE_CLUSTER, &broker.health().await),
+        denied("events", SEE_CLUSTER, &broker.events(events::NEWEST).await),
         denied("members", SEE_CLUSTER, &broker.members().await),
         denied("node_status", SEE_CLUSTER, &broker.node_status(true).await),
         denied("log_sizes", SEE_CLUSTER, &broker.log_sizes(|_, _| true).await),
+        denied("usage", SEE_CLUSTER, &broker.usage(tidelog_wire::protocol::UsageRequest::NodeChannels).await),
         denied("consumers", SEE_GROUP, &described),
         ("metadata", SEE, broker.metadata(None).unwrap().channels.is_empty()),
         ("channel_name", SEE, broker.channel_name(uuid).is_none()),
@@ -117,6 +131,11 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         ("leadership", SEE, broker.leadership(log).is_none()),
         ("cluster", SEE_CLUSTER, broker.cluster().is_none()),
     ]
+}
+
+fn browse_request(log: LogId) -> tidelog_wire::protocol::BrowseRequest {
+    let from = tidelog_wire::protocol::BrowseFrom::Newest;
+    tidelog_wire::protocol::BrowseRequest { log, from, count: 1, search: None }
 }
 
 fn backup_step() -> BackupStep {
@@ -144,7 +163,13 @@ async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
             (Operation::AlterConfigs, CHANNEL),
             &broker.change_settings("orders", &settings, false).await,
         ),
+        denied(
+            "configure_channel",
+            (Operation::AlterConfigs, CHANNEL),
+            &broker.configure_channel("orders", Some(log.generation), None, &settings).await,
+        ),
         denied("transfer_leader", CHANGE_CLUSTER, &broker.transfer_leader(GROUP, node).await),
+        denied("acknowledge_loss", CHANGE_CLUSTER, &broker.acknowledge_loss(1).await),
         denied("drain_node", CHANGE_CLUSTER, &broker.drain_node(node).await),
         denied("keep_node", CHANGE_CLUSTER, &broker.keep_node(node).await),
         denied("move_votes", CHANGE_CLUSTER, &broker.move_votes(node).await),

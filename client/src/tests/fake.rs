@@ -298,6 +298,18 @@ impl Node {
                 let info = ClusterInfo { cluster: CLUSTER, current, nodes: vec![], groups: vec![] };
                 plain(Ok(Answer::Cluster(Box::new(info))))
             }
+            Request::Health(_) => {
+                let (node, current) = (NodeId(self.id), self.state.lock().unwrap().leader == self.id);
+                let loss_budget = LossBudget { before_unavailable: None, before_loss: None };
+                let (level, time) = (Level::Degraded, TimestampMs(0));
+                let (findings, nodes, groups) = (vec![], vec![], vec![]);
+                let health = Health { level, node, time, current, loss_budget, findings, nodes, groups };
+                plain(Ok(Answer::Health(Box::new(health))))
+            }
+            Request::Events(_) => {
+                let current = self.state.lock().unwrap().leader == self.id;
+                plain(Ok(Answer::Events(EventPage { events: vec![], dropped: 0, current })))
+            }
             Request::InitProducer => {
                 let mut state = self.state.lock().unwrap();
                 state.next_producer += 1;
@@ -336,6 +348,8 @@ impl Node {
             | Request::Verify { .. }
             | Request::Consumers(_)
             | Request::Access(_)
+            | Request::Usage(_)
+            | Request::Browse(_)
             | Request::Echo { .. } => plain(Err(refusal(ErrorCode::Unsupported, Retry::Never))),
         }
     }

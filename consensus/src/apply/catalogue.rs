@@ -21,22 +21,29 @@
 //! | `nodes` | joining, registering, draining, removing |
 //! | `groups` | groups, their replicas, and reports about their members |
 //! | `producers` | producer ids, and which of them may be older than a channel |
+//! | `events`, `notes`, `audit` | the list of events; what nodes report for it; the events of changes |
+//! | `losses`, `drills` | lost records until an operator acknowledges them; failed restore drills |
 //! | `recovery` | id counters, nodes and replicas after a loss |
 //! | `encoding` | the catalogue in a checkpoint |
 //!
 //! Not here: carrying out the intent ([`super::reconcile`]), and choosing it ([`crate::placement`]).
 
 mod access;
+mod audit;
 mod changes;
 pub mod channel;
 mod channels;
 mod consumers;
 mod defaults;
+mod drills;
 pub(crate) mod encoding;
+mod events;
 pub mod group_placement;
 mod groups;
+mod losses;
 pub mod node_state;
 mod nodes;
+mod notes;
 mod producers;
 mod recovery;
 #[cfg(test)]
@@ -48,11 +55,11 @@ use std::sync::Arc;
 use rpds::RedBlackTreeMapSync as PersistentMap;
 use tidelog_wire::access::UserKeys;
 use tidelog_wire::ids::{
-    ChannelUuid, Generation, GroupId, Incarnation, LeaderEpoch, NodeId, ProducerId, ReplicaId,
+    ChannelUuid, Generation, GroupId, Incarnation, LeaderEpoch, LogId, NodeId, ProducerId, ReplicaId,
 };
 
 use super::recent_ends::RecentEnds;
-use crate::entry::{MetaCommand, NodeRecord, Replication, Settings, Want};
+use crate::entry::{Audited, MetaCommand, NodeRecord, Replication, Settings, Want};
 use crate::invariants::{Contradiction, GroupInvariant, at_most, check};
 use crate::outcome::{Outcome, Refusal};
 pub use access::{ACLS_MAX, Acls, USERS_MAX};
@@ -65,9 +72,12 @@ pub use channels::{
 };
 pub use consumers::{CLAIMS_MAX, Claim, CommittedLog};
 pub use defaults::DEFAULTS_MAX;
+pub use drills::FailedDrill;
+pub use events::{EVENT_BYTES_PER_KIND_MAX, EVENTS_PER_KIND_MAX};
 use group_placement::{GENESIS_VERSION, GroupPlacement, Replica, UNBOUND};
 pub use groups::GROUPS_MAX;
 pub(crate) use groups::odd;
+pub use losses::{LOSSES_MAX, Loss};
 use node_state::NodeState;
 pub use nodes::{INCARNATIONS_RETIRED_MAX, NODES_MAX};
 
@@ -110,6 +120,10 @@ pub struct Catalogue {
     pub(super) claims: PersistentMap<String, Claim>,
     /// The number of the newest claim.
     pub(super) last_claim: u64,
+    events: events::Events,
+    losses: losses::Losses,
+    /// The failed restore drills whose records nobody has verified since.
+    failed_drills: PersistentMap<LogId, FailedDrill>,
 }
 
 /// A node in the catalogue.
@@ -174,6 +188,9 @@ impl Catalogue {
             defaults: Arc::default(),
             claims: PersistentMap::default(),
             last_claim: 0,
+            events: events::Events::default(),
+            losses: losses::Losses::default(),
+            failed_drills: PersistentMap::default(),
         }
     }
 
@@ -216,6 +233,14 @@ impl Catalogue {
                 self.claim_consumer_groups(group, above, names)
             }
             MetaCommand::ForgetConsumerGroups { claims } => Ok(self.forget_consumer_groups(claims)),
+            MetaCommand::Record { sender, first, notes } => self.record(sender, first, notes),
+            MetaCommand::AcknowledgeLoss { number } => Ok(self.acknowledge_loss(number)),
+            MetaCommand::Audited(Audited { cause, command }) => {
+                let before = self.clone();
+                let outcome = self.try_apply(MetaCommand::clone(&command))?;
+                self.audit(&before, (&command, &outcome), cause);
+                Ok(outcome)
+            }
         }
     }
 

@@ -11,6 +11,7 @@ use tidelog_wire::ids::{
 };
 use tidelog_wire::{encode_enum, encode_struct};
 
+use super::events::{Cause, NOTES_PER_ENTRY_MAX, Note, Sender};
 use super::{Beginning, ClosedLogs, LOGS_PER_ENTRY_MAX, Setting, Settings};
 use Proposer::{Leader, Member, Subject};
 
@@ -96,6 +97,14 @@ encode_enum! {
         18 = ClaimConsumerGroups { group: GroupId, above: u64, names: Vec<String> } => Member,
         /// Removes the claims that still have these numbers. At most [`LOGS_PER_ENTRY_MAX`].
         19 = ForgetConsumerGroups { claims: Vec<(String, u64)> } => Member,
+        /// Records the notes of one start of a node. `first` is the number of the first one. Skips those that it has
+        /// recorded before, and refuses all unless the catalogue lists this start.
+        20 = Record { sender: Sender, first: u64, notes: Vec<Note> as list NOTES_PER_ENTRY_MAX } => Member,
+        /// Acknowledges the loss with this number. An unknown number changes nothing.
+        21 = AcknowledgeLoss { number: u64 } => Member,
+        /// Applies another command. If that changes something, an event says what, and who asked for it. The
+        /// sender must be allowed to propose the other command.
+        22 = Audited(audited: Audited) => Member,
     }
 }
 
@@ -110,7 +119,49 @@ impl MetaCommand {
     /// deleted the channel since. Changes and deletions name a generation, so they never reach a newer channel.
     #[must_use]
     pub const fn is_repeatable(&self) -> bool {
-        !matches!(self, Self::CreateChannels { .. })
+        !matches!(self.plain(), Self::CreateChannels { .. })
+    }
+
+    /// This command with its cause, if its changes are events. Otherwise this command.
+    #[must_use]
+    pub fn caused_by(self, cause: Cause) -> Self {
+        if AUDITED.contains(&self.number()) {
+            Self::Audited(Audited { cause, command: Box::new(self) })
+        } else {
+            self
+        }
+    }
+
+    /// This command without its cause.
+    #[must_use]
+    pub const fn plain(&self) -> &Self {
+        if let Self::Audited(audited) = self { &audited.command } else { self }
+    }
+}
+
+/// The numbers of the commands that can have a cause.
+const AUDITED: [u8; 9] = [3, 4, 5, 12, 13, 14, 16, 17, 21];
+
+/// A command with its cause. [`MetaCommand::caused_by`] makes it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Audited {
+    pub(crate) cause: Cause,
+    /// Never one with a cause itself.
+    pub(crate) command: Box<MetaCommand>,
+}
+
+impl Field for Audited {
+    fn write(&self, out: &mut FieldWriter) {
+        out.put(&self.cause).put(&*self.command);
+    }
+
+    fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
+        let cause = from.get("cause")?;
+        // Checked first, so that no input can nest commands.
+        if !from.left().first().is_some_and(|number| AUDITED.contains(number)) {
+            return Err(MalformedField { field, problem: "not a command that can have a cause" });
+        }
+        Ok(Self { cause, command: Box::new(from.get("command")?) })
     }
 }
 

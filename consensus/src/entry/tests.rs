@@ -44,16 +44,23 @@ fn other_channel() -> NewChannel {
 
 macro_rules! case {
     ($name:literal, $command:expr) => {
-        ($name, include_bytes!(concat!("../../testdata/format-1/entry/", $name, ".bin")).as_slice(), $command)
+        (
+            $name,
+            include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/format-1/entry/", $name, ".bin"))
+                .as_slice(),
+            $command,
+        )
     };
 }
 
 type Golden = (&'static str, &'static [u8], Command);
 
+mod events;
+
 fn golden() -> Vec<Golden> {
     let logs = [golden_of_logs(), golden_of_copies(), golden_of_consumers()].concat();
     let catalogue = [golden_of_nodes(), golden_of_groups(), golden_of_channels(), golden_of_changes()];
-    [logs, catalogue.concat(), golden_of_access()].concat()
+    [logs, catalogue.concat(), golden_of_access(), events::golden()].concat()
 }
 
 fn golden_of_access() -> Vec<Golden> {

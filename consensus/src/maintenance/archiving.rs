@@ -43,9 +43,11 @@ use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::EntryId;
 use tidelog_engine::storage::Storage;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
+use tidelog_wire::protocol::EVENT_TEXT_BYTES_MAX;
 use tokio::sync::mpsc;
 
 use super::scheduler::{Led, Scheduler};
+use crate::entry::events::one_line;
 use crate::runtime::{ArchiveConfig, BackupRequest, NodeHandle, ReplicaError};
 use archived_logs::{ArchivedLogs, Details};
 use backups::Backups;
@@ -134,6 +136,9 @@ impl Archiving {
             match Box::pin(self.run_pass()).await {
                 Ok(()) => {
                     pause = self.config.pause;
+                    if !self.failures.has_upload() {
+                        self.node.archive_state(|state| state.failing = None);
+                    }
                     tokio::select! {
                         biased;
                         () = self.archived.asked() => {}
@@ -142,6 +147,7 @@ impl Archiving {
                 }
                 Err(error) => {
                     self.is_checked = false;
+                    self.show_failure(&error);
                     self.node.metrics().archive_failures.inc();
                     pause = pause.saturating_mul(2).min(PAUSE_MAX);
                     tracing::warn!(%error, ?pause, "cannot archive now; retrying after a pause");
@@ -178,7 +184,9 @@ impl Archiving {
         for group in groups {
             if self.may_try(Part::Checkpoint(group)) {
                 let copied = self.copy_checkpoint(group).await;
-                self.note(Part::Checkpoint(group), copied).await?;
+                if self.note(Part::Checkpoint(group), copied).await?.is_some() {
+                    self.failures.clear(Part::Checkpoint(group));
+                }
             }
         }
         if self.may_try(Part::Drill) {
@@ -186,6 +194,13 @@ impl Archiving {
             self.note(Part::Drill, drilled).await?;
         }
         Ok(())
+    }
+
+    fn show_failure(&self, error: &ReplicaError) {
+        let (now, error) = (self.node.clock().wall(), one_line(&error.to_string(), EVENT_TEXT_BYTES_MAX));
+        self.node.archive_state(|state| {
+            state.failing = Some((state.failing.as_ref().map_or(now, |(since, _)| *since), error));
+        });
     }
 
     fn may_try(&self, part: Part) -> bool {
@@ -208,6 +223,9 @@ impl Archiving {
         };
         if let ReplicaError::Archive(ArchiveError::Object(_)) = &error {
             self.archive.check().await?;
+        }
+        if matches!(part, Part::Upload(_) | Part::Checkpoint(_)) {
+            self.show_failure(&error);
         }
         let pause = self.failures.rest(part, self.node.clock().now());
         self.node.metrics().archive_failures.inc();

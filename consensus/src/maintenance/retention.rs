@@ -32,7 +32,7 @@
 use std::sync::Arc;
 
 use tidelog_engine::log::{LogReader, OldSegments};
-use tidelog_wire::ids::{GroupId, LogId, TimestampMs};
+use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 
 use super::archiving::archived_logs::ArchivedLogs;
 use super::full_groups::FullGroups;
@@ -153,6 +153,12 @@ impl Retention {
                 "E1254 log {log}: removing the records {from}..{to}, although they may not be archived: the disks \
                  are full, and `archive.when_disk_full` is `remove`; make the archive available or add disk space"
             );
+            let (node, key) = (&self.scheduler.node, format!("archive-gap:{log}:{from}:{to}"));
+            let of = node.describe_log(log);
+            let text = format!(
+                "full disks force the removal of the offsets {from}..{to} in {of}, which may not be archived"
+            );
+            node.note_loss(key, text, vec![log]);
         }
         self.scheduler.propose(limited.group, limited.log, due.command())
     }
@@ -192,10 +198,18 @@ fn scan(
     now: Option<TimestampMs>,
 ) -> Scanned {
     let mut scanned = Scanned::default();
+    let is_failing = scheduler.node.archive_state(|state| state.failing.is_some()).unwrap_or(false);
     for limited in logs {
         let Some(reader) = scheduler.node.reader(limited.log) else { continue };
         let (since, due) = scheduler.with_segments(limited.log, |segments| {
-            let since = archived.and_then(|known| known.waits_since(&reader, segments));
+            // A new leader asks the archive within seconds. Until then, its sealed segments only seem to be missing.
+            let is_new = |known: &&ArchivedLogs| {
+                !is_failing
+                    && !known.has_listed(limited.log)
+                    && !segments.sealed(&reader, Offset::ZERO).is_empty()
+            };
+            let is_new = archived.as_ref().is_some_and(is_new);
+            let since = archived.filter(|_| !is_new).and_then(|known| known.waits_since(&reader, segments));
             (since, limited.due(&scheduler.node, (&reader, segments), archived, now))
         });
         scanned.unarchived_since = scanned.unarchived_since.into_iter().chain(since).min();

@@ -29,6 +29,7 @@ use super::scheduler::{ANSWER_MAX, Task};
 use crate::apply::Catalogue;
 use crate::apply::catalogue::channel::{Channel, ChannelState};
 use crate::core::Role;
+use crate::entry::events::Cause;
 use crate::entry::{ChannelChange, MetaCommand, Setting, Settings};
 use crate::outcome::Outcome;
 use crate::runtime::NodeHandle;
@@ -139,7 +140,11 @@ impl UnusedChannels {
                 let change = ChannelChange::Settings { set, reset: Vec::new() };
                 MetaCommand::ChangeChannel { generation, change }
             }
-            Due::Delete => MetaCommand::DeleteChannels(vec![generation]),
+            Due::Delete => {
+                let reason = Some("nobody has used it for the time in `delete.unused.ms`".to_owned());
+                MetaCommand::DeleteChannels(vec![generation])
+                    .caused_by(Cause { reason, ..self.node.cause(None) })
+            }
         };
         let outcome = self.node.change_catalogue(command, Duration::ZERO).await;
         if let Ok(Outcome::ChannelsDeleted(deleted)) = &outcome

@@ -42,9 +42,10 @@ use super::action::Action;
 use super::evidence::{Condition, Remaining, ReplicaEvidence, has_majority};
 use super::intact::{self, IntactGroup, Reach, unless_damaged};
 use super::state::State;
-use super::{RecoverError, Remains, gather, open_engine, open_raft_log};
+use super::{RecoverError, Remains, gather, open_engine, open_raft_log, unreported};
 use crate::apply::Catalogue;
 use crate::core::members_after;
+use crate::entry::events::listed;
 use crate::raft_log::{EngineLog, GroupWrite, RaftLog, RaftLogError};
 use crate::votes::{Vote, Votes};
 
@@ -155,6 +156,10 @@ pub fn accept(
     let continues = |group: GroupId| named.contains_key(&group);
     let forgotten = opened.forgotten()?;
     let Opened { engine, raft_log, votes, intact, state: examined } = opened;
+    if !named.is_empty() {
+        let groups = named.keys().copied().collect();
+        unreported::add(&engine, now, (&examined.catalogue, &groups), &what_is_lost(&groups, lost))?;
+    }
     if forgotten.is_empty() && raft_log.is_some() && continuing.iter().any(|group| !group.is_whole) {
         // Entries after a damaged one may be the only copy of their records.
         left.old_raft_log = Some(engine.quarantine_copy(&engine.dir().join("raft"), WHY_COPIED)?.piece);
@@ -200,6 +205,20 @@ pub fn accept(
     };
     state.write(&engine, &raft_log, newest)?;
     Ok(left)
+}
+
+/// The text of the loss if `groups` continue without the nodes `lost`.
+fn what_is_lost(groups: &BTreeSet<GroupId>, lost: &BTreeSet<NodeId>) -> String {
+    let nodes = listed(lost.iter().map(|node| format!("node {node}")));
+    let without = if lost.is_empty() { "their other voters" } else { &nodes };
+    let catalogue = if groups.contains(&GroupId::META) {
+        ", and changes of channels, users and permissions,"
+    } else {
+        ""
+    };
+    format!(
+        "raft groups lost their majority and continue without {without}, so the newest records{catalogue} may be lost"
+    )
 }
 
 /// Replaces a raft log that is damaged as a whole, or lacks replicas. The new one names the `forgotten`

@@ -39,6 +39,8 @@ pub(super) struct State {
     pub(super) unusable: Vec<GroupId>,
     /// Groups of `unreadable` whose raft log continues from that entry.
     pub(super) continuing: BTreeSet<GroupId>,
+    /// Groups whose raft log has lost nothing.
+    pub(super) intact: BTreeSet<GroupId>,
     /// Whether all groups with checkpoints are intact.
     pub(super) is_whole: bool,
     /// The recovery action of each group with a checkpoint.
@@ -112,6 +114,7 @@ impl State {
             unreadable,
             unusable,
             continuing: BTreeSet::new(),
+            intact: BTreeSet::new(),
             is_whole: false,
             actions,
             moved,

@@ -2,19 +2,25 @@
 //!
 //! Not here: these tasks (`crate::maintenance`).
 
-use std::sync::OnceLock;
+use std::sync::{Mutex, OnceLock};
+use std::time::Duration;
 
 use tidelog_archive::ArchiveReader;
-use tidelog_wire::protocol::{BackupProgress, BackupStep};
+use tidelog_wire::ids::TimestampMs;
+use tidelog_wire::protocol::{BackupProgress, BackupStep, Drill};
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Requests for backups that wait for their task. Further callers wait.
 const REQUESTS_MAX: usize = 64;
+/// The least time that a segment may take from its end into the archive.
+const UPLOAD_TIME: Duration = Duration::from_secs(120);
 
 /// Begins or continues a step of a backup.
 #[derive(Debug)]
 pub(crate) struct BackupRequest {
     pub(crate) step: BackupStep,
+    /// Who asks for the backup.
+    pub(crate) actor: Option<String>,
     /// Gets the progress of the step. It is dropped if the step cannot begin now.
     pub(crate) reply: oneshot::Sender<watch::Receiver<BackupProgress>>,
 }
@@ -26,12 +32,26 @@ pub(crate) struct ArchiveLink {
     /// Set once the node knows the origin of its cluster.
     pub(super) reader: OnceLock<ArchiveReader>,
     pub(super) backups: mpsc::Sender<BackupRequest>,
+    /// The age that a record may reach before the archive has it.
+    pub(super) lag_max: Duration,
+    pub(super) state: Mutex<ArchiveState>,
+}
+
+/// What the tasks tell the handle.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct ArchiveState {
+    /// Since when archiving fails, and the last error.
+    pub(crate) failing: Option<(TimestampMs, String)>,
+    /// The last drill that succeeded. The catalogue has those that failed.
+    pub(crate) passed: Option<Drill>,
 }
 
 impl ArchiveLink {
-    /// The link to the store at `url`, and the requests for backups that it passes on.
-    pub(crate) fn new(url: String) -> (Self, mpsc::Receiver<BackupRequest>) {
+    /// The link to the store at `url`, and the requests for backups that it passes on. Segments end at
+    /// `segment_age`.
+    pub(crate) fn new(url: String, segment_age: Duration) -> (Self, mpsc::Receiver<BackupRequest>) {
         let (backups, requests) = mpsc::channel(REQUESTS_MAX);
-        (Self { url, reader: OnceLock::new(), backups }, requests)
+        let lag_max = segment_age.saturating_add(UPLOAD_TIME.max(segment_age / 4));
+        (Self { url, reader: OnceLock::new(), backups, lag_max, state: Mutex::default() }, requests)
     }
 }

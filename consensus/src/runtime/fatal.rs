@@ -76,7 +76,7 @@ impl SyncPolicy for TimedSyncs {
         let result = sync();
         match &result {
             Ok(()) => {
-                self.metrics.raft_log_sync_time.observe(self.clock.now().saturating_sub(begun).as_secs_f64());
+                self.metrics.raft_log_sync_time.observe(self.clock.now().saturating_sub(begun));
             }
             Err(error) => self.fatal.end(&sync_failed(path, error)),
         }

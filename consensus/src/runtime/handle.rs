@@ -28,9 +28,10 @@ use tokio::sync::{oneshot, watch};
 
 use super::archive_link::ArchiveLink;
 use super::cluster::cluster_time::ClusterTime;
-use super::cluster::member_state::{Confirmed, LastReadiness, PeerViews};
+use super::cluster::member_state::{BrokerService, Confirmed, LastReadiness, PeerViews};
 use super::cluster::recent_peers::RecentPeers;
 use super::config::Reformat;
+use super::events::outbox::Outbox;
 use super::executor::{Executor, Job};
 use super::full_disks::FullDisks;
 use super::snapshots::SnapshotManager;
@@ -83,6 +84,7 @@ pub(super) struct Shared {
     /// The channels that clients have used since the last [`NodeHandle::take_uses`].
     pub(super) uses: Mutex<BTreeSet<Generation>>,
     pub(super) archive: Option<ArchiveLink>,
+    pub(super) outbox: Outbox,
     pub(super) snapshots: Arc<SnapshotManager>,
     /// See [`NodeHandle::scan_turn`].
     pub(super) scan_turn: Arc<tokio::sync::Mutex<()>>,
@@ -98,6 +100,7 @@ pub(super) struct Shared {
     pub(super) readiness: LastReadiness,
     pub(super) confirmed: Confirmed,
     pub(super) peer_views: PeerViews,
+    pub(super) broker: Mutex<Option<Arc<BrokerService>>>,
     /// Threads and tasks. The call that ends the node takes them.
     pub(super) running: Mutex<Option<Running>>,
 }
@@ -220,7 +223,7 @@ impl NodeHandle {
             match &result {
                 Ok(Outcome::Appended { duplicate: false, .. }) => {
                     let took = shared.clock.now().saturating_sub(begun);
-                    shared.metrics.append_time.observe(took.as_secs_f64());
+                    shared.metrics.append_time.observe(took);
                 }
                 Ok(_) => {}
                 Err(_) => {
@@ -293,7 +296,7 @@ impl NodeHandle {
         Arc::clone(&self.shared.published.catalogue.borrow())
     }
 
-    /// Watches the catalogue.
+    /// Watches the catalogue. New events, losses and failed drills wake nobody: see [`NodeHandle::watch_events`].
     #[must_use]
     pub fn watch_catalogue(&self) -> watch::Receiver<Arc<Catalogue>> {
         self.shared.published.catalogue.subscribe()

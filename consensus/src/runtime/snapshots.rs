@@ -19,6 +19,7 @@
 //! Not here: manifests, staging, and the steps of the installation (`crate::snapshot`).
 
 pub(super) mod repair;
+pub(super) mod transfers;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
@@ -48,6 +49,7 @@ use crate::snapshot::{
     StagedSnapshot, are_in_place, build_manifest, discard_staged, finish_repair, install, staged_groups,
 };
 use crate::transport::{BulkObject, BulkSource, Network, ServeError};
+use transfers::Transfers;
 
 /// How long an export waits for a new checkpoint.
 const EXPORT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -67,6 +69,7 @@ pub(super) struct SnapshotManager {
     pub(super) metrics: Arc<NodeMetrics>,
     pub(super) executor: Arc<dyn Executor>,
     pub(super) clock: Arc<dyn Clock>,
+    pub(super) transfers: Transfers,
     fatal: Fatal,
     /// `None` once the node has ended.
     open: Mutex<Option<Open>>,
@@ -128,6 +131,7 @@ impl SnapshotManager {
             metrics,
             executor,
             clock,
+            transfers: Transfers::default(),
             fatal,
             open: Mutex::new(Some(open)),
             fetches: Mutex::new(fetches),
@@ -214,6 +218,7 @@ impl SnapshotManager {
         switch(&engine, raft_log.as_ref(), install, &before).map_err(|error| self.end_if_fatal(error))?;
         self.release_fetch(group);
         self.metrics.snapshots_installed.inc();
+        self.transfers.finish(group, None);
         tracing::info!(%group, %index, "installed a snapshot");
         Ok(())
     }
@@ -597,10 +602,12 @@ impl SnapshotManager {
         let storage = Arc::clone(engine.storage());
         let mut fetcher = Fetcher::new(storage, engine.dir(), cluster, offer, FetchLimits::default())
             .map_err(|error| self.end_if_fatal(error))?;
+        let _shown = self.transfers.begin(offer.group, damaged.first().map(|(log, _)| *log), offer.from);
         damaged.extend(damage_known(&engine, offer.group));
         fetcher.distrust(damaged);
         drop(engine);
         while self.is_wanted(&offer) {
+            self.transfers.advance(offer.group, fetcher.progress());
             if fetcher.settle_file().map_err(|error| self.end_if_fatal(error))? {
                 continue;
             }
@@ -635,8 +642,11 @@ impl SnapshotManager {
         while self.is_wanted(offer) {
             match transfer.next().await {
                 Ok(Some(bytes)) => {
-                    self.metrics.snapshot_bytes_fetched.inc_by(u64::try_from(bytes.len()).unwrap_or(0));
+                    let count = u64::try_from(bytes.len()).unwrap_or(0);
+                    self.metrics.snapshot_bytes_fetched.inc_by(count);
                     fetcher.arrived(&bytes).map_err(|error| self.end_if_fatal(error))?;
+                    self.transfers.arrived(offer.group, from, count);
+                    self.transfers.advance(offer.group, fetcher.progress());
                 }
                 Ok(None) => return Ok(Ended::Complete),
                 Err(error) => return Ok(Ended::Broken(error.to_string())),

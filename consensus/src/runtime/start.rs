@@ -34,6 +34,8 @@ use super::cluster::peers::{FromPeers, ToPeers};
 use super::cluster::recent_peers::RecentPeers;
 use super::cluster::register::Registration;
 use super::config::{NodeConfig, Start, StartError};
+use super::events::lookout::Lookout;
+use super::events::outbox::Outbox;
 use super::executor::{Ending, Executor, NodeThread};
 use super::full_disks::FullDisks;
 use super::handle::{NodeHandle, Running, Shared, Threads, WeakHandle};
@@ -145,6 +147,7 @@ pub(crate) fn start(config: &NodeConfig, archive: Option<ArchiveLink>) -> Result
         time: ClusterTime::new(Arc::clone(&config.clock)),
         uses: Mutex::default(),
         archive,
+        outbox: Outbox::default(),
         snapshots,
         scan_turn: Arc::clone(&replicas.scan_turn),
         clock: Arc::clone(&config.clock),
@@ -157,9 +160,11 @@ pub(crate) fn start(config: &NodeConfig, archive: Option<ArchiveLink>) -> Result
         readiness: LastReadiness::default(),
         confirmed: Confirmed::default(),
         peer_views: PeerViews::default(),
+        broker: Mutex::default(),
         running: Mutex::new(None),
     };
     let node = NodeHandle { shared: Arc::new(shared) };
+    node.note_start(&config.addresses.version);
     assert!(this.set(node.downgrade()).is_ok(), "the handle is set only once");
     let replicas = Arc::new(tokio::sync::Mutex::new(replicas));
     let registration = Registration { node: node.clone(), replicas: Arc::clone(&replicas), record, loss };
@@ -168,10 +173,18 @@ pub(crate) fn start(config: &NodeConfig, archive: Option<ArchiveLink>) -> Result
     let tasks = vec![config.executor.start(registration.run()), config.executor.start(membership.run())];
     let running = Running { threads, ending: wiring.ending.0, tasks };
     *node.shared.running.lock().unwrap_or_else(PoisonError::into_inner) = Some(running);
+    start_tasks(&node, config);
+    Ok(node)
+}
+
+/// Starts the tasks that need only the handle.
+fn start_tasks(node: &NodeHandle, config: &NodeConfig) {
     node.spawn(node.clone().confirm_regularly());
     node.spawn(node.clone().exchange_views());
     node.spawn(node.clone().sync_time(config.tuning.retention_pause));
-    Ok(node)
+    node.spawn(node.clone().report_recoveries());
+    node.spawn(node.clone().send_notes());
+    node.spawn(Lookout::new(node.clone()).run());
 }
 
 impl Wiring {

@@ -1,7 +1,7 @@
 //! Leadership transfers, and the end of a node.
 //!
 //! [`NodeHandle::stop`] has these steps:
-//! 1. Transfer leadership. The node still takes proposals meanwhile. When it refuses them, its
+//! 1. Send the last events, and transfer leadership. The node still takes proposals meanwhile. When it refuses them, its
 //!    clients can already learn the new leader.
 //! 2. Take the last checkpoints, so that the next start is fast.
 //! 3. Join the threads, in the order in which work passes through them.
@@ -25,7 +25,7 @@ use crate::core::{GroupStatus, Input, ProposeError, Role};
 
 /// How long a stop waits for other nodes to take over leadership.
 const HAND_OVER: Duration = Duration::from_secs(2);
-/// How long a stop waits for the leaders to report whether their groups need this node.
+/// How long a stop waits for the leaders to report whether their groups need this node, and for its last events.
 const ASK_FIRST: Duration = Duration::from_millis(300);
 /// Time between two requests for the same transfer. The leader gives up if the transfer target
 /// lags.
@@ -78,7 +78,9 @@ impl NodeHandle {
     /// Logs which groups refuse writes until the node is back.
     pub async fn stop(&self) {
         let executor = &self.shared.executor;
-        if let Ok(groups) = executor.timeout(ASK_FIRST, self.groups_that_need_it()).await
+        let needed = executor.timeout(ASK_FIRST, self.groups_that_need_it());
+        let (needed, _) = tokio::join!(biased; needed, executor.timeout(ASK_FIRST, self.note_stop()));
+        if let Ok(groups) = needed
             && !groups.is_empty()
         {
             tracing::warn!(

@@ -113,6 +113,9 @@ enum State {
 #[derive(Debug)]
 struct Files {
     wanted: Vec<(LogId, SegmentFile)>,
+    /// The length of all files, and of those before the current one.
+    bytes: u64,
+    done_bytes: u64,
     /// Index of the current file.
     at: usize,
     current: Option<Part>,
@@ -264,14 +267,13 @@ impl Fetcher {
         Ok(())
     }
 
-    /// Bytes received so far, and the total length of all files if the manifest is known.
+    /// The bytes of files that have arrived or were on the disk already, and the length of all files if the
+    /// manifest is known.
     #[must_use]
     pub fn progress(&self) -> (u64, Option<u64>) {
-        let total = match &self.state {
-            State::Manifest(_) => None,
-            State::Files(files) => Some(files.bytes()),
-        };
-        (self.fetched_bytes, total)
+        let State::Files(files) = &self.state else { return (0, None) };
+        let current = files.current.as_ref().map_or(0, |part| part.length);
+        (files.done_bytes.saturating_add(current).min(files.bytes), Some(files.bytes))
     }
 
     fn begin_files(&mut self, manifest: &Manifest) -> Result<(), SnapshotError> {
@@ -288,9 +290,16 @@ impl Fetcher {
         if needed > free {
             return Err(SnapshotError::DiskFull { group: self.metadata.group, needed, free });
         }
-        let reused = Vec::new();
-        self.state =
-            State::Files(Files { wanted, at: 0, current: None, reused, valid_bytes: 0, distrusted: false });
+        self.state = State::Files(Files {
+            bytes: wanted.iter().map(|(_, file)| file.length).fold(0, u64::saturating_add),
+            done_bytes: 0,
+            wanted,
+            at: 0,
+            current: None,
+            reused: Vec::new(),
+            valid_bytes: 0,
+            distrusted: false,
+        });
         Ok(())
     }
 
@@ -390,7 +399,7 @@ impl Fetcher {
     fn staged(&self) -> StagedSnapshot {
         let (reused, file_bytes) = match &self.state {
             State::Manifest(_) => (Vec::new(), 0),
-            State::Files(files) => (files.reused.clone(), files.bytes()),
+            State::Files(files) => (files.reused.clone(), files.bytes),
         };
         StagedSnapshot { offer: self.metadata, reused, fetched_bytes: self.fetched_bytes, file_bytes }
     }
@@ -404,14 +413,12 @@ impl Fetcher {
 
 impl Files {
     fn next_file(&mut self) {
+        let length = self.wanted.get(self.at).map_or(0, |(_, file)| file.length);
+        self.done_bytes = self.done_bytes.saturating_add(length);
         self.at += 1;
         self.current = None;
         self.valid_bytes = 0;
         self.distrusted = false;
-    }
-
-    fn bytes(&self) -> u64 {
-        self.wanted.iter().map(|(_, file)| file.length).fold(0, u64::saturating_add)
     }
 }
 

@@ -145,8 +145,8 @@ pub enum Dropped {
     TooLarge,
 }
 
-/// Largest response in bytes.
-pub const ANSWER_BYTES_MAX: usize = 64 * KIB;
+/// Largest response in bytes. The largest ones answer forwarded requests of clients.
+pub const ANSWER_BYTES_MAX: usize = 4096 * KIB;
 
 /// The future response, or the reason for a refusal.
 pub type LaterAnswer = Pin<Box<dyn Future<Output = Result<Bytes, ServeError>> + Send>>;

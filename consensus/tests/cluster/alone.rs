@@ -103,6 +103,7 @@ async fn recovery_of_one_node_keeps_the_only_copies_on_another() {
     assert_eq!(cluster.records(there, &[1]).await.len(), 21);
     cluster.append(here, "after").await;
     assert_eq!(cluster.records(here, &[0]).await.len(), 21);
+    assert_eq!(cluster.reported_loss(0).await.affected.to_string(), format!("flights ({})", here.partition));
 }
 
 /// The same with groups that were created after the catalogue's last checkpoint. The catalogue no

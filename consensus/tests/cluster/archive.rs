@@ -13,7 +13,7 @@ use tidelog_consensus::entry::{ChannelChange, Command, MetaCommand, NewChannel, 
 use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::runtime::{ArchiveConfig, Clock as _, WhenDiskFull};
 use tidelog_wire::ids::{ChannelUuid, GroupId, LogId, Offset, Partition};
-use tidelog_wire::protocol::{BackupProgress, BackupStep};
+use tidelog_wire::protocol::{ArchiveReport, BackupProgress, BackupStep};
 use tokio::time::timeout;
 
 use super::disks::FaultyDisk;
@@ -156,7 +156,7 @@ impl Archived {
         let step = BackupStep { name, token, channels, reads_back: true, group, saved };
         let ended = async {
             loop {
-                match node.back_up(step.clone()).await.unwrap() {
+                match node.back_up(step.clone(), None).await.unwrap() {
                     BackupProgress::Working { .. } => {}
                     BackupProgress::Failed { reason } => return Err(reason),
                     BackupProgress::Saved { .. } | BackupProgress::Complete { .. } => return Ok(()),
@@ -182,6 +182,10 @@ impl Archived {
     fn start_and_end(&self, log: LogId) -> (Offset, Offset) {
         let node = self.cluster.node(0);
         (node.log_start(log).unwrap(), node.reader(log).unwrap().end())
+    }
+
+    fn report(&self) -> ArchiveReport {
+        self.cluster.node(0).archive_report().unwrap()
     }
 
     fn skipped(&self) -> u64 {
@@ -289,7 +293,7 @@ async fn a_backup_ends_after_its_tool_although_the_store_hangs() {
     let (name, group) = ("gone".to_owned(), cluster.group_of(archived.log));
     let step =
         BackupStep { name, token: 1, channels: Vec::new(), reads_back: true, group, saved: Vec::new() };
-    cluster.node(0).back_up(step).await.unwrap();
+    cluster.node(0).back_up(step, None).await.unwrap();
     cluster.until("the backup waits for the store", || store.is_awaited("/backups/gone/")).await;
     cluster.clock.jump(Duration::from_secs(60));
     cluster.until("the backup ends", || !store.is_awaited("/backups/gone/")).await;
@@ -370,6 +374,52 @@ async fn drills_succeed_until_an_object_is_modified() {
     archived.damage(&format!("/pieces/{log}/{:020}-", 0)).await;
     archived.cluster.start(0).await;
     archived.cluster.until("a drill fails", || archived.metrics().drills_failed.get() > 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_drill_stays_over_a_restart_until_a_backup_or_a_drill_has_read_its_records() {
+    for drills_again in [false, true] {
+        let mut archived =
+            Archived::start(|archive| archive.drill_every = Some(Duration::from_millis(10))).await;
+        let log = archived.log;
+        archived.append(log).await;
+        archived.back_up().await;
+        let has_moved = || archived.cluster.node(0).reader(log).unwrap().start() > Offset(0);
+        archived.cluster.until("only the archive has some", has_moved).await;
+        let (objects, part) = (Arc::clone(&archived.store), format!("/pieces/{log}/{:020}-", 0));
+        let all = objects.list("").await.unwrap();
+        let piece = all.iter().find(|object| object.name.contains(&part)).unwrap();
+        let intact = objects.get(&piece.name, piece.len).await.unwrap();
+        archived.damage(&part).await;
+        archived.cluster.has_event("a drill could not restore the offsets 0..").await;
+
+        archived.cluster.stop(0).await;
+        if !drills_again {
+            archived.cluster.config_mut(0).archive.as_mut().unwrap().drill_every = None;
+        }
+        archived.cluster.start(0).await;
+        let has_failed = || archived.report().drill.is_some_and(|drill| drill.error.is_some());
+        archived.cluster.until("the failure is known again", has_failed).await;
+        assert!(archived.try_backup().await.is_err() && has_failed());
+        archived.cluster.has_event("failed: E1256").await;
+
+        objects.put(&piece.name, intact).await.unwrap();
+        if !drills_again {
+            archived.back_up().await;
+        }
+        archived.cluster.until("the failure is gone", || !has_failed()).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_report_names_the_error_of_the_store_until_it_works_again() {
+    let archived = Archived::start(|_| {}).await;
+    archived.store.refuses.store(true, Ordering::Relaxed);
+    archived.append(archived.log).await;
+    let fails = || archived.report().failing.is_some_and(|(_, error)| error.contains("a test"));
+    archived.cluster.until("archiving fails", fails).await;
+    archived.store.refuses.store(false, Ordering::Relaxed);
+    archived.cluster.until("archiving works", || archived.report().failing.is_none()).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

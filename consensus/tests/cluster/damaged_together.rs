@@ -197,6 +197,7 @@ async fn a_group_continues_on_the_halted_replica_whose_segments_have_most() {
     }
     commits(&cluster, log, &ALL).await;
     cluster.voters_are(&ALL).await;
+    assert!(cluster.reported_loss(1).await.text.starts_with("unsafe recovery on node 1"));
 }
 
 /// The recovery cleared the readable entries after a damaged one, and kept no copy. And a producer whose batches

@@ -1,11 +1,32 @@
 //! Simulated data loss while a node is stopped.
 
+use tidelog_consensus::apply::catalogue::Loss;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{OpenMode, Position, Storage as _};
 
 use super::nodes::Cluster;
 
 impl Cluster {
+    /// Waits until a node has reported its unsafe recovery and removed the file. That must be the only loss.
+    pub(crate) async fn reported_loss(&self, number: usize) -> Loss {
+        let has_file =
+            || OsStorage.list(self.data_dir(number)).unwrap().iter().any(|found| found.name == "losses");
+        let losses = || self.node(number).catalogue().losses().cloned().collect::<Vec<_>>();
+        self.until("the loss is reported", || !has_file() && !losses().is_empty()).await;
+        let [loss] = losses().try_into().unwrap();
+        loss
+    }
+
+    /// Waits for an event whose text has this part, and returns the text.
+    pub(crate) async fn has_event(&self, part: &str) -> String {
+        let find = || {
+            let events = self.handles().into_iter().flat_map(|node| node.catalogue().events(None, 1000).0);
+            events.map(|event| event.text).find(|text| text.contains(part))
+        };
+        self.until(part, || find().is_some()).await;
+        find().unwrap()
+    }
+
     /// Removes all data of a node, like a lost disk.
     pub(crate) fn lose_disk(&self, number: usize) {
         let data = self.data_dir(number);

@@ -129,6 +129,7 @@ async fn a_single_node_that_lost_one_group_continues_and_keeps_all_others() {
     let outcome = cluster.append(lost, "after").await;
     assert!(matches!(outcome, Outcome::Appended { base_offset: Offset(20), .. }), "{outcome:?}");
     assert_eq!(cluster.records(lost, &[0]).await.len(), 21);
+    assert_eq!(cluster.reported_loss(0).await.affected.to_string(), "flights (0)");
 }
 
 /// Regression: a file system check had removed a group's checkpoints. No checkpoint named its logs
@@ -209,6 +210,7 @@ async fn a_single_node_keeps_the_records_of_a_group_whose_checkpoints_are_lost()
             .await;
         assert_eq!(cluster.node(0).catalogue().group(group).unwrap().replicas.len(), 1);
         cluster.append(log, "and later").await;
+        assert!(cluster.reported_loss(0).await.text.contains("checkpoints were rebuilt"));
     }
 }
 

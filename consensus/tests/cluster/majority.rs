@@ -40,7 +40,15 @@ async fn the_last_of_three_continues_with_its_data_and_a_returning_lost_disk_get
     assert!(left.groups.len() >= 4 && left.elsewhere.is_empty(), "{left:?}");
     assert!(left.groups.iter().all(|group| !group.judge(&[]).is_complete), "nothing shows what the two had");
 
+    // A crash right after the first start must not lose the evidence.
     cluster.start(0).await;
+    cluster.kill(0).await;
+    cluster.start(0).await;
+    let loss = cluster.reported_loss(0).await;
+    assert!(
+        loss.text.contains("without node 1, node 2") && loss.affected.to_string() == "flights (0)",
+        "{loss:?}"
+    );
     let outcome = cluster.append(log, "after").await;
     assert!(matches!(outcome, Outcome::Appended { base_offset: Offset(20), .. }), "{outcome:?}");
 
@@ -64,4 +72,6 @@ async fn the_last_of_three_continues_with_its_data_and_a_returning_lost_disk_get
     let voters = cluster.voters_are(&[0, 1, 2]).await;
     assert!(voters.contains_key(&GroupId::META));
     assert_eq!(cluster.records(log, &[0, 1, 2]).await.len(), 21);
+    cluster.has_event("node 2 joined with a new data directory").await;
+    cluster.has_event("node 2 copied").await;
 }

@@ -89,6 +89,11 @@ impl Cluster {
         cluster
     }
 
+    /// The configuration for the next start of a node.
+    pub(crate) fn config_mut(&mut self, number: usize) -> &mut NodeConfig {
+        &mut self.configs[number]
+    }
+
     /// Starts a stopped node.
     pub(crate) async fn start(&mut self, number: usize) {
         let start = self.configs[number].start.clone();

@@ -77,6 +77,9 @@ async fn damage_in_an_old_segment_that_nobody_reads_is_repaired() {
     let scrubbed = || cluster.node(DAMAGED).metrics().scrubbed_bytes.get();
     cluster.until("all segments are verified", || scrubbed() > 3_000_000).await;
     cluster.records(log, &[0, DAMAGED]).await;
+    let event = cluster.has_event(&format!("node {DAMAGED} repaired the offsets")).await;
+    assert!(event.contains("in partition 0 of channel `flights` from node"), "{event}");
+    assert_eq!(cluster.node(DAMAGED).transfers(), []);
 }
 
 /// Nobody found or repaired damage before the log start. But the segment still had later records, and a damaged

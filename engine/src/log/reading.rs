@@ -1,5 +1,6 @@
 //! Reading a log: by offset, by time, and to verify it.
 
+mod append_time;
 pub(crate) mod hints;
 pub(crate) mod locate;
 pub(crate) mod reader;

@@ -390,3 +390,23 @@ fn a_fault_at_any_call_leaves_whole_segments() {
     }
     assert!(failures > 100, "{failures} calls failed");
 }
+
+#[test]
+fn the_append_time_of_a_removed_record_is_that_of_the_next_one_that_is_left() {
+    let (disk, state) = written_with(false);
+    let replica = Replica::on(disk, &state);
+    let (reader, end) = (replica.reader(), state.end);
+    // A value begins with the number of its batch, and the append time is 10 times that number.
+    let before = records(&reader, 0);
+    let time_of = |offset: u64| reader.append_time_from(Offset(offset)).unwrap();
+    let times: Vec<_> = (0..end.get()).map(time_of).collect();
+    for (offset, _, value) in &before {
+        let number = value.as_ref().map(|value| str::from_utf8(value).unwrap().split('.').next().unwrap());
+        let expected = number.map(|number| TimestampMs(10 * number.parse::<i64>().unwrap()));
+        assert!(expected.is_none() || time_of(*offset) == expected, "{offset}");
+    }
+    replica.compact(CompactionGoal { keys: state.active_base, tombstones: Offset::ZERO }, KEYS_MAX, u64::MAX);
+    let first_left = usize::try_from(records(&reader, 0)[0].0).unwrap();
+    assert!(times[first_left] > times[0]);
+    assert_eq!((time_of(0), time_of(end.get())), (times[first_left], None));
+}

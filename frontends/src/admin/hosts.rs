@@ -1,6 +1,6 @@
 //! Protects the admin API against DNS rebinding: refuses requests for unknown host names.
 //!
-//! The admin API trusts every client on a loopback address. A web page in a local browser can reach
+//! On a loopback address, admin HTTP answers without a login. A web page in a local browser can reach
 //! that address too, if its owner lets the page's own name resolve to 127.0.0.1. The browser then
 //! treats the answers as the page's. Such a request still has the page's name in `Host`, so the node
 //! answers only these:
@@ -10,6 +10,7 @@
 //! | an IP address | no name was resolved: scrapes, probes, and scripts that use addresses |
 //! | `localhost` | the browser resolves it itself: people, and `kubectl port-forward` |
 //! | a name in `admin.hosts` | an operator allows it, for example a proxy that authenticates |
+//! | a name in the certificate | browsers accept TLS for no other name |
 //! | none | every browser sends one; some HTTP/1.0 health checks do not |
 //!
 //! The port is ignored, because a forwarded one differs.
@@ -17,35 +18,30 @@
 use std::collections::BTreeSet;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-use axum::extract::{Request, State};
-use axum::http::{HeaderMap, StatusCode, Uri, header};
-use axum::middleware::Next;
-use axum::response::Response;
+use axum::http::{HeaderMap, Uri, header};
 
 use super::AdminState;
-use super::routes::problem;
+use super::problem::Refusal;
 
-/// Counts every request. Passes those for this node on, and answers others with 421.
-pub(super) async fn guard(State(state): State<AdminState>, request: Request, next: Next) -> Response {
-    state.broker.counts().admin_requests.inc();
-    match unknown_host(request.uri(), request.headers(), &state.hosts) {
-        None => next.run(request).await,
-        Some(host) => {
-            let why = format!(
-                "E2243 the request is for `{host}`, which is not a name of this node; use an IP address or localhost, or \
-                 add the name to `admin.hosts`"
-            );
-            problem(StatusCode::MISDIRECTED_REQUEST, &why)
-        }
-    }
-}
-
-/// The first host that the request names and that is not this node.
-fn unknown_host(uri: &Uri, headers: &HeaderMap, names: &BTreeSet<String>) -> Option<String> {
+/// Fails if the request names a host that is not this node.
+pub(super) fn check(state: &AdminState, uri: &Uri, headers: &HeaderMap) -> Result<(), Refusal> {
+    let Some(names) = &state.hosts else { return Ok(()) };
+    let is_certified = |host: &str| {
+        let name = without_port(host).parse().ok();
+        state.tls.as_ref().zip(name).is_some_and(|(tls, name)| tls.is_valid_for(&name))
+    };
     let in_headers = headers.get_all(header::HOST).iter();
     let in_headers = in_headers.map(|host| String::from_utf8_lossy(host.as_bytes()).into_owned());
     let mut named = uri.authority().map(ToString::to_string).into_iter().chain(in_headers);
-    named.find(|host| !is_known(host, names))
+    let unknown = named.find(|host| !is_known(host, names) && !is_certified(host));
+    unknown.map_or(Ok(()), |host| Err(Refusal::UnknownHost { host }))
+}
+
+fn without_port(host: &str) -> &str {
+    match host.rsplit_once(':') {
+        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
+        Some(_) | None => host,
+    }
 }
 
 fn is_known(host: &str, names: &BTreeSet<String>) -> bool {
@@ -53,11 +49,7 @@ fn is_known(host: &str, names: &BTreeSet<String>) -> bool {
     if let Some((address, port)) = host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         return address.parse::<Ipv6Addr>().is_ok() && (port.is_empty() || is_port(port));
     }
-    let name = match host.rsplit_once(':') {
-        Some((name, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => name,
-        Some(_) | None => host,
-    };
-    let name = name.to_ascii_lowercase();
+    let name = without_port(host).to_ascii_lowercase();
     name == "localhost" || name.parse::<Ipv4Addr>().is_ok() || names.contains(&name)
 }
 

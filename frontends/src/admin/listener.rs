@@ -1,39 +1,70 @@
 //! Accepts HTTP connections. Slow or idle connections never block a health check.
 //!
-//! 1. All headers of a request must arrive within [`HEADERS_MAX`]. Otherwise the connection is
-//!    closed, even if it sends a byte now and then.
-//! 2. At most [`CONNECTIONS_MAX`] connections are open. For a new connection the oldest one is
-//!    closed.
+//! 1. The TLS handshake, and then all headers of a request, must each arrive within [`HEADERS_MAX`]. Otherwise the
+//!    connection is closed, even if it sends a byte now and then.
+//! 2. At most [`CONNECTIONS_MAX`] connections are open. For a new connection, the oldest one of the address with
+//!    most connections is closed, unless it carries an event stream. Those are old by nature, and have the smaller limit [`STREAMS_MAX`].
+//! 3. A stop completes the requests under way, and closes event streams at once.
 //!
 //! So a client may find its idle connection closed. HTTP clients then connect again.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
+use std::net::IpAddr;
 use std::pin::pin;
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use axum::Router;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
+use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use tidelog_tls::{ClientCertificate, HostCredentials};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::watch;
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::{AbortHandle, JoinSet};
 
+use super::stall::{Impatient, Socket};
+
 /// Limit of open connections.
-pub(super) const CONNECTIONS_MAX: usize = 128;
+pub(super) const CONNECTIONS_MAX: usize = 192;
+/// So many of them may carry event streams.
+pub(super) const STREAMS_MAX: usize = 64;
 /// Time limit for all headers of a request. Also limits the idle time between two requests.
 pub(super) const HEADERS_MAX: Duration = Duration::from_secs(5);
+/// Most bytes of the address and the headers of a request.
+const HEADER_BYTES_MAX: usize = 64 << 10;
 /// Pause after an error of `accept`, for example when the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+/// The first byte of a TLS handshake.
+const TLS_HANDSHAKE: u8 = 22;
+
+/// A connection. Each of its requests has it as an extension.
+#[derive(Debug)]
+pub(super) struct Connection {
+    pub(super) from: IpAddr,
+    /// Its place among the event streams. It keeps it until it is closed.
+    pub(super) stream: OnceLock<OwnedSemaphorePermit>,
+}
+
+/// An extension of requests that are not encrypted, although the listener has a certificate.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LacksTls;
 
 /// Serves `router` until `stopped` completes, and then completes the requests that it has read.
 ///
 /// Dropping the future closes all connections.
-pub(super) async fn serve(listener: TcpListener, router: Router, stopped: impl Future<Output = ()>) {
+pub(super) async fn serve(
+    listener: TcpListener,
+    tls: Option<HostCredentials>,
+    router: Router,
+    stopped: impl Future<Output = ()>,
+) {
     let mut stopped = pin!(stopped);
     let (stopping, _) = watch::channel(());
     let mut connections = JoinSet::new();
-    let mut oldest_first: VecDeque<AbortHandle> = VecDeque::new();
+    let mut oldest_first: VecDeque<(AbortHandle, Weak<Connection>)> = VecDeque::new();
     loop {
         let accepted = tokio::select! {
             () = stopped.as_mut() => break,
@@ -41,15 +72,21 @@ pub(super) async fn serve(listener: TcpListener, router: Router, stopped: impl F
             accepted = listener.accept() => accepted,
         };
         match accepted {
-            Ok((stream, _)) => {
-                oldest_first.retain(|connection| !connection.is_finished());
+            Ok((stream, from)) => {
+                oldest_first.retain(|(task, _)| !task.is_finished());
                 if oldest_first.len() >= CONNECTIONS_MAX
-                    && let Some(oldest) = oldest_first.pop_front()
+                    && let Some(oldest) = first_to_close(&oldest_first)
+                    && let Some((task, _)) = oldest_first.remove(oldest)
                 {
-                    oldest.abort();
+                    task.abort();
                 }
-                let answered = answer(stream, router.clone(), stopping.subscribe());
-                oldest_first.push_back(connections.spawn(answered));
+                let connection =
+                    Arc::new(Connection { from: from.ip().to_canonical(), stream: OnceLock::new() });
+                let known = Arc::downgrade(&connection);
+                let answered = answer(stream, connection, tls.clone(), router.clone(), stopping.subscribe());
+                oldest_first.push_back((connections.spawn(answered), known));
+                // In a flood, a connection must get its turn before newer ones push it out.
+                tokio::task::yield_now().await;
             }
             Err(error) => {
                 tracing::warn!(%error, "admin HTTP cannot accept a connection; retrying");
@@ -61,19 +98,73 @@ pub(super) async fn serve(listener: TcpListener, router: Router, stopped: impl F
     while connections.join_next().await.is_some() {}
 }
 
+/// The place of the oldest connection without an event stream, of the address that has most of them. So a flood closes
+/// its own connections.
+fn first_to_close(oldest_first: &VecDeque<(AbortHandle, Weak<Connection>)>) -> Option<usize> {
+    let mut by_address: BTreeMap<Option<IpAddr>, (usize, usize)> = BTreeMap::new();
+    for (place, (_, connection)) in oldest_first.iter().enumerate() {
+        let open = connection.upgrade();
+        if open.as_ref().is_none_or(|open| open.stream.get().is_none()) {
+            by_address.entry(open.map(|open| open.from)).or_insert((0, place)).0 += 1;
+        }
+    }
+    by_address.into_values().max_by_key(|(count, _)| *count).map(|(_, oldest)| oldest)
+}
+
+/// Completes the TLS handshake, if there is one. A client without TLS is served, so that it learns the reason.
+async fn open(
+    stream: TcpStream,
+    tls: Option<HostCredentials>,
+) -> Option<(Box<dyn Socket>, Option<LacksTls>)> {
+    stream.set_nodelay(true).ok()?;
+    let Some(tls) = tls else { return Some((Box::new(stream), None)) };
+    let mut first = [0];
+    stream.peek(&mut first).await.ok()?;
+    if first != [TLS_HANDSHAKE] {
+        return Some((Box::new(stream), Some(LacksTls)));
+    }
+    let accepted = Box::pin(tls.accept(stream, ClientCertificate::Ignored)).await;
+    let (stream, _) =
+        accepted.inspect_err(|error| tracing::debug!(%error, "TLS of admin HTTP failed")).ok()?;
+    Some((Box::new(stream), None))
+}
+
 /// Answers the requests of one connection until it ends, or until the sender of `stopping` is
 /// dropped.
-async fn answer(stream: TcpStream, router: Router, mut stopping: watch::Receiver<()>) {
-    let connection = http1::Builder::new()
+async fn answer(
+    stream: TcpStream,
+    connection: Arc<Connection>,
+    tls: Option<HostCredentials>,
+    router: Router,
+    mut stopping: watch::Receiver<()>,
+) {
+    let opened = tokio::select! {
+        opened = tokio::time::timeout(HEADERS_MAX, open(stream, tls)) => opened,
+        _no_sender = stopping.changed() => return,
+    };
+    let Ok(Some((socket, lacks_tls))) = opened else { return };
+    let (router, own) = (TowerToHyperService::new(router), Arc::clone(&connection));
+    let service = service_fn(move |mut request: hyper::Request<Incoming>| {
+        request.extensions_mut().insert(Arc::clone(&own));
+        if let Some(lacks_tls) = lacks_tls {
+            request.extensions_mut().insert(lacks_tls);
+        }
+        router.call(request)
+    });
+    let serving = http1::Builder::new()
         .timer(TokioTimer::new())
         .header_read_timeout(HEADERS_MAX)
-        .serve_connection(TokioIo::new(stream), TowerToHyperService::new(router));
-    let mut connection = pin!(connection);
+        .max_buf_size(HEADER_BYTES_MAX)
+        .serve_connection(TokioIo::new(Impatient::new(socket)), service);
+    let mut serving = pin!(serving);
     let ended = tokio::select! {
-        ended = connection.as_mut() => ended,
+        ended = serving.as_mut() => ended,
         _no_sender = stopping.changed() => {
-            connection.as_mut().graceful_shutdown();
-            connection.await
+            if connection.stream.get().is_some() {
+                return;
+            }
+            serving.as_mut().graceful_shutdown();
+            serving.await
         }
     };
     if let Err(error) = ended {

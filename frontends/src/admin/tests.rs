@@ -1,65 +1,25 @@
+//! Admin HTTP over real connections. Each answer of the API is checked against the schema of its route.
+
+mod bad_input;
+mod client;
+mod console;
+mod logins;
+mod operations;
+
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidelog_tls::{Authority, Credentials, HostAuthority, HostCredentials, PemFile};
-use tidelog_wire::ids::{ClusterId, NodeId, TimestampMs};
+use tidelog_broker::test_node::TestNode;
+use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::NewChannel;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
+use super::api::routes::{PROMETHEUS, ROUTES};
 use super::listener::{CONNECTIONS_MAX, HEADERS_MAX};
-use super::routes::{PROMETHEUS, ROUTES};
 use super::*;
-use tidelog_broker::test_node::{LIMITS, TestNode};
-
-struct Served {
-    front_end: AdminFrontEnd,
-    address: SocketAddr,
-    broker: Arc<Broker>,
-}
-
-fn serve() -> Served {
-    let broker = Arc::new(Broker::new(
-        NodeId(0),
-        LIMITS,
-        BTreeSet::new(),
-        Arc::default(),
-        tidelog_broker::Effects::system(),
-    ));
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let hosts = BTreeSet::from(["tidelog.example.com".to_owned()]);
-    let address = listener.local_addr().unwrap();
-    let front_end = AdminFrontEnd::start(Arc::clone(&broker), listener, hosts).unwrap();
-    Served { front_end, address, broker }
-}
-
-struct Answer {
-    status: u16,
-    head: String,
-    body: String,
-}
-
-async fn ask(address: SocketAddr, method: &str, path: &str) -> Answer {
-    ask_as(&format!("Host: {address}\r\n"), address, method, path).await
-}
-
-async fn ask_as(host: &str, address: SocketAddr, method: &str, path: &str) -> Answer {
-    let mut stream = TcpStream::connect(address).await.unwrap();
-    let request = format!("{method} {path} HTTP/1.1\r\n{host}Connection: close\r\n\r\n");
-    stream.write_all(request.as_bytes()).await.unwrap();
-    let mut text = String::new();
-    stream.read_to_string(&mut text).await.unwrap();
-    let (head, body) = text.split_once("\r\n\r\n").unwrap();
-    let status = head.split(' ').nth(1).unwrap().parse().unwrap();
-    Answer { status, head: head.to_ascii_lowercase(), body: body.to_owned() }
-}
-
-fn parsed(answer: &Answer) -> Value {
-    serde_json::from_str(&answer.body).unwrap()
-}
+use client::{Answer, Client, Served, ask, ask_as, parsed, serve};
 
 #[tokio::test]
 async fn a_node_is_alive_before_it_is_ready_and_ready_once_every_group_has_a_leader() {
@@ -138,29 +98,49 @@ async fn the_metrics_page_keeps_the_text_format() {
 }
 
 #[tokio::test]
-async fn the_openapi_document_describes_exactly_the_paths_that_are_served() {
+async fn the_openapi_document_has_each_route_with_its_parameters_and_all_schemas() {
     let served = serve();
-    let document = parsed(&ask(served.address, "GET", "/openapi.json").await);
-    let described: BTreeSet<&str> =
-        document["paths"].as_object().unwrap().keys().map(String::as_str).collect();
-    let declared: BTreeSet<&str> = ROUTES.iter().map(|route| route.path).collect();
-    assert_eq!(described, declared);
+    let answer = ask(served.address, "GET", "/openapi.json").await;
+    let document = parsed(&answer);
+    let described =
+        document["paths"].as_object().unwrap().values().map(|path| path.as_object().unwrap().len());
+    assert_eq!(described.sum::<usize>(), ROUTES.len());
     for route in ROUTES {
-        let answer = ask(served.address, "GET", route.path).await;
-        let described = &document["paths"][route.path]["get"]["responses"][answer.status.to_string()];
-        assert!(described.is_object(), "{} answered {}, which is not described", route.path, answer.status);
-        let content = described["content"].as_object().unwrap().keys().next().unwrap();
-        assert!(answer.head.contains(&content.to_ascii_lowercase()), "{}: {}", route.path, answer.head);
+        let parameters =
+            document["paths"][route.path][route.method.to_lowercase()]["parameters"].as_array().unwrap();
+        let in_path = parameters.iter().filter(|parameter| parameter["in"] == "path").count();
+        assert_eq!(in_path, route.path.matches('{').count(), "{}", route.path);
+    }
+    for rest in answer.body.split(r##""$ref":"#"##).skip(1) {
+        let pointer = rest.split('"').next().unwrap();
+        assert!(document.pointer(pointer).is_some(), "{pointer} does not exist");
     }
 }
 
 #[tokio::test]
-async fn an_unknown_path_returns_json_with_the_known_paths() {
+async fn an_unknown_path_or_method_names_the_known_ones() {
     let served = serve();
     let answer = ask(served.address, "GET", "/v2/cluster").await;
     assert_eq!(answer.status, 404);
-    assert!(parsed(&answer)["error"].as_str().unwrap().contains("/v1/cluster"));
-    assert_eq!(ask(served.address, "POST", "/readyz").await.status, 405);
+    assert!(parsed(&answer)["error"].as_str().unwrap().contains("/openapi.json"));
+    let answer = ask(served.address, "POST", "/readyz").await;
+    assert_eq!((answer.status, answer.header("allow")), (405, Some("get,head")));
+}
+
+#[tokio::test]
+async fn the_listener_for_probes_has_nothing_else_and_needs_no_login() {
+    let node = TestNode::start().await;
+    let (listener, address) = client::bound("0.0.0.0");
+    let (broker, routes) = (node.broker(tidelog_broker::test_node::LIMITS), api::router(Purpose::Probes));
+    let _front_end =
+        AdminFrontEnd::serve(broker, listener, AdminSettings::default(), Purpose::Probes, routes).unwrap();
+    let headers = "Host: any.example\r\nAuthorization: Bearer of-a-scraper\r\n";
+    for path in ["/healthz", "/readyz", "/metrics"] {
+        assert_eq!(ask_as(headers, address, "GET", path).await.status, 200, "{path}");
+    }
+    for path in ["/", "/v1/cluster", "/v1/health", "/v1/channels", "/openapi.json"] {
+        assert_eq!(ask_as(headers, address, "GET", path).await.status, 404, "{path}");
+    }
 }
 
 #[tokio::test]
@@ -214,9 +194,9 @@ async fn idle_connections_do_not_block_a_health_check() {
 #[tokio::test]
 async fn a_request_for_another_host_is_told_which_setting_allows_it() {
     let served = serve();
-    for route in ROUTES {
-        let answer = ask_as("Host: evil.example:7403\r\n", served.address, "GET", route.path).await;
-        assert_eq!(answer.status, 421, "{}", route.path);
+    for path in ["/", "/healthz", "/metrics", "/v1/cluster"] {
+        let answer = ask_as("Host: evil.example:7403\r\n", served.address, "GET", path).await;
+        assert_eq!(answer.status, 421, "{path}");
         let error = parsed(&answer)["error"].as_str().unwrap().to_owned();
         assert!(error.starts_with("E2243") && error.contains("`admin.hosts`"), "{error}");
     }
@@ -232,42 +212,11 @@ async fn a_stopped_front_end_no_longer_answers() {
     assert!(TcpStream::connect(served.address).await.is_err());
 }
 
-/// Certificates that expire. Only these have an expiry metric.
-fn expiring() -> (Credentials, HostCredentials) {
-    let end = TimestampMs(1_900_000_000_000);
-    let authority = Authority::create(ClusterId(7)).unwrap().expiring(end);
-    let pair = authority.issue_node(NodeId(0)).unwrap();
-    fn file(text: &str) -> PemFile<'_> {
-        PemFile { path: std::path::Path::new("n.pem"), text }
-    }
-    let own = Credentials::parse(&file(authority.cert_pem()), &file(&pair.cert), &file(&pair.key)).unwrap();
-    let pair = HostAuthority::create().unwrap().expiring(end).issue_server(&["a.example".parse().unwrap()]);
-    let pair = pair.unwrap();
-    (own, HostCredentials::parse(&file(&pair.cert), &file(&pair.key), None).unwrap())
-}
-
-/// The page for operators lists all paths and metrics, with the texts of the code.
-#[tokio::test]
-async fn the_operators_page_lists_all_paths_and_metrics() {
+#[test]
+fn the_operators_page_lists_all_routes() {
     let page = include_str!("../../../docs/operations/admin.md");
-    let (served, node) = (serve(), TestNode::start().await);
-    served.broker.attach(node.handle());
-    let (own, kafka) = expiring();
-    served.broker.attach_credentials(own, Some(kafka));
     for route in ROUTES {
-        let row = format!("| `{}` | {} |\n", route.path, route.summary);
+        let row = format!("| `{} {}` | {} |\n", route.method, route.path, route.summary);
         assert!(page.contains(&row), "docs/operations/admin.md lacks the row: {row}");
-    }
-    let metrics = ask(served.address, "GET", "/metrics").await.body;
-    let mut families = BTreeSet::new();
-    for line in metrics.lines().filter_map(|line| line.strip_prefix("# HELP ")) {
-        let (name, help) = line.split_once(' ').unwrap();
-        families.insert(name.to_owned());
-        let row = format!("| `{name}` | {help} |\n");
-        assert!(page.contains(&row), "docs/operations/admin.md lacks the row: {row}");
-    }
-    let listed = page.lines().filter_map(|line| line.strip_prefix("| `tidelog_")?.split('`').next());
-    for name in listed {
-        assert!(families.contains(&format!("tidelog_{name}")), "the metric tidelog_{name} does not exist");
     }
 }

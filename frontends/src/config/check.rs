@@ -22,6 +22,9 @@ pub(crate) struct Endpoints {
     pub(crate) kafka: ByListener<SocketAddr>,
     /// Admin HTTP, TCP.
     pub(crate) admin: SocketAddr,
+    /// Probes and metrics alone, TCP.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) metrics: Option<SocketAddr>,
 }
 
 /// Ports that are reserved for each node.
@@ -42,6 +45,7 @@ impl Configuration {
                 _ => *own,
             }),
             admin: derived(settings.listen_admin, 3),
+            metrics: settings.listen_metrics,
         }
     }
 
@@ -64,6 +68,7 @@ impl Configuration {
         self.check_tls()?;
         self.check_exposure()?;
         self.check_peers()?;
+        self.check_traces()?;
         self.check_raft()
     }
 
@@ -83,6 +88,15 @@ impl Configuration {
         }
     }
 
+    fn check_traces(&self) -> Result<(), ConfigError> {
+        if cfg!(feature = "otlp") || self.settings.otlp_endpoint.is_none() {
+            return Ok(());
+        }
+        let because = "this program was built without the feature `otlp`".to_owned();
+        let allowed = "an empty value, or a program from `cargo build --release --features otlp`".to_owned();
+        Err(self.contradiction("otlp.endpoint", because, allowed))
+    }
+
     fn check_ports(&self) -> Result<(), ConfigError> {
         let (node, port) = (self.settings.node, self.settings.base_port);
         if self.derived_port(3).is_none() {
@@ -93,9 +107,14 @@ impl Configuration {
                 format!("0 to {highest} for this node"),
             ));
         }
-        let Endpoints { native, peers, kafka, admin } = self.endpoints();
-        let kafka = kafka.iter().map(|(_, kafka)| ("listen.admin", admin, *kafka, "kafka"));
-        for (key, left, right, other) in kafka.chain([("listen.native", native, peers, "peers")]) {
+        let Endpoints { native, peers, kafka, admin, metrics } = self.endpoints();
+        let mut pairs = vec![("listen.native", native, peers, "peers")];
+        pairs.extend(metrics.map(|metrics| ("listen.metrics", metrics, admin, "admin")));
+        for (_, kafka) in kafka.iter() {
+            pairs.push(("listen.admin", admin, *kafka, "kafka"));
+            pairs.extend(metrics.map(|metrics| ("listen.metrics", metrics, *kafka, "kafka")));
+        }
+        for (key, left, right, other) in pairs {
             if left == right && left.port() != 0 {
                 return Err(self.contradiction(
                     key,
@@ -159,16 +178,50 @@ impl Configuration {
             }
         }
         self.check_kafka()?;
-        if !admin.ip().is_loopback() {
+        if !admin.ip().is_loopback() && settings.admin_tls_cert.is_none() {
             return Err(exposed(
                 "listen.admin",
                 settings.listen_admin,
                 admin,
-                "admin HTTP has no client authentication: set listen.admin to a loopback address, and use a proxy with \
-                 authentication for access from other machines",
+                "set admin.tls_cert and admin.tls_key, so that admin HTTP demands TLS and a login; or set listen.admin to a \
+                 loopback address, and listen.metrics for probes and Prometheus",
             ));
         }
-        Ok(())
+        self.check_admin(admin)
+    }
+
+    fn check_admin(&self, admin: SocketAddr) -> Result<(), ConfigError> {
+        let (cert, key) = ("admin.tls_cert", "admin.tls_key");
+        let (missing, given) = match (&self.settings.admin_tls_cert, &self.settings.admin_tls_key) {
+            (Some(_), None) => (key, cert),
+            (None, Some(_)) => (cert, key),
+            _ if matches!(self.advertised_admin(admin).host(), Host::Ip(ip) if ip.is_unspecified()) => {
+                let allowed = "the host name or IP address that other machines use for this node".to_owned();
+                return Err(self.contradiction(
+                    "advertise_host",
+                    format!("nobody can connect to {admin}"),
+                    allowed,
+                ));
+            }
+            _ => return Ok(()),
+        };
+        Err(self.contradiction(
+            missing,
+            format!("`{given}` is given"),
+            "a path for both, or for none".to_owned(),
+        ))
+    }
+
+    /// The address that browsers use to reach the admin socket `listening`.
+    pub(crate) fn advertised_admin(&self, listening: SocketAddr) -> Address {
+        // Only this machine can connect, and other names may not lead here.
+        if listening.ip().is_loopback() { listening.into() } else { self.advertised(listening) }
+    }
+
+    /// The same for the catalogue, with `https://` if the socket demands TLS.
+    pub(crate) fn registered_admin(&self, listening: SocketAddr) -> String {
+        let scheme = if self.settings.admin_tls_cert.is_some() { "https://" } else { "" };
+        format!("{scheme}{}", self.advertised_admin(listening))
     }
 
     fn check_peers(&self) -> Result<(), ConfigError> {

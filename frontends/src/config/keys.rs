@@ -15,8 +15,8 @@ use tidelog_wire::ids::NodeId;
 
 use super::error::ConfigError;
 use super::rules::{
-    ADDRESS, Bytes, Choice, FilePath, HOST_NAMES, IP, NODE_MAX, Number, Optional, PRINCIPALS, Peers,
-    PerListener, REACHED, REACHED_ADDRESS, Rule, STORE_URL, YES_NO,
+    ADDRESS, Bytes, Choice, FilePath, HOST_NAMES, HTTP_URL, IP, NODE_MAX, Number, Optional, PRINCIPALS,
+    Peers, PerListener, REACHED, REACHED_ADDRESS, Ratio, Rule, STORE_URL, YES_NO,
 };
 use super::sources::Text;
 use crate::listeners::{ByListener, Security};
@@ -124,8 +124,10 @@ settings! {
     listen_native: Option<SocketAddr> = "listen.native", "", Optional(ADDRESS);
     #[doc = "Address for other nodes, instead of the derived one."]
     listen_peers: Option<SocketAddr> = "listen.peers", "", Optional(ADDRESS);
-    #[doc = "Address for admin HTTP, instead of the derived one. Admin HTTP has no encryption and no authentication, so only loopback addresses are allowed."]
+    #[doc = "Address for admin HTTP, instead of the derived one. It serves the console and the admin API. Any other address than a loopback address needs `admin.tls_cert`, and demands a login."]
     listen_admin: Option<SocketAddr> = "listen.admin", "", Optional(ADDRESS);
+    #[doc = "Further address with only `/healthz`, `/readyz` and `/metrics`, for probes and Prometheus. It has no encryption and no login, so everyone who reaches it sees the names of channels and consumer groups. Empty: none."]
+    listen_metrics: Option<SocketAddr> = "listen.metrics", "", Optional(ADDRESS);
     #[doc = "Address for Kafka clients (TCP). Empty: the node does not serve them. Port 0 stands for the port that is reserved for it, P+10i+2. Several listeners have names, for example for clients inside and outside of a container network: `inside=10.0.0.1:0,outside=0.0.0.0:9094`. Use the same names on all nodes."]
     kafka_listen: ByListener<SocketAddr> = "kafka.listen", "", PerListener(ADDRESS);
     #[doc = "Address that Kafka clients get for this node. A listener without one advertises the host that other clients get, with its own port."]
@@ -148,8 +150,12 @@ settings! {
     kafka_allow_plaintext: bool = "kafka.allow_plaintext", "false", YES_NO;
     #[doc = "Clients that may do everything. `client:NAME` is the holder of a client certificate, `user:NAME` logs in with a password, and `anonymous` does neither. All others need permissions: `tidelog acl`. Use the same list on every node."]
     access_admins: BTreeSet<Principal> = "access.admins", "anonymous,client:*", PRINCIPALS;
-    #[doc = "Host names that admin HTTP accepts, for example behind a proxy. IP addresses and `localhost` need no entry. Requests for other names are rejected, so that no web page can read the answers."]
+    #[doc = "Host names that admin HTTP accepts, for example behind a proxy. IP addresses, `localhost` and the names in `admin.tls_cert` need no entry. Requests for other names are rejected, so that no web page can read the answers."]
     admin_hosts: BTreeSet<String> = "admin.hosts", "", HOST_NAMES;
+    #[doc = "Certificate for admin HTTP (PEM), followed by those of its intermediate authorities. With it, admin HTTP demands TLS. It may be the certificate for Kafka clients."]
+    admin_tls_cert: Option<PathBuf> = "admin.tls_cert", "", Optional(FilePath);
+    #[doc = "Private key of that certificate (PEM)."]
+    admin_tls_key: Option<PathBuf> = "admin.tls_key", "", Optional(FilePath);
     #[doc = "Host name or IP address of this node that clients and other nodes get. Empty: the address that the node listens on, or, if that is `0.0.0.0` or `[::]`, the host of this node in `peers`. The ports do not change."]
     advertise_host: Option<Host> = "advertise_host", "", Optional(REACHED);
     #[doc = "The nodes of the cluster, each with its address for other nodes. Host names are resolved for every connection attempt. The list may contain this node. Empty: a cluster of one node."]
@@ -216,6 +222,12 @@ settings! {
     request_ms: u64 = "limits.request_ms", "10000", Number { min: 50, max: 600_000 };
     #[doc = "Longest duration of a graceful stop in seconds. Then the process exits anyway. No acknowledged record is lost."]
     stop_seconds: u64 = "stop_seconds", "20", Number { min: 1, max: 600 };
+    #[doc = "Most channels, and most consumer groups, that have series of their own in the metrics of this node. The others share the label value `(other)`. Use the same on every node."]
+    metrics_names_max: u64 = "metrics.names_max", "1000", Number { min: 0, max: 100_000 };
+    #[doc = "Receiver for traces of sampled appends: the URL of OTLP over HTTP, such as `http://127.0.0.1:4318/v1/traces`. Needs a build with the feature `otlp`. Empty: no traces."]
+    otlp_endpoint: Option<String> = "otlp.endpoint", "", Optional(HTTP_URL);
+    #[doc = "Share of the appends that get a trace."]
+    otlp_sample_per_million: u64 = "otlp.sample_ratio", "0.001", Ratio;
     #[doc = "Format of log lines on standard error."]
     log_format: LogFormat = "logging.format", "text", Choice(&[("text", LogFormat::Text), ("json", LogFormat::Json)]);
     #[doc = "Least severe level that is logged."]

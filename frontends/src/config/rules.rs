@@ -67,6 +67,33 @@ impl Rule for Number {
     }
 }
 
+/// A decimal number from 0 to 1. Its value is in millionths.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ratio;
+
+impl Rule for Ratio {
+    type Value = u64;
+
+    fn parse(&self, text: &str) -> Option<u64> {
+        let (whole, fraction) = text.split_once('.').unwrap_or((text, "0"));
+        let is_plain = !whole.is_empty() && (1..=6).contains(&fraction.len()) && !text.contains('_');
+        digits(&format!("{whole}{fraction:0<6}")).filter(|millionths| is_plain && *millionths <= 1_000_000)
+    }
+
+    fn show(&self, value: &u64) -> String {
+        let text = format!("{}.{:06}", value / 1_000_000, value % 1_000_000);
+        text.trim_end_matches('0').trim_end_matches('.').to_owned()
+    }
+
+    fn allowed(&self) -> String {
+        "a number from 0 to 1, with at most 6 decimal places".to_owned()
+    }
+
+    fn is_bare(&self) -> bool {
+        true
+    }
+}
+
 /// A number of bytes between two inclusive bounds, with or without a unit.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Bytes {
@@ -161,6 +188,16 @@ pub(super) const REACHED_ADDRESS: Parsed<address::Address> =
 pub(super) const STORE_URL: Parsed<String> = Parsed {
     parse: |text| text.contains("://").then(|| text.to_owned()),
     allowed: "a URL such as s3://BUCKET/FOLDER or file:///DIRECTORY",
+};
+
+/// The URL of an HTTP server. It has no credentials, because logs show it.
+pub(super) const HTTP_URL: Parsed<String> = Parsed {
+    parse: |text| {
+        let url: hyper::Uri = text.parse().ok()?;
+        let is_http = matches!(url.scheme_str(), Some("http" | "https"));
+        (is_http && !url.authority()?.as_str().contains('@')).then(|| text.to_owned())
+    },
+    allowed: "a URL that begins with http:// or https://, without a password",
 };
 
 impl<T: ToString> Rule for Parsed<T> {

@@ -190,7 +190,8 @@ fn text_of(value: &DeValue<'_>) -> Option<String> {
             let items: Option<Vec<_>> = items.iter().map(|item| item_text(item.get_ref())).collect();
             items.map(|items| items.join(","))
         }
-        DeValue::Float(_) | DeValue::Datetime(_) | DeValue::Table(_) => None,
+        DeValue::Float(number) => Some(number.as_str().to_owned()),
+        DeValue::Datetime(_) | DeValue::Table(_) => None,
     }
 }
 

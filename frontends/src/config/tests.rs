@@ -174,6 +174,24 @@ fn a_wrong_address_of_this_node_in_peers_is_rejected() {
 }
 
 #[test]
+fn admin_http_is_open_to_other_machines_only_with_a_certificate() {
+    let open = ["--listen-admin", "0.0.0.0:7403", "--admin-tls-cert", "c"];
+    assert!(message(run(&open[..2], &[], "")).contains("set admin.tls_cert and admin.tls_key"));
+    assert!(message(run(&open, &[], "")).contains("key `admin.tls_key`"));
+    let open = [&open[..], &["--admin-tls-key", "k"]].concat();
+    assert!(message(run(&open, &[], "")).contains("key `advertise_host`"));
+    let configuration = run(&[&open[..], &["--advertise-host", "a.example"]].concat(), &[], "").unwrap();
+    assert_eq!(configuration.registered_admin(configuration.endpoints().admin), "https://a.example:7403");
+
+    let probes =
+        run(&["--listen-metrics", "0.0.0.0:7404", "--advertise-host", "a.example"], &[], "").unwrap();
+    assert_eq!(probes.registered_admin(probes.endpoints().admin), "127.0.0.1:7403");
+    assert!(
+        message(run(&["--listen-metrics", "127.0.0.1:7403"], &[], "")).contains("also the admin address")
+    );
+}
+
+#[test]
 fn no_address_is_open_without_authentication() {
     let text = message(run(&["--host", "10.0.0.1"], &[], ""));
     assert!(text.starts_with("E2206 flag --host: key `host` would open 10.0.0.1:7400"), "{text}");
@@ -309,7 +327,7 @@ fn the_variables_of_a_stateful_set_are_consistent() {
     let told = |listening| pod.advertised(listening).to_string();
     assert_eq!(told(pod.endpoints().native), "tidelog-1.tidelog.default.svc:7400");
     assert_eq!(told(pod.endpoints().peers), "tidelog-1.tidelog.default.svc:7401");
-    assert_eq!((values.len(), pod.settings.peers.len()), (7, 3));
+    assert_eq!((values.len(), pod.settings.peers.len()), (8, 3));
 }
 
 #[test]
@@ -393,4 +411,16 @@ proptest! {
         let flag = format!("--{}", KEYS[which].flag());
         let _outcome = run(&[&flag, &text], &[], "");
     }
+}
+
+#[test]
+fn a_sample_ratio_is_a_decimal_number_and_traces_need_their_feature() {
+    let ratio = |text: &str| run(&[], &[], &format!("[otlp]\nsample_ratio = {text}\n")).ok();
+    let millionths = ["0", "0.000001", "0.25", "1.0", "1.1", "0.0000001", "1e-3", "-0.5"]
+        .map(|text| ratio(text).map(|configuration| configuration.settings.otlp_sample_per_million));
+    assert_eq!(millionths, [Some(0), Some(1), Some(250_000), Some(1_000_000), None, None, None, None]);
+    let refusal = run(&["--otlp-endpoint", "http://127.0.0.1:4318/v1/traces"], &[], "").err();
+    let names_feature = refusal.map(|error| error.to_string().contains("--features otlp"));
+    assert_eq!(names_feature, (!cfg!(feature = "otlp")).then_some(true));
+    assert!(message(run(&["--otlp-endpoint", "http://me:secret@host"], &[], "")).starts_with("E2204"));
 }

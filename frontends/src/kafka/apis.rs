@@ -63,7 +63,7 @@ pub(super) const BEFORE_LOGIN: [ApiKey; 3] =
 /// # Errors
 /// The bytes are no request of a served API, or the request names too much. The connection must be
 /// closed.
-pub(super) async fn begin(client: &Arc<Client>, frame: Bytes) -> Result<Later<Reply>, Broken> {
+pub(super) async fn begin(client: &Arc<Client>, frame: Bytes) -> Result<(ApiKey, Later<Reply>), Broken> {
     let header = decode_header(&frame)?;
     let (api, version) = (header.api, header.version);
     if !is_served(api) {
@@ -77,7 +77,7 @@ pub(super) async fn begin(client: &Arc<Client>, frame: Bytes) -> Result<Later<Re
     if let Request::Produce(request) = request {
         let is_silent = request.acks == produce::ACKS_NONE;
         let answer = produce::begin(client, version, request).await;
-        return Ok(Box::pin(async move {
+        let later = Box::pin(async move {
             let response = answer.await;
             if !is_silent {
                 return reply(&header, &Response::Produce(response), None);
@@ -85,10 +85,11 @@ pub(super) async fn begin(client: &Arc<Client>, frame: Bytes) -> Result<Later<Re
             // A closed connection is the only way to report a failed batch.
             let error = produce::first_error(&response);
             error.map_or(Reply::Nothing, |error| Reply::Close(Broken::Unacknowledged(error)))
-        }));
+        });
+        return Ok((api, later));
     }
     let client = Arc::clone(client);
-    Ok(Box::pin(async move {
+    let later = Box::pin(async move {
         if let Request::Fetch(request) = request {
             let (response, budget) = fetch::answer(&client, version, request).await;
             return reply(&header, &Response::Fetch(response), budget);
@@ -97,7 +98,8 @@ pub(super) async fn begin(client: &Arc<Client>, frame: Bytes) -> Result<Later<Re
             Some(response) => reply(&header, &response, None),
             None => Reply::Close(DecodeError::Unsupported { api: api.number(), version }.into()),
         }
-    }))
+    });
+    Ok((api, later))
 }
 
 /// The number of topics or of partitions in a request, whichever is larger. Each takes a few bytes there,

@@ -28,18 +28,18 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_tls::{ClientCertificate, HandshakeError, HostCredentials};
-use tidelog_wire::kafka::DecodeError;
+use tidelog_wire::kafka::{ApiKey, DecodeError};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::{Mutex, mpsc};
 use tokio::time::{Instant, timeout, timeout_at};
 
-use super::entrance::Place;
 use super::frames::{FrameReader, Outbox};
 use super::login::{Denied, User, login};
 use super::sessions::Session;
 use super::{Listener, Shared, apis};
 use crate::budget::{ConnectionBudget, ConnectionRequests, RequestShare, ResponseBudget, Stalled};
+use crate::entrance::Place;
 use crate::listeners::Security;
 use tidelog_broker::{Broker, Later, Principal, ProducePipeline};
 
@@ -137,6 +137,8 @@ impl From<Broken> for End {
 /// An unanswered request. Holds its part of the memory for requests.
 struct Pending {
     reply: Later<Reply>,
+    api: ApiKey,
+    received: Instant,
     _share: RequestShare,
 }
 
@@ -247,7 +249,7 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     let Arrival { from, listener, shared, entering, login_until: _ } = arrival;
     drop(entering);
     let memory = ConnectionRequests::new(&shared.request_budget, principal.clone(), limits.bytes);
-    let broker = shared.broker.serve_as(principal);
+    let broker = shared.broker.serve_from(principal, Some(from));
     let client = Arc::new(Client {
         pipeline: ProducePipeline::new(Arc::clone(&broker)),
         broker,
@@ -305,7 +307,9 @@ async fn read_requests<R: AsyncRead + Unpin>(
         };
         let frame = read.body(bytes, Some(&share)).await?;
         client.broker.counts().kafka_requests.inc();
-        slot.send(Pending { reply: apis::begin(client, frame).await?, _share: share });
+        let received = Instant::now();
+        let (api, reply) = apis::begin(client, frame).await?;
+        slot.send(Pending { reply, api, received, _share: share });
     }
 }
 
@@ -333,6 +337,7 @@ async fn write_answers<W: AsyncWrite + Unpin>(
                 next.reply.await
             }
         };
+        broker.counts().observe_request("kafka", next.api.name(), next.received.elapsed());
         // After a pause of the process, a request may be faster than the timer that ends the connection.
         if broker.is_cut_off() {
             return Err(Broken::CutOff.into());

@@ -101,6 +101,7 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         BrokerError::InvalidRequest { .. } | BrokerError::Unsafe { .. } => ErrorCode::INVALID_REQUEST,
         BrokerError::UserExists { .. } | BrokerError::OtherSalt { .. } => ErrorCode::INVALID_REQUEST,
         BrokerError::NotReady { .. } => ErrorCode::LEADER_NOT_AVAILABLE,
+        BrokerError::NoAnswer { .. } => ErrorCode::REQUEST_TIMED_OUT,
         BrokerError::Unexpected { .. } => ErrorCode::UNKNOWN_SERVER_ERROR,
     }
 }

@@ -61,7 +61,10 @@ impl Peer {
         let requests = Arc::new(Semaphore::new(shared.limits.requests));
         let budget = ConnectionBudget::new(bytes, &shared.budget);
         let (broker, client) = match holder {
-            Holder::Client(name) => (shared.broker.serve_as(Principal::Client(name.clone())), name.clone()),
+            Holder::Client(name) => (
+                shared.broker.serve_from(Principal::Client(name.clone()), Some(connection.remote_address())),
+                name.clone(),
+            ),
             // Nodes are part of the cluster.
             Holder::Node(_) | Holder::Authority => (Arc::clone(&shared.broker), holder.to_string()),
         };

@@ -405,6 +405,7 @@ async fn take(
             return Ok(true);
         }
     };
+    let (api, received) = (request.name(), Instant::now());
     // Verifies and proposes a batch before the next frame is read.
     let answer = requests::begin(peer, request, payload).await;
     let answers = Arc::clone(answers);
@@ -412,8 +413,10 @@ async fn take(
         tokio::select! {
             biased;
             (reply, budget) = answer => {
+                let counts = under_way.peer.shared.broker.counts();
+                counts.observe_request("native", api, received.elapsed());
                 if reply.answer.is_err() {
-                    under_way.peer.shared.broker.counts().request_errors.inc();
+                    counts.request_errors.inc();
                 }
                 answers.put(under_way, correlation, reply, budget).await;
             }

@@ -12,6 +12,8 @@ use std::path::{Path, PathBuf};
 use rustix::fs::{Mode, Stat, stat};
 use rustix::process::geteuid;
 
+use crate::config::Settings;
+
 /// A path that other users can read.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("E2244 {}: mode {:o} lets other users of this machine read {what}: `chmod {narrower} {}`", path.display(), mode.as_raw_mode(), path.display())]
@@ -24,12 +26,16 @@ pub(super) struct Exposed {
     narrower: &'static str,
 }
 
-/// Logs a warning if other users can read the records in `data_dir` or a private key. `kafka_key` is the
-/// key for Kafka clients.
-pub(super) fn warn_of_others(data_dir: &Path, key: &Path, kafka_key: Option<&Path>) {
-    let found = [exposed(data_dir, "the records", "700"), exposed(key, "the node's private key", "600")];
-    let kafka_key = kafka_key.and_then(|key| exposed(key, "the private key for Kafka clients", "600"));
-    for exposed in found.into_iter().flatten().chain(kafka_key) {
+/// Logs a warning if other users can read the records or a private key. `key` is that of the node.
+pub(super) fn warn_of_others(settings: &Settings, key: &Path) {
+    let found =
+        [exposed(&settings.data_dir, "the records", "700"), exposed(key, "the node's private key", "600")];
+    let keys = [
+        (&settings.kafka_tls_key, "the private key for Kafka clients"),
+        (&settings.admin_tls_key, "the private key for admin HTTP"),
+    ];
+    let keys = keys.map(|(key, what)| exposed(key.as_ref()?, what, "600"));
+    for exposed in found.into_iter().chain(keys).flatten() {
         tracing::warn!("{exposed}");
     }
 }

@@ -19,7 +19,7 @@ use crate::kafka::{KafkaFrontEnd, KafkaSettings, KafkaSocket};
 use crate::listeners::ByListener;
 use crate::native::NativeLimits;
 
-/// The files of the certificate for Kafka clients.
+/// The files of the certificate for Kafka clients, or for admin HTTP.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct HostFiles {
     pub(super) cert: PathBuf,
@@ -32,6 +32,15 @@ impl HostFiles {
     pub(super) fn given(settings: &Settings) -> Option<Self> {
         let (cert, key) = (settings.kafka_tls_cert.clone()?, settings.kafka_tls_key.clone()?);
         Some(Self { cert, key, client_ca: settings.kafka_tls_client_ca.clone() })
+    }
+
+    /// The configured files for admin HTTP, if any.
+    pub(super) fn of_admin(settings: &Settings) -> Option<Self> {
+        Some(Self {
+            cert: settings.admin_tls_cert.clone()?,
+            key: settings.admin_tls_key.clone()?,
+            client_ca: None,
+        })
     }
 
     /// Reads and checks the files.
@@ -47,7 +56,7 @@ impl HostFiles {
     }
 }
 
-/// Kafka clients will refuse the certificate. The node serves all others, so this is a warning.
+/// Clients will refuse the certificate. The node serves all others, so this is a warning.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum Unfit {
     #[error(
@@ -58,6 +67,22 @@ pub(super) enum Unfit {
     Host { path: PathBuf, host: Host },
     #[error("E2281 {}: the certificate has expired, so Kafka clients refuse it: issue a new one", path.display())]
     Expired { path: PathBuf },
+    #[error(
+        "E2264 {}: the certificate for admin HTTP {fault}, so browsers refuse it: issue a new one for this node's host",
+        path.display()
+    )]
+    Admin { path: PathBuf, fault: String },
+}
+
+impl Unfit {
+    /// The same fault in the certificate for admin HTTP.
+    pub(super) fn for_admin(self) -> Self {
+        match self {
+            Self::Host { path, host } => Self::Admin { path, fault: format!("does not name {host}") },
+            Self::Expired { path } => Self::Admin { path, fault: "has expired".to_owned() },
+            Self::Admin { .. } => self,
+        }
+    }
 }
 
 /// The hosts that clients of listeners with TLS get as addresses of this node. The certificate must name

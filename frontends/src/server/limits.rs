@@ -3,6 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_consensus::apply::versions::{APPLY_VERSION, TEST_APPLY_VERSION};
+use tidelog_consensus::core::Ticks;
+use tidelog_consensus::runtime::{CheckpointPace, NodeTuning, ScrubPace};
 use tidelog_wire::lengths::narrow;
 
 use crate::budget::RequestBudget;
@@ -51,4 +54,31 @@ pub(super) fn of_connections(settings: &Settings) -> NativeLimits {
 /// The memory for the requests of all listeners.
 pub(super) fn request_budget(settings: &Settings) -> Arc<RequestBudget> {
     RequestBudget::new(narrow(settings.in_flight_bytes).saturating_mul(FULL_CONNECTIONS_MAX))
+}
+
+/// The timing of consensus and of maintenance.
+pub(super) fn tuning(settings: &Settings) -> NodeTuning {
+    let ticks = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
+    let known = settings.apply_version_max.and_then(|version| u16::try_from(version).ok());
+    NodeTuning {
+        tick: Duration::from_millis(settings.tick_ms),
+        ticks: Ticks {
+            heartbeat: ticks(settings.heartbeat_ticks),
+            election_min: ticks(settings.election_ticks_min),
+            election_max: ticks(settings.election_ticks_max),
+            ..Ticks::default()
+        },
+        checkpoints: CheckpointPace {
+            bytes: settings.checkpoint_bytes,
+            interval: Duration::from_secs(settings.checkpoint_seconds),
+        },
+        apply_version_max: known.unwrap_or(APPLY_VERSION).min(TEST_APPLY_VERSION),
+        retention_pause: Duration::from_millis(settings.maintenance_interval_ms),
+        scrub_interval: Duration::from_secs(settings.scrub_days.saturating_mul(86_400)),
+        scrub_pace: ScrubPace {
+            bytes_per_second_max: settings.scrub_bandwidth,
+            busy_percent_max: u32::try_from(settings.scrub_busy_percent).unwrap_or(u32::MAX),
+        },
+        ..NodeTuning::default()
+    }
 }

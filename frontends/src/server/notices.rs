@@ -20,6 +20,9 @@ struct Addresses<'a> {
     pid: u32,
     #[serde(flatten)]
     endpoints: &'a Endpoints,
+    /// Whether `admin` demands TLS.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    admin_tls: bool,
 }
 
 /// Writes the addresses in use to the configured file, or to `addresses.json` in the data
@@ -31,7 +34,8 @@ pub(super) fn write_addresses(
 ) -> Result<PathBuf, ServerError> {
     let settings = &configuration.settings;
     let path = settings.addresses_file.clone().unwrap_or_else(|| settings.data_dir.join("addresses.json"));
-    let addresses = Addresses { node: NodeId(settings.node), pid: std::process::id(), endpoints };
+    let admin_tls = settings.admin_tls_cert.is_some();
+    let addresses = Addresses { node: NodeId(settings.node), pid: std::process::id(), endpoints, admin_tls };
     let text = serde_json::to_string_pretty(&addresses)
         .map_err(|error| file(&path, "write", std::io::Error::other(error)))?;
     write(storage, &path, &format!("{text}\n"))?;

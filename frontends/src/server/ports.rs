@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::admin::HttpSockets;
 use super::error::ServerError;
 use crate::config::Endpoints;
 use crate::listeners::ByListener;
@@ -36,8 +37,8 @@ pub(crate) struct Claimed {
     pub(crate) native: UdpSocket,
     /// The sockets at `endpoints.kafka`.
     pub(crate) kafka: ByListener<TcpListener>,
-    /// The listener at `endpoints.admin`.
-    pub(crate) admin: TcpListener,
+    /// The sockets at `endpoints.admin` and `endpoints.metrics`.
+    pub(crate) http: HttpSockets,
 }
 
 /// Opens the sockets for the wanted addresses. If all ports are 0, it chooses them from one block.
@@ -100,6 +101,7 @@ fn block_at(wanted: &Endpoints, first: u16) -> Option<Endpoints> {
         peers: at(wanted.peers, 1)?,
         kafka: wanted.kafka.try_map(|address| at(*address, 2).ok_or(())).ok()?,
         admin: at(wanted.admin, 3)?,
+        metrics: wanted.metrics,
     })
 }
 
@@ -107,19 +109,23 @@ fn claim_exactly(wanted: &Endpoints) -> Result<Claimed, ServerError> {
     let failed = |key, address| move |source| ServerError::Address { key, address, source };
     let native = tidelog_tls::udp_socket(wanted.native).map_err(failed("listen.native", wanted.native))?;
     let tried = UdpSocket::bind(wanted.peers).map_err(failed("listen.peers", wanted.peers))?;
-    let kafka = wanted.kafka.try_map(|address| {
+    let open = |key, address| {
         let opened = TcpListener::bind(address).and_then(|socket| Ok((socket.local_addr()?, socket)));
-        opened.map_err(failed("kafka.listen", *address))
-    })?;
+        opened.map_err(failed(key, address))
+    };
+    let kafka = wanted.kafka.try_map(|address| open("kafka.listen", *address))?;
+    let metrics = wanted.metrics.map(|address| open("listen.metrics", address)).transpose()?;
     let admin = TcpListener::bind(wanted.admin).map_err(failed("listen.admin", wanted.admin))?;
     let endpoints = Endpoints {
         native: native.local_addr().map_err(failed("listen.native", wanted.native))?,
         peers: tried.local_addr().map_err(failed("listen.peers", wanted.peers))?,
         kafka: kafka.map(|_, (address, _)| *address),
         admin: admin.local_addr().map_err(failed("listen.admin", wanted.admin))?,
+        metrics: metrics.as_ref().map(|(address, _)| *address),
     };
     let kafka = kafka.into_iter().map(|(name, (_, socket))| (name, socket)).collect();
-    Ok(Claimed { endpoints, native, kafka, admin })
+    let http = HttpSockets { admin, metrics: metrics.map(|(_, socket)| socket) };
+    Ok(Claimed { endpoints, native, kafka, http })
 }
 
 #[cfg(test)]
@@ -129,7 +135,7 @@ mod tests {
     fn any(port: u16) -> Endpoints {
         let address = SocketAddr::from(([127, 0, 0, 1], port));
         let kafka = address.to_string().parse().unwrap();
-        Endpoints { native: address, peers: address, kafka, admin: address }
+        Endpoints { native: address, peers: address, kafka, admin: address, metrics: None }
     }
 
     fn is_about(refused: Option<&ServerError>, admin: SocketAddr) -> bool {
@@ -160,10 +166,10 @@ mod tests {
     /// socket for 3 s, the restart found its address in use, and the process exited.
     #[tokio::test(start_paused = true)]
     async fn a_restart_within_the_process_waits_for_the_old_sockets() {
-        let Claimed { endpoints, native, kafka, admin } = claim(&any(0)).unwrap();
+        let Claimed { endpoints, native, kafka, http } = claim(&any(0)).unwrap();
         let closing = async move {
             tokio::time::sleep(Duration::from_secs(3)).await;
-            drop((native, kafka, admin));
+            drop((native, kafka, http));
         };
         let (again, ()) = tokio::join!(claim_again(&endpoints), closing);
         assert_eq!(again.unwrap().endpoints, endpoints);

@@ -18,7 +18,6 @@ use tokio::sync::watch;
 use super::credentials::{PemPaths, file};
 use super::error::ServerError;
 use super::notices::write;
-use crate::config::Endpoints;
 
 /// Keeps `client.toml` up to date.
 #[derive(Debug)]
@@ -52,11 +51,10 @@ impl ProfileWriter {
         data_dir: &Path,
         client: &PemPaths,
         handle: &NodeHandle,
-        endpoints: &Endpoints,
+        (native, admin): (String, String),
     ) -> Result<Self, ServerError> {
         let relative = |path: &Path| path.strip_prefix(data_dir).unwrap_or(path).to_owned();
         let identity = handle.identity();
-        let (native, admin) = (endpoints.native.to_string(), endpoints.admin.to_string());
         let profile = Profile {
             cluster_id: identity.cluster,
             ca: relative(&client.ca),

@@ -1,14 +1,14 @@
 //! Renewal of certificates while the node runs.
 //!
-//! The node has a certificate of the cluster, and may have another one for Kafka clients. Both are
-//! treated alike.
+//! The node has a certificate of the cluster, and may have others for Kafka clients and for admin HTTP.
+//! All are treated alike.
 //!
 //! 1. The node reads the certificate files again after SIGHUP, and every 30 s.
 //! 2. If the files contain a new valid certificate, new connections use it. Existing connections do
 //!    not change.
 //! 3. If the new certificate is not valid, the old one stays in use. The node reports the error in
 //!    its log and in a metric.
-//! 4. The node also warns if Kafka clients refuse the certificate in use: after the start, after a
+//! 4. The node also warns if clients refuse the certificate in use: after the start, after a
 //!    renewal, and when it expires.
 //!
 //! Certificate and key are two files, so the node may read them while a tool replaces them. It
@@ -47,6 +47,8 @@ pub(super) enum Renewed {
     Node { paths: PemPaths, node: NodeId, credentials: Credentials },
     /// For Kafka clients, which connect to these hosts.
     Host { files: HostFiles, credentials: HostCredentials, hosts: Vec<Host> },
+    /// For admin HTTP, which has this host in the catalogue.
+    Admin { files: HostFiles, credentials: HostCredentials, host: Host },
 }
 
 impl Renewed {
@@ -57,14 +59,16 @@ impl Renewed {
             Self::Node { paths, node, credentials } => {
                 credentials.renew(&credentials::load(storage, paths, *node)?, now)?
             }
-            Self::Host { files, credentials, .. } => credentials.renew(&files.load(storage)?, now)?,
+            Self::Host { files, credentials, .. } | Self::Admin { files, credentials, .. } => {
+                credentials.renew(&files.load(storage)?, now)?
+            }
         })
     }
 
     fn path(&self) -> &Path {
         match self {
             Self::Node { paths, .. } => &paths.cert,
-            Self::Host { files, .. } => &files.cert,
+            Self::Host { files, .. } | Self::Admin { files, .. } => &files.cert,
         }
     }
 
@@ -73,13 +77,17 @@ impl Renewed {
         match self {
             Self::Node { .. } => Vec::new(),
             Self::Host { files, credentials, hosts } => kafka::unfit(&files.cert, credentials, hosts, now),
+            Self::Admin { files, credentials, host } => {
+                let found = kafka::unfit(&files.cert, credentials, std::slice::from_ref(host), now);
+                found.into_iter().map(Unfit::for_admin).collect()
+            }
         }
     }
 
     fn expires(&self) -> Option<TimestampMs> {
         match self {
             Self::Node { credentials, .. } => credentials.expires(),
-            Self::Host { credentials, .. } => credentials.expires(),
+            Self::Host { credentials, .. } | Self::Admin { credentials, .. } => credentials.expires(),
         }
     }
 }

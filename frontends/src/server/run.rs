@@ -24,13 +24,10 @@ use std::time::Duration;
 use rustix::process::{Resource, getrlimit, setrlimit};
 use tidelog_archive::remote;
 use tidelog_consensus::Node;
-use tidelog_consensus::apply::versions::{APPLY_VERSION, TEST_APPLY_VERSION};
-use tidelog_consensus::core::Ticks;
 use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::raft_log::open_engine_log;
 use tidelog_consensus::runtime::{
-    Addresses, ArchiveConfig, CheckpointPace, Fatal, NodeConfig, NodeHandle, NodeTuning, Reformat, ScrubPace,
-    Start, SystemClock, TokioExecutor,
+    Addresses, ArchiveConfig, Fatal, NodeConfig, NodeHandle, Reformat, Start, SystemClock, TokioExecutor,
 };
 use tidelog_engine::directory::lock::{self, LockError};
 use tidelog_engine::storage::Storage;
@@ -39,6 +36,7 @@ use tidelog_tls::{Credentials, HostCredentials};
 use tidelog_wire::ids::{BootEpoch, Incarnation, NodeId};
 use tokio::task::JoinHandle;
 
+use super::admin::Http;
 use super::credentials::{self, PemPaths};
 use super::directory;
 use super::error::ServerError;
@@ -49,7 +47,6 @@ use super::renewal::{Renewal, Renewed};
 use super::signals::{self, EndSignals};
 use super::{access, limits, logs, notices};
 use crate::FrontEnd;
-use crate::admin::AdminFrontEnd;
 use crate::config::{Configuration, Endpoints, Settings, StartMode};
 use crate::kafka::KafkaFrontEnd;
 use crate::native::NativeFrontEnd;
@@ -96,36 +93,32 @@ impl From<Ending> for ExitCode {
 }
 
 /// Runs a node until it is told to stop, and returns how it ended. `mode` says how to treat its
-/// data directory.
-pub(crate) fn run(configuration: &Configuration, mode: StartMode) -> Ending {
+/// data directory. `advice` ends the error of a refused start.
+pub(crate) fn run(configuration: &Configuration, mode: StartMode, advice: &str) -> Ending {
     if let Err(source) = logs::start(configuration.settings.log_format, configuration.settings.log_level) {
-        eprintln!("{}", ServerError::System { action: "start the thread that writes the log", source });
+        eprintln!(
+            "{}; {advice}",
+            ServerError::System { action: "start the thread that writes the log", source }
+        );
         return Ending::Failed;
     }
-    let ending = run_logged(configuration, mode);
+    let ending = run_logged(configuration, mode).unwrap_or_else(|error| {
+        tracing::error!("{error}; {advice}");
+        Ending::Failed
+    });
     logs::flush();
     ending
 }
 
-fn run_logged(configuration: &Configuration, mode: StartMode) -> Ending {
+fn run_logged(configuration: &Configuration, mode: StartMode) -> Result<Ending, ServerError> {
     raise_open_files();
     let built = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .worker_threads(workers())
         .thread_name("front-ends")
         .build();
-    let runtime = match built {
-        Ok(runtime) => runtime,
-        Err(source) => {
-            let error = ServerError::System { action: "start threads", source };
-            tracing::error!("{error}");
-            return Ending::Failed;
-        }
-    };
-    let ending = runtime.block_on(run_node(configuration, mode)).unwrap_or_else(|error| {
-        tracing::error!("{error}");
-        Ending::Failed
-    });
+    let runtime = built.map_err(|source| ServerError::System { action: "start threads", source })?;
+    let ending = runtime.block_on(run_node(configuration, mode));
     // A read that hangs on a broken disk must not delay the exit.
     runtime.shutdown_timeout(Duration::from_secs(1));
     ending
@@ -151,11 +144,13 @@ fn raise_open_files() {
 struct Serving {
     broker: Arc<Broker>,
     handle: NodeHandle,
-    admin: AdminFrontEnd,
+    admin: Http,
     native: NativeFrontEnd,
     kafka: Option<KafkaFrontEnd>,
     /// Renews certificates.
     renewal: JoinHandle<()>,
+    #[cfg(feature = "otlp")]
+    _traces: Option<super::traces::Traces>,
 }
 
 async fn run_node(configuration: &Configuration, mode: StartMode) -> Result<Ending, ServerError> {
@@ -235,6 +230,8 @@ struct Prepared {
     client: Option<PemPaths>,
     /// The certificate for Kafka clients, if there is one.
     host_credentials: Option<HostCredentials>,
+    /// The certificate for admin HTTP, if there is one.
+    admin_credentials: Option<HostCredentials>,
 }
 
 /// Checks data directory and certificates. Creates the certificates if none are configured.
@@ -260,7 +257,9 @@ fn prepare(configuration: &Configuration, mode: StartMode) -> Result<Prepared, S
     let credentials = credentials::load(storage.as_ref(), &paths, node)?;
     let host_files = HostFiles::given(settings);
     let host_credentials = host_files.map(|files| files.load(storage.as_ref())).transpose()?;
-    Ok(Prepared { storage, start, credentials, paths, client, host_credentials })
+    let admin_credentials =
+        HostFiles::of_admin(settings).map(|files| files.load(storage.as_ref())).transpose()?;
+    Ok(Prepared { storage, start, credentials, paths, client, host_credentials, admin_credentials })
 }
 
 /// Starts the node. `again` is set for a restart within this process.
@@ -273,7 +272,7 @@ async fn start(
     // First of all, because the recovery may take long and SIGHUP must not end the process.
     let hangups = signals::hangups()?;
     let mut prepared = prepare(configuration, mode)?;
-    access::warn_of_others(&settings.data_dir, &prepared.paths.key, settings.kafka_tls_key.as_deref());
+    access::warn_of_others(settings, &prepared.paths.key);
     let wanted = configuration.endpoints();
     let claimed = match again {
         Some(start) => {
@@ -283,7 +282,7 @@ async fn start(
         }
         None => ports::claim(&wanted),
     };
-    let Claimed { endpoints, native, kafka, admin } = claimed?;
+    let Claimed { endpoints, native, kafka, http } = claimed?;
     let metrics = Arc::new(NodeMetrics::default());
     let admins = settings.access_admins.clone();
     let broker = Broker::new(
@@ -295,7 +294,7 @@ async fn start(
     );
     let broker = Arc::new(broker);
     broker.attach_credentials(prepared.credentials.clone(), prepared.host_credentials.clone());
-    let admin = AdminFrontEnd::start(Arc::clone(&broker), admin, settings.admin_hosts.clone())?;
+    let admin = Http::start(&broker, configuration, (&endpoints, http), prepared.admin_credentials.clone())?;
 
     let config = node_config(configuration, &prepared, &endpoints, metrics)?;
     let handle = Node::start(config).await?;
@@ -303,6 +302,11 @@ async fn start(
         tracing::info!("recovery: {note}");
     }
     broker.attach(handle.clone());
+    broker.start_sampling(tidelog_wire::lengths::narrow(settings.metrics_names_max));
+    #[cfg(feature = "otlp")]
+    let traces = super::traces::Traces::start(&broker, settings)?;
+    let watching = Arc::clone(&broker);
+    tokio::spawn(async move { watching.watch_health().await });
     let (limits, requests) = (limits::of_connections(settings), limits::request_budget(settings));
     let native = NativeFrontEnd::start(
         Arc::clone(&broker),
@@ -314,15 +318,36 @@ async fn start(
     let kafka =
         kafka::start(&broker, configuration, kafka, prepared.host_credentials.as_ref(), limits, requests)?;
     announce(configuration, &handle, &endpoints, &prepared)?;
-    let Prepared { storage, credentials, paths, host_credentials, .. } = prepared;
-    let own = Renewed::Node { paths, node: NodeId(settings.node), credentials };
-    let host = HostFiles::given(settings).zip(host_credentials);
-    let hosts = kafka::hosts(configuration, &endpoints);
-    let host = host.map(|(files, credentials)| Renewed::Host { files, credentials, hosts });
-    let renewed = [own].into_iter().chain(host).collect();
-    let renewal = Renewal { storage, renewed, broker: Arc::clone(&broker) };
-    let renewal = tokio::spawn(renewal.run(hangups));
-    Ok(Serving { broker, handle, admin, native, kafka, renewal })
+    let renewal = tokio::spawn(renewal(configuration, prepared, &endpoints, &broker).run(hangups));
+    Ok(Serving {
+        #[cfg(feature = "otlp")]
+        _traces: traces,
+        broker,
+        handle,
+        admin,
+        native,
+        kafka,
+        renewal,
+    })
+}
+
+fn renewal(
+    configuration: &Configuration,
+    prepared: Prepared,
+    endpoints: &Endpoints,
+    broker: &Arc<Broker>,
+) -> Renewal {
+    let Prepared { storage, credentials, paths, host_credentials, admin_credentials, .. } = prepared;
+    let settings = &configuration.settings;
+    let mut renewed = vec![Renewed::Node { paths, node: NodeId(settings.node), credentials }];
+    if let Some((files, credentials)) = HostFiles::given(settings).zip(host_credentials) {
+        renewed.push(Renewed::Host { files, credentials, hosts: kafka::hosts(configuration, endpoints) });
+    }
+    if let Some((files, credentials)) = HostFiles::of_admin(settings).zip(admin_credentials) {
+        let host = configuration.advertised_admin(endpoints.admin).host();
+        renewed.push(Renewed::Admin { files, credentials, host });
+    }
+    Renewal { storage, renewed, broker: Arc::clone(broker) }
 }
 
 /// Waits until the stopped node has released the data directory. A read or a transfer may use it a
@@ -345,7 +370,9 @@ fn announce(
 ) -> Result<(), ServerError> {
     let identity = handle.identity();
     let data_dir = &configuration.settings.data_dir;
-    let begin = |client| ProfileWriter::begin(Arc::clone(storage), data_dir, client, handle, endpoints);
+    let admin = configuration.registered_admin(endpoints.admin);
+    let own = || (endpoints.native.to_string(), admin.clone());
+    let begin = |client| ProfileWriter::begin(Arc::clone(storage), data_dir, client, handle, own());
     let profile = client.as_ref().map(begin).transpose()?;
     let addresses = notices::write_addresses(storage.as_ref(), configuration, endpoints)?;
     tracing::info!(
@@ -355,7 +382,7 @@ fn announce(
         native = %endpoints.native,
         kafka = %endpoints.kafka,
         peers = %endpoints.peers,
-        admin = %endpoints.admin,
+        %admin,
         data_dir = %data_dir.display(),
         addresses = %addresses.display(),
         client_profile = %profile.as_ref().map(|profile| profile.path().display().to_string()).unwrap_or_default(),
@@ -417,12 +444,11 @@ fn node_config(
             native: advertised(endpoints.native),
             kafka: (!endpoints.kafka.is_empty())
                 .then(|| configuration.advertised_kafka(&endpoints.kafka).to_string()),
-            // Admin HTTP is available on this machine only.
-            admin: endpoints.admin.to_string(),
+            admin: configuration.registered_admin(endpoints.admin),
             peer: advertised(endpoints.peers),
             version: env!("CARGO_PKG_VERSION").to_owned(),
         },
-        tuning: tuning(settings),
+        tuning: limits::tuning(settings),
         session: random_u64()?,
         seed: random_u64()?,
         clock: Arc::new(SystemClock::default()),
@@ -454,32 +480,6 @@ fn archive(settings: &Settings) -> Result<Option<ArchiveConfig>, ServerError> {
 /// Returns a random number of 64 bits.
 fn random_u64() -> Result<u64, ServerError> {
     Ok(u64::try_from(super::random()? & u128::from(u64::MAX)).unwrap_or(0))
-}
-
-fn tuning(settings: &Settings) -> NodeTuning {
-    let ticks = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
-    let known = settings.apply_version_max.and_then(|version| u16::try_from(version).ok());
-    NodeTuning {
-        tick: Duration::from_millis(settings.tick_ms),
-        ticks: Ticks {
-            heartbeat: ticks(settings.heartbeat_ticks),
-            election_min: ticks(settings.election_ticks_min),
-            election_max: ticks(settings.election_ticks_max),
-            ..Ticks::default()
-        },
-        checkpoints: CheckpointPace {
-            bytes: settings.checkpoint_bytes,
-            interval: Duration::from_secs(settings.checkpoint_seconds),
-        },
-        apply_version_max: known.unwrap_or(APPLY_VERSION).min(TEST_APPLY_VERSION),
-        retention_pause: Duration::from_millis(settings.maintenance_interval_ms),
-        scrub_interval: Duration::from_secs(settings.scrub_days.saturating_mul(86_400)),
-        scrub_pace: ScrubPace {
-            bytes_per_second_max: settings.scrub_bandwidth,
-            busy_percent_max: u32::try_from(settings.scrub_busy_percent).unwrap_or(u32::MAX),
-        },
-        ..NodeTuning::default()
-    }
 }
 
 /// Ends the process at once. Nobody knows any more what is durable, so the node must not

@@ -1,19 +1,22 @@
 //! `tidelog channel`: makes, changes, lists, describes, deletes and trims channels.
 
+use std::collections::BTreeMap;
+
+use indicatif::HumanBytes;
 use serde::Serialize;
 use serde_json::json;
 use tidelog_client::{
-    ChannelInfo, ChannelOptions, ChannelStart, ChannelState, Client, NewChannel, Outcome, SettingInfo,
-    channel_portions,
+    ChannelInfo, ChannelOptions, ChannelStart, ChannelState, ChannelUsage, Client, ClientError, NewChannel,
+    Outcome, SettingInfo, channel_portions,
 };
 use tidelog_wire::ids::{Generation, Offset};
 use tokio::time::Instant;
 
 use crate::arguments::Channel;
 use crate::commands::status;
-use crate::commands::status::view::{CHAIN_LEGEND, PARTITION_HEAD, partition_row};
+use crate::commands::status::view::partition_table;
 use crate::error::{CliError, Result};
-use crate::output::{Failure, Output, row, table, with};
+use crate::output::{Failure, Output, or_unknown, row, table, with};
 use crate::progress;
 
 fn setting_row(setting: &SettingInfo) -> Vec<String> {
@@ -74,8 +77,11 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
             let text = format!("deleted channel {name}: generation {generation}");
             output.show(&text, &json!({ "name": name, "generation": generation }));
         }
-        Channel::Trim { name, partition, to } => {
+        Channel::Trim { name, partition, to, generation } => {
             let log = client.log(&name, partition).await?;
+            if generation.is_some_and(|asked| asked != log.generation.get()) {
+                return Err(ClientError::ChannelChanged { channel: name }.into());
+            }
             let log_start = client.trim(&name, log, Offset(to)).await?;
             let text =
                 format!("channel {name}, partition {partition}: the log starts at offset {log_start} now");
@@ -91,8 +97,7 @@ async fn describe(client: &Client, name: &str, output: &Output) -> Result<()> {
         (String::new(), json!({ "name": name }))
     } else {
         let channel = status::channel(client, name).await?;
-        let rows = channel.partitions.iter().map(|partition| partition_row(&channel, partition));
-        (format!("\n\n{}\n{CHAIN_LEGEND}", table(&PARTITION_HEAD, rows)), json!(channel))
+        (format!("\n\n{}", partition_table(std::slice::from_ref(&channel), true)), json!(channel))
     };
     let settings = client.settings(name).await?;
     let text = table(&["setting", "value", ""], settings.iter().map(setting_row));
@@ -155,9 +160,14 @@ async fn create_many(
     if failed == 0 { Ok(()) } else { Err(CliError::NotCreated { refused: failed, asked }) }
 }
 
+/// Lists the channels. If no node reports their usage, it is unknown, and the list is still printed.
 async fn list(client: &Client, output: &Output) -> Result<()> {
+    let (metadata, usage) = tokio::join!(Box::pin(client.metadata(None)), Box::pin(client.channel_usage()));
+    let warning = usage.as_ref().err().map(|error| format!("sizes and rates are unknown: {error}"));
+    let mut usage: BTreeMap<String, ChannelUsage> =
+        usage.into_iter().flatten().map(|usage| (usage.name.clone(), usage)).collect();
     let (mut rows, mut channels) = (Vec::new(), Vec::new());
-    for channel in client.metadata(None).await?.channels {
+    for channel in metadata?.channels {
         let ChannelInfo { name, generation, uuid, replicas, segment_bytes, .. } = channel;
         let (partitions, uuid) = (channel.partitions.len(), uuid.to_string());
         let state = match channel.state {
@@ -165,13 +175,44 @@ async fn list(client: &Client, output: &Output) -> Result<()> {
             ChannelState::Active => "active",
             ChannelState::Deleting => "deleting",
         };
-        rows.push(row(&[&name, &generation, &state, &partitions, &replicas, &segment_bytes]));
+        let used = usage.remove(&name).unwrap_or_default();
+        let (size, records) = (or_unknown(used.bytes.map(HumanBytes)), or_unknown(used.records));
+        let written = rate(used.records_in_per_second, used.bytes_in_per_second);
+        let read = rate(used.records_out_per_second, used.bytes_out_per_second);
+        rows.push(row(&[
+            &name,
+            &generation,
+            &state,
+            &partitions,
+            &replicas,
+            &size,
+            &records,
+            &written,
+            &read,
+        ]));
         channels.push(json!({
             "name": name, "generation": generation, "uuid": uuid, "state": state,
-            "partitions": partitions, "replicas": replicas, "segment_bytes": segment_bytes
+            "partitions": partitions, "replicas": replicas, "segment_bytes": segment_bytes,
+            "bytes": used.bytes, "records": used.records,
+            "records_in_per_second": used.records_in_per_second, "bytes_in_per_second": used.bytes_in_per_second,
+            "records_out_per_second": used.records_out_per_second, "bytes_out_per_second": used.bytes_out_per_second
         }));
     }
-    let head = ["channel", "generation", "state", "partitions", "replicas", "segment bytes"];
-    output.show(&table(&head, rows), &json!({ "channels": channels }));
+    let head = [
+        "channel",
+        "generation",
+        "state",
+        "partitions",
+        "replicas",
+        "size",
+        "records",
+        "in per second",
+        "out per second",
+    ];
+    output.show_with_warning(&table(&head, rows), json!({ "channels": channels }), warning.as_deref());
     Ok(())
+}
+
+fn rate(records: Option<u64>, bytes: Option<u64>) -> String {
+    or_unknown(records.zip(bytes).map(|(records, bytes)| format!("{records} ({})", HumanBytes(bytes))))
 }

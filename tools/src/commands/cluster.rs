@@ -17,7 +17,7 @@
 
 pub(crate) mod arguments;
 mod balance;
-mod compare;
+pub(crate) mod compare;
 pub(crate) mod copies;
 mod members;
 mod recover;

@@ -1,246 +1,205 @@
 //! `tidelog consume`: prints committed records in the order of their partition.
 //!
-//! Without `--follow` it reads one partition after the other, each up to its high watermark at the
-//! start. With `--follow` it reads all partitions in parallel and prints records as they arrive.
-//! With `--node` it reads only the replica on that node, so that replicas can be compared.
+//! 1. A task reads the partitions, at most [`ANSWERS_WAITING`] answers ahead of printing (`reading`).
+//! 2. The command prints the records, and notes which of them its reader has taken (`printer`).
+//! 3. With `--group` it commits the offsets behind these records: every second, and at the end. So a crash
+//!    at any moment repeats records in the next run, and never skips one.
 //!
-//! Reading is at most [`ANSWERS_WAITING`] answers ahead of printing.
+//! With `--node` it reads only the replica on that node, so that replicas can be compared.
 
 pub(crate) mod format;
+mod printer;
+pub(crate) mod reading;
 
-use std::io::{self, BufWriter, Write};
+use std::collections::BTreeMap;
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_client::{Client, Consumer, ConsumerOptions, Record};
-use tidelog_wire::ids::{NodeId, Offset, Partition};
+use tidelog_client::{ChannelInfo, Client, ClientError, ConsumerOptions, Start};
+use tidelog_wire::ids::{LogId, NodeId, Offset};
 use tokio::sync::mpsc;
-use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::arguments::Consume;
 use crate::error::{CliError, Result};
 use crate::output::Output;
 use crate::signals::interrupted;
-use format::RecordLine;
+use format::Format;
+use printer::Printer;
+use reading::{Chunk, Reading, Source, WAIT, joined};
 
 /// Limit of answers that wait to be printed, over all partitions.
 const ANSWERS_WAITING: usize = 4;
-/// How long a node may wait for new records before it answers.
-const WAIT: Duration = Duration::from_millis(500);
-/// Limit of consecutive empty answers although records are known to exist.
-const EMPTY_MAX: u32 = 60;
+/// Time between two commits.
+const COMMIT_EVERY: Duration = Duration::from_secs(1);
+/// How long a write may still take after a signal.
+const AFTER_INTERRUPT: Duration = Duration::from_secs(1);
 
-/// Where reading stops.
+/// Why printing has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum End {
-    /// The high watermark of the first answer.
-    FirstWatermark,
-    /// Only an interruption stops it.
-    Never,
+enum Ended {
+    /// No more records come.
+    Read,
+    /// The requested number is reached, or nothing reads the output any more.
+    Enough,
+    Interrupted,
 }
 
-/// Records of one partition, in order.
-pub(crate) struct Chunk {
-    pub(crate) partition: Partition,
-    pub(crate) records: Vec<Record>,
+/// A consumer group whose offsets the command commits.
+struct Committer<'a> {
+    client: &'a Client,
+    name: String,
+    due: Instant,
 }
 
 pub(crate) async fn run(consume: Consume, client: &Client, output: &Output) -> Result<()> {
-    let name = consume.channel.as_str();
-    let info = client.channel(name).await?;
-    let options = ConsumerOptions { max_wait: WAIT, node: consume.node, ..ConsumerOptions::default() };
-    let all = info.partitions.iter().map(|found| found.log.partition.get());
-    let partitions = consume.partition.map_or_else(|| all.collect(), |partition| vec![partition]);
-    let mut consumers = Vec::new();
-    for partition in partitions {
-        let found = info.partitions.iter().find(|found| found.log.partition == Partition(partition));
-        let lacks = |node: &NodeId| found.is_some_and(|found| !found.replicas.contains(node));
-        if let (Some(node), Some(found)) = (consume.node.map(NodeId).filter(lacks), found) {
+    let info = client.active_channel(&consume.channel).await?;
+    let committed = match &consume.group {
+        Some(name) => committed(client, name).await?,
+        None => BTreeMap::new(),
+    };
+    // Otherwise each partition without new records would delay the next one.
+    let max_wait = if consume.follow { WAIT } else { Duration::ZERO };
+    let options = ConsumerOptions { max_wait, node: consume.node, ..ConsumerOptions::default() };
+    let reading =
+        Reading::new(client.clone(), info.name.clone(), options, sources(&consume, &info, &committed)?);
+    let format = Format::of(output.is_json(), consume.headers);
+    let mut printer = Printer::of_standard_output(format, consume.max, consume.group.is_some())?;
+    let mut group = consume.group.map(|name| Committer { client, name, due: Instant::now() + COMMIT_EVERY });
+    let (chunks, received) = mpsc::channel(ANSWERS_WAITING);
+    let task = tokio::spawn(Box::pin(Arc::clone(&reading).run(consume.follow, chunks)));
+    // Otherwise a signal ends the process at once, which loses nothing.
+    let mut signal: Pin<Box<dyn Future<Output = io::Result<()>>>> = match consume.follow || group.is_some() {
+        true => Box::pin(interrupted()),
+        false => Box::pin(std::future::pending()),
+    };
+    let ended = tokio::select! {
+        ended = Box::pin(print(received, &mut printer, group.as_mut(), output)) => ended,
+        signal = &mut signal => signal.map(|()| Ended::Interrupted).map_err(|source| CliError::Runtime { source }),
+    };
+    let read = match ended {
+        Ok(Ended::Read) => joined(task.await),
+        // The reader was ahead, so its errors do not matter.
+        Ok(Ended::Enough) => Ok(()),
+        Ok(Ended::Interrupted) => {
+            // Avoids a part of a record at the end of the output, unless its reader stalls.
+            drop(timeout(AFTER_INTERRUPT, printer.finish_write()).await);
+            if consume.follow { reading.check_all_read() } else { Err(CliError::Interrupted) }
+        }
+        Err(error @ CliError::NotCommitted { .. }) => return Err(error),
+        Err(error) => Err(error),
+    };
+    match &mut group {
+        Some(group) => read.and(group.commit(&mut printer).await),
+        None => read,
+    }
+}
+
+/// The committed offsets of a consumer group. Fails before a record is printed if a commit would.
+async fn committed(client: &Client, name: &str) -> Result<BTreeMap<LogId, Offset>> {
+    client.commit_offsets(name, &[]).await?;
+    let partitions = client.consumer_group(name).await?.into_iter().flat_map(|group| group.partitions);
+    Ok(partitions.filter_map(|partition| Some((partition.log, partition.committed?))).collect())
+}
+
+/// The partitions to read, each with its start.
+fn sources(
+    consume: &Consume,
+    info: &ChannelInfo,
+    committed: &BTreeMap<LogId, Offset>,
+) -> Result<Vec<Source>> {
+    let mut sources = Vec::new();
+    for found in &info.partitions {
+        if consume.partition.is_some_and(|partition| partition != found.log.partition.get()) {
+            continue;
+        }
+        if let Some(node) = consume.node.map(NodeId).filter(|node| !found.replicas.contains(node)) {
             return Err(CliError::NoReplica { log: found.log, node });
         }
-        consumers.push(client.consumer(name, partition, consume.from, options.clone()).await?);
-    }
-    output.set_answered();
-    let mut writer = Writer::new(output.is_json(), consume.max);
-    if consume.follow {
-        return follow(consumers, &mut writer).await;
-    }
-    for consumer in consumers {
-        if write_all(consumer, &mut writer).await? == Written::Enough {
-            break;
-        }
-    }
-    Ok(())
-}
-
-async fn write_all(consumer: Consumer, writer: &mut Writer) -> Result<Written> {
-    let (chunks, mut received) = mpsc::channel(ANSWERS_WAITING);
-    let reading = tokio::spawn(Box::pin(read(consumer, End::FirstWatermark, chunks)));
-    while let Some(chunk) = received.recv().await {
-        if writer.write(&chunk)? == Written::Enough {
-            reading.abort();
-            return Ok(Written::Enough);
-        }
-    }
-    joined(reading.await)?;
-    Ok(Written::More)
-}
-
-async fn follow(consumers: Vec<Consumer>, writer: &mut Writer) -> Result<()> {
-    let (chunks, mut received) = mpsc::channel(ANSWERS_WAITING);
-    // Dropping the set stops its tasks.
-    let mut readers = JoinSet::new();
-    for consumer in consumers {
-        readers.spawn(Box::pin(read(consumer, End::Never, chunks.clone())));
-    }
-    drop(chunks);
-    // One future for all rounds also catches a signal that arrives during a write.
-    let mut interrupted = Box::pin(interrupted());
-    loop {
-        tokio::select! {
-            interrupted = &mut interrupted => return interrupted.map_err(|source| CliError::Runtime { source }),
-            Some(ended) = readers.join_next() => match joined(ended) {
-                Ok(()) => {}
-                Err(error) => return before(&mut received, writer, error),
-            },
-            chunk = received.recv() => match chunk {
-                Some(chunk) => if writer.write(&chunk)? == Written::Enough { return Ok(()) },
-                None => return Ok(()),
-            },
-        }
-    }
-}
-
-/// Prints the records that were read before a reader failed. If they reach the requested number,
-/// the error does not matter: the reader was ahead.
-fn before(received: &mut mpsc::Receiver<Chunk>, writer: &mut Writer, error: CliError) -> Result<()> {
-    // Other readers may continue to send, so take only the chunks that are waiting now.
-    for _ in 0..received.len() {
-        if let Ok(chunk) = received.try_recv()
-            && writer.write(&chunk)? == Written::Enough
-        {
-            return Ok(());
-        }
-    }
-    Err(error)
-}
-
-/// Returns the result of a task. A panic in the task continues here.
-pub(crate) fn joined(ended: Result<Result<()>, tokio::task::JoinError>) -> Result<()> {
-    match ended {
-        Ok(result) => result,
-        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
-        Err(_cancelled) => Ok(()),
-    }
-}
-
-/// Sends the records of `consumer` to `chunks`, until `end` or until the receiver is dropped.
-pub(crate) async fn read(mut consumer: Consumer, end: End, chunks: mpsc::Sender<Chunk>) -> Result<()> {
-    let partition = consumer.log().partition;
-    let (mut end_offset, mut empty) = (None, 0);
-    loop {
-        let mut fetched = consumer.poll().await?;
-        let end_offset = *end_offset.get_or_insert(match end {
-            End::FirstWatermark => fetched.high_watermark,
-            End::Never => Offset(u64::MAX),
+        let start = committed.get(&found.log).copied().map_or(consume.from, Start::Offset);
+        sources.push(Source {
+            log: found.log,
+            group: found.group,
+            start,
+            is_commit: committed.contains_key(&found.log),
         });
-        fetched.records.retain(|record| record.offset < end_offset);
-        let records = fetched.records;
-        empty = if records.is_empty() { empty + 1 } else { 0 };
-        if !records.is_empty() && chunks.send(Chunk { partition, records }).await.is_err() {
-            return Ok(());
-        }
-        if consumer.position() >= end_offset {
-            return Ok(());
-        }
-        if empty > EMPTY_MAX && end == End::FirstWatermark {
-            return Err(CliError::Stalled {
-                log: consumer.log(),
-                offset: consumer.position(),
-                end: end_offset,
-            });
-        }
     }
-}
-
-/// Whether to print more records.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Written {
-    More,
-    /// The requested number is reached, or nothing reads the output any more.
-    Enough,
-}
-
-/// Prints records to standard output.
-struct Writer {
-    out: BufWriter<io::Stdout>,
-    json: bool,
-    left: Option<u64>,
-}
-
-impl Writer {
-    fn new(json: bool, max: Option<u64>) -> Self {
-        Self { out: BufWriter::with_capacity(256 << 10, io::stdout()), json, left: max }
+    if let Some(partition) = consume.partition.filter(|_| sources.is_empty()) {
+        let partitions = u32::try_from(info.partitions.len()).unwrap_or(u32::MAX);
+        return Err(
+            ClientError::UnknownPartition { channel: info.name.clone(), partition, partitions }.into()
+        );
     }
+    Ok(sources)
+}
 
-    fn write(&mut self, chunk: &Chunk) -> Result<Written> {
-        match self.write_records(chunk) {
-            Ok(written) => Ok(written),
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(Written::Enough),
-            Err(source) => {
-                Err(CliError::File { path: "standard output".into(), action: "write to it", source })
+/// Prints the chunks and commits regularly. With a consumer group, it then waits until the reader of the
+/// output has taken the records or is gone. The caller may cancel it at any time.
+async fn print(
+    mut received: mpsc::Receiver<Chunk>,
+    printer: &mut Printer,
+    mut group: Option<&mut Committer<'_>>,
+    output: &Output,
+) -> Result<Ended> {
+    let mut ended = None;
+    loop {
+        let step = async {
+            match ended {
+                Some(_) => printer.until_taken().await.map(|()| Step::Done),
+                None => advance(&mut received, printer, output).await,
             }
-        }
-    }
-
-    fn write_records(&mut self, chunk: &Chunk) -> io::Result<Written> {
-        for record in &chunk.records {
-            if self.left == Some(0) {
-                break;
-            }
-            if self.json {
-                serde_json::to_writer(&mut self.out, &RecordLine { partition: chunk.partition, record })?;
-            } else {
-                self.out.write_all(record.value.as_deref().unwrap_or_default())?;
-            }
-            self.out.write_all(b"\n")?;
-            self.left = self.left.map(|left| left.saturating_sub(1));
-        }
-        self.out.flush()?;
-        Ok(if self.left == Some(0) { Written::Enough } else { Written::More })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::Bytes;
-    use tidelog_wire::ids::{Generation, LogId, TimestampMs};
-
-    use super::*;
-
-    /// `consume --max --follow` reads ahead. When it read damage there, it failed before it had
-    /// printed the requested records.
-    #[tokio::test]
-    async fn records_before_damage_are_printed_before_the_error() {
-        let stalled = || CliError::NoReplica {
-            log: LogId { generation: Generation(1), partition: Partition(0) },
-            node: NodeId(0),
         };
-        let record = |offset| Record {
-            offset: Offset(offset),
-            timestamp: TimestampMs(0),
-            key: None,
-            value: Some(Bytes::from_static(b"x")),
-            headers: Vec::new(),
+        let step: Option<Result<Step>> = match &group {
+            Some(group) => timeout_at(group.due, step).await.ok(),
+            None => Some(step.await),
         };
-        for (max, is_enough) in [(3, true), (4, false)] {
-            let (chunks, mut received) = mpsc::channel(ANSWERS_WAITING);
-            for records in [vec![record(0), record(1)], vec![record(2)]] {
-                let sent = chunks.send(Chunk { partition: Partition(0), records }).await;
-                assert!(sent.is_ok());
-            }
-            let mut writer = Writer::new(false, Some(max));
-            assert_eq!(before(&mut received, &mut writer, stalled()).is_ok(), is_enough);
-            assert_eq!(writer.left, Some(max - 3));
+        match (step.transpose()?, ended) {
+            (Some(Step::Done), Some(ended)) => return Ok(ended),
+            (Some(Step::Ended(how)), _) => ended = Some(how),
+            (Some(Step::Done) | None, _) => {}
         }
+        if let Some(group) = group.as_mut().filter(|group| Instant::now() >= group.due) {
+            group.commit(printer).await?;
+        }
+    }
+}
+
+enum Step {
+    Done,
+    Ended(Ended),
+}
+
+/// Writes the next piece of the output, or takes the next chunk. Cancelling it loses nothing.
+async fn advance(
+    received: &mut mpsc::Receiver<Chunk>,
+    printer: &mut Printer,
+    output: &Output,
+) -> Result<Step> {
+    if printer.write_next().await? {
+        return Ok(Step::Done);
+    }
+    if printer.has_enough() {
+        return Ok(Step::Ended(Ended::Enough));
+    }
+    let Some(chunk) = received.recv().await else { return Ok(Step::Ended(Ended::Read)) };
+    output.set_answered();
+    printer.accept(chunk);
+    Ok(Step::Done)
+}
+
+impl Committer<'_> {
+    /// Commits the offsets behind the records that the reader of the output has taken.
+    async fn commit(&mut self, printer: &mut Printer) -> Result<()> {
+        let offsets = printer.taken().await?;
+        if !offsets.is_empty() {
+            let failed =
+                |source| CliError::NotCommitted { name: self.name.clone(), source: Box::new(source) };
+            self.client.commit_offsets(&self.name, &offsets).await.map_err(failed)?;
+            printer.forget_taken();
+        }
+        self.due = Instant::now() + COMMIT_EVERY;
+        Ok(())
     }
 }

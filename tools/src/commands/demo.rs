@@ -28,7 +28,6 @@ use tokio::time::Instant;
 
 use crate::arguments::Demo;
 use crate::commands::consume;
-use crate::commands::consume::End;
 use crate::commands::local::server_program;
 use crate::commands::produce;
 use crate::commands::produce::input::{KeyColumn, Line, Lines, read_ahead};
@@ -175,7 +174,7 @@ impl Run {
                 acknowledged.send_replace(records);
             }
         };
-        let shape = produce::Shape { batch_records, partition: None, tombstones: false };
+        let shape = produce::Shape { batch_records, ..produce::Shape::default() };
         let sending = produce::send(client, CHANNEL, shape, chunks, counted);
         let dying = async {
             let acknowledged = watched.clone();
@@ -248,14 +247,15 @@ impl Run {
         let start = tidelog_client::Start::Offset(Offset::ZERO);
         let consumer = client.consumer(CHANNEL, 0, start, options).await?;
         let (chunks, mut received) = mpsc::channel(4);
-        let reading = tokio::spawn(Box::pin(consume::read(consumer, End::FirstWatermark, chunks)));
+        let reading =
+            tokio::spawn(Box::pin(async move { consume::reading::to_end(consumer, &chunks).await }));
         let mut comparison = Comparison::new(self.source.lines(None)?);
         while let Some(chunk) = received.recv().await {
             for record in &chunk.records {
                 comparison.value(record.value.as_deref().unwrap_or_default())?;
             }
         }
-        consume::joined(reading.await)?;
+        consume::reading::joined(reading.await)?;
         Ok(comparison.finish()?)
     }
 }

@@ -1,22 +1,24 @@
 //! `tidelog group`: consumer groups of Kafka clients.
 //!
-//! The committed offsets and the members come from the coordinator of the group. The ends of the logs
-//! come from the leaders of the partitions. The lag is the difference.
+//! The members and the committed offsets come from the coordinator of the group. A node computes the lag, by
+//! the same rules as for the metrics and the console.
 
+mod delete;
 mod describe;
+mod list;
 mod reset;
 
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
-use serde_json::json;
-use tidelog_client::{Client, ClientError, ConsumerGroupSummary, Start};
+use tidelog_client::{Client, ClientError, Start};
 use tidelog_wire::ids::{Generation, LogId, Offset};
 use tidelog_wire::protocol::OffsetSpec;
 use tokio::task::JoinSet;
 
-use crate::error::{CliError, Result};
-use crate::output::{Output, row, table};
+use crate::error::Result;
+use crate::output::{Output, or_unknown};
+use crate::times::rough_duration;
 use crate::values::{channel_name, start};
 
 /// Number of partitions whose leaders are asked at the same time.
@@ -25,7 +27,7 @@ const ASKED_AT_ONCE: usize = 64;
 /// The commands for consumer groups.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Group {
-    /// Lists all consumer groups.
+    /// Lists all consumer groups with their lag: unread records, and the age of the oldest one.
     List,
     /// Shows the members of a consumer group, and for each partition how many records it is behind.
     Describe {
@@ -36,11 +38,24 @@ pub(crate) enum Group {
     ///
     /// The group must have no members, because they would commit their own offsets again.
     Reset(Reset),
-    /// Deletes a consumer group and its committed offsets. The group must have no members.
-    Delete {
-        /// Name of the consumer group.
-        name: String,
-    },
+    /// Deletes a consumer group and its committed offsets, or all unused ones. A group with members stays.
+    Delete(Delete),
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Delete {
+    /// Name of the consumer group.
+    #[arg(required_unless_present = "empty", conflicts_with_all = ["empty", "prefix", "apply"])]
+    pub(crate) name: Option<String>,
+    /// All consumer groups without members. Without --apply, only shows them.
+    #[arg(long)]
+    empty: bool,
+    /// With --empty: only those whose names begin with this text.
+    #[arg(long, value_name = "P")]
+    prefix: Option<String>,
+    /// With --empty: deletes them.
+    #[arg(long)]
+    pub(crate) apply: bool,
 }
 
 #[derive(Debug, Args)]
@@ -64,27 +79,19 @@ pub(crate) struct Reset {
 
 pub(crate) async fn run(group: Group, client: &Client, output: &Output) -> Result<()> {
     match group {
-        Group::List => {
-            let groups = client.consumer_groups().await?;
-            let rows = groups.iter().map(|group| row(&[&group.name, &group.state, &group.members]));
-            let listed = groups.iter().map(|ConsumerGroupSummary { name, state, members, .. }| {
-                json!({ "group": name, "state": state, "members": members })
-            });
-            let json = json!({ "groups": listed.collect::<Vec<_>>() });
-            output.show(&table(&["group", "state", "members"], rows), &json);
-        }
-        Group::Describe { name } => describe::describe(client, name, output).await?,
-        Group::Reset(reset) => reset::reset(client, reset, output).await?,
-        Group::Delete { name } => {
-            // The deletion of a missing group succeeds, so that the client can repeat it.
-            if client.consumer_group(&name).await?.is_none() {
-                return Err(CliError::NoGroup { name });
-            }
-            client.delete_consumer_group(&name).await?;
-            output.show(&format!("deleted consumer group {name}"), &json!({ "group": name }));
+        Group::List => list::list(client, output).await,
+        Group::Describe { name } => describe::describe(client, name, output).await,
+        Group::Reset(reset) => reset::reset(client, reset, output).await,
+        Group::Delete(Delete { name: Some(name), .. }) => delete::one(client, name, output).await,
+        Group::Delete(Delete { name: None, prefix, apply, .. }) => {
+            delete::empty(client, &prefix.unwrap_or_default(), apply, output).await
         }
     }
-    Ok(())
+}
+
+/// The lag in seconds as text.
+fn behind(seconds: Option<u64>) -> String {
+    or_unknown(seconds.map(rough_duration))
 }
 
 async fn channel_names(client: &Client) -> Result<BTreeMap<Generation, String>> {

@@ -12,9 +12,9 @@ use crate::commands::cluster::copies;
 use crate::commands::cluster::copies::Change;
 use crate::error::{CliError, Result};
 use crate::files;
-use crate::local::{self, Ending, Layout, Shape, Stopped};
+use crate::local::{self, Ending, Layout, Shape, Stopped, Until};
 use crate::online::{self, Patience};
-use crate::output::{Output, row, table, with};
+use crate::output::{Output, or_dash, row, table, with};
 use crate::progress;
 use crate::values::Server;
 
@@ -40,7 +40,7 @@ pub(crate) async fn up(up: Up, output: &Output) -> Result<()> {
 
 /// Prints the nodes of a running cluster. This command has started some of them.
 fn show_nodes(layout: &Layout, started: &[u64], output: &Output) -> Result<()> {
-    let (mut rows, mut nodes) = (Vec::new(), Vec::new());
+    let (mut rows, mut nodes, mut servers, mut console) = (Vec::new(), Vec::new(), Vec::new(), None);
     for id in layout.nodes() {
         let process = layout.process(id);
         let pid = process.running()?.ok_or_else(|| process.ended())?.pid;
@@ -48,20 +48,32 @@ fn show_nodes(layout: &Layout, started: &[u64], output: &Output) -> Result<()> {
         let [native, admin] = [addresses.native, addresses.admin].map(|address| address.to_string());
         let is_started = started.contains(&id);
         let state = if is_started { "started" } else { "was running" };
-        rows.push(row(&[&id, &pid, &state, &native, &admin, &log]));
+        let kafka = layout.serves_kafka(id).then(|| addresses.kafka.to_string());
+        rows.push(row(&[&id, &pid, &state, &or_dash(kafka.as_ref()), &native, &admin, &log]));
+        servers.extend(kafka.clone());
+        console.get_or_insert_with(|| format!("http://{admin}/"));
         nodes.push(json!({
-            "id": id, "pid": pid, "started": is_started, "native": native, "admin": admin, "log": log
+            "id": id, "pid": pid, "started": is_started, "kafka": kafka, "native": native, "admin": admin, "log": log
         }));
     }
     let warning = (nodes.len() == 2).then_some(TWO_NODES);
     let (cluster, profile) = (layout.cluster_id(), layout.profile().display().to_string());
+    let servers = Some(servers.join(",")).filter(|servers| !servers.is_empty());
     let text = format!(
-        "cluster {cluster} is ready\n{}\n{}next: export TIDELOG_PROFILE={profile}",
-        table(&["node", "pid", "state", "native", "admin", "log"], rows),
+        "cluster {cluster} is ready\n{}\nconsole: {}\n{}{}next: export TIDELOG_PROFILE={profile}",
+        table(&["node", "pid", "state", "kafka", "native", "admin", "log"], rows),
+        or_dash(console.as_ref()),
+        servers
+            .as_ref()
+            .map(|servers| format!("Kafka clients: bootstrap.servers={servers}\n"))
+            .unwrap_or_default(),
         warning.map(|warning| format!("warning: {warning}\n")).unwrap_or_default(),
     );
     let dir = layout.dir().display().to_string();
-    let json = json!({ "dir": dir, "profile": profile, "cluster_id": cluster, "nodes": nodes });
+    let json = json!({
+        "dir": dir, "profile": profile, "cluster_id": cluster, "nodes": nodes,
+        "console": console, "bootstrap_servers": servers
+    });
     output.show(&text, &with(json, "warning", warning));
     Ok(())
 }
@@ -98,13 +110,16 @@ pub(crate) async fn restart_node(restart: RestartNode, output: &Output) -> Resul
     if !restart.force {
         check_others_suffice(&dir, node).await?;
     }
-    let restarting = local::restart_node(&dir, node, ending, &server, restart.local.server.wait_seconds);
+    let (until, state) =
+        if restart.no_wait { (Until::Answering, "running") } else { (Until::Ready, "ready") };
+    let restarting =
+        local::restart_node(&dir, node, (ending, until), &server, restart.local.server.wait_seconds);
     let stopped = progress::during("waiting until the node is ready again", restarting).await?;
     let process = Layout::existing(&dir)?.process(node);
     let running = process.running()?.ok_or_else(|| process.ended())?;
     // The outcome is that of the old process.
     let (outcome, pid) = (outcome(stopped), running.pid);
-    let text = format!("node {node}: {}, now ready as process {pid}", outcome.replace('_', " "));
+    let text = format!("node {node}: {}, now {state} as process {pid}", outcome.replace('_', " "));
     output.show(&text, &json!({ "id": node, "outcome": outcome, "pid": pid }));
     Ok(())
 }

@@ -13,6 +13,7 @@ use std::io::{self, IsTerminal as _};
 use std::path::Path;
 use std::time::Duration;
 
+use bytes::Bytes;
 use indicatif::ProgressBar;
 use tidelog_client::{Client, ClientError, Delivery, NewRecord, Outcome, Producer, ProducerOptions};
 use tidelog_wire::ids::Partition;
@@ -37,12 +38,14 @@ const AFTER_INTERRUPT: Duration = Duration::from_secs(3);
 pub(crate) type Chunks = mpsc::Receiver<Result<Vec<Line>, InputError>>;
 
 /// How lines are sent as records.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Shape {
     pub(crate) batch_records: u32,
     pub(crate) partition: Option<u32>,
     /// Each line is a key, and its record has no value.
     pub(crate) tombstones: bool,
+    /// The headers of each record.
+    pub(crate) headers: Vec<(Bytes, Option<Bytes>)>,
 }
 
 pub(crate) struct Sent {
@@ -57,7 +60,7 @@ pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Outpu
     let key = produce.key_column.map(|column| KeyColumn { column, delimiter: produce.delimiter });
     let records_max = usize::try_from(produce.batch_records).unwrap_or(usize::MAX);
     let Produce { batch_records, partition, tombstones, .. } = produce;
-    let shape = Shape { batch_records, partition, tombstones };
+    let shape = Shape { batch_records, partition, tombstones, headers: produce.headers.clone() };
     let bar = bar_for(produce.file.as_deref());
     let started = Instant::now();
     let sent = async {
@@ -144,7 +147,7 @@ async fn feed(
             // Reserve the place first, so that every sent record has a receiver for its
             // acknowledgement.
             let Ok(place) = pending.reserve().await else { return Ok(()) };
-            let delivery = match producer.send(record(line, shape)).await {
+            let delivery = match producer.send(record(line, &shape)).await {
                 Err(ClientError::Record(source)) => {
                     return Err(InputError::NoRecord { line: number, source }.into());
                 }
@@ -156,11 +159,12 @@ async fn feed(
     Ok(())
 }
 
-fn record(line: Line, Shape { partition, tombstones, .. }: Shape) -> NewRecord {
-    if tombstones {
-        return NewRecord { key: line.key.or(Some(line.value)), partition, ..NewRecord::default() };
-    }
-    NewRecord { key: line.key, partition, ..NewRecord::value(line.value) }
+fn record(line: Line, shape: &Shape) -> NewRecord {
+    let (key, value) = match shape.tombstones {
+        true => (line.key.or(Some(line.value)), None),
+        false => (line.key, Some(line.value)),
+    };
+    NewRecord { partition: shape.partition, key, value, headers: shape.headers.clone(), timestamp: None }
 }
 
 /// Counts acknowledgements until every sent record has its result. Returns the first failure.

@@ -9,7 +9,7 @@ mod explain;
 mod inspect;
 mod repair;
 mod verify;
-mod view;
+pub(crate) mod view;
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};

@@ -1,5 +1,5 @@
-//! `tidelog status`: asks one node for the list of nodes and channels, each node for its own state,
-//! and each replica for its chain.
+//! `tidelog status`: asks one node for the health verdict and the list of nodes and channels, each node for
+//! its own state, and each replica for its chain.
 //!
 //! The chains of a partition are compared at the smallest log end of its replicas. So a replica
 //! that is behind only lowers this offset. Different chains always mean different histories.
@@ -9,43 +9,61 @@
 pub(crate) mod view;
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use tidelog_client::{Client, ClientError};
-use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex};
 use tidelog_wire::protocol::{
-    ChannelInfo, GroupInfo, MetadataInfo, NodeStatus, PartitionInfo, RemovedInfo, ReplicaRole,
+    ChannelInfo, GroupInfo, LogInfo, MetadataInfo, NodeStatus, PartitionInfo, RemovedInfo, ReplicaRole,
 };
 
+use crate::commands::health;
 use crate::commands::local::TWO_NODES;
+use crate::concurrently::each;
 use crate::error::Result;
-use crate::online::{Answers, ask};
+use crate::online::{self, Answers, Patience, ask};
 use crate::output::Output;
 use view::{ChannelView, GroupReplica, GroupView, LogReplica, NodeView, PartitionView, Status};
 
-pub(crate) async fn run(client: &Client, output: &Output) -> Result<()> {
-    let metadata = client.metadata(None).await?;
-    let answers = ask_all(client, &metadata).await;
-    let mut channels = Vec::new();
-    for channel in &metadata.channels {
-        channels.push(channel_view(client, channel, &answers).await);
-    }
-    output.print(&Status {
+/// Limit of parallel requests for chains.
+const ASKED_MAX: usize = 64;
+
+/// Prints the status. `with_groups`: its text shows the raft groups too.
+///
+/// # Errors
+/// After the status was printed, if something is unavailable or the health is unknown.
+pub(crate) async fn run(with_groups: bool, profile: Option<&Path>, output: &Output) -> Result<()> {
+    let client = &online::connect(profile, Patience::Look)?;
+    let collecting = async {
+        online::wait_for_answer(client, profile).await?;
+        let metadata = client.metadata(None).await?;
+        let answers = ask_all(client, &metadata).await;
+        let channels = channel_views(client, &metadata.channels, &answers).await?;
+        Ok((metadata, answers, channels))
+    };
+    let (health, (metadata, answers, channels)) =
+        health::beside(client, output, Box::pin(collecting)).await?;
+    let status = Status {
+        health,
         cluster_id: metadata.cluster,
         nodes: metadata.nodes.iter().map(|node| node_view(node, answers.get(&node.node))).collect(),
         groups: group_views(&answers),
         channels,
         removed: removed(&answers),
         warning: (metadata.nodes.len() == 2).then_some(TWO_NODES),
-    });
-    Ok(())
+        with_groups,
+    };
+    output.print(&status);
+    status.health.check_served()
 }
 
 /// Returns the current state of one channel.
 pub(crate) async fn channel(client: &Client, name: &str) -> Result<ChannelView> {
-    let metadata = client.metadata(None).await?;
+    let metadata = client.metadata(Some(Vec::new())).await?;
     let answers = ask_all(client, &metadata).await;
     let channel = client.channel(name).await?;
-    Ok(channel_view(client, &channel, &answers).await)
+    let view = channel_views(client, std::slice::from_ref(&*channel), &answers).await?.pop();
+    view.ok_or_else(|| ClientError::UnknownChannel { channel: name.to_owned() }.into())
 }
 
 /// Asks all nodes for their reports with the state of their logs.
@@ -142,55 +160,66 @@ pub(crate) fn role(role: ReplicaRole) -> &'static str {
     }
 }
 
-async fn channel_view(client: &Client, channel: &ChannelInfo, answers: &Answers) -> ChannelView {
-    let mut partitions = Vec::new();
-    for partition in &channel.partitions {
-        partitions.push(partition_view(client, partition, answers).await);
+/// The replicas of one log that nodes have reported.
+type Replicas<'a> = BTreeMap<NodeId, &'a LogInfo>;
+
+async fn channel_views(
+    client: &Client,
+    channels: &[ChannelInfo],
+    answers: &Answers,
+) -> Result<Vec<ChannelView>> {
+    let mut logs: BTreeMap<LogId, Replicas<'_>> = BTreeMap::new();
+    for (node, answer) in answers {
+        for info in answer.iter().flat_map(|status| &status.logs) {
+            logs.entry(info.log).or_default().insert(*node, info);
+        }
     }
-    ChannelView { name: channel.name.clone(), generation: channel.generation, partitions }
+    let partitions = channels.iter().flat_map(|channel| &channel.partitions);
+    let views: Vec<_> = partitions
+        .map(|partition| {
+            let replicas = logs.remove(&partition.log).unwrap_or_default();
+            (partition.log, partition_view(partition, leader_of(partition.group, answers), &replicas))
+        })
+        .collect();
+    // A report has the chain at the log end. Only a replica that is ahead of the others is asked.
+    let complete = |(log, mut view): (LogId, PartitionView)| {
+        let client = client.clone();
+        async move {
+            for replica in view.replicas.iter_mut().filter(|replica| replica.chain.is_none()) {
+                replica.chain = client.chain_at(replica.node, log, replica.offset).await.ok();
+            }
+            Ok(view)
+        }
+    };
+    let mut views = each(views, ASKED_MAX, complete).await?.into_iter();
+    let view = |channel: &ChannelInfo| ChannelView {
+        name: channel.name.clone(),
+        generation: channel.generation,
+        partitions: views.by_ref().take(channel.partitions.len()).collect(),
+    };
+    Ok(channels.iter().map(view).collect())
 }
 
-async fn partition_view(client: &Client, partition: &PartitionInfo, answers: &Answers) -> PartitionView {
-    let ends = ends(partition.log, answers);
-    let leader = leader_of(partition.group, answers);
-    let of_leader = leader.and_then(|leader| ends.get(&leader));
-    let common = ends.values().map(|(_, end)| *end).min();
-    let mut replicas = Vec::new();
-    for node in ends.keys() {
-        let Some(offset) = common else { continue };
-        let chain = client.chain_at(*node, partition.log, offset).await.ok();
-        replicas.push(LogReplica { node: *node, offset, chain });
-    }
+/// A partition as its leader reports it, or else as the replica with most records does.
+fn partition_view(partition: &PartitionInfo, leader: Option<NodeId>, found: &Replicas<'_>) -> PartitionView {
+    let reported =
+        leader.and_then(|leader| found.get(&leader)).or(found.values().max_by_key(|info| info.end));
+    let offset = found.values().map(|info| info.end).min().unwrap_or_default();
+    let replica = |(node, info): (&NodeId, &&LogInfo)| LogReplica {
+        node: *node,
+        offset,
+        chain: (info.end == offset).then_some(info.chain),
+    };
     PartitionView {
         partition: partition.log.partition,
         group: partition.group,
         leader,
-        log_start: of_leader.or(ends.values().next()).map(|(start, _)| *start),
-        bytes: bytes_of(partition.log, leader, answers),
-        high_watermark: of_leader.map(|(_, end)| *end).or_else(|| ends.values().map(|(_, end)| *end).max()),
-        replicas,
+        bytes: reported.and_then(|info| info.bytes).or(found.values().filter_map(|info| info.bytes).max()),
+        log_start: reported.map(|info| info.log_start),
+        high_watermark: reported.map(|info| info.end),
+        replicas: found.iter().map(replica).collect(),
+        missing: partition.replicas.iter().copied().filter(|node| !found.contains_key(node)).collect(),
     }
-}
-
-/// Size of the log on its leader, or else on the node where it is largest.
-fn bytes_of(log: LogId, leader: Option<NodeId>, answers: &Answers) -> Option<u64> {
-    let sizes = answers.iter().filter_map(|(node, answer)| {
-        let info = answer.as_ref().ok()?.logs.iter().find(|info| info.log == log)?;
-        Some((Some(*node) == leader, info.bytes?))
-    });
-    sizes.max().map(|(_, bytes)| bytes)
-}
-
-/// Log start and log end on each node that answered.
-fn ends(log: LogId, answers: &Answers) -> BTreeMap<NodeId, (Offset, Offset)> {
-    answers
-        .iter()
-        .filter_map(|(node, answer)| {
-            let status = answer.as_ref().ok()?;
-            let found = status.logs.iter().find(|info| info.log == log)?;
-            Some((*node, (found.log_start, found.end)))
-        })
-        .collect()
 }
 
 /// The node that reports to lead a group, with the highest term. The metadata may be older than these

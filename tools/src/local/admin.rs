@@ -29,6 +29,8 @@ impl Page {
     /// If the connection fails, or the answer is not complete after 2 s.
     pub async fn get(admin: impl Display, path: &str) -> io::Result<Self> {
         let admin = admin.to_string();
+        // A node with TLS answers probes from its own machine without it, and refuses all other requests.
+        let admin = admin.trim_start_matches("https://");
         let exchange = async {
             let mut stream = TcpStream::connect(&admin).await?;
             let request = format!("GET {path} HTTP/1.1\r\nHost: {admin}\r\nConnection: close\r\n\r\n");

@@ -124,11 +124,19 @@ pub(crate) fn check_stopped(stopped: &[(u64, Stopped)], seconds: u64) -> Result<
     Err(CliError::StillRunning { seconds, nodes: running.join(", ") })
 }
 
-/// Stops one node, starts it again, and waits until it is ready.
+/// What a restart waits for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Until {
+    Ready,
+    /// The node answers, although it may not be ready.
+    Answering,
+}
+
+/// Stops one node, starts it again, and waits for it.
 pub(crate) async fn restart_node(
     dir: &Path,
     node: u64,
-    ending: Ending,
+    (ending, until): (Ending, Until),
     server: &Path,
     seconds: u64,
 ) -> Result<Stopped> {
@@ -143,7 +151,10 @@ pub(crate) async fn restart_node(
     };
     process.end(seconds).await?;
     start_node(&layout, node, server)?;
-    ready::wait(&layout, &[node], seconds).await?;
+    match until {
+        Until::Ready => ready::wait(&layout, &[node], seconds).await?,
+        Until::Answering => ready::wait_for_answer(&layout, node, seconds).await?,
+    }
     layout.keep_server(server)?;
     Ok(stopped)
 }

@@ -249,6 +249,11 @@ impl Layout {
         self.addresses(node).is_ok_and(|addresses| ports::is_free(addresses.kafka))
     }
 
+    /// Whether the node listens for Kafka clients.
+    pub(crate) fn serves_kafka(&self, node: u64) -> bool {
+        self.facts.kafka.contains(&node)
+    }
+
     /// Whether the node starts with `--join`.
     pub(crate) fn is_joining(&self, node: u64) -> bool {
         self.facts.joining.contains(&node)
@@ -268,7 +273,7 @@ impl Layout {
         let needed = node_config(node, self.facts.base_port, peers, "../tls");
         let (host, checkpoint) = (self.host(node), self.facts.checkpoint_seconds);
         let checkpoint = checkpoint.map(|seconds| format!("\n[checkpoint]\nseconds = {seconds}\n"));
-        let kafka = self.facts.kafka.contains(&node).then(|| kafka::section(host, self.facts.kafka_tls));
+        let kafka = self.serves_kafka(node).then(|| kafka::section(host, self.facts.kafka_tls));
         let archive = self.facts.archive.as_ref().map(|url| format!("\n[archive]\nurl = {url:?}\n"));
         let text = format!(
             "# Written by `tidelog up`. Every key: `tidelogd --print-config-reference`.\nhost = \"{host}\"\n{needed}{}\n[raft]\ndata_groups = {}\n{}{}",

@@ -221,6 +221,12 @@ impl NodeProcess {
 }
 
 impl Identity {
+    /// Whether a signal or a debugger has stopped the process.
+    pub(crate) fn is_paused(&self) -> bool {
+        let stat = files::read(Path::new(&format!("/proc/{}/stat", self.pid))).unwrap_or_default();
+        stat.rsplit_once(") ").is_some_and(|(_, fields)| fields.starts_with(['T', 't']))
+    }
+
     /// Whether `pid` is this process or in its process group. The program may be a script that starts the server.
     pub(crate) fn is_or_started(&self, pid: u32) -> bool {
         let of = |pid: u32| i32::try_from(pid).ok().and_then(Pid::from_raw);

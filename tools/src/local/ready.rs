@@ -94,6 +94,20 @@ pub(crate) async fn wait_one(
     }
 }
 
+/// Waits until a node answers, ready or not. Fails as [`wait`] does.
+pub(crate) async fn wait_for_answer(layout: &Layout, node: u64, seconds: u64) -> Result<()> {
+    let (process, admin, since) = (layout.process(node), layout.addresses(node)?.admin, Instant::now());
+    while since.elapsed() < Duration::from_secs(seconds) {
+        let Some(own) = process.running()? else { return Err(process.ended()) };
+        let page = Page::get(admin, "/readyz").await;
+        if page.is_ok_and(|page| author(&page).is_some_and(|pid| own.is_or_started(pid))) {
+            return Ok(());
+        }
+        tokio::time::sleep(ASK_EVERY).await;
+    }
+    Err(CliError::NotReady { seconds, waiting_for: format!("node {node} does not answer at {admin}") })
+}
+
 async fn ask(admin: SocketAddr, own: &Identity) -> Readiness {
     match Page::get(admin, "/readyz").await {
         Ok(page) if author(&page).is_some_and(|pid| own.is_or_started(pid)) => read(&page),

@@ -15,7 +15,7 @@ use reserved::Ports;
 use super::layout::{Layout, Shape};
 use super::ports;
 use super::process::{Ending, Identity, NodeProcess};
-use super::{Stopped, end_node, replace_node, restart_node, start, stop};
+use super::{Stopped, Until, end_node, replace_node, restart_node, start, stop};
 use crate::error::{CliError, Result};
 use crate::files::{self, Access};
 
@@ -270,7 +270,9 @@ async fn a_node_whose_directory_is_locked_is_not_reported_as_stopped() {
     // The commands also start no second process and do not remove the node.
     let started = start(dir.path(), Shape::default(), FAILING_SERVER.as_ref(), 20).await.map(|_| ());
     let restarted =
-        restart_node(dir.path(), 0, Ending::Graceful, FAILING_SERVER.as_ref(), 20).await.map(|_| ());
+        restart_node(dir.path(), 0, (Ending::Graceful, Until::Ready), FAILING_SERVER.as_ref(), 20)
+            .await
+            .map(|_| ());
     for refused in [started, restarted, end_node(dir.path(), 0).await] {
         assert!(matches!(refused, Err(CliError::UnrecordedProcess { node: 0, .. })), "{refused:?}");
     }

@@ -9,6 +9,7 @@
     reason = "a test reads its input and waits for real processes, with a limit"
 )]
 
+mod kafka;
 mod ports;
 mod profile;
 
@@ -19,6 +20,7 @@ use std::process::{Child, Command, Output, Stdio};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
+pub(crate) use kafka::Kafka;
 pub(crate) use ports::Ports;
 pub(crate) use profile::Profile;
 use rustix::process::{Pid, Signal, kill_process};
@@ -229,6 +231,33 @@ impl Producer {
         let finished = Self { child }.finish();
         drop(stdin);
         finished
+    }
+}
+
+/// A running command with `--follow`. Dropping it kills the command.
+pub(crate) struct Follower {
+    child: Child,
+    lines: std::sync::mpsc::Receiver<String>,
+}
+
+impl Follower {
+    /// Waits for the next line of its output.
+    #[track_caller]
+    pub(crate) fn line(&self) -> String {
+        self.lines.recv_timeout(PATIENCE).unwrap()
+    }
+
+    /// Ends the command with SIGTERM, and returns its exit code.
+    pub(crate) fn terminate(mut self) -> Option<i32> {
+        kill_process(Pid::from_child(&self.child), Signal::TERM).unwrap();
+        self.child.wait().unwrap().code()
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        drop(self.child.kill());
+        drop(self.child.wait());
     }
 }
 

@@ -1,13 +1,14 @@
 //! The commands for a running cluster, with its profile.
 
 use std::cell::Cell;
+use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
 use serde_json::Value;
 
-use super::{PATIENCE, Producer, leader_of, output, tidelog};
+use super::{Follower, PATIENCE, Producer, leader_of, output, tidelog};
 
 /// Runs commands for the cluster of this profile.
 pub(crate) struct Profile(pub(crate) PathBuf);
@@ -37,6 +38,12 @@ impl Profile {
         let errors = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(output.status.code(), Some(exit_code), "{arguments:?}: {errors}");
         errors
+    }
+
+    /// The text that a command prints, and its exit code.
+    pub(crate) fn printed(&self, arguments: &[&str]) -> (String, Option<i32>) {
+        let output = output(&mut self.command(arguments));
+        (String::from_utf8_lossy(&output.stdout).into_owned(), output.status.code())
     }
 
     /// Repeats a command until `condition` is true for its result or its error.
@@ -110,6 +117,27 @@ impl Profile {
         let (summary, exit_code) = producer.finish();
         assert_eq!(exit_code, Some(0), "{summary}{}", self.logs());
         summary
+    }
+
+    /// Runs `produce` with these arguments. All `lines` must be acknowledged.
+    #[track_caller]
+    pub(crate) fn send_with(&self, arguments: &[&str], lines: &[u8]) {
+        let mut command = self.command(&[&["produce", "--json"], arguments].concat());
+        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+        let mut producer = Producer { child: command.spawn().unwrap() };
+        producer.feed(lines);
+        let (summary, exit_code) = producer.finish();
+        assert_eq!(exit_code, Some(0), "{summary}");
+    }
+
+    /// Starts a command that keeps printing lines.
+    pub(crate) fn follow(&self, arguments: &[&str]) -> Follower {
+        let mut child = self.command(arguments).stdout(Stdio::piped()).spawn().unwrap();
+        let (stdout, (sender, lines)) = (child.stdout.take().unwrap(), std::sync::mpsc::sync_channel(0));
+        std::thread::spawn(move || {
+            BufReader::new(stdout).lines().map_while(Result::ok).try_for_each(|line| sender.send(line))
+        });
+        Follower { child, lines }
     }
 
     /// The records that `consume` prints with these arguments.

@@ -1,5 +1,8 @@
 //! Commands for records and channels. Most tests share one cluster, and each uses its own channel.
 
+mod groups;
+mod health;
+
 use serde_json::Value;
 
 use crate::cluster::{Cluster, flights, number, output, split_lines, tidelog};
@@ -129,4 +132,32 @@ fn a_thousand_channels_are_created_at_once_and_a_used_name_is_reported() {
     assert!(refused.contains("E3235") && refused.contains("1 of 2"), "{refused}");
     let listed = cluster.json(&["channel", "list"]);
     assert_eq!(listed.pointer("/channels").and_then(Value::as_array).map(Vec::len), Some(1001));
+}
+
+#[test]
+fn headers_are_sent_and_shown_and_a_topic_is_a_channel_with_a_size() {
+    let cluster = Cluster::shared();
+    cluster.create("headers", &[]);
+    cluster.send_with(&["headers", "-H", "source=a=b", "--header", "note=x\ty"], b"paid\n");
+    assert_eq!(cluster.consume(&["headers", "--headers"]), b"source=a=b,note=x\\ty\tpaid\n");
+    assert_eq!(cluster.json(&["consume", "headers"])["headers"][1]["value"], "x\ty");
+    cluster.wait_for(&["topic", "list"], "the record is counted", |listed| {
+        let mut channels = listed["channels"].as_array().into_iter().flatten();
+        channels.any(|found| {
+            found["name"] == "headers" && found["records"] == 1 && found["bytes"].as_u64() > Some(0)
+        })
+    });
+}
+
+#[test]
+fn up_and_status_show_the_addresses_and_raft_groups_only_on_request() {
+    let cluster = Cluster::shared();
+    let up = cluster.up();
+    let [kafka, admin] = ["kafka", "admin"].map(|name| up["nodes"][0][name].as_str().unwrap());
+    let (text, _) = cluster.printed(&["up", "--dir", cluster.text()]);
+    assert!(text.contains(&format!("bootstrap.servers={kafka},")), "{text}");
+    assert!(text.contains(&format!("console: http://{admin}/")), "{text}");
+    let (text, _) = cluster.printed(&["status"]);
+    assert!(text.starts_with("health: ") && text.contains(kafka) && !text.contains("(meta)"), "{text}");
+    assert!(cluster.printed(&["status", "--groups"]).0.contains("0 (meta)"));
 }

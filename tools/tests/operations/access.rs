@@ -36,6 +36,14 @@ fn a_client_has_the_permissions_that_an_administrator_gives() {
     assert!(refused.contains("E3107") && refused.contains("permission"), "{refused}");
     assert!(app.refused(1, &["acl", "add", "client:app", "all", "cluster"]).contains("E2270"));
 
+    assert!(app.refused(3, &["health"]).contains("E2270"));
+    for command in [&["status"][..], &["cluster", "status"]] {
+        let status = output(&mut app.command(command));
+        let text = String::from_utf8_lossy(&status.stdout);
+        assert!(text.starts_with("health: unknown, because this client has no permission"), "{text}");
+        assert_eq!(status.status.code(), Some(1));
+    }
+
     let added = cluster.json(&["acl", "add", "client:app", "read", "channel:ord*"]);
     let rule = json!({ "principal": "client:app", "operations": ["read"], "resource": "channel:ord*" });
     assert_eq!(added, rule);

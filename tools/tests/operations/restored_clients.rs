@@ -1,38 +1,14 @@
 //! docs/operations/archive.md: Kafka clients of a restored cluster log in and continue as before.
 
-use std::io::{Read as _, Write as _};
-use std::net::TcpStream;
-
 use serde_json::{Value, json};
 use tidelog_client::{Client, ClientOptions, Profile};
 use tidelog_wire::kafka::{
     ErrorCode, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetFetchRequest, Request, Response, SaslAuthenticateRequest, SaslHandshakeRequest, Secret,
-    decode_response, encode_request,
 };
 use tidelog_wire::protocol;
 
-use crate::cluster::{Cluster, output};
-
-/// A connection to the only node of a cluster.
-struct Kafka(TcpStream);
-
-impl Kafka {
-    fn connect(cluster: &Cluster) -> Self {
-        let properties = std::fs::read_to_string(cluster.dir().join("kafka.properties")).unwrap();
-        let server = properties.lines().find_map(|line| line.strip_prefix("bootstrap.servers="));
-        Self(TcpStream::connect(server.unwrap()).unwrap())
-    }
-
-    fn ask(&mut self, version: i16, request: &Request) -> Response {
-        self.0.write_all(&encode_request(version, 1, None, request)).unwrap();
-        let mut length = [0; 4];
-        self.0.read_exact(&mut length).unwrap();
-        let mut frame = vec![0; usize::try_from(u32::from_be_bytes(length)).unwrap()];
-        self.0.read_exact(&mut frame).unwrap();
-        decode_response(request.api(), version, frame.into()).unwrap().1
-    }
-}
+use crate::cluster::{Cluster, Kafka, output};
 
 /// Sends the first message of a login. Returns the answer, unless the node refuses the login.
 fn begin_login(cluster: &Cluster, mechanism: &str, message: String) -> Option<String> {

@@ -41,6 +41,14 @@ macro_rules! apis {
                 }
             }
 
+            /// Its name in Kafka's protocol.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$api => stringify!($api),)+
+                }
+            }
+
             /// The versions that the node decodes.
             #[must_use]
             pub const fn versions(self) -> RangeInclusive<i16> {

@@ -4,9 +4,13 @@ use bincode::{Decode, Encode};
 use serde::Serialize;
 
 use super::backup::{ArchiveInfo, BackupProgress};
+use super::browse::Browsed;
 use super::cluster::ClusterInfo;
 use super::consumers::{ConsumerGroupInfo, ConsumerGroupSummary};
+use super::events::EventPage;
 use super::failure::ErrorReply;
+use super::health::{Health, NodeReport};
+use super::usage::UsageAnswer;
 use crate::access::Acl;
 use crate::ids::{
     BootEpoch, Chain, ChannelUuid, ClusterId, Generation, GroupId, Incarnation, LogId, NodeId, Offset,
@@ -92,6 +96,16 @@ pub enum Answer {
     Archive(ArchiveInfo),
     /// To `Backup`.
     Backup(BackupProgress),
+    /// To `HealthRequest::Verdict`.
+    Health(Box<Health>),
+    /// To `HealthRequest::Report`.
+    Report(Box<NodeReport>),
+    /// To `Events`.
+    Events(EventPage),
+    /// To `Usage`.
+    Usage(UsageAnswer),
+    /// To `Browse`.
+    Browsed(Browsed),
 }
 
 impl Answer {
@@ -187,10 +201,18 @@ pub struct NodeInfo {
     pub native: String,
     /// Address of the Kafka protocol, if the node serves it.
     pub kafka: Option<String>,
-    /// Address of the admin HTTP server.
+    /// Address of the admin HTTP server. It begins with `https://` if the server demands TLS.
     pub admin: String,
     /// Release that the node runs.
     pub version: String,
+}
+
+impl NodeInfo {
+    /// The address of the admin HTTP server for a browser, without a slash at its end.
+    #[must_use]
+    pub fn admin_url(&self) -> String {
+        if self.admin.contains("://") { self.admin.clone() } else { format!("http://{}", self.admin) }
+    }
 }
 
 /// A channel.

@@ -4,6 +4,7 @@
 //! If the two differ, a change is in progress. It completes without help from an operator.
 
 use bincode::{Decode, Encode};
+use serde::Serialize;
 
 use super::answer::NodeInfo;
 use crate::ids::{BootEpoch, ClusterId, GroupId, Incarnation, NodeId, ReplicaId};
@@ -41,7 +42,8 @@ pub struct MemberNode {
 }
 
 /// State of a node's membership.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[serde(rename_all = "snake_case")]
 pub enum NodeState {
     /// Admitted to the cluster, and still receiving its replicas.
     Joining,

@@ -10,6 +10,7 @@ use super::error::ProtocolError;
 use super::failure::ErrorReply;
 use super::frame::Frame;
 use super::request::Request;
+use crate::access::Principal;
 use crate::limits;
 
 /// Memory limit for decoding one header. Decoded structures are several times larger than their
@@ -112,6 +113,57 @@ pub fn encode_answer(
     out: &mut BytesMut,
 ) -> Result<(), ProtocolError> {
     encode_numbered("an answer", correlation, answer, payload_bytes, out)
+}
+
+/// A request that one node passes to another for its client. It has no frame, because an RPC between nodes
+/// carries it.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Forwarded {
+    /// The client. `None` if the node asks for itself.
+    pub principal: Option<Principal>,
+    /// The request.
+    pub request: Request,
+    /// Its payload.
+    pub payload: Vec<u8>,
+}
+
+impl Forwarded {
+    /// Encodes the request.
+    ///
+    /// # Errors
+    /// [`ProtocolError::Header`].
+    pub fn encode(&self) -> Result<Bytes, ProtocolError> {
+        encode_all("a forwarded request", self)
+    }
+
+    /// Decodes a request.
+    ///
+    /// # Errors
+    /// [`ProtocolError::Header`], [`ProtocolError::Trailing`].
+    pub fn decode(bytes: &[u8]) -> Result<Self, ProtocolError> {
+        decode_all("a forwarded request", None, bytes)
+    }
+
+    /// Encodes the answer to a forwarded request.
+    ///
+    /// # Errors
+    /// [`ProtocolError::Header`].
+    pub fn encode_answer(answer: &Result<Answer, ErrorReply>) -> Result<Bytes, ProtocolError> {
+        encode_all("an answer", answer)
+    }
+
+    /// Decodes the answer to a forwarded request.
+    ///
+    /// # Errors
+    /// [`ProtocolError::Header`], [`ProtocolError::Trailing`].
+    pub fn decode_answer(bytes: &[u8]) -> Result<Result<Answer, ErrorReply>, ProtocolError> {
+        decode_all("an answer", None, bytes)
+    }
+}
+
+fn encode_all<T: Encode>(what: &'static str, value: &T) -> Result<Bytes, ProtocolError> {
+    let mut out = BytesMut::new();
+    put(what, None, value, &mut out).map(|()| out.freeze())
 }
 
 fn decode_numbered<T: Decode<()>>(what: &'static str, mut header: Bytes) -> Result<(u64, T), ProtocolError> {

@@ -26,6 +26,11 @@ pub enum ConsumerRequest {
     /// group has none. So a repetition changes nothing. Creates the consumer group if it does not exist.
     /// Fails if a member reads a log that would get a commit.
     AddCommits { name: String, commits: Vec<Commit> },
+    /// As `SetOffsets`, for a reader that stores its progress. It is no reset, so it causes no event.
+    CommitOffsets { name: String, offsets: Vec<(LogId, Offset)> },
+    /// Deletes those of at most [`DELETIONS_PER_REQUEST_MAX`] consumer groups of one raft group that have no
+    /// members. Its leader answers with a list of those that no longer exist.
+    DeleteEmpty { stored_by: GroupId, names: Vec<String> },
 }
 
 /// A commit of a consumer group, as it moves to another log. It has no leader epoch, because that log counts
@@ -42,6 +47,8 @@ pub struct Commit {
 
 /// Most offsets in one request.
 pub const OFFSETS_PER_REQUEST_MAX: usize = 1000;
+/// Most consumer groups that one request deletes.
+pub const DELETIONS_PER_REQUEST_MAX: usize = 500;
 
 /// A consumer group in a list.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -101,6 +108,8 @@ impl ConsumerRequest {
             Self::SetOffsets { .. } => "SetConsumerOffsets",
             Self::Delete { .. } => "DeleteConsumerGroup",
             Self::AddCommits { .. } => "AddCommits",
+            Self::CommitOffsets { .. } => "CommitOffsets",
+            Self::DeleteEmpty { .. } => "DeleteEmptyConsumerGroups",
         }
     }
 
@@ -109,7 +118,11 @@ impl ConsumerRequest {
     pub const fn has_side_effects(&self) -> bool {
         match self {
             Self::List { .. } | Self::Describe { .. } => false,
-            Self::SetOffsets { .. } | Self::Delete { .. } | Self::AddCommits { .. } => true,
+            Self::SetOffsets { .. }
+            | Self::Delete { .. }
+            | Self::AddCommits { .. }
+            | Self::CommitOffsets { .. }
+            | Self::DeleteEmpty { .. } => true,
         }
     }
 }

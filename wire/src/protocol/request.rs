@@ -4,7 +4,11 @@ use bincode::{Decode, Encode};
 
 use super::access::AccessRequest;
 use super::backup::BackupStep;
+use super::browse::BrowseRequest;
 use super::consumers::ConsumerRequest;
+use super::events::EventsRequest;
+use super::health::HealthRequest;
+use super::usage::UsageRequest;
 use crate::ids::{Chain, Generation, GroupId, LogId, NodeId, Offset, TimestampMs};
 
 /// A request to a node. Add new variants at the end only, because their order is the encoding.
@@ -91,6 +95,14 @@ pub enum Request {
     /// Begins or continues the part of one group in a backup, and returns how far it is. The leader of the
     /// group answers.
     Backup(BackupStep),
+    /// Returns the health verdict or a node's report, or acknowledges a loss.
+    Health(HealthRequest),
+    /// Returns events.
+    Events(EventsRequest),
+    /// Returns sizes, rates or lags.
+    Usage(UsageRequest),
+    /// Returns decoded records.
+    Browse(BrowseRequest),
 }
 
 /// Most channels in one request.
@@ -197,6 +209,10 @@ impl Request {
             Self::Copy { .. } => "Copy",
             Self::Archive => "Archive",
             Self::Backup(_) => "Backup",
+            Self::Health(_) => "Health",
+            Self::Events(_) => "Events",
+            Self::Usage(_) => "Usage",
+            Self::Browse(_) => "Browse",
         }
     }
 
@@ -219,6 +235,7 @@ impl Request {
             | Self::Copy { .. }
             | Self::Backup(_) => true,
             Self::Rebalance { dry_run } => !*dry_run,
+            Self::Health(request) => matches!(request, HealthRequest::Acknowledge { .. }),
             Self::Consumers(request) => request.has_side_effects(),
             Self::Access(request) => request.has_side_effects(),
             // A producer id that no producer uses changes nothing.
@@ -233,6 +250,9 @@ impl Request {
             | Self::Cluster
             | Self::Archive
             | Self::Cursors { .. }
+            | Self::Events(_)
+            | Self::Usage(_)
+            | Self::Browse(_)
             | Self::Echo { .. } => false,
         }
     }
@@ -250,7 +270,13 @@ impl Request {
     /// Whether the request or its answer may contain generations, which are valid in one cluster only.
     #[must_use]
     pub const fn names_generations(&self) -> bool {
-        !matches!(self, Self::NodeStatus { with_logs: false } | Self::Cluster | Self::Echo { .. })
+        !matches!(
+            self,
+            Self::NodeStatus { with_logs: false }
+                | Self::Cluster
+                | Self::Echo { .. }
+                | Self::Health(HealthRequest::Verdict)
+        )
     }
 
     /// Whether the request needs a payload. All other requests must have none.

@@ -1,5 +1,6 @@
 //! Tests of the protocol: every message survives encoding, and malformed bytes only cause errors.
 
+mod monitoring;
 mod samples;
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -7,7 +8,7 @@ use proptest::prelude::*;
 
 use super::*;
 use crate::ids::*;
-use samples::{answers, cluster, requests};
+use samples::cluster;
 
 const LOG: LogId = LogId { generation: Generation(3), partition: Partition(1) };
 
@@ -22,6 +23,14 @@ fn a_group_is_settled_when_it_has_exactly_the_wanted_members() {
     assert!(!group.is_settled(), "replica 9 is not wanted");
     group.learners.clear();
     assert!(!group.is_settled(), "replica 4 is missing");
+}
+
+fn requests() -> Vec<Request> {
+    [samples::requests(), monitoring::requests()].concat()
+}
+
+fn answers() -> Vec<Result<Answer, ErrorReply>> {
+    [samples::answers(), monitoring::answers()].concat()
 }
 
 fn payload_of(request: &Request) -> &'static [u8] {
@@ -47,11 +56,17 @@ fn all_frames() -> BytesMut {
         .unwrap();
     HelloAnswer::Welcome(welcome()).encode(&mut out).unwrap();
     HelloAnswer::Refused(HelloRefusal { version_lowest: 1, version_highest: 1 }).encode(&mut out).unwrap();
-    for (number, request) in (1..).zip(requests()) {
-        out.unsplit(request_bytes(number, &request));
+    out.unsplit(frames(&samples::requests(), &samples::answers()));
+    out
+}
+
+fn frames(requests: &[Request], answers: &[Result<Answer, ErrorReply>]) -> BytesMut {
+    let mut out = BytesMut::new();
+    for (number, request) in (1..).zip(requests) {
+        out.unsplit(request_bytes(number, request));
     }
-    for (number, answer) in (1..).zip(answers()) {
-        encode_answer(number, &answer, 0, &mut out).unwrap();
+    for (number, answer) in (1..).zip(answers) {
+        encode_answer(number, answer, 0, &mut out).unwrap();
     }
     out
 }
@@ -71,6 +86,12 @@ fn welcome() -> Welcome {
 #[test]
 fn version_1_bytes_never_change() {
     assert_eq!(all_frames(), include_bytes!("../../testdata/format-1/protocol-frames.bin").as_slice());
+}
+
+#[test]
+fn version_1_bytes_of_monitoring_never_change() {
+    let found = frames(&monitoring::requests(), &monitoring::answers());
+    assert_eq!(&found[..], include_bytes!("../../testdata/format-1/protocol-monitoring.bin").as_slice());
 }
 
 /// Refusals with each error code and each retry advice, in a fixed order.
@@ -268,6 +289,7 @@ proptest! {
     #[test]
     fn corrupted_frames_only_cause_errors(at in any::<prop::sample::Index>(), bit in 0..8_u8) {
         let mut bytes = all_frames();
+        bytes.unsplit(frames(&monitoring::requests(), &monitoring::answers()));
         let at = at.index(bytes.len());
         bytes[at] ^= 1_u8 << bit;
         while let Ok(Some(frame)) = take(&mut bytes) {

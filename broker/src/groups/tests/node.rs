@@ -333,3 +333,16 @@ async fn a_negative_commit_is_stored_and_is_no_position() {
     create(&broker, "orders").await;
     assert_eq!(committed(&broker).await, at(-2));
 }
+
+/// Story: a consumer that hung before its first commit showed a lag of 0, although records waited.
+#[tokio::test]
+async fn a_member_without_a_commit_is_behind_by_all_records() {
+    let (_node, broker) = start().await;
+    let log = broker.find_log(ChannelRef::Name("orders"), 1, Operation::Write).unwrap();
+    broker.produce(log, crate::test_node::batch_of(&["a", "b", "c"])).await.unwrap();
+    sync(&broker, &join(&broker, "").await).await;
+    let listed = broker.own_lags(broker.attached().unwrap()).await;
+    let shown: Vec<_> =
+        listed.iter().map(|lag| (&*lag.name, &*lag.state, lag.members, lag.records)).collect();
+    assert_eq!(shown, [("billing", "Stable", 1, Some(3))]);
+}

@@ -13,6 +13,7 @@ use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 
 use super::channel::{Channel, ChannelState};
 use super::defaults::{DEFAULTS_MAX, check_prefix};
+use super::drills::FAILED_DRILLS_MAX;
 use super::group_placement::{GroupPlacement, Replica, ReportedMembers, UNBOUND};
 use super::{
     ACLS_MAX, CHANNELS_MAX, CLAIMS_MAX, Catalogue, ENDED_GENERATIONS_MAX, EndedGeneration, GROUPS_MAX,
@@ -87,6 +88,11 @@ impl Catalogue {
     /// | `defaults`        | list | text name prefix, settings as in entries, not empty; ascending by prefix |
     /// | `last_claim`      |    8 | number of the newest claim |
     /// | `claims`          | list | text name of a consumer group, raft group (8), number (8); ascending by name |
+    /// | `events`          | list | number (8), time (8), node (8), kind (1), optional text actor, text; ascending by number |
+    /// | `senders`         | list | node (8), incarnation (16), boot epoch (8), number of its next note (8); ascending by node |
+    /// | `losses`          | list | number (8), number of the first loss merged into it (8), text key, time (8), text, affected partitions as in entries, acknowledged (1); ascending by number |
+    /// | `loss_keys`       | list | text key, number of its loss (8); ascending by key |
+    /// | `failed_drills`   | list | generation (8), partition (4), time (8), first offset (8), end offset (8), text; ascending by log |
     ///
     /// `ends` are a list of: partition (4), offset (8), list of: text cursor name. `settings` are a list of:
     /// setting (1), value (8). Both are ascending.
@@ -103,6 +109,11 @@ impl Catalogue {
         out.put(&self.ends).map(&self.users, items(USERS_MAX)).map(&self.acls, items(ACLS_MAX));
         out.map(&self.defaults, items(DEFAULTS_MAX));
         out.put(&self.last_claim).each(self.claims.iter(), items(CLAIMS_MAX), write_pair);
+        out.put(&self.events).put(&self.losses).each(
+            self.failed_drills.iter(),
+            FAILED_DRILLS_MAX,
+            write_pair,
+        );
         out.into_bytes()
     }
 
@@ -143,6 +154,9 @@ impl Catalogue {
         catalogue.read_defaults(&mut from)?;
         catalogue.last_claim = from.get("last_claim")?;
         catalogue.claims = from.map("claims", items(CLAIMS_MAX))?.into_iter().collect();
+        catalogue.events = from.get("events")?;
+        catalogue.losses = from.get("losses")?;
+        catalogue.failed_drills = from.map("failed_drills", FAILED_DRILLS_MAX)?.into_iter().collect();
         from.end()?;
         Ok(catalogue)
     }

@@ -2,6 +2,7 @@ mod access;
 mod changes;
 mod cost;
 mod ends;
+mod events;
 mod lost;
 mod producers;
 mod random;

@@ -149,6 +149,12 @@ impl ConsumerState {
         self.claims_expired
     }
 
+    /// The size of all offsets, as counted for [`CONSUMER_BYTES_MAX`].
+    #[must_use]
+    pub const fn offset_bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// One consumer group.
     #[must_use]
     pub fn group(&self, name: &str) -> Option<&ConsumerGroup> {

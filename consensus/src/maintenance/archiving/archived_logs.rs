@@ -187,6 +187,11 @@ impl ArchivedLogs {
         below
     }
 
+    /// Whether this node has asked the archive for the segments of a log.
+    pub(in crate::maintenance) fn has_listed(&self, log: LogId) -> bool {
+        self.logs().get(&log).is_some_and(|known| known.listed.is_some())
+    }
+
     /// The append time of the oldest record of a log that only the nodes have. May block on a file.
     pub(in crate::maintenance) fn waits_since(
         &self,

@@ -10,11 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_wire::ids::GroupId;
-use tidelog_wire::protocol::{BackupProgress, BackupStep};
+use tidelog_wire::protocol::{BackupProgress, BackupStep, EventKind};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 
 use super::saving::Saving;
 use super::uploading::Uploader;
+use crate::entry::events::quoted;
 use crate::runtime::BackupRequest;
 
 /// A step ends after this time without a request.
@@ -32,6 +33,9 @@ pub(super) struct Backups {
 }
 
 struct Step {
+    /// The name of the backup, and who asked for it.
+    name: String,
+    actor: Option<String>,
     progress: watch::Receiver<BackupProgress>,
     asked_at: Duration,
     /// Dropping it ends the task.
@@ -49,11 +53,11 @@ impl Backups {
         loop {
             let request = executor.timeout(self.uploader.config.pause, requests.recv()).await;
             let now = clock.now();
-            self.steps.retain(|_, step| now.saturating_sub(step.asked_at) < ABANDONED_AFTER);
+            self.end_abandoned(now);
             match request {
-                Ok(Some(BackupRequest { step, reply })) => {
+                Ok(Some(BackupRequest { step, actor, reply })) => {
                     // The caller may have stopped waiting. It asks again.
-                    drop(self.watch(step, now).map(|progress| reply.send(progress)));
+                    drop(self.watch(step, actor, now).map(|progress| reply.send(progress)));
                 }
                 Ok(None) => return,
                 Err(_) => {}
@@ -61,8 +65,26 @@ impl Backups {
         }
     }
 
+    fn end_abandoned(&mut self, now: Duration) {
+        let abandoned =
+            self.steps.extract_if(.., |_, step| now.saturating_sub(step.asked_at) >= ABANDONED_AFTER);
+        for ((_, group), Step { name, actor, progress, .. }) in abandoned {
+            if let BackupProgress::Working { waits_for, .. } = &*progress.borrow() {
+                let reason = waits_for.as_ref().map(|reason| format!("; it waited for this: {reason}"));
+                let (name, reason) = (quoted(&name), reason.unwrap_or_default());
+                let text = format!("backup {name} was abandoned in raft group {group} on this node{reason}");
+                self.uploader.node.note_event(EventKind::Backup, actor, text);
+            }
+        }
+    }
+
     /// The progress of a step. Begins it if it is new. `None` if there are too many.
-    fn watch(&mut self, step: BackupStep, asked_at: Duration) -> Option<watch::Receiver<BackupProgress>> {
+    fn watch(
+        &mut self,
+        step: BackupStep,
+        actor: Option<String>,
+        asked_at: Duration,
+    ) -> Option<watch::Receiver<BackupProgress>> {
         let key = (step.token, step.group);
         if let Some(known) = self.steps.get_mut(&key) {
             known.asked_at = asked_at;
@@ -72,9 +94,11 @@ impl Backups {
             return None;
         }
         let (shown, progress) = watch::channel(BackupProgress::Working { segments: 0, waits_for: None });
-        let saving = Saving::run(self.uploader.clone(), Arc::clone(&self.completing), step, shown);
+        let name = step.name.clone();
+        let saving =
+            Saving::run(self.uploader.clone(), Arc::clone(&self.completing), (step, actor.clone()), shown);
         let task = self.uploader.node.executor().start(Box::pin(saving));
-        self.steps.insert(key, Step { progress: progress.clone(), asked_at, _task: task });
+        self.steps.insert(key, Step { name, actor, progress: progress.clone(), asked_at, _task: task });
         Some(progress)
     }
 }

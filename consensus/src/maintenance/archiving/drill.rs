@@ -8,19 +8,24 @@
 //!
 //! A drill also fails if the archived segments do not reach back to the log start.
 //!
-//! A failed drill is an error in the log and a metric for an alert. If the node still has the segment, it
-//! copies it again. If the store is only unavailable, the drill is repeated.
+//! Each result is an event. If a drill fails and the node still has the segment, it copies it again. The catalogue
+//! keeps the failure until a later drill or a backup has read these records back. So each drill begins with the
+//! records that failed before. If the store is only unavailable, the drill is repeated.
 
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_archive::{ArchiveError, ArchivedSegment, Check, download};
 use tidelog_engine::log::LogError;
-use tidelog_wire::ids::{Chain, LogId};
+use tidelog_wire::ids::{Chain, LogId, Offset};
+use tidelog_wire::protocol::{Drill, EventKind};
 
 use super::Archiving;
+use crate::apply::catalogue::FailedDrill;
+use crate::entry::events::Topic;
 use crate::maintenance::scheduler::Led;
 use crate::runtime::ReplicaError;
 
@@ -38,6 +43,9 @@ impl Archiving {
         if now < due {
             return Ok(());
         }
+        for (log, failed) in self.node.failed_drills() {
+            self.drill_again(log, &failed).await?;
+        }
         let choice = u64::try_from(now.as_millis()).unwrap_or(0) ^ self.node.identity().node.get();
         let (mut segments, mut all) = (Vec::new(), 0_u64);
         for Led { log, term, .. } in led.iter().copied() {
@@ -45,10 +53,10 @@ impl Archiving {
                 Ok(of_log) => of_log,
                 // The listing of this log has failed.
                 Err(_) if !self.archived.knows(log, term) => continue,
-                Err(error) => {
-                    self.node.metrics().drills_failed.inc();
-                    tracing::error!(%log, %error, "a restore drill has failed: the archive has lost segments");
-                    self.drill_at = Some(now.saturating_add(every));
+                Err(lost) => {
+                    let end = self.node.reader(log).map_or(lost.end, |reader| reader.start());
+                    let error = ArchiveError::NotArchived { log, asked: lost.start, start: lost.end, end };
+                    self.fail(log, lost, &error.into(), every);
                     continue;
                 }
             };
@@ -59,35 +67,80 @@ impl Archiving {
         }
         let place = usize::try_from(choice).ok().and_then(|choice| choice.checked_rem(segments.len()));
         let Some(segment) = place.and_then(|place| segments.get(place)).copied() else { return Ok(()) };
-        let now = self.node.clock().now();
-        let metrics = self.node.metrics();
-        match self.drill(segment).await {
+        let (now, ArchivedSegment { log, base, end, .. }) = (self.node.clock().now(), segment);
+        match self.verdict(segment).await? {
             Ok(bytes) => {
-                let took = self.node.clock().now().saturating_sub(now);
+                let (took, metrics) = (self.node.clock().now().saturating_sub(now), self.node.metrics());
                 let micros = u128::from(all).saturating_mul(took.as_micros()) / u128::from(bytes.max(1));
                 let seconds = micros.div_ceil(1_000_000);
                 metrics.restore_s.set(u64::try_from(seconds).unwrap_or(u64::MAX));
                 metrics.drills.inc();
-                tracing::info!(log = %segment.log, base = %segment.base, bytes, ?took, "a restore drill has succeeded");
+                tracing::info!(%log, %base, bytes, ?took, "a restore drill has succeeded");
+                let passed = Drill { time: self.node.clock().wall(), error: None, log: Some(log) };
+                self.node.archive_state(|state| state.passed = Some(passed));
+                let text =
+                    format!("a drill restored the offsets {base}..{end} in {}", self.node.describe_log(log));
+                self.node.note_event(EventKind::Drill, None, text);
             }
-            Err(ReplicaError::Archive(error)) if error.is_worth_a_retry() => return Err(error.into()),
-            Err(ReplicaError::Stopping) => return Err(ReplicaError::Stopping),
             Err(error) => {
-                metrics.drills_failed.inc();
-                tracing::error!(log = %segment.log, base = %segment.base, %error, "a restore drill has failed: the archive cannot restore this segment");
-                self.drill_at = Some(now.saturating_add(every));
-                self.uploader.secure(segment.log, segment.base, Check::Contents).await?;
+                self.fail(log, base..end, &error, every);
+                self.uploader.secure(log, base, Check::Contents).await?;
             }
         }
         self.drill_at = Some(now.saturating_add(every));
         Ok(())
     }
 
+    fn fail(&mut self, log: LogId, records: Range<Offset>, error: &ReplicaError, every: Duration) {
+        let (start, end, of) = (records.start, records.end, self.node.describe_log(log));
+        self.node.metrics().drills_failed.inc();
+        tracing::error!(%log, %start, %end, %error, "a restore drill has failed: the archive cannot restore these records");
+        let text = format!("a drill could not restore the offsets {start}..{end} in {of}: {error}");
+        self.node.note(Topic::DrillFailed { log, records }, &text);
+        self.drill_at = Some(self.node.clock().now().saturating_add(every));
+    }
+
+    /// Restores the records of a failed drill. If that works now, the catalogue forgets the failure.
+    async fn drill_again(&self, log: LogId, failed: &FailedDrill) -> Result<(), ReplicaError> {
+        let (Ok(mut segments), Some(start)) = (self.restorable(log), self.node.log_start(log)) else {
+            return Ok(());
+        };
+        let (mut reached, end) = (start.max(failed.records.start), failed.records.end);
+        segments.retain(|segment| segment.end > reached && segment.base < end);
+        segments.sort_unstable_by_key(|segment| segment.base);
+        for segment in segments {
+            if segment.base > reached || self.verdict(segment).await?.is_err() {
+                return Ok(());
+            }
+            reached = reached.max(segment.end);
+        }
+        if reached >= end {
+            let text = format!(
+                "a drill restored the records in {} that had failed before",
+                self.node.describe_log(log)
+            );
+            self.node.note(Topic::Verified { log, failed: failed.time }, &text);
+        }
+        Ok(())
+    }
+
+    /// The result of a drill.
+    ///
+    /// # Errors
+    /// There is no result, and the drill must be repeated.
+    async fn verdict(&self, segment: ArchivedSegment) -> Result<Result<u64, ReplicaError>, ReplicaError> {
+        match self.drill(segment).await {
+            Err(ReplicaError::Archive(error)) if error.is_worth_a_retry() => Err(error.into()),
+            Err(ReplicaError::Stopping) => Err(ReplicaError::Stopping),
+            result => Ok(result),
+        }
+    }
+
     /// The archived segments with the records of a log.
     ///
     /// # Errors
-    /// [`ArchiveError::NotArchived`]: neither the nodes nor the archive have the oldest records.
-    fn restorable(&self, log: LogId) -> Result<Vec<ArchivedSegment>, ArchiveError> {
+    /// The oldest records, if neither the nodes nor the archive have them.
+    fn restorable(&self, log: LogId) -> Result<Vec<ArchivedSegment>, Range<Offset>> {
         let Some(reader) = self.node.reader(log) else { return Ok(Vec::new()) };
         let end = reader.start();
         let mut segments = self.archived.above(log, end);
@@ -97,7 +150,7 @@ impl Archiving {
         };
         let start = older.first().map_or(end, |first| first.base);
         if asked < start {
-            return Err(ArchiveError::NotArchived { log, asked, start, end });
+            return Err(asked..start);
         }
         segments.extend(older.into_iter().filter(|segment| segment.end > asked));
         Ok(segments)

@@ -52,6 +52,11 @@ impl Failures {
         pause
     }
 
+    /// Whether the last listing or upload of some log or checkpoint has failed.
+    pub(super) fn has_upload(&self) -> bool {
+        self.resting.keys().any(|part| matches!(part, Part::Upload(_) | Part::Checkpoint(_)))
+    }
+
     /// Notes that the step has made progress.
     pub(super) fn clear(&mut self, part: Part) {
         self.resting.remove(&part);

@@ -25,11 +25,12 @@ use tidelog_archive::{Archive, ArchiveError, Backup, BackupLog, BackupName, Chec
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::{Checkpoint, EntryId, LogCheckpoint};
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
-use tidelog_wire::protocol::{BackupProgress, BackupStep};
+use tidelog_wire::protocol::{BackupProgress, BackupStep, EventKind};
 use tokio::sync::watch;
 
 use super::uploading::Uploader;
 use crate::archived::{ArchivedState, UnknownCheckpoint, is_wanted};
+use crate::entry::events::{Topic, quoted};
 use crate::entry::{Command, LogCommand};
 use crate::maintenance::scheduler::{ANSWER_MAX, PROPOSALS_MAX};
 use crate::runtime::ReplicaError;
@@ -103,17 +104,31 @@ pub(super) struct Saving {
 }
 
 impl Saving {
-    /// Carries out a step, and shows its progress and its result in `shown`.
+    /// Carries out a step, and shows its progress and its result in `shown`. The end of a backup is an event.
     pub(super) async fn run(
         uploader: Uploader,
         completing: Arc<tokio::sync::Mutex<()>>,
-        step: BackupStep,
+        (step, actor): (BackupStep, Option<String>),
         shown: watch::Sender<BackupProgress>,
     ) {
+        let (node, name) = (uploader.node.clone(), quoted(&step.name));
         let ended = match step.name.parse() {
             Ok(name) => Self { uploader, completing, step, name, shown: shown.clone() }.save().await,
             Err(why) => Err(Setback::Name { name: step.name, why }),
         };
+        let result = match &ended {
+            Ok(BackupProgress::Complete { channels }) if channels.len() == 1 => {
+                Some("is complete, with 1 channel".to_owned())
+            }
+            Ok(BackupProgress::Complete { channels }) => {
+                Some(format!("is complete, with {} channels", channels.len()))
+            }
+            Ok(_) => None,
+            Err(error) => Some(format!("failed: {error}")),
+        };
+        if let Some(result) = result {
+            node.note_event(EventKind::Backup, actor, format!("backup {name} {result}"));
+        }
         shown
             .send_replace(ended.unwrap_or_else(|error| BackupProgress::Failed { reason: error.to_string() }));
     }
@@ -194,7 +209,13 @@ impl Saving {
         let work = || async {
             while let Some((log, end)) = next() {
                 let at = watch::Sender::new(Offset::ZERO);
+                let failed = node.catalogue().failed_drill(log).map(|drill| drill.time);
                 self.retry(|| self.save_log(&state, log, &at, end)).await?;
+                if let Some(failed) = failed.filter(|_| self.step.reads_back) {
+                    let (name, of) = (quoted(&self.step.name), node.describe_log(log));
+                    let text = format!("backup {name} read back {of}, whose restore drill had failed");
+                    node.note(Topic::Verified { log, failed }, &text);
+                }
             }
             Ok::<(), Setback>(())
         };

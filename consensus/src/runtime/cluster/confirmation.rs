@@ -102,7 +102,7 @@ impl NodeHandle {
     }
 
     /// Whether the catalogue lists this start of the node.
-    pub(super) fn is_registered(&self, catalogue: &Catalogue) -> bool {
+    pub(in crate::runtime) fn is_registered(&self, catalogue: &Catalogue) -> bool {
         let identity = self.identity();
         catalogue.node(identity.node).is_some_and(|record| {
             record.incarnation == identity.incarnation && record.boot_epoch == identity.boot_epoch

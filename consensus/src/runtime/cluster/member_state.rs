@@ -8,10 +8,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{BootEpoch, GroupId, NodeId};
 
 use crate::placement::ReplicaReadiness;
+use crate::transport::Later;
 
 /// A confirmation is recent for this time.
 pub(super) const RECENT: Duration = Duration::from_secs(2);
@@ -19,6 +21,9 @@ pub(super) const RECENT: Duration = Duration::from_secs(2);
 pub(super) const GONE: Duration = Duration::from_secs(5);
 /// Most nodes, and most groups, in a view. So it fits into the answer to an RPC.
 pub(super) const LISTED_MAX: usize = 2_048;
+
+/// Answers the requests that the brokers of other members send to the broker of this node.
+pub type BrokerService = dyn Fn(Bytes) -> Later<'static, Bytes> + Send + Sync;
 
 /// The last confirmation of a node.
 #[derive(Debug, Default)]

@@ -402,6 +402,7 @@ impl Membership {
         let mut proposed = Vec::new();
         for command in placement::plan(catalogue, &self.node.connected()) {
             tracing::info!(?command, "proposing a placement to the meta group");
+            let command = command.caused_by(self.node.cause(None));
             let submitted = self.node.submit(GroupId::META, Command::Meta(command), PLAN_TIMEOUT);
             proposed.push(self.node.shared.executor.start(submitted));
         }

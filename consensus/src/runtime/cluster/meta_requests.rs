@@ -275,7 +275,9 @@ impl AskSource for Answers {
                     return Ok(readiness::lets_replace(&node, peer.hello.node, replica).await.to_bytes());
                 }
                 // The catalogue of a guest may have another history.
-                Question::CatalogueIndex | Question::View(_) | Question::Relay(_) if !peer.member => {
+                Question::CatalogueIndex | Question::View(_) | Question::Relay(_) | Question::Broker(_)
+                    if !peer.member =>
+                {
                     return Ok(Bytes::new());
                 }
                 Question::CatalogueIndex => {
@@ -286,6 +288,7 @@ impl AskSource for Answers {
                         .unwrap_or_default());
                 }
                 Question::View(groups) => return Ok(node.view_for(peer.hello.node, groups).to_bytes()),
+                Question::Broker(request) => return Ok(node.answer_broker(request.0).await),
                 Question::Relay(command) => {
                     check_sender(&node, &peer, &command)?;
                     return Ok(ask_leader(&node, command).await.encode());
@@ -319,7 +322,7 @@ impl AskSource for Answers {
 /// Checks that the sender may send this command, according to the table of commands.
 fn check_sender(node: &NodeHandle, peer: &Asker, command: &MetaCommand) -> Result<(), AskRefusal> {
     let refused = |what| Err(AskRefusal::NotAllowed { node: peer.hello.node, what });
-    match command.proposer() {
+    match command.plain().proposer() {
         Proposer::Member if peer.member => Ok(()),
         Proposer::Member => refused("a change of the catalogue before it has joined"),
         Proposer::Leader => refused("a command that nodes do not send"),

@@ -60,6 +60,13 @@ impl NodeHandle {
         gone
     }
 
+    /// The absent members, and for how long this node has found them absent.
+    #[must_use]
+    pub fn absences(&self) -> Vec<(NodeId, Duration)> {
+        let (now, known) = (self.shared.clock.now(), self.shared.peer_views.known());
+        known.absent.iter().map(|(node, (_, since))| (*node, now.saturating_sub(*since))).collect()
+    }
+
     /// The node that leads `group`, according to this node's replica or else to a peer. The link to
     /// that node may be dead while clients reach it.
     #[must_use]

@@ -6,15 +6,17 @@
 
 use std::collections::BTreeSet;
 use std::future::poll_fn;
+use std::sync::{Arc, PoisonError};
 use std::task::Poll;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tidelog_wire::encode_enum;
 use tidelog_wire::fields::Field;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
-use super::member_state::LISTED_MAX;
-use crate::entry::MetaCommand;
+use super::member_state::{BrokerService, LISTED_MAX};
+use crate::entry::{MetaCommand, Opaque};
 use crate::runtime::handle::NodeHandle;
 use crate::transport::TransportError;
 
@@ -62,6 +64,8 @@ encode_enum! {
         /// Send this command of a client to the leader of the meta group, which the sender cannot reach. The answer
         /// is a `ForwardOutcome`.
         7 = Relay(command: MetaCommand),
+        /// Pass these bytes to your broker, and return its answer. The answer is empty if the broker has none.
+        8 = Broker(request: Opaque),
     }
 }
 
@@ -75,6 +79,31 @@ impl NodeHandle {
     #[must_use]
     pub fn connected(&self) -> BTreeSet<NodeId> {
         self.connected_peers().into_iter().chain([self.identity().node]).collect()
+    }
+
+    /// Lets `service` answer what other members send with [`NodeHandle::ask_broker`]. It must not hold a handle,
+    /// because the node would never be dropped.
+    pub fn serve_brokers(&self, service: Arc<BrokerService>) {
+        *self.shared.broker.lock().unwrap_or_else(PoisonError::into_inner) = Some(service);
+    }
+
+    /// Sends `request` to the broker of another member, and returns its answer: empty if that node has no broker
+    /// yet. Only 8 RPCs to one node are open at a time, and the node's own questions need some of them.
+    ///
+    /// # Errors
+    /// As [`Network::ask`](crate::transport::Network::ask).
+    pub async fn ask_broker(&self, peer: NodeId, request: Bytes) -> Result<Bytes, TransportError> {
+        let transport = self.transport().ok_or(TransportError::UnknownNode { node: peer })?;
+        transport.ask(peer, Question::Broker(Opaque(request)).to_bytes()).await
+    }
+
+    /// The answer to [`Question::Broker`].
+    pub(super) async fn answer_broker(&self, request: Bytes) -> Bytes {
+        let service = self.shared.broker.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        match service {
+            Some(service) => service(request).await,
+            None => Bytes::new(),
+        }
     }
 
     /// Asks one node. `None` without a valid answer `within` this time.

@@ -2,14 +2,17 @@
 //!
 //! Not here: the work on the archive (`crate::maintenance`).
 
+use std::sync::PoisonError;
 use std::time::Duration;
 
 use tidelog_archive::{ArchiveId, ArchiveReader};
-use tidelog_wire::protocol::{BackupProgress, BackupStep};
+use tidelog_wire::ids::LogId;
+use tidelog_wire::protocol::{ArchiveReport, BackupProgress, BackupStep, Drill};
 use tokio::sync::oneshot;
 
 use super::NodeHandle;
-use crate::runtime::archive_link::BackupRequest;
+use crate::apply::catalogue::FailedDrill;
+use crate::runtime::archive_link::{ArchiveState, BackupRequest};
 
 /// How long a request waits for the end of its step.
 const ANSWER_AFTER: Duration = Duration::from_millis(500);
@@ -33,6 +36,41 @@ impl NodeHandle {
         self.shared.archive.as_ref()?.reader.get()
     }
 
+    /// The state of the archive, for the logs that this node leads. `None` without an archive.
+    #[must_use]
+    pub fn archive_report(&self) -> Option<ArchiveReport> {
+        let (archive, ArchiveState { failing, passed }) =
+            (self.shared.archive.as_ref()?, self.archive_state(|state| state.clone())?);
+        let failed = self.failed_drills().into_iter().max_by_key(|(_, drill)| drill.time);
+        let failed = failed.map(|(log, FailedDrill { time, text, .. })| Drill {
+            time,
+            error: Some(text),
+            log: Some(log),
+        });
+        Some(ArchiveReport {
+            url: archive.url.clone(),
+            lag_seconds: self.shared.metrics.archive_lag_s.get(),
+            lag_seconds_max: archive.lag_max.as_secs(),
+            failing,
+            drill: failed.or(passed),
+        })
+    }
+
+    /// Reads or changes the state of the archive. `None` without an archive.
+    pub(crate) fn archive_state<T>(&self, visit: impl FnOnce(&mut ArchiveState) -> T) -> Option<T> {
+        Some(visit(&mut self.shared.archive.as_ref()?.state.lock().unwrap_or_else(PoisonError::into_inner)))
+    }
+
+    /// The failed drills of the logs that this node leads, unless a trim or retention has removed their records.
+    pub(crate) fn failed_drills(&self) -> Vec<(LogId, FailedDrill)> {
+        let (catalogue, here) = (self.catalogue(), self.identity().node);
+        let counts = |(log, drill): &(LogId, &FailedDrill)| {
+            self.group_of(*log).is_some_and(|group| self.leader(group) == Some(here))
+                && self.log_start(*log).is_none_or(|start| start < drill.records.end)
+        };
+        catalogue.failed_drills().filter(counts).map(|(log, drill)| (log, drill.clone())).collect()
+    }
+
     /// Lets clients read from the archive.
     pub(crate) fn set_archive_reader(&self, reader: ArchiveReader) {
         let is_first = self.shared.archive.as_ref().is_some_and(|archive| archive.reader.set(reader).is_ok());
@@ -40,12 +78,13 @@ impl NodeHandle {
     }
 
     /// Begins or continues the part of one group in a backup, and returns how far it is. This node must lead
-    /// the group. Repeat the call while the step is working. `None` if the node has no archive.
-    pub async fn back_up(&self, step: BackupStep) -> Option<BackupProgress> {
+    /// the group. Repeat the call while the step is working. `None` if the node has no archive. `actor` is
+    /// for the event of the result.
+    pub async fn back_up(&self, step: BackupStep, actor: Option<String>) -> Option<BackupProgress> {
         let (archive, executor) = (self.shared.archive.as_ref()?, &self.shared.executor);
         let (reply, replied) = oneshot::channel();
         let begun = async {
-            archive.backups.send(BackupRequest { step, reply }).await.ok()?;
+            archive.backups.send(BackupRequest { step, actor, reply }).await.ok()?;
             replied.await.ok()
         };
         let Ok(Some(mut progress)) = executor.timeout(ANSWER_AFTER, begun).await else {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use tidelog_engine::replica::Engine;
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
+use tidelog_wire::protocol::Transfer;
 use tokio::sync::MutexGuard;
 
 use super::NodeHandle;
@@ -17,6 +18,12 @@ use crate::runtime::replicas::repair::group_of;
 use crate::runtime::threads::apply_queue::ApplyInput;
 
 impl NodeHandle {
+    /// The repairs and copies that this node receives now, by group. A repair names the first of its damaged logs.
+    #[must_use]
+    pub fn transfers(&self) -> Vec<Transfer> {
+        self.shared.snapshots.transfers.running()
+    }
+
     /// Runs `work` where it may block its thread. It continues if the caller stops waiting, and the end of the
     /// node waits for it.
     ///
@@ -80,7 +87,8 @@ impl NodeHandle {
     }
 
     /// Whether the disk of `node` is full, as far as this node knows.
-    pub(crate) fn is_disk_full(&self, node: NodeId) -> bool {
+    #[must_use]
+    pub fn is_disk_full(&self, node: NodeId) -> bool {
         self.shared.full_disks.is_full(node)
     }
 

@@ -113,6 +113,7 @@ impl SnapshotManager {
         for (log, records) in damaged.iter().take(RANGES_SHOWN) {
             tracing::info!(%log, from = %records.start, to = %records.end, node = %from, "repaired damaged records");
         }
+        self.transfers.finish(*group, Some((damaged.clone(), *from)));
         let ranges = damaged.len();
         tracing::info!(%group, %snapshot, ranges, node = %from, "replaced damaged segments with copies from another node");
         Ok(())

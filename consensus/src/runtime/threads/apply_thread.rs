@@ -246,12 +246,7 @@ impl ApplyThread {
     }
 
     fn publish_catalogue(&self) {
-        self.published.catalogue.send_if_modified(|shown| {
-            let now = self.machines.catalogue();
-            let changed = !Arc::ptr_eq(shown, &now);
-            *shown = now;
-            changed
-        });
+        self.published.set_catalogue(self.machines.catalogue(), true);
     }
 
     /// Publishes a group that now has a state machine, and schedules its checkpoints.
@@ -319,6 +314,8 @@ impl ApplyThread {
         if applied.outcomes.iter().any(|(_, outcome)| outcome.changes_intent()) {
             self.state.reconcile_due = true;
             self.publish_catalogue();
+        } else if applied.outcomes.iter().any(|(_, outcome)| *outcome == Outcome::Recorded) {
+            self.published.set_catalogue(self.machines.catalogue(), false);
         }
         self.published.set_applied(group, applied.applied.index);
         let (mut told, now) = (Vec::with_capacity(applied.outcomes.len()), self.clock.now());
@@ -401,6 +398,7 @@ impl ApplyThread {
             Ok(()) => {
                 self.begin(group);
                 self.published.catalogue.send_replace(self.machines.catalogue());
+                self.publish_catalogue();
                 self.state.reconcile_due = true;
                 self.raft.push_input(Input::SnapshotInstalled { group, snapshot });
             }

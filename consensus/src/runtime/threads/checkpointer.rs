@@ -173,7 +173,7 @@ impl Checkpointer {
         self.metrics.checkpoints_running.set(0);
         match written {
             Ok(done) => {
-                self.metrics.checkpoint_time.observe(self.clock.now().saturating_sub(begun).as_secs_f64());
+                self.metrics.checkpoint_time.observe(self.clock.now().saturating_sub(begun));
                 unless_full(self.raft_log.confirm_entries())?;
                 self.apply.push(ApplyInput::Checkpointed(done));
                 self.snapshots.checkpointed(group);

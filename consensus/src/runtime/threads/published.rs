@@ -23,6 +23,8 @@ pub(in crate::runtime) type Statuses = Arc<Vec<Arc<GroupStatus>>>;
 pub(in crate::runtime) struct Published {
     pub(in crate::runtime) statuses: watch::Sender<Statuses>,
     pub(in crate::runtime) catalogue: watch::Sender<Arc<Catalogue>>,
+    /// The number of the newest event in the catalogue.
+    pub(in crate::runtime) last_event: watch::Sender<u64>,
     applied: Mutex<BTreeMap<GroupId, watch::Sender<RaftIndex>>>,
     /// True once the node begins to stop.
     pub(in crate::runtime) stopping: watch::Sender<bool>,
@@ -35,6 +37,7 @@ impl Published {
     pub(in crate::runtime) fn new(catalogue: Arc<Catalogue>, absent: Vec<GroupStatus>) -> Self {
         let published = Self {
             statuses: watch::Sender::default(),
+            last_event: watch::Sender::new(catalogue.last_event()),
             catalogue: watch::Sender::new(catalogue),
             applied: Mutex::default(),
             stopping: watch::Sender::new(false),
@@ -42,6 +45,18 @@ impl Published {
         };
         published.publish(absent);
         published
+    }
+
+    /// Publishes the catalogue. Its watchers wake only if it `matters` to them. Those of its events wake if there
+    /// are new ones.
+    pub(super) fn set_catalogue(&self, now: Arc<Catalogue>, matters: bool) {
+        let last_event = now.last_event();
+        self.catalogue.send_if_modified(|shown| {
+            let changed = !Arc::ptr_eq(shown, &now);
+            *shown = now;
+            changed && matters
+        });
+        self.last_event.send_if_modified(|shown| std::mem::replace(shown, last_event) != last_event);
     }
 
     /// Publishes these statuses. Each replaces the previous status of its group.

@@ -44,6 +44,20 @@ fn an_empty_replica_fetches_every_byte_once() {
 }
 
 #[test]
+fn progress_rises_to_the_length_of_all_files_and_counts_reused_ones() {
+    let leader = Leader::new();
+    let follower = leader.follower(40);
+    let (mut fetcher, all) = (leader.fetcher(&follower), leader.manifest.file_bytes());
+    let mut seen = vec![fetcher.progress()];
+    while let ask @ Next::Ask { .. } = fetcher.next_step().unwrap() {
+        leader.serve(&mut fetcher, &ask, 500).unwrap();
+        seen.push(fetcher.progress());
+    }
+    assert_eq!((seen[0], fetcher.progress()), ((0, None), (all, Some(all))));
+    assert!(seen.is_sorted() && seen.iter().any(|(done, _)| (1..all).contains(done)), "{seen:?}");
+}
+
+#[test]
 fn local_segments_are_reused_and_the_active_one_is_continued() {
     let leader = Leader::new();
     let follower = leader.follower(40);

@@ -222,16 +222,25 @@ fn partition(
     let leader = info.leader.as_ref().and_then(id);
     // A leader without an address for Kafka clients cannot be used.
     let leader = leader.filter(|leader| brokers.iter().any(|broker| broker.node_id == *leader));
-    let (isr_nodes, offline_replicas) = in_sync(&info.replicas, connected);
+    let replicas = leader_first(&info.replicas, info.leader);
+    let (isr_nodes, offline_replicas) = in_sync(&replicas, connected);
     MetadataResponsePartition {
         error_code: if leader.is_some() { ErrorCode::NONE } else { ErrorCode::LEADER_NOT_AVAILABLE },
         partition_index: i32::try_from(info.log.partition.get()).unwrap_or(i32::MAX),
         leader_id: leader.unwrap_or(-1),
         leader_epoch: leader.and_then(|_| broker.leader_epoch(info.log)).map_or(-1, |epoch| epoch.get()),
-        replica_nodes: info.replicas.iter().filter_map(id).collect(),
+        replica_nodes: replicas.iter().filter_map(id).collect(),
         isr_nodes,
         offline_replicas,
     }
+}
+
+/// Kafka's tools take the first replica for the preferred leader, and ask for an election if another one leads. This
+/// cluster moves its leaders by itself.
+fn leader_first(replicas: &[NodeId], leader: Option<NodeId>) -> Vec<NodeId> {
+    let mut replicas = replicas.to_vec();
+    replicas.sort_by_key(|node| Some(*node) != leader);
+    replicas
 }
 
 /// Divides the replicas into those on `connected` nodes, and the others.
@@ -243,9 +252,25 @@ fn in_sync(replicas: &[NodeId], connected: &BTreeSet<NodeId>) -> (Vec<i32>, Vec<
 
 #[cfg(test)]
 mod tests {
-    use tidelog_wire::ids::Generation;
+    use tidelog_broker::test_node::{LIMITS, TestNode};
+    use tidelog_wire::ids::{Generation, GroupId, LogId, Partition};
 
     use super::*;
+
+    /// Regression: the order of the replicas ignored the leader. So `kafka_exporter` reported for most partitions of a
+    /// balanced cluster that the preferred replica does not lead.
+    #[tokio::test]
+    async fn the_leader_is_the_first_replica() {
+        let node = TestNode::start().await;
+        let replicas_with = |leader| {
+            let log = LogId { generation: Generation(1), partition: Partition(0) };
+            let info =
+                PartitionInfo { log, group: GroupId(1), leader, replicas: [0, 1, 2].map(NodeId).into() };
+            partition(&node.broker(LIMITS), &[], &BTreeSet::new(), &info).replica_nodes
+        };
+        assert_eq!(replicas_with(Some(NodeId(2))), [2, 0, 1]);
+        assert_eq!(replicas_with(None), [0, 1, 2]);
+    }
 
     /// Story: two of three nodes were dead. Every tool for Kafka still showed all replicas in sync, so no alert
     /// fired.

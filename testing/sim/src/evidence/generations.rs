@@ -45,8 +45,8 @@ impl World {
                 );
             }
         } else if let Outcome::ChannelsCreated(created) = outcome
-            && let Ok(Some(Command::Meta(MetaCommand::CreateChannels { settings, .. }))) =
-                decode(group, &committed.entry)
+            && let Ok(Some(Command::Meta(command))) = decode(group, &committed.entry)
+            && let MetaCommand::CreateChannels { settings, .. } = command.plain()
             && !settings.is_empty()
         {
             created.iter().flatten().for_each(|generation| self.oracles.log_start.limited(*generation));

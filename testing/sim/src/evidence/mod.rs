@@ -432,17 +432,18 @@ impl World {
             self.note_alone(members);
             self.oracles.safe_removal.changed(group, committed.index, members);
         }
-        match command {
-            Some(Command::Meta(MetaCommand::PlaceReplica { .. })) => self.coverage.note(Seen::ReplicaPlaced),
-            Some(Command::Meta(MetaCommand::RetireReplica { .. })) => {
+        let meta = if let Some(Command::Meta(meta)) = command { Some(meta.plain()) } else { None };
+        match meta {
+            Some(MetaCommand::PlaceReplica { .. }) => self.coverage.note(Seen::ReplicaPlaced),
+            Some(MetaCommand::RetireReplica { .. }) => {
                 self.coverage.note(Seen::ReplicaRetired);
             }
-            Some(Command::Meta(MetaCommand::ForgetNode { .. })) => self.coverage.note(Seen::NodeForgotten),
-            Some(Command::Meta(MetaCommand::CreateGroup { nodes, .. })) => {
+            Some(MetaCommand::ForgetNode { .. }) => self.coverage.note(Seen::NodeForgotten),
+            Some(MetaCommand::CreateGroup { nodes, .. }) => {
                 self.change_asked = self.schedule.now();
                 self.disturb_new_group(nodes);
             }
-            Some(Command::Meta(MetaCommand::CreateChannels { channels, .. })) => {
+            Some(MetaCommand::CreateChannels { channels, .. }) => {
                 let counts = channels.iter().filter_map(|channel| Some((channel.uuid, channel.replicas?)));
                 self.replica_counts.extend(counts);
             }

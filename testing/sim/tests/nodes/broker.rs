@@ -20,7 +20,7 @@ impl ResponseBudget for Unlimited {
 }
 
 impl Cluster {
-    fn broker(&self, number: usize) -> Arc<Broker> {
+    pub(crate) fn broker(&self, number: usize) -> Arc<Broker> {
         Arc::clone(&self.nodes[number].running.as_ref().unwrap().broker)
     }
 

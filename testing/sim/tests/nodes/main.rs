@@ -8,7 +8,9 @@
 
 mod broker;
 mod bugs;
+mod events;
 mod forwarding;
+mod health;
 mod isolation;
 mod lost_replicas;
 mod retention;

@@ -90,6 +90,21 @@ impl Answer for Compared {
 }
 
 impl Compared {
+    /// Number of replicas that could not be compared.
+    pub(crate) const fn not_compared(&self) -> usize {
+        self.missing.len()
+    }
+
+    /// One line for each log whose replicas differ.
+    pub(crate) fn differences(&self) -> Vec<String> {
+        let line = |Difference { log, offset, sides }: &Difference| {
+            let sides: Vec<String> =
+                sides.iter().map(|(side, chain)| format!("{side} has {chain}")).collect();
+            format!("{log} at offset {}: {}", offset.unwrap_or(0), sides.join(", "))
+        };
+        self.differ.iter().map(line).collect()
+    }
+
     /// Prints the result. Returns an error if anything differs, is damaged or was not compared.
     fn verdict(self, output: &Output) -> Result<()> {
         output.print(&self);
@@ -124,13 +139,29 @@ pub(crate) async fn online(compare: &Compare, profile: Option<&Path>, output: &O
         None => client.metadata(None).await?,
     };
     let nodes = ask_all(client, &metadata).await;
-    let logs: usize = metadata.channels.iter().map(|channel| channel.partitions.len()).sum();
+    let mut compared = chains_of(client, &metadata.channels, &nodes).await?;
+    if compare.deep {
+        let client = online::connect(profile, Patience::Read)?;
+        let replicas = replicas(&metadata.channels, &nodes);
+        compared.verified = Some(bytes::verify(&client, replicas, compare.rate, &mut compared.missing).await);
+    }
+    compared.verdict(output)
+}
+
+/// Compares the chains of all logs, and prints nothing.
+pub(crate) async fn by_chains(client: &Client) -> Result<Compared> {
+    let metadata = client.metadata(None).await?;
+    chains_of(client, &metadata.channels, &ask_all(client, &metadata).await).await
+}
+
+async fn chains_of(client: &Client, channels: &[ChannelInfo], nodes: &Answers) -> Result<Compared> {
+    let logs: usize = channels.iter().map(|channel| channel.partitions.len()).sum();
     let bar = progress::steps(logs, "comparing logs");
     let mut compared = Compared { reads_bytes: "`--deep`", ..Compared::default() };
     let mut asked = Vec::new();
-    for (channel, partition) in partitions(&metadata.channels) {
+    for (channel, partition) in partitions(channels) {
         let name = format!("{}/{}", channel.name, partition.log.partition);
-        let common = common(&name, partition, &nodes, &mut compared.missing);
+        let common = common(&name, partition, nodes, &mut compared.missing);
         asked.push((name, partition.log, common));
     }
     let ask = |(name, log, common)| {
@@ -141,12 +172,7 @@ pub(crate) async fn online(compare: &Compare, profile: Option<&Path>, output: &O
         compared.add(found);
     }
     bar.finish_and_clear();
-    if compare.deep {
-        let client = online::connect(profile, Patience::Read)?;
-        let replicas = replicas(&metadata.channels, &nodes);
-        compared.verified = Some(bytes::verify(&client, replicas, compare.rate, &mut compared.missing).await);
-    }
-    compared.verdict(output)
+    Ok(compared)
 }
 
 /// The replicas of these channels that the nodes report.
@@ -186,6 +212,10 @@ fn common(
         let status = nodes.get(node).and_then(|status| status.as_ref().ok());
         status.is_some_and(|status| status.logs.iter().any(|info| info.log == partition.log))
     }));
+    if sides.is_empty() {
+        let why = "no replica is left: see `tidelog health`".to_owned();
+        missing.push(Missing { log: name.to_owned(), side: "any node".to_owned(), why });
+    }
     for node in sides {
         let why = match nodes.get(&node) {
             None => "the node is unknown".to_owned(),

@@ -1,5 +1,5 @@
-//! `tidelog cluster status`: the intended state of the cluster, its actual state, and the
-//! differences.
+//! `tidelog cluster status`: the health verdict, the intended state of the cluster, its actual state, and
+//! the differences.
 //!
 //! The meta group replicates the catalogue, which has the intended members of each group. Each node
 //! reports its own replicas. If the meta group has no leader, the command still shows what the
@@ -11,29 +11,38 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use tidelog_client::{
-    ClientError, ClusterInfo, MemberGroup, MemberNode, NodeState, NodeStatus, Profile, Want,
+    Client, ClientError, ClusterInfo, MemberGroup, MemberNode, NodeState, NodeStatus, Profile, Want,
 };
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::protocol::{GroupInfo, ReplicaRole};
 
+use crate::commands::health;
 use crate::commands::status::leader_of;
 use crate::error::{CliError, Result};
 use crate::online::{self, Answers, Patience, ask};
 use crate::output::Output;
 use crate::times::rfc3339;
-use view::{GroupView, MemberView, NodeView, ReplicaReport, View};
+use view::{GroupView, MemberView, NodeView, ReplicaReport, Status, View};
 
-/// What to do if the meta group has no leader.
-const NO_META_LEADER: &str = "the meta group has no leader: start the nodes that do not answer; if their disks are lost, see \
-                              docs/operations/lost-quorum.md";
+/// Stands for the changes in progress if no catalogue is current.
+const NO_META_LEADER: &str =
+    "unknown, because the meta group has no leader: see docs/operations/lost-quorum.md";
 
 /// Prints the status of the cluster.
 ///
 /// # Errors
-/// The client's error if no node answers.
+/// The client's error if no node answers. After the status was printed, if something is unavailable or the
+/// health is unknown.
 pub(super) async fn run(profile: Option<&Path>, output: &Output) -> Result<()> {
     let client = online::connect(profile, Patience::Look)?;
-    let answered = match online::wait_for_answer(&client, profile).await {
+    let (health, view) = health::beside(&client, output, Box::pin(collect(&client, profile))).await?;
+    let status = Status { health, view };
+    output.print(&status);
+    status.health.check_served()
+}
+
+async fn collect(client: &Client, profile: Option<&Path>) -> Result<View> {
+    let answered = match online::wait_for_answer(client, profile).await {
         Ok(()) => client.cluster().await,
         Err(CliError::Client(error)) => Err(error),
         Err(error) => return Err(error),
@@ -46,7 +55,7 @@ pub(super) async fn run(profile: Option<&Path>, output: &Output) -> Result<()> {
                 // An old catalogue may lack nodes. On a new disk it is empty.
                 nodes.extend(nodes_of(profile.ok_or(CliError::NoProfile)?)?);
             }
-            let answers = ask(&client, nodes, false).await;
+            let answers = ask(client, nodes, false).await;
             (Some(info), answers)
         }
         Err(error @ (ClientError::Timeout { .. } | ClientError::Unreachable { .. })) => {
@@ -65,8 +74,7 @@ pub(super) async fn run(profile: Option<&Path>, output: &Output) -> Result<()> {
         false => Ok(Vec::new()),
     };
     let planned = planned.unwrap_or_else(|error| vec![format!("unknown: {error}")]);
-    output.print(&view(info.as_ref(), &answers, &planned));
-    Ok(())
+    Ok(view(info.as_ref(), &answers, &planned))
 }
 
 /// Asks every node of a profile for its report, all at once.
@@ -187,7 +195,7 @@ fn reported_node(node: NodeId, answers: &Answers) -> NodeView {
         ready: status.is_some_and(|status| status.ready),
         version: status.map(|status| status.info.version.clone()),
         apply_version: None,
-        leads: status.map_or(0, |status| status.groups.iter().filter(leads).count()),
+        leads: status.map(|status| status.groups.iter().filter(leads).count()),
         replicas: None,
         certificate_expires: status.map(expires),
         native: status.map(|status| status.info.native.clone()),

@@ -1,4 +1,6 @@
-//! The JSON format of a record.
+//! The formats of a record: its value, its headers and value, or JSON.
+
+use std::io;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -7,7 +9,51 @@ use serde::{Serialize, Serializer};
 use tidelog_wire::ids::Partition;
 use tidelog_wire::records::{Record, RecordHeader};
 
+use crate::output::printable;
 use crate::times::rfc3339;
+
+/// How `consume` prints a record.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Format {
+    Values,
+    /// `name=value,name=value`, a tab, and the value.
+    WithHeaders,
+    Json,
+}
+
+impl Format {
+    pub(super) const fn of(json: bool, headers: bool) -> Self {
+        match (json, headers) {
+            (true, _) => Self::Json,
+            (false, true) => Self::WithHeaders,
+            (false, false) => Self::Values,
+        }
+    }
+
+    /// Appends the line of a record to `out`.
+    pub(super) fn write(self, partition: Partition, record: &Record, out: &mut Vec<u8>) -> io::Result<()> {
+        let value = record.value.as_deref().unwrap_or_default();
+        match self {
+            Self::Values => out.extend_from_slice(value),
+            Self::WithHeaders => {
+                let headers: Vec<String> = record.headers.iter().map(header_text).collect();
+                out.extend_from_slice(headers.join(",").as_bytes());
+                out.push(b'\t');
+                out.extend_from_slice(value);
+            }
+            Self::Json => serde_json::to_writer(&mut *out, &RecordLine { partition, record })?,
+        }
+        out.push(b'\n');
+        Ok(())
+    }
+}
+
+/// A header without a tab or a newline. One without a value has no `=`.
+fn header_text(header: &RecordHeader) -> String {
+    let text = |bytes: &[u8]| printable(&String::from_utf8_lossy(bytes));
+    let value = header.value.as_deref().map(|value| format!("={}", text(value)));
+    format!("{}{}", text(&header.key), value.unwrap_or_default())
+}
 
 /// A record as `--json` prints it. Bytes that are not UTF-8 are in base64, in a field with another
 /// name.

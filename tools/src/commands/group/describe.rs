@@ -1,66 +1,55 @@
 //! `group describe`: members, committed offsets and lag.
+//!
+//! A partition that a member reads without a commit counts from its log start. If the lag of any partition is
+//! unknown, so is the sum.
+
+use std::collections::BTreeMap;
 
 use serde_json::json;
-use tidelog_client::{Client, ConsumerGroupInfo};
-use tidelog_wire::protocol::OffsetSpec;
+use tidelog_client::{Client, ConsumerGroupInfo, ConsumerMemberInfo, GroupLagDetail, PartitionLag};
 
-use super::{channel_names, offsets_at};
+use super::{behind, channel_names};
 use crate::error::{CliError, Result};
-use crate::output::{Output, or_dash, row, table, with};
+use crate::output::{Output, or_dash, or_unknown, printable, row, table, with};
+
+/// Why the end of a partition is unknown.
+const NO_END: &str = "its leader did not answer: see `tidelog health`";
 
 pub(super) async fn describe(client: &Client, name: String, output: &Output) -> Result<()> {
     let Some(group) = client.consumer_group(&name).await? else { return Err(CliError::NoGroup { name }) };
-    let ConsumerGroupInfo { state, assignor, members, partitions } = group;
+    let Some(GroupLagDetail { lag, partitions }) = client.group_lag(&name).await? else {
+        return Err(CliError::NoGroup { name });
+    };
+    let ConsumerGroupInfo { state, assignor, members, partitions: assigned } = group;
     let names = channel_names(client).await?;
-    // A channel without a name was deleted just now.
-    let named = partitions.into_iter().filter_map(|partition| {
-        let channel = names.get(&partition.log.generation)?;
-        Some((channel.clone(), partition))
+    let readers = assigned.iter().filter_map(|found| {
+        let member = members.get(usize::try_from(found.member?).ok()?)?;
+        Some(((names.get(&found.log.generation)?.as_str(), found.log.partition.get()), member))
     });
-    let mut named: Vec<_> = named.collect();
-    named.sort_by(|(one, first), (other, second)| (one, first.log).cmp(&(other, second.log)));
-    let logs: Vec<_> = named.iter().map(|(channel, partition)| (channel.clone(), partition.log)).collect();
-    let mut ends = offsets_at(client, &logs, OffsetSpec::Latest).await;
-    let (mut rows, mut views, mut errors, mut unread) = (Vec::new(), Vec::new(), String::new(), 0_u64);
-    for (channel, found) in named {
-        let (partition, committed) = (found.log.partition, found.committed);
-        let (end, error) = match ends.remove(&found.log) {
-            Some(Ok(end)) => (Some(end), None),
-            Some(Err(error)) => (None, Some(error.to_string())),
-            None => (None, None),
-        };
-        let lag = committed.zip(end).map(|(read, end)| end.get().saturating_sub(read.get()));
-        unread = unread.saturating_add(lag.unwrap_or(0));
-        let member = found.member.and_then(|place| members.get(usize::try_from(place).ok()?));
-        let [client, host] = [member.map(|member| &member.client), member.map(|member| &member.host)];
-        let [read, high] = [committed, end].map(or_dash);
-        rows.push(row(&[
-            &channel,
-            &partition,
-            &read,
-            &high,
-            &or_dash(lag),
-            &or_dash(client),
-            &or_dash(host),
-        ]));
-        if let Some(error) = &error {
-            errors.push_str(&format!("\nchannel {channel}, partition {partition}: {error}"));
-        }
+    let readers: BTreeMap<(&str, u32), &ConsumerMemberInfo> = readers.collect();
+    let (mut rows, mut views, mut errors) = (Vec::new(), Vec::new(), String::new());
+    for PartitionLag { channel, partition, committed, end, records, seconds } in &partitions {
+        let member = readers.get(&(channel.as_str(), *partition));
+        let [client, host] = [member.map(|one| &one.client), member.map(|one| &one.host)].map(or_dash);
+        let (read, high, unread) = (or_dash(*committed), or_unknown(*end), or_unknown(*records));
+        rows.push(row(&[channel, partition, &read, &high, &unread, &behind(*seconds), &client, &host]));
+        let error = end.is_none().then_some(NO_END);
+        errors.extend(error.map(|error| format!("\nchannel {channel}, partition {partition}: {error}")));
         let view = json!({
             "channel": channel,
             "partition": partition,
             "committed": committed,
-            // The high watermark. It is `null` if its leader did not answer, and `error` says why.
+            // The high watermark. It is `null` if its leader did not answer, and `error` says so.
             "end": end,
-            "lag": lag,
+            "lag": records,
+            "lag_seconds": seconds,
             "member": member.map(|member| &member.id),
         });
         views.push(with(view, "error", error));
     }
-    let head = ["channel", "partition", "committed", "end", "lag", "client", "host"];
-    let count = members.len();
-    let text =
-        format!("group {name}: {state}, members {count}, lag {unread}\n{}{errors}", table(&head, rows));
+    let head = ["channel", "partition", "committed", "end", "lag", "behind", "client", "host"];
+    let (count, unread, age) = (members.len(), or_unknown(lag.records), behind(lag.seconds));
+    let title = printable(&format!("group {name}: {state}, members {count}, lag {unread}, behind {age}"));
     let members = members.iter().map(|member| {
         let view = json!({ "id": member.id, "client": member.client, "host": member.host });
         with(view, "instance", member.instance.clone())
@@ -70,10 +59,11 @@ pub(super) async fn describe(client: &Client, name: String, output: &Output) -> 
         "state": state,
         // How the members share the partitions.
         "assignor": Some(assignor).filter(|assignor| !assignor.is_empty()),
-        "lag": unread,
+        "lag": lag.records,
+        "lag_seconds": lag.seconds,
         "members": members.collect::<Vec<_>>(),
         "partitions": views,
     });
-    output.show(&text, &json);
+    output.show(&format!("{title}\n{}{errors}", table(&head, rows)), &json);
     Ok(())
 }

@@ -102,7 +102,7 @@ pub(super) async fn import(
     }
     let bar = progress::waiting("importing");
     let chunks = read_ahead(lines, records_max).map_err(|source| CliError::Runtime { source })?;
-    let shape = Shape { batch_records: BATCH_RECORDS, partition: Some(partition), tombstones: false };
+    let shape = Shape { batch_records: BATCH_RECORDS, partition: Some(partition), ..Shape::default() };
     let counted = |records| bar.set_position(records);
     let sent = Box::pin(produce::send(client, &receiver.target.channel, shape, chunks, counted)).await?;
     bar.finish_and_clear();

@@ -1,7 +1,5 @@
 //! The result of `tidelog status`, as JSON and as text.
 
-use std::collections::BTreeSet;
-
 use indicatif::HumanBytes;
 use serde::{Serialize, Serializer};
 use tidelog_wire::ids::{
@@ -9,18 +7,20 @@ use tidelog_wire::ids::{
 };
 use tidelog_wire::protocol::{DiskInfo, RemovedInfo};
 
-use crate::output::{Answer, or_dash, row, table};
+use crate::commands::health::Verdict;
+use crate::output::{Answer, or_dash, printable, row, table};
 use crate::times;
 
 /// Explains a term of the tables that hold groups.
 pub(crate) const GROUP_LEGEND: &str = "group: replicas that agree by Raft and hold the logs of some partitions; group 0 (meta) holds \
                                        the list of nodes and channels";
-/// Explains a term of [`PARTITION_HEAD`].
-pub(crate) const CHAIN_LEGEND: &str =
+/// Explains a term of the [`partition_table`].
+const CHAIN_LEGEND: &str =
     "chain: running hash of a log; equal chains at one offset prove that the replicas hold the same records";
 
 #[derive(Debug, Serialize)]
 pub(crate) struct Status {
+    pub(crate) health: Verdict,
     pub(crate) cluster_id: ClusterId,
     pub(crate) nodes: Vec<NodeView>,
     pub(crate) groups: Vec<GroupView>,
@@ -29,6 +29,9 @@ pub(crate) struct Status {
     pub(crate) removed: Vec<RemovedInfo>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) warning: Option<&'static str>,
+    /// Whether the text shows raft groups.
+    #[serde(skip)]
+    pub(crate) with_groups: bool,
 }
 
 /// A node. Fields that only the node itself reports are missing if it does not answer.
@@ -88,6 +91,8 @@ pub(crate) struct PartitionView {
     pub(crate) high_watermark: Option<Offset>,
     /// The chain of each replica at one common offset.
     pub(crate) replicas: Vec<LogReplica>,
+    /// The nodes that should have a replica, and have not reported one.
+    pub(crate) missing: Vec<NodeId>,
 }
 
 /// One replica of a log.
@@ -111,41 +116,36 @@ pub(crate) fn shown(chain: Chain) -> String {
 }
 
 impl PartitionView {
-    /// Whether the chains of the replicas are equal. `equal so far` means that some did not answer.
-    pub(crate) fn chains(&self) -> &'static str {
-        let mut chains = self.replicas.iter().filter_map(|replica| replica.chain);
-        match (chains.next(), self.replicas.iter().all(|replica| replica.chain.is_some())) {
-            (None, _) => "-",
-            (Some(first), _) if chains.any(|chain| chain != first) => "DIFFER",
-            (Some(_), true) => "equal",
-            (Some(_), false) => "equal so far",
+    /// Whether the chains of the replicas are equal. `equal` alone means that all replicas were compared.
+    fn chains(&self) -> String {
+        let chains: Vec<Chain> = self.replicas.iter().filter_map(|replica| replica.chain).collect();
+        let Some(at) = self.replicas.first().map(|replica| replica.offset) else {
+            return "unknown".to_owned();
+        };
+        match (chains.len(), self.replicas.len() + self.missing.len()) {
+            _ if chains.iter().any(|chain| Some(chain) != chains.first()) => format!("DIFFER at {at}"),
+            (1, 1) => "one replica".to_owned(),
+            (answered @ (0 | 1), all) => format!("not compared: {answered} of {all} answered"),
+            (answered, all) if answered == all => format!("equal at {at}"),
+            (answered, all) => format!("only {answered} of {all} answered; they agree at {at}"),
         }
-    }
-}
-
-impl Status {
-    /// Which nodes do not answer and why, and the groups of which no replica does.
-    fn silent(&self) -> Vec<String> {
-        let nodes = self.nodes.iter().filter_map(|node| {
-            let error = node.error.as_ref()?;
-            Some(format!("node {} does not answer: {error}", node.id))
-        });
-        let answering: BTreeSet<GroupId> = self.groups.iter().map(|group| group.id).collect();
-        let partitions = self.channels.iter().flat_map(|channel| &channel.partitions);
-        let used: BTreeSet<GroupId> = partitions.map(|partition| partition.group).collect();
-        let groups = used.difference(&answering).map(|group| format!("group {group}: no replica answers"));
-        nodes.chain(groups).collect()
     }
 }
 
 impl Answer for Status {
     fn text(&self) -> String {
-        let logs = self
-            .channels
-            .iter()
-            .flat_map(|channel| channel.partitions.iter().map(|partition| partition_row(channel, partition)));
-        let warning = self.warning.map(|warning| format!("\n\nwarning: {warning}"));
-        let silent = self.silent().into_iter().map(|text| format!("\n{text}")).collect::<String>();
+        let is_denied = matches!(self.health, Verdict::Denied(_));
+        let nodes = table(&NODE_HEAD, self.nodes.iter().map(|node| node_row(node, is_denied)));
+        let errors = self.nodes.iter().filter(|_| !is_denied).map(|node| (node.id, &node.error));
+        let mut parts = vec![
+            self.health.summary(),
+            format!("cluster {}\n{nodes}{}", self.cluster_id, silent_nodes(errors)),
+        ];
+        if self.with_groups {
+            let head =
+                ["group", "leader", "term", "committed", "applied", "replicas (node: role, last entry)"];
+            parts.push(format!("{}\n{GROUP_LEGEND}", table(&head, self.groups.iter().map(group_row))));
+        }
         let removed = self.removed.iter().map(|info| {
             let RemovedInfo { setting, records, bytes } = info;
             format!(
@@ -153,34 +153,41 @@ impl Answer for Status {
                 HumanBytes(*bytes)
             )
         });
-        let removed = removed.collect::<String>();
-        format!(
-            "cluster {}\n\n{}{silent}\n\n{}\n{GROUP_LEGEND}\n\n{}\n{CHAIN_LEGEND}{removed}{}",
-            self.cluster_id,
-            table(&NODE_HEAD, self.nodes.iter().map(node_row)),
-            table(
-                &["group", "leader", "term", "committed", "applied", "replicas (node: role, last entry)"],
-                self.groups.iter().map(group_row)
-            ),
-            table(&PARTITION_HEAD, logs),
-            warning.unwrap_or_default(),
-        )
+        parts.push(format!(
+            "{}{}",
+            partition_table(&self.channels, self.with_groups),
+            removed.collect::<String>()
+        ));
+        parts.extend(self.warning.map(|warning| format!("warning: {warning}")));
+        parts.join("\n\n")
     }
 }
 
-/// The columns of [`node_row`].
-const NODE_HEAD: [&str; 8] = ["node", "ready", "pid", "native", "admin", "version", "disk free", "full in"];
-
-fn node_row(node: &NodeView) -> Vec<String> {
-    let ready = match (&node.error, node.ready) {
-        (Some(_), _) => "no answer".to_owned(),
-        (None, true) => "yes".to_owned(),
-        (None, false) => "not yet".to_owned(),
+/// The lines below a table of nodes: why some did not answer. In a cell, an error would break the table.
+pub(crate) fn silent_nodes<'a>(errors: impl Iterator<Item = (NodeId, &'a Option<String>)>) -> String {
+    let line = |(node, error): (NodeId, &Option<String>)| {
+        Some(format!("\nnode {node} does not answer: {}", printable(error.as_ref()?)))
     };
-    let [admin, version] = [&node.admin, &node.version].map(|text| or_dash(text.as_ref()));
+    errors.filter_map(line).collect()
+}
+
+/// The columns of [`node_row`].
+const NODE_HEAD: [&str; 9] =
+    ["node", "ready", "pid", "kafka", "native", "admin", "version", "disk free", "full in"];
+
+/// `is_denied`: the client may not ask nodes for their state.
+fn node_row(node: &NodeView, is_denied: bool) -> Vec<String> {
+    let ready = match (&node.error, node.ready) {
+        (Some(_), _) if is_denied => "unknown",
+        (Some(_), _) => "no answer",
+        (None, true) => "yes",
+        (None, false) => "not yet",
+    };
+    let [kafka, admin, version] =
+        [&node.kafka, &node.admin, &node.version].map(|text| or_dash(text.as_ref()));
     let free = or_dash(node.disk.map(|disk| HumanBytes(disk.free_bytes)));
     let full_in = or_dash(node.disk.and_then(|disk| disk.full_in_seconds).map(times::rough_duration));
-    row(&[&node.id, &ready, &or_dash(node.pid), &node.native, &admin, &version, &free, &full_in])
+    row(&[&node.id, &ready, &or_dash(node.pid), &kafka, &node.native, &admin, &version, &free, &full_in])
 }
 
 /// The id of a group, with a mark on the meta group.
@@ -198,30 +205,28 @@ fn group_row(group: &GroupView) -> Vec<String> {
     row(&[&group_name(*id), &or_dash(*leader), term, committed, applied, &replicas])
 }
 
-/// The columns of [`partition_row`].
-pub(crate) const PARTITION_HEAD: [&str; 9] = [
-    "channel",
-    "generation",
-    "partition",
-    "group",
-    "leader",
-    "size",
-    "log start",
-    "high watermark",
-    "chains",
-];
-
-/// A partition as a row of a table.
-pub(crate) fn partition_row(channel: &ChannelView, partition: &PartitionView) -> Vec<String> {
-    let at = partition.replicas.iter().map(|replica| replica.offset).min();
-    let chains = match at {
-        Some(at) => format!("{} at {at}", partition.chains()),
-        None => "-".to_owned(),
-    };
-    let PartitionView { partition, group, leader, bytes, log_start, high_watermark, .. } = partition;
-    let size = or_dash(bytes.map(HumanBytes));
-    let (leader, [start, end]) = (or_dash(*leader), [*log_start, *high_watermark].map(or_dash));
-    row(&[&channel.name, &channel.generation, partition, group, &leader, &size, &start, &end, &chains])
+/// The table of all partitions of these channels, with its legend. `with_groups` adds their raft groups.
+pub(crate) fn partition_table(channels: &[ChannelView], with_groups: bool) -> String {
+    const GROUP_COLUMN: usize = 3;
+    let mut head =
+        vec!["channel", "generation", "partition", "leader", "size", "log start", "high watermark", "chains"];
+    if with_groups {
+        head.insert(GROUP_COLUMN, "group");
+    }
+    let mut rows = Vec::new();
+    for ChannelView { name, generation, partitions } in channels {
+        for view in partitions {
+            let (leader, size) = (or_dash(view.leader), or_dash(view.bytes.map(HumanBytes)));
+            let [start, end] = [view.log_start, view.high_watermark].map(or_dash);
+            let mut cells =
+                row(&[name, generation, &view.partition, &leader, &size, &start, &end, &view.chains()]);
+            if with_groups {
+                cells.insert(GROUP_COLUMN, view.group.to_string());
+            }
+            rows.push(cells);
+        }
+    }
+    format!("{}\n{CHAIN_LEGEND}", table(&head, rows))
 }
 
 #[cfg(test)]
@@ -242,19 +247,28 @@ mod tests {
             log_start: Some(Offset(0)),
             high_watermark: Some(Offset(10)),
             replicas: (0..).zip(chains).map(replica).collect(),
+            missing: Vec::new(),
         }
     }
 
     #[test]
     fn different_chains_are_reported_even_if_a_replica_does_not_answer() {
-        assert_eq!(partition(&[Some(1), Some(1), Some(1)]).chains(), "equal");
-        assert_eq!(partition(&[Some(1), None, Some(1)]).chains(), "equal so far");
-        assert_eq!(partition(&[Some(1), Some(2), None]).chains(), "DIFFER");
-        assert_eq!(partition(&[None]).chains(), "-");
+        assert_eq!(partition(&[Some(1), Some(1), Some(1)]).chains(), "equal at 10");
+        assert_eq!(partition(&[Some(1), None, Some(1)]).chains(), "only 2 of 3 answered; they agree at 10");
+        assert_eq!(partition(&[Some(1), Some(2), None]).chains(), "DIFFER at 10");
+        assert_eq!(partition(&[None]).chains(), "not compared: 0 of 1 answered");
+        assert_eq!(partition(&[]).chains(), "unknown");
     }
 
-    /// Story: a node died. Its error filled the table with 260 columns, and a group with its only replica on
-    /// that node was missing without a word.
+    /// Regression: two of three nodes were dead, and the status called the chains "equal".
+    #[test]
+    fn one_replica_of_several_is_not_called_equal() {
+        let alone = PartitionView { missing: vec![NodeId(1), NodeId(2)], ..partition(&[Some(1)]) };
+        assert_eq!(alone.chains(), "not compared: 1 of 3 answered");
+        assert_eq!(partition(&[Some(1)]).chains(), "one replica");
+    }
+
+    /// Story: a node died. Its error filled the table with 260 columns.
     #[test]
     fn what_does_not_answer_is_explained_below_the_table() {
         let node = NodeView {
@@ -274,6 +288,8 @@ mod tests {
             partitions: vec![partition(&[])],
         };
         let status = Status {
+            health: Verdict::Unknown("E3104".to_owned()),
+            with_groups: false,
             cluster_id: ClusterId(1),
             nodes: vec![node],
             groups: Vec::new(),
@@ -281,9 +297,9 @@ mod tests {
             removed: Vec::new(),
             warning: None,
         };
-        let expected =
-            ["node 2 does not answer: E3105 not done within 2000 ms", "group 1: no replica answers"];
-        assert_eq!(status.silent(), expected);
+        assert!(
+            status.text().lines().any(|line| line == "node 2 does not answer: E3105 not done within 2000 ms")
+        );
         assert!(
             status.text().lines().any(|line| line.trim_start().starts_with("2  no answer")),
             "{}",
@@ -295,6 +311,8 @@ mod tests {
     #[test]
     fn the_json_has_exactly_the_documented_keys() {
         let status = Status {
+            health: Verdict::Unknown("E3104".to_owned()),
+            with_groups: false,
             cluster_id: ClusterId(1),
             nodes: vec![NodeView {
                 id: NodeId(0),
@@ -329,6 +347,7 @@ mod tests {
             }],
         };
         let expected = serde_json::json!({
+            "health": { "level": "unknown", "error": "E3104" },
             "cluster_id": "00000000000000000000000000000001",
             "nodes": [{ "id": 0, "pid": 7, "ready": true, "native": "127.0.0.1:1", "kafka": null,
                         "admin": "127.0.0.1:2", "version": "0.1.0",
@@ -337,11 +356,12 @@ mod tests {
                          [{ "node": 0, "replica_id": 1, "role": "leader", "match_index": 9 }] }],
             "channels": [{ "name": "flights", "generation": 3, "partitions":
                 [{ "partition": 0, "group": 1, "leader": 2, "bytes": 2048, "log_start": 0, "high_watermark": 10, "replicas":
-                   [{ "node": 0, "offset": 10, "chain": "00000000000000ff" }] }] }],
+                   [{ "node": 0, "offset": 10, "chain": "00000000000000ff" }], "missing": [] }] }],
             "removed": [{ "setting": "retention.ms", "records": 9, "bytes": 1_048_576 }],
         });
         assert_eq!(serde_json::to_value(&status).unwrap(), expected);
-        let text = status.text();
+        assert!(status.text().starts_with("health: unknown") && !status.text().contains("group"));
+        let text = Status { with_groups: true, ..status }.text();
         let removed = "removed since the nodes started: 9 records (1.00 MiB) by retention.ms";
         for expected in ["flights  ", GROUP_LEGEND, CHAIN_LEGEND, "1.00 GiB   2 d", removed] {
             assert!(text.contains(expected), "{expected}: {text}");

@@ -135,6 +135,11 @@ fn without_a_meta_leader_the_reports_of_the_nodes_are_shown() {
     for expected in ["lost-quorum.md", "42 (term 6)", "candidate", "node 2 does not answer"] {
         assert!(text.contains(expected), "{expected}: {text}");
     }
+    let with_error: Vec<&str> = text.lines().filter(|line| line.contains("E3104")).collect();
+    assert!(
+        with_error.len() == 2 && with_error.iter().all(|line| line.starts_with("node ")),
+        "no cell: {text}"
+    );
 }
 
 /// A node without a majority returns its old catalogue, which may name a leader that is down.

@@ -4,9 +4,23 @@ use serde::Serialize;
 use tidelog_wire::ids::{ClusterId, GroupId, NodeId, RaftIndex, ReplicaId, Term};
 use tidelog_wire::protocol::GroupInfo;
 
+use crate::commands::health::Verdict;
 use crate::commands::status::role;
-use crate::commands::status::view::{GROUP_LEGEND, group_name};
+use crate::commands::status::view::{GROUP_LEGEND, group_name, silent_nodes};
 use crate::output::{Answer, or_dash, row, table};
+
+#[derive(Debug, Serialize)]
+pub(super) struct Status {
+    pub(super) health: Verdict,
+    #[serde(flatten)]
+    pub(super) view: View,
+}
+
+impl Answer for Status {
+    fn text(&self) -> String {
+        format!("{}\n\n{}", self.health.summary(), self.view.text())
+    }
+}
 
 #[derive(Debug, Serialize)]
 pub(super) struct View {
@@ -32,7 +46,7 @@ pub(super) struct NodeView {
     /// The newest apply version that its release supports.
     pub(super) apply_version: Option<u16>,
     /// Number of groups that it leads.
-    pub(super) leads: usize,
+    pub(super) leads: Option<usize>,
     /// Number of replicas that it should have.
     pub(super) replicas: Option<usize>,
     /// A time, or `never`.
@@ -97,7 +111,7 @@ const NODE_HEAD: [&str; 9] =
 
 impl Answer for View {
     fn text(&self) -> String {
-        let cluster = self.cluster_id.map(|cluster| format!("cluster {cluster}\n\n")).unwrap_or_default();
+        let cluster = self.cluster_id.map(|cluster| format!("cluster {cluster}\n")).unwrap_or_default();
         let nodes = table(&NODE_HEAD, self.nodes.iter().map(NodeView::row));
         // Without a leader of the meta group an operator needs the log of each replica.
         let groups = if self.without_leader.contains(&GroupId::META) {
@@ -107,31 +121,27 @@ impl Answer for View {
             let head = ["group", "leader", "members (node: role)", "as intended"];
             table(&head, self.groups.iter().map(GroupView::row))
         };
-        let without_leader: Vec<String> = self.without_leader.iter().map(ToString::to_string).collect();
-        let without_leader = match without_leader.is_empty() {
-            true => String::new(),
-            false => format!("groups without a leader: {}\n", without_leader.join(", ")),
-        };
+        let silent = silent_nodes(self.nodes.iter().map(|node| (node.id, &node.error)));
         let in_progress = match self.in_progress.is_empty() {
             true => "no change is in progress".to_owned(),
             false => format!("in progress:\n  {}", self.in_progress.join("\n  ")),
         };
-        format!("{cluster}{nodes}\n\n{groups}\n{GROUP_LEGEND}\n\n{without_leader}{in_progress}")
+        format!("{cluster}{nodes}{silent}\n\n{groups}\n{GROUP_LEGEND}\n\n{in_progress}")
     }
 }
 
 impl NodeView {
     fn row(&self) -> Vec<String> {
         let ready = match (&self.error, self.ready) {
-            (Some(error), _) => error.clone(),
-            (None, true) => "yes".to_owned(),
-            (None, false) => "no".to_owned(),
+            (Some(_), _) => "no answer",
+            (None, true) => "yes",
+            (None, false) => "no",
         };
         let (state, apply, replicas) =
             (or_dash(self.state), or_dash(self.apply_version), or_dash(self.replicas));
         let [version, expires, native] =
             [&self.version, &self.certificate_expires, &self.native].map(|text| or_dash(text.as_ref()));
-        row(&[&self.id, &state, &ready, &version, &apply, &self.leads, &replicas, &expires, &native])
+        row(&[&self.id, &state, &ready, &version, &apply, &or_dash(self.leads), &replicas, &expires, &native])
     }
 }
 

@@ -14,25 +14,25 @@ const SHARE: usize = 8;
 const NETWORK_BITS: u32 = 64;
 
 #[derive(Debug)]
-pub(super) struct Entrance {
+pub(crate) struct Entrance {
     places: usize,
     taken: Mutex<BTreeMap<IpAddr, usize>>,
 }
 
 /// A place. It is free again when this value is dropped.
 #[derive(Debug)]
-pub(super) struct Place {
+pub(crate) struct Place {
     entrance: Arc<Entrance>,
     network: IpAddr,
 }
 
 impl Entrance {
-    pub(super) fn new(places: usize) -> Arc<Self> {
+    pub(crate) fn new(places: usize) -> Arc<Self> {
         Arc::new(Self { places, taken: Mutex::default() })
     }
 
     /// Takes a place for a client. `None` if there is none for it.
-    pub(super) fn enter(self: &Arc<Self>, from: IpAddr) -> Option<Place> {
+    pub(crate) fn enter(self: &Arc<Self>, from: IpAddr) -> Option<Place> {
         let network = network_of(from);
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
         let (all, own) = (taken.values().sum::<usize>(), taken.get(&network).copied().unwrap_or(0));

@@ -1,0 +1,70 @@
+//! How far the consumer groups of this node have read, for their lag.
+//!
+//! It reads the applied state without asking a quorum, so that it wakes no hibernated raft group.
+//!
+//! Not here: the ends of the logs (`crate::usage`).
+
+use std::collections::BTreeMap;
+
+use tidelog_wire::ids::{GroupId, LogId, Offset};
+use tidelog_wire::kafka::ErrorCode;
+use tidelog_wire::protocol::{CoordinatedGroups, GroupLag, ReadPosition};
+
+use super::administration::members;
+use super::positions;
+use super::requests::ConsumerGroups;
+use super::tools::assigned;
+
+impl ConsumerGroups<'_> {
+    /// The `wanted` consumer groups that this node coordinates, by name. Each has a position for every partition
+    /// with a commit or a member. A node that is cut off lists none, because another one may have taken over.
+    pub(crate) fn read_positions(self, wanted: impl Fn(&str) -> bool) -> CoordinatedGroups {
+        let mut all = CoordinatedGroups::default();
+        let coordinator = self.coordinator().ok().filter(|_| !self.client.is_cut_off());
+        for group in coordinator.map(|coordinator| coordinator.led_groups()).unwrap_or_default() {
+            if let Ok(found) = self.positions_in(group, &wanted) {
+                all.stored_by.push(group);
+                all.groups.extend(found);
+            }
+        }
+        all.groups.sort_unstable_by(|(one, _), (other, _)| one.name.cmp(&other.name));
+        all
+    }
+
+    /// Takes the locks once for each consumer group, because commits wait for them.
+    fn positions_in(
+        self,
+        stored_by: GroupId,
+        wanted: impl Fn(&str) -> bool,
+    ) -> Result<Vec<(GroupLag, Vec<ReadPosition>)>, ErrorCode> {
+        let coordinator = self.coordinator()?;
+        let (catalogue, mut found) = (coordinator.node.catalogue(), Vec::new());
+        for (listed, count) in self.stored_by(stored_by)?.into_iter().filter(|(one, _)| wanted(&one.group_id))
+        {
+            let (name, mut logs) = (listed.group_id, BTreeMap::<LogId, Option<Offset>>::new());
+            if count > 0 {
+                let members = coordinator.read_shard(stored_by, |shard| {
+                    shard.group(&name).map(|group| members(&catalogue, group))
+                })?;
+                let read = members.iter().flatten().flat_map(|member| assigned(&catalogue, member));
+                logs.extend(read.map(|log| (log, None)));
+            }
+            let commits = coordinator.read_applied(stored_by, |state| {
+                state.group(&name).map(|stored| positions::current(&catalogue, stored))
+            })?;
+            logs.extend(commits.into_iter().flatten().map(|(log, commit)| (log, commit.offset.position())));
+            let lag = GroupLag {
+                name,
+                state: listed.group_state,
+                members: u32::try_from(count).unwrap_or(u32::MAX),
+                coordinator: self.client.node(),
+                ..GroupLag::default()
+            };
+            found.push((
+                lag,
+                logs.into_iter().map(|(log, committed)| ReadPosition { log, committed }).collect(),
+            ));
+        }
+        Ok(found)
+    }
+}

@@ -1,0 +1,187 @@
+//! The health verdict: the one place that decides whether a cluster is healthy.
+//!
+//! 1. Each node [reports](report) what it knows about itself. It judges nothing.
+//! 2. The node that is asked collects the reports of all members. A peer relays those beyond a dead link.
+//! 3. A [`Survey`] finds the state of each node and raft group from these reports and the catalogue.
+//! 4. The rules in [`findings`] turn that into findings. The worst one is the verdict.
+//!
+//! Steps 3 and 4 are pure functions. No step needs a majority. A group counts as served only if its leader says so
+//! now, so a missing report can only make the verdict worse.
+//!
+//! The verdict is a hint for people. It changes nothing in the cluster, except that it records the losses that it
+//! finds. So these stay visible after their traces are gone.
+//!
+//! Not here: how the verdict is shown (front-ends and tools), and the list of losses (the catalogue).
+
+mod findings;
+mod report;
+mod survey;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tidelog_consensus::runtime::Confirmation;
+use tidelog_tls::HostCredentials;
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
+use tidelog_wire::protocol::{Answer, DamagedRange, Health, HealthRequest, Level, NodeReport, Request};
+
+use crate::{Broker, BrokerError, Effects};
+use report::Limit;
+use survey::Survey;
+
+/// How long a node waits for the reports of the others.
+const REPORTS_MAX: Duration = Duration::from_millis(700);
+/// Pages and metrics may show a verdict of this age.
+const AGE_MAX: Duration = Duration::from_secs(1);
+/// Time between two verdicts that nobody has asked for.
+const WATCH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// What a node keeps for its reports and verdicts.
+pub(crate) struct Monitor {
+    started: TimestampMs,
+    /// The newest verdict, and when its survey began. The lock lets concurrent callers share one survey.
+    newest: tokio::sync::Mutex<Option<(Duration, Arc<Health>)>>,
+    limits: Mutex<Vec<Limit>>,
+    /// The last range of each log that the disk has refused to a fetch, and when.
+    unreadable: Mutex<BTreeMap<LogId, (Duration, DamagedRange)>>,
+    admin_certificate: OnceLock<HostCredentials>,
+}
+
+impl Monitor {
+    pub(crate) fn new(effects: &Effects) -> Self {
+        let (newest, limits, unreadable, admin_certificate) = Default::default();
+        Self { started: effects.clock.wall(), newest, limits, unreadable, admin_certificate }
+    }
+}
+
+impl Broker {
+    /// Returns the verdict for the whole cluster. It is at most 1 s old, so frequent calls are cheap. Takes up to
+    /// 1.4 s if a node does not answer.
+    pub async fn health(&self) -> Result<Arc<Health>, BrokerError> {
+        self.check_cluster(Operation::Describe)?;
+        self.verdict(AGE_MAX).await
+    }
+
+    /// Lets the verdict warn before a limit of a front-end is reached. `what` is counted, in the plural. `read`
+    /// returns the count and the limit. `task` says how a person frees some of it.
+    pub fn report_limit(
+        &self,
+        what: &'static str,
+        read: impl Fn() -> (u64, u64) + Send + Sync + 'static,
+        task: &'static str,
+    ) {
+        let limit = Limit { what, read: Box::new(read), task };
+        self.shared.health.limits.lock().unwrap_or_else(PoisonError::into_inner).push(limit);
+    }
+
+    /// Lets the verdict warn before the certificate of the admin API expires. A second call changes nothing.
+    pub fn attach_admin_certificate(&self, credentials: HostCredentials) {
+        self.shared.health.admin_certificate.get_or_init(|| credentials);
+    }
+
+    /// Computes a verdict every 5 s while this node leads the meta group, until the node stops. So losses are
+    /// recorded, and the log tells when the level changed, although nobody looks.
+    pub async fn watch_health(&self) {
+        let watch = async {
+            let mut level = Level::Healthy;
+            loop {
+                self.shared.effects.sleep(WATCH_INTERVAL).await;
+                let leads = self.attached().is_ok_and(|node| node.leader(GroupId::META) == Some(self.node()));
+                if leads
+                    && let Ok(health) = self.verdict(AGE_MAX).await
+                    && std::mem::replace(&mut level, health.level) != health.level
+                {
+                    match health.findings.first() {
+                        Some(worst) => {
+                            tracing::warn!(
+                                "health: {}: {}; run `tidelog doctor`",
+                                level.name(),
+                                worst.summary
+                            );
+                        }
+                        None => tracing::info!("health: {}", level.name()),
+                    }
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.stopped() => {}
+            () = watch => {}
+        }
+    }
+
+    pub(crate) async fn answer_health(&self, request: HealthRequest) -> Result<Answer, BrokerError> {
+        self.check_cluster(Operation::Describe)?;
+        match request {
+            // A script may have changed something a moment ago, so no earlier verdict is good enough.
+            HealthRequest::Verdict => {
+                Ok(Answer::Health(Box::new(Health::clone(&*self.verdict(Duration::ZERO).await?))))
+            }
+            HealthRequest::Report => Ok(Answer::Report(Box::new(self.report(self.open()?)))),
+            // It takes no turn, so clients could use up the RPCs of the node with it.
+            HealthRequest::ReportOf { .. } if self.principal.is_some() => Err(BrokerError::InvalidRequest {
+                reason: "only nodes ask for the report of another one".to_owned(),
+            }),
+            HealthRequest::ReportOf { node } => {
+                let report = self.ask_report(node, HealthRequest::Report).await;
+                let missing = || BrokerError::NotReady { what: format!("the report of node {node}") };
+                report.map(|report| Answer::Report(Box::new(report))).ok_or_else(missing)
+            }
+            HealthRequest::Acknowledge { loss } => {
+                self.acknowledge_loss(loss).await?;
+                *self.shared.health.newest.lock().await = None;
+                Ok(Answer::Done)
+            }
+        }
+    }
+
+    /// A verdict whose survey began at most `age_max` before the call.
+    async fn verdict(&self, age_max: Duration) -> Result<Arc<Health>, BrokerError> {
+        let (effects, handle) = (&self.shared.effects, self.open()?);
+        let oldest = effects.now().saturating_sub(age_max);
+        let mut newest = self.shared.health.newest.lock().await;
+        if let Some((_, health)) = newest.as_ref().filter(|(begun, _)| *begun > oldest) {
+            return Ok(Arc::clone(health));
+        }
+        let (begun, time) = (effects.now(), effects.clock.wall());
+        let reports = self.own().reports(self.report(handle)).await;
+        let is_confirmed = handle.confirmation() != Confirmation::Missing;
+        let catalogue = handle.catalogue();
+        let survey = Survey::new(&catalogue, (self.node(), time), &reports);
+        let (health, losses) = findings::judge(survey, is_confirmed);
+        // A loss stays for good, so an outdated catalogue is no reason for one.
+        for loss in losses.into_iter().filter(|_| is_confirmed) {
+            handle.note_loss(loss.key, loss.text, loss.logs);
+        }
+        Ok(Arc::clone(&newest.insert((begun, Arc::new(health))).1))
+    }
+
+    /// The reports of all nodes that answer, with the `own` one.
+    async fn reports(&self, own: NodeReport) -> BTreeMap<NodeId, NodeReport> {
+        let asked = own.connected.iter().map(|node| self.ask_report(*node, HealthRequest::Report));
+        let near: Vec<NodeReport> = join_all(asked).await.into_iter().flatten().collect();
+        let known: BTreeSet<NodeId> = own.connected.iter().copied().chain([own.node]).collect();
+        let routes = near.iter().flat_map(|peer| peer.connected.iter().map(|far| (*far, peer.node)));
+        let routes: BTreeMap<NodeId, NodeId> = routes.filter(|(far, _)| !known.contains(far)).collect();
+        let asked =
+            routes.into_iter().map(|(node, peer)| self.ask_report(peer, HealthRequest::ReportOf { node }));
+        let far = join_all(asked).await.into_iter().flatten();
+        far.chain(near).chain([own]).map(|report| (report.node, report)).collect()
+    }
+
+    /// Takes no turn of the forwarded requests, so that slow ones never make a node look silent.
+    async fn ask_report(&self, node: NodeId, request: HealthRequest) -> Option<NodeReport> {
+        let asked = self.send(node, Request::Health(request), Bytes::new());
+        let Answer::Report(report) = self.shared.effects.timeout(REPORTS_MAX, asked).await.ok()?.ok()? else {
+            return None;
+        };
+        Some(*report)
+    }
+}

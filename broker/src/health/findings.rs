@@ -1,0 +1,76 @@
+//! The rules that turn a [`Survey`] into findings, and the verdict that follows from them.
+//!
+//! | file | findings about |
+//! |---|---|
+//! | `nodes` | members that do not answer, links, clocks, removals |
+//! | `replicas` | groups without a leader or with too few copies |
+//! | `losses` | damaged ranges, and records that are gone |
+//! | `resources` | disks, certificates, the archive, limits |
+//!
+//! A cause and its consequence are two findings. Only the cause has a step that acts, and the consequence waits for
+//! it. A step that gives up records says so in its `effect`.
+
+mod draft;
+mod losses;
+mod nodes;
+mod replicas;
+mod resources;
+
+use std::cmp::Reverse;
+
+use tidelog_wire::ids::GroupId;
+use tidelog_wire::protocol::{GroupHealth, Health, Level, LossBudget};
+
+use super::survey::Survey;
+use losses::NewLoss;
+
+/// Returns the verdict, and the losses that the catalogue does not have yet. `is_confirmed`: a majority has confirmed
+/// the catalogue recently.
+pub(super) fn judge(survey: Survey<'_>, is_confirmed: bool) -> (Health, Vec<NewLoss>) {
+    let (mut findings, new_losses) = losses::find(&survey);
+    for rules in [nodes::find, replicas::find, resources::find] {
+        findings.extend(rules(&survey));
+    }
+    findings.sort_by_key(|finding| (Reverse(finding.level), finding.kind));
+    let mut loss_budget = loss_budget(&survey);
+    if findings.iter().any(|finding| finding.level == Level::Unavailable) {
+        loss_budget.before_unavailable = None;
+    }
+    let health = Health {
+        level: findings.first().map_or(Level::Healthy, |worst| worst.level),
+        node: survey.node,
+        time: survey.time,
+        current: is_confirmed && survey.is_served(GroupId::META),
+        loss_budget,
+        findings,
+        nodes: survey.nodes,
+        groups: survey.groups,
+    };
+    (health, new_losses)
+}
+
+/// A group is served while a majority of its voters runs. A record is acknowledged when a majority has it, so the
+/// newest ones are on no more disks than that. A damaged range is on fewer.
+fn loss_budget(survey: &Survey<'_>) -> LossBudget {
+    let majority = |group: &GroupHealth| group.voters.len() / 2 + 1;
+    let least = |spare: &dyn Fn(&GroupHealth) -> usize| {
+        let each = survey.groups.iter().map(|group| group.state.is_served().then(|| spare(group)));
+        // `None` is less than every number.
+        each.min().flatten()
+    };
+    // A data group refuses records unless a majority has space.
+    let helps = |group: &GroupHealth, node| {
+        group.group == GroupId::META || survey.reports.get(&node).is_some_and(|report| !report.disk.is_full)
+    };
+    let before_unavailable = least(&|group| {
+        group.in_sync.iter().filter(|node| helps(group, **node)).count().saturating_sub(majority(group))
+    });
+    let copies = least(&|group| group.in_sync.len().min(majority(group)));
+    let copies =
+        copies.map(|copies| losses::fewest_intact_copies(survey).map_or(copies, |few| few.min(copies)));
+    let narrow = |count: usize| u32::try_from(count).unwrap_or(u32::MAX);
+    LossBudget {
+        before_unavailable: before_unavailable.map(narrow),
+        before_loss: copies.map(|copies| narrow(copies.saturating_sub(1))),
+    }
+}

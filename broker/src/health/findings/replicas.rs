@@ -1,0 +1,177 @@
+//! Findings about raft groups: those without a leader, those with too few copies, and halted replicas.
+
+use std::collections::BTreeSet;
+
+use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
+use tidelog_wire::protocol::{
+    Finding, FindingKind, GroupHealth, GroupState, Level, NextStep, NodeReport, Presence,
+};
+
+use super::draft::{LISTED_MAX, counted, finding, named, person, wait};
+use crate::health::survey::Survey;
+
+pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
+    let with = |state| survey.groups.iter().filter(move |group| group.state == state);
+    let (meta, data): (Vec<_>, Vec<_>) =
+        with(GroupState::Offline).partition(|one| one.group == GroupId::META);
+    let under_replicated: Vec<_> = with(GroupState::UnderReplicated).collect();
+    let found =
+        [no_majority(survey, &meta), offline(survey, &data), too_few_copies(survey, &under_replicated)];
+    found.into_iter().flatten().chain(survey.reports.values().filter_map(|one| halted(survey, one))).collect()
+}
+
+fn no_majority(survey: &Survey<'_>, meta: &[&GroupHealth]) -> Option<Finding> {
+    let summary =
+        "the meta group has no leader, so nodes refuse clients and nothing can be changed".to_owned();
+    let risk = "Waiting loses no record. Records are at risk only if the disks of a majority are gone.";
+    let draft = finding(FindingKind::NoMajority, Level::Unavailable, summary, risk, way_back(survey, meta));
+    about(survey, meta, draft)
+}
+
+fn offline(survey: &Survey<'_>, groups: &[&GroupHealth]) -> Option<Finding> {
+    let risk = "These partitions, and the consumer groups that their raft groups store, can be neither read nor \
+                written. Waiting loses no record.";
+    let kind = FindingKind::PartitionsOffline;
+    let found = about(
+        survey,
+        groups,
+        finding(kind, Level::Unavailable, String::new(), risk, way_back(survey, groups)),
+    )?;
+    Some(Finding { summary: format!("{} without a leader", subject(&found, groups)), ..found })
+}
+
+fn too_few_copies(survey: &Survey<'_>, groups: &[&GroupHealth]) -> Option<Finding> {
+    let risk = "No record is lost. Fewer nodes may fail until these replicas have caught up.";
+    let next =
+        wait("the missing replicas run and have caught up; `tidelog cluster status` shows the progress");
+    let found = about(
+        survey,
+        groups,
+        finding(FindingKind::UnderReplicated, Level::Degraded, String::new(), risk, next),
+    )?;
+    Some(Finding { summary: format!("{} under-replicated", subject(&found, groups)), ..found })
+}
+
+/// `3 partitions are`, or the raft groups if they have no partition.
+fn subject(found: &Finding, groups: &[&GroupHealth]) -> String {
+    let (subject, is_one) = match found.affected.partition_count {
+        0 => (named("raft group", groups.iter().map(|group| group.group)), groups.len() == 1),
+        count => (counted(count, "partition"), count == 1),
+    };
+    format!("{subject} {}", if is_one { "is" } else { "are" })
+}
+
+/// Adds partitions, missing voters and evidence of `groups` to a finding. `None` if there are no groups.
+fn about(survey: &Survey<'_>, groups: &[&GroupHealth], draft: Finding) -> Option<Finding> {
+    let nodes: BTreeSet<NodeId> =
+        groups.iter().flat_map(|group| missing(survey, group)).map(|one| one.0).collect();
+    let line = |group: &&GroupHealth| {
+        let reasons = missing(survey, group).into_iter().map(|(node, why)| format!("; node {node} {why}"));
+        let leader = group.leader.map_or_else(|| "no leader".to_owned(), |node| format!("leader {node}"));
+        let voters = named("voter", &group.voters);
+        format!("raft group {}: {leader}, {voters}{}", group.group, reasons.collect::<String>())
+    };
+    (!groups.is_empty()).then(|| Finding {
+        since: nodes.iter().map(|node| down_since(survey, *node)).max().flatten(),
+        affected: survey.affected(&survey.logs_on(&groups.iter().map(|group| group.group).collect())),
+        evidence: groups.iter().take(LISTED_MAX).map(line).collect(),
+        nodes: nodes.into_iter().collect(),
+        ..draft
+    })
+}
+
+fn down_since(survey: &Survey<'_>, node: NodeId) -> Option<TimestampMs> {
+    if let Presence::Down { since } = survey.presence(node) { since } else { None }
+}
+
+/// Why a voter does not help its group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Missing {
+    NoReport,
+    /// Its data directory was replaced, or its replica has lost entries or votes.
+    LostState,
+    Halted,
+    Behind,
+}
+
+impl std::fmt::Display for Missing {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.write_str(match self {
+            Self::NoReport => "does not answer",
+            Self::LostState => "has lost its replica",
+            Self::Halted => "has a halted replica",
+            Self::Behind => "lacks records",
+        })
+    }
+}
+
+fn missing(survey: &Survey<'_>, group: &GroupHealth) -> Vec<(NodeId, Missing)> {
+    let placement = survey.catalogue.group(group.group);
+    let has_lost_vote = |node| {
+        let voters =
+            placement.and_then(|placement| placement.reported.as_ref()).map(|members| &members.voters);
+        let is_here = |id| placement.and_then(|all| all.replicas.get(id)).is_some_and(|one| one.node == node);
+        voters.into_iter().flatten().any(|id| is_here(id) && survey.catalogue.is_lost(group.group, *id))
+    };
+    let why = |node: NodeId| {
+        let replica = survey.replicas(group.group).find(|(at, _)| *at == node).map(|(_, replica)| replica);
+        if has_lost_vote(node) || replica.is_some_and(|replica| replica.lost_state) {
+            Some(Missing::LostState)
+        } else if !survey.reports.contains_key(&node) {
+            Some(Missing::NoReport)
+        } else if replica.is_some_and(|replica| replica.halted.is_some()) {
+            Some(Missing::Halted)
+        } else {
+            group.leader.map(|_| Missing::Behind)
+        }
+    };
+    let others = group.voters.iter().filter(|node| !group.in_sync.contains(node));
+    others.filter_map(|node| Some((*node, why(*node)?))).collect()
+}
+
+/// What brings a leader back to groups that have none.
+fn way_back(survey: &Survey<'_>, groups: &[&GroupHealth]) -> NextStep {
+    let lacks_majority = |reasons: &[Missing]| {
+        groups.iter().any(|group| {
+            let out = missing(survey, group).into_iter().filter(|(_, why)| reasons.contains(why)).count();
+            out * 2 >= group.voters.len()
+        })
+    };
+    if lacks_majority(&[Missing::LostState]) {
+        person(
+            "Too many voters have lost their state for an election. Keep all data directories, and continue with the \
+             best replica: `tidelog cluster recover`, see docs/operations/lost-quorum.md.",
+        )
+    } else if lacks_majority(&[Missing::LostState, Missing::NoReport, Missing::Halted]) {
+        wait("the missing nodes run again. If their disks are lost, see docs/operations/lost-quorum.md")
+    } else {
+        wait("the voters have elected a leader, which takes about a second if they reach each other")
+    }
+}
+
+fn halted(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
+    // Nobody needs a group without partitions.
+    let needed = report.replicas.iter().filter(|replica| survey.group(replica.group).is_some());
+    let halted: Vec<_> = needed.filter(|replica| replica.halted.is_some()).collect();
+    let groups: BTreeSet<GroupId> = halted.iter().map(|replica| replica.group).collect();
+    let node = report.node;
+    let next = if !halted.iter().all(|replica| replica.lost_state) {
+        person(format!(
+            "Remove the cause that the error names, then restart node {node}. Keep its data directory."
+        ))
+    } else if groups.iter().all(|group| survey.is_served(*group)) {
+        wait("the cluster has replaced it with a copy from the other replicas")
+    } else {
+        wait(
+            "its group has a leader again. Keep the data directory: it may have the only copy of some records",
+        )
+    };
+    let summary = format!("node {node} has stopped its replica of {}", named("raft group", &groups));
+    let risk = "The replica neither votes nor takes records, so its group has one copy less.";
+    (!halted.is_empty()).then(|| Finding {
+        nodes: vec![node],
+        affected: survey.affected(&survey.logs_on(&groups)),
+        evidence: halted.iter().filter_map(|replica| replica.halted.clone()).take(LISTED_MAX).collect(),
+        ..finding(FindingKind::ReplicaHalted, Level::Degraded, summary, risk, next)
+    })
+}

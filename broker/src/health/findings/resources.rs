@@ -1,0 +1,179 @@
+//! Findings about what runs out: disks, certificates, limits, and the archive's lead over a disaster.
+
+use std::collections::BTreeMap;
+
+use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
+use tidelog_wire::protocol::{
+    CertificatePurpose, CertificateReport, DiskReport, Finding, FindingKind, GroupHealth, Level, LimitUse,
+    NodeReport,
+};
+
+use super::draft::{duration, finding, person, run};
+use crate::health::survey::Survey;
+
+/// A disk fills if the forecast is shorter than this.
+const FULL_IN_SECONDS_MIN: u64 = 3 * 86_400;
+/// A disk with less free space fills, however slowly it does so.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+/// A certificate must be valid for this time.
+const VALID_SECONDS_MIN: u64 = 14 * 86_400;
+/// Archiving may fail for this time. Single requests to a store fail all the time.
+const FAILING_SECONDS_MAX: u64 = 15;
+
+pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
+    let mut found = Vec::new();
+    // Several nodes may report the same limit.
+    let mut limits: BTreeMap<&str, (NodeId, &LimitUse)> = BTreeMap::new();
+    for report in survey.reports.values() {
+        let certificates = report.certificates.iter().filter_map(|one| certificate(report, *one));
+        let own = [disk(survey, report), archive(report), drill(survey, report)].into_iter().flatten();
+        found.extend(own.chain(certificates).map(|one| Finding { nodes: vec![report.node], ..one }));
+        for limit in
+            report.limits.iter().filter(|limit| limit.used >= limit.max - limit.max / 10 && limit.max > 0)
+        {
+            let fullest = limits.entry(&limit.what).or_insert((report.node, limit));
+            if limit.used > fullest.1.used {
+                *fullest = (report.node, limit);
+            }
+        }
+    }
+    found.extend(limits.into_values().map(|(node, limit)| near(node, limit)));
+    found
+}
+
+/// Whole seconds from `earlier` to `later`; 0 if it is not later.
+fn seconds(earlier: TimestampMs, later: TimestampMs) -> u64 {
+    u64::try_from(later.get().saturating_sub(earlier.get()) / 1000).unwrap_or(0)
+}
+
+fn disk(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
+    let (node, DiskReport { used_bytes, free_bytes, full_in_seconds, is_full }) = (report.node, report.disk);
+    let free = free_bytes?;
+    let summary = match full_in_seconds.filter(|left| *left < FULL_IN_SECONDS_MIN) {
+        _ if is_full => format!("the disk of node {node} is full"),
+        Some(left) => format!("the disk of node {node} will be full in {}", duration(left)),
+        None if free < FREE_BYTES_MIN.max(used_bytes / 9) => {
+            format!("the disk of node {node} is nearly full")
+        }
+        None => return None,
+    };
+    let has_space = |node: &&NodeId| survey.reports.get(*node).is_some_and(|other| !other.disk.is_full);
+    let refuses = |group: &&GroupHealth| {
+        is_full
+            && group.group != GroupId::META
+            && group.voters.contains(&node)
+            && group.voters.iter().filter(has_space).count() * 2 <= group.voters.len()
+    };
+    let refused = survey.logs_on(&survey.groups.iter().filter(refuses).map(|group| group.group).collect());
+    let (level, risk) = match refused.is_empty() {
+        true => (Level::Degraded, "No record is lost. A node with a full disk takes no new ones."),
+        false => (Level::Unavailable, "No record is lost, but these partitions refuse new ones."),
+    };
+    let next = person(
+        "Enlarge the disk, or free space: `tidelog channel list` shows the sizes, and `tidelog channel configure` sets \
+         `retention.bytes`. Delete no file in the data directory.",
+    );
+    Some(Finding {
+        affected: survey.affected(&refused),
+        evidence: vec![format!("{} MiB are free, and the node uses {} MiB", free >> 20, used_bytes >> 20)],
+        ..finding(FindingKind::DiskFilling, level, summary, risk, next)
+    })
+}
+
+fn certificate(
+    report: &NodeReport,
+    CertificateReport { purpose, expires }: CertificateReport,
+) -> Option<Finding> {
+    let (node, left) = (report.node, seconds(report.time, expires));
+    let (whose, key, issue, risk) = match purpose {
+        CertificatePurpose::Node => (
+            "certificate",
+            "tls",
+            format!("tidelog certs issue --dir CA --node {node} --days 365"),
+            "No record is lost. With an expired certificate, no client and no node can open a connection to this node.",
+        ),
+        CertificatePurpose::Kafka => (
+            "certificate for Kafka clients",
+            "kafka",
+            "tidelog certs kafka --dir KAFKA-CA --host HOST".to_owned(),
+            "No record is lost. Kafka clients refuse a node with an expired certificate.",
+        ),
+        CertificatePurpose::Admin => (
+            "certificate for the console",
+            "admin",
+            "tidelog certs kafka --dir KAFKA-CA --host HOST".to_owned(),
+            "No record is lost. Browsers refuse a node with an expired certificate.",
+        ),
+    };
+    let (level, when) = match expires <= report.time {
+        true if purpose == CertificatePurpose::Admin => (Level::Degraded, "has expired".to_owned()),
+        true => (Level::Unavailable, "has expired".to_owned()),
+        false => (Level::Degraded, format!("expires in {}", duration(left))),
+    };
+    let next = person(format!(
+        "Issue a new one where the CA is, for example with `{issue}`. Replace the files that the section `{key}` of the \
+         node's configuration names. The node loads them within 30 s."
+    ));
+    let summary = format!("the {whose} of node {node} {when}");
+    (left < VALID_SECONDS_MIN).then(|| Finding {
+        evidence: vec![format!(
+            "the loaded certificate is valid until {} s since 1970",
+            expires.get() / 1000
+        )],
+        ..finding(FindingKind::CertificateExpiring, level, summary, risk, next)
+    })
+}
+
+fn archive(report: &NodeReport) -> Option<Finding> {
+    let (node, archive) = (report.node, report.archive.as_ref()?);
+    let failing =
+        archive.failing.as_ref().filter(|(since, _)| seconds(*since, report.time) >= FAILING_SECONDS_MAX);
+    let summary = match failing {
+        Some(_) => format!("node {node} cannot write to the archive"),
+        None if archive.lag_seconds > archive.lag_seconds_max => {
+            format!("the archive is {} behind node {node}", duration(archive.lag_seconds))
+        }
+        None => return None,
+    };
+    let risk = "If all nodes are lost, a restore lacks the records that are not archived.";
+    let next = person("Check the store, the credentials of the node, its network, and `archive.bandwidth`.");
+    let (lag, allowed) = (duration(archive.lag_seconds), duration(archive.lag_seconds_max));
+    let lag =
+        format!("the oldest record that is not in {} is {lag} old; expected at most {allowed}", archive.url);
+    Some(Finding {
+        since: failing.map(|(since, _)| *since),
+        evidence: failing.map(|(_, error)| error.clone()).into_iter().chain([lag]).collect(),
+        ..finding(FindingKind::ArchiveLagging, Level::Degraded, summary, risk, next)
+    })
+}
+
+fn drill(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
+    let drill = report.archive.as_ref()?.drill.as_ref()?;
+    let (error, logs) = (drill.error.clone()?, Vec::from_iter(drill.log));
+    let summary = format!("a restore drill of node {} has failed", report.node);
+    let risk = "The nodes have the records, but a restore from the archive may lack some.";
+    let effect = "Reads the whole archive back, and uploads again what is missing or changed.";
+    Some(Finding {
+        since: Some(drill.time),
+        affected: survey.affected(&logs),
+        evidence: vec![error],
+        ..finding(
+            FindingKind::DrillFailed,
+            Level::Degraded,
+            summary,
+            risk,
+            run("tidelog backup".to_owned(), effect),
+        )
+    })
+}
+
+fn near(node: NodeId, LimitUse { what, used, max, next }: &LimitUse) -> Finding {
+    let state = if used >= max { "reached" } else { "nearly reached" };
+    let summary = format!("the limit of {what} is {state}: {used} of {max}");
+    let risk = "No record is lost. At the limit, the cluster refuses new ones of these.";
+    Finding {
+        nodes: vec![node],
+        evidence: vec![format!("node {node} counts {used}, and the limit is {max}")],
+        ..finding(FindingKind::LimitNear, Level::Degraded, summary, risk, next.clone())
+    }
+}

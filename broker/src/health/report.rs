@@ -1,0 +1,192 @@
+//! What a node reports about itself. It reads only memory, so a broken disk does not delay it.
+
+use std::collections::BTreeSet;
+use std::sync::PoisonError;
+use std::time::Duration;
+
+use tidelog_consensus::apply::catalogue::{ACLS_MAX, CHANNELS_MAX, PARTITIONS_MAX, USERS_MAX};
+use tidelog_consensus::apply::{
+    CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, Catalogue, ConsumerGroup, ConsumerState,
+};
+use tidelog_consensus::core::{GroupStatus, HaltReason, PeerStatus};
+use tidelog_consensus::runtime::NodeHandle;
+use tidelog_tls::HostCredentials;
+use tidelog_wire::ids::{GroupId, NodeId};
+use tidelog_wire::lengths::wide;
+use tidelog_wire::protocol::{
+    CertificatePurpose, CertificateReport, DamagedLog, DamagedRange, DiskReport, LimitUse, NextStep,
+    NodeReport, ReplicaReport,
+};
+
+use crate::cluster::views::group_info;
+use crate::{Broker, BrokerError};
+
+/// Most damaged logs in a report.
+const DAMAGED_LOGS_MAX: usize = 256;
+/// Most ranges of one of them.
+const RANGES_MAX: usize = 16;
+
+/// How long a report names a read that the disk has refused.
+const UNREADABLE_KEPT: Duration = Duration::from_secs(300);
+
+/// A limit of a front-end.
+pub(super) struct Limit {
+    pub(super) what: &'static str,
+    /// Returns the count and the limit.
+    pub(super) read: Box<dyn Fn() -> (u64, u64) + Send + Sync>,
+    pub(super) task: &'static str,
+}
+
+impl Broker {
+    pub(super) fn report(&self, handle: &NodeHandle) -> NodeReport {
+        let (node, connected, statuses) = (self.node(), handle.connected(), handle.group_status());
+        let absences = handle.absences().into_iter();
+        let led: Vec<GroupId> = statuses.iter().filter(|one| one.serves).map(|one| one.group).collect();
+        NodeReport {
+            node,
+            time: self.shared.effects.clock.wall(),
+            started: self.shared.health.started,
+            cut_off: self.is_cut_off(),
+            absent_ms: absences
+                .map(|(node, time)| (node, time.as_millis().try_into().unwrap_or(0)))
+                .collect(),
+            replicas: statuses.iter().map(|status| replica(status, &connected)).collect(),
+            connected: connected.into_iter().filter(|other| *other != node).collect(),
+            damaged: damaged(handle),
+            unreadable: self.unreadable(),
+            transfers: handle.transfers(),
+            disk: self.disk(handle),
+            certificates: self.certificates(),
+            archive: handle.archive_report(),
+            limits: self.limits_in_use(handle, &led),
+        }
+    }
+
+    /// Remembers a read that the disk has refused. The engine does not, because the error may pass.
+    pub(crate) fn note_read_error(&self, error: &BrokerError) {
+        let &BrokerError::UnreadableRange { log, start, end, .. } = error else { return };
+        let mut known = self.shared.health.unreadable.lock().unwrap_or_else(PoisonError::into_inner);
+        if known.len() < DAMAGED_LOGS_MAX || known.contains_key(&log) {
+            known.insert(log, (self.shared.effects.now(), DamagedRange { start, end }));
+        }
+    }
+
+    fn unreadable(&self) -> Vec<DamagedLog> {
+        let mut known = self.shared.health.unreadable.lock().unwrap_or_else(PoisonError::into_inner);
+        known.retain(|_, (at, _)| self.shared.effects.now().saturating_sub(*at) < UNREADABLE_KEPT);
+        known.iter().map(|(log, (_, range))| DamagedLog { log: *log, ranges: vec![*range] }).collect()
+    }
+
+    fn disk(&self, handle: &NodeHandle) -> DiskReport {
+        let (metrics, is_full) = (self.metrics(), handle.is_disk_full(self.node()));
+        DiskReport {
+            used_bytes: metrics.raft_log_bytes.get().saturating_add(metrics.segment_bytes.get()),
+            free_bytes: Some(metrics.free_bytes.get()).filter(|free| *free > 0 || is_full),
+            full_in_seconds: metrics.disk_full_in().map(|time| time.as_secs()),
+            is_full,
+        }
+    }
+
+    fn certificates(&self) -> Vec<CertificateReport> {
+        let admin = self.shared.health.admin_certificate.get().and_then(HostCredentials::expires);
+        let all = [
+            (CertificatePurpose::Node, self.certificate_expires()),
+            (CertificatePurpose::Kafka, self.kafka_certificate_expires()),
+            (CertificatePurpose::Admin, admin),
+        ];
+        all.into_iter()
+            .filter_map(|(purpose, at)| Some(CertificateReport { purpose, expires: at? }))
+            .collect()
+    }
+
+    /// The limits of the front-ends, and of the groups that this node has `led`.
+    fn limits_in_use(&self, handle: &NodeHandle, led: &[GroupId]) -> Vec<LimitUse> {
+        let own = self.shared.health.limits.lock().unwrap_or_else(PoisonError::into_inner);
+        let what = |limit: &Limit| format!("{} on node {}", limit.what, self.node());
+        let mut all: Vec<_> = own.iter().map(|one| in_use(what(one), (one.read)(), one.task)).collect();
+        if led.contains(&GroupId::META) {
+            all.extend(of_catalogue(&handle.catalogue()));
+        }
+        let stored = led.iter().filter_map(|group| handle.readers().consumer_groups(*group));
+        let stored: Vec<(u64, u64)> = stored.map(|groups| groups.read(consumer_use)).collect();
+        let fullest = [
+            ("consumer groups", stored.iter().map(|one| one.0).max(), CONSUMER_GROUPS_MAX.into()),
+            ("bytes of offsets of consumer groups", stored.iter().map(|one| one.1).max(), CONSUMER_BYTES_MAX),
+        ];
+        all.extend(fullest.into_iter().filter_map(|(what, used, max)| {
+            let next = NextStep::Run {
+                command: "tidelog group delete --empty --apply".to_owned(),
+                effect: "Deletes every consumer group without members, with its committed offsets. Leave out --apply \
+                         to see them first, and add --prefix to keep those of stopped applications."
+                    .to_owned(),
+            };
+            Some(LimitUse { what: format!("{what} in one raft group"), used: used?, max, next })
+        }));
+        all
+    }
+}
+
+/// The number of consumer groups that make no way for a new one, and the size of their offsets.
+fn consumer_use(state: &ConsumerState) -> (u64, u64) {
+    let stays = |group: &ConsumerGroup| !group.offsets.is_empty() || !group.membership.members.is_empty();
+    (wide(state.groups().filter(|(_, group)| stays(group)).count()), state.offset_bytes())
+}
+
+fn of_catalogue(catalogue: &Catalogue) -> [LimitUse; 4] {
+    let partitions = catalogue.channels().map(|channel| u64::from(channel.partitions())).sum();
+    let channels = "Delete channels that nobody needs: `tidelog channel list` shows their sizes and rates.";
+    [
+        ("channels", wide(catalogue.channels().count()), CHANNELS_MAX, channels),
+        ("partitions", partitions, PARTITIONS_MAX, channels),
+        ("users", wide(catalogue.users().count()), USERS_MAX, "Remove users with `tidelog user remove`."),
+        (
+            "permissions",
+            wide(catalogue.acls().len()),
+            ACLS_MAX,
+            "Replace similar rules by one with a prefix.",
+        ),
+    ]
+    .map(|(what, used, max, task)| in_use(what.to_owned(), (used, max.into()), task))
+}
+
+fn in_use(what: String, (used, max): (u64, u64), task: &str) -> LimitUse {
+    LimitUse { what, used, max, next: NextStep::Person { task: task.to_owned() } }
+}
+
+fn replica(status: &GroupStatus, connected: &BTreeSet<NodeId>) -> ReplicaReport {
+    // The clock of a hibernated group stands still, so its peers look active after their connection has ended.
+    let is_heard = |peer: &PeerStatus| !peer.learner && peer.active && connected.contains(&peer.node);
+    let heard = || status.peers.iter().filter(|peer| is_heard(peer));
+    let has_majority = |voters: &[_]| {
+        voters.is_empty() || heard().filter(|peer| voters.contains(&peer.replica)).count() * 2 > voters.len()
+    };
+    let serves =
+        status.serves && has_majority(&status.members.voters) && has_majority(&status.members.outgoing);
+    let nodes = |wanted: &dyn Fn(&PeerStatus) -> bool| {
+        let peers = status.peers.iter().filter(|peer| serves && wanted(peer));
+        peers.map(|peer| peer.node).collect::<BTreeSet<_>>().into_iter().collect()
+    };
+    let has_all = |peer: &PeerStatus| {
+        peer.replica == status.replica || peer.caught_up || peer.matched >= status.committed
+    };
+    ReplicaReport {
+        group: status.group,
+        replica: status.replica,
+        role: group_info(status).role,
+        term: status.term,
+        voters: nodes(&|peer| !peer.learner),
+        in_sync: nodes(&|peer| is_heard(peer) && has_all(peer)),
+        halted: status.halted.as_ref().map(ToString::to_string),
+        lost_state: status.halted.as_ref().is_some_and(HaltReason::lost_state),
+    }
+}
+
+fn damaged(handle: &NodeHandle) -> Vec<DamagedLog> {
+    let of_log = |log| {
+        let ranges = handle.reader(log)?.damage().into_iter().take(RANGES_MAX);
+        let ranges: Vec<_> =
+            ranges.map(|range| DamagedRange { start: range.start, end: range.end }).collect();
+        (!ranges.is_empty()).then_some(DamagedLog { log, ranges })
+    };
+    handle.readers().damaged_logs().into_iter().filter_map(of_log).take(DAMAGED_LOGS_MAX).collect()
+}

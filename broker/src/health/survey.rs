@@ -1,0 +1,144 @@
+//! The state of each node and each raft group, from the catalogue and the reports of the nodes.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::apply::catalogue::channel::Channel;
+use tidelog_consensus::apply::catalogue::group_placement::{GroupPlacement, LOST_STATE};
+use tidelog_consensus::apply::catalogue::node_state::NodeState;
+use tidelog_consensus::entry::Want;
+use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
+use tidelog_wire::protocol::{
+    Affected, GroupHealth, GroupState, NodeHealth, NodeReport, Presence, ReplicaReport,
+};
+
+use crate::cluster::views::member_node;
+
+/// Everything that the rules for findings may look at.
+pub(super) struct Survey<'a> {
+    pub(super) catalogue: &'a Catalogue,
+    /// The node that has collected the reports.
+    pub(super) node: NodeId,
+    /// Its time.
+    pub(super) time: TimestampMs,
+    pub(super) reports: &'a BTreeMap<NodeId, NodeReport>,
+    pub(super) nodes: Vec<NodeHealth>,
+    /// The groups that anybody needs.
+    pub(super) groups: Vec<GroupHealth>,
+}
+
+impl<'a> Survey<'a> {
+    pub(super) fn new(
+        catalogue: &'a Catalogue,
+        (node, time): (NodeId, TimestampMs),
+        reports: &'a BTreeMap<NodeId, NodeReport>,
+    ) -> Self {
+        let mut survey = Self { catalogue, node, time, reports, nodes: Vec::new(), groups: Vec::new() };
+        let members = catalogue.members().filter(|(_, member)| member.state != NodeState::Removed);
+        survey.nodes = members
+            .map(|(node, member)| {
+                let member = member_node(node, member);
+                let (presence, report) = (survey.presence(node), reports.get(&node).cloned());
+                NodeHealth { info: member.info, membership: member.state, presence, report }
+            })
+            .collect();
+        // A group without partitions may have no leader for good, for example after the loss of its only node.
+        let mut needed: BTreeSet<GroupId> =
+            survey.channels().flat_map(|one| one.groups.iter().copied()).collect();
+        needed.extend(catalogue.data_groups().filter(|group| catalogue.may_coordinate(*group)));
+        needed.insert(GroupId::META);
+        survey.groups = needed.into_iter().map(|group| survey.group_health(group)).collect();
+        survey
+    }
+
+    pub(super) fn presence(&self, node: NodeId) -> Presence {
+        match self.reports.get(&node) {
+            Some(report) if report.cut_off => Presence::CutOff,
+            Some(_) => Presence::Up,
+            None if self.reports.values().any(|other| other.connected.contains(&node)) => Presence::Silent,
+            None => {
+                let absences = self.reports.values().flat_map(|other| &other.absent_ms);
+                let longest = absences.filter(|(absent, _)| *absent == node).map(|(_, ms)| *ms).max();
+                let since = longest.and_then(|ms| self.time.get().checked_sub_unsigned(ms));
+                Presence::Down { since: since.map(TimestampMs) }
+            }
+        }
+    }
+
+    /// The state of a group that anybody needs.
+    pub(super) fn group(&self, group: GroupId) -> Option<&GroupHealth> {
+        self.groups.iter().find(|found| found.group == group)
+    }
+
+    pub(super) fn is_served(&self, group: GroupId) -> bool {
+        self.group(group).is_some_and(|group| group.state.is_served())
+    }
+
+    /// The reported replicas of a group, with their nodes.
+    pub(super) fn replicas(
+        &self,
+        group: GroupId,
+    ) -> impl Iterator<Item = (NodeId, &'a ReplicaReport)> + use<'a> {
+        self.reports.values().flat_map(move |report| {
+            report.replicas.iter().filter(move |one| one.group == group).map(|one| (report.node, one))
+        })
+    }
+
+    fn group_health(&self, group: GroupId) -> GroupHealth {
+        let placement = self.catalogue.group(group);
+        let leaders = self.replicas(group).filter(|(_, replica)| !replica.voters.is_empty());
+        let Some((leader, replica)) = leaders.max_by_key(|(_, replica)| replica.term) else {
+            let state = if self.has_no_replica(group) { GroupState::Lost } else { GroupState::Offline };
+            let voters = placement.map(last_voters).unwrap_or_default();
+            return GroupHealth { group, state, leader: None, voters, in_sync: Vec::new() };
+        };
+        // The leader learns late that a follower has stopped.
+        let runs = |node: &NodeId| self.replicas(group).any(|(at, one)| at == *node && one.halted.is_none());
+        let in_sync: Vec<NodeId> = replica.in_sync.iter().copied().filter(runs).collect();
+        let wanted = placement.map_or(0, GroupPlacement::voters).max(replica.voters.len());
+        let state = if in_sync.len() < wanted { GroupState::UnderReplicated } else { GroupState::Replicated };
+        GroupHealth { group, state, leader: Some(leader), voters: replica.voters.clone(), in_sync }
+    }
+
+    /// Whether the data directories of all members are gone. A learner, or a replica that has only lost state, still
+    /// has files from which `tidelog cluster recover` can continue.
+    pub(super) fn has_no_replica(&self, group: GroupId) -> bool {
+        // A node that joins has a blank catalogue, whose meta group has no members yet.
+        let Some(placement) = self.catalogue.group(group).filter(|_| group != GroupId::META) else {
+            return false;
+        };
+        let is_member = |id| placement.reported.as_ref().is_some_and(|members| members.names(id));
+        let mut members = placement.replicas.iter().filter(|(id, _)| is_member(**id));
+        self.catalogue.is_group_lost(group)
+            && members.all(|(id, one)| one.incarnation != LOST_STATE && self.catalogue.is_lost(group, *id))
+    }
+
+    fn channels(&self) -> impl Iterator<Item = &'a Channel> + use<'a> {
+        self.catalogue.channels().filter(|channel| channel.is_live())
+    }
+
+    /// The logs of these groups.
+    pub(super) fn logs_on(&self, groups: &BTreeSet<GroupId>) -> Vec<LogId> {
+        let logs = self.channels().flat_map(Channel::logs);
+        logs.filter(|(_, group)| groups.contains(group)).map(|(log, _)| log).collect()
+    }
+
+    /// The group of a log, unless its channel was deleted.
+    pub(super) fn group_of(&self, log: LogId) -> Option<GroupId> {
+        self.catalogue.channel_of(log.generation).filter(|channel| channel.is_live())?.group(log.partition)
+    }
+
+    /// Counts the logs, and names the first ones.
+    pub(super) fn affected(&self, logs: &[LogId]) -> Affected {
+        self.catalogue.affected(logs.iter().copied())
+    }
+}
+
+/// The nodes that voted when a leader last reported, or else those that should vote.
+fn last_voters(placement: &GroupPlacement) -> Vec<NodeId> {
+    let voters = placement.replicas.iter().filter(|(id, replica)| match &placement.reported {
+        Some(members) => members.voters.contains(id) || members.outgoing.contains(id),
+        None => replica.want == Want::Voter,
+    });
+    voters.map(|(_, replica)| replica.node).collect::<BTreeSet<_>>().into_iter().collect()
+}

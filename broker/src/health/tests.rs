@@ -1,0 +1,269 @@
+//! Verdicts for reports that a test makes up. Scenarios with running nodes are in the simulator.
+
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::entry::{MetaCommand, NewChannel, NodeRecord};
+use tidelog_wire::ids::{BootEpoch, ChannelUuid, Incarnation, LogId, Offset, RaftIndex, ReplicaId, Term};
+use tidelog_wire::protocol::{
+    ArchiveReport, CertificatePurpose, CertificateReport, DamagedLog, DamagedRange, DiskReport, Drill,
+    FindingKind, LimitUse, LossBudget, NextStep, ReplicaReport, ReplicaRole,
+};
+
+use super::*;
+
+const NOW: TimestampMs = TimestampMs(1_000_000_000);
+const NODES: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
+
+/// Three nodes and the channel `orders`. Node 0 leads every group that it is in.
+struct World {
+    catalogue: Catalogue,
+    reports: BTreeMap<NodeId, NodeReport>,
+}
+
+fn record(node: NodeId, incarnation: u128) -> NodeRecord {
+    let address = || format!("host-{node}:7400");
+    NodeRecord {
+        node,
+        incarnation: Incarnation(incarnation),
+        boot_epoch: BootEpoch(1),
+        session: 1,
+        native: address(),
+        kafka: None,
+        admin: address(),
+        peer: address(),
+        version: String::new(),
+        apply_version_max: 1,
+    }
+}
+
+impl World {
+    fn new(replicas: Option<u32>) -> Self {
+        let mut catalogue = Catalogue::genesis(&[GroupId(1)], &NODES);
+        for node in NODES {
+            catalogue.apply(MetaCommand::RegisterNode(record(node, u128::from(node.get()) + 1)));
+        }
+        let (name, uuid) = ("orders".to_owned(), ChannelUuid(1));
+        let new = NewChannel { name, uuid, partitions: 3, replicas, segment_bytes: 1 << 20 };
+        catalogue.apply(MetaCommand::create(vec![new]));
+        let members: Vec<_> = catalogue.groups().map(|(group, one)| (group, one.genesis.clone())).collect();
+        for (group, genesis) in &members {
+            let (group, voters) = (*group, genesis.iter().map(|(id, _)| *id).collect());
+            let (outgoing, learners) = (Vec::new(), Vec::new());
+            catalogue.apply(MetaCommand::ReportMembers {
+                group,
+                index: RaftIndex(9),
+                voters,
+                outgoing,
+                learners,
+            });
+        }
+        let replica = |node, (group, genesis): &(GroupId, Vec<(ReplicaId, NodeId)>)| {
+            let replica = genesis.iter().find(|(_, at)| *at == node)?.0;
+            let leads = genesis[0].1 == node;
+            let voters: Vec<NodeId> = genesis.iter().map(|(_, at)| *at).filter(|_| leads).collect();
+            let role = if leads { ReplicaRole::Leader } else { ReplicaRole::Follower };
+            let (group, in_sync) = (*group, voters.clone());
+            Some(ReplicaReport {
+                group,
+                replica,
+                role,
+                term: Term(1),
+                voters,
+                in_sync,
+                halted: None,
+                lost_state: false,
+            })
+        };
+        let report = |node| NodeReport {
+            node,
+            time: NOW,
+            connected: NODES.into_iter().filter(|other| *other != node).collect(),
+            replicas: members.iter().filter_map(|group| replica(node, group)).collect(),
+            disk: DiskReport { free_bytes: Some(1 << 40), ..DiskReport::default() },
+            ..NodeReport::default()
+        };
+        Self { catalogue, reports: NODES.into_iter().map(|node| (node, report(node))).collect() }
+    }
+
+    fn node(&mut self, number: u64) -> &mut NodeReport {
+        self.reports.get_mut(&NodeId(number)).unwrap()
+    }
+
+    fn log(&self) -> LogId {
+        self.catalogue.channel("orders").unwrap().logs().next().unwrap().0
+    }
+
+    fn damage(&mut self, number: u64, start: u64, end: u64) {
+        let (log, ranges) = (self.log(), vec![DamagedRange { start: Offset(start), end: Offset(end) }]);
+        self.node(number).damaged.push(DamagedLog { log, ranges });
+    }
+
+    /// The verdict, and the keys of new losses.
+    fn judge(&self) -> (Health, Vec<String>) {
+        let (health, losses) =
+            findings::judge(Survey::new(&self.catalogue, (NodeId(0), NOW), &self.reports), true);
+        (health, losses.into_iter().map(|loss| loss.key).collect())
+    }
+
+    fn found(&self) -> Vec<(FindingKind, Level)> {
+        self.judge().0.findings.iter().map(|finding| (finding.kind, finding.level)).collect()
+    }
+}
+
+fn budget(before_unavailable: Option<u32>, before_loss: Option<u32>) -> LossBudget {
+    LossBudget { before_unavailable, before_loss }
+}
+
+#[test]
+fn three_replicas_survive_one_failure_and_one_replica_survives_none() {
+    for (replicas, spare) in [(None, 1), (Some(1), 0)] {
+        let (health, _) = World::new(replicas).judge();
+        assert_eq!((health.level, health.findings), (Level::Healthy, Vec::new()));
+        assert_eq!(health.loss_budget, budget(Some(spare), Some(spare)));
+    }
+}
+
+/// The leader still counts the node as in sync, and the node cannot confirm that.
+#[test]
+fn a_node_without_a_report_is_never_taken_for_healthy() {
+    let mut world = World::new(None);
+    world.reports.remove(&NodeId(2));
+    let expected =
+        [(FindingKind::NodeSilent, Level::Degraded), (FindingKind::UnderReplicated, Level::Degraded)];
+    assert_eq!(world.found(), expected);
+    assert_eq!(world.judge().0.loss_budget, budget(Some(0), Some(1)));
+}
+
+/// Regression: a node with the only replica of a partition joined with an empty disk, and all tools said "ready".
+#[test]
+fn the_lost_disk_of_an_only_replica_is_a_loss_and_names_its_partitions() {
+    let mut world = World::new(Some(1));
+    let group = world.catalogue.channel("orders").unwrap().groups[1];
+    let node = world.catalogue.group(group).unwrap().genesis[0].1;
+    world.catalogue.apply(MetaCommand::JoinNode(record(node, 77)));
+    world.node(node.get()).replicas.retain(|replica| replica.group != group);
+    let (health, losses) = world.judge();
+    assert_eq!((health.level, losses), (Level::DataLost, vec![format!("group {group}")]));
+    assert_eq!(health.loss_budget, budget(None, None));
+    assert!(health.has_unavailable());
+    assert_eq!(health.findings[0].affected.to_string(), "orders (1)");
+    let NextStep::Run { command, .. } = &health.findings[1].next else { panic!("{health:?}") };
+    assert_eq!(command, "tidelog channel delete --generation 1 orders");
+}
+
+#[test]
+fn the_commits_of_a_lost_raft_group_are_a_loss_although_it_has_no_partition() {
+    let mut world = World::new(Some(1));
+    let names = vec!["billing".to_owned()];
+    world.catalogue.apply(MetaCommand::ClaimConsumerGroups { group: GroupId(1), above: 0, names });
+    for node in NODES {
+        world.catalogue.apply(MetaCommand::JoinNode(record(node, 70 + u128::from(node.get()))));
+    }
+    assert!(world.judge().1.contains(&"offsets of group 1".to_owned()), "{:?}", world.judge());
+}
+
+#[test]
+fn damage_is_a_loss_only_where_every_replica_has_reported_it() {
+    let mut world = World::new(None);
+    world.damage(0, 10, 30);
+    world.damage(1, 20, 40);
+    assert_eq!(world.found(), [(FindingKind::DamagedRange, Level::Degraded)]);
+    assert_eq!(world.judge().0.loss_budget, budget(Some(1), Some(0)), "one intact copy is left");
+    world.damage(2, 0, 15);
+    assert_eq!(world.judge().1, [""; 0], "each offset is intact somewhere");
+
+    world.node(2).damaged.clear();
+    world.damage(2, 25, 50);
+    let (health, losses) = world.judge();
+    assert_eq!((health.level, losses.len()), (Level::DataLost, 1));
+    assert!(health.findings[0].summary.contains("offsets 25..30 of partition 0 of orders"), "{health:?}");
+
+    world.reports.remove(&NodeId(2));
+    assert_eq!(world.judge().1, [""; 0], "the node that does not answer may have them");
+}
+
+/// Regression: consumers of a single replica failed at a bad sector, and the verdict was healthy.
+#[tokio::test]
+async fn a_read_that_the_disk_refuses_degrades_the_cluster_and_is_no_loss() {
+    let node = crate::test_node::TestNode::start().await;
+    let broker = node.broker(crate::test_node::LIMITS);
+    let name = "orders".to_owned();
+    let new = tidelog_wire::protocol::NewChannel { name, partitions: 1, replicas: None, segment_bytes: None };
+    broker.create_channel(new).await.unwrap();
+    let (log, _) = node.handle().catalogue().channel("orders").unwrap().logs().next().unwrap();
+    let said = "Input/output error".to_owned();
+    broker.note_read_error(&BrokerError::UnreadableRange { log, start: Offset(3), end: Offset(9), said });
+    let health = broker.health().await.unwrap();
+    let found = health.findings.iter().find(|found| found.kind == FindingKind::DamagedRange).unwrap();
+    assert_eq!((health.level, found.affected.to_string().as_str()), (Level::Degraded, "orders (0)"));
+}
+
+#[test]
+fn full_disks_make_partitions_unavailable_once_they_are_a_majority() {
+    let mut world = World::new(None);
+    world.node(1).disk.is_full = true;
+    assert_eq!(world.found(), [(FindingKind::DiskFilling, Level::Degraded)]);
+    assert_eq!(world.judge().0.loss_budget.before_unavailable, Some(0), "the other two are needed");
+    world.node(2).disk.is_full = true;
+    assert_eq!(world.found(), [(FindingKind::DiskFilling, Level::Unavailable); 2]);
+    assert_eq!(world.judge().0.loss_budget.before_unavailable, None);
+}
+
+#[test]
+fn what_runs_out_is_reported_only_beyond_its_threshold() {
+    type Change = fn(&mut NodeReport, bool);
+    fn either<T>(is_bad: bool, bad: T, good: T) -> T {
+        if is_bad { bad } else { good }
+    }
+    let cases: [(FindingKind, Change); 8] = [
+        (FindingKind::DiskFilling, |node, bad| node.disk.full_in_seconds = Some(either(bad, 2, 4) * 86_400)),
+        (FindingKind::DiskFilling, |node, bad| node.disk.used_bytes = either(bad, 10, 8) << 40),
+        (FindingKind::ClockSkew, |node, bad| node.time = TimestampMs(NOW.get() - either(bad, 11_000, 9_000))),
+        (FindingKind::CertificateExpiring, |node, bad| {
+            let expires = TimestampMs(NOW.get() + either(bad, 13, 15) * 86_400_000);
+            node.certificates = vec![CertificateReport { purpose: CertificatePurpose::Kafka, expires }];
+        }),
+        (FindingKind::ArchiveLagging, |node, bad| {
+            let lag_seconds = either(bad, 601, 600);
+            node.archive =
+                Some(ArchiveReport { lag_seconds, lag_seconds_max: 600, ..ArchiveReport::default() });
+        }),
+        (FindingKind::ArchiveLagging, |node, bad| {
+            let failing = Some((TimestampMs(NOW.get() - either(bad, 16_000, 14_000)), "refused".to_owned()));
+            node.archive = Some(ArchiveReport { failing, ..ArchiveReport::default() });
+        }),
+        (FindingKind::DrillFailed, |node, bad| {
+            let drill = Some(Drill { time: NOW, error: bad.then(|| "changed".to_owned()), log: None });
+            node.archive = Some(ArchiveReport { drill, ..ArchiveReport::default() });
+        }),
+        (FindingKind::LimitNear, |node, bad| {
+            let next = NextStep::Person { task: String::new() };
+            node.limits =
+                vec![LimitUse { what: "users".to_owned(), used: either(bad, 90, 89), max: 100, next }];
+        }),
+    ];
+    for (kind, change) in cases {
+        let mut world = World::new(None);
+        change(world.node(1), false);
+        assert_eq!(world.found(), [], "{kind:?}");
+        change(world.node(1), true);
+        assert_eq!(world.found(), [(kind, Level::Degraded)]);
+        assert_eq!(world.judge().0.findings[0].nodes, [NodeId(1)]);
+    }
+}
+
+#[test]
+fn the_reference_explains_every_kind_of_finding() {
+    let page = include_str!("../../../docs/operations/health.md");
+    for kind in FindingKind::ALL {
+        assert!(page.contains(&format!("\n### {}\n", kind.name())), "{kind:?}");
+    }
+}
+
+/// Regression: the catalogue of a node that joined had a meta group without members. The node recorded that as the loss
+/// of 0 partitions, and a harmless replacement ended with the verdict "data lost".
+#[test]
+fn a_node_with_a_blank_catalogue_finds_no_loss() {
+    let world = World { catalogue: Catalogue::genesis(&[], &[]), reports: BTreeMap::new() };
+    let (health, losses) = world.judge();
+    assert_eq!((health.level, losses), (Level::Unavailable, Vec::new()));
+}

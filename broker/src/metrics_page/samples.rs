@@ -1,0 +1,56 @@
+//! A family whose samples are read for one page.
+//!
+//! Unlike the families of the library, it keeps their order, and the page explains it even if it has none. The
+//! library escapes the values of labels.
+
+use std::fmt;
+
+use prometheus_client::encoding::{EncodeMetric, MetricEncoder, NoLabelSet};
+use prometheus_client::metrics::MetricType;
+
+/// The name and the value of a label.
+pub(super) type Label = (&'static str, String);
+
+/// Labels and a value.
+pub(super) type Sample = (Vec<Label>, u64);
+
+pub(super) fn label(name: &'static str, value: impl fmt::Display) -> Label {
+    (name, value.to_string())
+}
+
+#[derive(Debug)]
+pub(super) struct Samples {
+    kind: MetricType,
+    values: Vec<Sample>,
+}
+
+impl Samples {
+    pub(super) fn gauges(values: impl IntoIterator<Item = Sample>) -> Self {
+        Self { kind: MetricType::Gauge, values: values.into_iter().collect() }
+    }
+
+    pub(super) fn counters(values: impl IntoIterator<Item = Sample>) -> Self {
+        Self { kind: MetricType::Counter, values: values.into_iter().collect() }
+    }
+
+    /// A gauge without labels, which has no sample while it is unknown.
+    pub(super) fn gauge(value: Option<u64>) -> Self {
+        Self::gauges(value.map(|value| (Vec::new(), value)))
+    }
+}
+
+impl EncodeMetric for Samples {
+    fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
+        self.values.iter().try_for_each(|(labels, value)| {
+            let mut sample = encoder.encode_family(labels)?;
+            match self.kind {
+                MetricType::Counter => sample.encode_counter::<NoLabelSet, _, u64>(value, None),
+                _ => sample.encode_gauge(value),
+            }
+        })
+    }
+
+    fn metric_type(&self) -> MetricType {
+        self.kind
+    }
+}

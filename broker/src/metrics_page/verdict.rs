@@ -1,0 +1,62 @@
+//! The health verdict as metrics. Every node exports it for the whole cluster.
+//!
+//! While the verdict is unknown, these families have no samples. Otherwise each possible finding has one, so that a
+//! query tells "none" from "unknown".
+
+use tidelog_consensus::metrics::{Registry, register};
+use tidelog_wire::lengths::wide;
+use tidelog_wire::protocol::{FindingKind, Health, Level, Presence};
+
+use super::samples::{Sample, Samples, label};
+
+const PRESENCES: [&str; 4] = ["up", "cut_off", "silent", "down"];
+
+pub(super) fn publish(page: &mut Registry, health: Option<&Health>) {
+    let level = health.and_then(|health| Level::ALL.iter().position(|level| *level == health.level));
+    let help = "The verdict: 0 healthy, 1 degraded, 2 unavailable, 3 data lost. Missing while it is unknown.";
+    register(page, "tidelog_health_level", help, Samples::gauge(level.map(wide)));
+    let each = |samples: fn(&Health) -> Vec<Sample>| Samples::gauges(health.into_iter().flat_map(samples));
+    register(
+        page,
+        "tidelog_health_findings",
+        "Findings of the verdict, by `kind` and `level`.",
+        each(findings),
+    );
+    let help = "Nodes that may fail `before` something is `unavailable`, or before a `loss`. Missing if unknown or too late.";
+    register(page, "tidelog_health_loss_budget_nodes", help, each(loss_budget));
+    let help = "1 for the `state` of each `node`: `up`, `cut_off`, `silent` or `down`.";
+    register(page, "tidelog_health_node_presence", help, each(presences));
+}
+
+fn findings(health: &Health) -> Vec<Sample> {
+    let levels = Level::ALL.into_iter().filter(|level| *level != Level::Healthy);
+    let pairs = FindingKind::ALL.iter().flat_map(|kind| levels.clone().map(|level| (*kind, level)));
+    let count = |(kind, level): (FindingKind, Level)| {
+        let found = health.findings.iter().filter(|finding| (finding.kind, finding.level) == (kind, level));
+        (vec![label("kind", kind.name()), label("level", level.label())], wide(found.count()))
+    };
+    pairs.map(count).collect()
+}
+
+fn loss_budget(health: &Health) -> Vec<Sample> {
+    let budget = health.loss_budget;
+    let both = [("unavailable", budget.before_unavailable), ("loss", budget.before_loss)];
+    both.into_iter()
+        .filter_map(|(before, nodes)| Some((vec![label("before", before)], nodes?.into())))
+        .collect()
+}
+
+fn presences(health: &Health) -> Vec<Sample> {
+    let [up, cut_off, silent, down] = PRESENCES;
+    let of_nodes = health.nodes.iter().flat_map(|node| {
+        let now = match node.presence {
+            Presence::Up => up,
+            Presence::CutOff => cut_off,
+            Presence::Silent => silent,
+            Presence::Down { .. } => down,
+        };
+        let labels = |state| vec![label("node", node.info.node.get()), label("state", state)];
+        PRESENCES.map(|state| (labels(state), u64::from(state == now)))
+    });
+    of_nodes.collect()
+}

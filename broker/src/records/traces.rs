@@ -1,0 +1,71 @@
+//! Passes a share of the appends to a tracer. Only with the feature `traces`.
+//!
+//! An append that is not sampled costs one atomic addition.
+//!
+//! Not here: the export (`tidelog-frontends`).
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tidelog_wire::ids::{GroupId, LogId};
+
+use super::produce::Acknowledged;
+use crate::{Broker, BrokerError, Principal};
+
+const MILLION: u64 = 1_000_000;
+
+/// An append that has just ended.
+#[derive(Debug)]
+pub struct AppendTrace<'a> {
+    /// Its channel, unless that is deleted.
+    pub channel: Option<&'a str>,
+    /// Its log.
+    pub log: LogId,
+    /// The raft group of the log.
+    pub group: Option<GroupId>,
+    /// Who sent it.
+    pub client: Option<&'a Principal>,
+    /// Records of its batch.
+    pub records: u64,
+    /// Bytes of its batch.
+    pub bytes: u64,
+    /// Time since its proposal.
+    pub took: Duration,
+    /// Its outcome.
+    pub result: &'a Result<Acknowledged, BrokerError>,
+}
+
+pub(crate) struct Tracer {
+    per_million: u64,
+    /// Grows by `per_million` with each append. The append that passes a full million is sampled.
+    credit: AtomicU64,
+    export: Box<dyn Fn(&AppendTrace<'_>) + Send + Sync>,
+}
+
+impl Broker {
+    /// Calls `export` for `per_million` of a million proposed batches. It runs before the client gets its answer,
+    /// so it must not block. A second call changes nothing.
+    pub fn trace_appends(&self, per_million: u64, export: impl Fn(&AppendTrace<'_>) + Send + Sync + 'static) {
+        self.shared.tracer.get_or_init(|| Tracer { per_million, credit: 0.into(), export: Box::new(export) });
+    }
+
+    pub(super) fn trace_append(
+        &self,
+        log: LogId,
+        (records, bytes): (u64, u64),
+        took: Duration,
+        result: &Result<Acknowledged, BrokerError>,
+    ) {
+        let (Some(tracer), Ok(handle)) = (self.shared.tracer.get(), self.attached()) else { return };
+        if tracer.credit.fetch_add(tracer.per_million, Ordering::Relaxed) % MILLION + tracer.per_million
+            < MILLION
+        {
+            return;
+        }
+        let (catalogue, client) = (handle.catalogue(), self.principal.as_ref());
+        let channel = catalogue.channel_of(log.generation);
+        let group = channel.and_then(|channel| channel.group(log.partition));
+        let channel = channel.map(|channel| channel.name.as_str());
+        (tracer.export)(&AppendTrace { channel, log, group, client, records, bytes, took, result });
+    }
+}

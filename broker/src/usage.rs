@@ -1,0 +1,159 @@
+//! How the cluster is used: sizes and rates of channels, the lag of consumer groups, and the last hour.
+//!
+//! 1. Each node counts what it serves, and takes a sample every 5 s. All of that is in memory only.
+//! 2. The node that a client asks collects the parts of all nodes, and merges them. A node answers for its part
+//!    without asking another one.
+//! 3. All clients share the merged result. Each gets only what it may see.
+//!
+//! A part that is missing makes the values unknown that depend on it. It never makes them 0.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `traffic` | counts records and bytes of each channel |
+//! | `channels` | sizes and rates of channels |
+//! | `unread` | what lies behind a position in a log, and how old it is |
+//! | `lag` | the lag of consumer groups, and its trend |
+//! | `history` | the last hour |
+//! | `cache` | shares results, and limits their cost |
+//!
+//! Not here: the page for Prometheus (`crate::metrics_page`).
+
+mod cache;
+mod channels;
+mod history;
+mod lag;
+mod traffic;
+mod unread;
+
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::protocol::{SAMPLE_SECONDS, TREND_SECONDS, UsageAnswer, UsageRequest};
+
+use crate::{Broker, BrokerError, Effects, Shared};
+
+/// Most channels, and most consumer groups, with series of their own, unless the server says otherwise.
+const NAMES_DEFAULT: usize = 1_000;
+
+/// What a node remembers about its use.
+#[derive(Debug)]
+pub(crate) struct Usage {
+    pub(crate) traffic: traffic::Meters,
+    channels: channels::Sizes,
+    append_times: unread::AppendTimes,
+    lags: lag::Lags,
+    history: history::History,
+    /// Set once the node takes samples.
+    names_max: OnceLock<usize>,
+}
+
+impl Usage {
+    pub(crate) fn new(effects: &Effects) -> Self {
+        Self {
+            traffic: traffic::Meters::new(effects.now()),
+            channels: channels::Sizes::default(),
+            append_times: unread::AppendTimes::default(),
+            lags: lag::Lags::default(),
+            history: history::History::new(effects.now()),
+            names_max: OnceLock::new(),
+        }
+    }
+
+    /// Most channels, and most consumer groups, with series of their own.
+    pub(crate) fn names_max(&self) -> usize {
+        self.names_max.get().copied().unwrap_or(NAMES_DEFAULT)
+    }
+}
+
+impl Broker {
+    /// Returns sizes, rates or lags of the whole cluster, as far as the client may see them. Waits about a second
+    /// for a node that does not answer. In a large cluster the answer may be some seconds old.
+    ///
+    /// # Errors
+    /// [`BrokerError::Denied`]; [`BrokerError::NotReady`], also if the coordinator of the one consumer group that
+    /// was asked for does not answer.
+    pub async fn usage(&self, request: UsageRequest) -> Result<UsageAnswer, BrokerError> {
+        self.check_usage(&request)?;
+        let (own, handle) = (self.own(), self.open()?);
+        let may_see = |channel: &str| self.may(Operation::Describe, ResourceKind::Channel, channel);
+        Ok(match request {
+            UsageRequest::Channels => {
+                let all = own.channel_usage(handle).await;
+                UsageAnswer::Channels(all.1.iter().filter(|one| may_see(&one.name)).cloned().collect())
+            }
+            UsageRequest::Groups => {
+                let all = own.group_lags(handle).await;
+                UsageAnswer::Groups(lag::visible(&all, |name| self.consumer_groups().may_see(name)))
+            }
+            UsageRequest::Group { name } => {
+                let mut found = own.group_lag(handle, name).await?;
+                found.iter_mut().for_each(|found| found.partitions.retain(|one| may_see(&one.channel)));
+                UsageAnswer::Group(found.map(Box::new))
+            }
+            UsageRequest::History => UsageAnswer::History(own.history().await.to_vec()),
+            UsageRequest::NodeChannels => {
+                let sizes = own.replica_sizes(handle).await.1.clone();
+                let rates = self.shared.usage.traffic.rates(self.shared.effects.now());
+                UsageAnswer::NodeChannels { sizes, rates }
+            }
+            UsageRequest::NodeGroups { from, only } => {
+                UsageAnswer::NodeGroups(lag::first_page(own.coordinated(from, only).await))
+            }
+            UsageRequest::NodeUnread(positions) => {
+                UsageAnswer::NodeUnread(own.unread_here(handle, &positions).await?)
+            }
+            UsageRequest::NodeHistory => {
+                let (samples, now) = (self.shared.usage.history.samples(), self.shared.effects.clock.wall());
+                UsageAnswer::NodeHistory { samples, now }
+            }
+        })
+    }
+
+    /// Starts to take the samples for rates, trends and the last hour, until the node stops. The metrics get
+    /// series for at most `names_max` channels, and as many consumer groups. A second call changes nothing.
+    pub fn start_sampling(&self, names_max: usize) {
+        if self.shared.usage.names_max.set(names_max).is_ok() {
+            let effects = &self.shared.effects;
+            effects.executor.spawn(Box::pin(take_samples(Arc::downgrade(&self.shared), effects.clone())));
+        }
+    }
+
+    fn check_usage(&self, request: &UsageRequest) -> Result<(), BrokerError> {
+        match request {
+            UsageRequest::Channels | UsageRequest::Groups => self.check_lists(),
+            UsageRequest::Group { name } => {
+                self.check(Operation::Describe, ResourceKind::ConsumerGroup, name)
+            }
+            UsageRequest::History
+            | UsageRequest::NodeChannels
+            | UsageRequest::NodeGroups { .. }
+            | UsageRequest::NodeUnread(_)
+            | UsageRequest::NodeHistory => self.check_cluster(Operation::Describe),
+        }
+    }
+
+    /// Ends an interval of rates and of the last hour.
+    pub(crate) fn take_sample(&self) {
+        let Shared { usage, effects, .. } = &*self.shared;
+        let Ok(handle) = self.attached() else { return };
+        let catalogue = handle.catalogue();
+        usage.traffic.sample(effects.now(), |generation| catalogue.channel_of(generation).is_some());
+        usage.history.sample(effects, self.counts(), self.metrics());
+    }
+}
+
+async fn take_samples(shared: Weak<Shared>, effects: Effects) {
+    for round in 1_u64.. {
+        effects.sleep(history::until_next_sample(effects.clock.wall())).await;
+        let Some(broker) = shared.upgrade().map(Broker::of).filter(|broker| !broker.is_stopping()) else {
+            return;
+        };
+        broker.take_sample();
+        if round.is_multiple_of(TREND_SECONDS / SAMPLE_SECONDS) {
+            // It must not delay the next sample.
+            let within = Duration::from_secs(SAMPLE_SECONDS / 2);
+            effects.timeout(within, broker.extend_trends()).await.unwrap_or_default();
+        }
+    }
+}

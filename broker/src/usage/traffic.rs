@@ -1,0 +1,123 @@
+//! Counts the records and bytes that this node has acknowledged and served, for each channel.
+//!
+//! The key is the generation, so a channel that is created again starts at 0. A count is one lookup under a lock.
+//! Rates are differences to copies from the last samples.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use tidelog_wire::ids::Generation;
+use tidelog_wire::protocol::Traffic;
+
+use super::cache::lock;
+
+/// Copies that are kept. The oldest is 10 to 15 s old.
+const COPIES_MAX: usize = 3;
+
+type Totals = BTreeMap<Generation, Traffic>;
+
+#[derive(Debug)]
+pub(crate) struct Meters {
+    /// Only channels that have had traffic.
+    totals: Mutex<Totals>,
+    /// The totals at earlier times, the oldest first.
+    copies: Mutex<VecDeque<(Duration, Totals)>>,
+    /// The traffic of the channels without series of their own, and their totals when it was last raised.
+    folded: Mutex<(Traffic, Totals)>,
+}
+
+impl Meters {
+    pub(super) fn new(now: Duration) -> Self {
+        let copies = Mutex::new([(now, Totals::new())].into());
+        Self { totals: Mutex::default(), copies, folded: Mutex::default() }
+    }
+
+    pub(crate) fn count(&self, generation: Generation, more: Traffic) {
+        let mut totals = lock(&self.totals);
+        let total = totals.entry(generation).or_default();
+        *total = total.combined(more, u64::saturating_add);
+    }
+
+    /// Keeps a copy for the rates, and forgets the channels that are gone.
+    pub(super) fn sample(&self, now: Duration, exists: impl Fn(Generation) -> bool) {
+        // Appends wait for this lock, so the lookups happen without it.
+        let totals = lock(&self.totals).clone();
+        for gone in totals.keys().filter(|generation| !exists(**generation)) {
+            lock(&self.totals).remove(gone);
+        }
+        let mut copies = lock(&self.copies);
+        copies.push_back((now, totals));
+        if copies.len() > COPIES_MAX {
+            copies.pop_front();
+        }
+    }
+
+    /// The traffic per second since the oldest copy, of the channels that have had any.
+    pub(super) fn rates(&self, now: Duration) -> Vec<(Generation, Traffic)> {
+        let copies = lock(&self.copies);
+        let Some((since, earlier)) = copies.front() else { return Vec::new() };
+        let totals = lock(&self.totals).clone();
+        let rates = totals.into_iter().map(|(generation, total)| {
+            let earlier = earlier.get(&generation).copied().unwrap_or_default();
+            (generation, per_second(total, earlier, now.saturating_sub(*since)))
+        });
+        rates.filter(|(_, rate)| *rate != Traffic::default()).collect()
+    }
+
+    /// The totals of each of `named`, and the sum for `folded`. That sum never falls, also if a channel leaves
+    /// it. Prometheus would take that for a restart, and count the whole sum again.
+    pub(crate) fn totals(&self, named: &[Generation], folded: &[Generation]) -> (Vec<Traffic>, Traffic) {
+        let (sum, counted) = &mut *lock(&self.folded);
+        let totals = lock(&self.totals).clone();
+        let folded = folded.iter().filter_map(|generation| Some((*generation, *totals.get(generation)?)));
+        let before = std::mem::replace(counted, folded.collect());
+        for (generation, total) in &*counted {
+            let more =
+                total.combined(before.get(generation).copied().unwrap_or_default(), u64::saturating_sub);
+            *sum = sum.combined(more, u64::saturating_add);
+        }
+        (named.iter().map(|generation| totals.get(generation).copied().unwrap_or_default()).collect(), *sum)
+    }
+}
+
+/// The rates between two totals, rounded up: little traffic must not look like none.
+pub(super) fn per_second(total: Traffic, earlier: Traffic, between: Duration) -> Traffic {
+    let ms = u64::try_from(between.as_millis()).unwrap_or(u64::MAX).max(1);
+    total.combined(earlier, |total, earlier| total.saturating_sub(earlier).saturating_mul(1_000).div_ceil(ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ORDERS: Generation = Generation(1);
+    const AUDIT: Generation = Generation(2);
+
+    fn records(records_in: u64) -> Traffic {
+        Traffic { records_in, ..Traffic::default() }
+    }
+
+    #[test]
+    fn a_rate_ends_15_s_after_the_traffic_and_a_deleted_channel_is_forgotten() {
+        let (meters, at) = (Meters::new(Duration::ZERO), Duration::from_secs);
+        meters.count(ORDERS, records(1_000));
+        meters.count(AUDIT, records(1));
+        meters.sample(at(5), |_| true);
+        assert_eq!(meters.rates(at(10)), [(ORDERS, records(100)), (AUDIT, records(1))]);
+        meters.sample(at(10), |generation| generation == ORDERS);
+        assert_eq!(meters.rates(at(10)), [(ORDERS, records(100))]);
+        meters.sample(at(15), |_| true);
+        assert_eq!(meters.rates(at(15)), []);
+    }
+
+    #[test]
+    fn the_sum_of_folded_channels_does_not_fall_when_one_gets_its_own_series() {
+        let meters = Meters::new(Duration::ZERO);
+        meters.count(ORDERS, records(10));
+        meters.count(AUDIT, records(5));
+        assert_eq!(meters.totals(&[], &[ORDERS, AUDIT]), (Vec::new(), records(15)));
+        meters.count(AUDIT, records(1));
+        assert_eq!(meters.totals(&[ORDERS], &[AUDIT]), (vec![records(10)], records(16)));
+    }
+}

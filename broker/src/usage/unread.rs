@@ -1,0 +1,233 @@
+//! What lies behind a position in a log: how many offsets, and how old the first record is.
+//!
+//! 1. Only the leader of a log answers, because a follower may lack records and would report too little.
+//! 2. The age comes from the append time in the record's frame. Producers may give records any time.
+//! 3. The leader remembers each time that it has read. So a consumer costs at most one read for each commit, and
+//!    none while it hangs or has read everything.
+//! 4. If only the archive has the record, the first append time of its segment stands in for its own. The age is
+//!    then too high rather than too low.
+//!
+//! An age is unknown while its read takes too long. The read goes on, and the next request finds its result.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tidelog_archive::ArchiveReader;
+use tidelog_consensus::runtime::NodeHandle;
+use tidelog_engine::log::LogReader;
+use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, TimestampMs};
+use tidelog_wire::protocol::{
+    Answer, POSITIONS_PER_REQUEST_MAX, ReadPosition, Request, Unread, UsageAnswer, UsageRequest,
+};
+use tokio::sync::Semaphore;
+
+use super::cache::{ANSWER_WITHIN, lock};
+use crate::{Broker, BrokerError, place};
+
+/// Longest wait for the reads of one request.
+const READS_WITHIN: Duration = Duration::from_millis(400);
+/// A time is forgotten if nobody has asked for it for so long. One that may change is read again after it.
+const KEPT: Duration = Duration::from_secs(30);
+/// Most remembered times.
+const TIMES_MAX: usize = 250_000;
+
+#[derive(Debug)]
+pub(super) struct AppendTimes {
+    known: Arc<Mutex<Known>>,
+    /// One thread reads from the disk, and one from the archive. A slow store delays no other age.
+    turns: [Arc<Semaphore>; 2],
+}
+
+impl Default for AppendTimes {
+    fn default() -> Self {
+        Self { known: Arc::default(), turns: [1, 1].map(Semaphore::new).map(Arc::new) }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    times: BTreeMap<(LogId, Offset), Remembered>,
+    swept: Duration,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Remembered {
+    found: Found,
+    read: Duration,
+    asked: Duration,
+}
+
+/// The first record at or after an offset.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Found {
+    Appended(TimestampMs),
+    /// Compaction has left none up to this offset.
+    NoneBefore(Offset),
+    Unreadable,
+}
+
+/// The offsets of a log that a consumer group has not read.
+#[derive(Clone, Debug)]
+struct Backlog {
+    reader: LogReader,
+    first: Offset,
+    end: Offset,
+    /// Whether compaction may remove the record at `first`.
+    is_compacted: bool,
+}
+
+impl Known {
+    /// Whether the append time of `backlog` must be read.
+    fn is_due(&mut self, backlog: &Backlog, now: Duration) -> bool {
+        if backlog.first >= backlog.end {
+            return false;
+        }
+        let has_space = self.times.len() < TIMES_MAX;
+        let Some(known) = self.times.get_mut(&backlog.key()) else { return has_space };
+        known.asked = now;
+        let is_old = now.saturating_sub(known.read) >= KEPT;
+        match known.found {
+            Found::Appended(_) => is_old && backlog.is_compacted,
+            Found::NoneBefore(end) => end < backlog.end,
+            Found::Unreadable => is_old,
+        }
+    }
+
+    fn sweep(&mut self, now: Duration) {
+        if now.saturating_sub(self.swept) >= KEPT {
+            self.times.retain(|_, known| now.saturating_sub(known.asked) < KEPT);
+            self.swept = now;
+        }
+    }
+
+    fn unread(&self, backlog: &Backlog, now: TimestampMs) -> Unread {
+        let (end, records) = (backlog.end, backlog.end.get().saturating_sub(backlog.first.get()));
+        let (records, seconds) = match self.times.get(&backlog.key()).map(|known| known.found) {
+            _ if records == 0 => (0, Some(0)),
+            Some(Found::NoneBefore(before)) if before >= end => (0, Some(0)),
+            Some(Found::Appended(time)) => {
+                (records, Some(u64::try_from(now.get().saturating_sub(time.get()) / 1_000).unwrap_or(0)))
+            }
+            Some(Found::NoneBefore(_) | Found::Unreadable) | None => (records, None),
+        };
+        Unread { end, records, seconds }
+    }
+}
+
+impl Backlog {
+    fn key(&self) -> (LogId, Offset) {
+        (self.reader.log(), self.first)
+    }
+
+    fn is_archived(&self) -> bool {
+        self.first < self.reader.start()
+    }
+
+    /// May block on files.
+    async fn read(&self, archive: Option<&ArchiveReader>) -> Option<Found> {
+        if self.is_archived() {
+            let archive = archive?.before(&self.reader).ok()?;
+            return archive.segment_begun(self.reader.log(), self.first).await.ok().map(Found::Appended);
+        }
+        let time = self.reader.append_time_from(self.first).ok()?;
+        Some(time.map_or(Found::NoneBefore(self.end), Found::Appended))
+    }
+}
+
+impl Broker {
+    /// Asks the leaders what lies behind `positions`. Those without an answer are missing in the result.
+    pub(super) async fn unread(
+        &self,
+        handle: &NodeHandle,
+        mut positions: Vec<ReadPosition>,
+    ) -> BTreeMap<ReadPosition, Unread> {
+        positions.sort_unstable();
+        positions.dedup();
+        let (catalogue, effects) = (handle.catalogue(), &self.shared.effects);
+        let (mut leaders, mut by_node) = (BTreeMap::new(), BTreeMap::<NodeId, Vec<ReadPosition>>::new());
+        for position in positions {
+            let Ok(group) = place::group_of(&catalogue, position.log) else { continue };
+            for node in leaders.entry(group).or_insert_with(|| possible_leaders(handle, group)) {
+                by_node.entry(*node).or_default().push(position);
+            }
+        }
+        let deadline = effects.after(ANSWER_WITHIN);
+        let ask = |(node, positions): (NodeId, Vec<ReadPosition>)| async move {
+            let mut found = Vec::new();
+            for chunk in positions.chunks(POSITIONS_PER_REQUEST_MAX) {
+                let asked = self.call_node(node, Request::Usage(UsageRequest::NodeUnread(chunk.to_vec())));
+                let answer = effects.by(deadline, asked).await;
+                let Some(Ok(Answer::Usage(UsageAnswer::NodeUnread(answers)))) = answer else { break };
+                found.extend(chunk.iter().zip(answers).filter_map(|(at, unread)| Some((*at, unread?))));
+            }
+            found
+        };
+        join_all(by_node.into_iter().map(ask)).await.into_iter().flatten().collect()
+    }
+
+    /// What lies behind each position, in the logs that this node leads.
+    pub(super) async fn unread_here(
+        &self,
+        handle: &NodeHandle,
+        positions: &[ReadPosition],
+    ) -> Result<Vec<Option<Unread>>, BrokerError> {
+        if positions.len() > POSITIONS_PER_REQUEST_MAX {
+            let reason =
+                format!("{} positions, at most {POSITIONS_PER_REQUEST_MAX} are allowed", positions.len());
+            return Err(BrokerError::InvalidRequest { reason });
+        }
+        let (catalogue, led) = (handle.catalogue(), self.served_groups(handle));
+        let backlog = |ReadPosition { log, committed }: &ReadPosition| {
+            place::group_of(&catalogue, *log).ok().filter(|group| led.contains(group))?;
+            let (reader, marks) = handle.readers().reader_with_marks(*log)?;
+            let first = committed.unwrap_or(Offset::ZERO).max(marks.log_start(&reader));
+            Some(Backlog { first, end: reader.end(), is_compacted: first < marks.goal().keys, reader })
+        };
+        let backlogs: Vec<Option<Backlog>> = positions.iter().map(backlog).collect();
+        let (AppendTimes { known, turns: [disk, archive] }, now) =
+            (&self.shared.usage.append_times, self.shared.effects.now());
+        let (archived, local) = {
+            let mut known = lock(known);
+            let due = backlogs.iter().flatten().filter(|backlog| known.is_due(backlog, now));
+            due.cloned().partition(Backlog::is_archived)
+        };
+        let reads = async { tokio::join!(self.read_times(disk, local), self.read_times(archive, archived)) };
+        self.shared.effects.by(self.shared.effects.after(READS_WITHIN), reads).await;
+        let (mut known, time) = (lock(known), handle.append_time());
+        known.sweep(now);
+        Ok(backlogs.iter().map(|backlog| Some(known.unread(backlog.as_ref()?, time))).collect())
+    }
+
+    /// Reads and remembers append times. Once it has its turn, it goes on if the caller stops waiting.
+    async fn read_times(&self, turn: &Arc<Semaphore>, backlogs: Vec<Backlog>) {
+        if backlogs.is_empty() {
+            return;
+        }
+        let Ok(turn) = Arc::clone(turn).acquire_owned().await else { return };
+        let archive = self.attached().ok().and_then(|handle| handle.archive_reader().cloned());
+        let (known, now) = (Arc::clone(&self.shared.usage.append_times.known), self.shared.effects.now());
+        let read = self.shared.effects.blocking(async move {
+            for backlog in backlogs {
+                // The request before this one may have read it.
+                if lock(&known).is_due(&backlog, now) {
+                    let found = backlog.read(archive.as_ref()).await.unwrap_or(Found::Unreadable);
+                    lock(&known).times.insert(backlog.key(), Remembered { found, read: now, asked: now });
+                }
+            }
+            drop(turn);
+        });
+        read.await.unwrap_or_default();
+    }
+}
+
+/// The leader of `group`. A node without a replica does not know it, and gets all nodes that have one.
+fn possible_leaders(handle: &NodeHandle, group: GroupId) -> Vec<NodeId> {
+    if let Some(leader) = handle.leader(group) {
+        return vec![leader];
+    }
+    let catalogue = handle.catalogue();
+    let replicas = catalogue.group(group).into_iter().flat_map(|placement| placement.replicas.values());
+    replicas.map(|replica| replica.node).collect()
+}

@@ -1,0 +1,240 @@
+//! Requests that show how a cluster is doing: its health verdict, its events, and its usage.
+//!
+//! Any node answers them, also without a majority. A node that is cut off may have an old view, and says
+//! so. The client then prefers the answer of a node whose view is current:
+//!
+//! 1. It asks all known nodes at once, so that dead and frozen nodes cause no delay.
+//! 2. It returns the first current answer.
+//! 3. After an answer that is not current, it waits [`ANOTHER_NODE`] for the others. It also asks the members
+//!    that only this answer names.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_wire::ids::NodeId;
+use tidelog_wire::protocol::{
+    Answer, ChannelUsage, EventPage, EventsRequest, GroupLagDetail, GroupLags, Health, HealthRequest,
+    Request, Retry, UsageAnswer, UsageRequest,
+};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout_at};
+
+use crate::admin::{ANOTHER_NODE, ask, unexpected};
+use crate::client::{Call, Client, Target};
+use crate::cluster::{ASKED_MAX, CallError};
+use crate::error::ClientError;
+use crate::link::Lane;
+
+/// How long a node that runs may take for its answer. It waits for the reports of frozen nodes.
+const ANSWER_WITHIN: Duration = Duration::from_secs(5);
+/// Pause before the client asks all nodes again.
+const ROUND_PAUSE: Duration = Duration::from_millis(100);
+
+/// Why no node gave an answer.
+#[derive(Default)]
+struct Failures {
+    tried: Vec<String>,
+    untrusted: Vec<String>,
+    /// An error that a retry would repeat.
+    lasting: Option<ClientError>,
+}
+
+impl Failures {
+    fn into_error(self) -> ClientError {
+        match self.lasting {
+            Some(error) => error,
+            None if self.untrusted.is_empty() => ClientError::Unreachable { tried: self.tried.join("; ") },
+            None => ClientError::Untrusted { tried: self.untrusted.join("; ") },
+        }
+    }
+}
+
+impl Client {
+    /// Returns the health verdict of the cluster. One running node suffices. [`Health::current`] is `false`
+    /// only if no node with a current catalogue has answered.
+    ///
+    /// # Errors
+    /// After each error the health is unknown.
+    /// - [`ClientError::Unreachable`]: no node gave a verdict. The error names each address that was tried.
+    /// - [`ClientError::Refused`]: the client lacks the permission to describe the cluster.
+    /// - [`ClientError::Untrusted`], [`ClientError::WrongCluster`].
+    pub async fn health(&self) -> Result<Health, ClientError> {
+        let (request, deadline) = (Request::Health(HealthRequest::Verdict), self.deadline());
+        loop {
+            match self.most_current(&request).await {
+                Ok((_, Answer::Health(health))) => return Ok(*health),
+                Ok((node, _)) => return Err(unexpected(node, &request)),
+                Err(ClientError::Unreachable { .. }) if Instant::now() + ROUND_PAUSE < deadline => {
+                    tokio::time::sleep(ROUND_PAUSE).await;
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Acknowledges the loss with this number, so that the verdict no longer shows it. A node may show it for
+    /// another second.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], for example for an unknown number; [`ClientError::Timeout`];
+    /// [`ClientError::MayHaveCommitted`]: repeat the call.
+    pub async fn acknowledge_loss(&self, loss: u64) -> Result<(), ClientError> {
+        ask!(self, Target::Any, Request::Health(HealthRequest::Acknowledge { loss }), Answer::Done => ())
+    }
+
+    /// Returns a part of the list of events. All nodes number the events alike, so a caller can continue
+    /// after the last number that it has seen, whichever node answers.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn events(&self, wanted: EventsRequest) -> Result<EventPage, ClientError> {
+        let (request, wait) = (Request::Events(wanted), Duration::from_millis(wanted.wait_ms.into()));
+        let (deadline, attempt) = (self.deadline() + wait, self.attempt() + wait);
+        let page =
+            match self.answer(Call { deadline, attempt, ..self.call_of(Target::Any, &request) }).await? {
+                (_, Answer::Events(page)) => page,
+                (node, _) => return Err(unexpected(node, &request)),
+            };
+        if !page.current
+            && let Ok((_, Answer::Events(other))) =
+                self.most_current(&Request::Events(EventsRequest { wait_ms: 0, ..wanted })).await
+            && other.current
+        {
+            return Ok(other);
+        }
+        Ok(page)
+    }
+
+    /// Returns size and rates of all channels that the client may see, ordered by name.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn channel_usage(&self) -> Result<Vec<ChannelUsage>, ClientError> {
+        let request = Request::Usage(UsageRequest::Channels);
+        ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Channels(channels)) => channels)
+    }
+
+    /// Returns the lag of all consumer groups that the client may see.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn group_lags(&self) -> Result<GroupLags, ClientError> {
+        let request = Request::Usage(UsageRequest::Groups);
+        ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Groups(lags)) => lags)
+    }
+
+    /// Returns the lag of one consumer group for each partition. `None` if the consumer group does not exist.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn group_lag(&self, name: &str) -> Result<Option<GroupLagDetail>, ClientError> {
+        let request = Request::Usage(UsageRequest::Group { name: name.to_owned() });
+        ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Group(lag)) => lag.map(|lag| *lag))
+    }
+
+    /// Asks each node once, as described above. Returns the best answer with its node.
+    async fn most_current(&self, request: &Request) -> Result<(NodeId, Answer), ClientError> {
+        let mut until = self.deadline().max(Instant::now() + ANSWER_WITHIN);
+        let (mut asked, mut running) = (BTreeSet::new(), JoinSet::new());
+        let (mut best, mut failures) = (None::<(NodeId, Answer)>, Failures::default());
+        loop {
+            for node in self.cluster.nodes_ever_named() {
+                if asked.len() < ASKED_MAX && asked.insert(node) {
+                    let (cluster, request) = (self.cluster.clone(), request.clone());
+                    running.spawn(async move {
+                        (node, cluster.call(node, Lane::Control, &request, Bytes::new(), until).await)
+                    });
+                }
+            }
+            // Each call ends by itself at the first deadline, and then says why.
+            let limit = if best.is_some() { until } else { until + ANOTHER_NODE };
+            let Ok(Some(Ok((node, answered)))) = timeout_at(limit, running.join_next()).await else {
+                return best.ok_or_else(|| failures.into_error());
+            };
+            match answered.map(|frame| frame.answer) {
+                Ok(Ok(answer)) if is_current(&answer) => return Ok((node, answer)),
+                Ok(Ok(answer)) => {
+                    if let Answer::Health(health) = &answer {
+                        self.cluster.add_nodes(health.nodes.iter().map(|node| &node.info));
+                    }
+                    until = until.min(Instant::now() + ANOTHER_NODE);
+                    best =
+                        best.filter(|(_, best)| breadth(best) >= breadth(&answer)).or(Some((node, answer)));
+                }
+                Ok(Err(reply)) if reply.retry == Retry::Never => {
+                    let what = request.name().to_owned();
+                    failures.lasting = Some(ClientError::Refused { node, what, reply });
+                }
+                Ok(Err(reply)) => {
+                    failures
+                        .tried
+                        .push(self.cluster.silence(node, &format!("says: {}", reply.code.reason())));
+                }
+                Err(CallError::Fatal(error)) => failures.lasting = failures.lasting.or(Some(*error)),
+                Err(CallError::Untrusted { reason }) => failures.untrusted.push(reason),
+                Err(CallError::NotSent { reason }) => failures.tried.push(reason),
+                Err(CallError::Sent { .. }) => {
+                    failures.tried.push(self.cluster.silence(node, "did not answer in time"));
+                }
+            }
+        }
+    }
+}
+
+fn is_current(answer: &Answer) -> bool {
+    matches!(answer, Answer::Health(health) if health.current)
+        || matches!(answer, Answer::Events(page) if page.current)
+}
+
+/// How much a verdict that is not current has seen: reports, then members. A node with a new disk knows none.
+fn breadth(answer: &Answer) -> (usize, usize) {
+    let Answer::Health(health) = answer else { return (0, 0) };
+    (health.nodes.iter().filter(|node| node.report.is_some()).count(), health.nodes.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ClientOptions;
+    use crate::tests::fake::FakeCluster;
+
+    fn client(cluster: &FakeCluster) -> Client {
+        let options = ClientOptions { request_timeout: Duration::from_secs(1), ..ClientOptions::default() };
+        Client::new(cluster.profile.clone(), options).unwrap()
+    }
+
+    /// Only the leader of the fake cluster is current.
+    #[tokio::test]
+    async fn the_answer_of_a_current_node_is_preferred() {
+        let cluster = FakeCluster::start().await;
+        let client = Client::new(cluster.profile.clone(), ClientOptions::default()).unwrap();
+        for leader in 0..3 {
+            cluster.with(|state| state.leader = leader);
+            assert_eq!(client.health().await.unwrap().node, NodeId(leader));
+            assert!(
+                client.events(EventsRequest { after: None, count: 1, wait_ms: 0 }).await.unwrap().current
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn one_node_without_a_majority_gives_a_verdict() {
+        let cluster = FakeCluster::start().await;
+        cluster.kill(0);
+        cluster.kill(1);
+        let health = client(&cluster).health().await.unwrap();
+        assert_eq!((health.node, health.current), (NodeId(2), false));
+    }
+
+    #[tokio::test]
+    async fn without_any_node_the_error_names_each_address() {
+        let cluster = FakeCluster::start().await;
+        (0..3).for_each(|node| cluster.kill(node));
+        let error = client(&cluster).health().await.unwrap_err();
+        assert!(matches!(error, ClientError::Unreachable { .. }), "{error}");
+        for node in &cluster.profile.nodes {
+            assert!(error.to_string().contains(&node.native), "{error}");
+        }
+    }
+}

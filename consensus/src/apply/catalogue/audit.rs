@@ -1,0 +1,157 @@
+//! The event of a change that somebody asked for: who changed which channel, user, permission or member.
+//!
+//! The entry of the change has its cause, so there is never one without the other. The text comes from a comparison of
+//! the catalogue before and after. So a command that is refused or repeated makes no event.
+//!
+//! The texts are a part of the replicated state. Other words need a new apply version (`crate::apply::versions`).
+
+use std::collections::BTreeSet;
+
+use tidelog_wire::access::Acl;
+use tidelog_wire::ids::{Generation, NodeId};
+use tidelog_wire::protocol::{Event, EventKind};
+
+use super::Catalogue;
+use super::channel::Channel;
+use crate::entry::events::{Cause, listed, quoted};
+use crate::entry::{AccessChange, ChannelStart, MetaCommand, Setting, Settings};
+use crate::outcome::Outcome;
+
+impl Catalogue {
+    /// Adds the event for what `command` has changed since the catalogue `before`.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other commands cannot have a cause")]
+    pub(super) fn audit(
+        &mut self,
+        before: &Self,
+        (command, outcome): (&MetaCommand, &Outcome),
+        cause: Cause,
+    ) {
+        let change = Change { before, after: self };
+        let (kind, text) = match command {
+            MetaCommand::CreateChannels { settings, start, .. } => {
+                (EventKind::Channel, change.created(outcome, settings, start))
+            }
+            MetaCommand::ChangeChannel { generation, .. } => {
+                (EventKind::Channel, change.channel(*generation))
+            }
+            MetaCommand::DeleteChannels(generations) => (EventKind::Channel, change.deleted(generations)),
+            MetaCommand::ChangeDefaults { prefix, .. } => (EventKind::Channel, change.defaults(prefix)),
+            MetaCommand::ChangeAccess(access) => (EventKind::Access, change.access(access)),
+            MetaCommand::DrainNode { node } => (EventKind::Member, change.node(*node, "began to drain")),
+            MetaCommand::KeepNode { node } => {
+                (EventKind::Member, change.node(*node, "cancelled the drain of"))
+            }
+            MetaCommand::ForgetNode { node } => (EventKind::Member, change.node(*node, "removed")),
+            MetaCommand::AcknowledgeLoss { number } => (EventKind::Loss, change.acknowledged(*number)),
+            _ => return,
+        };
+        let (Some(text), Cause { node, time, actor, reason }) = (text, cause) else { return };
+        let text = text + &reason.map(|reason| format!(", because {reason}")).unwrap_or_default();
+        self.events.push(Event { number: 0, time, node, kind, actor, text });
+    }
+}
+
+/// Describes differences between two catalogues. Each method returns `None` if there is none.
+struct Change<'a> {
+    before: &'a Catalogue,
+    after: &'a Catalogue,
+}
+
+impl Change<'_> {
+    fn created(&self, outcome: &Outcome, settings: &Settings, start: &ChannelStart) -> Option<String> {
+        let Outcome::ChannelsCreated(results) = outcome else { return None };
+        let created: Vec<&Channel> =
+            results.iter().flatten().filter_map(|new| self.after.channel_of(*new)).collect();
+        let verb =
+            if matches!(start, ChannelStart::Restored { .. }) { "began to restore" } else { "created" };
+        let size = match created.as_slice() {
+            [one] if one.partitions() == 1 => " with 1 partition".to_owned(),
+            [one] => format!(" with {} partitions", one.partitions()),
+            _ => String::new(),
+        };
+        let settings =
+            differences(&Settings::new(), settings).map(|set| format!(": {set}")).unwrap_or_default();
+        Some(format!("{verb} {}{size}{settings}", channels(&created)?))
+    }
+
+    fn deleted(&self, generations: &[Generation]) -> Option<String> {
+        let once: BTreeSet<Generation> = generations.iter().copied().collect();
+        let known = once.into_iter().filter_map(|generation| self.before.channel_of(generation));
+        let deleted: Vec<&Channel> = known.filter(|channel| channel.is_live()).collect();
+        Some(format!("deleted {}", channels(&deleted)?))
+    }
+
+    fn channel(&self, generation: Generation) -> Option<String> {
+        let (before, after) = (self.before.channel_of(generation)?, self.after.channel_of(generation)?);
+        let (name, from, to) = (quoted(&after.name), before.partitions(), after.partitions());
+        if from != to {
+            return Some(format!("raised the partitions of channel {name} from {from} to {to}"));
+        }
+        Some(format!("configured channel {name}: {}", differences(&before.settings, &after.settings)?))
+    }
+
+    fn defaults(&self, prefix: &str) -> Option<String> {
+        let of = |catalogue: &Catalogue| catalogue.defaults_of(prefix).cloned().unwrap_or_default();
+        let changed = differences(&of(self.before), &of(self.after))?;
+        Some(format!("configured the defaults of the channels {}: {changed}", quoted(&format!("{prefix}*"))))
+    }
+
+    fn access(&self, change: &AccessChange) -> Option<String> {
+        match change {
+            AccessChange::SetUser { name, keys } => match self.before.user(name) {
+                None => Some(format!("added user {}", quoted(name))),
+                Some(old) => (old != keys).then(|| format!("changed the password of user {}", quoted(name))),
+            },
+            AccessChange::RemoveUser { name } => {
+                let rules = self.before.acls.len().saturating_sub(self.after.acls.len());
+                let rules = Some(rules).filter(|rules| *rules > 0);
+                (self.before.user(name).is_some() || rules.is_some()).then(|| {
+                    let rules = rules.map(|rules| format!(", and the rules for this user ({rules})"));
+                    format!("removed user {}{}", quoted(name), rules.unwrap_or_default())
+                })
+            }
+            AccessChange::Allow(rule) => self.rule(rule, ("granted", "to")),
+            AccessChange::Withdraw(rule) => self.rule(rule, ("withdrew", "from")),
+        }
+    }
+
+    fn rule(&self, Acl { principal, resource, .. }: &Acl, (verb, direction): (&str, &str)) -> Option<String> {
+        let key = (principal.clone(), resource.clone());
+        let of = |catalogue: &Catalogue| catalogue.acls.get(&key).cloned().unwrap_or_default();
+        let changed: Vec<_> =
+            of(self.before).symmetric_difference(&of(self.after)).map(|one| one.name()).collect();
+        let (principal, resource) = (quoted(&principal.to_string()), quoted(&resource.to_string()));
+        (!changed.is_empty())
+            .then(|| format!("{verb} {} on {resource} {direction} {principal}", changed.join(", ")))
+    }
+
+    fn node(&self, node: NodeId, verb: &str) -> Option<String> {
+        (self.before.node_state(node) != self.after.node_state(node)).then(|| format!("{verb} node {node}"))
+    }
+
+    fn acknowledged(&self, number: u64) -> Option<String> {
+        let loss = self.before.losses().find(|loss| loss.number == number && !loss.acknowledged)?;
+        Some(format!("acknowledged loss {number}: {}", loss.text))
+    }
+}
+
+fn channels(channels: &[&Channel]) -> Option<String> {
+    let names = listed(channels.iter().map(|channel| quoted(&channel.name)));
+    match channels.len() {
+        0 => None,
+        1 => Some(format!("channel {names}")),
+        count => Some(format!("{count} channels ({names})")),
+    }
+}
+
+/// `retention.ms=1000, segment.ms reset`
+fn differences(before: &Settings, after: &Settings) -> Option<String> {
+    let differs =
+        |setting: &Setting| *setting != Setting::LastUsedMs && before.get(*setting) != after.get(*setting);
+    let describe = |setting: Setting| match after.get(setting) {
+        Some(value) => format!("{}={}", setting.name(), setting.text(value)),
+        None => format!("{} reset", setting.name()),
+    };
+    let changed: Vec<String> = Setting::ALL.iter().copied().filter(differs).map(describe).collect();
+    (!changed.is_empty()).then(|| listed(changed.into_iter()))
+}

@@ -1,0 +1,114 @@
+//! The list of events: what happened in the cluster, and who caused it.
+//!
+//! 1. An event comes from the note of a node (`super::notes`), or from a change (`super::audit`).
+//! 2. It gets the next number. Each kind keeps its newest events, within limits of its own. So a storm of
+//!    elections never pushes out who changed a permission.
+//!
+//! The events are in persistent maps. So a change of the catalogue copies none of them.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use rpds::RedBlackTreeMapSync as PersistentMap;
+use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField, TEXT_BYTES_MAX};
+use tidelog_wire::ids::{BootEpoch, Incarnation, NodeId};
+use tidelog_wire::protocol::{EVENT_TEXT_BYTES_MAX, Event, EventKind};
+
+use crate::entry::events::one_line;
+
+/// Most events of one kind.
+pub const EVENTS_PER_KIND_MAX: usize = 1000;
+/// Most bytes in the texts and actors of the events of one kind.
+pub const EVENT_BYTES_PER_KIND_MAX: usize = 128 << 10;
+const EVENTS_MAX: usize = EVENTS_PER_KIND_MAX * EventKind::ALL.len();
+
+/// The newest events.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct Events {
+    kinds: BTreeMap<EventKind, OfKind>,
+    /// The start of each node that has sent notes last, and the number of its next note.
+    pub(super) senders: BTreeMap<NodeId, ((Incarnation, BootEpoch), u64)>,
+}
+
+/// The events of one kind, by number.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct OfKind {
+    events: PersistentMap<u64, Event>,
+    bytes: usize,
+}
+
+impl OfKind {
+    fn insert(&mut self, event: Event) {
+        self.bytes += bytes_of(&event);
+        self.events.insert_mut(event.number, event);
+    }
+
+    fn is_too_large(&self) -> bool {
+        self.events.size() > EVENTS_PER_KIND_MAX || self.bytes > EVENT_BYTES_PER_KIND_MAX
+    }
+}
+
+fn bytes_of(event: &Event) -> usize {
+    event.text.len() + event.actor.as_ref().map_or(0, String::len)
+}
+
+impl Events {
+    /// Adds `event` under the next number.
+    pub(super) fn push(&mut self, event: Event) {
+        let Some(number) = self.last().checked_add(1) else { return };
+        let actor = event.actor.map(|actor| one_line(&actor, TEXT_BYTES_MAX));
+        let event = Event { number, actor, text: one_line(&event.text, EVENT_TEXT_BYTES_MAX), ..event };
+        let of_kind = self.kinds.entry(event.kind).or_default();
+        of_kind.insert(event);
+        while of_kind.is_too_large()
+            && let Some((oldest, bytes)) =
+                of_kind.events.first().map(|(number, old)| (*number, bytes_of(old)))
+        {
+            of_kind.bytes -= bytes;
+            of_kind.events.remove_mut(&oldest);
+        }
+    }
+
+    pub(super) fn last(&self) -> u64 {
+        self.kinds.values().filter_map(|of_kind| Some(*of_kind.events.last()?.0)).max().unwrap_or(0)
+    }
+
+    /// The oldest `count` events above the number `after`.
+    pub(super) fn after(&self, after: u64, count: usize) -> Vec<&Event> {
+        let newer = (Bound::Excluded(after), Bound::Unbounded);
+        let found = self.kinds.values().flat_map(|of_kind| of_kind.events.range(newer).take(count));
+        let mut found: Vec<&Event> = found.map(|(_, event)| event).collect();
+        found.sort_unstable_by_key(|event| event.number);
+        found.truncate(count);
+        found
+    }
+
+    pub(super) fn newest(&self, count: usize) -> Vec<&Event> {
+        let found = self.kinds.values().flat_map(|of_kind| of_kind.events.values().rev().take(count));
+        let mut found: Vec<&Event> = found.collect();
+        found.sort_unstable_by_key(|event| event.number);
+        found.split_off(found.len().saturating_sub(count))
+    }
+}
+
+impl Field for Events {
+    fn write(&self, out: &mut FieldWriter) {
+        out.each(self.after(0, EVENTS_MAX).into_iter(), EVENTS_MAX, |out, event| event.write(out));
+        out.put(&self.senders);
+    }
+
+    fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
+        let (mut events, mut last) = (Self::default(), 0);
+        for event in from.list::<Event>(field, EVENTS_MAX)? {
+            if event.number <= std::mem::replace(&mut last, event.number) {
+                return Err(MalformedField { field, problem: "not in ascending order" });
+            }
+            events.kinds.entry(event.kind).or_default().insert(event);
+        }
+        if events.kinds.values().any(OfKind::is_too_large) {
+            return Err(MalformedField { field, problem: "more of one kind than are allowed" });
+        }
+        events.senders = from.get("senders")?;
+        Ok(events)
+    }
+}

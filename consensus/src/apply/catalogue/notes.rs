@@ -1,0 +1,113 @@
+//! Records the notes of nodes, and reads the events and losses that come from them.
+//!
+//! **No note counts twice.** Each start of a node numbers its notes, and the catalogue knows the next number. It
+//! refuses the notes of a start that it does not list, because it has forgotten their numbers.
+//!
+//! Not here: the limits of the lists (`super::events`, `super::losses`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_wire::ids::{LogId, NodeId};
+use tidelog_wire::lengths::wide;
+use tidelog_wire::protocol::{AFFECTED_LISTED_MAX, Affected, AffectedChannel, Event, EventKind};
+
+use super::Catalogue;
+use super::losses::Loss;
+use crate::entry::events::{Note, Sender, Topic};
+use crate::outcome::{Outcome, Refusal};
+
+impl Catalogue {
+    /// The number of the newest event; 0 if there is none.
+    #[must_use]
+    pub fn last_event(&self) -> u64 {
+        self.events.last()
+    }
+
+    /// Up to `count` events in ascending order: the oldest ones above the number `after`, or without it the newest
+    /// ones. Also returns how many of the wanted events the list no longer has.
+    #[must_use]
+    pub fn events(&self, after: Option<u64>, count: usize) -> (Vec<Event>, u64) {
+        let found = after.map_or_else(|| self.events.newest(count), |after| self.events.after(after, count));
+        let wanted = match (after, found.last()) {
+            (Some(after), Some(last)) => last.number.saturating_sub(after),
+            (Some(_), None) => 0,
+            (None, _) => self.last_event().min(wide(count)),
+        };
+        let dropped = wanted.saturating_sub(wide(found.len()));
+        (found.into_iter().cloned().collect(), dropped)
+    }
+
+    pub(super) fn record(
+        &mut self,
+        sender: Sender,
+        first: u64,
+        notes: Vec<Note>,
+    ) -> Result<Outcome, Refusal> {
+        let (node, start) = (sender.node, (sender.incarnation, sender.boot_epoch));
+        if self.node(node).is_none_or(|record| (record.incarnation, record.boot_epoch) != start) {
+            return Err(Refusal::UnknownNode { node });
+        }
+        let known = self.events.senders.get(&node).filter(|(known, _)| *known == start);
+        let next = known.map_or(0, |(_, next)| *next);
+        self.events.senders.insert(node, (start, next.max(first.saturating_add(wide(notes.len())))));
+        let repeated = usize::try_from(next.saturating_sub(first)).unwrap_or(usize::MAX);
+        notes.into_iter().skip(repeated).for_each(|note| self.record_note(node, note));
+        Ok(Outcome::Recorded)
+    }
+
+    fn record_note(&mut self, node: NodeId, Note { time, topic, text }: Note) {
+        let (kind, actor, is_new) = match topic {
+            Topic::Event { kind, actor } => (kind, actor, true),
+            Topic::Loss { key, affected } => {
+                (EventKind::Loss, None, self.losses.add(key, time, &text, affected))
+            }
+            Topic::DrillFailed { log, records } => {
+                self.fail_drill(log, records, (time, &text));
+                (EventKind::Drill, None, true)
+            }
+            Topic::Verified { log, failed } => (EventKind::Drill, None, self.clear_drill(log, failed)),
+        };
+        if is_new {
+            self.events.push(Event { number: 0, time, node, kind, actor, text });
+        }
+    }
+
+    /// All losses that are not acknowledged, and the newest acknowledged ones, the oldest first.
+    pub fn losses(&self) -> impl Iterator<Item = &Loss> {
+        self.losses.list.values()
+    }
+
+    /// Whether a loss with this key was recorded. It may be acknowledged, or merged into another one.
+    #[must_use]
+    pub fn knows_loss(&self, key: &str) -> bool {
+        self.losses.keys.contains_key(key)
+    }
+
+    /// The partitions of `logs` by the names of their channels. Leaves out channels whose names are forgotten.
+    #[must_use]
+    pub fn affected(&self, logs: impl IntoIterator<Item = LogId>) -> Affected {
+        let mut named: BTreeMap<&str, BTreeSet<u32>> = BTreeMap::new();
+        for log in logs {
+            if let Some(name) = self.name_of(log.generation) {
+                named.entry(name).or_default().insert(log.partition.get());
+            }
+        }
+        let channel = |(name, partitions): (&&str, &BTreeSet<u32>)| AffectedChannel {
+            name: (*name).to_owned(),
+            partition_count: wide(partitions.len()),
+            partitions: partitions.iter().copied().take(AFFECTED_LISTED_MAX).collect(),
+        };
+        Affected {
+            channel_count: wide(named.len()),
+            partition_count: wide(named.values().map(BTreeSet::len).sum()),
+            channels: named.iter().take(AFFECTED_LISTED_MAX).map(channel).collect(),
+        }
+    }
+
+    pub(super) fn acknowledge_loss(&mut self, number: u64) -> Outcome {
+        if let Some(loss) = self.losses.list.get_mut(&number) {
+            loss.acknowledged = true;
+        }
+        Outcome::Noted
+    }
+}

@@ -1,0 +1,49 @@
+//! Notes of nodes, and commands with a cause.
+
+use tidelog_wire::protocol::{Affected, AffectedChannel, EventKind};
+
+use super::*;
+use crate::entry::events::{Cause, Note, Sender, Topic, listed, one_line, quoted};
+
+fn cause() -> Cause {
+    let (actor, reason) = (Some("user:ann".to_owned()), Some("why".to_owned()));
+    Cause { node: NodeId(2), time: TimestampMs(1000), actor, reason }
+}
+
+pub(super) fn golden() -> Vec<Golden> {
+    let sender = Sender { node: NodeId(2), incarnation: Incarnation(0x1122), boot_epoch: BootEpoch(7) };
+    let channel = AffectedChannel { name: "flights".to_owned(), partition_count: 2, partitions: vec![0, 7] };
+    let affected = Affected { channel_count: 1, partition_count: 2, channels: vec![channel] };
+    let notes = [
+        (Topic::Event { kind: EventKind::Leader, actor: Some("user:ann".to_owned()) }, "a"),
+        (Topic::Loss { key: "key".to_owned(), affected }, "b"),
+        (Topic::DrillFailed { log: log(), records: Offset(5)..Offset(8) }, "c"),
+        (Topic::Verified { log: log(), failed: TimestampMs(900) }, "d"),
+    ];
+    let notes = notes.map(|(topic, text)| Note::new(TimestampMs(1000), topic, text)).into();
+    vec![
+        case!("record-notes", Command::Meta(MetaCommand::Record { sender, first: 3, notes })),
+        case!("acknowledge-loss", Command::Meta(MetaCommand::AcknowledgeLoss { number: 4 })),
+        case!("audited", Command::Meta(MetaCommand::DrainNode { node: NodeId(1) }.caused_by(cause()))),
+    ]
+}
+
+#[test]
+fn a_cause_neither_nests_nor_changes_the_rules_of_its_command() {
+    let drain = MetaCommand::DrainNode { node: NodeId(1) }.caused_by(cause());
+    assert_eq!(drain.plain().proposer(), Proposer::Leader);
+    assert!(!MetaCommand::create(vec![new_channel()]).caused_by(cause()).is_repeatable());
+    for inner in [drain, MetaCommand::JoinNode(record())] {
+        let nested = MetaCommand::Audited(Audited { cause: cause(), command: Box::new(inner) });
+        let (context, data) = encode(Command::Meta(nested));
+        assert!(matches!(decode(GroupId::META, &entry(context, data)), Err(EntryError::Malformed { .. })));
+    }
+}
+
+#[test]
+fn hostile_and_long_texts_stay_one_short_line() {
+    assert_eq!(quoted("a`\r\n\u{1b}[2J\u{202e}\\n"), r"`a\u{60}\r\n\u{1b}[2J\u{202e}\\n`");
+    let cut = one_line(&"\u{e4}".repeat(100), 10);
+    assert_eq!((cut.as_str(), one_line(&cut, 10)), ("\u{e4}\u{e4}\u{e4}...", cut.clone()));
+    assert!(listed((0..4096).map(|number| format!("channel-{number:04}"))).ends_with(" and 4060 more"));
+}

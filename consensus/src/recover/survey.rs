@@ -1,0 +1,94 @@
+//! Finds the replicas of a stopped node that have lost votes or entries, by the rules of a start.
+//!
+//! Opening a raft log writes to it. So the caller passes a copy of the [`SURVEYED`] parts of a data
+//! directory. The survey applies no entry, and therefore needs no segments.
+//!
+//! Not here: damage in segments (`tidelog_engine::offline`), and what a recovery would keep (`super`).
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use tidelog_engine::directory::Options;
+use tidelog_engine::replica::{CheckpointError, Engine};
+use tidelog_engine::storage::Storage;
+use tidelog_wire::ids::{Generation, GroupId, TimestampMs};
+
+use super::rebuild::only_voter;
+use super::{RecoverError, intact, open_raft_log};
+use crate::apply::Catalogue;
+use crate::raft_log::RaftLogError;
+use crate::votes::Votes;
+
+/// The files and folders of a data directory that a survey reads.
+pub const SURVEYED: [&str; 4] = ["identity", "checkpoints", "raft", "votes"];
+
+/// What the next start would find.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Survey {
+    /// The replicas that the checkpoints name.
+    pub replicas: BTreeMap<GroupId, SurveyedReplica>,
+    /// Damage of the raft log, the votes file and checkpoints, as errors with codes.
+    pub damage: Vec<String>,
+    /// The names of the channels in the newest checkpoint. Newer ones are missing.
+    pub channels: BTreeMap<Generation, String>,
+}
+
+/// A replica of a stopped node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SurveyedReplica {
+    /// Whether it has all of its votes and entries.
+    pub is_intact: bool,
+    /// Whether no other node votes in its group.
+    pub is_only_voter: bool,
+    /// Whether another node has a replica of its group, which may be a learner.
+    pub has_others: bool,
+}
+
+/// Surveys `copy`, and changes it as a start would.
+///
+/// # Errors
+/// [`RecoverError`] if the copy cannot be opened or read. Damage is no error.
+pub fn survey(storage: &Arc<dyn Storage>, copy: &Path, now: TimestampMs) -> Result<Survey, RecoverError> {
+    let engine = Engine::open(Arc::clone(storage), copy, Options { reserve_bytes: 0, ..Options::new(now) })?;
+    let node = engine.identity().node;
+    let (_, found) = Votes::open(storage.as_ref(), copy)?;
+    let mut damage: Vec<String> = found.damage.iter().map(ToString::to_string).collect();
+    let (mut checkpoints, mut unreadable) = (BTreeMap::new(), Vec::new());
+    for group in engine.groups_with_checkpoints()? {
+        match engine.load_checkpoint(group) {
+            Ok(loaded) => checkpoints.extend(loaded.map(|loaded| (group, loaded.newest))),
+            Err(error @ CheckpointError::AllBad { .. }) => {
+                damage.push(error.to_string());
+                unreadable.push(group);
+            }
+            Err(error) => return Err(error.into()),
+        }
+    }
+    let intact = match open_raft_log(storage, &engine) {
+        Ok(raft_log) => intact::groups(&engine, &raft_log, &found.votes, &checkpoints)?,
+        Err(error @ RaftLogError::Damaged { .. }) => {
+            damage.push(error.to_string());
+            Vec::new()
+        }
+        Err(error) => return Err(error.into()),
+    };
+    let catalogue = checkpoints.get(&GroupId::META).and_then(|meta| Catalogue::decode(&meta.state).ok());
+    let mut replicas = BTreeMap::new();
+    for (group, checkpoint) in &checkpoints {
+        let members = &checkpoint.members;
+        let Some(own) = members.replica_on(node) else { continue };
+        let is_intact = intact.iter().any(|known| known.group == *group);
+        let is_only_voter = members.voters.iter().chain(&members.outgoing).all(|voter| *voter == own);
+        let has_others = members.replicas.len() > 1;
+        replicas.insert(*group, SurveyedReplica { is_intact, is_only_voter, has_others });
+    }
+    for group in unreadable {
+        let is_only_voter = catalogue.as_ref().is_some_and(|known| only_voter(known, group, node).is_some());
+        let has_others = !is_only_voter;
+        replicas.insert(group, SurveyedReplica { is_intact: false, is_only_voter, has_others });
+    }
+    let channels = catalogue.iter().flat_map(Catalogue::channels);
+    let channels = channels.map(|channel| (channel.generation, channel.name.clone())).collect();
+    Ok(Survey { replicas, damage, channels })
+}

@@ -1,0 +1,157 @@
+//! Sends what this node has seen to the list of events in the catalogue.
+//!
+//! 1. Any code notes an event. The note waits in the [`outbox`], so the caller never waits.
+//! 2. One task sends the oldest notes to the meta group, and repeats that until they are applied. The catalogue
+//!    knows them by their numbers, so none counts twice.
+//! 3. The [`lookout`] notes what no other code is told: new leaders, missing members, and finished transfers.
+//!
+//! Nothing is sent while nothing happens, and a recorded note causes no other one. So an idle cluster stays idle.
+//!
+//! The outbox is in memory: a crash loses the notes in it. The loss of an unsafe recovery is in a file until the
+//! catalogue has it (`crate::recover`).
+//!
+//! Not here: the list, and the events of changes of the catalogue (`crate::apply::catalogue`).
+
+pub(super) mod lookout;
+pub(super) mod outbox;
+
+use std::time::Duration;
+
+use tidelog_wire::fields::TEXT_BYTES_MAX;
+use tidelog_wire::ids::LogId;
+use tidelog_wire::protocol::EventKind;
+use tokio::sync::watch;
+
+use super::cluster::confirmation::Confirmation;
+use super::handle::NodeHandle;
+use crate::core::ProposeError;
+use crate::entry::MetaCommand;
+use crate::entry::events::{Cause, Note, Sender, Topic, actor_name, one_line, quoted};
+use crate::outcome::Outcome;
+use crate::recover::unreported;
+
+/// First and longest pause after a failed attempt.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+
+impl NodeHandle {
+    /// Adds an event to the cluster's list, as soon as the meta group has a majority. Never waits. `actor` is the
+    /// principal who caused it.
+    pub fn note_event(&self, kind: EventKind, actor: Option<String>, text: impl Into<String>) {
+        self.note(Topic::Event { kind, actor: actor_name(actor) }, &text.into());
+    }
+
+    /// Records that acknowledged records of `logs` are gone, or may be. Never waits. The same `key` is recorded once,
+    /// also after an operator has acknowledged its loss. It must be one line of at most 255 bytes.
+    pub fn note_loss(&self, key: impl Into<String>, text: impl Into<String>, logs: Vec<LogId>) {
+        let (key, catalogue) = (one_line(&key.into(), TEXT_BYTES_MAX), self.catalogue());
+        if !catalogue.knows_loss(&key) {
+            self.note(Topic::Loss { key, affected: catalogue.affected(logs) }, &text.into());
+        }
+    }
+
+    pub(crate) fn note(&self, topic: Topic, text: &str) {
+        self.shared.outbox.push(Note::new(self.shared.clock.wall(), topic, text));
+    }
+
+    /// The cause of a change that `actor` asks this node for now. See [`MetaCommand::caused_by`].
+    #[must_use]
+    pub fn cause(&self, actor: Option<String>) -> Cause {
+        let (node, time) = (self.identity().node, self.shared.clock.wall());
+        Cause { node, time, actor: actor_name(actor), reason: None }
+    }
+
+    /// Watches the number of the newest event. [`NodeHandle::catalogue`] has that event by then.
+    #[must_use]
+    pub fn watch_events(&self) -> watch::Receiver<u64> {
+        self.shared.published.last_event.subscribe()
+    }
+
+    /// ``partition 3 of channel `orders` ``, for the text of an event.
+    #[must_use]
+    pub fn describe_log(&self, log: LogId) -> String {
+        match self.catalogue().name_of(log.generation) {
+            Some(name) => format!("partition {} of channel {}", log.partition, quoted(name)),
+            None => format!("log {log}"),
+        }
+    }
+
+    /// Call it before the node registers.
+    pub(super) fn note_start(&self, release: &str) {
+        let (identity, catalogue) = (self.identity(), self.catalogue());
+        let is_known =
+            catalogue.member(identity.node).is_some_and(|known| known.incarnation == identity.incarnation);
+        let verb =
+            if self.shared.joined && !is_known { "joined with a new data directory" } else { "started" };
+        self.note_event(EventKind::Member, None, format!("node {} {verb}, release {release}", identity.node));
+    }
+
+    /// Completes once the catalogue has all notes, unless the node seems to have no majority. The caller limits the time.
+    pub(super) async fn note_stop(&self) {
+        if !self.shared.published.is_stopping() && self.confirmation() == Confirmation::Recent {
+            self.note_event(EventKind::Member, None, format!("node {} stops", self.identity().node));
+            self.shared.outbox.emptied().await;
+        }
+    }
+
+    /// Sends the notes of the outbox, for ever.
+    pub(super) async fn send_notes(self) {
+        let (identity, outbox, mut pause) = (self.identity(), &self.shared.outbox, PAUSE.0);
+        let sender = Sender {
+            node: identity.node,
+            incarnation: identity.incarnation,
+            boot_epoch: identity.boot_epoch,
+        };
+        loop {
+            outbox.filled().await;
+            // The catalogue refuses the notes of a start that it does not list.
+            drop(self.watch_catalogue().wait_for(|catalogue| self.is_registered(catalogue)).await);
+            let (first, notes) = outbox.oldest();
+            let count = notes.len();
+            match self.change_catalogue(MetaCommand::Record { sender, first, notes }, Duration::ZERO).await {
+                // A repetition would be too large as well.
+                Ok(Outcome::Recorded) | Err(ProposeError::TooLarge { .. }) => {
+                    pause = PAUSE.0;
+                    if let Some(dropped) = outbox.remove(count) {
+                        let text =
+                            format!("node {} dropped {dropped} events, because too many waited", sender.node);
+                        self.note_event(EventKind::Member, None, text);
+                    }
+                }
+                failed => {
+                    tracing::debug!(?failed, "the meta group has not recorded the events of this node yet");
+                    self.shared.executor.sleep(pause).await;
+                    pause = pause.saturating_mul(2).min(PAUSE.1);
+                }
+            }
+        }
+    }
+
+    /// Reports the losses of unsafe recoveries, and removes their file once the catalogue has them.
+    pub(super) async fn report_recoveries(self) {
+        let now = self.shared.clock.wall();
+        let notes = loop {
+            match self.with_files(move |engine, _| unreported::read(engine, now)).await {
+                Ok(Ok(notes)) => break notes,
+                failed => {
+                    tracing::warn!(?failed, "cannot read the file `losses`, so the verdict may lack a loss")
+                }
+            }
+            self.shared.executor.sleep(PAUSE.1).await;
+        };
+        if notes.is_empty() {
+            return;
+        }
+        notes.iter().for_each(|note| self.shared.outbox.push(note.clone()));
+        let is_recorded =
+            |note: &Note| matches!(&note.topic, Topic::Loss { key, .. } if self.catalogue().knows_loss(key));
+        let mut events = self.watch_events();
+        while !notes.iter().all(is_recorded) {
+            if events.changed().await.is_err() {
+                return;
+            }
+        }
+        if let Ok(Err(error)) = self.with_files(|engine, _| unreported::remove(engine)).await {
+            tracing::warn!(%error, "cannot remove the file of the recorded losses; the next start tries again");
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! The notes of this node that the meta group has not recorded yet.
+//!
+//! Notes leave only at the front, so each keeps its number. A full outbox refuses new events and counts them.
+//! Losses and failed drills have more space, because they are state and not only history.
+
+use std::collections::VecDeque;
+
+use tidelog_wire::fields::Field;
+use tidelog_wire::lengths::wide;
+use tokio::sync::watch;
+
+use crate::entry::events::{NOTES_PER_ENTRY_MAX, Note, Topic};
+
+/// An event is dropped if so many notes wait.
+const EVENTS_MAX: usize = 1024;
+/// The same for every other note.
+const NOTES_MAX: usize = 2 * EVENTS_MAX;
+/// A batch has at most so many bytes, unless it has only one note.
+const BATCH_BYTES: usize = 1536;
+
+#[derive(Debug, Default)]
+pub(in crate::runtime) struct Outbox(watch::Sender<Waiting>);
+
+#[derive(Debug, Default)]
+struct Waiting {
+    /// The number of the oldest note.
+    first: u64,
+    notes: VecDeque<Note>,
+    dropped: u64,
+}
+
+impl Outbox {
+    /// Adds a note, unless too many wait, or it is a loss that waits already.
+    pub(super) fn push(&self, note: Note) {
+        self.0.send_if_modified(|waiting| {
+            if key_of(&note).is_some_and(|key| waiting.notes.iter().any(|other| key_of(other) == Some(key))) {
+                return false;
+            }
+            let limit = if matches!(note.topic, Topic::Event { .. }) { EVENTS_MAX } else { NOTES_MAX };
+            let fits = waiting.notes.len() < limit;
+            match fits {
+                true => waiting.notes.push_back(note),
+                false => waiting.dropped += 1,
+            }
+            fits
+        });
+    }
+
+    /// Completes once a note waits.
+    pub(super) async fn filled(&self) {
+        drop(self.0.subscribe().wait_for(|waiting| !waiting.notes.is_empty()).await);
+    }
+
+    /// Completes once no note waits.
+    pub(super) async fn emptied(&self) {
+        drop(self.0.subscribe().wait_for(|waiting| waiting.notes.is_empty()).await);
+    }
+
+    /// The next batch, and the number of its first note.
+    pub(super) fn oldest(&self) -> (u64, Vec<Note>) {
+        let (waiting, mut bytes) = (self.0.borrow(), 0);
+        let fits = |note: &&Note| {
+            let is_first = bytes == 0;
+            bytes += note.to_bytes().len();
+            is_first || bytes <= BATCH_BYTES
+        };
+        (waiting.first, waiting.notes.iter().take(NOTES_PER_ENTRY_MAX).take_while(fits).cloned().collect())
+    }
+
+    /// Removes the `count` oldest notes. If no other one waits, returns how many were dropped before, if any.
+    pub(super) fn remove(&self, count: usize) -> Option<u64> {
+        let mut dropped = 0;
+        self.0.send_modify(|waiting| {
+            waiting.notes.drain(..count.min(waiting.notes.len()));
+            waiting.first += wide(count);
+            if waiting.notes.is_empty() {
+                dropped = std::mem::take(&mut waiting.dropped);
+            }
+        });
+        Some(dropped).filter(|dropped| *dropped > 0)
+    }
+}
+
+fn key_of(note: &Note) -> Option<&str> {
+    if let Topic::Loss { key, .. } = &note.topic { Some(key) } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_wire::ids::TimestampMs;
+    use tidelog_wire::protocol::{Affected, EventKind};
+
+    use super::*;
+
+    #[test]
+    fn a_full_outbox_counts_what_it_drops_and_still_takes_a_loss() {
+        let outbox = Outbox::default();
+        let note = |topic| Note::new(TimestampMs(1), topic, "text");
+        let loss = note(Topic::Loss { key: "key".to_owned(), affected: Affected::default() });
+        (0..EVENTS_MAX + 5)
+            .for_each(|_| outbox.push(note(Topic::Event { kind: EventKind::Leader, actor: None })));
+        outbox.push(loss.clone());
+        outbox.push(loss.clone());
+        let (mut sent, mut dropped) = (Vec::new(), None);
+        while dropped.is_none() {
+            let (first, batch) = outbox.oldest();
+            assert_eq!((first, batch.is_empty()), (wide(sent.len()), false));
+            dropped = outbox.remove(batch.len());
+            sent.extend(batch);
+        }
+        assert_eq!((sent.len(), sent.last(), dropped), (EVENTS_MAX + 1, Some(&loss), Some(5)));
+    }
+}

@@ -1,0 +1,44 @@
+//! Finds when a record was appended, from the header of its frame.
+//!
+//! Not here: the times that producers give to records ([`LogReader::offset_at_time`]).
+
+use tidelog_wire::ids::{Offset, TimestampMs};
+
+use super::locate::Located;
+use super::reader::LogReader;
+use crate::log::error::ReadError;
+
+impl LogReader {
+    /// The append time of the first record at or after `from`. `None` if there is no such record, for example
+    /// because compaction has removed all of them. Reads and verifies one batch, so it may block.
+    ///
+    /// # Errors
+    /// As [`LogReader::read`].
+    pub fn append_time_from(&self, from: Offset) -> Result<Option<TimestampMs>, ReadError> {
+        let (shared, end, mut at) = (&self.shared, self.end(), from);
+        // Each round passes a gap, which has at least one offset.
+        while at < end {
+            let (segment, start, next_base) = {
+                let mut view = shared.view();
+                shared.not_ended(&view)?;
+                (view.segment_for(at), view.start, view.next_base(at))
+            };
+            let Some(segment) = segment.filter(|_| at >= start) else {
+                return Err(ReadError::OutOfRange { log: shared.id, asked: from, start, end });
+            };
+            shared.inspect(&segment)?;
+            if segment.facts().end <= at {
+                return Err(ReadError::Damaged { log: shared.id, range: at..next_base });
+            }
+            let open = shared.open_segment(&segment)?;
+            match shared.locate(&segment, &open, at)? {
+                Located::Frame(walked) => return Ok(Some(walked.header.append_time)),
+                Located::Removed(gap) => at = gap.ends(),
+                Located::Damaged(hole) => {
+                    return Err(ReadError::Damaged { log: shared.id, range: hole.offsets });
+                }
+            }
+        }
+        Ok(None)
+    }
+}

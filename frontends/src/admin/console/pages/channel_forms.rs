@@ -1,0 +1,220 @@
+//! The forms that create, change and delete a channel, and that produce a record.
+//!
+//! Each form has the generation that the operator saw. So it never hits a channel that was created again.
+
+use std::collections::BTreeMap;
+
+use maud::{Markup, html};
+use tidelog_broker::Setting;
+use tidelog_wire::ids::{Generation, Partition};
+use tidelog_wire::lengths::wide;
+use tidelog_wire::protocol::{ChannelInfo, SettingInfo};
+
+use super::channels::{above, description, setting_value};
+use crate::admin::console::text;
+use crate::admin::console::visit::{Outcome, Page, Visit, link};
+use crate::admin::console::widgets::{self, Button, Column, Field, Tone, form, heading, hidden, known};
+use crate::admin::operations::{self, ChannelChange, ChannelDetail, ChannelDraft, NewRecord};
+use crate::admin::problem::Problem;
+
+/// A change of a setting with one of these words in its name can delete records.
+const DELETING: [&str; 4] = ["retention", "cleanup", "delete", "compaction"];
+
+/// The channel of a form. Asks for the login first, before the operator types anything.
+async fn channel(visit: &Visit) -> Result<ChannelDetail, Problem> {
+    visit.visitor.acting()?;
+    operations::channel(&visit.visitor, visit.fields.text("name")).await
+}
+
+/// A page with a form about one channel.
+fn form_page(visit: &Visit, info: &ChannelInfo, title: &str, fields: &Markup, button: Button<'_>) -> Page {
+    let fields = html! {
+        (hidden("name", &info.name))
+        (hidden("generation", visit.fields.typed("generation").unwrap_or(&info.generation.to_string())))
+        (fields)
+    };
+    Page::new(format!("{title}: {}", info.name))
+        .fixed(heading(&above(&info.name), title, &html! {}))
+        .fixed(form(visit, &fields, button, &link("channel", &[("name", &info.name)])))
+}
+
+/// The lines `NAME=VALUE` of a field.
+fn assignments<'a>(visit: &'a Visit, field: &str) -> Result<Vec<(&'a str, &'a str)>, Problem> {
+    let lines = (1..).zip(visit.fields.text(field).lines()).filter(|(_, line)| !line.trim().is_empty());
+    let wrong = |number: u32| {
+        Problem::malformed(format!("line {number} of `{field}` has no `=`, expected NAME=VALUE"))
+    };
+    lines.map(|(number, line)| line.split_once('=').ok_or_else(|| wrong(number))).collect()
+}
+
+pub(super) async fn create_form(visit: &Visit) -> Result<Page, Problem> {
+    visit.visitor.acting()?;
+    let replicas = [("", "default"), ("1", "1"), ("3", "3"), ("5", "5")];
+    let settings = Field::new(
+        "settings",
+        "Settings",
+        "One `NAME=VALUE` in each line, as in Kafka. You can change them later.",
+    );
+    let fields = html! {
+        (Field::new("name", "Name", "Up to 249 letters, digits, `.`, `_` and `-`.").required().text(visit))
+        div.columns {
+            (Field::new("partitions", "Partitions", "You can add more later.").value("1").required().number(visit))
+            (Field::new("replicas", "Replicas", "With 1, a lost disk loses the records.").choice(visit, &replicas))
+        }
+        (settings.placeholder("retention.ms=604800000").lines(visit, 3))
+    };
+    let list = link("channels", &[]);
+    Ok(Page::new("Create a channel")
+        .fixed(heading(&[("Channels", list.clone())], "Create a channel", &html! {}))
+        .fixed(form(visit, &fields, Button::Primary("Create the channel"), &list)))
+}
+
+pub(super) async fn create(visit: &Visit) -> Result<Outcome, Problem> {
+    let (fields, name) = (&visit.fields, visit.fields.text("name").trim());
+    let settings = assignments(visit, "settings")?.into_iter();
+    let draft = ChannelDraft {
+        name: name.to_owned(),
+        partitions: fields.number("partitions")?,
+        replicas: fields.optional("replicas")?,
+        settings: settings.map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned())).collect(),
+    };
+    operations::create_channel(&visit.visitor, draft).await?;
+    Ok(Outcome::Go(link("channel", &[("name", name), ("done", "created")])))
+}
+
+/// Each value comes with what it was. So the form changes only what the operator has edited, and does not undo
+/// the change of somebody else.
+fn edited(visit: &Visit, field: Field<'_>) -> Markup {
+    let was = format!("was.{}", field.name);
+    html! { (field.text(visit)) (hidden(&was, visit.fields.typed(&was).unwrap_or(field.value))) }
+}
+
+pub(super) async fn configure_form(visit: &Visit) -> Result<Page, Problem> {
+    let ChannelDetail { info, settings, .. } = channel(visit).await?;
+    let count = info.partitions.len().to_string();
+    let partitions = Field::new("partitions", "Partitions", "You can add partitions, but never remove them.");
+    let fields = html! {
+        p { "An empty field has its default. You see all changes before they take effect." }
+        div.columns.wide {
+            (edited(visit, partitions.value(&count).required()))
+            @for SettingInfo { name, value, is_set, .. } in settings.iter().flatten().filter(|setting| setting.can_change) {
+                @let field = Field::new(name, name, description(name));
+                (edited(visit, if *is_set { field.value(value).placeholder("default") } else { field.placeholder(value) }))
+            }
+        }
+    };
+    Ok(form_page(visit, &info, "Configure", &fields, Button::Primary("Review the changes")))
+}
+
+/// The name, the old value and the new one of each edited field. Empty stands for the default.
+fn edits(visit: &Visit) -> Vec<(&'static str, &str, &str)> {
+    let names = ["partitions"].into_iter().chain(Setting::ALL.iter().map(|setting| setting.name()));
+    let edit =
+        |name| Some((name, visit.fields.typed(&format!("was.{name}"))?, visit.fields.typed(name)?.trim()));
+    names.filter_map(edit).filter(|(_, old, new)| old != new).collect()
+}
+
+pub(super) async fn configure(visit: &Visit) -> Result<Outcome, Problem> {
+    let (name, edits) = (visit.fields.text("name"), edits(visit));
+    if edits.is_empty() {
+        return Err(Problem::malformed("no field of the form has changed"));
+    }
+    if visit.fields.text("confirmed").is_empty() {
+        return Ok(Outcome::Confirm(review(visit, &channel(visit).await?.info, &edits)));
+    }
+    let generation = Generation(visit.fields.number("generation")?);
+    let mut change = ChannelChange { generation, partitions: None, settings: BTreeMap::new() };
+    for (field, _, new) in edits {
+        if field == "partitions" {
+            change.partitions = Some(visit.fields.number(field)?);
+        } else {
+            change.settings.insert(field.to_owned(), (!new.is_empty()).then(|| new.to_owned()));
+        }
+    }
+    operations::configure_channel(&visit.visitor, name, change).await?;
+    Ok(Outcome::Go(link("channel", &[("name", name), ("done", "configured")])))
+}
+
+fn review(visit: &Visit, info: &ChannelInfo, edits: &[(&str, &str, &str)]) -> Page {
+    let value = |name: &str, value: &str| html! { @if value.is_empty() { span.faint { "default" } } @else { (setting_value(name, value)) } };
+    let rows = html! {
+        @for (name, old, new) in edits { tr { th scope="row" { code { (name) } } td { (value(name, old)) } td { (value(name, new)) } } }
+    };
+    let may_delete = edits.iter().any(|(name, ..)| DELETING.iter().any(|word| name.contains(word)));
+    let fields = html! {
+        (hidden("confirmed", "yes"))
+        @for (name, old, new) in edits { (hidden(name, new)) (hidden(&format!("was.{name}"), old)) }
+        (widgets::table("Changes", &["Setting", "Before", "After"].map(Column::Text), &rows, ""))
+        @if may_delete { (Tone::Warn.notice("These settings decide which records are deleted. A lower limit takes effect at once.")) }
+        @if edits.iter().any(|(name, ..)| *name == "partitions") {
+            (Tone::Warn.notice("Records with a key may go to another partition than before. Nobody can remove partitions."))
+        }
+    };
+    let button =
+        if may_delete { Button::Danger("Apply the changes") } else { Button::Primary("Apply the changes") };
+    form_page(visit, info, "Review the changes", &fields, button)
+}
+
+pub(super) async fn delete_form(visit: &Visit) -> Result<Page, Problem> {
+    let ChannelDetail { info, usage, .. } = channel(visit).await?;
+    let fields = html! {
+        (Tone::Bad.notice(&format!("This deletes `{}` with all its records, on every node. Nobody can undo it.", info.name)))
+        (widgets::facts(&[
+            ("Partitions", html! { (text::count(wide(info.partitions.len()))) }),
+            ("Records", known(usage.records, text::count)),
+            ("Size", known(usage.bytes, text::bytes)),
+            ("In", known(usage.bytes_in_per_second, text::byte_rate)),
+            ("Out", known(usage.bytes_out_per_second, text::byte_rate)),
+        ]))
+        (Field::new("confirmation", "Type the name of the channel", "").required().text(visit))
+    };
+    Ok(form_page(visit, &info, "Delete the channel", &fields, Button::Danger("Delete the channel")))
+}
+
+pub(super) async fn delete(visit: &Visit) -> Result<Outcome, Problem> {
+    let name = visit.fields.text("name");
+    if visit.fields.text("confirmation").trim() != name {
+        return Err(Problem::malformed("the confirmation differs from the name of the channel"));
+    }
+    operations::delete_channel(&visit.visitor, name, Generation(visit.fields.number("generation")?)).await?;
+    Ok(Outcome::Go(link("channels", &[("done", "deleted")])))
+}
+
+pub(super) async fn produce_form(visit: &Visit) -> Result<Page, Problem> {
+    let ChannelDetail { info, .. } = channel(visit).await?;
+    let range = format!("0 to {}. If empty, the key selects it.", info.partitions.len().saturating_sub(1));
+    let fields = html! {
+        div.columns {
+            (Field::new("key", "Key", "If empty, the record has none.").text(visit))
+            (Field::new("partition", "Partition", &range).number(visit))
+        }
+        (Field::new("value", "Value", "").lines(visit, 7))
+        (Field::new("headers", "Headers", "One `NAME=VALUE` in each line.").lines(visit, 2))
+        label.tick {
+            input type="checkbox" name="tombstone" checked[visit.fields.is_ticked("tombstone", "on")];
+            "No value. In a compacted channel, this deletes the key."
+        }
+    };
+    Ok(form_page(visit, &info, "Produce a record", &fields, Button::Primary("Append the record")))
+}
+
+pub(super) async fn produce(visit: &Visit) -> Result<Outcome, Problem> {
+    let (fields, name) = (&visit.fields, visit.fields.text("name"));
+    let is_tombstone = fields.is_ticked("tombstone", "on");
+    if is_tombstone && !fields.text("value").is_empty() {
+        return Err(Problem::malformed("the form has a value, and also “No value” is ticked"));
+    }
+    let headers = assignments(visit, "headers")?.into_iter();
+    let record = NewRecord {
+        generation: Generation(fields.number("generation")?),
+        partition: fields.optional("partition")?.map(Partition),
+        key: Some(fields.text("key")).filter(|key| !key.is_empty()).map(Vec::from),
+        // Browsers send each line break as CR LF.
+        value: (!is_tombstone).then(|| fields.text("value").replace("\r\n", "\n").into_bytes()),
+        headers: headers.map(|(name, value)| (name.into(), Some(value.into()))).collect(),
+    };
+    let appended = operations::produce(&visit.visitor, name, record).await?;
+    let (partition, offset) = (appended.partition.to_string(), appended.offset.to_string());
+    let place = [("generation", fields.text("generation")), ("partition", &partition), ("offset", &offset)];
+    Ok(Outcome::Go(link("record", &[&[("name", name)], &place[..], &[("done", "produced")]].concat())))
+}

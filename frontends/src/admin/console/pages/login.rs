@@ -1,0 +1,45 @@
+//! Logging in and out.
+
+use maud::html;
+
+use crate::admin::console::visit::{Outcome, Page, Visit, link};
+use crate::admin::console::widgets::{Button, Field, form, heading, hidden};
+use crate::admin::problem::Problem;
+
+pub(super) async fn login_form(visit: &Visit) -> Result<Page, Problem> {
+    Ok(page(visit, visit.fields.text("next")))
+}
+
+/// The form, which leads to the address `next`.
+pub(super) fn page(visit: &Visit, next: &str) -> Page {
+    let user = visit.fields.typed("user").unwrap_or_default();
+    let form = html! {
+        form.card.form method="post" action=(link("login", &[])) {
+            (hidden("token", &visit.visitor.form_token()))
+            (hidden("next", next))
+            (Field::new("user", "User", "").required().input("text", "username", user))
+            (Field::new("password", "Password", "").required().input("password", "current-password", ""))
+            div.actions { button.primary { "Log in" } }
+            p.faint { "The users of Kafka clients work here. " code { "tidelog user set NAME" } " adds one." }
+        }
+    };
+    Page::new("Log in").fixed(heading(&[], "Log in", &html! {})).fixed(form)
+}
+
+pub(super) async fn log_in(visit: &Visit) -> Result<Outcome, Problem> {
+    let cookie = visit.visitor.log_in(visit.fields.text("user"), visit.fields.text("password")).await?;
+    // Anybody can write a link with `next`, so it must not lead to another site.
+    let is_ours =
+        |next: &&str| next.starts_with("/console/") && next.bytes().all(|byte| byte.is_ascii_graphic());
+    let next = Some(visit.fields.text("next")).filter(is_ours).unwrap_or("/");
+    Ok(Outcome::GoWithCookie(next.to_owned(), cookie))
+}
+
+pub(super) async fn logout_form(visit: &Visit) -> Result<Page, Problem> {
+    let form = form(visit, &html! {}, Button::Primary("Log out"), "/");
+    Ok(Page::new("Log out").fixed(heading(&[], "Log out", &html! {})).fixed(form))
+}
+
+pub(super) async fn log_out(visit: &Visit) -> Result<Outcome, Problem> {
+    Ok(Outcome::GoWithCookie("/".to_owned(), visit.visitor.log_out()))
+}

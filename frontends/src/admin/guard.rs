@@ -1,0 +1,247 @@
+//! What holds for every request, whichever route it has.
+//!
+//! 1. It has TLS if the listener has, and names this node in `Host`.
+//! 2. It does not come from a page of another site. Browsers say that in `Sec-Fetch-Site`, older ones in `Origin`.
+//!    Another port of the same host is another site, although it gets the same cookies. Only links are allowed.
+//! 3. Probes are answered at once. Everything else runs on the worker, for at most [`ANSWER_MAX`].
+//! 4. Its body is complete within [`BODY_MAX`], before a handler sees it. It may be large only if the visitor can act.
+//! 5. An event stream takes one of few places, and ends with the login.
+//! 6. The response forbids scripts and styles from elsewhere or inline, frames, and caches. It never allows other
+//!    origins to read it.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::{Body, BodyDataStream};
+use axum::extract::{FromRequestParts as _, Request, State};
+use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
+use axum::middleware::Next;
+use axum::response::{IntoResponse as _, Response};
+use futures_util::StreamExt as _;
+use tidelog_broker::BrokerError;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::timeout;
+
+use super::listener::{Connection, LacksTls, STREAMS_MAX};
+use super::problem::{Problem, Refusal};
+use super::visitor::Visitor;
+use super::{AdminState, Purpose, hosts};
+
+/// Largest body. A form has up to three bytes for each byte of a record.
+pub(super) const BODY_BYTES_MAX: usize = 4 << 20;
+/// Largest body of a visitor who can only log in.
+const LOGIN_BYTES_MAX: usize = 16 << 10;
+/// Longest wait for a body.
+const BODY_MAX: Duration = Duration::from_secs(10);
+/// How long a refused body is read on. A client that is still sending would not see the answer.
+const DISCARD_MAX: Duration = Duration::from_secs(2);
+/// Longest time from a request to the head of its response.
+const ANSWER_MAX: Duration = Duration::from_secs(60);
+
+const FETCH_SITE: &str = "sec-fetch-site";
+
+/// Headers of every response. A handler may set another `Cache-Control`.
+const HEADERS: [(&str, &str); 7] = [
+    (
+        "content-security-policy",
+        "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+         form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
+    ),
+    ("x-content-type-options", "nosniff"),
+    ("x-frame-options", "DENY"),
+    // With `no-referrer`, browsers would hide the origin of our own forms, too.
+    ("referrer-policy", "same-origin"),
+    ("cross-origin-opener-policy", "same-origin"),
+    ("cross-origin-resource-policy", "same-origin"),
+    ("cache-control", "no-store"),
+];
+
+pub(super) async fn guard(State(state): State<AdminState>, request: Request, next: Next) -> Response {
+    state.broker.counts().admin_requests.inc();
+    let is_browser =
+        request.headers().contains_key(FETCH_SITE) || request.headers().contains_key(header::ORIGIN);
+    let mut response = pass(state, request, next).await.unwrap_or_else(Problem::into_response);
+    // A browser would ask for the password itself, and send it from then on without any way to log out.
+    let is_html = has_type(response.headers(), "text/html");
+    if response.status() == StatusCode::UNAUTHORIZED && !is_browser && !is_html {
+        let challenge = HeaderValue::from_static("Basic realm=\"tidelog\", charset=\"UTF-8\"");
+        response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+    }
+    for (name, value) in HEADERS {
+        response
+            .headers_mut()
+            .entry(HeaderName::from_static(name))
+            .or_insert(HeaderValue::from_static(value));
+    }
+    response
+}
+
+async fn pass(state: AdminState, mut request: Request, next: Next) -> Result<Response, Problem> {
+    let connection = request.extensions().get::<Arc<Connection>>().cloned();
+    let connection = connection.ok_or_else(|| Problem::bug("a request without a connection"))?;
+    let is_probe = matches!(request.uri().path(), "/healthz" | "/readyz");
+    // Programs that have started the node wait for it this way.
+    if request.extensions().get::<LacksTls>().is_some() && !(is_probe && connection.from.is_loopback()) {
+        return Err(Refusal::TlsNeeded.into());
+    }
+    hosts::check(&state, request.uri(), request.headers())?;
+    check_site(request.method(), request.headers())?;
+    if state.purpose == Purpose::Probes || request.extensions().get::<LacksTls>().is_some() {
+        request.headers_mut().remove(header::AUTHORIZATION);
+    }
+    if is_probe {
+        return Ok(next.run(request).await);
+    }
+    let (is_change, worker) = (!request.method().is_safe(), state.worker.clone());
+    let answered = async move {
+        let late = |_| Err(Refusal::TooSlow { seconds: ANSWER_MAX.as_secs() }.into());
+        timeout(ANSWER_MAX, answer(state, connection, request, next)).await.unwrap_or_else(late)
+    };
+    // A read ends if the client goes away. A change goes on, so that it is complete and leaves its event.
+    let ended = if is_change {
+        Some(worker.spawn(answered).await)
+    } else {
+        let mut task = JoinSet::new();
+        task.spawn_on(answered, &worker);
+        task.join_next().await
+    };
+    match ended {
+        Some(Ok(answer)) => answer,
+        Some(Err(error)) if error.is_panic() => Err(Problem::bug(error)),
+        Some(Err(_)) | None => Err(BrokerError::NotReady { what: "admin HTTP".to_owned() }.into()),
+    }
+}
+
+fn check_site(method: &Method, headers: &HeaderMap) -> Result<(), Refusal> {
+    let text = |name: &str| headers.get(name).map(|value| String::from_utf8_lossy(value.as_bytes()));
+    let is_link = method.is_safe() && text("sec-fetch-dest").is_some_and(|target| target == "document");
+    let found = match (text(FETCH_SITE), text("origin")) {
+        // This header is right also behind a proxy that changes `Host`.
+        (Some(site), _) if site == "same-origin" || site == "none" || is_link => return Ok(()),
+        (Some(site), _) => format!("`Sec-Fetch-Site: {site}`"),
+        (None, None) => return Ok(()),
+        (None, Some(origin)) => {
+            let named = origin.split_once("://").map(|(_, authority)| authority);
+            if named.zip(text("host")).is_some_and(|(named, host)| named.eq_ignore_ascii_case(&host)) {
+                return Ok(());
+            }
+            format!("`Origin: {origin}`")
+        }
+    };
+    Err(Refusal::CrossSite { found })
+}
+
+async fn answer(
+    state: AdminState,
+    connection: Arc<Connection>,
+    request: Request,
+    next: Next,
+) -> Result<Response, Problem> {
+    let (mut parts, body) = request.into_parts();
+    let mut body = body.into_data_stream();
+    let read = async {
+        let visitor = Visitor::from_request_parts(&mut parts, &state).await?;
+        let limit = match visitor.acting() {
+            Ok(_) => (BODY_BYTES_MAX, Refusal::TooLarge { max: BODY_BYTES_MAX }.into()),
+            Err(problem) => (LOGIN_BYTES_MAX, problem),
+        };
+        Ok::<_, Problem>((visitor, read_body(&parts.headers, &mut body, limit).await?))
+    };
+    let (visitor, bytes) = match read.await {
+        Ok(read) => read,
+        Err(problem) => {
+            // Such a client waits with its body until it is read.
+            if !parts.headers.contains_key(header::EXPECT) {
+                let discard = async { while let Some(Ok(_)) = body.next().await {} };
+                timeout(DISCARD_MAX, discard).await.unwrap_or_default();
+            }
+            return Err(problem);
+        }
+    };
+    let response = next.run(Request::from_parts(parts, Body::from(bytes))).await;
+    if !has_type(response.headers(), "text/event-stream") {
+        return Ok(response);
+    }
+    let place = Arc::clone(&state.streams)
+        .try_acquire_owned()
+        .map_err(|_| Refusal::TooManyStreams { max: STREAMS_MAX })?;
+    drop(connection.stream.set(place));
+    Ok(relay(response, &visitor))
+}
+
+/// Reads at most `max` bytes, or fails with `too_large`.
+async fn read_body(
+    headers: &HeaderMap,
+    body: &mut BodyDataStream,
+    (max, too_large): (usize, Problem),
+) -> Result<Vec<u8>, Problem> {
+    let announced =
+        headers.get(header::CONTENT_LENGTH).and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    if announced.is_some_and(|length| length > max) {
+        return Err(too_large);
+    }
+    let read = async {
+        let mut bytes = Vec::new();
+        while let Some(piece) = body.next().await {
+            let piece = piece.map_err(|error| Problem::malformed(format!("its body is broken: {error}")))?;
+            if bytes.len().saturating_add(piece.len()) > max {
+                return Err(too_large);
+            }
+            bytes.extend_from_slice(&piece);
+        }
+        Ok(bytes)
+    };
+    timeout(BODY_MAX, read).await.unwrap_or_else(|_| {
+        let reason = format!("its body is not complete after {} s", BODY_MAX.as_secs());
+        Err(Refusal::Malformed { status: StatusCode::REQUEST_TIMEOUT, reason }.into())
+    })
+}
+
+/// Lets the worker produce the events of a stream, one ahead of its reader, until the login ends.
+fn relay(response: Response, visitor: &Visitor) -> Response {
+    let (mut parts, body) = response.into_parts();
+    // That frees the place of the stream.
+    parts.headers.insert(header::CONNECTION, HeaderValue::from_static("close"));
+    let ((sender, mut receiver), ended) = (mpsc::channel(1), visitor.ended());
+    tokio::spawn(async move {
+        let mut events = body.into_data_stream();
+        let copy = async {
+            while let Some(Ok(event)) = events.next().await
+                && sender.send(event).await.is_ok()
+            {}
+        };
+        tokio::select! {
+            biased;
+            () = ended => {}
+            () = sender.closed() => {}
+            () = copy => {}
+        }
+    });
+    let events = futures_util::stream::poll_fn(move |context| receiver.poll_recv(context));
+    Response::from_parts(parts, Body::from_stream(events.map(Ok::<_, Infallible>)))
+}
+
+/// Whether `Content-Type` names this type, with any parameters.
+pub(super) fn has_type(headers: &HeaderMap, wanted: &str) -> bool {
+    let found = headers.get(header::CONTENT_TYPE).and_then(|found| found.to_str().ok()?.split(';').next());
+    found.is_some_and(|found| found.trim().eq_ignore_ascii_case(wanted))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_body_that_drips_is_given_up() {
+        let drops = futures_util::stream::repeat(()).then(async |()| {
+            tokio::time::sleep(BODY_MAX / 3).await;
+            Ok::<_, Infallible>("x")
+        });
+        let mut body = Body::from_stream(drops).into_data_stream();
+        let read =
+            read_body(&HeaderMap::new(), &mut body, (100, Refusal::TooLarge { max: 100 }.into())).await;
+        assert_eq!(read.unwrap_err().status, StatusCode::REQUEST_TIMEOUT);
+    }
+}

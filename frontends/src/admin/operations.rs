@@ -1,0 +1,73 @@
+//! What the API and the console both do: one function for each operation, for the whole cluster.
+//!
+//! Each function takes the [`Visitor`], and chooses the broker for viewing or for acting itself. So a caller
+//! cannot forget a login. The broker checks the permissions, and finds the node that must answer.
+//!
+//! A change of a channel names the generation that the visitor saw. So an old form never hits a channel that
+//! was created again.
+
+mod access;
+mod backups;
+mod channels;
+mod groups;
+mod records;
+mod replicas;
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tidelog_broker::Broker;
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::protocol::{
+    Answer, EventKind, EventPage, EventsRequest, Health, HealthRequest, Request, Sample, UsageAnswer,
+    UsageRequest,
+};
+
+pub(crate) use access::*;
+pub(crate) use backups::*;
+pub(crate) use channels::*;
+pub(crate) use groups::*;
+pub(crate) use records::*;
+pub(crate) use replicas::*;
+
+use super::problem::Problem;
+use super::visitor::Visitor;
+
+/// The verdict for the cluster.
+pub(crate) async fn verdict(visitor: &Visitor) -> Result<Arc<Health>, Problem> {
+    Ok(visitor.viewing()?.health().await?)
+}
+
+/// Acknowledges a loss, so that the verdict no longer shows it.
+pub(crate) async fn acknowledge_loss(visitor: &Visitor, loss: u64) -> Result<(), Problem> {
+    call(&*visitor.acting()?, Request::Health(HealthRequest::Acknowledge { loss })).await.map(drop)
+}
+
+/// A page of events. Without a login it names no user, unless the visitor could list the users anyway.
+pub(crate) async fn events(visitor: &Visitor, request: EventsRequest) -> Result<EventPage, Problem> {
+    let mut page = visitor.viewing()?.events(request).await?;
+    let may_list = |broker: Arc<Broker>| broker.check(Operation::Describe, ResourceKind::Cluster, "").is_ok();
+    if visitor.name().is_none() && !visitor.acting().is_ok_and(may_list) {
+        for event in &mut page.events {
+            event.actor = event.actor.as_ref().map(|_| "(log in to see who)".to_owned());
+            if event.kind == EventKind::Access {
+                event.text = "a user or a permission changed".to_owned();
+            }
+        }
+    }
+    Ok(page)
+}
+
+/// Rates and latencies of the last hour, the oldest first.
+pub(crate) async fn history(visitor: &Visitor) -> Result<Vec<Sample>, Problem> {
+    let answer = visitor.viewing()?.usage(UsageRequest::History).await?;
+    let UsageAnswer::History(samples) = answer else {
+        return Err(Problem::unexpected(&Answer::Usage(answer)));
+    };
+    Ok(samples)
+}
+
+/// Sends a request without a payload to the node that must answer it.
+async fn call(broker: &Broker, request: Request) -> Result<Answer, Problem> {
+    Ok(Box::pin(broker.call(request, Bytes::new())).await?)
+}

@@ -1,0 +1,81 @@
+//! Users and permissions. Their lists need a login too, because a failed login must not reveal which users exist.
+
+use tidelog_broker::{Broker, Principal};
+use tidelog_tls::scram;
+use tidelog_wire::access::{Acl, InvalidAccess, Operation};
+use tidelog_wire::protocol::{AccessRequest, Answer, Request};
+
+use super::call;
+use crate::admin::logins::PASSWORD_BYTES_MAX;
+use crate::admin::problem::Problem;
+use crate::admin::visitor::Visitor;
+
+/// The names of all users.
+pub(crate) async fn users(visitor: &Visitor) -> Result<Vec<String>, Problem> {
+    let answer = access(&*visitor.acting()?, AccessRequest::Users).await?;
+    let Answer::Users(users) = answer else { return Err(Problem::unexpected(&answer)) };
+    Ok(users)
+}
+
+/// Adds a user, or changes a password. The logins with the old one end.
+pub(crate) async fn set_user(visitor: &Visitor, name: &str, password: &str) -> Result<(), Problem> {
+    let broker = visitor.acting()?;
+    if !Principal::is_name(name) {
+        return Err(Problem::malformed(
+            "the name of a user has 1 to 128 visible ASCII characters except `*` and `,`",
+        ));
+    }
+    if !(1..=PASSWORD_BYTES_MAX).contains(&password.len()) {
+        return Err(Problem::malformed(format!("a password has 1 to {PASSWORD_BYTES_MAX} bytes")));
+    }
+    // This also checks the permission, before any work.
+    let answer = access(&broker, AccessRequest::SaltCluster).await?;
+    let Answer::SaltCluster(cluster) = answer else { return Err(Problem::unexpected(&answer)) };
+    let (user, password) = (name.to_owned(), password.to_owned());
+    let keys = visitor.state().logins.hash(move || scram::user_keys(cluster, &user, &password)).await?;
+    access(&broker, AccessRequest::SetUser { name: name.to_owned(), keys: Box::new(keys) }).await.map(drop)
+}
+
+/// Removes a user and the permissions of this user.
+pub(crate) async fn remove_user(visitor: &Visitor, name: &str) -> Result<(), Problem> {
+    // The broker does not report a missing user, so that a client can repeat the request.
+    if !users(visitor).await?.iter().any(|user| user == name) {
+        return Err(Problem::missing(format!("user `{name}`")));
+    }
+    access(&*visitor.acting()?, AccessRequest::RemoveUser { name: name.to_owned() }).await.map(drop)
+}
+
+/// All rules.
+pub(crate) async fn permissions(visitor: &Visitor) -> Result<Vec<Acl>, Problem> {
+    let answer = access(&*visitor.acting()?, AccessRequest::Acls).await?;
+    let Answer::Acls(rules) = answer else { return Err(Problem::unexpected(&answer)) };
+    Ok(rules)
+}
+
+/// Reads a rule from texts as in `tidelog acl add`: `user:alice`, `read,write`, `channel:orders-*`.
+pub(crate) fn parse_rule(principal: &str, operations: &str, resource: &str) -> Result<Acl, Problem> {
+    let wrong = |field: &str, error: InvalidAccess| Problem::malformed(format!("{field}: {error}"));
+    Ok(Acl {
+        principal: principal.parse().map_err(|error| wrong("principal", error))?,
+        operations: Operation::parse_list(operations).map_err(|error| wrong("operations", error))?,
+        resource: resource.parse().map_err(|error| wrong("resource", error))?,
+    })
+}
+
+/// Allows a principal operations, in addition to what it may do already.
+pub(crate) async fn allow(visitor: &Visitor, rule: Acl) -> Result<(), Problem> {
+    access(&*visitor.acting()?, AccessRequest::Allow(rule)).await.map(drop)
+}
+
+/// Takes operations away from a rule. Fails if there is no rule for this principal and resource.
+pub(crate) async fn withdraw(visitor: &Visitor, rule: Acl) -> Result<(), Problem> {
+    let is_same = |known: &Acl| known.principal == rule.principal && known.resource == rule.resource;
+    if !permissions(visitor).await?.iter().any(is_same) {
+        return Err(Problem::missing(format!("rule for {} on {}", rule.principal, rule.resource)));
+    }
+    access(&*visitor.acting()?, AccessRequest::Withdraw(rule)).await.map(drop)
+}
+
+async fn access(broker: &Broker, request: AccessRequest) -> Result<Answer, Problem> {
+    call(broker, Request::Access(request)).await
+}

@@ -1,0 +1,176 @@
+//! Channels: list, describe, create, configure, delete and trim.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use tidelog_broker::{Broker, BrokerError, SettingChange};
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
+use tidelog_wire::protocol::{
+    Answer, ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, NewChannel, Request, SettingInfo,
+    UsageAnswer, UsageRequest,
+};
+
+use super::call;
+use crate::admin::problem::Problem;
+use crate::admin::visitor::Visitor;
+
+/// A channel in the list.
+#[derive(Clone, Debug)]
+pub(crate) struct ListedChannel {
+    pub(crate) info: ChannelInfo,
+    /// Its fields are `None` if they are unknown.
+    pub(crate) usage: ChannelUsage,
+}
+
+/// One channel.
+#[derive(Clone, Debug, Serialize)]
+pub(crate) struct ChannelDetail {
+    #[serde(flatten)]
+    pub(crate) info: ChannelInfo,
+    pub(crate) usage: ChannelUsage,
+    /// `None` without the permission `describe-configs`.
+    pub(crate) settings: Option<Vec<SettingInfo>>,
+}
+
+/// A channel to create.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct ChannelDraft {
+    pub(crate) name: String,
+    pub(crate) partitions: u32,
+    /// `None`: the default of the cluster.
+    pub(crate) replicas: Option<u32>,
+    #[serde(default)]
+    pub(crate) settings: BTreeMap<String, String>,
+}
+
+/// A change of a channel.
+#[derive(Clone, Debug, Deserialize)]
+pub(crate) struct ChannelChange {
+    /// The generation that the visitor saw.
+    pub(crate) generation: Generation,
+    /// The new number of partitions. `None` keeps it.
+    pub(crate) partitions: Option<u32>,
+    /// New values of settings. `None` returns to the default.
+    #[serde(default)]
+    pub(crate) settings: BTreeMap<String, Option<String>>,
+}
+
+/// The channels that the visitor may see, by name.
+pub(crate) async fn channels(visitor: &Visitor) -> Result<Vec<ListedChannel>, Problem> {
+    let broker = visitor.viewing()?;
+    let mut metadata = broker.metadata(None)?;
+    broker.add_expected_leaders(&mut metadata);
+    let mut usage = usage(&broker).await;
+    let listed = |info: ChannelInfo| ListedChannel { usage: take_usage(&mut usage, &info.name), info };
+    Ok(metadata.channels.into_iter().map(listed).collect())
+}
+
+/// One channel with its partitions and settings.
+pub(crate) async fn channel(visitor: &Visitor, name: &str) -> Result<ChannelDetail, Problem> {
+    let broker = visitor.viewing()?;
+    let info = find_channel(&broker, name, None).await?;
+    let settings = async {
+        if broker.check(Operation::DescribeConfigs, ResourceKind::Channel, name).is_err() {
+            return Ok(None);
+        }
+        let answer = call(&broker, Request::Settings { channel: name.to_owned() }).await?;
+        let Answer::Settings(settings) = answer else { return Err(Problem::unexpected(&answer)) };
+        Ok(Some(settings))
+    };
+    let (settings, mut usage) = tokio::join!(settings, usage(&broker));
+    Ok(ChannelDetail { info, usage: take_usage(&mut usage, name), settings: settings? })
+}
+
+/// Creates a channel, and returns its generation once it takes records.
+pub(crate) async fn create_channel(visitor: &Visitor, draft: ChannelDraft) -> Result<Generation, Problem> {
+    let ChannelDraft { name, partitions, replicas, settings } = draft;
+    let channels = vec![NewChannel { name, partitions, replicas, segment_bytes: None }];
+    let options = ChannelOptions { start: ChannelStart::Continue, settings: settings.into_iter().collect() };
+    let answer = call(&*visitor.acting()?, Request::CreateChannels { channels, options }).await?;
+    let Answer::ChannelsCreated(mut created) = answer else { return Err(Problem::unexpected(&answer)) };
+    Ok(created.pop().ok_or_else(|| Problem::bug("no channel"))??.generation)
+}
+
+/// Changes the settings of a channel, and then its number of partitions.
+pub(crate) async fn configure_channel(
+    visitor: &Visitor,
+    name: &str,
+    change: ChannelChange,
+) -> Result<(), Problem> {
+    let ChannelChange { generation, partitions, settings } = change;
+    let change = |(name, value): (String, Option<String>)| {
+        (name, value.map_or(SettingChange::Reset, SettingChange::Set))
+    };
+    let changes = settings.into_iter().map(change).collect();
+    Ok(visitor.acting()?.configure_channel(name, Some(generation), partitions, &changes).await?)
+}
+
+/// Deletes a channel with all its records.
+pub(crate) async fn delete_channel(
+    visitor: &Visitor,
+    name: &str,
+    generation: Generation,
+) -> Result<(), Problem> {
+    let request = Request::DeleteChannel { name: name.to_owned(), generation: Some(generation) };
+    call(&*visitor.acting()?, request).await.map(drop)
+}
+
+/// Deletes the records of one partition before the offset `to`. Returns the new log start.
+pub(crate) async fn trim(visitor: &Visitor, name: &str, log: LogId, to: Offset) -> Result<Offset, Problem> {
+    let broker = visitor.acting()?;
+    let log = log_of(&find_channel(&broker, name, Some(log.generation)).await?, log.partition)?;
+    let answer = call(&broker, Request::Trim { log, to }).await?;
+    let Answer::Trimmed { log_start } = answer else { return Err(Problem::unexpected(&answer)) };
+    Ok(log_start)
+}
+
+/// The channel with this name, which must have the generation `seen` if that is given.
+pub(crate) async fn find_channel(
+    broker: &Broker,
+    name: &str,
+    seen: Option<Generation>,
+) -> Result<ChannelInfo, Problem> {
+    broker.check(Operation::Describe, ResourceKind::Channel, name)?;
+    let find = || {
+        let mut metadata = broker.metadata(Some(&[name.to_owned()]))?;
+        broker.add_expected_leaders(&mut metadata);
+        let info =
+            metadata.channels.pop().ok_or_else(|| BrokerError::UnknownChannel { name: name.to_owned() })?;
+        match seen.filter(|seen| *seen != info.generation) {
+            Some(asked) => Err(BrokerError::GenerationMismatch { asked, current: info.generation }),
+            None => Ok(info),
+        }
+    };
+    if let Ok(info) = find() {
+        return Ok(info);
+    }
+    // Another node may have created the channel a moment ago.
+    broker.catch_up_catalogue().await;
+    Ok(find()?)
+}
+
+/// The log of a partition.
+pub(super) fn log_of(channel: &ChannelInfo, partition: Partition) -> Result<LogId, Problem> {
+    let (log, count) = (LogId { generation: channel.generation, partition }, channel.partitions.len());
+    if usize::try_from(partition.get()).is_ok_and(|number| number < count) {
+        return Ok(log);
+    }
+    Err(BrokerError::UnknownLog {
+        log,
+        reason: format!("the channel has {count} partitions, counted from 0"),
+    }
+    .into())
+}
+
+/// Sizes and rates by name. A list is useful without them, so an error only makes them unknown.
+async fn usage(broker: &Broker) -> BTreeMap<String, ChannelUsage> {
+    let Ok(UsageAnswer::Channels(all)) = Box::pin(broker.usage(UsageRequest::Channels)).await else {
+        return BTreeMap::new();
+    };
+    all.into_iter().map(|usage| (usage.name.clone(), usage)).collect()
+}
+
+fn take_usage(all: &mut BTreeMap<String, ChannelUsage>, name: &str) -> ChannelUsage {
+    all.remove(name).unwrap_or_else(|| ChannelUsage { name: name.to_owned(), ..ChannelUsage::default() })
+}

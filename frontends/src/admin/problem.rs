@@ -1,0 +1,167 @@
+//! [`Problem`]: why admin HTTP did not carry out a request. The API sends it as JSON, the console as a page.
+
+use axum::Json;
+use axum::http::{HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use serde_json::json;
+use tidelog_broker::BrokerError;
+use tidelog_wire::protocol::{Answer, ErrorCode, ErrorReply, Retry};
+
+/// A request has failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Problem {
+    pub(crate) status: StatusCode,
+    /// For people. It begins with an error code.
+    pub(crate) message: String,
+    /// Whether a login, possibly as another user, would help.
+    pub(crate) login_helps: bool,
+}
+
+/// The errors of admin HTTP itself. All others come from the broker.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Refusal {
+    #[error(
+        "E2243 the request is for `{host}`, which is not a name of this node; use an IP address or localhost, or add the \
+         name to `admin.hosts`"
+    )]
+    UnknownHost { host: String },
+    #[error(
+        "E2250 this request needs a login; nothing was done: log in as a user of the cluster, whom `tidelog user set` creates"
+    )]
+    LoginNeeded,
+    #[error("E2251 the user or the password is wrong; nothing was done: check both, then log in again")]
+    WrongPassword,
+    #[error("E2252 too many logins are under way or have just failed; nothing was done: retry in a second")]
+    TooManyLogins,
+    #[error(
+        "E2253 this node cannot confirm its users with a majority; nothing was done: use another node, or run \
+         `tidelog health`, which needs no login"
+    )]
+    UsersUnconfirmed,
+    #[error(
+        "E2254 the request comes from a page of another site ({found}); nothing was done: open the console at its own address"
+    )]
+    CrossSite { found: String },
+    #[error(
+        "E2255 the form was sent before, or this node did not give it to this login; this request did nothing, but an \
+         earlier click may have made the change: check that before you send the form again"
+    )]
+    StaleForm,
+    #[error("E2256 the request is malformed: {reason}; nothing was done")]
+    Malformed { status: StatusCode, reason: String },
+    #[error(
+        "E2257 the request has more than {max} bytes; nothing was done: send less, or use a client library"
+    )]
+    TooLarge { max: usize },
+    #[error("E2258 there is no {what}; nothing was done: {next}")]
+    Missing { what: String, next: &'static str },
+    #[error(
+        "E2259 the request is not complete after {seconds} s; a change may still take effect: check the result, and \
+         the health of the cluster"
+    )]
+    TooSlow { seconds: u64 },
+    #[error(
+        "E2260 {max} event streams are open, which is the limit: close pages of the console, or use another node"
+    )]
+    TooManyStreams { max: usize },
+    #[error("E2261 the request is plain HTTP, but this address demands TLS; nothing was done: use https://")]
+    TlsNeeded,
+    #[error("E2262 cannot list the backups in {url}: {reason}; check the store and its credentials")]
+    Store { url: String, reason: String },
+    #[error(
+        "E2263 only {done} of {all} offsets are set for sure; repeat the reset. The rest failed with: {cause}"
+    )]
+    PartlyReset { done: usize, all: usize, cause: String },
+}
+
+impl Problem {
+    /// The request breaks a rule. `reason` names the field, what was found and what is allowed.
+    pub(crate) fn malformed(reason: impl Into<String>) -> Self {
+        Refusal::Malformed { status: StatusCode::BAD_REQUEST, reason: reason.into() }.into()
+    }
+
+    /// The request names something that does not exist, such as "user `alice`".
+    pub(crate) fn missing(what: impl Into<String>) -> Self {
+        Refusal::Missing { what: what.into(), next: "check the name in the list" }.into()
+    }
+
+    /// An answer does not belong to its request, which is a bug. Does not show it, because it may have records.
+    pub(crate) fn unexpected(_: &Answer) -> Self {
+        Self::bug("an answer of another kind")
+    }
+
+    /// Something has happened that only a bug can cause.
+    pub(crate) fn bug(outcome: impl ToString) -> Self {
+        BrokerError::Unexpected { outcome: outcome.to_string() }.into()
+    }
+
+    /// The error code, such as `E2250`.
+    pub(crate) fn code(&self) -> &str {
+        self.message.split(' ').next().unwrap_or_default()
+    }
+}
+
+impl From<Refusal> for Problem {
+    fn from(refusal: Refusal) -> Self {
+        let status = match &refusal {
+            Refusal::UnknownHost { .. } => StatusCode::MISDIRECTED_REQUEST,
+            Refusal::LoginNeeded | Refusal::WrongPassword => StatusCode::UNAUTHORIZED,
+            Refusal::TooManyLogins | Refusal::TooManyStreams { .. } => StatusCode::TOO_MANY_REQUESTS,
+            Refusal::UsersUnconfirmed | Refusal::Store { .. } => StatusCode::SERVICE_UNAVAILABLE,
+            Refusal::CrossSite { .. } | Refusal::StaleForm => StatusCode::FORBIDDEN,
+            Refusal::Malformed { status, .. } => *status,
+            Refusal::TooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+            Refusal::Missing { .. } => StatusCode::NOT_FOUND,
+            Refusal::TooSlow { .. } | Refusal::PartlyReset { .. } => StatusCode::GATEWAY_TIMEOUT,
+            Refusal::TlsNeeded => StatusCode::BAD_REQUEST,
+        };
+        Self { status, message: refusal.to_string(), login_helps: status == StatusCode::UNAUTHORIZED }
+    }
+}
+
+impl From<ErrorReply> for Problem {
+    fn from(ErrorReply { code, message, retry }: ErrorReply) -> Self {
+        let status = match code {
+            ErrorCode::Internal => StatusCode::INTERNAL_SERVER_ERROR,
+            _ if retry == Retry::MayHaveCommitted => StatusCode::GATEWAY_TIMEOUT,
+            ErrorCode::TimedOutMayHaveCommitted => StatusCode::GATEWAY_TIMEOUT,
+            ErrorCode::Unauthorized => StatusCode::FORBIDDEN,
+            ErrorCode::UnknownChannel => StatusCode::NOT_FOUND,
+            ErrorCode::BatchTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
+            ErrorCode::GenerationMismatch { .. } | ErrorCode::ChannelExists => StatusCode::CONFLICT,
+            ErrorCode::OffsetOutOfRange { .. }
+            | ErrorCode::CorruptBatch
+            | ErrorCode::InvalidBatch
+            | ErrorCode::OutOfOrderSequence
+            | ErrorCode::ProducerFenced
+            | ErrorCode::UnknownProducer
+            | ErrorCode::Unsupported
+            | ErrorCode::InvalidRequest => StatusCode::BAD_REQUEST,
+            ErrorCode::NotLeader { .. }
+            | ErrorCode::NoQuorum
+            | ErrorCode::Busy { .. }
+            | ErrorCode::NotReady
+            | ErrorCode::DamagedRange { .. }
+            | ErrorCode::DiskFull
+            | ErrorCode::ShuttingDown => StatusCode::SERVICE_UNAVAILABLE,
+        };
+        Self { status, message, login_helps: status == StatusCode::FORBIDDEN }
+    }
+}
+
+impl From<BrokerError> for Problem {
+    fn from(error: BrokerError) -> Self {
+        error.reply().into()
+    }
+}
+
+impl IntoResponse for Problem {
+    fn into_response(self) -> Response {
+        let body = Json(json!({ "error": self.message, "code": self.code() }));
+        let mut response = (self.status, body).into_response();
+        if matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
+            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+        }
+        response
+    }
+}

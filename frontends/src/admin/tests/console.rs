@@ -1,0 +1,284 @@
+//! The console over HTTP, as a browser without JavaScript uses it. `cargo xtask console` tests it in Chromium.
+
+use tidelog_broker::test_node::batch_of;
+use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::protocol::ConsumerRequest;
+
+use super::super::stall::Socket;
+use super::*;
+
+const HOSTILE: &str = "\"><img src=x onerror=alert(1)>\u{202e}";
+
+fn encoded(text: &str) -> String {
+    text.bytes().map(|byte| format!("%{byte:02x}")).collect()
+}
+
+fn between<'a>(text: &'a str, before: &str, after: &str) -> &'a str {
+    let (_, rest) = text.split_once(before).unwrap_or_else(|| panic!("no {before} in {text}"));
+    rest.split_once(after).unwrap().0
+}
+
+/// The address and the body that a browser sends for the form in `main`: what is typed, and the hidden fields.
+fn filled(page: &Answer, typed: &[(&str, &str)]) -> (String, String) {
+    let form = between(between(&page.body, "<main", "</main>"), "method=\"post\" action=\"", "</form>");
+    let hidden = form.split("type=\"hidden\" name=\"").skip(1);
+    let hidden = hidden.map(|rest| (rest.split('"').next().unwrap(), between(rest, "value=\"", "\"")));
+    let fields =
+        typed.iter().copied().chain(hidden).map(|(name, value)| format!("{name}={}", encoded(value)));
+    (form.split('"').next().unwrap().to_owned(), fields.collect::<Vec<_>>().join("&"))
+}
+
+async fn post(client: &Client, (address, body): &(String, String)) -> Answer {
+    client
+        .with("Content-Type: application/x-www-form-urlencoded")
+        .send("POST", address, body.as_bytes())
+        .await
+}
+
+/// Loads a page, and sends its form.
+async fn submit(client: &Client, page: &str, typed: &[(&str, &str)]) -> Answer {
+    post(client, &filled(&client.get(page).await, typed)).await
+}
+
+async fn create(served: &Served, name: &str, partitions: u32) -> Vec<LogId> {
+    let new = NewChannel { name: name.to_owned(), partitions, replicas: None, segment_bytes: None };
+    served.broker.create_channel(new).await.unwrap();
+    let channel = served.broker.metadata(Some(&[name.to_owned()])).unwrap().channels.remove(0);
+    channel.partitions.iter().map(|partition| partition.log).collect()
+}
+
+async fn commit(served: &Served, group: &str, log: LogId, offset: u64) {
+    let request =
+        ConsumerRequest::SetOffsets { name: group.to_owned(), offsets: vec![(log, Offset(offset))] };
+    served.broker.consumers(request).await.unwrap();
+}
+
+/// What a stream sends up to the event that contains `wanted`.
+async fn events_until(stream: &mut Box<dyn Socket>, wanted: &str) -> String {
+    let mut bytes = Vec::new();
+    let read = async {
+        while !String::from_utf8_lossy(&bytes)
+            .split_once(wanted)
+            .is_some_and(|(_, rest)| rest.contains("\n\n"))
+        {
+            assert!(stream.read_buf(&mut bytes).await.unwrap() > 0, "the stream has ended");
+        }
+    };
+    let found = tokio::time::timeout(Duration::from_secs(30), read).await;
+    let text = String::from_utf8(bytes).unwrap();
+    assert!(found.is_ok(), "no {wanted} in {text}");
+    text
+}
+
+#[tokio::test]
+async fn every_page_has_the_verdict_and_escapes_what_clients_chose() {
+    let node = TestNode::start().await;
+    let served = Served::anonymous(&node);
+    served.set_user("ops", "secret", &[("all", "cluster"), ("all", "channel:*"), ("all", "group:*")]).await;
+    served.set_user("<img>", "secret", &[("read", &format!("group:{HOSTILE}"))]).await;
+    let log = create(&served, "orders", 2).await[0];
+    served.broker.produce(log, batch_of(&[HOSTILE])).await.unwrap();
+    commit(&served, HOSTILE, log, 0).await;
+    let (client, hostile) = (served.client().logged_in("ops", "secret").await, encoded(HOSTILE));
+    let plain = "overview events channels create-channel set-user allow repairs backups login logout";
+    let of_channel = ["channel", "configure-channel", "delete-channel", "produce"];
+    let harmless =
+        plain.split(' ').map(str::to_owned).chain(of_channel.map(|page| format!("{page}?name=orders")));
+    let with_hostile = [
+        "records?name=orders".to_owned(),
+        "record?name=orders&partition=0&offset=0".to_owned(),
+        "groups".to_owned(),
+        "access".to_owned(),
+        format!("group?name={hostile}"),
+        format!("reset-group?name={hostile}&to=latest"),
+        format!("delete-group?name={hostile}"),
+        format!("remove-user?name={hostile}"),
+        format!("withdraw?principal=user:%3cimg%3e&resource=group:{hostile}"),
+    ];
+    for (page, has_hostile) in harmless.map(|page| (page, false)).chain(with_hostile.map(|page| (page, true)))
+    {
+        let answer = client.get(&format!("/console/{page}")).await;
+        assert_eq!(answer.status, 200, "{page}: {}", answer.body);
+        assert!(answer.body.contains("data-level=\"healthy\""), "{page}: {}", answer.body);
+        let policy = answer.header("content-security-policy").unwrap();
+        assert!(policy.contains("default-src 'none'") && !policy.contains("unsafe"), "{policy}");
+        let main = between(&answer.body, "<main", "</main>");
+        for forbidden in ["<img", "<script", " style=", "\u{202e}<"] {
+            assert!(!main.contains(forbidden), "{page} has {forbidden}: {main}");
+        }
+        let marked = "onerror=alert(1)&gt;<span class=\"mark\">U+202E</span>";
+        assert!(!has_hostile || main.contains(marked), "{page}: {main}");
+    }
+    for page in
+        ["nothing", "channel?name=gone", "acknowledge?loss=7", "record?name=orders&partition=0&offset=9"]
+    {
+        let answer = client.get(&format!("/console/{page}")).await;
+        assert_eq!((answer.status, answer.body.contains("data-level=")), (404, true), "{page}");
+    }
+}
+
+#[tokio::test]
+async fn the_overview_says_what_is_known_during_recovery_and_without_a_majority() {
+    let served = serve();
+    let page = served.client().get("/").await;
+    assert_eq!(page.status, 200);
+    assert!(
+        page.body.contains("data-level=\"unknown\"") && page.body.contains("recovering"),
+        "{}",
+        page.body
+    );
+
+    let node = TestNode::start_without_quorum().await;
+    served.broker.attach(node.handle());
+    let page = served.client().get("/").await;
+    assert_eq!(page.status, 200);
+    assert!(!page.body.contains("data-level=\"healthy\""), "{}", page.body);
+}
+
+#[tokio::test]
+async fn a_form_works_once_and_keeps_what_was_typed_after_an_error() {
+    let node = TestNode::start().await;
+    let served = Served::anonymous(&node);
+    served.set_user("ops", "secret", &[("all", "channel:*")]).await;
+    let client = served.client().logged_in("ops", "secret").await;
+    let refused =
+        submit(&client, "/console/create-channel", &[("name", "or ders"), ("partitions", "3")]).await;
+    assert_eq!((refused.status, refused.body.contains("value=\"or ders\"")), (400, true), "{}", refused.body);
+
+    let form = filled(&refused, &[("name", "orders"), ("partitions", "3")]);
+    assert_eq!(
+        post(&client, &form).await.header("location"),
+        Some("/console/channel?name=orders&done=created")
+    );
+    let unconfirmed =
+        submit(&client, "/console/delete-channel?name=orders", &[("confirmation", "order")]).await;
+    assert_eq!((unconfirmed.status, served.channel_names().len()), (400, 1));
+    let deletion = filled(&unconfirmed, &[("confirmation", "orders")]);
+    served.broker.delete_channel("orders", None).await.unwrap();
+
+    let forged = (form.0.clone(), "name=orders&partitions=1&token=1".to_owned());
+    for form in [form, forged] {
+        let answer = post(&client, &form).await;
+        assert_eq!((answer.status, answer.body.contains("E2255")), (403, true), "{}", answer.body);
+    }
+    create(&served, "orders", 1).await;
+    assert_eq!(post(&client, &deletion).await.status, 409, "an old form hit the new channel");
+}
+
+#[tokio::test]
+async fn settings_change_only_after_a_review_and_only_where_they_were_edited() {
+    let node = TestNode::start().await;
+    let served = Served::anonymous(&node);
+    served.set_user("ops", "secret", &[("all", "channel:*")]).await;
+    let client = served.client().logged_in("ops", "secret").await;
+    create(&served, "orders", 1).await;
+    let value = |name: &str| {
+        served
+            .broker
+            .settings("orders")
+            .unwrap()
+            .into_iter()
+            .find(|one| one.setting.name() == name)
+            .unwrap()
+            .value
+    };
+    let old_form = client.get("/console/configure-channel?name=orders").await;
+    let review = submit(&client, "/console/configure-channel?name=orders", &[("segment.ms", "70000")]).await;
+    assert_eq!((review.status, value("segment.ms").as_str()), (200, "-1"));
+    assert_eq!(post(&client, &filled(&review, &[])).await.status, 303);
+
+    let review = post(&client, &filled(&old_form, &[("segment.ms", ""), ("retention.ms", "90000")])).await;
+    assert_eq!(post(&client, &filled(&review, &[])).await.status, 303);
+    assert_eq!([value("segment.ms"), value("retention.ms")], ["70000", "90000"]);
+}
+
+#[tokio::test]
+async fn records_need_a_login_which_leads_back_and_never_to_another_site() {
+    let node = TestNode::start().await;
+    let served = Served::local(&node);
+    served.set_user("ops", "secret", &[("read", "channel:orders")]).await;
+    let log = create(&served, "orders", 1).await[0];
+    served.broker.produce(log, batch_of(&["private"])).await.unwrap();
+    let (client, records) = (served.client(), "/console/records?name=orders");
+    let asked = client.get(records).await;
+    assert_eq!((asked.status, asked.body.contains("private")), (401, false));
+    let mut tail = client.begin("GET", "/console/live/records?name=orders&follow=on").await;
+    assert!(!events_until(&mut tail, "E2250").await.contains("private"));
+
+    let wrong = post(&client, &filled(&asked, &[("user", "ops"), ("password", "hunter2")])).await;
+    assert_eq!((wrong.status, wrong.body.contains("hunter2")), (401, false));
+    let right = [("user", "ops"), ("password", "secret")];
+    let answer = post(&client, &filled(&wrong, &right)).await;
+    assert_eq!(answer.header("location"), Some(records), "{answer:?}");
+    let client = client.with(&format!("Cookie: {}", answer.cookie.unwrap().split(';').next().unwrap()));
+    assert!(client.get(records).await.body.contains("private"));
+    assert_eq!(
+        submit(&client, "/console/login?next=//evil.example", &right).await.header("location"),
+        Some("/")
+    );
+}
+
+#[tokio::test]
+async fn pages_of_several_partitions_show_each_record_once() {
+    let node = TestNode::start().await;
+    let served = Served::local(&node);
+    served.set_user("ops", "secret", &[("read", "channel:orders")]).await;
+    let mut expected = BTreeSet::new();
+    for log in create(&served, "orders", 3).await {
+        let values: Vec<String> = (0..45).map(|number| format!("v{}-{number}", log.partition)).collect();
+        served
+            .broker
+            .produce(log, batch_of(&values.iter().map(String::as_str).collect::<Vec<_>>()))
+            .await
+            .unwrap();
+        expected.extend(values);
+    }
+    let client = served.client().logged_in("ops", "secret").await;
+    let (mut next, mut shown) = (Some("/console/records?name=orders&from=earliest".to_owned()), Vec::new());
+    for _ in 0..3 {
+        let page = client.get(&next.unwrap()).await.body;
+        shown.extend(
+            page.split("<pre dir=\"ltr\">").skip(1).map(|rest| rest.split('<').next().unwrap().to_owned()),
+        );
+        next = page
+            .split_once("\">Later<")
+            .map(|(before, _)| before.rsplit('"').next().unwrap().replace("&amp;", "&"));
+    }
+    shown.sort();
+    assert_eq!((shown, next), (expected.into_iter().collect(), None));
+}
+
+#[tokio::test]
+async fn a_stream_sends_only_changes_and_shares_nothing_between_users() {
+    let node = TestNode::start().await;
+    let served = Served::local(&node);
+    served.set_user("eve", "secret", &[("describe", "channel:public")]).await;
+    create(&served, "orders", 1).await;
+    let mut all = served.client().begin("GET", "/console/live/channels").await;
+    events_until(&mut all, "name=orders").await;
+    let mut limited =
+        served.client().logged_in("eve", "secret").await.begin("GET", "/console/live/channels").await;
+    create(&served, "public", 1).await;
+    assert!(!events_until(&mut limited, "name=public").await.contains("orders"));
+    events_until(&mut all, "name=public").await;
+    events_until(&mut all, "{\"regions\":[],\"time\"").await;
+}
+
+#[tokio::test]
+async fn a_tail_continues_at_its_cursor_and_says_what_it_skips() {
+    let node = TestNode::start().await;
+    let served = Served::local(&node);
+    served.set_user("ops", "secret", &[("read", "channel:orders")]).await;
+    let log = create(&served, "orders", 1).await[0];
+    served.broker.produce(log, batch_of(&["early"])).await.unwrap();
+    let client = served.client().logged_in("ops", "secret").await;
+    let page = client.get("/console/records?name=orders&follow=on").await.body;
+    served.broker.produce(log, batch_of(&["missed\n\ndata: forged"])).await.unwrap();
+    let address =
+        format!("/console/live/records?name=orders&follow=on&at={}", between(&page, "data-cursor=\"", "\""));
+    let mut tail = client.begin("GET", &address).await;
+    let events = events_until(&mut tail, "missed").await;
+    assert!(!events.contains("early") && !events.contains("\ndata: forged"), "{events}");
+    served.broker.produce(log, batch_of(&["flood"; 1000])).await.unwrap();
+    events_until(&mut tail, "Skipped 950 offsets").await;
+}

@@ -1,0 +1,192 @@
+//! Who may do what, and how sessions end.
+
+use tidelog_broker::test_node::{LIMITS, acl, change_access};
+use tidelog_wire::protocol::AccessRequest;
+
+use super::super::api::routes::{Needs, Route};
+use super::super::logins::SESSIONS_PER_USER_MAX;
+use super::*;
+
+fn orders() -> Value {
+    json!({ "name": "orders", "partitions": 1 })
+}
+
+/// A path of the route.
+fn path(route: &Route) -> String {
+    route
+        .path
+        .split('/')
+        .map(|part| if part.starts_with('{') { "1" } else { part })
+        .collect::<Vec<_>>()
+        .join("/")
+}
+
+#[tokio::test]
+async fn beyond_loopback_everything_but_the_health_check_needs_tls_and_a_login() {
+    let node = TestNode::start().await;
+    let (broker, settings) = (node.broker(LIMITS), AdminSettings::default());
+    let without_tls = AdminFrontEnd::serve(
+        broker,
+        client::bound("0.0.0.0").0,
+        settings,
+        Purpose::Everything,
+        Router::new(),
+    );
+    assert!(without_tls.is_err());
+    let served = Served::open(&node);
+    served.set_user("alice", "secret", &[("describe", "cluster")]).await;
+    let visitor = served.client();
+    for route in ROUTES.iter().filter(|route| !matches!(route.operation, "alive" | "log_in")) {
+        let answer = visitor.json(route.method, &path(route), json!({})).await;
+        assert_eq!(answer.refusal(), "401 E2250", "{}", route.operation);
+        assert!(answer.header("www-authenticate").is_some());
+    }
+    visitor.read("/healthz").await;
+    visitor.basic("alice", "secret").read("/metrics").await;
+    let login = visitor.json("POST", "/v1/session", json!({ "user": "alice", "password": "secret" })).await;
+    let cookie = login.cookie.unwrap();
+    assert!(cookie.starts_with(&format!("__Host-tidelog-0-{}=", served.address.port())), "{cookie}");
+    assert!(cookie.ends_with("; HttpOnly; SameSite=Strict; Secure"), "{cookie}");
+
+    for path in ["/", "/metrics", "/v1/cluster"] {
+        assert_eq!(ask(served.address, "GET", path).await.refusal(), "400 E2261", "{path} without TLS");
+    }
+    assert_eq!(ask(served.address, "GET", "/readyz").await.status, 200, "a probe from this machine");
+}
+
+#[tokio::test]
+async fn on_loopback_only_records_changes_and_users_need_a_login() {
+    let node = TestNode::start().await;
+    let served = Served::local(&node);
+    for route in ROUTES.iter().filter(|route| !route.path.ends_with("session")) {
+        let is_private = ["/records", "/users", "/permissions"].iter().any(|end| route.path.ends_with(end));
+        let needs_login = route.method != "GET" || is_private;
+        assert_eq!(route.needs == Needs::Acting, needs_login, "{}", route.operation);
+        let answer = served.client().json(route.method, &path(route), json!({})).await;
+        assert_eq!(answer.status == 401, needs_login, "{}: {answer:?}", route.operation);
+    }
+}
+
+#[tokio::test]
+async fn an_anonymous_visitor_has_the_permissions_of_an_anonymous_kafka_client() {
+    let node = TestNode::start().await;
+    // Without any administrator.
+    let effects = tidelog_broker::Effects::system();
+    let broker = Arc::new(Broker::new(NodeId(0), LIMITS, BTreeSet::new(), Arc::default(), effects));
+    broker.attach(node.handle());
+    let served = Served::start(
+        broker,
+        "127.0.0.1",
+        AdminSettings { has_anonymous_clients: true, ..AdminSettings::default() },
+    );
+    change_access(&served.broker, AccessRequest::Allow(acl("anonymous", "create", "channel:orders"))).await;
+    let client = served.client();
+    client.ok("POST", "/v1/channels", orders()).await;
+    client.read("/v1/channels/orders").await;
+    assert_eq!(client.get("/v1/channels/orders/partitions/0/records").await.refusal(), "403 E2270");
+}
+
+#[tokio::test]
+async fn a_wrong_password_is_answered_like_an_unknown_user_and_changes_nothing() {
+    let node = TestNode::start().await;
+    let served = Served::anonymous(&node);
+    served.set_user("alice", "secret", &[("all", "cluster")]).await;
+    let client = served.client();
+    client.basic("alice", "secret").read("/v1/users").await;
+    let wrong = client.basic("alice", "guess").json("POST", "/v1/channels", orders()).await;
+    assert_eq!(wrong.refusal(), "401 E2251", "and not the permissions of an anonymous visitor");
+    let unknown = client.json("POST", "/v1/session", json!({ "user": "bob", "password": "secret" })).await;
+    assert_eq!((&unknown.body, unknown.cookie), (&wrong.body, None));
+    assert_eq!(client.with("Authorization: Basic !").get("/v1/users").await.refusal(), "401 E2250");
+    assert!(served.channel_names().is_empty());
+}
+
+#[tokio::test]
+async fn a_missing_permission_is_named_and_changes_nothing() {
+    let node = TestNode::start().await;
+    let served = Served::anonymous(&node);
+    let generation = served.client().ok("POST", "/v1/channels", orders()).await["generation"].clone();
+    served.set_user("eve", "secret", &[("describe", "channel:orders")]).await;
+    let eve = served.client().basic("eve", "secret");
+    assert_eq!(eve.read("/v1/channels/orders").await["settings"], Value::Null);
+    let rule = json!({ "principal": "user:eve", "operations": ["all"], "resource": "cluster" });
+    let step = json!({ "channel": "orders", "generation": generation, "partition": 0, "to": 0 });
+    let delete = format!("/v1/channels/orders?generation={generation}");
+    for (method, path, body) in [
+        ("POST", "/v1/channels", json!({ "name": "other", "partitions": 1 })),
+        ("PATCH", "/v1/channels/orders", json!({ "generation": generation, "partitions": 2 })),
+        ("POST", "/v1/channels/orders/records", json!({ "generation": generation, "value": "x" })),
+        ("POST", "/v1/channels/orders/partitions/0/trim", json!({ "generation": generation, "to": 0 })),
+        ("POST", "/v1/groups/billing/reset", json!({ "partitions": [step] })),
+        ("PUT", "/v1/users/eve", json!({ "password": "mine" })),
+        ("POST", "/v1/permissions/allow", rule),
+        ("PUT", "/v1/losses/1/acknowledgement", Value::Null),
+        ("DELETE", &delete, Value::Null),
+    ] {
+        assert_eq!(eve.json(method, path, body).await.refusal(), "403 E2270", "{method} {path}");
+    }
+    for path in [
+        "channels/orders/partitions/0/records",
+        "channels/orders/replicas",
+        "channels/unknown",
+        "users",
+        "cluster",
+        "backups",
+    ] {
+        assert_eq!(eve.get(&format!("/v1/{path}")).await.refusal(), "403 E2270", "{path}");
+    }
+    assert!(eve.get("/metrics").await.body.contains("user:eve has no permission to describe cluster"));
+    let logs = served.client().read("/v1/cluster").await["logs"].clone();
+    assert_eq!((logs.as_array().unwrap().len(), &logs[0]["end"]), (1, &json!(0)));
+}
+
+#[tokio::test]
+async fn a_new_password_and_a_removal_end_sessions_and_their_streams() {
+    let node = TestNode::start().await;
+    let served = Served::local(&node);
+    served.set_user("alice", "old", &[("describe", "cluster")]).await;
+    let (browser, program) =
+        (served.client().logged_in("alice", "old").await, served.client().basic("alice", "old"));
+    browser.read("/v1/users").await;
+    program.read("/v1/users").await;
+    let mut stream = browser.begin("GET", "/test/stream").await;
+    stream.read_exact(&mut [0; 1000]).await.unwrap();
+
+    served.set_user("alice", "new", &[]).await;
+    tokio::io::copy(&mut stream, &mut tokio::io::sink()).await.unwrap();
+    assert_eq!(browser.get("/v1/users").await.refusal(), "401 E2250");
+    assert_eq!(program.get("/v1/users").await.refusal(), "401 E2251");
+    let browser = served.client().logged_in("alice", "new").await;
+    change_access(&served.broker, AccessRequest::RemoveUser { name: "alice".to_owned() }).await;
+    assert_eq!(browser.get("/v1/users").await.refusal(), "401 E2250");
+}
+
+#[tokio::test]
+async fn many_logins_of_one_user_end_only_the_oldest_of_this_user() {
+    let node = TestNode::start().await;
+    let served = Served::local(&node);
+    let mut first = Vec::new();
+    for user in ["alice", "bob"] {
+        served.set_user(user, "secret", &[]).await;
+        first.push(served.client().logged_in(user, "secret").await);
+    }
+    for _ in 0..SESSIONS_PER_USER_MAX {
+        served.client().logged_in("bob", "secret").await;
+    }
+    assert_eq!(first[0].read("/v1/session").await["user"], "alice");
+    assert_eq!(first[1].read("/v1/session").await["user"], Value::Null);
+}
+
+#[tokio::test]
+async fn a_session_expires() {
+    let node = TestNode::start().await;
+    let served = Served::local(&node);
+    served.set_user("alice", "secret", &[]).await;
+    let logins = Logins::lasting(Arc::clone(&served.broker), Duration::from_millis(1)).unwrap();
+    let (from, user, password) = (served.address.ip(), "alice".to_owned(), "secret".to_owned());
+    let secret = logins.log_in(from, user, password).await.unwrap();
+    if let Some(session) = logins.of_browser(&secret) {
+        session.ended().await;
+    }
+    assert!(logins.of_browser(&secret).is_none());
+}

@@ -1,0 +1,162 @@
+//! [`Visitor`]: who sends a request, and the broker that has this person's permissions.
+//!
+//! 1. A request with `Authorization: Basic` belongs to that user, or fails.
+//! 2. A request with the cookie of a session belongs to its user. An unknown or old cookie is ignored.
+//! 3. Any other request has no login. [`WithoutLogin`] says what it may do.
+//!
+//! A node that is cut off may know removed users and old passwords. It accepts no new login. Existing ones
+//! can still see states, because operators need them most then, but cannot read records or change anything.
+//!
+//! Not here: passwords and sessions (`logins`), and requests from other sites (`guard`).
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, header};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use tidelog_broker::{Broker, Later, Principal};
+
+use super::AdminState;
+use super::listener::Connection;
+use super::logins::{SESSION_LIFETIME, Session};
+use super::problem::{Problem, Refusal};
+
+/// What a visitor without a login may do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum WithoutLogin {
+    /// Nothing, because other machines reach the listener.
+    Nothing,
+    /// See states and lists.
+    View,
+    /// Also what the principal `anonymous` may do, because a Kafka client could do that as well.
+    Anonymous,
+}
+
+/// The sender of a request. As an extractor, it fails only for a wrong `Authorization`.
+#[derive(Clone)]
+pub(crate) struct Visitor {
+    state: AdminState,
+    from: IpAddr,
+    session: Option<Arc<Session>>,
+}
+
+impl FromRequestParts<AdminState> for Visitor {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, state: &AdminState) -> Result<Self, Problem> {
+        if let Some(known) = parts.extensions.get::<Self>() {
+            return Ok(known.clone());
+        }
+        let connection = parts.extensions.get::<Arc<Connection>>();
+        let from = connection.ok_or_else(|| Problem::bug("a request without a connection"))?.from;
+        let session = match parts.headers.get(header::AUTHORIZATION) {
+            Some(value) => {
+                let (user, password) = basic(value).ok_or(Refusal::LoginNeeded)?;
+                Some(state.logins.of_program(from, user, password).await?)
+            }
+            None => cookies(&parts.headers, &state.cookie).find_map(|secret| state.logins.of_browser(secret)),
+        };
+        let visitor = Self { state: state.clone(), from, session };
+        parts.extensions.insert(visitor.clone());
+        Ok(visitor)
+    }
+}
+
+impl Visitor {
+    /// The name of the user. `None` without a login.
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.session.as_ref().map(|session| session.user.as_str())
+    }
+
+    /// The front-end that the visitor has reached.
+    pub(super) const fn state(&self) -> &AdminState {
+        &self.state
+    }
+
+    /// The broker for states and lists. Without a login it has no limits, so never use it for records or
+    /// changes.
+    pub(crate) fn viewing(&self) -> Result<Arc<Broker>, Problem> {
+        match (&self.session, self.state.without_login) {
+            (Some(session), _) => Ok(Arc::clone(&session.broker)),
+            (None, WithoutLogin::View | WithoutLogin::Anonymous) => Ok(Arc::clone(&self.state.broker)),
+            (None, WithoutLogin::Nothing) => Err(Refusal::LoginNeeded.into()),
+        }
+    }
+
+    /// The broker for records, changes, users and permissions. It checks the visitor's permissions.
+    pub(crate) fn acting(&self) -> Result<Arc<Broker>, Problem> {
+        match (&self.session, self.state.without_login) {
+            (Some(_), _) if self.state.broker.is_cut_off() => Err(Refusal::UsersUnconfirmed.into()),
+            (Some(session), _) => Ok(Arc::clone(&session.broker)),
+            (None, WithoutLogin::Anonymous) => Ok(self.state.broker.serve_as(Principal::Anonymous)),
+            (None, WithoutLogin::View | WithoutLogin::Nothing) => Err(Refusal::LoginNeeded.into()),
+        }
+    }
+
+    /// Returns the token for one form. It stores nothing, so a page may have many forms.
+    pub(crate) fn form_token(&self) -> String {
+        self.state.logins.forms(self.session.as_deref()).issue()
+    }
+
+    /// Uses up a token of [`Visitor::form_token`]. Fails if it is forged, used, or of another login.
+    pub(crate) fn check_form(&self, token: &str) -> Result<(), Problem> {
+        let is_fresh = self.state.logins.forms(self.session.as_deref()).redeem(token);
+        if is_fresh { Ok(()) } else { Err(Refusal::StaleForm.into()) }
+    }
+
+    /// Completes when a stream to this visitor must end: the login is over, or the node stops.
+    pub(crate) fn ended(&self) -> Later<()> {
+        let (stopped, session) = (self.state.broker.stopped(), self.session.clone());
+        Box::pin(async move {
+            match session {
+                Some(session) => tokio::select! {
+                    () = stopped => {}
+                    () = session.ended() => {}
+                },
+                None => stopped.await,
+            }
+        })
+    }
+
+    /// Begins a session, and ends the present one. Returns the value of `Set-Cookie`.
+    pub(crate) async fn log_in(&self, user: &str, password: &str) -> Result<HeaderValue, Problem> {
+        let secret = self.state.logins.log_in(self.from, user.to_owned(), password.to_owned()).await?;
+        drop(self.log_out());
+        Ok(self.cookie(&secret, SESSION_LIFETIME.as_secs()))
+    }
+
+    /// Ends the session, if there is one. Returns the value of `Set-Cookie`.
+    pub(crate) fn log_out(&self) -> HeaderValue {
+        if let Some(session) = &self.session {
+            self.state.logins.end(session);
+        }
+        self.cookie("", 0)
+    }
+
+    fn cookie(&self, secret: &str, seconds: u64) -> HeaderValue {
+        let (name, secure) = (&self.state.cookie, if self.state.tls.is_some() { "; Secure" } else { "" });
+        let text = format!("{name}={secret}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
+        // The text has only visible ASCII characters.
+        HeaderValue::try_from(text).unwrap_or_else(|_| HeaderValue::from_static(""))
+    }
+}
+
+/// User and password in an `Authorization` header.
+fn basic(value: &HeaderValue) -> Option<(String, String)> {
+    let (scheme, encoded) = value.to_str().ok()?.split_once(' ')?;
+    let decoded = STANDARD.decode(encoded.trim()).ok().filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+    let (user, password) = std::str::from_utf8(&decoded).ok()?.split_once(':')?;
+    Some((user.to_owned(), password.to_owned()))
+}
+
+/// The values of the first cookies with this name. Another server of the same host may set some, too.
+fn cookies<'a>(headers: &'a HeaderMap, name: &'a str) -> impl Iterator<Item = &'a str> {
+    const TRIED_MAX: usize = 4;
+    let pairs =
+        headers.get_all(header::COOKIE).iter().flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    let pairs = pairs.filter_map(|pair| std::str::from_utf8(pair).ok()?.trim().split_once('='));
+    pairs.filter_map(move |(found, value)| (found == name).then_some(value)).take(TRIED_MAX)
+}

@@ -1,0 +1,168 @@
+# Tests of the alert rules: `promtool test rules monitoring/alerts-test.yml`.
+rule_files: [alerts.yml]
+evaluation_interval: 15s
+tests:
+  - name: each finding raises its own alert after 30 s, and the alert ends with it
+    interval: 15s
+    input_series:
+      - {series: 'tidelog_health_findings{instance="a", kind="node_down", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="node_silent", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="node_cut_off", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="broken_link", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="no_majority", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="partitions_offline", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="partitions_lost", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="under_replicated", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="replica_halted", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="damaged_range", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="records_lost", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="removal_stuck", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="disk_filling", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="certificate_expiring", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="archive_lagging", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="drill_failed", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="clock_skew", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="limit_near", level="degraded"}', values: 0x3 1x3 0x3}
+    promql_expr_test:
+      - expr: count by (alertstate) (ALERTS{kind!=""})
+        eval_time: 75s
+        exp_samples: [{labels: '{alertstate="pending"}', value: 18}]
+      - expr: ALERTS{kind!=""}
+        eval_time: 90s
+        exp_samples:
+          - {labels: 'ALERTS{alertname="TidelogNodeDown", alertstate="firing", kind="node_down", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogNodeSilent", alertstate="firing", kind="node_silent", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogNodeCutOff", alertstate="firing", kind="node_cut_off", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogBrokenLink", alertstate="firing", kind="broken_link", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogNoMajority", alertstate="firing", kind="no_majority", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogPartitionsOffline", alertstate="firing", kind="partitions_offline", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogPartitionsLost", alertstate="firing", kind="partitions_lost", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogUnderReplicated", alertstate="firing", kind="under_replicated", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogReplicaHalted", alertstate="firing", kind="replica_halted", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogDamagedRange", alertstate="firing", kind="damaged_range", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogRecordsLost", alertstate="firing", kind="records_lost", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogRemovalStuck", alertstate="firing", kind="removal_stuck", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogDiskFilling", alertstate="firing", kind="disk_filling", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogCertificateExpiring", alertstate="firing", kind="certificate_expiring", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogArchiveLagging", alertstate="firing", kind="archive_lagging", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogDrillFailed", alertstate="firing", kind="drill_failed", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogClockSkew", alertstate="firing", kind="clock_skew", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogLimitNear", alertstate="firing", kind="limit_near", level="degraded", severity="warning"}', value: 1}
+      - {expr: 'ALERTS{kind!=""}', eval_time: 45s, exp_samples: []}
+      - {expr: 'ALERTS{kind!=""}', eval_time: 2m, exp_samples: []}
+
+  - name: a finding that several nodes report is one alert, which is critical above the level degraded
+    interval: 15s
+    input_series:
+      - {series: 'tidelog_health_findings{cluster="eu", instance="a", kind="records_lost", level="data_lost"}', values: 1x4}
+      - {series: 'tidelog_health_findings{cluster="eu", instance="b", kind="records_lost", level="data_lost"}', values: 1x4}
+      - {series: 'tidelog_health_findings{cluster="us", instance="c", kind="records_lost", level="data_lost"}', values: 0x4}
+    alert_rule_test:
+      - alertname: TidelogRecordsLost
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {cluster: eu, kind: records_lost, level: data_lost, severity: critical}
+            exp_annotations:
+              summary: Acknowledged records are lost, or may be
+              description: Run `tidelog doctor` for the evidence and the next command.
+              runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#records_lost
+
+  - name: a node that cannot be scraped
+    interval: 1m
+    input_series:
+      - {series: 'up{job="tidelog", instance="a"}', values: 1 0x5}
+      - {series: 'up{job="tidelog", instance="b"}', values: 1x6}
+      - {series: 'up{job="other", instance="c"}', values: 0x6}
+    alert_rule_test:
+      - {alertname: TidelogNodeNotScraped, eval_time: 90s, exp_alerts: []}
+      - alertname: TidelogNodeNotScraped
+        eval_time: 2m
+        exp_alerts:
+          - exp_labels: {job: tidelog, instance: a, severity: warning}
+            exp_annotations:
+              summary: Prometheus cannot scrape a
+              description: The node is down, or Prometheus cannot reach its listener.
+              runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#alerts
+
+  - name: the verdict is unknown only if no node has one
+    interval: 1m
+    input_series:
+      - {series: 'up{job="tidelog", instance="a"}', values: 1x6}
+      - {series: 'up{job="tidelog", instance="b"}', values: 1x6}
+      - {series: 'tidelog_health_level{instance="b"}', values: 0x2 stale}
+    alert_rule_test:
+      - {alertname: TidelogVerdictUnknown, eval_time: 2m, exp_alerts: []}
+      - alertname: TidelogVerdictUnknown
+        eval_time: 4m
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              summary: No node reports a health verdict
+              description: No alert for a finding can fire. Check that the nodes run, then run `tidelog doctor`.
+              runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#alerts
+
+  - name: a job that loses its targets
+    interval: 1m
+    input_series:
+      - {series: 'up{job="tidelog", instance="a"}', values: 1x6 stale}
+    alert_rule_test:
+      - {alertname: TidelogNoTargets, eval_time: 6m, exp_alerts: []}
+      - alertname: TidelogNoTargets
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {job: tidelog, severity: critical}
+            exp_annotations:
+              summary: Prometheus knows no node
+              description: The job `tidelog` has no targets, so no other alert can fire.
+              runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#alerts
+
+  - name: a consumer that hangs
+    interval: 1m
+    input_series:
+      - {series: 'tidelog_consumer_group_lag_seconds{instance="a", consumer_group="billing"}', values: 0+60x10}
+      - {series: 'tidelog_consumer_group_lag_seconds{instance="a", consumer_group="audit"}', values: 3x10}
+    alert_rule_test:
+      - {alertname: TidelogConsumerLag, eval_time: 7m, exp_alerts: []}
+      - alertname: TidelogConsumerLag
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {consumer_group: billing, severity: warning}
+            exp_annotations:
+              summary: Consumer group billing is 8m 0s behind
+              description: Run `tidelog group describe` to see its members and partitions.
+              runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#lag-of-consumer-groups
+
+  - name: a lag that stays unknown
+    interval: 1m
+    input_series:
+      - {series: 'tidelog_consumer_groups_lag_unknown{instance="a"}', values: 0 2x7}
+    alert_rule_test:
+      - {alertname: TidelogConsumerLagUnknown, eval_time: 5m, exp_alerts: []}
+      - alertname: TidelogConsumerLagUnknown
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning}
+            exp_annotations:
+              summary: The lag of 2 consumer groups is unknown
+              description: No alert for their lag can fire. Run `tidelog health`.
+              runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#lag-of-consumer-groups
+
+  - name: one slow disk
+    interval: 1m
+    input_series:
+      - {series: 'tidelog_fsync_seconds_bucket{instance="a", le="0.25"}', values: 0+90x10}
+      - {series: 'tidelog_fsync_seconds_bucket{instance="a", le="0.5"}', values: 0+100x10}
+      - {series: 'tidelog_fsync_seconds_bucket{instance="a", le="+Inf"}', values: 0+100x10}
+      - {series: 'tidelog_fsync_seconds_bucket{instance="b", le="0.25"}', values: 0+100x10}
+      - {series: 'tidelog_fsync_seconds_bucket{instance="b", le="0.5"}', values: 0+100x10}
+      - {series: 'tidelog_fsync_seconds_bucket{instance="b", le="+Inf"}', values: 0+100x10}
+    alert_rule_test:
+      - {alertname: TidelogSlowFsync, eval_time: 4m, exp_alerts: []}
+      - alertname: TidelogSlowFsync
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {instance: a, severity: warning}
+            exp_annotations:
+              summary: The disk of a is slow
+              description: More than 1 % of its syncs take over 250 ms. Every acknowledgement waits for the syncs of a majority.
+              runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#alerts

@@ -1,0 +1,227 @@
+# Alert rules for Prometheus. docs/operations/metrics.md says how to use them.
+#
+# Every node exports the verdict for the whole cluster. So the rules take the maximum over the nodes, and one
+# problem is one alert. They expect the job name `tidelog`. With several clusters, give each a label `cluster`.
+groups:
+  # One rule for each kind of finding. A finding that is worse than "degraded" is critical.
+  - name: tidelog-findings
+    rules:
+      - alert: TidelogNodeDown
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="node_down"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: A node is down
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#node_down
+      - alert: TidelogNodeSilent
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="node_silent"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: A node runs, but gives no report
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#node_silent
+      - alert: TidelogNodeCutOff
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="node_cut_off"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: A node is cut off and refuses clients
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#node_cut_off
+      - alert: TidelogBrokenLink
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="broken_link"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: Two nodes cannot reach each other
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#broken_link
+      - alert: TidelogNoMajority
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="no_majority"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: The meta group has no leader
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#no_majority
+      - alert: TidelogPartitionsOffline
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="partitions_offline"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: Partitions have no leader
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#partitions_offline
+      - alert: TidelogPartitionsLost
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="partitions_lost"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: Partitions have no replica left
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#partitions_lost
+      - alert: TidelogUnderReplicated
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="under_replicated"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: Partitions have too few replicas
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#under_replicated
+      - alert: TidelogReplicaHalted
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="replica_halted"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: A replica has halted
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#replica_halted
+      - alert: TidelogDamagedRange
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="damaged_range"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: A node cannot read a range of records
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#damaged_range
+      - alert: TidelogRecordsLost
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="records_lost"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: Acknowledged records are lost, or may be
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#records_lost
+      - alert: TidelogRemovalStuck
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="removal_stuck"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: The removal of a node is stuck
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#removal_stuck
+      - alert: TidelogDiskFilling
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="disk_filling"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: A disk is full, or will be soon
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#disk_filling
+      - alert: TidelogCertificateExpiring
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="certificate_expiring"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: A certificate expires soon, or has expired
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#certificate_expiring
+      - alert: TidelogArchiveLagging
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="archive_lagging"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: The archive is behind
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#archive_lagging
+      - alert: TidelogDrillFailed
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="drill_failed"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: The last restore drill has failed
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#drill_failed
+      - alert: TidelogClockSkew
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="clock_skew"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: The clocks of the nodes differ
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#clock_skew
+      - alert: TidelogLimitNear
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="limit_near"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: A limit is reached, or nearly
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#limit_near
+
+  - name: tidelog-service
+    rules:
+      - alert: TidelogNodeNotScraped
+        expr: up{job="tidelog"} == 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Prometheus cannot scrape {{ $labels.instance }}
+          description: The node is down, or Prometheus cannot reach its listener.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#alerts
+      - alert: TidelogVerdictUnknown
+        expr: count by (cluster) (up{job="tidelog"}) unless count by (cluster) (tidelog_health_level)
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: No node reports a health verdict
+          description: No alert for a finding can fire. Check that the nodes run, then run `tidelog doctor`.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#alerts
+      - alert: TidelogNoTargets
+        expr: absent(up{job="tidelog"})
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: Prometheus knows no node
+          description: The job `tidelog` has no targets, so no other alert can fire.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#alerts
+      - alert: TidelogConsumerLag
+        expr: max by (cluster, consumer_group) (tidelog_consumer_group_lag_seconds) > 300
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: Consumer group {{ $labels.consumer_group }} is {{ $value | humanizeDuration }} behind
+          description: Run `tidelog group describe` to see its members and partitions.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#lag-of-consumer-groups
+      - alert: TidelogConsumerLagUnknown
+        expr: sum by (cluster) (tidelog_consumer_groups_lag_unknown) > 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The lag of {{ $value }} consumer groups is unknown
+          description: No alert for their lag can fire. Run `tidelog health`.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#lag-of-consumer-groups
+      - alert: TidelogSlowFsync
+        expr: histogram_quantile(0.99, rate(tidelog_fsync_seconds_bucket[5m])) > 0.25
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: The disk of {{ $labels.instance }} is slow
+          description: More than 1 % of its syncs take over 250 ms. Every acknowledgement waits for the syncs of a majority.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#alerts

@@ -1,0 +1,84 @@
+//! The health verdict while nodes and links fail, and requests that one node passes to another.
+
+use tidelog_broker::Principal;
+use tidelog_wire::protocol::{Answer, ErrorCode, FindingKind, Health, Level, OffsetSpec, Request};
+
+use super::*;
+
+impl Cluster {
+    /// Waits until the verdict of a node has exactly these findings.
+    async fn verdict(&self, number: usize, expected: &[FindingKind]) -> Arc<Health> {
+        let deadline = self.now() + PATIENCE;
+        loop {
+            let health = self.broker(number).health().await.unwrap();
+            if health.findings.iter().map(|finding| finding.kind).eq(expected.iter().copied()) {
+                return health;
+            }
+            assert!(self.now() < deadline, "expected {expected:?}, found {:#?}", health.findings);
+            self.pause(Duration::from_millis(200)).await;
+        }
+    }
+}
+
+/// The data group hibernates, so its leader hears nothing of the deaths from raft.
+#[test]
+fn the_verdict_follows_the_deaths_of_nodes_also_without_a_majority() {
+    use FindingKind::{NoMajority, NodeDown, PartitionsOffline, UnderReplicated};
+    Cluster::new(1).play(async |cluster| {
+        cluster.begin_settled().await;
+        assert_eq!(cluster.verdict(1, &[]).await.loss_budget.before_unavailable, Some(1));
+
+        cluster.kill(2);
+        cluster.pause(Duration::from_secs(30)).await;
+        let health = cluster.verdict(1, &[NodeDown, UnderReplicated]).await;
+        assert_eq!((health.level, health.loss_budget.before_unavailable), (Level::Degraded, Some(0)));
+        let down = &health.findings[0];
+        assert_eq!((&down.nodes[..], down.affected.to_string().as_str()), (&[NodeId(2)][..], "orders (0)"));
+        let since_ms = health.time.get() - down.since.unwrap().get();
+        assert!((25_000..=31_000).contains(&since_ms), "{since_ms}");
+
+        cluster.kill(0);
+        let health = cluster.verdict(1, &[NoMajority, PartitionsOffline, NodeDown, NodeDown]).await;
+        assert_eq!((health.level, health.current), (Level::Unavailable, false));
+        assert_eq!(health.loss_budget.before_loss, None);
+
+        cluster.start(0).await;
+        cluster.start(2).await;
+        cluster.verdict(1, &[]).await;
+    });
+}
+
+/// Node 2 cannot reach the leader of the data group. That group is served all the same, and node 1 is not down.
+#[test]
+fn a_node_behind_a_dead_link_reports_through_a_peer() {
+    Cluster::new(2).play(async |cluster| {
+        cluster.begin_settled().await;
+        cluster.cut(1, 2);
+        cluster.pause(Duration::from_secs(5)).await;
+        let health = cluster.broker(2).health().await.unwrap();
+        assert_eq!((health.level, health.findings[0].kind), (Level::Degraded, FindingKind::BrokenLink));
+        assert_eq!(health.findings[0].nodes, [NodeId(1), NodeId(2)]);
+        assert!(health.nodes.iter().all(|node| node.report.is_some()));
+    });
+}
+
+#[test]
+fn a_forwarded_request_reaches_the_leader_once_and_with_the_permissions_of_its_client() {
+    Cluster::new(3).play(async |cluster| {
+        cluster.begin_settled().await;
+        let (log, _) = cluster.node(0).catalogue().channel("orders").unwrap().logs().next().unwrap();
+        let follower = cluster.broker(0);
+        let end = async || {
+            let request = Request::OffsetAt { log, at: OffsetSpec::Latest, any_replica: false };
+            let Ok(Answer::Offset { offset }) = follower.call(request, Bytes::new()).await else { panic!() };
+            offset
+        };
+        let before = end().await;
+        follower.call(Request::Produce { log }, batch(7)).await.unwrap();
+        assert_eq!(end().await, before.plus(1));
+
+        let mallory = follower.serve_as(Principal::User("mallory".to_owned()));
+        let trim = mallory.call_node(NodeId(1), Request::Trim { log, to: before.plus(1) }).await;
+        assert_eq!(trim.unwrap_err().code, ErrorCode::Unauthorized);
+    });
+}

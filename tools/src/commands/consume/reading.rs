@@ -1,0 +1,250 @@
+//! Reads the partitions of `tidelog consume`, and passes their records on in chunks.
+//!
+//! Without `--follow` it reads one partition after the other, each up to the high watermark of its first
+//! answer. With `--follow` it reads all of them in parallel.
+//!
+//! A partition that is unavailable does not hide the others. The command names it, goes on, and fails at the
+//! end. With `--follow` it keeps trying, unless all partitions are unavailable. The partitions of one raft
+//! group share that fate, so the command waits for one timeout, not for one for each partition.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tidelog_client::{Client, ClientError, Consumer, ConsumerOptions, Record, Start};
+use tidelog_wire::ids::{GroupId, LogId, Offset, Partition};
+use tidelog_wire::protocol::OffsetSpec;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+
+use crate::error::{CliError, Result};
+use crate::output::warn;
+
+/// How long to wait for records before asking again.
+pub(super) const WAIT: Duration = Duration::from_millis(500);
+/// Limit of consecutive empty answers although records are known to exist.
+const EMPTY_MAX: u32 = 60;
+/// Most partitions that a message names.
+const NAMED_MAX: usize = 20;
+
+/// Records of one log, in order. It may have none, if only the position has changed.
+pub(crate) struct Chunk {
+    pub(crate) log: LogId,
+    pub(crate) records: Vec<Record>,
+    /// Where a reader continues that has all of them.
+    pub(crate) next: Offset,
+}
+
+/// A partition to read.
+#[derive(Clone, Copy)]
+pub(super) struct Source {
+    pub(super) log: LogId,
+    pub(super) group: GroupId,
+    pub(super) start: Start,
+    /// Whether `start` is the commit of a consumer group, which retention may have passed.
+    pub(super) is_commit: bool,
+}
+
+pub(super) struct Reading {
+    client: Client,
+    channel: String,
+    options: ConsumerOptions,
+    sources: Vec<Source>,
+    /// The partitions that are unavailable, with the cause.
+    unread: Mutex<BTreeMap<Partition, ClientError>>,
+}
+
+impl Reading {
+    pub(super) fn new(
+        client: Client,
+        channel: String,
+        options: ConsumerOptions,
+        sources: Vec<Source>,
+    ) -> Arc<Self> {
+        Arc::new(Self { client, channel, options, sources, unread: Mutex::default() })
+    }
+
+    /// Sends the records to `chunks`, until the end or until the receiver is dropped.
+    pub(super) async fn run(self: Arc<Self>, follow: bool, chunks: mpsc::Sender<Chunk>) -> Result<()> {
+        if !follow {
+            return self.one_by_one(&chunks).await;
+        }
+        // Dropping the set stops its tasks.
+        let (mut readers, mut turns) =
+            (JoinSet::new(), BTreeMap::<GroupId, Arc<tokio::sync::Mutex<()>>>::new());
+        for source in &self.sources {
+            let turn = Arc::clone(turns.entry(source.group).or_default());
+            readers.spawn(Box::pin(Arc::clone(&self).follow(*source, turn, chunks.clone())));
+        }
+        readers.join_next().await.map_or(Ok(()), joined)
+    }
+
+    /// Fails if a partition is unavailable.
+    pub(super) fn check_all_read(&self) -> Result<()> {
+        let unread = self.unread();
+        let Some(cause) = unread.values().next() else { return Ok(()) };
+        let (channel, partitions) =
+            (self.channel.clone(), named(&unread.keys().copied().collect::<Vec<_>>()));
+        Err(CliError::PartitionsUnread { channel, partitions, source: Box::new(cause.clone()) })
+    }
+
+    async fn one_by_one(self: Arc<Self>, chunks: &mpsc::Sender<Chunk>) -> Result<()> {
+        self.probe().await?;
+        for source in &self.sources {
+            if self.unread().contains_key(&source.log.partition) {
+                continue;
+            }
+            let read = async { to_end(self.open(*source).await?, chunks).await };
+            match Box::pin(read).await {
+                Err(CliError::Client(error)) => {
+                    self.note_outage(source.group, source.log.partition, error)?;
+                }
+                read => read?,
+            }
+        }
+        self.check_all_read()
+    }
+
+    /// Asks all raft groups at once, so that their timeouts do not add up.
+    async fn probe(self: &Arc<Self>) -> Result<()> {
+        let groups: BTreeMap<GroupId, Source> =
+            self.sources.iter().map(|source| (source.group, *source)).collect();
+        if groups.len() < 2 {
+            return Ok(());
+        }
+        let mut asked = JoinSet::new();
+        for source in groups.into_values() {
+            let (reading, source) = (Arc::clone(self), Source { start: Start::Earliest, ..source });
+            asked.spawn(Box::pin(async move { (source.group, reading.open(source).await.err()) }));
+        }
+        // Any other error comes again when its partition is read.
+        for (group, error) in asked.join_all().await {
+            if let Some(error) = error.filter(is_outage) {
+                self.note_outage(group, Partition::ZERO, error)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads one partition for ever. The partitions of a raft group take a `turn` to open, so that thousands
+    /// do not overload its leader.
+    async fn follow(
+        self: Arc<Self>,
+        source: Source,
+        turn: Arc<tokio::sync::Mutex<()>>,
+        chunks: mpsc::Sender<Chunk>,
+    ) -> Result<()> {
+        let mut consumer = loop {
+            let _turn = turn.lock().await;
+            match self.open(source).await {
+                Ok(consumer) => break consumer,
+                Err(error) => self.note_outage(source.group, Partition::ZERO, error)?,
+            }
+        };
+        let mut sent = None;
+        loop {
+            let records = match consumer.poll().await {
+                Ok(fetched) => fetched.records,
+                Err(error) => {
+                    self.note_outage(source.group, Partition::ZERO, error)?;
+                    continue;
+                }
+            };
+            self.unread().remove(&source.log.partition);
+            let chunk = Chunk { log: source.log, records, next: consumer.position() };
+            if sent.replace(chunk.next) != Some(chunk.next) && chunks.send(chunk).await.is_err() {
+                return Ok(());
+            }
+        }
+    }
+
+    async fn open(&self, mut source: Source) -> Result<Consumer, ClientError> {
+        if let (Start::Offset(commit), true) = (source.start, source.is_commit) {
+            let first = self.client.offset_at(&self.channel, source.log, OffsetSpec::Earliest).await?;
+            if commit < first {
+                let (channel, partition) = (&self.channel, source.log.partition);
+                warn(&format!(
+                    "channel `{channel}`, partition {partition}: the offsets {commit}..{first} were removed before the \
+                     group had read them; it continues after them"
+                ));
+                source.start = Start::Earliest;
+            }
+        }
+        self.client.consumer_of_log(&self.channel, source.log, source.start, self.options.clone()).await
+    }
+
+    /// Notes that the partitions of a raft group are unavailable, those from `first` on.
+    ///
+    /// # Errors
+    /// `error` itself if it is no outage. [`CliError::PartitionsUnread`] if no partition is left.
+    fn note_outage(&self, group: GroupId, first: Partition, error: ClientError) -> Result<()> {
+        if !is_outage(&error) {
+            return Err(error.into());
+        }
+        let sources = self.sources.iter().filter(|source| source.group == group);
+        let partitions = sources.map(|source| source.log.partition).filter(|partition| *partition >= first);
+        let new: Vec<Partition> = {
+            let mut unread = self.unread();
+            let new: Vec<_> = partitions.filter(|partition| !unread.contains_key(partition)).collect();
+            unread.extend(new.iter().map(|partition| (*partition, error.clone())));
+            new
+        };
+        if self.unread().len() == self.sources.len() {
+            return self.check_all_read();
+        }
+        if !new.is_empty() {
+            warn(&format!("channel `{}`: cannot read {} now; the others go on", self.channel, named(&new)));
+        }
+        Ok(())
+    }
+
+    fn unread(&self) -> MutexGuard<'_, BTreeMap<Partition, ClientError>> {
+        self.unread.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+const fn is_outage(error: &ClientError) -> bool {
+    matches!(error, ClientError::Timeout { .. } | ClientError::Unreachable { .. })
+}
+
+/// `partition 2`, or `partitions 2, 5 and 80 more`.
+fn named(partitions: &[Partition]) -> String {
+    let first: Vec<String> = partitions.iter().take(NAMED_MAX).map(ToString::to_string).collect();
+    match (partitions.len(), first.join(", ")) {
+        (1, first) => format!("partition {first}"),
+        (..=NAMED_MAX, first) => format!("partitions {first}"),
+        (all, first) => format!("partitions {first} and {} more", all - NAMED_MAX),
+    }
+}
+
+/// Sends the records of `consumer` to `chunks`, up to the high watermark of the first answer, or until the
+/// receiver is dropped.
+pub(crate) async fn to_end(mut consumer: Consumer, chunks: &mpsc::Sender<Chunk>) -> Result<()> {
+    let (log, mut end, mut empty) = (consumer.log(), None, 0);
+    loop {
+        let before = consumer.position();
+        let mut fetched = consumer.poll().await?;
+        let end = *end.get_or_insert(fetched.high_watermark);
+        fetched.records.retain(|record| record.offset < end);
+        empty = if consumer.position() == before { empty + 1 } else { 0 };
+        let chunk = Chunk { log, records: fetched.records, next: consumer.position().min(end) };
+        if chunks.send(chunk).await.is_err() || consumer.position() >= end {
+            return Ok(());
+        }
+        if empty > EMPTY_MAX {
+            return Err(CliError::Stalled { log, offset: consumer.position(), end });
+        }
+        if empty > 0 {
+            tokio::time::sleep(WAIT).await;
+        }
+    }
+}
+
+/// Returns the result of a task. A panic in the task continues here.
+pub(crate) fn joined(ended: Result<Result<()>, tokio::task::JoinError>) -> Result<()> {
+    match ended {
+        Ok(result) => result,
+        Err(error) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+        Err(_cancelled) => Ok(()),
+    }
+}

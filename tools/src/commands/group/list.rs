@@ -1,0 +1,35 @@
+//! `group list`: all consumer groups with their lag.
+//!
+//! A node measures the lag of all groups at intervals. The names come from the coordinators, so that the list
+//! shows every change that was made before. A group that is newer than the measurement has an unknown lag.
+
+use std::collections::BTreeMap;
+
+use serde_json::json;
+use tidelog_client::{Client, ConsumerGroupSummary, GroupLag, GroupLags};
+
+use super::behind;
+use crate::error::{CliError, Result};
+use crate::output::{Output, or_unknown, row, table};
+
+pub(super) async fn list(client: &Client, output: &Output) -> Result<()> {
+    let GroupLags { groups: lags, complete } = client.group_lags().await?;
+    // A coordinator that has just been missed would delay the list until its timeout.
+    let current = if complete { client.consumer_groups().await.ok() } else { None };
+    let complete = current.is_some();
+    let measured =
+        |GroupLag { name, state, members, .. }: GroupLag| ConsumerGroupSummary { name, state, members };
+    let groups = current.unwrap_or_else(|| lags.iter().cloned().map(measured).collect());
+    let lags: BTreeMap<&str, &GroupLag> = lags.iter().map(|lag| (lag.name.as_str(), lag)).collect();
+    let (mut rows, mut listed) = (Vec::new(), Vec::new());
+    for ConsumerGroupSummary { name, state, members } in groups {
+        let (lag, seconds) = lags.get(name.as_str()).map_or((None, None), |lag| (lag.records, lag.seconds));
+        rows.push(row(&[&name, &state, &members, &or_unknown(lag), &behind(seconds)]));
+        listed.push(
+            json!({ "group": name, "state": state, "members": members, "lag": lag, "lag_seconds": seconds }),
+        );
+    }
+    let text = table(&["group", "state", "members", "lag", "behind"], rows);
+    output.show(&text, &json!({ "groups": listed, "complete": complete }));
+    if complete { Ok(()) } else { Err(CliError::GroupsMissing) }
+}

@@ -1,0 +1,161 @@
+//! Examines the cluster of a profile.
+//!
+//! 1. It checks the profile and its certificate, and asks for the verdict.
+//! 2. For a cluster of `tidelog up`, `local` looks at the processes and stopped nodes, and replaces the verdict's
+//!    advice by commands.
+//! 3. It compares the chains of all replicas, which no node does by itself.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tidelog_client::{Client, Profile};
+use tidelog_wire::protocol::{FindingKind, Health, Level, NextStep};
+
+use super::local::Plan;
+use super::report::{Diagnosis, Kind, Report};
+use super::{certificates, shell};
+use crate::commands::cluster::compare;
+use crate::error::CliError;
+use crate::local::Layout;
+use crate::online::{self, Patience};
+use crate::progress;
+
+/// Longest wait for the verdict.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+/// What the doctor has seen of a cluster.
+pub(super) struct Seen {
+    pub(super) report: Report,
+    /// The client and the verdict, if a node answers.
+    pub(super) answered: Option<(Client, Health)>,
+    pub(super) layout: Option<Layout>,
+}
+
+pub(super) async fn examine(path: &Path) -> Seen {
+    let mut report = Report::of(format!("cluster of {}", path.display()));
+    let profile = match Profile::load(path) {
+        Ok(profile) => profile,
+        Err(error) => {
+            let next = shell::person("Correct the profile, or name another one with --profile.");
+            let found =
+                Diagnosis::new(Kind::BadProfile, Level::Unavailable, "the profile cannot be used", next);
+            report.add(found.because([error.to_string()]).risking("Unknown."));
+            report.not_checked.push("the cluster".to_owned());
+            report.level = None;
+            return Seen { report, answered: None, layout: None };
+        }
+    };
+    certificates::check_client(path, &profile.credentials, &mut report);
+    let layout = path.parent().and_then(|dir| Layout::load(dir).ok()?);
+    let layout = layout.filter(|layout| layout.cluster_id() == profile.cluster.to_string());
+    let is_stopped =
+        layout.as_ref().is_some_and(|own| matches!(own.check_runs(), Err(CliError::ClusterStopped { .. })));
+    let answered = match is_stopped {
+        true => Err("no process of a node runs".to_owned()),
+        false => progress::during("asking for the verdict", verdict(path)).await,
+    };
+    let health = answered.as_ref().ok().map(|(_, health)| health);
+    let plan = match &layout {
+        Some(layout) => Some(Plan::of(layout, health, &mut report).await),
+        None => None,
+    };
+    match &answered {
+        Ok((client, health)) => {
+            add_verdict(health, path, plan.as_ref(), &mut report);
+            check_replicas(client, path, &mut report).await;
+        }
+        Err(error) => {
+            let down = plan.iter().flat_map(|plan| plan.diagnoses(|_| true)).collect::<Vec<_>>();
+            report.add(no_answer(error, &profile, !down.is_empty(), &report));
+            down.into_iter().for_each(|found| report.add(found));
+            report.not_checked.push("the verdict and the replicas, because no node answers".to_owned());
+            report.level = None;
+        }
+    }
+    Seen { report, answered: answered.ok(), layout }
+}
+
+async fn verdict(profile: &Path) -> Result<(Client, Health), String> {
+    let client = online::connect(Some(profile), Patience::Work).map_err(|error| error.to_string())?;
+    match tokio::time::timeout(ANSWER_MAX, Box::pin(client.health())).await {
+        Ok(answer) => answer.map(|health| (client, health)).map_err(|error| error.to_string()),
+        Err(_) => Err(format!("no verdict within {} s", ANSWER_MAX.as_secs())),
+    }
+}
+
+/// `has_steps`: later findings say what each node needs.
+fn no_answer(error: &str, profile: &Profile, has_steps: bool, report: &Report) -> Diagnosis {
+    let next = if has_steps || report.diagnoses().any(|found| found.kind == Kind::BadCertificate) {
+        NextStep::Wait { until: "the steps of the other findings are done".to_owned() }
+    } else {
+        shell::person(
+            "Check that the nodes run, that this machine reaches their UDP ports, and that this client may describe \
+             the cluster. On the machine of a stopped node, run `tidelog doctor --config FILE`.",
+        )
+    };
+    let nodes =
+        profile.nodes.iter().map(|node| format!("the profile has node {} at {}", node.id, node.native));
+    Diagnosis::new(Kind::NoAnswer, Level::Unavailable, "no node gives a verdict", next)
+        .because(std::iter::once(error.to_owned()).chain(nodes))
+        .risking("Unknown. Nodes that are only stopped or unreachable lose nothing.")
+}
+
+fn add_verdict(health: &Health, profile: &Path, plan: Option<&Plan<'_>>, report: &mut Report) {
+    report.checked.push("verdict of the nodes");
+    (report.loss_budget, report.time) = (Some(health.loss_budget), health.time);
+    if !health.current {
+        report.notes.push(format!(
+            "node {} has judged without a majority, so newer channels may be missing",
+            health.node
+        ));
+    }
+    let is_absence = |kind| matches!(kind, FindingKind::NodeDown | FindingKind::NodeSilent);
+    // Nodes come first, because a node that returns ends other findings without a loss.
+    let (absent, others): (Vec<_>, Vec<_>) =
+        health.findings.iter().cloned().partition(|one| is_absence(one.kind));
+    let is_new = |node| absent.iter().all(|finding| !finding.nodes.contains(&node));
+    plan.iter().flat_map(|plan| plan.diagnoses(is_new)).for_each(|found| report.add(found));
+    for mut finding in absent.into_iter().chain(others) {
+        if let NextStep::Run { command, .. } = &mut finding.next {
+            *command = shell::with_profile(command, profile);
+        }
+        if let Some(plan) = plan {
+            plan.improve(&mut finding, health);
+        }
+        report.add_of_verdict(finding);
+    }
+}
+
+async fn check_replicas(client: &Client, profile: &Path, report: &mut Report) {
+    let deep = shell::with_profile("tidelog cluster compare --deep", profile);
+    report.not_checked.push(format!("bytes on the disks that no client or scrub has read yet: `{deep}`"));
+    let compared = match compare::by_chains(client).await {
+        Ok(compared) => compared,
+        Err(error) => {
+            let task = "Remove the cause that the error names, then repeat the command.";
+            return report.add(super::directory::failed(
+                "whether replicas are equal",
+                error.to_string(),
+                task,
+            ));
+        }
+    };
+    match compared.not_compared() {
+        0 => report.checked.push("equal chains of all replicas"),
+        count => report
+            .not_checked
+            .push(format!("the chains of {count} replicas that do not answer or lack their log")),
+    }
+    let differences = compared.differences();
+    if !differences.is_empty() {
+        let next = shell::person(
+            "Stop the producers of these channels, and copy all data directories. Replace no node before you know \
+             which history is right: see docs/errors/E3226.md. Report this with `tidelog doctor --bundle FILE`.",
+        );
+        let found =
+            Diagnosis::new(Kind::ReplicasDiffer, Level::DataLost, "replicas have different histories", next);
+        report.add(
+            found.because(differences).risking("Clients may read other records than were acknowledged."),
+        );
+    }
+}

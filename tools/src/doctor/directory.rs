@@ -1,0 +1,288 @@
+//! Checks the content of a formatted data directory: raft log, checkpoints, segments, and what recovery has left.
+//!
+//! Opening a raft log writes to it. So the check copies it, with the other small parts of the directory, into a
+//! private temporary folder, opens the copy, and deletes it. Segments are read in place.
+
+#![expect(clippy::disallowed_methods, reason = "copies files into a temporary folder of this command")]
+
+use std::fs;
+use std::io;
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use serde_json::Value;
+use tidelog_consensus::recover::survey::{self, SURVEYED, Survey};
+use tidelog_engine::offline::{self, Finding, Target};
+use tidelog_engine::storage::Storage;
+use tidelog_engine::storage::os::OsStorage;
+use tidelog_wire::ids::{GroupId, LogId};
+use tidelog_wire::protocol::Level;
+
+use super::configuration::{Start, restart};
+use super::machine::listing;
+use super::report::{Diagnosis, Kind, Report};
+use super::shell;
+use crate::commands::segment::view::finding_line;
+use crate::times::now;
+use crate::{files, progress};
+
+/// The end of a recovery report that has its last summary.
+const SUMMARY_BYTES: u64 = 64 << 10;
+
+/// A check that could not be done. Unknown is not good, so it is a finding.
+pub(super) fn failed(what: &str, error: String, task: &str) -> Diagnosis {
+    Diagnosis::new(
+        Kind::CheckFailed,
+        Level::Degraded,
+        format!("the doctor cannot check {what}"),
+        shell::person(task),
+    )
+    .because([error])
+    .risking("Unknown.")
+}
+
+/// Checks the raft log, the votes and the checkpoints.
+pub(super) fn check_replicas(dir: &Path, start: &Start, report: &mut Report) -> Option<Survey> {
+    let survey = match survey_copy(dir) {
+        Ok(survey) => survey,
+        Err(error) => {
+            let task =
+                "Check the disk. The temporary folder (TMPDIR) needs space for a copy of the raft log.";
+            report.add(failed("the raft log", error, task));
+            return None;
+        }
+    };
+    report.checked.extend(["raft log", "votes", "checkpoints"]);
+    let lost: Vec<_> = survey.replicas.iter().filter(|(_, replica)| !replica.is_intact).collect();
+    if lost.is_empty() {
+        report.notes.extend(survey.damage.iter().cloned());
+        return Some(survey);
+    }
+    let only: Vec<_> = lost.iter().filter(|(_, replica)| replica.is_only_voter).collect();
+    let is_single = survey.replicas.values().all(|replica| !replica.has_others);
+    let (level, risk, next) = if only.is_empty() {
+        let effect = "It gets the missing entries from the other nodes, once a majority of them runs.";
+        (Level::Degraded, "None while the other nodes have their disks.", start.step(effect))
+    } else {
+        let risk = "No other node votes in some of these groups. Their segments stay, but records, cursors and \
+                    offsets of consumer groups after their last checkpoints may be lost.";
+        let effect = "It keeps the files of these groups. Then follow docs/operations/lost-quorum.md.";
+        (Level::DataLost, risk, if is_single { recovery_alone(dir, start, "") } else { start.step(effect) })
+    };
+    let groups = lost.iter().map(|(group, replica)| {
+        let only = if replica.is_only_voter { ", and is its only voter" } else { "" };
+        format!("group {group}: the replica has lost entries, votes or its checkpoints{only}")
+    });
+    let summary = format!("{} of {} replicas have lost state", lost.len(), survey.replicas.len());
+    let found = Diagnosis::new(Kind::LostState, level, summary, next).risking(risk);
+    report.add(found.because(survey.damage.iter().cloned().chain(groups)));
+    Some(survey)
+}
+
+/// The recovery of the only node of a cluster. `first` is a command that ends with `&&`, or empty.
+pub(super) fn recovery_alone(dir: &Path, start: &Start, first: &str) -> tidelog_wire::protocol::NextStep {
+    let recover =
+        format!("{first}{} cluster recover --data-dir {} --accept-loss", shell::tidelog(), shell::path(dir));
+    let effect = "Shows what is lost, and asks you to confirm. The node then continues with its checkpoints and \
+                  segments, and gives up later entries. The old raft log stays in quarantine.";
+    match &start.local {
+        Some((layout, node)) => shell::run(format!("{recover} && {}", restart(layout, *node)), effect),
+        None => shell::run(recover, format!("{effect} Start the node afterwards.")),
+    }
+}
+
+fn survey_copy(dir: &Path) -> Result<Survey, String> {
+    let storage: Arc<dyn Storage> = Arc::new(OsStorage);
+    with_copy(dir, &SURVEYED, |copy| {
+        // Errors name the original files.
+        let original = |text: &str| text.replace(&*copy.to_string_lossy(), &dir.to_string_lossy());
+        let found = survey::survey(&storage, copy, now()).map_err(|error| original(&error.to_string()))?;
+        Ok(Survey { damage: found.damage.iter().map(|text| original(text)).collect(), ..found })
+    })
+}
+
+/// The logs of a data directory. Without the folder `logs`, only the checkpoints show whether it has had records.
+fn find_logs(dir: &Path) -> Result<Target, String> {
+    if files::exists(&dir.join("logs")) {
+        return offline::find(&OsStorage, dir).map_err(|error| error.to_string());
+    }
+    with_copy(dir, &["identity", "checkpoints"], |copy| {
+        fs::create_dir(copy.join("logs")).map_err(|error| error.to_string())?;
+        let mut target = offline::find(&OsStorage, copy).map_err(|error| error.to_string())?;
+        let of_logs = target.logs.iter_mut().map(|log| &mut log.dir);
+        for path in of_logs.chain(target.findings.iter_mut().map(|found| &mut found.path)) {
+            *path = dir.join(path.strip_prefix(copy).unwrap_or(Path::new("")));
+        }
+        Ok(target)
+    })
+}
+
+/// Calls `work` with a temporary folder that has these parts of `dir`.
+fn with_copy<T>(
+    dir: &Path,
+    names: &[&str],
+    work: impl FnOnce(&Path) -> Result<T, String>,
+) -> Result<T, String> {
+    let copy = std::env::temp_dir().join(format!("tidelog-doctor-{:016x}", fastrand::u64(..)));
+    fs::DirBuilder::new()
+        .mode(0o700)
+        .create(&copy)
+        .map_err(|error| format!("{}: {error}", copy.display()))?;
+    let done = copy_parts(dir, names, &copy).and_then(|()| work(&copy));
+    files::remove_folder(&copy).map_err(|error| error.to_string())?;
+    done
+}
+
+fn copy_parts(dir: &Path, names: &[&str], copy: &Path) -> Result<(), String> {
+    let parts: Vec<_> = names.iter().flat_map(|name| listing(&dir.join(name))).collect();
+    let bar = progress::bytes(parts.iter().map(|(_, facts)| facts.len()).sum(), "copying the raft log");
+    let copied = parts.iter().try_for_each(|(path, facts)| {
+        let to = copy.join(path.strip_prefix(dir).unwrap_or(Path::new("")));
+        let done: io::Result<()> =
+            if facts.is_dir() { fs::create_dir(&to) } else { fs::copy(path, &to).map(drop) };
+        bar.inc(facts.len());
+        done.map_err(|error| format!("cannot copy {} to {}: {error}", path.display(), to.display()))
+    });
+    bar.finish_and_clear();
+    copied
+}
+
+/// Reads and verifies all segments.
+pub(super) fn check_segments(dir: &Path, start: &Start, survey: Option<&Survey>, report: &mut Report) {
+    let target = match find_logs(dir) {
+        Ok(target) => target,
+        Err(error) => return report.add(failed("the segments", error, "Check the disk.")),
+    };
+    let bar = progress::bytes(target.bytes(), "verifying");
+    let verified = offline::verify(&OsStorage, &target, &mut |bytes| bar.inc(bytes));
+    bar.finish_and_clear();
+    report.checked.push("segments");
+    if !verified.torn.is_empty() {
+        let count = verified.torn.len();
+        report
+            .notes
+            .push(format!("{count} logs have a torn tail, which is no damage: the next start cuts it"));
+    }
+    let unjudged = verified.not_judged.iter();
+    report.not_checked.extend(unjudged.take(5).map(|log| format!("{}: {}", log.path.display(), log.what)));
+    if let Some(more) = verified.not_judged.len().checked_sub(5).filter(|more| *more > 0) {
+        report.not_checked.push(format!("{more} more logs: `tidelog segment verify` lists them"));
+    }
+    let line = |found: &Finding| {
+        let name = found.log.and_then(|log| Some((survey?.channels.get(&log.generation)?, log.partition)));
+        let name = name.map(|(channel, partition)| format!("{channel}/{partition}: ")).unwrap_or_default();
+        format!("{name}{}", finding_line(found))
+    };
+    let (records, others): (Vec<_>, Vec<_>) =
+        verified.damage.iter().partition(|found| found.offsets.is_some());
+    let has_copies = |found: &&Finding| {
+        let replica = found.log.and_then(|log| survey?.replicas.get(&group_of(&target, log)?));
+        replica.is_some_and(|replica| replica.has_others)
+    };
+    let (shared, only): (Vec<_>, Vec<_>) = records.into_iter().partition(has_copies);
+    if !only.is_empty() {
+        let next = shell::person(format!(
+            "If you have a copy of this directory, run `tidelog segment repair {} --from COPY`, and again with \
+             --apply. With an archive, start the node and use `tidelog restore --channel NAME --as NEW`. Otherwise \
+             start the node: it serves all other records.",
+            shell::path(dir)
+        ));
+        let summary = "records are damaged, and no other replica is known";
+        let found = Diagnosis::new(Kind::DamagedRecords, Level::DataLost, summary, next);
+        report.add(
+            found
+                .because(only.into_iter().map(line))
+                .risking("These offsets are lost, unless you have a copy."),
+        );
+    }
+    if !shared.is_empty() {
+        let next = start.step(
+            "`tidelog cluster compare --deep` then makes it fetch these records from the other replicas.",
+        );
+        let found =
+            Diagnosis::new(Kind::DamagedRecords, Level::Degraded, "records are damaged on this node", next);
+        let risk = "None while another replica has these offsets. The disk loses data: replace it soon.";
+        report.add(found.because(shared.into_iter().map(line)).risking(risk));
+    }
+    let (of_logs, of_directory): (Vec<_>, Vec<_>) = others.into_iter().partition(|found| found.log.is_some());
+    let repair = format!("{} segment repair --apply {}", shell::tidelog(), shell::path(dir));
+    let repair = shell::run(repair, "Rebuilds them from the frames. The old bytes go to quarantine.");
+    let healing = start.step("It uses the other copy of the identity, or the older checkpoint.");
+    for (damage, next) in [(of_logs, repair), (of_directory, healing)] {
+        if !damage.is_empty() {
+            let found = Diagnosis::new(
+                Kind::DamagedFiles,
+                Level::Degraded,
+                "bytes without records are damaged",
+                next,
+            );
+            report.add(found.because(damage.into_iter().map(line)).risking("None so far. Check the disk."));
+        }
+    }
+}
+
+/// The group whose checkpoint has the log.
+fn group_of(target: &Target, log: LogId) -> Option<GroupId> {
+    let carrier = target.checkpoints.iter().find(|known| known.logs.iter().any(|carried| carried.log == log));
+    carrier.map(|checkpoint| checkpoint.group)
+}
+
+/// The recovery reports, the oldest first.
+pub(super) fn recovery_reports(dir: &Path) -> Vec<PathBuf> {
+    let all = listing(&dir.join("recovery")).into_iter().map(|(path, _)| path);
+    all.filter(|path| path.extension().is_some_and(|end| end == "jsonl")).collect()
+}
+
+/// Reads what the last start has found, and what is in quarantine.
+pub(super) fn check_recovery(dir: &Path, report: &mut Report) {
+    report.checked.push("quarantine");
+    let folder = dir.join("quarantine");
+    let all = listing(&folder).into_iter().map(|(path, _)| path);
+    let pieces: Vec<_> = all.filter(|path| path.extension().is_some_and(|end| end == "piece")).collect();
+    let is_kept =
+        |path: &&PathBuf| path.file_name().is_some_and(|name| name.to_string_lossy().contains("-kept-"));
+    if !pieces.is_empty() {
+        report.notes.push(format!(
+            "{} has {} pieces, each with a note; {} of them may be the only copy of records, and stay until you delete them",
+            folder.display(),
+            pieces.len(),
+            pieces.iter().filter(is_kept).count()
+        ));
+    }
+    let summary = recovery_reports(dir).pop().and_then(|path| {
+        let text = files::tail(&path, SUMMARY_BYTES).ok()?;
+        let mut lines = text.lines().rev().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+        Some((lines.find(|line| line.get("kind").is_some_and(|kind| kind == "summary"))?, path))
+    });
+    let Some((summary, path)) = summary else {
+        return report
+            .not_checked
+            .push("the last recovery report: the last start has written no summary".to_owned());
+    };
+    report.checked.push("last recovery report");
+    let count = |key| summary.get(key).and_then(Value::as_u64).unwrap_or(0);
+    let (damaged, unread, read_only) =
+        (count("damaged_offsets"), count("unread_offsets"), count("logs_read_only"));
+    if unread > 0 || read_only > 0 {
+        let next =
+            shell::person("Check the disk and the kernel's log. The next start reads these ranges again.");
+        let found = Diagnosis::new(
+            Kind::ReadErrors,
+            Level::Degraded,
+            "the disk had read errors in the last run",
+            next,
+        );
+        let evidence =
+            format!("{}: {unread} offsets were unreadable, {read_only} logs read-only", path.display());
+        report.add(
+            found
+                .because([evidence])
+                .risking("These offsets, if the disk fails and no other replica has them."),
+        );
+    } else if damaged > 0 {
+        report
+            .notes
+            .push(format!("the last run has found {damaged} damaged offsets: see {}", path.display()));
+    }
+}

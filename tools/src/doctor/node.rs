@@ -1,0 +1,192 @@
+//! Examines a stopped node, in the order of a start: configuration, lock, permissions, identity, certificates, ports,
+//! then the content of its data directory.
+
+use std::path::Path;
+
+use tidelog_engine::directory::identity::{Identity, IdentityError};
+use tidelog_engine::storage::os::OsStorage;
+use tidelog_wire::ids::{ClusterId, NodeId};
+use tidelog_wire::protocol::Level;
+
+use super::certificates::{self, PemPaths};
+use super::configuration::{Settings, Start, Unknown};
+use super::report::{Diagnosis, Kind, Report};
+use super::{directory, machine, shell};
+use crate::files;
+
+/// How much of a data directory is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Depth {
+    /// Everything that decides whether the node starts.
+    Quick,
+    /// Also all segments.
+    Records,
+}
+
+/// What the doctor has found on a stopped node.
+#[derive(Debug)]
+pub(super) struct Examined {
+    pub(super) report: Report,
+    /// Whether its data directory has segments.
+    pub(super) has_records: bool,
+}
+
+pub(super) fn examine(start: &Start, depth: Depth) -> Examined {
+    let named = start.data_dir.as_ref().or(start.config.as_ref());
+    let mut report =
+        Report::of(named.map_or_else(|| "tidelogd".to_owned(), |path| path.display().to_string()));
+    let settings = check_configuration(start, &mut report);
+    let Some(dir) = start.data_dir(settings.as_ref()) else {
+        let why = "neither the flags nor a readable configuration name it".to_owned();
+        report.add(directory::failed("the data directory", why, "Name it with --data-dir."));
+        return Examined { report, has_records: false };
+    };
+    let is_segment = |path: &Path| path.extension().is_some_and(|end| end == "seg");
+    let has_records = machine::listing(&dir.join("logs")).iter().any(|(path, _)| is_segment(path));
+    if files::exists(&dir) {
+        if machine::check_lock(&dir, &mut report) {
+            report.not_checked.push("everything else, because that process may change it".to_owned());
+            return Examined { report, has_records };
+        }
+        machine::check_disk(&dir, &mut report);
+        if !machine::check_permissions(&dir, &mut report) {
+            report.not_checked.push("everything else, because this user cannot read it".to_owned());
+            return Examined { report, has_records };
+        }
+    }
+    let identity = check_identity(&dir, start, has_records, &mut report);
+    check_owner(&dir, settings.as_ref(), identity, &mut report);
+    if let Some(settings) = &settings {
+        certificates::check_hosts(settings, &mut report);
+        machine::check_ports(settings, &mut report);
+    }
+    let survey = identity.and_then(|_| directory::check_replicas(&dir, start, &mut report));
+    if has_records && survey.as_ref().is_some_and(|survey| survey.replicas.is_empty()) {
+        let why = format!("{} has segments, but no checkpoint of any group", dir.display());
+        let task = "Keep the directory. Other voters replace these replicas; without them, see \
+                    docs/operations/lost-quorum.md.";
+        report.add(directory::failed("the replicas", why, task));
+    }
+    match (identity, depth) {
+        (None, _) => {
+            report.not_checked.push("raft log, checkpoints and segments, for lack of an identity".to_owned());
+        }
+        (Some(_), Depth::Quick) => report.not_checked.push("the segments: omit --quick".to_owned()),
+        (Some(_), Depth::Records) => directory::check_segments(&dir, start, survey.as_ref(), &mut report),
+    }
+    if identity.is_some() {
+        directory::check_recovery(&dir, &mut report);
+    }
+    report
+        .not_checked
+        .push("whether the cluster accepts this node: `tidelog doctor --profile FILE`".to_owned());
+    Examined { report, has_records }
+}
+
+fn check_configuration(start: &Start, report: &mut Report) -> Option<Settings> {
+    let why = match start.settings() {
+        Ok(settings) => {
+            report.checked.push("configuration");
+            return Some(settings);
+        }
+        Err(Unknown::NotGiven) => "give --config FILE".to_owned(),
+        Err(Unknown::NoServer(why)) => why,
+        Err(Unknown::Refused(error)) => {
+            let next = shell::person("Correct what the error names, then start the node.");
+            let summary = "tidelogd refuses the configuration";
+            report.add(
+                Diagnosis::new(Kind::BadConfiguration, Level::Unavailable, summary, next).because([error]),
+            );
+            report
+                .not_checked
+                .push("configured certificates and ports, until the configuration is right".to_owned());
+            return None;
+        }
+    };
+    report.not_checked.push(format!("configuration, configured certificates and ports: {why}"));
+    None
+}
+
+fn check_identity(dir: &Path, start: &Start, has_records: bool, report: &mut Report) -> Option<Identity> {
+    report.checked.push("identity");
+    let error = match Identity::read(&OsStorage, dir) {
+        Ok(opened) => return Some(opened.identity),
+        Err(error) => error,
+    };
+    let found = match &error {
+        IdentityError::Missing { .. } if !has_records && start.may_format() => {
+            report.notes.push(format!("{} has no data yet, and the start formats it", dir.display()));
+            return None;
+        }
+        IdentityError::Missing { .. } if !has_records => {
+            let next = shell::person(
+                "If the path is wrong or the disk is not mounted, correct that. If the disk is lost, start the node \
+                 with --join: see docs/operations/replace.md. A new cluster starts with --bootstrap.",
+            );
+            let found = Diagnosis::new(
+                Kind::NoDirectory,
+                Level::Unavailable,
+                "the data directory is missing or empty",
+                next,
+            );
+            let state =
+                if files::exists(dir) { "has neither an identity nor segments" } else { "does not exist" };
+            let risk = "Everything that only this node had, such as channels with one replica.";
+            report.add(found.because([format!("{} {state}", dir.display())]).risking(risk));
+            return None;
+        }
+        IdentityError::Missing { .. } | IdentityError::BothBad { .. } => {
+            let next = shell::person(format!(
+                "Keep this directory. In a cluster, replace the node: see docs/operations/replace.md. Copy channels \
+                 that only it has with `tidelog import NEW --data-dir {}`.",
+                shell::path(dir)
+            ));
+            Diagnosis::new(
+                Kind::IdentityDamaged,
+                Level::Unavailable,
+                "the identity of the data directory is lost",
+                next,
+            )
+            .risking("None while you keep the directory. No node can start on it.")
+        }
+        IdentityError::Disagree { .. }
+        | IdentityError::Exists { .. }
+        | IdentityError::UnknownFormat { .. }
+        | IdentityError::Io { .. } => {
+            let next = shell::person("Do what the error says. Delete nothing.");
+            Diagnosis::new(
+                Kind::WrongDirectory,
+                Level::Unavailable,
+                "the node cannot use this data directory",
+                next,
+            )
+        }
+    };
+    report.add(found.because([error.to_string()]));
+    None
+}
+
+/// Checks the certificate, and that it and the directory belong to the configured node.
+fn check_owner(dir: &Path, settings: Option<&Settings>, identity: Option<Identity>, report: &mut Report) {
+    let configured = settings.and_then(|settings| settings.number("node")).map(NodeId);
+    let Some(node) = configured.or(identity.map(|identity| identity.node)) else { return };
+    let paths = PemPaths::of_node(settings, dir, node);
+    let cluster: Option<ClusterId> = paths.and_then(|paths| certificates::check_node(&paths, node, report));
+    let Some(identity) = identity else { return };
+    let cluster = cluster.unwrap_or(identity.cluster);
+    if (identity.node, identity.cluster) != (node, cluster) {
+        let next = shell::person(
+            "Correct `data_dir`, `node` or the `tls` keys, or mount the right disk. Delete nothing.",
+        );
+        let found = Diagnosis::new(
+            Kind::WrongDirectory,
+            Level::Unavailable,
+            "the data directory belongs to another node",
+            next,
+        );
+        report.add(found.because([
+            format!("its identity is node {} of cluster {}", identity.node, identity.cluster),
+            format!("configuration and certificate say node {node} of cluster {cluster}"),
+        ]));
+    }
+}

@@ -1,0 +1,150 @@
+//! `health`, `status` and `events`, and what other commands say while nodes are down.
+
+#![expect(clippy::disallowed_methods, reason = "a test removes the disk of its own node")]
+
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use rustix::process::Signal;
+use serde_json::Value;
+
+use crate::cluster::{Cluster, number, output, replicas_agree};
+
+/// Waits until the verdict has this level.
+#[track_caller]
+fn until_level(cluster: &Cluster, level: &str) -> Value {
+    cluster.wait_for(&["health"], level, |health| health["level"] == level)
+}
+
+/// Regression: two of three nodes were dead. `status` and `cluster status` exited with 0, and `status` called
+/// the replicas equal.
+#[test]
+fn the_exit_codes_follow_the_verdict_while_one_node_after_the_other_fails() {
+    let cluster = Cluster::start();
+    cluster.create("flights", &[]);
+    cluster.wait_until("equal replicas", |status| replicas_agree(status, 0));
+    let exit_codes =
+        || [&["health"][..], &["status"], &["cluster", "status"]].map(|line| cluster.printed(line).1);
+    assert_eq!(cluster.json(&["health", "--wait", "60"])["level"], "healthy");
+
+    cluster.kill(1);
+    cluster.wait_for(&["health"], "the others have taken over", |health| {
+        let has_leader = |group: &Value| group["leader"].as_u64().is_some_and(|leader| leader != 1);
+        health["level"] == "degraded" && health["groups"].as_array().unwrap().iter().all(has_leader)
+    });
+    assert_eq!(exit_codes(), [Some(4), Some(0), Some(0)]);
+
+    cluster.signal(2, Signal::STOP);
+    until_level(&cluster, "unavailable");
+    assert_eq!(exit_codes(), [Some(5), Some(1), Some(1)]);
+    let (text, _) = cluster.printed(&["status"]);
+    assert!(
+        text.starts_with("health: unavailable") && text.contains("not compared: 1 of 3 answered"),
+        "{text}"
+    );
+
+    cluster.kill(0);
+    let (text, exit_code) = cluster.printed(&["health"]);
+    assert!(text.starts_with("health: unknown") && text.contains("node 2 at 127.0.0.1:"), "{text}");
+    assert_eq!(exit_code, Some(3));
+}
+
+/// A cluster whose channel `single` has three partitions with one replica and one record each. Returns it
+/// with the node of partition 1.
+fn single_replicas() -> (Cluster, u64) {
+    let cluster = Cluster::start();
+    cluster.create("single", &["--partitions", "3", "--replicas", "1"]);
+    for partition in ["0", "1", "2"] {
+        cluster.send_with(&["single", "--partition", partition], partition.as_bytes());
+    }
+    let leader = "/channels/0/partitions/1/leader";
+    let node = number(
+        &cluster.wait_until("a leader", |status| status.pointer(leader).is_some_and(Value::is_u64)),
+        leader,
+    );
+    (cluster, node)
+}
+
+/// Regression: one partition had no leader. `consume` printed nothing of the others, and named no partition.
+#[test]
+fn consume_prints_the_other_partitions_if_one_is_down() {
+    let (cluster, node) = single_replicas();
+    cluster.kill(node);
+    let follower = cluster.follow(&["consume", "single", "--follow"]);
+
+    let consumed = output(&mut cluster.command(&["consume", "single"]));
+    let errors = String::from_utf8_lossy(&consumed.stderr);
+    assert_eq!((consumed.stdout.as_slice(), consumed.status.code()), (&b"0\n2\n"[..], Some(1)), "{errors}");
+    assert!(errors.contains("E3314 channel `single`: cannot read partition 1:"), "{errors}");
+
+    let mut followed = [follower.line(), follower.line()];
+    followed.sort();
+    assert_eq!(followed, ["0", "2"]);
+    cluster.up();
+    assert_eq!(follower.line(), "1", "the follower reads the partition when it is back");
+    assert_eq!(follower.terminate(), Some(0));
+}
+
+/// A node that a test has started by hand. Dropping it kills the node.
+struct Node(Child);
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        drop(self.0.kill());
+        drop(self.0.wait());
+    }
+}
+
+/// Regression: the only replica of a partition was lost with its disk. `cluster compare` left the partition
+/// out, and exited with 0.
+#[test]
+fn a_lost_partition_is_not_called_equal_or_healthy() {
+    let (cluster, node) = single_replicas();
+    cluster.kill(node);
+    let folder = cluster.dir().join(format!("node-{node}"));
+    std::fs::remove_dir_all(folder.join("data")).unwrap();
+    let mut server = Command::new(Path::new(env!("CARGO_BIN_EXE_tidelog")).with_file_name("tidelogd"));
+    server.arg("--config").arg(folder.join("config.toml")).arg("--join").stderr(Stdio::null());
+    let _node = Node(server.spawn().unwrap());
+
+    let loss_of = |health: &Value| health["findings"].as_array()?.iter().find_map(|one| one["loss"].as_u64());
+    let health = cluster.wait_for(&["health"], "the loss is recorded", |health| loss_of(health).is_some());
+    let (text, exit_code) = cluster.printed(&["health"]);
+    assert!(exit_code == Some(6) && text.contains("single (1)"), "{text}");
+    assert_eq!(cluster.printed(&["status"]).1, Some(1));
+    cluster.wait_for(&["cluster", "compare"], "the partition is named", |compared| {
+        compared["missing"][0]["log"] == "single/1" && compared["missing"][0]["side"] == "any node"
+    });
+    assert!(cluster.refused(1, &["cluster", "compare"]).contains("E3241"));
+
+    cluster.delete("single");
+    let loss = loss_of(&health).unwrap().to_string();
+    assert_eq!(cluster.json(&["health", "--acknowledge", &loss, "--wait", "60"])["level"], "healthy");
+}
+
+#[test]
+fn events_are_followed_across_failovers_without_a_gap() {
+    let cluster = Cluster::start();
+    let follower = cluster.follow(&["events", "--follow", "--json", "--count", "1000"]);
+    let mut last = 0;
+    for node in 0..3 {
+        let name = format!("without-{node}");
+        cluster.kill(node);
+        cluster.create(&name, &[]);
+        loop {
+            let event: Value = serde_json::from_str(&follower.line()).unwrap();
+            last += 1;
+            assert_eq!(event["number"], last, "{event}");
+            if event["kind"] == "channel" && event["text"].as_str().unwrap().contains(&name) {
+                break;
+            }
+        }
+        cluster.up();
+    }
+    assert_eq!(follower.terminate(), Some(0));
+    let (text, _) = cluster.printed(&["events", "--kind", "channel", "--count", "1"]);
+    assert!(
+        text.lines().count() == 1 && text.contains("without-2") && text.contains("client:client"),
+        "{text}"
+    );
+}

@@ -1,0 +1,511 @@
+//! The health verdict of a cluster, and the report of one node from which it is computed.
+//!
+//! Any node computes the verdict from its catalogue and the reports of the nodes that it reaches. So it
+//! needs no majority. `None` always means "unknown", never "zero".
+//!
+//! Not here: the rules that turn reports into findings (`tidelog_broker`, `docs/operations/health.md`).
+
+use bincode::{Decode, Encode};
+use serde::Serialize;
+
+use super::answer::{DamagedRange, NodeInfo, ReplicaRole};
+use super::cluster::NodeState;
+use crate::ids::{GroupId, LogId, NodeId, ReplicaId, Term, TimestampMs};
+
+/// A request about health. Any node answers. Add new variants at the end only, because their order is the
+/// encoding.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[expect(missing_docs, reason = "the comments of the requests explain the fields")]
+pub enum HealthRequest {
+    /// Returns the verdict for the whole cluster.
+    Verdict,
+    /// Returns what the answering node knows about itself.
+    Report,
+    /// Acknowledges the [loss](Finding::loss) with this number, so that the verdict no longer shows it.
+    Acknowledge { loss: u64 },
+    /// Returns the report of another node, to which the sender has no link.
+    ReportOf { node: NodeId },
+}
+
+/// How bad a finding is, in ascending order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Level {
+    /// Nothing needs attention.
+    Healthy,
+    /// Everything is served, but with less safety, or not for long.
+    Degraded,
+    /// Some partitions, or changes of the catalogue, are not served.
+    Unavailable,
+    /// Acknowledged records are gone, or may be. Stays until an operator acknowledges it.
+    DataLost,
+}
+
+impl Level {
+    /// All levels, in ascending order.
+    pub const ALL: [Self; 4] = [Self::Healthy, Self::Degraded, Self::Unavailable, Self::DataLost];
+
+    /// The name for people.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Healthy => "healthy",
+            Self::Degraded => "degraded",
+            Self::Unavailable => "unavailable",
+            Self::DataLost => "data lost",
+        }
+    }
+
+    /// The name in JSON and in the labels of metrics.
+    #[must_use]
+    pub const fn label(self) -> &'static str {
+        match self {
+            Self::Healthy | Self::Degraded | Self::Unavailable => self.name(),
+            Self::DataLost => "data_lost",
+        }
+    }
+}
+
+/// The verdict for a cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct Health {
+    /// The worst level of all findings.
+    pub level: Level,
+    /// The node that computed the verdict.
+    pub node: NodeId,
+    /// When it did so, by its clock.
+    pub time: TimestampMs,
+    /// Whether a majority has confirmed its catalogue. If not, newer channels and nodes may be missing.
+    pub current: bool,
+    /// How many more nodes may fail.
+    pub loss_budget: LossBudget,
+    /// What is wrong, the worst first.
+    pub findings: Vec<Finding>,
+    /// All members, ordered by number.
+    pub nodes: Vec<NodeHealth>,
+    /// The meta group, and the data groups that carry partitions or consumer groups, ordered by number.
+    pub groups: Vec<GroupHealth>,
+}
+
+impl Health {
+    /// Whether something is not served now. A loss has a higher level, and would hide that.
+    #[must_use]
+    pub fn has_unavailable(&self) -> bool {
+        let is_unserved = |group: &GroupHealth| !group.state.is_served();
+        self.groups.iter().any(is_unserved) || self.findings.iter().any(|one| one.level == Level::Unavailable)
+    }
+
+    /// The state of a raft group, and so of its partitions.
+    #[must_use]
+    pub fn group(&self, group: GroupId) -> Option<&GroupHealth> {
+        self.groups.binary_search_by_key(&group, |found| found.group).ok().and_then(|at| self.groups.get(at))
+    }
+}
+
+/// How many more nodes may fail in the worst case.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct LossBudget {
+    /// Nodes that may stop while everything is still served. `None` if something is not served already.
+    pub before_unavailable: Option<u32>,
+    /// Disks that may be lost without the loss of an acknowledged record. `None` if it is unknown.
+    pub before_loss: Option<u32>,
+}
+
+impl std::fmt::Display for LossBudget {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.before_unavailable {
+            None => out.write_str("something is unavailable already")?,
+            Some(0) => out.write_str("the next node that fails can make something unavailable")?,
+            Some(1) => out.write_str("1 more node may fail before something is unavailable")?,
+            Some(nodes) => write!(out, "{nodes} more nodes may fail before something is unavailable")?,
+        }
+        match self.before_loss {
+            None => out.write_str("; it is unknown how many may fail before records are lost"),
+            Some(0) => out.write_str("; the next lost disk can lose records"),
+            Some(nodes) => write!(out, "; {nodes} more may fail before records can be lost"),
+        }
+    }
+}
+
+/// Declares [`FindingKind`] with the name of each kind.
+macro_rules! finding_kinds {
+    ($( $(#[$about:meta])* $kind:ident = $name:literal, )+) => {
+        /// What a finding is about. Add new variants at the end only, because their order is the encoding.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
+        #[serde(rename_all = "snake_case")]
+        pub enum FindingKind {
+            $( $(#[$about])* $kind, )+
+        }
+
+        impl FindingKind {
+            /// All kinds.
+            pub const ALL: &[Self] = &[$(Self::$kind),+];
+
+            /// The stable name in JSON, in the labels of metrics, and in `docs/operations/health.md`.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $( Self::$kind => $name, )+
+                }
+            }
+        }
+    };
+}
+
+finding_kinds! {
+    /// No node that answers is connected to a member.
+    NodeDown = "node_down",
+    /// A member runs, but gave no report.
+    NodeSilent = "node_silent",
+    /// A member runs, but cannot confirm its catalogue, so it refuses clients.
+    NodeCutOff = "node_cut_off",
+    /// Two members that run are not connected to each other.
+    BrokenLink = "broken_link",
+    /// The meta group has no leader.
+    NoMajority = "no_majority",
+    /// Partitions have no leader.
+    PartitionsOffline = "partitions_offline",
+    /// Partitions have no replica left.
+    PartitionsLost = "partitions_lost",
+    /// Partitions are served, but some voters lack their records.
+    UnderReplicated = "under_replicated",
+    /// A replica has stopped because of an error.
+    ReplicaHalted = "replica_halted",
+    /// A node cannot read a range of records.
+    DamagedRange = "damaged_range",
+    /// A loss that no operator has acknowledged yet.
+    RecordsLost = "records_lost",
+    /// A node is being removed, and the cluster cannot complete that.
+    RemovalStuck = "removal_stuck",
+    /// A disk is full, or will be soon.
+    DiskFilling = "disk_filling",
+    /// A certificate expires soon, or has expired.
+    CertificateExpiring = "certificate_expiring",
+    /// The archive lacks records that it should have by now.
+    ArchiveLagging = "archive_lagging",
+    /// The last restore drill failed.
+    DrillFailed = "drill_failed",
+    /// The clocks of the nodes differ.
+    ClockSkew = "clock_skew",
+    /// A limit is reached, or nearly.
+    LimitNear = "limit_near",
+}
+
+/// One thing that is wrong.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct Finding {
+    /// What it is about.
+    pub kind: FindingKind,
+    /// How bad it is.
+    pub level: Level,
+    /// One line, without a full stop.
+    pub summary: String,
+    /// Since when it is so, at the latest. `None` if no node knows.
+    pub since: Option<TimestampMs>,
+    /// The nodes that cause it, or that need attention.
+    pub nodes: Vec<NodeId>,
+    /// The affected partitions.
+    pub affected: Affected,
+    /// What the nodes have seen, one line each.
+    pub evidence: Vec<String>,
+    /// Which data is at risk, in one or two sentences.
+    pub risk: String,
+    /// What to do.
+    pub next: NextStep,
+    /// The number that acknowledges it, for [`FindingKind::RecordsLost`]. `None` until the loss is recorded.
+    pub loss: Option<u64>,
+}
+
+/// The partitions that a finding is about.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct Affected {
+    /// Number of their channels.
+    pub channel_count: u64,
+    /// Their number.
+    pub partition_count: u64,
+    /// The first 20 channels, by name.
+    pub channels: Vec<AffectedChannel>,
+}
+
+/// A channel with affected partitions.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct AffectedChannel {
+    /// Its name.
+    pub name: String,
+    /// Number of its affected partitions.
+    pub partition_count: u64,
+    /// The first 20 of them.
+    pub partitions: Vec<u32>,
+}
+
+/// `orders (0, 2), audit (1) and 3 more channels`
+impl std::fmt::Display for Affected {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        use crate::lengths::wide;
+        for (place, channel) in self.channels.iter().enumerate() {
+            let numbers: Vec<String> = channel.partitions.iter().map(u32::to_string).collect();
+            write!(out, "{}{} ({}", if place == 0 { "" } else { ", " }, channel.name, numbers.join(", "))?;
+            match channel.partition_count.saturating_sub(wide(numbers.len())) {
+                0 => out.write_str(")")?,
+                more => write!(out, " and {more} more)")?,
+            }
+        }
+        match self.channel_count.saturating_sub(wide(self.channels.len())) {
+            0 => Ok(()),
+            more => write!(out, " and {more} more channels"),
+        }
+    }
+}
+
+/// What an operator does about a finding.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[serde(tag = "action", rename_all = "snake_case")]
+#[expect(missing_docs, reason = "the comments of the steps explain the fields")]
+pub enum NextStep {
+    /// Run this shell command. `effect` says what it does, and what it gives up.
+    Run { command: String, effect: String },
+    /// Only a person can act, for example on a machine or a network.
+    Person { task: String },
+    /// The cluster corrects it by itself, or the step of another finding does.
+    Wait { until: String },
+}
+
+/// A member of the cluster.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct NodeHealth {
+    /// Its id, addresses and release.
+    pub info: NodeInfo,
+    /// The state of its membership.
+    pub membership: NodeState,
+    /// Whether it runs.
+    pub presence: Presence,
+    /// What it has reported.
+    pub report: Option<NodeReport>,
+}
+
+/// Whether a member runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[serde(tag = "state", rename_all = "snake_case")]
+#[expect(missing_docs, reason = "the comments of the states explain the fields")]
+pub enum Presence {
+    /// It has reported, and serves clients.
+    Up,
+    /// It has reported, but cannot confirm its catalogue.
+    CutOff,
+    /// Some node is connected to it, but it gave no report.
+    Silent,
+    /// No node that has reported is connected to it, since this time at the latest.
+    Down { since: Option<TimestampMs> },
+}
+
+impl Presence {
+    /// The name for people.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Up => "up",
+            Self::CutOff => "cut off",
+            Self::Silent => "no answer",
+            Self::Down { .. } => "down",
+        }
+    }
+}
+
+/// A raft group.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct GroupHealth {
+    /// Its id.
+    pub group: GroupId,
+    /// Its state.
+    pub state: GroupState,
+    /// Its leader, if one serves.
+    pub leader: Option<NodeId>,
+    /// The nodes that vote.
+    pub voters: Vec<NodeId>,
+    /// Those of them that run and have all committed records. Empty without a leader.
+    pub in_sync: Vec<NodeId>,
+}
+
+/// The state of a raft group, and so of its partitions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum GroupState {
+    /// All voters have all records.
+    Replicated,
+    /// It is served, but some voters lack records.
+    UnderReplicated,
+    /// No leader is known.
+    Offline,
+    /// No replica is left.
+    Lost,
+}
+
+impl GroupState {
+    /// Whether clients can write and read.
+    #[must_use]
+    pub const fn is_served(self) -> bool {
+        matches!(self, Self::Replicated | Self::UnderReplicated)
+    }
+
+    /// The name for people.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Replicated => "replicated",
+            Self::UnderReplicated => "under-replicated",
+            Self::Offline => "offline",
+            Self::Lost => "lost",
+        }
+    }
+}
+
+/// What a node knows about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct NodeReport {
+    /// The node.
+    pub node: NodeId,
+    /// The time of its clock.
+    pub time: TimestampMs,
+    /// When it started.
+    pub started: TimestampMs,
+    /// Whether it cannot confirm its catalogue with a majority.
+    pub cut_off: bool,
+    /// The other members that it is connected to.
+    pub connected: Vec<NodeId>,
+    /// The members that it misses, and for how many milliseconds.
+    pub absent_ms: Vec<(NodeId, u64)>,
+    /// Its replicas.
+    pub replicas: Vec<ReplicaReport>,
+    /// The first 256 logs with ranges that it cannot read.
+    pub damaged: Vec<DamagedLog>,
+    /// The logs of which its disk has refused a read in the last 5 minutes. The records may be intact.
+    pub unreadable: Vec<DamagedLog>,
+    /// Repairs and copies that it receives now.
+    pub transfers: Vec<Transfer>,
+    /// Its disk.
+    pub disk: DiskReport,
+    /// When its certificates expire. Those that never do are missing.
+    pub certificates: Vec<CertificateReport>,
+    /// Its part in archiving. `None` if it has no archive.
+    pub archive: Option<ArchiveReport>,
+    /// Its limits that can be reached, and how near they are.
+    pub limits: Vec<LimitUse>,
+}
+
+/// A replica, as its node sees it.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct ReplicaReport {
+    /// Its group.
+    pub group: GroupId,
+    /// Its id.
+    pub replica: ReplicaId,
+    /// Its role.
+    pub role: ReplicaRole,
+    /// Its term.
+    pub term: Term,
+    /// If it leads, serves and hears from a majority: the nodes that vote. Otherwise empty.
+    pub voters: Vec<NodeId>,
+    /// Those of them that it hears from, and that have all committed entries.
+    pub in_sync: Vec<NodeId>,
+    /// Why it has stopped. The text begins with an error code.
+    pub halted: Option<String>,
+    /// Whether it has stopped because it lost entries or votes.
+    pub lost_state: bool,
+}
+
+/// A log with ranges that one node cannot read.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct DamagedLog {
+    /// The log.
+    pub log: LogId,
+    /// The first 16 ranges, in ascending order.
+    pub ranges: Vec<DamagedRange>,
+}
+
+/// Data that a node receives from another replica.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct Transfer {
+    /// The raft group.
+    pub group: GroupId,
+    /// The log whose damaged range is repaired. `None` for a copy of the whole group.
+    pub repaired: Option<LogId>,
+    /// The node that sends, if one is chosen.
+    pub source: Option<NodeId>,
+    /// Bytes that have arrived, or that were on the disk already.
+    pub bytes_done: u64,
+    /// All bytes, if known.
+    pub bytes: Option<u64>,
+}
+
+/// The disk of a data directory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct DiskReport {
+    /// Bytes of raft log and segments.
+    pub used_bytes: u64,
+    /// Free bytes. `None` before the first measurement.
+    pub free_bytes: Option<u64>,
+    /// Seconds until it is full, if usage grows as during the last day. `None` if it does not grow.
+    pub full_in_seconds: Option<u64>,
+    /// Whether the node refuses records because of it.
+    pub is_full: bool,
+}
+
+/// A certificate of a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct CertificateReport {
+    /// Who checks it.
+    pub purpose: CertificatePurpose,
+    /// When it expires.
+    pub expires: TimestampMs,
+}
+
+/// Who checks a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum CertificatePurpose {
+    /// Other nodes and native clients.
+    Node,
+    /// Kafka clients.
+    Kafka,
+    /// Browsers and other clients of the admin API.
+    Admin,
+}
+
+/// What a node archives: the logs that it leads.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct ArchiveReport {
+    /// The store.
+    pub url: String,
+    /// Age of the oldest record that is not archived, in seconds.
+    pub lag_seconds: u64,
+    /// The age that the configuration allows, in seconds.
+    pub lag_seconds_max: u64,
+    /// Since when every attempt has failed, and the last error.
+    pub failing: Option<(TimestampMs, String)>,
+    /// A failed restore drill of a log that the node leads. Otherwise the last one since the node's start.
+    pub drill: Option<Drill>,
+}
+
+/// A restore drill: a node reads a part of the archive back, and compares it.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct Drill {
+    /// When it ended.
+    pub time: TimestampMs,
+    /// Why it failed. `None` if it succeeded.
+    pub error: Option<String>,
+    /// The log that it read.
+    pub log: Option<LogId>,
+}
+
+/// How near a limit is.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct LimitUse {
+    /// What is counted, in the plural: `Kafka connections`.
+    pub what: String,
+    /// The count.
+    pub used: u64,
+    /// The limit.
+    pub max: u64,
+    /// What lowers the count.
+    pub next: NextStep,
+}

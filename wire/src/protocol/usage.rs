@@ -1,0 +1,235 @@
+//! How a cluster is used: sizes and rates of channels, the lag of consumer groups, and the last hour.
+//!
+//! Any node answers for the whole cluster, and leaves out what the client may not see. `None` always means
+//! "unknown", never "zero".
+//!
+//! The requests whose names begin with `Node` return one node's part. The node that a client has asked
+//! collects these parts. They need the permission to describe the cluster.
+
+use bincode::{Decode, Encode};
+use serde::Serialize;
+
+use crate::ids::{Generation, GroupId, LogId, NodeId, Offset, TimestampMs};
+
+/// Seconds between two [samples](Sample) of the last hour.
+pub const SAMPLE_SECONDS: u64 = 5;
+/// Seconds between two values of a [trend](GroupLag::trend).
+pub const TREND_SECONDS: u64 = 10;
+/// Most positions in [`UsageRequest::NodeUnread`].
+pub const POSITIONS_PER_REQUEST_MAX: usize = 20_000;
+
+/// A request about usage. Add new variants at the end only, because their order is the encoding.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[expect(missing_docs, reason = "the comments of the requests explain the fields")]
+pub enum UsageRequest {
+    /// Size and rates of all channels.
+    Channels,
+    /// The lag of all consumer groups.
+    Groups,
+    /// The lag of one consumer group, for each partition.
+    Group { name: String },
+    /// Rates and latencies of the last hour.
+    History,
+    /// Sizes of the node's replicas, and the rates that it serves.
+    NodeChannels,
+    /// The consumer groups that the node coordinates, from the name `from` on. With `only`, no other name.
+    NodeGroups { from: String, only: bool },
+    /// What lies behind each position, in the logs that the node leads.
+    NodeUnread(Vec<ReadPosition>),
+    /// The node's own last hour.
+    NodeHistory,
+}
+
+/// The answer to the [`UsageRequest`] of the same name.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[expect(missing_docs, reason = "the comments of the answers explain the fields")]
+pub enum UsageAnswer {
+    /// Ordered by name.
+    Channels(Vec<ChannelUsage>),
+    /// All that could be reached.
+    Groups(GroupLags),
+    /// `None` if there is no such consumer group.
+    Group(Option<Box<GroupLagDetail>>),
+    /// The oldest first.
+    History(Vec<Sample>),
+    /// `rates` leaves out idle channels.
+    NodeChannels { sizes: Vec<ReplicaSize>, rates: Vec<(Generation, Traffic)> },
+    /// One page.
+    NodeGroups(CoordinatedGroups),
+    /// One for each position. `None` if the node does not lead its log.
+    NodeUnread(Vec<Option<Unread>>),
+    /// The oldest sample first, and the time of the node's clock.
+    NodeHistory { samples: Vec<Sample>, now: TimestampMs },
+}
+
+/// Size and rates of a channel. A rate is the mean of the last 15 s or so, rounded up.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct ChannelUsage {
+    /// Its name.
+    pub name: String,
+    /// Bytes of one replica of each partition. `None` if no replica of some partition has answered.
+    pub bytes: Option<u64>,
+    /// Offsets between log start and high watermark, of all partitions.
+    pub records: Option<u64>,
+    /// Acknowledged records per second.
+    pub records_in_per_second: Option<u64>,
+    /// Acknowledged bytes per second.
+    pub bytes_in_per_second: Option<u64>,
+    /// Fetched records per second.
+    pub records_out_per_second: Option<u64>,
+    /// Fetched bytes per second.
+    pub bytes_out_per_second: Option<u64>,
+}
+
+/// The consumer groups of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct GroupLags {
+    /// Ordered by name.
+    pub groups: Vec<GroupLag>,
+    /// Whether every coordinator has answered. If not, consumer groups may be missing.
+    pub complete: bool,
+}
+
+/// How far a consumer group is behind. A partition that a member reads without a commit counts from its log
+/// start.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct GroupLag {
+    /// Its name.
+    pub name: String,
+    /// Its state, with the name that Kafka's protocol uses.
+    pub state: String,
+    /// Number of its members.
+    pub members: u32,
+    /// Its coordinator.
+    pub coordinator: NodeId,
+    /// Unread records of all partitions. `None` if that of any partition is unknown.
+    pub records: Option<u64>,
+    /// Age of the oldest unread record, by its append time; 0 if there is none.
+    pub seconds: Option<u64>,
+    /// Earlier values of `records`, [`TREND_SECONDS`] apart, the oldest first; at most 60.
+    pub trend: Vec<Option<u64>>,
+}
+
+/// The lag of a consumer group with its parts.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct GroupLagDetail {
+    /// The whole.
+    pub lag: GroupLag,
+    /// The partitions that have a commit or a member, ordered by channel and number.
+    pub partitions: Vec<PartitionLag>,
+}
+
+/// How far a consumer group is behind in one partition.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct PartitionLag {
+    /// Name of the channel.
+    pub channel: String,
+    /// Number of the partition.
+    pub partition: u32,
+    /// The committed offset. `None` before the first commit.
+    pub committed: Option<Offset>,
+    /// The high watermark.
+    pub end: Option<Offset>,
+    /// Unread records.
+    pub records: Option<u64>,
+    /// Age of the oldest of them in seconds.
+    pub seconds: Option<u64>,
+}
+
+/// One interval of the last hour, for the nodes that have answered. Intervals without any are missing.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct Sample {
+    /// The end of the interval.
+    pub time: TimestampMs,
+    /// Acknowledged records per second.
+    pub records_in_per_second: u64,
+    /// Acknowledged bytes per second.
+    pub bytes_in_per_second: u64,
+    /// Fetched records per second.
+    pub records_out_per_second: u64,
+    /// Fetched bytes per second.
+    pub bytes_out_per_second: u64,
+    /// Median time from a batch to its acknowledgement in microseconds, on the slowest node. `None` without
+    /// appends.
+    pub append_us_p50: Option<u64>,
+    /// Its 99th percentile.
+    pub append_us_p99: Option<u64>,
+    /// Median time of a sync of the raft log in microseconds, on the slowest node. `None` without syncs.
+    pub fsync_us_p50: Option<u64>,
+    /// Its 99th percentile.
+    pub fsync_us_p99: Option<u64>,
+}
+
+/// The partitions of one channel in one replica of a raft group.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct ReplicaSize {
+    /// The channel.
+    pub generation: Generation,
+    /// The raft group.
+    pub group: GroupId,
+    /// Whether the replica leads it.
+    pub leads: bool,
+    /// Number of the partitions that are open in the replica.
+    pub partitions: u32,
+    /// Bytes of their segments.
+    pub bytes: u64,
+    /// Offsets between their log starts and high watermarks.
+    pub records: u64,
+}
+
+/// What clients have written and read: in total, or per second.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct Traffic {
+    /// Acknowledged records.
+    pub records_in: u64,
+    /// Acknowledged bytes.
+    pub bytes_in: u64,
+    /// Fetched records.
+    pub records_out: u64,
+    /// Fetched bytes.
+    pub bytes_out: u64,
+}
+
+impl Traffic {
+    /// Combines each number with the same one of `other`.
+    #[must_use]
+    pub fn combined(self, other: Self, combine: impl Fn(u64, u64) -> u64) -> Self {
+        Self {
+            records_in: combine(self.records_in, other.records_in),
+            bytes_in: combine(self.bytes_in, other.bytes_in),
+            records_out: combine(self.records_out, other.records_out),
+            bytes_out: combine(self.bytes_out, other.bytes_out),
+        }
+    }
+}
+
+/// A page of the consumer groups that one node coordinates.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
+pub struct CoordinatedGroups {
+    /// The raft groups whose consumer groups the node lists.
+    pub stored_by: Vec<GroupId>,
+    /// The consumer groups by name, still without `records` and `seconds`, and their positions.
+    pub groups: Vec<(GroupLag, Vec<ReadPosition>)>,
+    /// The first name of the next page, if there is one.
+    pub next: Option<String>,
+}
+
+/// Where a consumer group continues to read a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct ReadPosition {
+    /// The log.
+    pub log: LogId,
+    /// The committed offset. `None` stands for the log start.
+    pub committed: Option<Offset>,
+}
+
+/// The records behind a [`ReadPosition`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct Unread {
+    /// The high watermark.
+    pub end: Offset,
+    /// Offsets from the position, or from the log start if that is higher, to the high watermark.
+    pub records: u64,
+    /// Age of the first record among them in seconds; 0 if there is none.
+    pub seconds: Option<u64>,
+}
