@@ -133,7 +133,7 @@ impl NodeHandle {
             match self.with_files(move |engine, _| unreported::read(engine, now)).await {
                 Ok(Ok(notes)) => break notes,
                 failed => {
-                    tracing::warn!(?failed, "cannot read the file `losses`, so the verdict may lack a loss")
+                    tracing::warn!(?failed, "cannot read the file `losses`, so the verdict may lack a loss");
                 }
             }
             self.shared.executor.sleep(PAUSE.1).await;

@@ -91,7 +91,7 @@ impl Problem {
     }
 
     /// Something has happened that only a bug can cause.
-    pub(crate) fn bug(outcome: impl ToString) -> Self {
+    pub(crate) fn bug(outcome: impl std::fmt::Display) -> Self {
         BrokerError::Unexpected { outcome: outcome.to_string() }.into()
     }
 

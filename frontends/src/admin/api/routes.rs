@@ -122,6 +122,7 @@ const RESET_QUERY: &[Field] = &[
     optional("partition", U32, "Only this partition of the channel."),
 ];
 
+#[expect(clippy::needless_update, reason = "one route sets every field")]
 pub(crate) const ROUTES: &[Route] = routes! {
     /// Whether the process runs.
     GET "/healthz", Nothing => Probe(alive) { answers: &[(200, Some(shapes::ALIVE))] }

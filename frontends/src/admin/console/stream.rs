@@ -178,7 +178,7 @@ impl Stream {
             let regions = changed(&mut sent, vec![trouble(step.problem.as_ref())]);
             match step.news {
                 Some((rows, cursor)) => {
-                    self.send(json!({ "regions": regions, "rows": rows.0, "cursor": cursor })).await?
+                    self.send(json!({ "regions": regions, "rows": rows.0, "cursor": cursor })).await?;
                 }
                 None if regions.is_empty() => {}
                 None => self.send(json!({ "regions": regions })).await?,
