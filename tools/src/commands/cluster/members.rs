@@ -153,8 +153,9 @@ pub(super) async fn remove(remove: RemoveNode, profile: Option<&Path>, output: &
             if state(&info) != Some(NodeState::Draining) {
                 let layout = remove.dir.as_deref().map(Layout::existing).transpose()?;
                 copies::suffice(&client, layout.as_ref(), node, Change::Restart).await?;
+                // A node that drains already may leave at any moment, and the cluster would then refuse this.
+                client.drain_node(node).await?;
             }
-            client.drain_node(node).await?;
             let what = "moving replicas off the node";
             let gone = |info: &ClusterInfo| settle::held(info, node).filter(|_| !stays(info));
             let info = settle::until(&client, what, remove.waiting.change_seconds, gone).await?;
