@@ -177,6 +177,10 @@ fn damage_is_a_loss_only_where_every_replica_has_reported_it() {
     assert_eq!((health.level, losses.len()), (Level::DataLost, 1));
     assert!(health.findings[0].summary.contains("offsets 25..30 of partition 0 of orders"), "{health:?}");
 
+    world.node(2).started = NOW;
+    let (health, losses) = world.judge();
+    assert_eq!((health.level, losses.len()), (Level::Unavailable, 0), "its raft log may still have them");
+
     world.reports.remove(&NodeId(2));
     assert_eq!(world.judge().1, [""; 0], "the node that does not answer may have them");
 }

@@ -110,7 +110,10 @@ async fn the_age_of_a_lag_is_that_of_the_oldest_unread_record_that_is_left() {
     for hours in [9, 5, 2] {
         append_before(&node, log, hours).await;
     }
-    for (offset, expected) in [(6, (0, 0)), (99, (0, 0)), (3, (3, 5)), (0, (6, 9))] {
+    commit(&broker, "billing", log, 99).await;
+    let stuck = detail(&broker, "billing").await.unwrap().unwrap().lag;
+    assert_eq!((stuck.records, stuck.seconds), (None, None), "a commit beyond the end is not lag 0");
+    for (offset, expected) in [(6, (0, 0)), (3, (3, 5)), (0, (6, 9))] {
         commit(&broker, "billing", log, offset).await;
         assert_eq!(lag(&broker).await, expected, "{offset}");
     }

@@ -183,7 +183,9 @@ impl Broker {
             place::group_of(&catalogue, *log).ok().filter(|group| led.contains(group))?;
             let (reader, marks) = handle.readers().reader_with_marks(*log)?;
             let first = committed.unwrap_or(Offset::ZERO).max(marks.log_start(&reader));
-            Some(Backlog { first, end: reader.end(), is_compacted: first < marks.goal().keys, reader })
+            // A group with a commit beyond the end is stuck, or skips records. It has no lag that could be 0.
+            let end = Some(reader.end()).filter(|end| first <= *end)?;
+            Some(Backlog { first, end, is_compacted: first < marks.goal().keys, reader })
         };
         let backlogs: Vec<Option<Backlog>> = positions.iter().map(backlog).collect();
         let (AppendTimes { known, turns: [disk, archive] }, now) =

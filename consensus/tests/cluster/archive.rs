@@ -384,8 +384,9 @@ async fn a_failed_drill_stays_over_a_restart_until_a_backup_or_a_drill_has_read_
         let log = archived.log;
         archived.append(log).await;
         archived.back_up().await;
-        let has_moved = || archived.cluster.node(0).reader(log).unwrap().start() > Offset(0);
-        archived.cluster.until("only the archive has some", has_moved).await;
+        // While the file exists, a drill that fails repairs the archive from it.
+        let first = archived.cluster.node(0).reader(log).unwrap().segment_path(Offset(0));
+        archived.cluster.until("only the archive has the first segment", || !first.exists()).await;
         let (objects, part) = (Arc::clone(&archived.store), format!("/pieces/{log}/{:020}-", 0));
         let all = objects.list("").await.unwrap();
         let piece = all.iter().find(|object| object.name.contains(&part)).unwrap();

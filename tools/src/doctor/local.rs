@@ -227,6 +227,15 @@ impl<'a> Plan<'a> {
     }
 
     fn recovery_of_majority(&self) -> NextStep {
+        let has_records = |absent: &Absent| matches!(absent.absence, Absence::DiskLost { has_records: true });
+        if let Some((node, _)) = self.absent.iter().find(|(_, absent)| has_records(absent)) {
+            return shell::person(format!(
+                "Node {node} cannot start, but its segments may have acknowledged records that the running node lacks. \
+                 Copy {} first. Then follow \"A majority is lost for good\" in docs/operations/lost-quorum.md, and \
+                 bring the missing records back from the copy with `tidelog import`.",
+                shell::path(&self.layout.data_dir(*node))
+            ));
+        }
         let left: Vec<u64> = self.layout.nodes().filter(|node| !self.absent.contains_key(node)).collect();
         let &[survivor] = left.as_slice() else {
             return shell::person(

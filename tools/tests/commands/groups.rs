@@ -96,6 +96,12 @@ fn consume_commits_only_what_its_reader_has_taken() {
     cluster.send_with(&["t"], b"new\n");
     assert_eq!(read(&["--from", "latest"]), b"new\n", "the group continues at the start of the new channel");
     assert_eq!(cluster.json(&["events", "--kind", "group"])["events"], json!([]), "a commit is no reset");
+
+    cluster.send_with(&["t"], b"removed\nkept\n");
+    let old = cluster.refused(1, &["channel", "trim", "t", "--to", "3", "--generation", "1"]);
+    assert!(old.contains("E3117"), "a trim for the old channel leaves the new one alone: {old}");
+    cluster.json(&["channel", "trim", "t", "--to", "2"]);
+    assert_eq!(read(&[]), b"kept\n", "the group continues after records that were removed unread");
 }
 
 #[test]

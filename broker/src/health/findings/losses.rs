@@ -40,10 +40,18 @@ pub(super) fn find(survey: &Survey<'_>) -> (Vec<Finding>, Vec<NewLoss>) {
     for (log, damage) in damaged(survey) {
         match damaged_everywhere(survey, log, &damage).filter(|ranges| !ranges.is_empty()) {
             Some(ranges) => {
-                let (state, loss) = lost_ranges(survey, log, &ranges, &damage);
+                let (mut state, loss) = lost_ranges(survey, log, &ranges, &damage);
+                let is_final = damage.keys().all(|node| is_settled(survey, *node));
+                if !is_final {
+                    state.next = wait(
+                        "the nodes have run for 10 s, because a start may still write these records again",
+                    );
+                }
                 // The steps for the others follow when these are done. Each loss is recorded at once.
-                found.extend(Some(state).filter(|_| losses.len() < LISTED_MAX));
-                losses.push(loss);
+                if found.len() < LISTED_MAX {
+                    found.push(state);
+                }
+                losses.extend(is_final.then_some(loss));
             }
             None => drop(repairable.insert(log, damage)),
         }
@@ -136,15 +144,16 @@ fn damaged<'a>(survey: &Survey<'a>) -> BTreeMap<LogId, Damage<'a>> {
     all
 }
 
+fn is_settled(survey: &Survey<'_>, node: NodeId) -> bool {
+    survey.reports.get(&node).is_some_and(|one| one.time.get().abs_diff(one.started.get()) >= SETTLED_MS)
+}
+
 /// The ranges that every replica has reported as damaged. A replica without a report may have them.
 fn damaged_everywhere(survey: &Survey<'_>, log: LogId, damage: &Damage<'_>) -> Option<Vec<DamagedRange>> {
     let group: GroupId = survey.group_of(log).filter(|group| survey.is_served(*group))?;
-    let is_settled = |node: &NodeId| {
-        survey.reports.get(node).is_some_and(|one| one.time.get().abs_diff(one.started.get()) >= SETTLED_MS)
-    };
     let members = survey.catalogue.group(group)?.wanted().map(|(_, replica)| replica.node);
     let holders: BTreeSet<NodeId> = members.chain(survey.replicas(group).map(|(node, _)| node)).collect();
-    let mut each = holders.iter().map(|node| damage.get(node).filter(|_| is_settled(node)));
+    let mut each = holders.iter().map(|node| damage.get(node));
     let mut common: Vec<DamagedRange> = each.next()??.to_vec();
     for ranges in each {
         let ranges = ranges?;

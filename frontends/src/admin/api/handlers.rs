@@ -164,7 +164,15 @@ pub(super) async fn compare_replicas(call: Call) -> Answered {
     let (first, count): (Option<u32>, Option<u32>) = (call.get("first")?, call.get("count")?);
     let (first, count) = (first.unwrap_or(0), count.unwrap_or(COMPARED_MAX));
     let found = operations::compare_replicas(&call.visitor, call.text("channel"), first, count).await?;
+    // A chain can confirm a guess of the records, so it needs what reading them needs.
+    let may_read = call.visitor.acting().is_ok_and(|broker| {
+        let (operation, kind) =
+            (tidelog_wire::access::Operation::Read, tidelog_wire::access::ResourceKind::Channel);
+        broker.check(operation, kind, call.text("channel")).is_ok()
+    });
     let replica = |ComparedReplica { node, end, chain }| {
+        let chain =
+            chain.and_then(|chain| may_read.then_some(chain).ok_or_else(|| "it needs a login".to_owned()));
         let hexadecimal = chain.as_ref().ok().map(|chain| format!("{:016x}", chain.get()));
         json!({ "node": node, "end": end, "chain": hexadecimal, "error": chain.err() })
     };

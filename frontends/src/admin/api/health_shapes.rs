@@ -74,6 +74,8 @@ const REPLICA: Schema = Object(&[
     field("lost_state", Boolean, ""),
 ]);
 
+const LOG_RANGES: Shape = List(&Object(&[field("log", LOG, ""), field("ranges", RANGES, "")]));
+
 const TRANSFER: Schema = Object(&[
     number("group"),
     field("repaired", Nullable(&LOG), "null for a copy of the whole group."),
@@ -121,7 +123,8 @@ const REPORT: Schema = Named(
             "The members that it misses, and for how many milliseconds.",
         ),
         field("replicas", List(&REPLICA), ""),
-        field("damaged", List(&Object(&[field("log", LOG, ""), field("ranges", RANGES, "")])), ""),
+        field("damaged", LOG_RANGES, ""),
+        field("unreadable", LOG_RANGES, "Reads that its disk has refused in the last 5 minutes."),
         field("transfers", List(&TRANSFER), "Repairs and copies that it receives now."),
         field("disk", DISK, ""),
         field("certificates", List(&CERTIFICATE), ""),

@@ -4,6 +4,7 @@
 //! exactly these offsets, however many records have arrived since.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use serde::{Deserialize, Serialize};
@@ -148,6 +149,16 @@ pub(crate) async fn apply_reset(visitor: &Visitor, name: &str, steps: &[ResetSte
             offsets.push((log_of(&info, step.partition)?, step.to));
         }
     }
+    let within_log = |(log, to): (LogId, Offset)| {
+        let broker = Arc::clone(&broker);
+        async move {
+            let end = offset_at(&broker, log, OffsetSpec::Latest).await?;
+            let beyond = || Problem::malformed(format!("offset {to} is beyond the end {end} of log {log}"));
+            (to <= end).then_some(()).ok_or_else(beyond)
+        }
+    };
+    let checks: Vec<_> = offsets.iter().copied().map(within_log).collect();
+    futures_util::stream::iter(checks).buffered(ASKED_AT_ONCE).try_collect::<()>().await?;
     let mut done = 0;
     for part in offsets.chunks(OFFSETS_PER_REQUEST_MAX) {
         let request = ConsumerRequest::SetOffsets { name: name.to_owned(), offsets: part.to_vec() };

@@ -73,6 +73,9 @@ async fn consumer_groups(client: &Client) {
     client.ok("POST", "/v1/groups/billing/reset", preview.clone()).await;
     let committed = client.read("/v1/groups/billing").await["partitions"][0]["committed"].as_u64().unwrap();
     assert_eq!(preview["partitions"][0]["to"], committed);
+    let mut beyond = preview.clone();
+    beyond["partitions"][0]["to"] = json!(99_999);
+    assert_eq!(client.json("POST", "/v1/groups/billing/reset", beyond).await.refusal(), "400 E2256");
     for (to, offset) in
         [("earliest", committed - 1), ("time&at=0", committed - 1), ("offset&at=99", committed + 1)]
     {

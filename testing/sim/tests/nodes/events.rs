@@ -55,8 +55,10 @@ fn a_failover_makes_few_events_and_then_the_cluster_is_idle_again() {
             (cluster.events(2, EventKind::Member).len(), cluster.events(2, EventKind::Leader).len());
         cluster.kill(0);
         cluster.pause(Duration::from_secs(15)).await;
-        let [leader] = cluster.events(2, EventKind::Leader).split_off(leaders).try_into().unwrap();
-        assert!(leader.ends_with(" leads the meta group, after node 0"), "{leader}");
+        let new = cluster.events(2, EventKind::Leader).split_off(leaders);
+        assert!(new.len() <= 2, "at most one for each node that is left: {new:?}");
+        assert!(new.iter().all(|text| text.ends_with(", after node 0")), "{new:?}");
+        assert_eq!(new.iter().filter(|text| text.contains(" leads the meta group")).count(), 1, "{new:?}");
         cluster.start(0).await;
         cluster.pause(Duration::from_secs(20)).await;
         let members = cluster.events(2, EventKind::Member).split_off(members);
