@@ -166,9 +166,7 @@ pub(super) async fn compare_replicas(call: Call) -> Answered {
     let found = operations::compare_replicas(&call.visitor, call.text("channel"), first, count).await?;
     // A chain can confirm a guess of the records, so it needs what reading them needs.
     let may_read = call.visitor.acting().is_ok_and(|broker| {
-        let (operation, kind) =
-            (tidelog_wire::access::Operation::Read, tidelog_wire::access::ResourceKind::Channel);
-        broker.check(operation, kind, call.text("channel")).is_ok()
+        broker.check(Operation::Read, ResourceKind::Channel, call.text("channel")).is_ok()
     });
     let replica = |ComparedReplica { node, end, chain }| {
         let chain =

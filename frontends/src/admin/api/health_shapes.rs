@@ -74,7 +74,7 @@ const REPLICA: Schema = Object(&[
     field("lost_state", Boolean, ""),
 ]);
 
-const LOG_RANGES: Shape = List(&Object(&[field("log", LOG, ""), field("ranges", RANGES, "")]));
+const LOG_RANGES: Schema = List(&Object(&[field("log", LOG, ""), field("ranges", RANGES, "")]));
 
 const TRANSFER: Schema = Object(&[
     number("group"),
