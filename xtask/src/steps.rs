@@ -246,7 +246,7 @@ pub(crate) fn measure_restart(workspace: &Workspace, what: &str, arguments: &[Os
 pub(crate) fn demo(workspace: &Workspace, arguments: &[OsString]) -> Result<()> {
     if !workspace.target.join("debug/tidelogd").is_file() {
         eprintln!(
-            "The first build compiles about 250 crates, which takes about 4 minutes on two cores. The demo then takes 10 seconds."
+            "The first build compiles about 250 crates, which takes about 6 minutes on two cores. The demo then takes 10 seconds."
         );
     }
     let packages = ["--package", "tidelog-frontends", "--package", "tidelog-tools", "--bins"];
