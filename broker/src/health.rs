@@ -28,8 +28,8 @@ use futures_util::future::join_all;
 use tidelog_consensus::runtime::Confirmation;
 use tidelog_tls::HostCredentials;
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
-use tidelog_wire::protocol::{Answer, DamagedRange, Health, HealthRequest, Level, NodeReport, Request};
+use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
+use tidelog_wire::protocol::{Answer, Health, HealthRequest, Level, NodeReport, Request};
 
 use crate::{Broker, BrokerError, Effects};
 use report::Limit;
@@ -48,15 +48,13 @@ pub(crate) struct Monitor {
     /// The newest verdict, and when its survey began. The lock lets concurrent callers share one survey.
     newest: tokio::sync::Mutex<Option<(Duration, Arc<Health>)>>,
     limits: Mutex<Vec<Limit>>,
-    /// The last range of each log that the disk has refused to a fetch, and when.
-    unreadable: Mutex<BTreeMap<LogId, (Duration, DamagedRange)>>,
     admin_certificate: OnceLock<HostCredentials>,
 }
 
 impl Monitor {
     pub(crate) fn new(effects: &Effects) -> Self {
-        let (newest, limits, unreadable, admin_certificate) = Default::default();
-        Self { started: effects.clock.wall(), newest, limits, unreadable, admin_certificate }
+        let (newest, limits, admin_certificate) = Default::default();
+        Self { started: effects.clock.wall(), newest, limits, admin_certificate }
     }
 }
 

@@ -6,6 +6,7 @@
 //! Not here: values that are read when the page is requested, such as raft's, and the page (the broker).
 
 mod histogram;
+mod optional_gauge;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -19,6 +20,7 @@ use tidelog_engine::directory::{OpenProgress, Progress, RecoveryCounts};
 
 use crate::entry::settings::{RETENTION, Setting};
 pub use histogram::{Buckets, Histogram};
+pub use optional_gauge::OptionalGauge;
 
 /// A value that rises and falls.
 pub type Gauge = prometheus_client::metrics::gauge::Gauge<u64, AtomicU64>;
@@ -28,42 +30,6 @@ pub type Counters = Family<[(&'static str, &'static str); 1], Counter>;
 
 /// One histogram for each pair of values of two labels.
 pub type Histograms = Family<[(&'static str, &'static str); 2], Histogram>;
-
-/// A type that [`metrics!`](crate::metrics!) can declare. Clones share their value.
-pub trait Declarable: Metric + Clone {
-    /// The metric before its first use.
-    fn unused() -> Self;
-}
-
-impl Declarable for Counter {
-    fn unused() -> Self {
-        Self::default()
-    }
-}
-
-impl Declarable for Counters {
-    fn unused() -> Self {
-        Self::default()
-    }
-}
-
-impl Declarable for Gauge {
-    fn unused() -> Self {
-        Self::default()
-    }
-}
-
-impl Declarable for Histogram {
-    fn unused() -> Self {
-        Self::default()
-    }
-}
-
-impl Declarable for Histograms {
-    fn unused() -> Self {
-        Self::default()
-    }
-}
 
 /// Adds a metric to a page, with `name` and `help` as the page shows them.
 pub fn register(page: &mut Registry, name: &str, help: &str, metric: impl Metric) {
@@ -83,19 +49,10 @@ macro_rules! metrics {
         $( private { $( $(#[$purpose:meta])* $private:ident: $type:ty, )+ } )?
     ) => {
         $(#[$about])*
-        #[derive(Debug)]
+        #[derive(Debug, Default)]
         pub struct $set {
             $( $(#[doc = $help])+ pub $field: $kind, )+
             $($( $(#[$purpose])* $private: $type, )+)?
-        }
-
-        impl Default for $set {
-            fn default() -> Self {
-                Self {
-                    $( $field: $crate::metrics::Declarable::unused(), )+
-                    $($( $private: Default::default(), )+)?
-                }
-            }
         }
 
         impl $set {
@@ -147,8 +104,8 @@ metrics! {
         archive_failures: Counter = "tidelog_archive_failures_total",
         /// Records that this node removed before they were archived, because disks were full.
         archive_skipped_records: Counter = "tidelog_archive_skipped_records_total",
-        /// Age of the oldest record that is not archived, of the logs that this node leads, in seconds.
-        archive_lag_s: Gauge = "tidelog_archive_lag_seconds",
+        /// Age of the oldest record that is not archived, of the logs that this node leads, in seconds. Missing while it is unknown.
+        archive_lag_s: OptionalGauge = "tidelog_archive_lag_seconds",
         /// Restore drills that succeeded.
         drills: Counter = "tidelog_archive_drills_total",
         /// Restore drills that failed: the archive could not restore a segment.

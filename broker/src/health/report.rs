@@ -1,8 +1,8 @@
 //! What a node reports about itself. It reads only memory, so a broken disk does not delay it.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::PoisonError;
-use std::time::Duration;
 
 use tidelog_consensus::apply::catalogue::{ACLS_MAX, CHANNELS_MAX, PARTITIONS_MAX, USERS_MAX};
 use tidelog_consensus::apply::{
@@ -11,23 +11,20 @@ use tidelog_consensus::apply::{
 use tidelog_consensus::core::{GroupStatus, HaltReason, PeerStatus};
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_tls::HostCredentials;
-use tidelog_wire::ids::{GroupId, NodeId};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{
     CertificatePurpose, CertificateReport, DamagedLog, DamagedRange, DiskReport, LimitUse, NextStep,
     NodeReport, ReplicaReport,
 };
 
+use crate::Broker;
 use crate::cluster::views::group_info;
-use crate::{Broker, BrokerError};
 
 /// Most damaged logs in a report.
 const DAMAGED_LOGS_MAX: usize = 256;
 /// Most ranges of one of them.
 const RANGES_MAX: usize = 16;
-
-/// How long a report names a read that the disk has refused.
-const UNREADABLE_KEPT: Duration = Duration::from_secs(300);
 
 /// A limit of a front-end.
 pub(super) struct Limit {
@@ -52,29 +49,16 @@ impl Broker {
                 .collect(),
             replicas: statuses.iter().map(|status| replica(status, &connected)).collect(),
             connected: connected.into_iter().filter(|other| *other != node).collect(),
-            damaged: damaged(handle),
-            unreadable: self.unreadable(),
+            damaged: ranges_of(handle.readers().damaged_logs(), |log| Some(handle.reader(log)?.damage())),
+            unreadable: ranges_of(handle.readers().refused_logs(), |log| {
+                Some(handle.reader(log)?.refusals())
+            }),
             transfers: handle.transfers(),
             disk: self.disk(handle),
             certificates: self.certificates(),
             archive: handle.archive_report(),
             limits: self.limits_in_use(handle, &led),
         }
-    }
-
-    /// Remembers a read that the disk has refused. The engine does not, because the error may pass.
-    pub(crate) fn note_read_error(&self, error: &BrokerError) {
-        let &BrokerError::UnreadableRange { log, start, end, .. } = error else { return };
-        let mut known = self.shared.health.unreadable.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.len() < DAMAGED_LOGS_MAX || known.contains_key(&log) {
-            known.insert(log, (self.shared.effects.now(), DamagedRange { start, end }));
-        }
-    }
-
-    fn unreadable(&self) -> Vec<DamagedLog> {
-        let mut known = self.shared.health.unreadable.lock().unwrap_or_else(PoisonError::into_inner);
-        known.retain(|_, (at, _)| self.shared.effects.now().saturating_sub(*at) < UNREADABLE_KEPT);
-        known.iter().map(|(log, (_, range))| DamagedLog { log: *log, ranges: vec![*range] }).collect()
     }
 
     fn disk(&self, handle: &NodeHandle) -> DiskReport {
@@ -181,12 +165,12 @@ fn replica(status: &GroupStatus, connected: &BTreeSet<NodeId>) -> ReplicaReport 
     }
 }
 
-fn damaged(handle: &NodeHandle) -> Vec<DamagedLog> {
+fn ranges_of(logs: Vec<LogId>, read: impl Fn(LogId) -> Option<Vec<Range<Offset>>>) -> Vec<DamagedLog> {
     let of_log = |log| {
-        let ranges = handle.reader(log)?.damage().into_iter().take(RANGES_MAX);
+        let ranges = read(log)?.into_iter().take(RANGES_MAX);
         let ranges: Vec<_> =
             ranges.map(|range| DamagedRange { start: range.start, end: range.end }).collect();
         (!ranges.is_empty()).then_some(DamagedLog { log, ranges })
     };
-    handle.readers().damaged_logs().into_iter().filter_map(of_log).take(DAMAGED_LOGS_MAX).collect()
+    logs.into_iter().filter_map(of_log).take(DAMAGED_LOGS_MAX).collect()
 }

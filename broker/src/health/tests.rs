@@ -186,19 +186,14 @@ fn damage_is_a_loss_only_where_every_replica_has_reported_it() {
 }
 
 /// Regression: consumers of a single replica failed at a bad sector, and the verdict was healthy.
-#[tokio::test]
-async fn a_read_that_the_disk_refuses_degrades_the_cluster_and_is_no_loss() {
-    let node = crate::test_node::TestNode::start().await;
-    let broker = node.broker(crate::test_node::LIMITS);
-    let name = "orders".to_owned();
-    let new = tidelog_wire::protocol::NewChannel { name, partitions: 1, replicas: None, segment_bytes: None };
-    broker.create_channel(new).await.unwrap();
-    let (log, _) = node.handle().catalogue().channel("orders").unwrap().logs().next().unwrap();
-    let said = "Input/output error".to_owned();
-    broker.note_read_error(&BrokerError::UnreadableRange { log, start: Offset(3), end: Offset(9), said });
-    let health = broker.health().await.unwrap();
-    let found = health.findings.iter().find(|found| found.kind == FindingKind::DamagedRange).unwrap();
-    assert_eq!((health.level, found.affected.to_string().as_str()), (Level::Degraded, "orders (0)"));
+#[test]
+fn a_read_that_the_disk_refuses_degrades_the_cluster_and_is_no_loss() {
+    let mut world = World::new(None);
+    let (log, ranges) = (world.log(), vec![DamagedRange { start: Offset(3), end: Offset(9) }]);
+    world.node(0).unreadable.push(DamagedLog { log, ranges });
+    assert_eq!(world.found(), [(FindingKind::DamagedRange, Level::Degraded)]);
+    let (health, losses) = world.judge();
+    assert_eq!((health.findings[0].affected.to_string().as_str(), losses.len()), ("orders (0)", 0));
 }
 
 #[test]
@@ -227,7 +222,7 @@ fn what_runs_out_is_reported_only_beyond_its_threshold() {
             node.certificates = vec![CertificateReport { purpose: CertificatePurpose::Kafka, expires }];
         }),
         (FindingKind::ArchiveLagging, |node, bad| {
-            let lag_seconds = either(bad, 601, 600);
+            let lag_seconds = Some(either(bad, 601, 600));
             node.archive =
                 Some(ArchiveReport { lag_seconds, lag_seconds_max: 600, ..ArchiveReport::default() });
         }),

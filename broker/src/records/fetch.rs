@@ -253,8 +253,7 @@ impl Broker {
     fn fetched(&self, parts: Vec<Result<Part, BrokerError>>) -> Vec<Result<Fetched, BrokerError>> {
         let (catalogue, mut readable) = (self.attached().map(NodeHandle::catalogue), None);
         let result = |part: Result<Part, BrokerError>| {
-            let Part { log, reader, marks, next, gap_to, batches, .. } =
-                part.inspect_err(|error| self.note_read_error(error))?;
+            let Part { log, reader, marks, next, gap_to, batches, .. } = part?;
             if batches.is_empty() {
                 place::group_of(catalogue.as_ref().map_err(Clone::clone)?, log)?;
             }

@@ -115,6 +115,13 @@ impl LogReaders {
         by_log.iter().filter(|(_, open)| !open.reader.file_damage().is_empty()).map(|(log, _)| *log).collect()
     }
 
+    /// The logs that are open here and have ranges that the disk refuses to read.
+    #[must_use]
+    pub fn refused_logs(&self) -> Vec<LogId> {
+        let by_log = self.by_log.read().unwrap_or_else(PoisonError::into_inner);
+        by_log.iter().filter(|(_, open)| !open.reader.refusals().is_empty()).map(|(log, _)| *log).collect()
+    }
+
     /// Notes that an open log has a compaction goal. It keeps one until it is closed.
     pub(super) fn note_goal(&self, log: LogId) {
         self.with_goal.write().unwrap_or_else(PoisonError::into_inner).insert(log);

@@ -30,6 +30,7 @@
 //! ([`NodeHandle::cluster_time`]).
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use tidelog_engine::log::{LogReader, OldSegments};
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
@@ -45,6 +46,9 @@ use crate::defects::{Defect, plays};
 use crate::outcome::Outcome;
 use crate::runtime::{ArchiveConfig, NodeHandle, WhenDiskFull};
 
+/// A new leader has this long to list the archive. Then the records that it has not found there count as missing.
+const LISTING_TIME: Duration = Duration::from_secs(30);
+
 /// The task and its memory.
 pub(super) struct Retention {
     scheduler: Scheduler,
@@ -55,6 +59,8 @@ pub(super) struct Retention {
     archive_ms: Option<u64>,
     when_disk_full: WhenDiskFull,
     full: FullGroups,
+    /// Since when some logs wait for their first listing.
+    unlisted_since: Option<Duration>,
 }
 
 /// A log with limits.
@@ -71,7 +77,7 @@ impl Task for Retention {
         let logs = self.limited();
         let node = self.scheduler.node.clone();
         if logs.is_empty() {
-            node.metrics().archive_lag_s.set(0);
+            node.metrics().archive_lag_s.set(self.archived.as_ref().map(|_| 0));
             return;
         }
         let now = node.cluster_time();
@@ -79,11 +85,9 @@ impl Task for Retention {
         let now = if plays(Defect::ExpireByOwnClock) { Some(node.clock().wall()) } else { now };
         let (scheduler, archived) = (self.scheduler.clone(), self.archived.clone());
         let scanned = node.with_files(move |_, _| scan(logs, &scheduler, archived.as_deref(), now));
-        let Ok(Scanned { due, unarchived_since }) = scanned.await else { return };
-        if let Some(now) = now {
-            let lag_ms = unarchived_since.map_or(0, |since| now.get().saturating_sub(since.get()));
-            node.metrics().archive_lag_s.set(u64::try_from(lag_ms / 1000).unwrap_or(0));
-        }
+        let Ok(scanned) = scanned.await else { return };
+        node.metrics().archive_lag_s.set(self.archive_lag_seconds(&scanned, now));
+        let due = scanned.due;
         if due.is_empty() {
             return;
         }
@@ -114,6 +118,7 @@ impl Retention {
             archive_ms: archive.and_then(segment_ms),
             when_disk_full: archive.map_or(WhenDiskFull::Refuse, |archive| archive.when_disk_full),
             full: FullGroups::default(),
+            unlisted_since: None,
         }
     }
 
@@ -128,6 +133,19 @@ impl Retention {
             Limited { group, log, limits, skips_archive }
         };
         logs.iter().map(limited).collect()
+    }
+
+    /// `None` without an archive, and while the lag is unknown.
+    fn archive_lag_seconds(&mut self, scanned: &Scanned, now: Option<TimestampMs>) -> Option<u64> {
+        let node = &self.scheduler.node;
+        let (is_failing, at) = (node.archive_state(|state| state.failing.is_some())?, node.clock().now());
+        self.unlisted_since = scanned.has_unlisted.then(|| self.unlisted_since.unwrap_or(at));
+        if !is_failing && self.unlisted_since.is_some_and(|since| at.saturating_sub(since) < LISTING_TIME) {
+            return None;
+        }
+        let now = now?.get();
+        let lag_ms = scanned.unarchived_since.map_or(0, |since| now.saturating_sub(since.get()));
+        Some(u64::try_from(lag_ms / 1000).unwrap_or(0))
     }
 
     /// Selects what to propose in this pass, removals first. Leaves out what other limits had made due.
@@ -188,6 +206,8 @@ struct Scanned {
     due: Vec<(Limited, Due)>,
     /// The append time of the oldest record that waits for the archive.
     unarchived_since: Option<TimestampMs>,
+    /// Whether some sealed segments may only seem to wait, because the archive was not asked for them yet.
+    has_unlisted: bool,
 }
 
 /// Scans the segment files of `logs`. May block on them.
@@ -198,18 +218,13 @@ fn scan(
     now: Option<TimestampMs>,
 ) -> Scanned {
     let mut scanned = Scanned::default();
-    let is_failing = scheduler.node.archive_state(|state| state.failing.is_some()).unwrap_or(false);
     for limited in logs {
         let Some(reader) = scheduler.node.reader(limited.log) else { continue };
         let (since, due) = scheduler.with_segments(limited.log, |segments| {
-            // A new leader asks the archive within seconds. Until then, its sealed segments only seem to be missing.
-            let is_new = |known: &&ArchivedLogs| {
-                !is_failing
-                    && !known.has_listed(limited.log)
-                    && !segments.sealed(&reader, Offset::ZERO).is_empty()
-            };
-            let is_new = archived.as_ref().is_some_and(is_new);
-            let since = archived.filter(|_| !is_new).and_then(|known| known.waits_since(&reader, segments));
+            scanned.has_unlisted |= archived.is_some_and(|known| {
+                !known.has_listed(limited.log) && !segments.sealed(&reader, Offset::ZERO).is_empty()
+            });
+            let since = archived.and_then(|known| known.waits_since(&reader, segments));
             (since, limited.due(&scheduler.node, (&reader, segments), archived, now))
         });
         scanned.unarchived_since = scanned.unarchived_since.into_iter().chain(since).min();

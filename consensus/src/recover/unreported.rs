@@ -6,9 +6,10 @@
 //! 3. The node removes the file once the catalogue has all of them.
 //!
 //! The recovery cannot write into the catalogue itself, because the meta group may continue on other nodes. A
-//! damaged file counts as a loss of unknown size.
+//! damaged or unreadable file counts as a loss of unknown size.
 
 use std::collections::BTreeSet;
+use std::fmt::Display;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
 
@@ -23,6 +24,7 @@ use crate::apply::Catalogue;
 use crate::apply::catalogue::channel::Channel;
 use crate::entry::events::{Note, Topic};
 
+const NAME: &str = "losses";
 const FORMAT: u16 = 1;
 /// Most losses in the file. A further one replaces the newest.
 const LOSSES_MAX: usize = 16;
@@ -59,7 +61,7 @@ impl Unreported {
 }
 
 fn path(engine: &Engine) -> PathBuf {
-    engine.dir().join("losses")
+    engine.dir().join(NAME)
 }
 
 /// A loss with a key that no other opening of any data directory has.
@@ -77,11 +79,21 @@ pub(crate) fn read(engine: &Engine, now: TimestampMs) -> io::Result<Vec<Note>> {
         Err(error) if error.kind() == ErrorKind::FileTooLarge => Vec::new(),
         bytes => bytes?,
     };
-    let damaged = |fault| {
-        let what = format!("records may be lost; the file `losses` with the details is damaged ({fault})");
-        vec![loss(engine, now, Affected::default(), &what)]
-    };
-    Ok(Unreported::from_bytes(&bytes).map_or_else(damaged, |found| found.0))
+    Ok(Unreported::from_bytes(&bytes)
+        .map_or_else(|fault| of_unknown_size(engine, now, &fault), |found| found.0))
+}
+
+/// As [`read`], but a file that exists and cannot be read is a loss too.
+pub(crate) fn read_or_assume(engine: &Engine, now: TimestampMs) -> io::Result<Vec<Note>> {
+    read(engine, now).or_else(|error| {
+        let exists = engine.storage().list(engine.dir())?.iter().any(|found| found.name == NAME);
+        Ok(if exists { of_unknown_size(engine, now, &error) } else { Vec::new() })
+    })
+}
+
+fn of_unknown_size(engine: &Engine, now: TimestampMs, fault: &dyn Display) -> Vec<Note> {
+    let what = format!("records may be lost; the file `{NAME}` with the details is damaged ({fault})");
+    vec![loss(engine, now, Affected::default(), &what)]
 }
 
 pub(crate) fn remove(engine: &Engine) -> io::Result<()> {

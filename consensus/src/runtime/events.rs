@@ -129,14 +129,15 @@ impl NodeHandle {
     /// Reports the losses of unsafe recoveries, and removes their file once the catalogue has them.
     pub(super) async fn report_recoveries(self) {
         let now = self.shared.clock.wall();
+        // A read error may pass, so the first attempt does not give up the details.
+        let mut notes = self.with_files(move |engine, _| unreported::read(engine, now)).await;
         let notes = loop {
-            match self.with_files(move |engine, _| unreported::read(engine, now)).await {
+            match notes {
                 Ok(Ok(notes)) => break notes,
-                failed => {
-                    tracing::warn!(?failed, "cannot read the file `losses`, so the verdict may lack a loss");
-                }
+                failed => tracing::warn!(?failed, "cannot read the file `losses`; trying again"),
             }
             self.shared.executor.sleep(PAUSE.1).await;
+            notes = self.with_files(move |engine, _| unreported::read_or_assume(engine, now)).await;
         };
         if notes.is_empty() {
             return;

@@ -277,7 +277,25 @@ async fn the_lag_grows_while_the_store_is_unavailable() {
 
     archived.store.refuses.store(false, Ordering::Relaxed);
     archived.back_up().await;
-    cluster.until("the lag is gone", || metrics.archive_lag_s.get() == 0).await;
+    cluster.until("the lag is gone", || metrics.archive_lag_s.get() == Some(0)).await;
+}
+
+/// Regression: the lag left out the logs that a new leader had not listed. While the store hung, it stayed 0.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_lag_is_unknown_and_then_high_while_a_new_leader_cannot_list_the_archive() {
+    let mut archived = Archived::start(|_| {}).await;
+    *archived.store.hanging.lock().unwrap() = Some(Vec::new());
+    archived.append(archived.log).await;
+    archived.cluster.stop(0).await;
+    archived.cluster.start(0).await;
+    archived.cluster.ready().await;
+    let (cluster, lag) = (&archived.cluster, || archived.report().lag_seconds);
+    cluster.until("the lag is unknown", || lag().is_none()).await;
+    let is_high = || {
+        cluster.clock.jump(Duration::from_secs(1));
+        lag() > Some(0)
+    };
+    cluster.until("the unlisted records count as missing", is_high).await;
 }
 
 /// Regression: the node looked for abandoned backups only between two passes. With a slow store, a backup went on

@@ -388,6 +388,25 @@ async fn records_that_the_disk_cannot_read_are_fetched_from_another_replica() {
     cluster.records(log, &[0, DAMAGED]).await;
 }
 
+/// Regression: a scrub only logged that the disk refuses the only copy of some records. The verdict stayed healthy.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_single_node_reports_what_the_disk_refuses_until_it_reads_it_again() {
+    let disk = Arc::<FaultyDisk>::default();
+    let cluster = Cluster::bootstrap_with(1, |config| {
+        config.storage = Arc::<FaultyDisk>::clone(&disk);
+        config.tuning.scrub_interval = Duration::from_secs(1);
+    })
+    .await;
+    let log = cluster.create_channel("flights", 1).await;
+    cluster.append(log, "record").await;
+    let (node, reader) = (cluster.node(0), cluster.node(0).reader(log).unwrap());
+    disk.unreadable.store(OsStorage.facts(&reader.segment_path(Offset(0))).unwrap().inode, Ordering::Relaxed);
+    cluster.until("a scrub is refused", || node.readers().refused_logs() == [log]).await;
+    disk.unreadable.store(0, Ordering::Relaxed);
+    assert_eq!(reader.read(Offset(0), 1).unwrap().next, Offset(1));
+    cluster.until("the refusal has ended", || node.readers().refused_logs().is_empty()).await;
+}
+
 /// Waits until a node's replica of the group has stopped with this error code.
 async fn stopped_by(cluster: &Cluster, node: usize, group: GroupId, code: &str) {
     let mut statuses = cluster.node(node).watch_statuses();

@@ -74,3 +74,15 @@ impl Cluster {
         file.write_at(Position(2_000), &[&[0x5a; 4_000]]).unwrap();
     }
 }
+
+/// Regression: a node that could not read the file only logged that. So the verdict lacked the loss.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_file_of_losses_that_cannot_be_read_is_a_loss() {
+    let mut cluster = Cluster::bootstrap(1).await;
+    cluster.stop(0).await;
+    OsStorage.create_dir(&cluster.data_dir(0).join("losses")).unwrap();
+    cluster.start(0).await;
+    let is_reported =
+        || cluster.node(0).catalogue().losses().any(|loss| loss.text.contains("records may be lost"));
+    cluster.until("the loss is reported", is_reported).await;
+}

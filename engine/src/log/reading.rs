@@ -4,5 +4,6 @@ mod append_time;
 pub(crate) mod hints;
 pub(crate) mod locate;
 pub(crate) mod reader;
+pub(crate) mod refusals;
 pub(crate) mod verify;
 pub(crate) mod watch;

@@ -10,6 +10,7 @@ use super::compaction::Compacted;
 use super::damage::{Damage, Hole};
 use super::error::{AppendError, ReadError};
 use super::reading::hints::Hints;
+use super::reading::refusals::Refusals;
 use super::reading::watch::{Visible, Watch};
 use super::segments::{Segment, Segments};
 use super::sessions::Ended;
@@ -66,6 +67,7 @@ pub(crate) struct LogShared {
     pub(crate) session: u64,
     pub(crate) watch: Arc<Watch>,
     pub(crate) hints: Hints,
+    pub(crate) refusals: Refusals,
     view: Mutex<View>,
     damage: Mutex<Damage>,
     fenced: AtomicBool,
@@ -102,6 +104,7 @@ impl LogShared {
             core,
             watch: Arc::default(),
             hints: Hints::default(),
+            refusals: Refusals::default(),
             view: Mutex::new(view),
             damage: Mutex::new(damage),
             fenced: AtomicBool::new(false),
@@ -238,6 +241,7 @@ impl LogShared {
     }
 
     pub(crate) fn mark_damaged(&self, range: Range<Offset>) {
+        self.refusals.end(&range);
         let news = self.damage.lock().unwrap_or_else(PoisonError::into_inner).mark(range.clone());
         if news {
             tracing::error!(log = %self.id, start = %range.start, end = %range.end, "offsets are damaged on this node");

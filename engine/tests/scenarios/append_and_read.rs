@@ -315,7 +315,10 @@ fn refused_and_broken_bytes_of_one_segment_are_told_apart() {
     let block = refused / 4_096 * 4_096;
     let given = &whole[usize::try_from(block).unwrap()..][..4_096];
     disk.open(&path, OpenMode::ReadWrite).unwrap().write_at(Position(block), &[given]).unwrap();
+    assert!(reader.refusals().iter().any(|range| range.contains(&Offset(10))), "until a read succeeds");
     assert_eq!(reader.read(Offset(10), 10).unwrap().batches.len(), 1, "it is readable again");
+    reader.scrub(Offset(0), 1 << 20).unwrap();
+    assert_eq!(reader.refusals(), []);
 }
 
 /// Regression: a batch stated too few records. The damaged range then began after that count, so

@@ -378,7 +378,7 @@ pub struct NodeReport {
     pub replicas: Vec<ReplicaReport>,
     /// The first 256 logs with ranges that it cannot read.
     pub damaged: Vec<DamagedLog>,
-    /// The logs of which its disk has refused a read in the last 5 minutes. The records may be intact.
+    /// The first 256 logs with ranges that its disk has refused, and nobody has read since. They may be intact.
     pub unreadable: Vec<DamagedLog>,
     /// Repairs and copies that it receives now.
     pub transfers: Vec<Transfer>,
@@ -476,8 +476,8 @@ pub enum CertificatePurpose {
 pub struct ArchiveReport {
     /// The store.
     pub url: String,
-    /// Age of the oldest record that is not archived, in seconds.
-    pub lag_seconds: u64,
+    /// Age of the oldest record that is not archived, in seconds. `None` while it is unknown.
+    pub lag_seconds: Option<u64>,
     /// The age that the configuration allows, in seconds.
     pub lag_seconds_max: u64,
     /// Since when every attempt has failed, and the last error.

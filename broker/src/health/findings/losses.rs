@@ -231,10 +231,11 @@ fn refused_reads(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
         let damage = Damage::from([(report.node, one.ranges.as_slice())]);
         evidence(survey, one.log, &damage).collect::<String>()
     };
-    let summary = format!("the disk of node {} has refused reads in the last 5 minutes", report.node);
+    let summary = format!("the disk of node {} refuses to read some records", report.node);
     let risk = "Consumers that read from this node stop at these offsets. The records may still be intact.";
     let next = person(
-        "Check the disk and the log of the kernel. If the disk fails, see docs/operations/replace.md.",
+        "Check the disk and the log of the kernel. `tidelog cluster compare --deep` reads the records again. If the \
+         disk fails, see docs/operations/replace.md.",
     );
     (!logs.is_empty()).then(|| Finding {
         nodes: vec![report.node],

@@ -128,21 +128,23 @@ fn archive(report: &NodeReport) -> Option<Finding> {
     let (node, archive) = (report.node, report.archive.as_ref()?);
     let failing =
         archive.failing.as_ref().filter(|(since, _)| seconds(*since, report.time) >= FAILING_SECONDS_MAX);
-    let summary = match failing {
-        Some(_) => format!("node {node} cannot write to the archive"),
-        None if archive.lag_seconds > archive.lag_seconds_max => {
-            format!("the archive is {} behind node {node}", duration(archive.lag_seconds))
+    let summary = match (failing, archive.lag_seconds) {
+        (Some(_), _) => format!("node {node} cannot write to the archive"),
+        (None, Some(lag)) if lag > archive.lag_seconds_max => {
+            format!("the archive is {} behind node {node}", duration(lag))
         }
-        None => return None,
+        (None, _) => return None,
     };
     let risk = "If all nodes are lost, a restore lacks the records that are not archived.";
     let next = person("Check the store, the credentials of the node, its network, and `archive.bandwidth`.");
-    let (lag, allowed) = (duration(archive.lag_seconds), duration(archive.lag_seconds_max));
-    let lag =
-        format!("the oldest record that is not in {} is {lag} old; expected at most {allowed}", archive.url);
+    let (url, allowed) = (&archive.url, duration(archive.lag_seconds_max));
+    let lag = archive.lag_seconds.map(duration);
+    let lag = lag.map(|lag| {
+        format!("the oldest record that is not in {url} is {lag} old; expected at most {allowed}")
+    });
     Some(Finding {
         since: failing.map(|(since, _)| *since),
-        evidence: failing.map(|(_, error)| error.clone()).into_iter().chain([lag]).collect(),
+        evidence: failing.map(|(_, error)| error.clone()).into_iter().chain(lag).collect(),
         ..finding(FindingKind::ArchiveLagging, Level::Degraded, summary, risk, next)
     })
 }

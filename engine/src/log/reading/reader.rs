@@ -129,6 +129,13 @@ impl LogReader {
         self.shared.file_damage()
     }
 
+    /// Up to 16 ranges that the disk has refused to read, and that nobody has read since. They may be intact.
+    #[must_use]
+    pub fn refusals(&self) -> Vec<std::ops::Range<Offset>> {
+        let first = self.shared.view().first_kept();
+        self.shared.refusals.since(first)
+    }
+
     /// Reads whole batches, starting with the one that contains `from`. Returns up to about
     /// `max_bytes` (at most 32 MiB), but at least one batch if any is visible.
     ///
@@ -145,12 +152,22 @@ impl LogReader {
     /// - [`ReadError::Removed`]: the log was removed.
     /// - [`ReadError::Io`]: another file operation failed.
     pub fn read(&self, from: Offset, max_bytes: usize) -> Result<ReadBatches, ReadError> {
-        self.read_above(|view| view.start, from, max_bytes)
+        self.noted(from, self.read_above(|view| view.start, from, max_bytes))
     }
 
     /// As [`LogReader::read`], also before the log start if a segment still has `from`.
     pub(super) fn read_kept(&self, from: Offset, max_bytes: usize) -> Result<ReadBatches, ReadError> {
-        self.read_above(View::first_kept, from, max_bytes)
+        self.noted(from, self.read_above(View::first_kept, from, max_bytes))
+    }
+
+    /// Keeps [`LogReader::refusals`] current after a read at `from`.
+    fn noted(&self, from: Offset, read: Result<ReadBatches, ReadError>) -> Result<ReadBatches, ReadError> {
+        match &read {
+            Ok(read) => self.shared.refusals.end(&(from..read.next)),
+            Err(ReadError::Unreadable { range, .. }) => self.shared.refusals.note(range.clone()),
+            Err(_) => {}
+        }
+        read
     }
 
     fn read_above(

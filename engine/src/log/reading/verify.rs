@@ -120,6 +120,7 @@ impl LogReader {
                     piece.next = self.behind(at, &error);
                     if !matches!(error, ReadError::Damaged { .. }) {
                         let refused = Some(error.to_string());
+                        self.shared.refusals.note(at..piece.next);
                         piece.bad.push(BadRange { offsets: at..piece.next, refused });
                     }
                 }
@@ -153,7 +154,10 @@ impl LogReader {
         if to < end || segment.facts().state != SegmentState::Sealed {
             return None;
         }
-        let refused = |said: String| Some(BadRange { offsets: segment.base..end, refused: Some(said) });
+        let refused = |said: String| {
+            self.shared.refusals.note(segment.base..end);
+            Some(BadRange { offsets: segment.base..end, refused: Some(said) })
+        };
         match self.ends_hold(&segment) {
             Ok(true) => None,
             Ok(false) => {

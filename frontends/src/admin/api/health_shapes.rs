@@ -96,7 +96,7 @@ const DRILL: Schema =
 
 const ARCHIVE: Schema = Object(&[
     text("url"),
-    number("lag_seconds"),
+    unknown_or("lag_seconds", "null while a new leader lists the archive."),
     number("lag_seconds_max"),
     field(
         "failing",
@@ -124,7 +124,7 @@ const REPORT: Schema = Named(
         ),
         field("replicas", List(&REPLICA), ""),
         field("damaged", LOG_RANGES, ""),
-        field("unreadable", LOG_RANGES, "Reads that its disk has refused in the last 5 minutes."),
+        field("unreadable", LOG_RANGES, "Ranges that its disk has refused, and nobody has read since."),
         field("transfers", List(&TRANSFER), "Repairs and copies that it receives now."),
         field("disk", DISK, ""),
         field("certificates", List(&CERTIFICATE), ""),

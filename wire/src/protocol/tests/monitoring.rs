@@ -115,7 +115,7 @@ fn report() -> NodeReport {
         certificates: vec![CertificateReport { purpose: CertificatePurpose::Admin, expires: TIME }],
         archive: Some(ArchiveReport {
             url: "s3://bucket".to_owned(),
-            lag_seconds: 70,
+            lag_seconds: Some(70),
             lag_seconds_max: 60,
             failing: Some((TIME, "E1605".to_owned())),
             drill: Some(Drill { time: TIME, error: Some("E1255".to_owned()), log: Some(LOG) }),

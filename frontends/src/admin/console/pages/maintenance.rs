@@ -199,10 +199,11 @@ fn archive(health: &Health) -> Markup {
                 td.name {
                     @if let Some((since, error)) = failing {
                         (Tone::Bad.state("failing")) " for " (text::between(*since, health.time)) ": " (prose(error))
-                    } @else if lag_seconds > lag_seconds_max { (Tone::Warn.state("lagging")) }
+                    } @else if lag_seconds.is_none() { (Tone::Warn.state("unknown")) }
+                    @else if *lag_seconds > Some(*lag_seconds_max) { (Tone::Warn.state("lagging")) }
                     @else { (Tone::Good.state("on time")) }
                 }
-                td.number { (text::seconds(*lag_seconds)) span.faint { " of " (text::seconds(*lag_seconds_max)) " allowed" } }
+                td.number { (lag_seconds.map_or_else(|| "unknown".to_owned(), text::seconds)) span.faint { " of " (text::seconds(*lag_seconds_max)) " allowed" } }
                 td.name {
                     @if let Some(drill) = drill {
                         (if drill.error.is_some() { Tone::Bad.state("failed") } else { Tone::Good.state("passed") })

@@ -1,0 +1,43 @@
+//! The ranges of a log that the disk has refused to read, for the health of a node.
+//!
+//! Such an error may pass, so a refusal never prevents a read. It ends when a read of its first offset succeeds, or
+//! when the range is marked as damaged. Time alone does not end it.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use tidelog_wire::ids::Offset;
+
+use crate::locks::{Mutex, MutexGuard, PoisonError};
+
+/// Most ranges of one log. The next read of a further one notes it again.
+const RANGES_MAX: usize = 16;
+
+/// The end of each refused range, by its first offset.
+#[derive(Debug, Default)]
+pub(crate) struct Refusals(Mutex<BTreeMap<Offset, Offset>>);
+
+impl Refusals {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<Offset, Offset>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub(crate) fn note(&self, range: Range<Offset>) {
+        let mut known = self.known();
+        if known.len() < RANGES_MAX {
+            known.insert(range.start, range.end);
+        }
+    }
+
+    /// Ends the refusals that begin in `settled`.
+    pub(crate) fn end(&self, settled: &Range<Offset>) {
+        self.known().retain(|start, _| !settled.contains(start));
+    }
+
+    /// The refusals in rising order. Forgets those that begin below `first`, which nobody can read again.
+    pub(crate) fn since(&self, first: Offset) -> Vec<Range<Offset>> {
+        let mut known = self.known();
+        known.retain(|start, _| *start >= first);
+        known.iter().map(|(start, end)| *start..*end).collect()
+    }
+}
