@@ -168,6 +168,15 @@ groups:
           summary: A limit is reached, or nearly
           description: Run `tidelog doctor` for the evidence and the next command.
           runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#limit_near
+      - alert: TidelogZoneMajority
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="zone_majority"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: Some partitions may not survive the loss of a zone
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#zone_majority
 
   - name: tidelog-service
     rules:

@@ -1,7 +1,7 @@
 //! Permissions: who calls the broker, and whether the call is allowed.
 //!
 //! 1. The node itself and the principals in `access.admins` may do everything. A check of their calls
-//!    is one comparison.
+//!    is one comparison, and one lookup if they have a certificate ([`certificates`]).
 //! 2. Everyone else needs a rule of the catalogue. The broker of a connection keeps the rules of its
 //!    own principal ([`rules`]), and selects them again when the rules in the catalogue change.
 //!    So a check allocates nothing, and stays fast with thousands of rules.
@@ -23,9 +23,10 @@
 //! | `describe` | the channel | metadata, offsets, cursors |
 //! | `alter-configs`, `describe-configs` | the channel; for defaults, the cluster | settings |
 //! | `read`, `describe`, `delete` | the consumer group | join and commit, see, delete |
-//! | `describe` | the cluster | see nodes, users and rules |
+//! | `describe` | the cluster | see nodes, users, rules and certificates |
 //! | `alter` | the cluster | change them, and everything inside of consumer groups |
 
+pub(crate) mod certificates;
 mod refusals;
 pub(crate) mod rules;
 pub(crate) mod throttle;
@@ -56,7 +57,13 @@ impl Broker {
     /// As [`Broker::serve_as`]. The log names `address` if a request is refused. Its port is 0 if that is unknown.
     pub fn serve_from(self: &Arc<Self>, principal: Principal, address: Option<SocketAddr>) -> Arc<Self> {
         let caller = Caller::new(principal.clone(), &self.shared.admins);
-        Arc::new(Self { shared: Arc::clone(&self.shared), caller, principal: Some(principal), address })
+        Arc::new(Self {
+            shared: Arc::clone(&self.shared),
+            caller,
+            principal: Some(principal),
+            address,
+            certificate: None,
+        })
     }
 
     /// The broker of the node itself, which may do everything. For results that all clients share.
@@ -151,7 +158,7 @@ impl Broker {
     /// does not differ from an existing one.
     pub(crate) fn check_log(&self, operation: Operation, log: LogId) -> Result<(), BrokerError> {
         if matches!(self.caller, Caller::Unlimited) {
-            return Ok(());
+            return self.check_administrator(operation);
         }
         let (kind, catalogue) = (ResourceKind::Channel, self.attached()?.catalogue());
         let name = catalogue.name_of(log.generation);
@@ -194,6 +201,7 @@ impl Broker {
 
     /// Fails for clients with limits if this node may not know all rules yet. Lists would be incomplete.
     pub(crate) fn check_lists(&self) -> Result<(), BrokerError> {
+        self.check_certificate()?;
         match &self.caller {
             Caller::Unlimited => Ok(()),
             Caller::Limited { .. } => self.access_catalogue().map(drop),
@@ -207,11 +215,25 @@ impl Broker {
         kind: ResourceKind,
         name: Option<&str>,
     ) -> Result<bool, BrokerError> {
-        let Caller::Limited { principal, own } = &self.caller else { return Ok(true) };
+        let Caller::Limited { principal, own } = &self.caller else {
+            return self.check_administrator(operation).map(|()| true);
+        };
+        self.check_certificate()?;
         let catalogue = self.access_catalogue()?;
         let mut own = own.lock().unwrap_or_else(PoisonError::into_inner);
         own.follow(catalogue.acls(), principal);
         Ok(own.allow(operation, kind, name))
+    }
+
+    /// An administrator needs no rule, but a node that is cut off may lack the revocation of its certificate.
+    fn check_administrator(&self, operation: Operation) -> Result<(), BrokerError> {
+        self.check_certificate()?;
+        let must_confirm = !self.shared.limits.admins_when_cut_off && self.certificate.is_some();
+        if must_confirm && operation != Operation::Describe && self.is_cut_off() {
+            Err(unconfirmed())
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the error for a client that is not `allowed` something, and logs it. `resource` names it for the client,

@@ -331,6 +331,7 @@ impl Broker {
     /// Changes the catalogue, from any node. A refusal of the whole command is an error.
     pub(crate) async fn change_catalogue(&self, command: MetaCommand) -> Result<Outcome, BrokerError> {
         let handle = self.open()?;
+        self.confirm_certificate().await?;
         match handle
             .change_catalogue(command.caused_by(handle.cause(self.actor())), self.retry_time())
             .await?
@@ -351,6 +352,7 @@ impl Broker {
     pub(crate) async fn meta(&self, command: MetaCommand) -> Result<Outcome, BrokerError> {
         let handle = self.open()?;
         self.check_leads(handle, GroupId::META)?;
+        self.confirm_certificate().await?;
         let command = command.caused_by(handle.cause(self.actor()));
         Ok(handle.submit(GroupId::META, Command::Meta(command), self.shared.limits.request).await?)
     }

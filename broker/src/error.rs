@@ -10,7 +10,9 @@ use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_engine::log::ReadError;
 use tidelog_wire::access::{Operation, Principal, ResourceKind};
-use tidelog_wire::ids::{ClusterId, Generation, LogId, NodeId, Offset, ProducerId, TimestampMs};
+use tidelog_wire::ids::{
+    CertificateId, ClusterId, Generation, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs,
+};
 use tidelog_wire::protocol::{ErrorCode, ErrorReply, Retry};
 
 /// Pauses that clients are asked to make, in milliseconds.
@@ -137,6 +139,25 @@ pub enum BrokerError {
     )]
     OtherSalt { name: String, found: ClusterId, expected: ClusterId },
     #[error(
+        "E2190 the certificate {id} of this client is revoked; nothing was done: connect with a new one from `tidelog certs`"
+    )]
+    Revoked { id: CertificateId },
+    #[error(
+        "E2191 {id} is the certificate of node {node}, without which group {group} and {others} more have no majority; nothing \
+         was changed: give the node a new certificate first, start the nodes that are down, or add --force"
+    )]
+    TakesMajority { id: CertificateId, node: NodeId, group: GroupId, others: usize },
+    #[error(
+        "E2192 {id} is the certificate of this client; nothing was changed: issue a new one and revoke this one with it, or \
+         add --force"
+    )]
+    OwnCertificate { id: CertificateId },
+    #[error(
+        "E2193 {id} is {what}, so a revocation has no effect; nothing was changed: replace the authority with `tidelog certs \
+         authority begin`"
+    )]
+    NotRevocable { id: CertificateId, what: &'static str },
+    #[error(
         "E2270 {principal} has no permission to {} {resource}; nothing was done: an administrator can give it with `tidelog acl add`",
         operation.name()
     )]
@@ -205,7 +226,10 @@ impl BrokerError {
             | Self::ReservedName { .. }
             | Self::Unsafe { .. }
             | Self::ConsumersActive { .. } => (ErrorCode::InvalidRequest, Retry::Never),
-            Self::Denied { .. } => (ErrorCode::Unauthorized, Retry::Never),
+            Self::TakesMajority { .. } | Self::OwnCertificate { .. } | Self::NotRevocable { .. } => {
+                (ErrorCode::InvalidRequest, Retry::Never)
+            }
+            Self::Denied { .. } | Self::Revoked { .. } => (ErrorCode::Unauthorized, Retry::Never),
             Self::ReadFailed { .. } | Self::NotArchived { .. } => (ErrorCode::Internal, Retry::Never),
             Self::NoAnswer { .. } => (ErrorCode::TimedOutMayHaveCommitted, Retry::MayHaveCommitted),
             // Something was done, but not what was asked for.
@@ -312,7 +336,7 @@ mod tests {
     use std::io::ErrorKind;
     use std::path::PathBuf;
 
-    use tidelog_wire::ids::{GroupId, Partition};
+    use tidelog_wire::ids::Partition;
 
     use super::*;
 

@@ -48,7 +48,7 @@ pub(crate) struct Monitor {
     /// The newest verdict, and when its survey began. The lock lets concurrent callers share one survey.
     newest: tokio::sync::Mutex<Option<(Duration, Arc<Health>)>>,
     limits: Mutex<Vec<Limit>>,
-    admin_certificate: OnceLock<HostCredentials>,
+    pub(crate) admin_certificate: OnceLock<HostCredentials>,
 }
 
 impl Monitor {
@@ -153,7 +153,10 @@ impl Broker {
         let is_confirmed = handle.confirmation() != Confirmation::Missing;
         let catalogue = handle.catalogue();
         let survey = Survey::new(&catalogue, (self.node(), time), &reports);
-        let (health, losses) = findings::judge(survey, is_confirmed);
+        let (mut health, losses) = findings::judge(survey, is_confirmed);
+        if handle.is_empty() {
+            findings::blame_empty_directory(&mut health, handle.unknown_because());
+        }
         // A loss stays for good, so an outdated catalogue is no reason for one.
         for loss in losses.into_iter().filter(|_| is_confirmed) {
             handle.note_loss(loss.key, loss.text, loss.logs);

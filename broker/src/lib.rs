@@ -14,7 +14,7 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `access` | permissions of clients; users and rules |
+//! | `access` | permissions of clients; users, rules and revoked certificates |
 //! | `records` | appends, reads, lookups of offsets |
 //! | `channels` | create, change, delete and trim channels; settings, cursors, producer ids |
 //! | `groups` | consumer groups: members, assignments and offsets |
@@ -70,13 +70,14 @@ pub use tidelog_consensus::transport::ECHO_BYTES_MAX;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_tls::{Credentials, HostCredentials};
 pub use tidelog_wire::access::Principal;
-use tidelog_wire::ids::{GroupId, Incarnation, LogId, NodeId, TimestampMs};
+use tidelog_wire::ids::{CertificateId, GroupId, Incarnation, LogId, NodeId, TimestampMs};
 use tokio::sync::{Semaphore, watch};
 
 use access::rules::Caller;
 use access::throttle::Throttle;
 pub use channels::lookup::{ChannelRef, FoundChannel};
 pub use channels::settings::{DescribedSetting, NewSettings, SettingChange, SettingSource};
+pub use cluster::leaders::Election;
 pub use cluster::members::Balance;
 pub use cluster::readiness::{Readiness, Recovery, Stage};
 pub use cluster::views::ClusterView;
@@ -95,7 +96,8 @@ pub use records::sizes::LogSize;
 #[cfg(feature = "traces")]
 pub use records::traces::AppendTrace;
 pub use records::watch::LogWatch;
-pub use tidelog_consensus::apply::catalogue::{CHANNELS_MAX, PARTITIONS_MAX};
+pub use records::zone_reads::{ReadFrom, Source, ZoneReads};
+pub use tidelog_consensus::apply::catalogue::{AUTO_COPIES, CHANNELS_MAX, PARTITIONS_MAX};
 pub use tidelog_consensus::entry::settings::{Setting, ValueType};
 
 /// Lookups by time that run at once. Each may decompress a batch, which takes up to
@@ -120,6 +122,8 @@ pub struct Limits {
     pub segment_bytes: u64,
     /// The limits of consumer groups.
     pub groups: GroupSettings,
+    /// Whether a node that is cut off serves records to administrators, whose certificates may be revoked by now.
+    pub admins_when_cut_off: bool,
 }
 
 /// The API of a node for its front-ends.
@@ -130,6 +134,8 @@ pub struct Broker {
     principal: Option<Principal>,
     /// Where the client connects from, for the log.
     address: Option<SocketAddr>,
+    /// The certificate with which the client has connected.
+    certificate: Option<CertificateId>,
 }
 
 /// What all brokers of a node share.
@@ -143,6 +149,7 @@ struct Shared {
     metrics: Arc<NodeMetrics>,
     handle: OnceLock<NodeHandle>,
     credentials: OnceLock<(Credentials, Option<HostCredentials>)>,
+    certificates: access::certificates::Certificates,
     coordinator: OnceLock<Arc<Coordinator>>,
     time_lookups: Arc<Semaphore>,
     browsing: Arc<Semaphore>,
@@ -189,6 +196,7 @@ impl Broker {
             metrics,
             handle: OnceLock::new(),
             credentials: OnceLock::new(),
+            certificates: access::certificates::Certificates::default(),
             coordinator: OnceLock::new(),
             time_lookups: Arc::new(Semaphore::new(TIME_LOOKUPS_MAX)),
             browsing: Arc::new(Semaphore::new(records::browse::BROWSING_MAX)),
@@ -209,7 +217,7 @@ impl Broker {
 
     /// The broker of the node itself.
     fn of(shared: Arc<Shared>) -> Self {
-        Self { shared, caller: Caller::Unlimited, principal: None, address: None }
+        Self { shared, caller: Caller::Unlimited, principal: None, address: None, certificate: None }
     }
 
     /// Starts to serve requests through the running node. A second call changes nothing.

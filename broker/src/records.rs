@@ -7,6 +7,7 @@
 //! | `fetch` | reads from one or several logs, waiting for new records |
 //! | `browse` | pages of decoded records, for people |
 //! | `watch` | which of many logs have new records |
+//! | `zone_reads` | which replica serves a consumer in a zone |
 //! | `offsets` | ends of a log, and what its replica on this node lacks |
 //! | `history` | records by time, ends of leader epochs |
 //! | `verify` | reads that look for damage |
@@ -26,3 +27,4 @@ pub(crate) mod sizes;
 pub(crate) mod traces;
 mod verify;
 pub(crate) mod watch;
+pub(crate) mod zone_reads;

@@ -71,7 +71,9 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::TransferLeader { group, to } => {
             broker.transfer_leader(group, to).await.map(|()| Answer::TransferStarted)
         }
-        Request::DrainNode { node } => broker.drain_node(node).await.map(done),
+        Request::DrainNode { node, force } => broker.drain_node(node, force).await.map(done),
+        Request::AddZone { zone } => broker.add_zone(zone).await.map(done),
+        Request::RemoveZone { zone } => broker.remove_zone(zone).await.map(done),
         Request::KeepNode { node } => broker.keep_node(node).await.map(done),
         Request::MoveVotes { node } => broker.move_votes(node).await.map(done),
         Request::ForgetNode { node } => broker.forget_node(node).await.map(done),

@@ -39,6 +39,7 @@ pub const LIMITS: Limits = Limits {
     request: Duration::from_secs(30),
     segment_bytes: 1 << 20,
     groups: GroupSettings { initial_delay: Duration::ZERO, ..GroupSettings::DEFAULT },
+    admins_when_cut_off: true,
 };
 
 /// A running node. When it is dropped it ends as if it had been killed.

@@ -2,6 +2,7 @@
 
 mod access;
 mod browse;
+mod certificates;
 mod cluster;
 mod continued;
 mod events;

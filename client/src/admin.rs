@@ -351,7 +351,7 @@ impl Client {
     }
 
     /// A repeated change has no further effect, so the client may repeat it.
-    async fn change_access(&self, request: AccessRequest) -> Result<(), ClientError> {
+    pub(crate) async fn change_access(&self, request: AccessRequest) -> Result<(), ClientError> {
         self.done(Target::Any, Request::Access(request)).await
     }
 }
@@ -552,13 +552,29 @@ impl Client {
     }
 
     /// Moves all replicas off a node. The cluster does this in the background; [`Client::cluster`]
-    /// shows the progress.
+    /// shows the progress. With `force`, also if the cluster then no longer survives the loss of a zone.
     ///
     /// # Errors
     /// [`ClientError::Refused`] with the reason, for example that too few nodes would remain;
     /// [`ClientError::Timeout`].
-    pub async fn drain_node(&self, node: NodeId) -> Result<(), ClientError> {
-        self.done(Target::Any, Request::DrainNode { node }).await
+    pub async fn drain_node(&self, node: NodeId, force: bool) -> Result<(), ClientError> {
+        self.done(Target::Any, Request::DrainNode { node, force }).await
+    }
+
+    /// Declares a zone, so that nodes may use it. A declared one is not an error.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] for an invalid name; [`ClientError::Timeout`].
+    pub async fn add_zone(&self, zone: &str) -> Result<(), ClientError> {
+        self.done(Target::Any, Request::AddZone { zone: zone.to_owned() }).await
+    }
+
+    /// Removes a zone. A missing one is not an error.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] while a node is in the zone; [`ClientError::Timeout`].
+    pub async fn remove_zone(&self, zone: &str) -> Result<(), ClientError> {
+        self.done(Target::Any, Request::RemoveZone { zone: zone.to_owned() }).await
     }
 
     /// Cancels [`Client::drain_node`]. Replicas that are still on the node stay there, and the

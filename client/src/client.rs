@@ -297,7 +297,7 @@ impl Client {
             };
             self.pause(pause, call.deadline).await;
         }
-        Err(self.timed_out(what, &last))
+        Err(self.timed_out(what, &self.cluster.cause(&last)))
     }
 
     /// Returns the pause before the next attempt, or the final error. Stores a leader hint in

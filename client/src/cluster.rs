@@ -81,6 +81,8 @@ struct View {
     batch_bytes_max: Option<u32>,
     /// Requested channels that no node knew, and since when.
     missing: BTreeMap<String, Instant>,
+    /// Why certificates prevent a connection, if no node has sent metadata since.
+    untrusted: Option<String>,
 }
 
 impl View {
@@ -288,9 +290,17 @@ impl Cluster {
             Some(fatal) if tried.is_empty() && untrusted.is_empty() => Err(fatal),
             // If a node rejects the certificate, report that first: a node that is down does not
             // explain it.
-            _ if !untrusted.is_empty() => Err(ClientError::Untrusted { tried: untrusted.join("; ") }),
+            _ if !untrusted.is_empty() => {
+                let tried = self.view().untrusted.insert(untrusted.join("; ")).clone();
+                Err(ClientError::Untrusted { tried })
+            }
             Some(_) | None => Err(ClientError::Unreachable { tried: tried.join("; ") }),
         }
+    }
+
+    /// The cause of a timeout: the refusal of a certificate if there is one, otherwise the `last` error.
+    pub(crate) fn cause(&self, last: &str) -> String {
+        self.view().untrusted.clone().unwrap_or_else(|| last.to_owned())
     }
 
     /// Describes a node that did not answer, with its addresses.
@@ -300,6 +310,7 @@ impl Cluster {
 
     fn remember(&self, info: &MetadataInfo, asked: Option<&[String]>) {
         let mut view = self.view();
+        view.untrusted = None;
         if !info.nodes.is_empty() {
             view.learned = info.nodes.iter().map(|node| (node.node, node.native.clone())).collect();
         }

@@ -8,6 +8,9 @@
 //!
 //! The client resolves names again for each attempt. If a lookup takes longer than the attempt, it
 //! continues in the background, and the next attempt uses its result.
+//!
+//! Before a new connection, the client reads its certificate files again. So a program that runs for a long time
+//! needs no restart for a new certificate or authority.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -20,18 +23,22 @@ use std::time::Duration;
 use tidelog_tls::{Protocol, Refusal, client_config, expect_node, first_success, node_name, refusal};
 use tidelog_wire::ids::{Incarnation, NodeId};
 use tidelog_wire::limits;
-use tokio::time::timeout;
+use tidelog_wire::protocol::CLOSE_CODE_CERTIFICATE;
+use tokio::time::{Instant, timeout};
 
 use crate::cluster::CallError;
 use crate::error::ClientError;
 use crate::link::{Link, LinkError};
 use crate::options::ClientOptions;
-use crate::profile::Profile;
+use crate::profile::{self, Profile};
 
 /// Most addresses of one host name that the client tries.
 const ADDRESSES_MAX: usize = 8;
 /// How long to wait until the nodes have received the close of the connections.
 const FAREWELL: Duration = Duration::from_millis(200);
+
+/// Shortest time between two reads of the certificate files.
+const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a connection to one address failed.
 struct Failure {
@@ -55,6 +62,8 @@ pub(crate) struct Dialer {
     endpoint_v4: Arc<Mutex<Option<quinn::Endpoint>>>,
     endpoint_v6: Arc<Mutex<Option<quinn::Endpoint>>>,
     lookups: Arc<Mutex<BTreeMap<String, Pending>>>,
+    /// When the certificate files were last read.
+    loaded: Arc<Mutex<Instant>>,
 }
 
 impl Dialer {
@@ -66,6 +75,7 @@ impl Dialer {
             endpoint_v4: Arc::default(),
             endpoint_v6: Arc::default(),
             lookups: Arc::default(),
+            loaded: Arc::new(Mutex::new(Instant::now())),
             origin: Arc::default(),
         })
     }
@@ -78,6 +88,7 @@ impl Dialer {
         profile: &Profile,
         options: &ClientOptions,
     ) -> Result<Arc<Link>, CallError> {
+        self.reload(profile).await;
         let name = node_name(node, profile.cluster);
         let attempts: Vec<_> =
             addresses.iter().map(|text| self.clone().connect(text.clone(), name.clone())).collect();
@@ -108,6 +119,19 @@ impl Dialer {
             }
         }
         Ok(link)
+    }
+
+    /// Uses what the certificate files have now. Keeps the current certificates if the files are not usable.
+    async fn reload(&self, profile: &Profile) {
+        {
+            let mut loaded = self.loaded.lock().unwrap_or_else(PoisonError::into_inner);
+            if loaded.elapsed() < RELOAD_INTERVAL {
+                return;
+            }
+            *loaded = Instant::now();
+        }
+        let credentials = profile.credentials.clone();
+        drop(tokio::task::spawn_blocking(move || profile::reload(&credentials)).await);
     }
 
     /// Connects to the address `text`. The server must present a certificate for `name`.
@@ -198,6 +222,14 @@ fn failed(at: &dyn Display, error: &dyn Display) -> Failure {
 
 /// Describes a connection that ended before the client could use it.
 fn ended(at: &dyn Display, error: &quinn::ConnectionError) -> Failure {
+    if let quinn::ConnectionError::ApplicationClosed(close) = error
+        && close.error_code == CLOSE_CODE_CERTIFICATE.into()
+    {
+        return Failure {
+            reason: format!("{at}: {}", String::from_utf8_lossy(&close.reason)),
+            untrusted: true,
+        };
+    }
     match refusal(error) {
         Some(Refusal::OfPeer(reason) | Refusal::ByPeer(reason)) => {
             Failure { reason: format!("{at}: {reason}"), untrusted: true }
@@ -243,7 +275,6 @@ fn transport(options: &ClientOptions) -> Result<quinn::TransportConfig, ClientEr
 #[cfg(test)]
 mod tests {
     use tokio::net::UdpSocket;
-    use tokio::time::Instant;
 
     use super::*;
     use crate::tests::fake::FakeCluster;

@@ -41,6 +41,7 @@
 //! one reader.
 
 mod admin;
+mod certificates;
 mod client;
 mod clock;
 mod cluster;
@@ -56,6 +57,7 @@ mod profile;
 mod tests;
 
 pub use admin::{Appended, Balance, channel_portions};
+pub use certificates::RevokedCertificates;
 pub use client::Client;
 pub use consumer::{Consumer, Fetched, Start};
 pub use error::{ClientError, Outcome};

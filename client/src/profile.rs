@@ -81,18 +81,28 @@ impl Profile {
         }
         let folder = path.parent().unwrap_or(Path::new("."));
         let [ca, cert, key] = [&file.ca, &file.cert, &file.key].map(|name| folder.join(name));
-        let (ca_text, cert_text, key_text) = (read(&ca)?, read(&cert)?, read(&key)?);
-        let credentials = Credentials::parse(
-            &PemFile { path: &ca, text: &ca_text },
-            &PemFile { path: &cert, text: &cert_text },
-            &PemFile { path: &key, text: &key_text },
-        )?;
+        let credentials = read_credentials([&ca, &cert, &key])?;
         if credentials.cluster() != file.cluster_id {
             let (found, expected) = (credentials.cluster(), file.cluster_id);
             return Err(wrong(format!("cluster_id is {expected}, but the certificates belong to {found}")));
         }
         Ok(Self { cluster: file.cluster_id, nodes: file.nodes, credentials })
     }
+}
+
+fn read_credentials([ca, cert, key]: [&Path; 3]) -> Result<Credentials, ClientError> {
+    let (ca_text, cert_text, key_text) = (read(ca)?, read(cert)?, read(key)?);
+    Ok(Credentials::parse(
+        &PemFile { path: ca, text: &ca_text },
+        &PemFile { path: cert, text: &cert_text },
+        &PemFile { path: key, text: &key_text },
+    )?)
+}
+
+/// Reads the files of `credentials` again, and uses their contents for new connections. Changes nothing after an
+/// error.
+pub(crate) fn reload(credentials: &Credentials) -> Result<bool, ClientError> {
+    Ok(credentials.renew(&read_credentials(credentials.paths())?, crate::clock::now())?)
 }
 
 fn read(path: &Path) -> Result<String, ClientError> {

@@ -62,7 +62,7 @@ pub use data::marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks, SharedM
 pub use early_syncs::EarlySync;
 pub use error::ApplyError;
 pub use expiry::{Expiries, PRODUCER_EXPIRY_DELAY};
-pub(crate) use genesis::rebuilt_state;
+pub(crate) use genesis::{founded_checkpoint, rebuilt_state};
 pub use genesis::{genesis_checkpoint, group_genesis};
 pub use readers::LogReaders;
 pub use versions::APPLY_VERSION;

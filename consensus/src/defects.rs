@@ -103,6 +103,8 @@ defects! {
     CompactBeyondGoal: Quick,
     /// Scrubs verify only the newest segment of each log.
     ScrubOnlyNewest: Quick,
+    /// The placement respects zones only for the meta group.
+    SpreadOnlyMetaGroup: Quick,
 
     /// A replica that ends during a fetch forgets the fetch, its lock and the staged files.
     ForgetFetch: Long,
@@ -166,6 +168,8 @@ defects! {
     HaltForCoveredDamage: Quick,
     /// A replica that has lost state gives itself up although its group has no majority without it.
     GiveUpWithoutMajority: Quick,
+    /// An empty node founds a cluster without the hosts that do not answer.
+    FoundWithoutSilentHosts: Quick,
 
     /// A producer continues in a log with any batch, also with one that has overtaken its oldest one.
     ResumeWithAnyBatch: Quick,

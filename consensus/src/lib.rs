@@ -5,6 +5,7 @@ pub mod archived;
 pub mod core;
 #[cfg(feature = "defects")]
 pub mod defects;
+pub mod downgrade;
 pub mod entry;
 pub mod invariants;
 mod maintenance;

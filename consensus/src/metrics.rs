@@ -81,6 +81,8 @@ metrics! {
         messages_refused: Counter = "tidelog_peer_messages_refused_total",
         /// Messages and proposals dropped because the node's queue was full.
         inputs_dropped: Counter = "tidelog_inputs_dropped_total",
+        /// Raft ticks that the node has processed. If the value stands still, the node hangs.
+        ticks: Counter = "tidelog_raft_ticks_total",
         /// Time since this node last confirmed its catalogue, in seconds. From 10 on it is cut off.
         catalogue_age_s: Gauge = "tidelog_catalogue_age_seconds",
         /// Snapshots exported for followers.

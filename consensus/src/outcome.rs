@@ -7,12 +7,15 @@
 //!
 //! Outcomes are never stored. They have an encoding, because a node that forwards a command gets its outcome.
 
+use std::collections::BTreeSet;
+
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::encode_enum;
 use tidelog_wire::ids::{
     BootEpoch, Chain, Generation, GroupId, Incarnation, LogId, NodeId, Offset, ProducerId, ReplicaId,
     TimestampMs,
 };
+use tidelog_wire::zones::{ZONE_NAME_RULE, ZONES_MAX, instead_of};
 
 use crate::apply::catalogue::node_state::NodeState;
 
@@ -285,6 +288,19 @@ encode_enum! {
         /// No more ids of this kind are left.
         #[error("the maximum number of {counter} is reached")]
         50 = Exhausted { counter: String },
+        /// The zone of a node is not declared.
+        #[error(
+            "E1290 node {node} is configured for zone `{zone}`, but in the cluster {}: correct `zone` and restart the \
+             node, or declare a new zone with `tidelog cluster zone add {zone}`",
+            instead_of(zone, declared)
+        )]
+        52 = UndeclaredZone { node: NodeId, zone: String, declared: BTreeSet<String> },
+        /// A node is still in the zone.
+        #[error("node {node} is in zone `{zone}`: remove the node first, or restart it with another zone")]
+        53 = ZoneInUse { zone: String, node: NodeId },
+        /// The name of a zone is not valid, or the cluster has the maximum number of zones.
+        #[error("a zone has a name of {ZONE_NAME_RULE}, and a cluster has at most {ZONES_MAX} zones")]
+        54 = InvalidZone,
     }
 }
 

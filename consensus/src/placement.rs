@@ -12,6 +12,7 @@
 //! | each leader, for another node | [`reports`] | the state of that node's replicas |
 //! | each node | [`replicas_ready`] | whether its replicas are ready |
 //! | before the removal of a node | [`refuse_removal`] | the reason to refuse it |
+//! | the same, unless it is forced | [`refuse_for_zones`] | the group that would depend on one zone |
 //! | before the replacement of a node with the only voter | [`move_votes`] | commands that move the vote to another node |
 //! | dry run | [`rebalance()`] | the coming moves, as text |
 //!
@@ -39,7 +40,7 @@ pub use local::{LocalChanges, StartAs, local, may_start};
 pub use plan::{PLAN_MAX, UNSETTLED_MAX, is_settled, plan};
 pub use readiness::{LeaderReport, Missing, ReplicaReadiness, replicas_ready, reports};
 pub use rebalance::rebalance;
-pub use removal::{RemovalRefusal, refuse_removal};
+pub use removal::{RemovalRefusal, refuse_for_zones, refuse_removal};
 pub use step::{Step, next_step};
 pub use target::{Target, target};
 pub use votes::move_votes;

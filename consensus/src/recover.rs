@@ -110,6 +110,9 @@ pub enum RecoverError {
     /// The data directory cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
+    /// A newer release has written the data directory.
+    #[error(transparent)]
+    Downgrade(#[from] crate::downgrade::DowngradeRefused),
     /// A checkpoint cannot be read or written. If it was a write, run the command again.
     #[error(transparent)]
     Checkpoint(#[from] CheckpointError),
@@ -285,7 +288,12 @@ fn gather(storage: &dyn Storage, dir: &Path, logs: &[LogId]) -> Result<PathBuf, 
 
 /// Opens the engine so that it deletes nothing: neither files that no checkpoint names, nor pieces in quarantine.
 /// New pieces may be the only copy of their records, so no later start evicts them either.
-fn open_engine(storage: &Arc<dyn Storage>, dir: &Path, now: TimestampMs) -> Result<Arc<Engine>, OpenError> {
+fn open_engine(
+    storage: &Arc<dyn Storage>,
+    dir: &Path,
+    now: TimestampMs,
+) -> Result<Arc<Engine>, RecoverError> {
+    crate::downgrade::check(storage.as_ref(), dir, crate::apply::versions::TEST_APPLY_VERSION)?;
     let options = Options { quarantine: quarantine::Limits::PERMANENT, ..Options::new(now) };
     let engine = Engine::open(Arc::clone(storage), dir, options)?;
     engine.hold_unopened(true);

@@ -3,6 +3,7 @@
 //! | folder, file | content |
 //! |---|---|
 //! | `start`, `stop` | a data directory becomes a running node; its end |
+//! | `founding` | whether empty nodes begin a cluster or join one |
 //! | `handle` | what all other code calls |
 //! | `threads` | the threads, and the queues between them |
 //! | `cluster` | the node as a member: registration, its replicas and groups, readiness |
@@ -59,6 +60,7 @@ mod disk_forecast;
 mod events;
 mod executor;
 mod fatal;
+mod founding;
 mod full_disks;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
@@ -89,6 +91,7 @@ pub use config::{
 };
 pub use executor::{Executor, Job, NextStep, NodeThread, TimedOut, TokioExecutor};
 pub use fatal::Fatal;
+pub use founding::{FoundingError, FoundingPlan, Waiting};
 pub use handle::{Admission, NodeHandle};
 pub use observer::Observer;
 pub use replicas::beginning::{Beginning, Held};

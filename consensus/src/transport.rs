@@ -12,8 +12,8 @@
 //! only that connection.
 //!
 //! Peers change at run time ([`Network::know`]): the nodes in the catalogue, in addition to the
-//! configured seeds. Any node with a certificate of the cluster may connect. If the catalogue does
-//! not list its incarnation, it is a guest (`directory`), which can only send RPCs.
+//! configured seeds. Any node with a certificate of the cluster may connect, unless that is revoked. If the
+//! catalogue does not list its incarnation, it is a guest (`directory`), which can only send RPCs.
 //!
 //! `network` has the traits that the runtime sees, and `quic` implements them. All tasks of a transport
 //! work on its state (`shared`), which has one `peer` for each node.

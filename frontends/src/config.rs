@@ -22,7 +22,6 @@ mod keys;
 mod reference;
 mod rules;
 mod sources;
-mod suggest;
 #[cfg(test)]
 mod tests;
 
@@ -38,7 +37,6 @@ use tidelog_wire::ids::NodeId;
 pub(crate) use check::Endpoints;
 pub(crate) use error::{ConfigError, Origin};
 pub(crate) use keys::{KEYS, Key, LogFormat, Settings};
-pub(crate) use reference::reference;
 
 use sources::{Layer, Text};
 
@@ -65,6 +63,8 @@ pub(crate) enum Invocation {
 /// How a start treats the data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StartMode {
+    /// Without a flag: if it is empty, follow the founding rule.
+    Usual,
     /// Use it as it is. It must be formatted.
     Resume,
     /// Format it if it is empty, as a member of a new cluster.
@@ -82,7 +82,8 @@ impl StartMode {
             (true, _, _) => Self::Rejoin,
             (false, true, _) => Self::Join,
             (false, false, true) => Self::Bootstrap,
-            (false, false, false) => Self::Resume,
+            (false, false, false) if matches.get_flag("resume") => Self::Resume,
+            (false, false, false) => Self::Usual,
         }
     }
 }
@@ -101,8 +102,8 @@ pub(crate) fn load(
         .no_binary_name(true)
         .try_get_matches_from(arguments)
         .map_err(|error| ConfigError::Usage(Box::new(error)))?;
-    if matches.get_flag("print-config-reference") {
-        return Ok(Invocation::Print(reference()));
+    if let Some(text) = reference::requested(&matches) {
+        return Ok(Invocation::Print(text));
     }
     let (variables, variable_file) = sources::environment(environment)?;
     let path = matches.get_one::<String>("config").map(PathBuf::from).or(variable_file);

@@ -51,7 +51,7 @@ use crate::listeners::{ListenerName, Security};
 use crate::log_lines::Lines;
 use crate::native::{NativeLimits, report_connections};
 use crate::{FrontEnd, StartError};
-use tidelog_broker::Broker;
+use tidelog_broker::{AUTO_COPIES, Broker};
 
 /// Pause while no connection can be accepted, for example because the process has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -65,7 +65,17 @@ pub(crate) struct KafkaSettings {
     pub(crate) auto_create: bool,
     /// Partitions of a topic that a client creates without a number.
     pub(crate) default_partitions: u32,
+    /// A client that asks for fewer replicas gets more.
+    pub(crate) replicas_min: u32,
     pub(crate) limits: NativeLimits,
+}
+
+impl KafkaSettings {
+    /// The replicas of a new topic for which a client has `asked`. `None`: three, or fewer until the cluster has grown.
+    fn replicas(&self, asked: Option<u32>) -> Option<u32> {
+        let enough = asked.filter(|asked| *asked >= self.replicas_min);
+        enough.or((self.replicas_min > AUTO_COPIES).then_some(self.replicas_min))
+    }
 }
 
 /// A socket for Kafka clients.

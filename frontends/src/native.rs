@@ -35,9 +35,8 @@ use std::time::Duration;
 
 use quinn::{Endpoint, IdleTimeout, TransportConfig, VarInt};
 use tidelog_tls::{Credentials, Protocol};
-use tidelog_wire::ids::ClusterId;
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::FrameLimits;
+use tidelog_wire::protocol::{CLOSE_CODE_CERTIFICATE, FrameLimits};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinHandle;
 
@@ -75,6 +74,8 @@ pub(crate) enum CloseCode {
     NotGreeted,
     /// The client did not read its responses, or held memory for a request without progress.
     Stalled,
+    /// The client's certificate is revoked, or its authority is no longer trusted.
+    Certificate,
 }
 
 impl CloseCode {
@@ -85,6 +86,7 @@ impl CloseCode {
             Self::Stopping => 2,
             Self::NotGreeted => 3,
             Self::Stalled => 4,
+            Self::Certificate => CLOSE_CODE_CERTIFICATE,
         }
     }
 }
@@ -123,7 +125,7 @@ impl NativeLimits {
 #[derive(Debug)]
 struct Shared {
     broker: Arc<Broker>,
-    cluster: ClusterId,
+    credentials: Credentials,
     limits: NativeLimits,
     /// Unanswered requests.
     under_way: watch::Sender<usize>,
@@ -157,7 +159,7 @@ impl NativeFrontEnd {
             open(socket, credentials).map_err(|source| StartError { front_end: "native", source })?;
         let shared = Arc::new(Shared {
             broker,
-            cluster: credentials.cluster(),
+            credentials: credentials.clone(),
             limits,
             under_way: watch::Sender::new(0),
             streams: watch::Sender::new(0),

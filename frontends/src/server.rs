@@ -14,6 +14,7 @@ mod profile;
 mod renewal;
 mod run;
 mod signals;
+mod systemd;
 #[cfg(feature = "otlp")]
 mod traces;
 

@@ -9,9 +9,11 @@ mod administration;
 mod cluster;
 mod isolation;
 mod kafka_client;
+mod management;
 mod producers;
 mod refusals;
 mod sessions;
+mod zones;
 
 use std::net::SocketAddr;
 use std::ops::Range;
@@ -32,7 +34,16 @@ const TOPIC: &str = "orders";
 
 /// A cluster that serves Kafka clients, and the address of each node.
 async fn start() -> (Cluster, Vec<SocketAddr>) {
-    let cluster = Cluster::start().await;
+    start_with(&[]).await
+}
+
+/// The same, but a client can create a topic with one replica.
+async fn start_for_one_replica() -> (Cluster, Vec<SocketAddr>) {
+    start_with(&["--kafka-replicas-min", "1"]).await
+}
+
+async fn start_with(flags: &[&str]) -> (Cluster, Vec<SocketAddr>) {
+    let cluster = Cluster::start_with(flags).await;
     let addresses = (0..3).map(|node| cluster.kafka(node)).collect();
     (cluster, addresses)
 }

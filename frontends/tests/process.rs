@@ -5,6 +5,8 @@
 mod admin;
 #[cfg(test)]
 mod cluster;
+#[cfg(test)]
+mod systemd;
 
 use std::io::Write as _;
 use std::net::UdpSocket;
@@ -245,12 +247,13 @@ async fn a_peer_with_an_expired_certificate_is_seen_in_log_and_metrics() {
     .await;
 }
 
-/// A member that lost its data directory must not create a second cluster.
+/// With `--resume`, a member that lost its data directory does not even ask the other nodes.
 #[tokio::test]
 async fn a_member_without_its_directory_does_not_start_by_itself() {
     let folder = tempfile::tempdir().unwrap();
     let path = |name: &str| folder.path().join(name).display().to_string();
     let output = run(&[
+        "--resume",
         "--data-dir",
         &path("data"),
         "--peers",

@@ -9,6 +9,7 @@ use rcgen::{
 use rustls::pki_types::CertificateDer;
 use tidelog_wire::ids::{ClusterId, NodeId, TimestampMs};
 
+use crate::credentials::authorities::Authorities;
 use crate::credentials::{PemFile, certificate, names_of};
 use crate::names::{authority_name, domain};
 use crate::{Holder, Result, TlsError, client_name, node_name};
@@ -48,7 +49,8 @@ impl std::fmt::Debug for Authority {
 }
 
 impl Authority {
-    /// Creates the authority of a new cluster. The caller chooses a random `cluster` id.
+    /// Creates an authority. The caller chooses a random `cluster` id, or that of a cluster whose authority this
+    /// one replaces.
     ///
     /// # Errors
     /// [`TlsError::Generate`] if the operating system provides no random numbers.
@@ -59,14 +61,13 @@ impl Authority {
         Ok(Self { cluster, cert, issuer: Issuer::new(params, key), expires: None })
     }
 
-    /// Loads an authority from the contents of its two files.
+    /// Loads an authority from the contents of its two files. `cert` may have other authorities of the cluster, too.
     ///
     /// # Errors
     /// [`TlsError`] with the path of the invalid file.
     pub fn load(cert: &PemFile<'_>, key: &PemFile<'_>) -> Result<Self> {
-        let der = certificate(cert)?;
-        let cluster = cluster_of_authority(cert, &der)?;
-        let pair = check_pair(cert, &der, key)?;
+        let cluster = cluster_of_authorities(cert)?;
+        let (_, pair) = check_pair(cert, key)?;
         let issuer = Issuer::new(authority_params(cluster)?, pair);
         Ok(Self { cluster, cert: cert.text.to_owned(), issuer, expires: None })
     }
@@ -120,15 +121,18 @@ impl Authority {
     }
 }
 
-/// Reads an authority's key, and checks that it belongs to the authority's certificate.
-pub(crate) fn check_pair(cert: &PemFile<'_>, der: &CertificateDer<'_>, key: &PemFile<'_>) -> Result<KeyPair> {
+/// Reads an authority's key, and finds its certificate among those in `cert`.
+pub(crate) fn check_pair(
+    cert: &PemFile<'_>,
+    key: &PemFile<'_>,
+) -> Result<(CertificateDer<'static>, KeyPair)> {
+    let authorities = Authorities::parse(cert)?;
     let pair = KeyPair::from_pem(key.text)
         .map_err(|error| TlsError::Key { path: key.path.to_path_buf(), found: error.to_string() })?;
     let public = pair.subject_public_key_info();
-    if der.windows(public.len()).any(|window| window == public) {
-        return Ok(pair);
-    }
-    Err(TlsError::NotTheAuthority { ca: cert.path.to_path_buf(), key: key.path.to_path_buf() })
+    let found = authorities.ders().find(|der| der.windows(public.len()).any(|window| window == public));
+    let other = || TlsError::NotTheAuthority { ca: cert.path.to_path_buf(), key: key.path.to_path_buf() };
+    Ok((found.ok_or_else(other)?.clone(), pair))
 }
 
 /// Issues a certificate for `names` with the common name `title`, and a new key.
@@ -167,8 +171,20 @@ fn authority_params(cluster: ClusterId) -> Result<CertificateParams> {
     Ok(params)
 }
 
+/// The cluster to which all authorities in a file belong.
+pub(crate) fn cluster_of_authorities(file: &PemFile<'_>) -> Result<ClusterId> {
+    let expected = cluster_of_authority(file, &certificate(file)?)?;
+    for authority in Authorities::parse(file)?.ders() {
+        let found = cluster_of_authority(file, authority)?;
+        if found != expected {
+            return Err(TlsError::MixedAuthorities { path: file.path.to_path_buf(), expected, found });
+        }
+    }
+    Ok(expected)
+}
+
 /// Reads the cluster id from the authority's certificate.
-pub(crate) fn cluster_of_authority(file: &PemFile<'_>, cert: &CertificateDer<'_>) -> Result<ClusterId> {
+fn cluster_of_authority(file: &PemFile<'_>, cert: &CertificateDer<'_>) -> Result<ClusterId> {
     match names_of(cert) {
         Some((Holder::Authority, cluster)) => Ok(cluster),
         Some((Holder::Node(_) | Holder::Client(_), _)) | None => Err(TlsError::ForeignName {

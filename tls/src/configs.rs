@@ -71,7 +71,7 @@ pub(crate) fn pair(
 /// [`TlsError::Mismatch`] if the credentials cannot be used.
 pub fn server_config(credentials: &Credentials, protocol: Protocol) -> Result<quinn::ServerConfig> {
     let provider = provider();
-    let clients = verify::clients(credentials, &provider)?;
+    let clients = verify::clients(credentials);
     let resolver: Arc<dyn ResolvesServerCert> = credentials.resolver.clone();
     let mut tls = rustls::ServerConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
@@ -91,12 +91,12 @@ pub fn server_config(credentials: &Credentials, protocol: Protocol) -> Result<qu
 /// [`TlsError::Mismatch`] if the credentials cannot be used.
 pub fn client_config(credentials: &Credentials, protocol: Protocol) -> Result<quinn::ClientConfig> {
     let provider = provider();
-    let servers = verify::servers(credentials, &provider)?;
+    let servers = verify::servers(credentials);
     let resolver: Arc<dyn ResolvesClientCert> = credentials.resolver.clone();
     let mut tls = rustls::ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .map_err(|error| credentials.unusable(&error.to_string()))?
-        .dangerous() // The verifier is the library's own, which only words one refusal better.
+        .dangerous() // The verifier is the library's own, which only words refusals better.
         .with_custom_certificate_verifier(servers)
         .with_client_cert_resolver(resolver);
     tls.resumption = Resumption::disabled();

@@ -1,7 +1,10 @@
-//! Credentials of a process: the authority's certificate, its own certificate, and its private key.
+//! Credentials of a process: the trusted authorities, its own certificate, and its private key.
 //!
-//! [`Credentials::renew`] replaces the own certificate while the process runs. All clones share it,
-//! so one call is enough.
+//! [`Credentials::renew`] replaces all three while the process runs. All clones share them, so one call is
+//! enough. It accepts only files with which the process trusts itself, and which keep one of its authorities. So a
+//! step of a replacement that comes too early changes nothing.
+
+pub(crate) mod authorities;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -9,13 +12,23 @@ use std::time::Duration;
 
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
-use tidelog_wire::ids::{ClusterId, TimestampMs};
+use tidelog_wire::certificates::{OwnCertificate, PeerCertificate};
+use tidelog_wire::ids::{CertificateId, ClusterId, TimestampMs};
+use tidelog_wire::protocol::CertificatePurpose;
+use tokio::sync::watch;
 use webpki::EndEntityCert;
 
-use crate::authority::cluster_of_authority;
-use crate::configs::provider;
+use crate::authority::cluster_of_authorities;
+use crate::der::Der;
 use crate::resolver::CertResolver;
-use crate::{Holder, Result, TlsError, configs, expiry, names, verify};
+use crate::verify::Trust;
+use crate::{Holder, Result, TlsError, configs, expiry, names, peer};
+use authorities::{Authorities, id_of};
+
+/// The object identifier of a common name, 2.5.4.3.
+const COMMON_NAME: [u8; 3] = [0x55, 0x04, 0x03];
+const UTF8_STRING: u8 = 0x0c;
+const PRINTABLE_STRING: u8 = 0x13;
 
 /// Content of a PEM file, with its path for error messages.
 #[derive(Clone, Copy, Debug)]
@@ -26,11 +39,12 @@ pub struct PemFile<'a> {
     pub text: &'a str,
 }
 
-/// Certificate and key of a process, and the authority that it trusts.
+/// Certificate and key of a process, and the authorities that it trusts.
 #[derive(Clone)]
 pub struct Credentials {
-    pub(crate) ca: CertificateDer<'static>,
+    pub(crate) trust: watch::Sender<Arc<Trust>>,
     pub(crate) resolver: Arc<CertResolver>,
+    ca_path: PathBuf,
     pub(crate) cert_path: PathBuf,
     pub(crate) key_path: PathBuf,
     cluster: ClusterId,
@@ -50,8 +64,8 @@ impl Credentials {
     /// # Errors
     /// [`TlsError`] with the path of the invalid file, or of the two files that do not match.
     pub fn parse(ca: &PemFile<'_>, cert: &PemFile<'_>, key: &PemFile<'_>) -> Result<Self> {
-        let ca_der = certificate(ca)?;
-        let cluster = cluster_of_authority(ca, &ca_der)?;
+        let authorities = Authorities::parse(ca)?;
+        let cluster = cluster_of_authorities(ca)?;
         let cert_der = certificate(cert)?;
         let (holder, found) = match names_of(&cert_der) {
             Some((holder @ (Holder::Node(_) | Holder::Client(_)), found)) => (holder, found),
@@ -71,15 +85,19 @@ impl Credentials {
             .map_err(|error| TlsError::Key { path: key.path.to_path_buf(), found: error.to_string() })?;
         let (cert_path, key_path) = (cert.path.to_path_buf(), key.path.to_path_buf());
         let resolver = CertResolver::new(configs::pair(cert_der, key_der, &cert_path, &key_path)?);
-        Ok(Self { ca: ca_der, resolver, cert_path, key_path, cluster, holder })
+        let trust = Trust::new(authorities, cluster, holder.clone())
+            .map_err(|found| TlsError::Certificate { path: ca.path.to_path_buf(), found })?;
+        let (trust, ca_path) = (watch::Sender::new(Arc::new(trust)), ca.path.to_path_buf());
+        Ok(Self { trust, resolver, ca_path, cert_path, key_path, cluster, holder })
     }
 
-    /// Presents the certificate of `newer` on all new connections, for this value and all its
-    /// clones. Existing connections continue. Returns `false` if the certificate is already in use.
+    /// Uses the certificate and the authorities of `newer` on all new connections, for this value and all its
+    /// clones. Existing connections continue, unless their owner waits for [`Credentials::distrusted`]. Returns
+    /// `false` if both are already in use.
     ///
     /// # Errors
-    /// [`TlsError::Renewal`] if the certificate has another holder or authority, was not issued by
-    /// this authority, or is not valid at `now`. The old certificate stays in use.
+    /// [`TlsError::Renewal`] if the certificate has another holder, none of the new authorities has issued it, it
+    /// is not valid at `now`, or no authority stays. The old certificate and authorities stay in use.
     pub fn renew(&self, newer: &Self, now: TimestampMs) -> Result<bool> {
         let refused = |reason: String| TlsError::Renewal { path: newer.cert_path.clone(), reason };
         if newer.holder != self.holder || newer.cluster != self.cluster {
@@ -88,21 +106,62 @@ impl Credentials {
                 newer.holder, newer.cluster, self.holder, self.cluster
             )));
         }
-        if newer.ca != self.ca {
-            return Err(refused(
-                "it comes with another authority, but the authority of a cluster never changes".to_owned(),
-            ));
-        }
-        let pair = newer.resolver.current();
-        if pair.cert == self.resolver.current().cert {
+        let (pair, trust, old) = (newer.resolver.current(), newer.trusted(), self.trusted());
+        if pair.cert == self.resolver.current().cert && trust.authorities == old.authorities {
             return Ok(false);
         }
+        if !old.authorities.ids().into_iter().any(|id| trust.authorities.contains(id)) {
+            return Err(refused(
+                "it comes with another authority, and without any that this process trusts now".to_owned(),
+            ));
+        }
         let since_1970 = Duration::from_millis(u64::try_from(now.get()).unwrap_or(0));
-        verify::clients(self, &provider())?
-            .verify_client_cert(&pair.cert, &[], UnixTime::since_unix_epoch(since_1970))
-            .map_err(|error| refused(error.to_string()))?;
+        let verified = trust.verify_client(&pair.cert, &[], UnixTime::since_unix_epoch(since_1970));
+        verified.map_err(|error| refused(error.to_string()))?;
+        // The certificate first: the connections of a dropped authority end, and are dialled again at once.
         self.resolver.replace(pair);
+        self.trust.send_replace(trust);
         Ok(true)
+    }
+
+    fn trusted(&self) -> Arc<Trust> {
+        Arc::clone(&self.trust.borrow())
+    }
+
+    /// The paths of the authorities, the certificate and the key, as [`Credentials::parse`] got them.
+    #[must_use]
+    pub fn paths(&self) -> [&Path; 3] {
+        [&self.ca_path, &self.cert_path, &self.key_path]
+    }
+
+    /// The current certificate, and the authorities that are trusted now.
+    #[must_use]
+    pub fn own(&self) -> OwnCertificate {
+        let pair = self.resolver.current();
+        OwnCertificate {
+            purpose: CertificatePurpose::Node,
+            id: id_of(&pair.cert).unwrap_or_default(),
+            chain: vec![pair.cert.to_vec()],
+            trusted: self.trusted().authorities.ids(),
+        }
+    }
+
+    /// The certificate at the other end of a connection that was made with these credentials.
+    ///
+    /// # Errors
+    /// [`TlsError::NoCertificate`], also if its authority was dropped since the handshake.
+    pub fn peer(&self, connection: &quinn::Connection) -> Result<PeerCertificate> {
+        let (holder, cert) = (peer::peer_holder(connection, self.cluster)?, peer::certificate(connection)?);
+        let id = id_of(&cert).ok_or(TlsError::NoCertificate)?;
+        let authority = self.trusted().authorities.issuer_of(&[cert]).ok_or(TlsError::NoCertificate)?;
+        Ok(PeerCertificate { purpose: CertificatePurpose::Node, holder: holder.to_string(), id, authority })
+    }
+
+    /// Completes once the authority of `peer` is no longer trusted. Its connection must then end.
+    pub async fn distrusted(&self, peer: &PeerCertificate) -> TlsError {
+        // The sender is in `self`, so waiting cannot fail.
+        drop(self.trust.subscribe().wait_for(|trust| !trust.authorities.contains(peer.authority)).await);
+        TlsError::distrusted(peer)
     }
 
     /// When the current certificate expires. `None` if it never does.
@@ -124,6 +183,34 @@ impl Credentials {
     }
 }
 
+/// What a certificate says about itself. Nothing of it is verified.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CertificateFacts {
+    /// Its id.
+    pub id: CertificateId,
+    /// Its holder and cluster, if the authority of a cluster has issued it or is this certificate.
+    pub member: Option<(Holder, ClusterId)>,
+    /// Its common name, if it has exactly one.
+    pub common_name: Option<String>,
+}
+
+impl CertificateFacts {
+    /// Reads the first certificate in a file.
+    ///
+    /// # Errors
+    /// [`TlsError::Certificate`].
+    pub fn read(file: &PemFile<'_>) -> Result<Self> {
+        let der = certificate(file)?;
+        let invalid =
+            || TlsError::Certificate { path: file.path.to_path_buf(), found: "invalid DER".to_owned() };
+        Ok(Self {
+            id: id_of(&der).ok_or_else(invalid)?,
+            member: names_of(&der),
+            common_name: common_name(&der),
+        })
+    }
+}
+
 /// Parses the first certificate in a file.
 pub(crate) fn certificate(file: &PemFile<'_>) -> Result<CertificateDer<'static>> {
     CertificateDer::from_pem_slice(file.text.as_bytes())
@@ -134,4 +221,21 @@ pub(crate) fn certificate(file: &PemFile<'_>) -> Result<CertificateDer<'static>>
 pub(crate) fn names_of(cert: &CertificateDer<'_>) -> Option<(Holder, ClusterId)> {
     let cert = EndEntityCert::try_from(cert).ok()?;
     cert.valid_dns_names().find_map(names::parse)
+}
+
+/// The common name of a certificate's holder, if there is exactly one.
+pub(crate) fn common_name(cert: &CertificateDer<'_>) -> Option<String> {
+    let cert = EndEntityCert::try_from(cert).ok()?;
+    // Name = SEQUENCE of SET of SEQUENCE { OBJECT IDENTIFIER, value }
+    let attributes = Der(cert.subject()).flat_map(|(_, set)| Der(set));
+    let mut names = attributes.filter_map(|(_, attribute)| {
+        let mut parts = Der(attribute);
+        let (_, kind) = parts.next()?;
+        parts.next().filter(|_| kind == COMMON_NAME)
+    });
+    let (tag, name) = names.next()?;
+    let is_text = tag == UTF8_STRING || tag == PRINTABLE_STRING;
+    let is_only = names.next().is_none();
+    let name = String::from_utf8(name.to_vec()).ok()?;
+    (is_text && is_only && !name.is_empty()).then_some(name)
 }

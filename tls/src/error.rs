@@ -5,7 +5,8 @@ use std::path::PathBuf;
 
 use rcgen::date_time_ymd;
 use rustls::pki_types::UnixTime;
-use tidelog_wire::ids::{ClusterId, NodeId};
+use tidelog_wire::certificates::PeerCertificate;
+use tidelog_wire::ids::{CertificateId, ClusterId, NodeId};
 
 use crate::Holder;
 
@@ -83,6 +84,24 @@ pub enum TlsError {
          authority"
     )]
     Renewal { path: PathBuf, reason: String },
+    /// An administrator has revoked the certificate of the peer.
+    #[error(
+        "E1413 the certificate {id} of {holder} is revoked: issue a new one with `tidelog certs`; `tidelog certs \
+         revoked` shows when and why"
+    )]
+    Revoked { holder: String, id: CertificateId },
+    /// The authority of the peer has left the trusted ones while the connection was open.
+    #[error(
+        "E1414 the authority {authority} is no longer trusted, and has issued the certificate of {holder}: connect \
+         again with a certificate of the new authority"
+    )]
+    Distrusted { holder: String, authority: CertificateId },
+    /// A file has the authorities of several clusters.
+    #[error(
+        "E1416 {path}: expected only authorities of cluster {expected}, found one of cluster {found}: use the ca.pem \
+         that `tidelog certs authority` wrote"
+    )]
+    MixedAuthorities { path: PathBuf, expected: ClusterId, found: ClusterId },
     /// The file contains no certificates for a host or its clients.
     #[error(
         "E1460 {path}: expected certificates in PEM format, found {found}: write the certificate of the \
@@ -107,6 +126,31 @@ pub enum TlsError {
          or correct the clock of this machine"
     )]
     ExpiredHost { path: PathBuf },
+}
+
+impl TlsError {
+    /// The error for a peer whose certificate is revoked.
+    #[must_use]
+    pub fn revoked(peer: &PeerCertificate) -> Self {
+        Self::Revoked { holder: peer.holder.clone(), id: peer.id }
+    }
+
+    pub(crate) fn distrusted(peer: &PeerCertificate) -> Self {
+        Self::Distrusted { holder: peer.holder.clone(), authority: peer.authority }
+    }
+}
+
+/// Rejection of a certificate that has a name of this cluster, but no trusted authority.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "E1415 the certificate of {holder} is not from an authority that {checker} trusts ({trusted}): give both the \
+     current ca.pem, and a certificate of its newest authority"
+)]
+pub(crate) struct UnknownAuthority {
+    pub(crate) holder: Holder,
+    pub(crate) checker: Holder,
+    /// The ids of the checker's authorities.
+    pub(crate) trusted: String,
 }
 
 /// Rejection of a peer of another cluster. This process logs it, and the peer receives it.

@@ -17,8 +17,7 @@ use tidelog_wire::address::Host;
 use tidelog_wire::ids::TimestampMs;
 
 use crate::authority::{check_pair, generate, sign};
-use crate::credentials::certificate;
-use crate::host_credentials::common_name;
+use crate::credentials::common_name;
 use crate::{PemFile, PemPair, Result, TlsError};
 
 /// Longest common name in a certificate.
@@ -49,13 +48,12 @@ impl HostAuthority {
         Ok(Self { cert, issuer: Issuer::new(params, key), expires: None })
     }
 
-    /// Loads an authority from the contents of its two files.
+    /// Loads an authority from the contents of its two files. `cert` may have other authorities, too.
     ///
     /// # Errors
     /// [`TlsError`] with the path of the invalid file.
     pub fn load(cert: &PemFile<'_>, key: &PemFile<'_>) -> Result<Self> {
-        let der = certificate(cert)?;
-        let pair = check_pair(cert, &der, key)?;
+        let (der, pair) = check_pair(cert, key)?;
         if common_name(&der) != Some(authority_name(&pair)) {
             return Err(TlsError::NotAHostAuthority { path: cert.path.to_path_buf() });
         }

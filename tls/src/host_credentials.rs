@@ -8,46 +8,50 @@
 //! valid certificate now.
 
 use std::io;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 
+use rustls::client::danger::HandshakeSignatureValid;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::{TLS12, TLS13};
-use rustls::{RootCertStore, ServerConfig};
+use rustls::{
+    CertificateError, ConfigBuilder, DigitallySignedStruct, DistinguishedName, RootCertStore, ServerConfig,
+    SignatureScheme, WantsVerifier,
+};
 use tidelog_wire::access::Principal;
 use tidelog_wire::address::Host;
-use tidelog_wire::ids::TimestampMs;
+use tidelog_wire::certificates::{OwnCertificate, PeerCertificate};
+use tidelog_wire::ids::{CertificateId, TimestampMs};
+use tidelog_wire::protocol::CertificatePurpose;
 use tokio::net::TcpStream;
+use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use webpki::EndEntityCert;
 
 use crate::configs::provider;
-use crate::der::Der;
+use crate::credentials::authorities::{Authorities, certificates, id_of};
+use crate::credentials::common_name;
 use crate::{PemFile, Result, TlsError, expiry};
 
-/// The object identifier of a common name, 2.5.4.3.
-const COMMON_NAME: [u8; 3] = [0x55, 0x04, 0x03];
-const UTF8_STRING: u8 = 0x0c;
-const PRINTABLE_STRING: u8 = 0x13;
-/// Most certificates in a file.
-const CERTIFICATES_MAX: usize = 100;
+type IsRevoked = dyn Fn(&CertificateDer<'_>) -> bool + Send + Sync;
 
 /// The certificate and key of a server, and the authorities whose users it accepts. All clones share
 /// them.
 #[derive(Clone)]
-pub struct HostCredentials(Arc<RwLock<Arc<Current>>>);
+pub struct HostCredentials(watch::Sender<Arc<Current>>);
 
 struct Current {
     /// The server's certificate, then those of its authorities.
     chain: Vec<CertificateDer<'static>>,
-    client_ca: Vec<CertificateDer<'static>>,
+    client_ca: Option<Authorities>,
     path: std::path::PathBuf,
     /// Asks clients for no certificate.
     open: Arc<ServerConfig>,
     /// Accepts only clients with a certificate. `None` without `client_ca`.
-    mutual: Option<Arc<ServerConfig>>,
+    users: Option<Arc<dyn ClientCertVerifier>>,
 }
 
 impl std::fmt::Debug for HostCredentials {
@@ -56,13 +60,13 @@ impl std::fmt::Debug for HostCredentials {
     }
 }
 
-/// Whether a client needs a certificate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientCertificate {
-    /// The server asks for none.
-    Ignored,
-    /// The server refuses clients without one.
-    Required,
+/// A client that has logged in with a certificate.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CertifiedUser {
+    /// The common name in the certificate.
+    pub name: String,
+    /// The certificate.
+    pub certificate: PeerCertificate,
 }
 
 /// Why a TLS handshake with a client failed.
@@ -86,7 +90,8 @@ impl HostCredentials {
     /// # Errors
     /// [`TlsError`] with the path of the invalid file, or of the two files that do not match.
     pub fn parse(cert: &PemFile<'_>, key: &PemFile<'_>, client_ca: Option<&PemFile<'_>>) -> Result<Self> {
-        let chain = certificates(cert)?;
+        let chain =
+            certificates(cert).map_err(|found| TlsError::Chain { path: cert.path.to_path_buf(), found })?;
         let key_der = PrivateKeyDer::from_pem_slice(key.text.as_bytes())
             .map_err(|error| TlsError::Key { path: key.path.to_path_buf(), found: error.to_string() })?;
         let unusable = |error: &dyn ToString| TlsError::Mismatch {
@@ -94,37 +99,21 @@ impl HostCredentials {
             key: key.path.to_path_buf(),
             reason: error.to_string(),
         };
-        let begun = || {
-            ServerConfig::builder_with_provider(provider())
-                .with_protocol_versions(&[&TLS13, &TLS12])
-                .map_err(|error| unusable(&error))
-        };
-        let finished = |begun: rustls::ConfigBuilder<ServerConfig, rustls::server::WantsServerCert>| {
-            let config = begun.with_single_cert(chain.clone(), key_der.clone_key());
-            let mut config = config.map_err(|error| unusable(&error))?;
-            config.session_storage = Arc::new(NoServerSessionStorage {});
-            config.send_tls13_tickets = 0;
-            Ok::<_, TlsError>(Arc::new(config))
-        };
-        let open = finished(begun()?.with_no_client_auth())?;
-        let (mutual, client_ca) = match client_ca {
-            Some(file) => {
-                let authorities = certificates(file)?;
-                let verifier = clients_of(file, &authorities)?;
-                (Some(finished(begun()?.with_client_cert_verifier(verifier))?), authorities)
-            }
-            None => (None, Vec::new()),
-        };
+        let begun = builder().map_err(|error| unusable(&error))?.with_no_client_auth();
+        let open =
+            finished(begun.with_single_cert(chain.clone(), key_der).map_err(|error| unusable(&error))?);
+        let (client_ca, users) = client_ca.map(users_of).transpose()?.unzip();
         let path = cert.path.to_path_buf();
-        Ok(Self(Arc::new(RwLock::new(Arc::new(Current { chain, client_ca, path, open, mutual })))))
+        Ok(Self(watch::Sender::new(Arc::new(Current { chain, client_ca, path, open, users }))))
     }
 
     fn current(&self) -> Arc<Current> {
-        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&self.0.borrow())
     }
 
     /// Uses the certificates of `newer` for all new connections, for this value and all its clones.
-    /// Existing connections continue. Returns `false` if they are already in use.
+    /// Existing connections continue, unless their owner waits for [`HostCredentials::distrusted`]. Returns `false`
+    /// if they are already in use.
     ///
     /// # Errors
     /// [`TlsError::ExpiredHost`] if the certificate has expired at `now`. The old one stays in use.
@@ -136,7 +125,7 @@ impl HostCredentials {
         if newer.expires().is_some_and(|end| end <= now) {
             return Err(TlsError::ExpiredHost { path: newer.path.clone() });
         }
-        *self.0.write().unwrap_or_else(PoisonError::into_inner) = newer;
+        self.0.send_replace(newer);
         Ok(true)
     }
 
@@ -161,34 +150,86 @@ impl HostCredentials {
         }
     }
 
-    /// Accepts a connection. Returns its stream, and the user in the client's certificate if one is
-    /// required. The caller limits the time.
+    /// The current certificate, and the authorities of users that are trusted now.
+    #[must_use]
+    pub fn own(&self, purpose: CertificatePurpose) -> OwnCertificate {
+        let current = self.current();
+        OwnCertificate {
+            purpose,
+            id: current.chain.first().and_then(id_of).unwrap_or_default(),
+            chain: current.chain.iter().map(|cert| cert.to_vec()).collect(),
+            trusted: current.client_ca.as_ref().map(Authorities::ids).unwrap_or_default(),
+        }
+    }
+
+    /// Completes once the authority of `user` is no longer trusted. Its connection must then end.
+    pub async fn distrusted(&self, user: &PeerCertificate) -> TlsError {
+        let is_trusted =
+            |now: &Current| now.client_ca.as_ref().is_some_and(|all| all.contains(user.authority));
+        // The sender is in `self`, so waiting cannot fail.
+        drop(self.0.subscribe().wait_for(|now| !is_trusted(now)).await);
+        TlsError::distrusted(user)
+    }
+
+    /// Accepts a connection, and asks the client for no certificate. The caller limits the time.
     ///
     /// # Errors
     /// [`HandshakeError`]: the connection is closed, and the client has got a TLS alert.
-    pub async fn accept(
+    pub async fn accept(&self, stream: TcpStream) -> Result<TlsStream<TcpStream>, HandshakeError> {
+        TlsAcceptor::from(Arc::clone(&self.current().open)).accept(stream).await.map_err(failure)
+    }
+
+    /// Accepts a connection only if the client has the certificate of a user. The caller limits the time.
+    ///
+    /// # Errors
+    /// As [`HostCredentials::accept`]. If the certificate `is_revoked`, the alert is `certificate_revoked`.
+    pub async fn accept_user(
         &self,
         stream: TcpStream,
-        clients: ClientCertificate,
-    ) -> Result<(TlsStream<TcpStream>, Option<String>), HandshakeError> {
+        is_revoked: impl Fn(CertificateId) -> bool + Send + Sync + 'static,
+    ) -> Result<(TlsStream<TcpStream>, CertifiedUser), HandshakeError> {
         let current = self.current();
         let refused = |reason: &str| HandshakeError::Certificate(reason.to_owned());
-        let config = match clients {
-            ClientCertificate::Ignored => &current.open,
-            ClientCertificate::Required => {
-                current.mutual.as_ref().ok_or_else(|| refused("the server knows no authority for users"))?
-            }
+        let (Some(inner), Some(authorities)) = (current.users.clone(), &current.client_ca) else {
+            return Err(refused("the server knows no authority for users"));
         };
-        let stream = TlsAcceptor::from(Arc::clone(config)).accept(stream).await.map_err(failure)?;
-        if clients == ClientCertificate::Ignored {
-            return Ok((stream, None));
-        }
-        let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let user = presented.and_then(common_name);
-        let user = user.filter(|user| Principal::is_name(user));
-        let user = user.ok_or_else(|| refused("its common name is not the name of a user"))?;
-        Ok((stream, Some(user)))
+        // The error of the TLS library does not say which certificate is revoked.
+        let revoked = Arc::new(OnceLock::new());
+        let noted = Arc::clone(&revoked);
+        let is_revoked: Arc<IsRevoked> = Arc::new(move |cert: &CertificateDer<'_>| {
+            let Some(id) = id_of(cert).filter(|id| is_revoked(*id)) else { return false };
+            let holder = user_holder(&common_name(cert).unwrap_or_default());
+            noted.get_or_init(|| TlsError::Revoked { holder, id }.to_string());
+            true
+        });
+        let config = builder().map_err(|error| HandshakeError::Protocol(error.to_string()))?;
+        let config = config.with_client_cert_verifier(Arc::new(Unrevoked { inner, is_revoked }));
+        let config = finished(config.with_cert_resolver(Arc::clone(&current.open.cert_resolver)));
+        let accepted = TlsAcceptor::from(config).accept(stream).await;
+        let stream =
+            accepted.map_err(|error| revoked.get().map_or_else(|| failure(error), |why| refused(why)))?;
+        let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+        let name = chain.first().and_then(common_name).filter(|user| Principal::is_name(user));
+        let name = name.ok_or_else(|| refused("its common name is not the name of a user"))?;
+        let ids = chain.first().and_then(id_of).zip(authorities.issuer_of(chain));
+        let (id, authority) = ids.ok_or_else(|| refused("it has just expired"))?;
+        let (purpose, holder) = (CertificatePurpose::Kafka, user_holder(&name));
+        Ok((stream, CertifiedUser { name, certificate: PeerCertificate { purpose, holder, id, authority } }))
     }
+}
+
+fn user_holder(name: &str) -> String {
+    format!("user {}", name.escape_debug())
+}
+
+fn builder() -> Result<ConfigBuilder<ServerConfig, WantsVerifier>, rustls::Error> {
+    ServerConfig::builder_with_provider(provider()).with_protocol_versions(&[&TLS13, &TLS12])
+}
+
+fn finished(mut config: ServerConfig) -> Arc<ServerConfig> {
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Arc::new(config)
 }
 
 impl Current {
@@ -207,42 +248,63 @@ fn failure(error: io::Error) -> HandshakeError {
     }
 }
 
-/// Accepts the users of these authorities.
-fn clients_of(
-    file: &PemFile<'_>,
-    authorities: &[CertificateDer<'static>],
-) -> Result<Arc<dyn rustls::server::danger::ClientCertVerifier>> {
+/// The authorities in a file, and a verifier that accepts their users.
+fn users_of(file: &PemFile<'_>) -> Result<(Authorities, Arc<dyn ClientCertVerifier>)> {
     let wrong = |found: String| TlsError::Chain { path: file.path.to_path_buf(), found };
     let mut roots = RootCertStore::empty();
-    for authority in authorities {
-        roots.add(authority.clone()).map_err(|error| wrong(error.to_string()))?;
+    for authority in certificates(file).map_err(wrong)? {
+        roots.add(authority).map_err(|error| wrong(error.to_string()))?;
     }
-    WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider())
-        .build()
-        .map_err(|error| wrong(error.to_string()))
+    let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider()).build();
+    Ok((Authorities::parse(file)?, verifier.map_err(|error| wrong(error.to_string()))?))
 }
 
-/// Parses all certificates in a file.
-fn certificates(file: &PemFile<'_>) -> Result<Vec<CertificateDer<'static>>> {
-    let wrong = |found: String| TlsError::Chain { path: file.path.to_path_buf(), found };
-    let parsed = CertificateDer::pem_slice_iter(file.text.as_bytes()).take(CERTIFICATES_MAX);
-    let parsed: Vec<_> = parsed.collect::<Result<_, _>>().map_err(|error| wrong(error.to_string()))?;
-    if parsed.is_empty() { Err(wrong("none".to_owned())) } else { Ok(parsed) }
+/// Refuses revoked certificates during the handshake. Only then does a client get the alert that names the cause.
+struct Unrevoked {
+    inner: Arc<dyn ClientCertVerifier>,
+    is_revoked: Arc<IsRevoked>,
 }
 
-/// The common name of a certificate's holder, if there is exactly one.
-pub(crate) fn common_name(cert: &CertificateDer<'_>) -> Option<String> {
-    let cert = EndEntityCert::try_from(cert).ok()?;
-    // Name = SEQUENCE of SET of SEQUENCE { OBJECT IDENTIFIER, value }
-    let attributes = Der(cert.subject()).flat_map(|(_, set)| Der(set));
-    let mut names = attributes.filter_map(|(_, attribute)| {
-        let mut parts = Der(attribute);
-        let (_, kind) = parts.next()?;
-        parts.next().filter(|_| kind == COMMON_NAME)
-    });
-    let (tag, name) = names.next()?;
-    let is_text = tag == UTF8_STRING || tag == PRINTABLE_STRING;
-    let is_only = names.next().is_none();
-    let name = String::from_utf8(name.to_vec()).ok()?;
-    (is_text && is_only && !name.is_empty()).then_some(name)
+impl std::fmt::Debug for Unrevoked {
+    fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        out.debug_struct("Unrevoked").finish_non_exhaustive()
+    }
+}
+
+impl ClientCertVerifier for Unrevoked {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.inner.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        let verified = self.inner.verify_client_cert(end_entity, intermediates, now)?;
+        if (self.is_revoked)(end_entity) { Err(CertificateError::Revoked.into()) } else { Ok(verified) }
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner.verify_tls12_signature(message, cert, dss)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        cert: &CertificateDer<'_>,
+        dss: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner.verify_tls13_signature(message, cert, dss)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.inner.supported_verify_schemes()
+    }
 }

@@ -12,8 +12,9 @@
 //!
 //! Certificates do not expire by default, so that a wrong clock cannot stop a cluster.
 //! [`Authority::expiring`] issues certificates that do, and [`Credentials::renew`] replaces them
-//! while the process runs. To revoke a certificate, create a new authority and issue all other
-//! certificates again.
+//! while the process runs. It also replaces the trusted [`Authorities`]: a cluster has two while
+//! one replaces the other. The catalogue lists revoked certificates, and the owner of a connection compares it
+//! with [`Credentials::peer`].
 //!
 //! Clients of other software, such as Kafka clients, know nothing of these names and verify the host
 //! that they connect to. [`HostCredentials`] serves them over TCP, and [`HostAuthority`] issues
@@ -49,10 +50,11 @@ mod verify;
 
 pub use authority::{Authority, PemPair};
 pub use configs::{Protocol, client_config, client_endpoint_config, endpoint_config, server_config};
-pub use credentials::{Credentials, PemFile};
+pub use credentials::authorities::Authorities;
+pub use credentials::{CertificateFacts, Credentials, PemFile};
 pub use error::{Result, TlsError};
 pub use host_authority::HostAuthority;
-pub use host_credentials::{ClientCertificate, HandshakeError, HostCredentials};
+pub use host_credentials::{CertifiedUser, HandshakeError, HostCredentials};
 pub use names::{Holder, client_name, node_name};
 pub use packets::transport_config;
 pub use peer::{expect_node, peer_holder};

@@ -7,7 +7,7 @@ use webpki::EndEntityCert;
 use crate::credentials::names_of;
 use crate::{Holder, Result, TlsError, node_name};
 
-fn certificate(connection: &quinn::Connection) -> Result<CertificateDer<'static>> {
+pub(crate) fn certificate(connection: &quinn::Connection) -> Result<CertificateDer<'static>> {
     let chain =
         connection.peer_identity().and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
     chain.and_then(|chain| chain.into_iter().next()).ok_or(TlsError::NoCertificate)

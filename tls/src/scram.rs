@@ -13,7 +13,9 @@
 //! names without a user gives the same answer for them, and does not reveal which users exist.
 //!
 //! Nobody can change the salt without the password. So a restored cluster uses the id in the salts of its
-//! users for all names ([`UserKeys::salt_cluster`]), and its own id only while it has no users.
+//! users for all names ([`salt_cluster`]), and its own id only while it has no users.
+//!
+//! Kafka's tools choose the salt themselves. A login shows that such a user exists, as it does in Kafka.
 //!
 //! The bytes of the password are its UTF-8 text. The standard asks for a normalization first, which
 //! Kafka's clients leave out, too.
@@ -44,6 +46,9 @@ pub enum ScramHash {
 }
 
 impl ScramHash {
+    /// All hash functions. A password in plain text is compared with the first keys that the user has.
+    pub const PREFERRED: [Self; 2] = [Self::Sha512, Self::Sha256];
+
     /// The hash of `bytes`.
     #[must_use]
     pub fn digest(self, bytes: &[u8]) -> Vec<u8> {
@@ -106,26 +111,30 @@ impl ScramKeys {
     /// Computes the keys of a password. This takes milliseconds: call it on a thread that may block.
     #[must_use]
     pub fn derive(hash: ScramHash, password: &str, salt: &[u8], iterations: NonZeroU32) -> Self {
-        let salted = hash.salted_password(password, salt, iterations);
-        let client_key = hash.hmac(&salted, b"Client Key");
+        Self::of_salted(hash, &hash.salted_password(password, salt, iterations), salt, iterations)
+    }
+
+    /// Computes the keys of a password that the client has hashed with this salt and these iterations.
+    #[must_use]
+    pub fn of_salted(hash: ScramHash, salted: &[u8], salt: &[u8], iterations: NonZeroU32) -> Self {
+        let client_key = hash.hmac(salted, b"Client Key");
         Self {
             hash,
             salt: salt.to_vec(),
             iterations,
             stored_key: hash.digest(&client_key),
-            server_key: hash.hmac(&salted, b"Server Key"),
+            server_key: hash.hmac(salted, b"Server Key"),
         }
     }
 
-    /// The keys that the catalogue has of a user. `None` if they have no iterations, which it never
-    /// stores.
+    /// The keys that the catalogue has of a user. `None` if the user has none for this hash function.
     #[must_use]
     pub fn of_user(keys: &UserKeys, hash: ScramHash) -> Option<Self> {
         let keys = match hash {
             ScramHash::Sha256 => &keys.sha256,
             ScramHash::Sha512 => &keys.sha512,
         };
-        let PasswordKeys { salt, iterations, stored_key, server_key } = keys.clone();
+        let PasswordKeys { salt, iterations, stored_key, server_key } = keys.clone()?;
         Some(Self { hash, salt, iterations: NonZeroU32::new(iterations)?, stored_key, server_key })
     }
 
@@ -177,16 +186,25 @@ pub fn salt(cluster: ClusterId, user: &str) -> Vec<u8> {
 #[must_use]
 pub fn user_keys(cluster: ClusterId, user: &str, password: &str) -> UserKeys {
     let salt = salt(cluster, user);
-    let keys = |hash| ScramKeys::derive(hash, password, &salt, ITERATIONS).into();
+    let keys = |hash| Some(ScramKeys::derive(hash, password, &salt, ITERATIONS).into());
     UserKeys { sha256: keys(ScramHash::Sha256), sha512: keys(ScramHash::Sha512) }
 }
 
-/// Whether salt and iterations are those that a login shows for a name without a user. Nodes store no
-/// others.
+/// The cluster for which [`user_keys`] computed any of these keys. `None` if another program chose their salts.
+#[must_use]
+pub fn salt_cluster(keys: &UserKeys, user: &str) -> Option<ClusterId> {
+    keys.iter().find_map(|keys| {
+        let (cluster, rest) = keys.salt.split_first_chunk()?;
+        let cluster = ClusterId(u128::from_be_bytes(*cluster));
+        (rest.len() == USER_BYTES && keys.salt == salt(cluster, user)).then_some(cluster)
+    })
+}
+
+/// Whether salt and iterations are those that a login shows for a name without a user.
 #[must_use]
 pub fn has_usual_salt(keys: &UserKeys, cluster: ClusterId, user: &str) -> bool {
     let salt = salt(cluster, user);
-    [&keys.sha256, &keys.sha512].iter().all(|keys| keys.salt == salt && keys.iterations == ITERATIONS.get())
+    keys.iter().all(|keys| keys.salt == salt && keys.iterations == ITERATIONS.get())
 }
 
 #[cfg(test)]
@@ -236,7 +254,7 @@ mod tests {
         let (cluster, user) = (ClusterId(7), "alice");
         let stored = user_keys(cluster, user, "open sesame");
         assert!(stored.is_valid() && has_usual_salt(&stored, cluster, user));
-        assert_eq!(stored.salt_cluster(), Some(cluster));
+        assert_eq!((salt_cluster(&stored, user), salt_cluster(&stored, "bob")), (Some(cluster), None));
         assert!(!has_usual_salt(&stored, cluster, "bob") && !has_usual_salt(&stored, ClusterId(8), user));
         for keys in HASHES.map(|hash| ScramKeys::of_user(&stored, hash).unwrap()) {
             assert!(keys.matches_password("open sesame"));

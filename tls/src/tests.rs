@@ -1,3 +1,4 @@
+mod authorities;
 mod host;
 
 use std::net::{Ipv4Addr, SocketAddr};
@@ -126,7 +127,7 @@ async fn a_certificate_of_another_cluster_is_refused_by_the_listener() {
     let (ours, theirs) = (Authority::create(CLUSTER).unwrap(), Authority::create(OTHER).unwrap());
     let listener = node(&ours, 0);
     let mut foreign = node(&theirs, 1);
-    foreign.ca = listener.ca.clone();
+    foreign.trust = listener.trust.clone();
     let (dialled, accepted) =
         connect(&listener, &foreign, &node_name(NodeId(0), CLUSTER), Protocol::Peer).await;
     let text = accepted.unwrap_err();
@@ -272,9 +273,8 @@ fn a_rejected_renewal_keeps_the_current_certificate() {
     };
     refused(&node(&authority, 1), "node 0");
     refused(&node(&Authority::create(CLUSTER).unwrap(), 0), "another authority");
-    let mut forged = node(&Authority::create(CLUSTER).unwrap(), 0);
-    forged.ca = zero.ca.clone();
-    refused(&forged, "invalid peer certificate");
+    let forged = Authority::create(CLUSTER).unwrap().issue_node(NodeId(0)).unwrap();
+    refused(&credentials(&authority, &forged), "E1415");
     let early = zero.renew(&node(&authority, 0), TimestampMs(1000)).unwrap_err().to_string();
     assert!(
         early.contains("E1426") && early.contains("clock of node 0 says 1970-01-01T00:00:01Z"),

@@ -1,15 +1,17 @@
-//! Certificate checks of the TLS library, with clearer messages for two cases:
+//! Certificate checks of the TLS library, with clearer messages for three cases:
 //! - If the peer belongs to another cluster, the message contains both cluster ids instead of
 //!   "unknown issuer".
 //! - If a certificate has expired or is not valid yet, the message contains its date and the
 //!   current time of the checking process. QUIC sends the message to the other end, so both logs
 //!   contain it.
+//! - If a certificate has a name of this cluster but no trusted authority, the message lists the trusted ones.
+//!
+//! Each handshake uses the authorities that the credentials have at that moment.
 
 use std::sync::Arc;
 
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
@@ -18,37 +20,62 @@ use rustls::{
     SignatureScheme,
 };
 use tidelog_wire::ids::ClusterId;
+use tokio::sync::watch;
 
+use crate::configs::provider;
+use crate::credentials::authorities::Authorities;
 use crate::credentials::names_of;
-use crate::error::{ForeignCluster, OutOfDate, Validity};
-use crate::{Credentials, Holder, Result};
+use crate::error::{ForeignCluster, OutOfDate, UnknownAuthority, Validity};
+use crate::{Credentials, Holder};
 
+/// Checks both ends with the current authorities.
 #[derive(Debug)]
-struct Servers {
-    inner: Arc<WebPkiServerVerifier>,
-    ours: Checker,
+struct Verifier(watch::Receiver<Arc<Trust>>);
+
+impl Verifier {
+    fn now(&self) -> Arc<Trust> {
+        Arc::clone(&self.0.borrow())
+    }
 }
 
+/// The authorities that a process trusts, and the library's checks for them.
 #[derive(Debug)]
-struct Clients {
-    inner: Arc<dyn ClientCertVerifier>,
-    ours: Checker,
-}
-
-/// The process that checks a certificate.
-#[derive(Clone, Debug)]
-struct Checker {
+pub(crate) struct Trust {
+    pub(crate) authorities: Authorities,
+    servers: Arc<WebPkiServerVerifier>,
+    clients: Arc<dyn ClientCertVerifier>,
     cluster: ClusterId,
+    /// The process that checks certificates.
     holder: Holder,
 }
 
-impl Checker {
-    fn of(credentials: &Credentials) -> Self {
-        Self { cluster: credentials.cluster(), holder: credentials.holder().clone() }
+impl Trust {
+    /// The error is the reason why the library cannot use an authority.
+    pub(crate) fn new(authorities: Authorities, cluster: ClusterId, holder: Holder) -> Result<Self, String> {
+        let mut roots = RootCertStore::empty();
+        for authority in authorities.ders() {
+            roots.add(authority.clone()).map_err(|error| error.to_string())?;
+        }
+        let roots = Arc::new(roots);
+        let servers = WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), provider()).build();
+        let clients = WebPkiClientVerifier::builder_with_provider(roots, provider()).build();
+        let servers = servers.map_err(|error| error.to_string())?;
+        let clients = clients.map_err(|error| error.to_string())?;
+        Ok(Self { authorities, servers, clients, cluster, holder })
+    }
+
+    pub(crate) fn verify_client(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        let verified = self.clients.verify_client_cert(end_entity, intermediates, now);
+        verified.map_err(|refusal| self.explain(refusal, end_entity))
     }
 
     /// Replaces the error by a clearer one if the certificate belongs to another cluster, has
-    /// expired or is not valid yet.
+    /// no trusted authority, has expired or is not valid yet.
     fn explain(&self, refusal: Error, cert: &CertificateDer<'_>) -> Error {
         let Some((holder, theirs)) = names_of(cert) else { return refusal };
         let ours = self.cluster;
@@ -56,6 +83,12 @@ impl Checker {
             return Error::Other(OtherError(Arc::new(ForeignCluster { ours, theirs })));
         }
         let Error::InvalidCertificate(reason) = &refusal else { return refusal };
+        // All authorities of a cluster have the same name, so the library finds one, and then a wrong signature.
+        if matches!(reason, CertificateError::BadSignature | CertificateError::UnknownIssuer) {
+            let trusted: Vec<_> = self.authorities.ids().iter().map(ToString::to_string).collect();
+            let (checker, trusted) = (self.holder.clone(), trusted.join(", "));
+            return Error::Other(OtherError(Arc::new(UnknownAuthority { holder, checker, trusted })));
+        }
         let (validity, now) = if let CertificateError::ExpiredContext { time, not_after } = reason {
             (Validity::Until(*not_after), *time)
         } else if let CertificateError::NotValidYetContext { time, not_before } = reason {
@@ -67,33 +100,15 @@ impl Checker {
     }
 }
 
-fn roots(credentials: &Credentials) -> Result<Arc<RootCertStore>> {
-    let mut roots = RootCertStore::empty();
-    roots.add(credentials.ca.clone()).map_err(|error| credentials.unusable(&error.to_string()))?;
-    Ok(Arc::new(roots))
+pub(crate) fn servers(credentials: &Credentials) -> Arc<dyn ServerCertVerifier> {
+    Arc::new(Verifier(credentials.trust.subscribe()))
 }
 
-pub(crate) fn servers(
-    credentials: &Credentials,
-    provider: &Arc<CryptoProvider>,
-) -> Result<Arc<dyn ServerCertVerifier>> {
-    let inner = WebPkiServerVerifier::builder_with_provider(roots(credentials)?, Arc::clone(provider))
-        .build()
-        .map_err(|error| credentials.unusable(&error.to_string()))?;
-    Ok(Arc::new(Servers { inner, ours: Checker::of(credentials) }))
+pub(crate) fn clients(credentials: &Credentials) -> Arc<dyn ClientCertVerifier> {
+    Arc::new(Verifier(credentials.trust.subscribe()))
 }
 
-pub(crate) fn clients(
-    credentials: &Credentials,
-    provider: &Arc<CryptoProvider>,
-) -> Result<Arc<dyn ClientCertVerifier>> {
-    let inner = WebPkiClientVerifier::builder_with_provider(roots(credentials)?, Arc::clone(provider))
-        .build()
-        .map_err(|error| credentials.unusable(&error.to_string()))?;
-    Ok(Arc::new(Clients { inner, ours: Checker::of(credentials) }))
-}
-
-impl ServerCertVerifier for Servers {
+impl ServerCertVerifier for Verifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -102,9 +117,10 @@ impl ServerCertVerifier for Servers {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        self.inner
-            .verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now)
-            .map_err(|refusal| self.ours.explain(refusal, end_entity))
+        let trust = self.now();
+        let verified =
+            trust.servers.verify_server_cert(end_entity, intermediates, server_name, ocsp_response, now);
+        verified.map_err(|refusal| trust.explain(refusal, end_entity))
     }
 
     fn verify_tls12_signature(
@@ -113,7 +129,7 @@ impl ServerCertVerifier for Servers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls12_signature(message, cert, dss)
+        self.now().servers.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -122,15 +138,15 @@ impl ServerCertVerifier for Servers {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls13_signature(message, cert, dss)
+        self.now().servers.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
+        self.now().servers.supported_verify_schemes()
     }
 }
 
-impl ClientCertVerifier for Clients {
+impl ClientCertVerifier for Verifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         // If this list named our authority, a peer of another cluster would present no certificate,
         // and the error could not name that cluster.
@@ -143,9 +159,7 @@ impl ClientCertVerifier for Clients {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.inner
-            .verify_client_cert(end_entity, intermediates, now)
-            .map_err(|refusal| self.ours.explain(refusal, end_entity))
+        self.now().verify_client(end_entity, intermediates, now)
     }
 
     fn verify_tls12_signature(
@@ -154,7 +168,7 @@ impl ClientCertVerifier for Clients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls12_signature(message, cert, dss)
+        self.now().clients.verify_tls12_signature(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -163,10 +177,10 @@ impl ClientCertVerifier for Clients {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.inner.verify_tls13_signature(message, cert, dss)
+        self.now().clients.verify_tls13_signature(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.inner.supported_verify_schemes()
+        self.now().clients.supported_verify_schemes()
     }
 }

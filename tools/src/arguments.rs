@@ -20,6 +20,7 @@ use crate::commands::restore::Restore;
 use crate::commands::segment::arguments::Segment;
 use crate::commands::user::User;
 use crate::doctor::Doctor;
+use crate::profiles::command::ProfileCommand;
 use crate::values::{
     Retention, Server, channel_name, channel_pattern, delimiter, header, setting, size, start,
 };
@@ -27,7 +28,7 @@ use crate::values::{
 /// tidelog: a durable, replicated stream log.
 ///
 /// `tidelog up` starts a cluster on this machine. All other commands that use a running cluster
-/// need its profile: give --profile FILE or set TIDELOG_PROFILE.
+/// need its profile: give --profile FILE, set TIDELOG_PROFILE, or select one with `tidelog profile`.
 ///
 /// Terms: a channel is a named stream with one or more partitions. Each partition is an ordered log
 /// of records, numbered by offset. A group is a set of replicas that agree by Raft: it replicates
@@ -40,7 +41,8 @@ use crate::values::{
 #[derive(Debug, Parser)]
 #[command(name = "tidelog", version, max_term_width = 110, propagate_version = true)]
 pub(crate) struct Arguments {
-    /// Profile of the cluster. `tidelog up --dir D` writes it to D/client.toml.
+    /// Profile of the cluster: a file, or a name of `tidelog profile`. `tidelog up --dir D` writes
+    /// D/client.toml.
     #[arg(long, global = true, value_name = "FILE", env = "TIDELOG_PROFILE", value_hint = ValueHint::FilePath)]
     pub(crate) profile: Option<PathBuf>,
     /// Prints the result as one JSON object on standard output. A failed command prints {"error":
@@ -76,9 +78,12 @@ pub(crate) enum Command {
     /// Measures failover time, append latency and the cost of many channels.
     #[command(subcommand)]
     Bench(Bench),
-    /// Creates certificates for clusters that `tidelog up` does not manage.
+    /// Issues, shows and revokes certificates, and replaces their authority.
     #[command(subcommand)]
     Certs(Certs),
+    /// Creates, lists and selects profiles: the addresses of a cluster, with your certificate.
+    #[command(subcommand)]
+    Profile(ProfileCommand),
     /// Shows what is wrong, which data is at risk, and what to do next.
     ///
     /// One running node suffices. Exit codes: 0 healthy, 3 unknown, 4 degraded, 5 unavailable, 6 data
@@ -166,6 +171,33 @@ pub(crate) enum Command {
         /// The shell.
         shell: clap_complete::Shell,
     },
+    /// Writes a manual page for each command, for packages.
+    #[command(hide = true)]
+    Manual {
+        /// An existing directory.
+        #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
+        dir: PathBuf,
+    },
+}
+
+impl Command {
+    /// Whether the command falls back to the selected profile. Some commands need none. Others do something else with
+    /// a profile than without one, and get it only if it is named.
+    pub(crate) const fn uses_selected_profile(&self) -> bool {
+        !matches!(
+            self,
+            Self::Up(_)
+                | Self::Down(_)
+                | Self::RestartNode(_)
+                | Self::Demo(_)
+                | Self::Bench(_)
+                | Self::Profile(_)
+                | Self::Segment(_)
+                | Self::Version
+                | Self::Completions { .. }
+                | Self::Cluster(Cluster::Install(_) | Cluster::Recover(_))
+        )
+    }
 }
 
 /// The directory of a local cluster and its server program.

@@ -21,8 +21,8 @@ pub type Result<T, E = CliError> = std::result::Result<T, E>;
 #[expect(missing_docs, reason = "the message of each variant describes it")]
 pub enum CliError {
     #[error(
-        "E3201 no cluster profile: give --profile FILE or set TIDELOG_PROFILE; `tidelog up --dir D` creates a cluster and \
-         its profile D/client.toml"
+        "E3201 no cluster profile: give --profile FILE or set TIDELOG_PROFILE, or select one with `tidelog profile use`; \
+         `tidelog up --dir D` creates a cluster and its profile D/client.toml"
     )]
     NoProfile,
     #[error("E3202 {}: cannot {action}: {source}; check the path and its permissions, then repeat the command", path.display())]
@@ -57,6 +57,12 @@ pub enum CliError {
          listens there, then repeat this command"
     )]
     PortsTaken { node: u64, first: u16, last: u16 },
+    #[error(
+        "E3370 {}: is a copy of the folder of process {pid}, which still runs and has the cluster's ports; nothing was \
+         started: stop the original cluster first, or read the copy with `tidelog segment` or `tidelog import`",
+        folder.display()
+    )]
+    CopyOfRunning { folder: PathBuf, pid: u32 },
     #[error(
         "E3243 {}: this file system is in memory, where a sync costs nothing; nothing was measured: name a directory on a disk \
          with --dir", dir.display()
@@ -301,6 +307,57 @@ pub enum CliError {
         "E3316 some coordinators did not answer, so the list may lack consumer groups: `tidelog health` shows the cause"
     )]
     GroupsMissing,
+    #[error("E3340 invalid hosts, so nothing was written: {why}")]
+    BadHosts { why: String },
+    #[error(
+        "E3341 {}: exists, and may belong to a cluster; nothing was written: use another --dir, or add a machine with --add",
+        path.display()
+    )]
+    InitExists { path: PathBuf },
+    #[error(
+        "E3342 {}: not a bundle of `tidelog cluster init`: {why}; nothing was installed: copy DIR/bundles/HOST.tar again",
+        path.display()
+    )]
+    BadBundle { path: PathBuf, why: String },
+    #[error(
+        "E3343 this is the bundle of node {node} on {host}, but this machine ({here}) {found}; nothing was installed: install the \
+         bundle of this machine, or correct the name's address; give --behind-nat only if {host} leads here"
+    )]
+    WrongMachine { node: NodeId, host: String, here: String, found: String },
+    #[error(
+        "E3344 {}: belongs to {found}, but the bundle is for {expected}; nothing was installed: install the right bundle, or stop \
+         the old node and move this directory away",
+        path.display()
+    )]
+    MachineTaken { path: PathBuf, found: String, expected: String },
+    #[error(
+        "E3345 {}: {source}, so the group of the service is unknown; nothing was installed: install the package first",
+        path.display()
+    )]
+    NoPackage { path: PathBuf, source: io::Error },
+    #[error("E3346 there is no profile `{name}`: `tidelog profile list` shows all")]
+    NoSuchProfile { name: String },
+    #[error(
+        "E3347 cannot name a profile `{name}`: {why}; nothing was written: choose another name (`cluster init` has --name), or \
+         free this one with `tidelog profile remove`"
+    )]
+    ProfileName { name: String, why: String },
+    #[error(
+        "E3348 no place for the list of profiles; nothing was written: set HOME or XDG_CONFIG_HOME to an absolute path"
+    )]
+    NoHome,
+    #[error("E3360 {what}; nothing was changed: correct the following, then repeat the command{obstacles}")]
+    StepNotSafe { what: &'static str, obstacles: String },
+    #[error("E3361 {dir}: {found}; nothing was changed: run `tidelog certs authority {next}`")]
+    WrongStep { dir: PathBuf, found: &'static str, next: &'static str },
+    #[error("E3362 certificate {id} is not revoked; nothing was changed: see `tidelog certs revoked`")]
+    NotRevoked { id: tidelog_wire::ids::CertificateId },
+    #[error(
+        "E3363 {path}: expected the certificate of a client, a user or a node, found {found}; nothing was changed: {next}"
+    )]
+    CannotRevoke { path: PathBuf, found: String, next: &'static str },
+    #[error("E3364 {what}: `tidelog health` shows the cause and the next step")]
+    CertificatesUnknown { what: &'static str },
     #[error(transparent)]
     Checkpoint(#[from] tidelog_consensus::archived::UnknownCheckpoint),
     #[error(transparent)]

@@ -6,7 +6,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, Read as _, Seek as _, SeekFrom, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
 use serde::Serialize;
@@ -77,14 +77,21 @@ pub(crate) enum Access {
     Public,
     /// Only the owner, for private keys.
     Owner,
+    /// The owner and the group with this id, for the files of a service.
+    Group(u32),
 }
 
 /// Replaces the file at `path` atomically: readers see the old or the new text, also after a crash.
 pub(crate) fn replace(path: &Path, text: &str, access: Access) -> Result<()> {
+    replace_bytes(path, text.as_bytes(), access)
+}
+
+/// As [`replace`], for any bytes.
+pub(crate) fn replace_bytes(path: &Path, bytes: &[u8], access: Access) -> Result<()> {
     let temporary = path.with_extension("new");
     let mode = match access {
         Access::Public => 0o644,
-        Access::Owner => 0o600,
+        Access::Owner | Access::Group(_) => 0o600,
     };
     let write = || {
         // A file that an interrupted call left would keep its permissions, which may allow everyone
@@ -94,12 +101,32 @@ pub(crate) fn replace(path: &Path, text: &str, access: Access) -> Result<()> {
             Ok(()) | Err(_) => {}
         }
         let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
-        file.write_all(text.as_bytes())?;
+        if let Access::Group(group) = access {
+            share(&file, group, 0o640)?;
+        }
+        file.write_all(bytes)?;
         file.sync_all()?;
         fs::rename(&temporary, path)?;
         File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
     };
     write().map_err(failed(path, "write it"))
+}
+
+/// Sets the group, and then the mode, whatever the umask.
+fn share(file: &File, group: u32, mode: u32) -> io::Result<()> {
+    std::os::unix::fs::fchown(file, None, Some(group))?;
+    file.set_permissions(fs::Permissions::from_mode(mode))
+}
+
+/// The id of the group that owns `path`.
+pub(crate) fn group_of(path: &Path) -> io::Result<u32> {
+    fs::metadata(path).map(|found| found.gid())
+}
+
+/// Creates the folder if it is missing, and lets only its owner and this group read it.
+pub(crate) fn create_for_group(path: &Path, group: u32) -> Result<()> {
+    let create = || fs::create_dir_all(path).and_then(|()| share(&File::open(path)?, group, 0o750));
+    create().map_err(failed(path, "give the folder to the service"))
 }
 
 /// Writes a value as TOML below the comment `head`.
@@ -112,6 +139,12 @@ pub(crate) fn write_toml(path: &Path, head: &str, value: &impl Serialize) -> Res
 /// Removes a folder and its contents. Only for folders that this command created.
 pub fn remove_folder(path: &Path) -> Result<()> {
     fs::remove_dir_all(path).map_err(failed(path, "remove the folder"))
+}
+
+/// Renames a file, and replaces the one at `to`. That is atomic, and durable on return.
+pub(crate) fn rename(from: &Path, to: &Path) -> Result<()> {
+    let sync = |()| File::open(to.parent().unwrap_or(Path::new(".")))?.sync_all();
+    fs::rename(from, to).and_then(sync).map_err(failed(from, "rename it"))
 }
 
 /// Renames a folder to the first free name of `NAME.replaced-1`, `NAME.replaced-2` and so on.

@@ -19,6 +19,7 @@ pub mod measure;
 mod online;
 mod outcome;
 mod output;
+mod profiles;
 mod progress;
 pub mod signals;
 mod times;
@@ -64,7 +65,8 @@ pub fn main() -> ExitCode {
 }
 
 async fn run(arguments: Arguments, output: &Output) -> Result<(), CliError> {
-    let profile = arguments.profile.as_deref();
+    let profile = profiles::resolve(arguments.profile, arguments.command.uses_selected_profile())?;
+    let profile = profile.as_deref();
     let online = |patience| online::reach(profile, patience);
     match arguments.command {
         Command::Up(up) => commands::local::up(up, output).await,
@@ -72,7 +74,8 @@ async fn run(arguments: Arguments, output: &Output) -> Result<(), CliError> {
         Command::RestartNode(restart) => commands::local::restart_node(restart, output).await,
         Command::Demo(demo) => Box::pin(demo::run(demo, output)).await,
         Command::Bench(bench) => Box::pin(bench::run(bench, profile, output)).await,
-        Command::Certs(certs) => certs::run(certs, output),
+        Command::Certs(certs) => Box::pin(certs::run(certs, profile, output)).await,
+        Command::Profile(command) => profiles::command::run(command, output),
         Command::Health(flags) => Box::pin(health::run(flags, profile, output)).await,
         Command::Doctor(flags) => Box::pin(doctor::run(flags, profile, output)).await,
         Command::Events(flags) => events::run(flags, &online(Patience::Work).await?, output).await,
@@ -100,6 +103,8 @@ async fn run(arguments: Arguments, output: &Output) -> Result<(), CliError> {
             output.show(&format!("tidelog {version} ({os} {arch})"), &json);
             Ok(())
         }
+        Command::Manual { dir } => clap_mangen::generate_to(Arguments::command(), &dir)
+            .map_err(files::failed(&dir, "write the manual pages")),
         Command::Completions { shell } => {
             output.set_answered();
             clap_complete::generate(shell, &mut Arguments::command(), "tidelog", &mut std::io::stdout());

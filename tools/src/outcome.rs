@@ -17,6 +17,7 @@ impl Command {
     pub(crate) fn has_side_effects(&self) -> bool {
         match self {
             Self::Produce(_) | Self::Import(_) | Self::Restore(_) => true,
+            Self::Certs(certs) => certs.has_side_effects(),
             Self::Backup(backup) => backup.has_side_effects(),
             Self::Channel(channel) => !matches!(channel, Channel::List | Channel::Describe { .. }),
             Self::Cursor(cursor) => !matches!(cursor, Cursor::Get { .. } | Cursor::List { .. }),
@@ -26,6 +27,7 @@ impl Command {
             Self::Consume(consume) => consume.group.is_some(),
             Self::User(user) => !matches!(user, User::List),
             Self::Acl(acl) => !matches!(acl, Permission::List),
+            Self::Cluster(Cluster::Init(_) | Cluster::Install(_)) => false,
             Self::Cluster(Cluster::Rebalance { dry_run }) => !dry_run,
             Self::Cluster(Cluster::Recover(recover)) => recover.accept_loss,
             Self::Cluster(cluster) => !matches!(cluster, Cluster::Status | Cluster::Compare(_)),
@@ -34,13 +36,14 @@ impl Command {
             | Self::RestartNode(_)
             | Self::Demo(_)
             | Self::Bench(_)
-            | Self::Certs(_)
+            | Self::Profile(_)
             | Self::Status { .. }
             | Self::Events(_)
             | Self::Doctor(_)
             | Self::Group(Group::List | Group::Describe { .. })
             | Self::Segment(_)
             | Self::Version
+            | Self::Manual { .. }
             | Self::Completions { .. } => false,
         }
     }
@@ -76,16 +79,31 @@ impl CliError {
             | Self::Tls(_) => Outcome::Unknown,
             Self::NoProfile
             | Self::NoServer { .. }
+            | Self::BadHosts { .. }
+            | Self::InitExists { .. }
+            | Self::BadBundle { .. }
+            | Self::WrongMachine { .. }
+            | Self::MachineTaken { .. }
+            | Self::NoPackage { .. }
+            | Self::NoSuchProfile { .. }
+            | Self::ProfileName { .. }
+            | Self::NoHome
             | Self::StoreUnusable { .. }
             | Self::ShapeMismatch { .. }
             | Self::NoPorts { .. }
             | Self::PortsTaken { .. }
+            | Self::CopyOfRunning { .. }
             | Self::InMemory { .. }
             | Self::DirectoryBusy { .. }
             | Self::NoCluster { .. }
             | Self::ClusterStopped { .. }
             | Self::NoNode { .. }
             | Self::AuthorityExists { .. }
+            | Self::StepNotSafe { .. }
+            | Self::WrongStep { .. }
+            | Self::NotRevoked { .. }
+            | Self::CannotRevoke { .. }
+            | Self::CertificatesUnknown { .. }
             | Self::Input(_)
             | Self::Stalled { .. }
             | Self::NoStream

@@ -28,11 +28,11 @@ pub(crate) fn client_name(text: &str) -> Result<String, &'static str> {
     let letters = text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
     let of_node =
         text.strip_prefix("node-").is_some_and(|rest| rest.bytes().all(|byte| byte.is_ascii_digit()));
-    if letters && !text.is_empty() && text != "ca" && !of_node {
+    if letters && !text.is_empty() && !["ca", "ca-next", "ca-before"].contains(&text) && !of_node {
         return Ok(text.to_owned());
     }
     Err(
-        "a client name has only a-z, 0-9 and inner hyphens; `ca` and `node-I` are reserved for the files of the authority and nodes",
+        "a client name has only a-z, 0-9 and inner hyphens; `ca`, `ca-next`, `ca-before` and `node-I` are reserved for the files of the authority and nodes",
     )
 }
 

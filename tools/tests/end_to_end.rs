@@ -10,6 +10,8 @@ mod damage;
 mod doctor;
 #[cfg(test)]
 mod operations;
+#[cfg(test)]
+mod releases;
 
 use cluster::{
     Cluster, flights, high_watermark, leader_of, number, output, replicas_agree, split_lines, tidelog,

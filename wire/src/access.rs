@@ -21,7 +21,6 @@ use std::str::FromStr;
 use bincode::{Decode, Encode};
 
 use crate::fields::{Field, FieldReader, FieldWriter, MalformedField};
-use crate::ids::ClusterId;
 use crate::{encode_enum, encode_struct};
 
 /// Longest name of a principal, in bytes.
@@ -38,6 +37,7 @@ const KEY_BYTES_MAX: usize = 64;
 
 encode_enum!(ResourceKind { 1 = Cluster, 2 = Channel, 3 = ConsumerGroup });
 encode_struct! {
+    KeysChanges { sha256, sha512 }
     Resource { kind, name }
     Acl { principal, resource, operations }
     PasswordKeys {
@@ -366,25 +366,22 @@ impl fmt::Debug for PasswordKeys {
     }
 }
 
-/// The keys of a user, for both hash functions that Kafka clients use.
-#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+/// The keys of a user, for the hash functions that Kafka clients use. Kafka's tools set each on its own.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode)]
 pub struct UserKeys {
     /// For SHA-256.
-    pub sha256: PasswordKeys,
+    pub sha256: Option<PasswordKeys>,
     /// For SHA-512.
-    pub sha512: PasswordKeys,
+    pub sha512: Option<PasswordKeys>,
 }
 
 impl UserKeys {
-    /// The cluster for which these keys were derived. The salt of a password begins with its id, followed by 16
-    /// bytes for the user. `None` if the salt has another length.
-    #[must_use]
-    pub fn salt_cluster(&self) -> Option<ClusterId> {
-        let (cluster, user) = self.sha256.salt.split_first_chunk()?;
-        (user.len() == cluster.len()).then(|| ClusterId(u128::from_be_bytes(*cluster)))
+    /// The keys that exist.
+    pub fn iter(&self) -> impl Iterator<Item = &PasswordKeys> {
+        self.sha256.iter().chain(&self.sha512)
     }
 
-    /// Whether all sizes are those that the hash functions produce, and within the limits.
+    /// Whether there are any keys, all sizes are those that the hash functions produce, and within the limits.
     #[must_use]
     pub fn is_valid(&self) -> bool {
         let is_valid = |keys: &PasswordKeys, bytes| {
@@ -392,8 +389,43 @@ impl UserKeys {
                 && ITERATIONS.contains(&keys.iterations)
                 && [&keys.stored_key, &keys.server_key].iter().all(|key| key.len() == bytes)
         };
-        is_valid(&self.sha256, 32) && is_valid(&self.sha512, 64)
+        self.iter().next().is_some()
+            && self.sha256.iter().all(|keys| is_valid(keys, 32))
+            && self.sha512.iter().all(|keys| is_valid(keys, 64))
     }
+
+    /// These keys after `changes`.
+    #[must_use]
+    pub fn changed(self, changes: KeysChanges) -> Self {
+        let after = |old, change| match change {
+            KeysChange::Keep => old,
+            KeysChange::Remove => None,
+            KeysChange::Set(keys) => Some(keys),
+        };
+        Self { sha256: after(self.sha256, changes.sha256), sha512: after(self.sha512, changes.sha512) }
+    }
+}
+
+/// What happens to the keys of a user for one hash function.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum KeysChange {
+    /// Nothing.
+    Keep,
+    /// They are removed, if they exist.
+    Remove,
+    /// These keys replace them.
+    Set(PasswordKeys),
+}
+
+encode_enum!(KeysChange { 1 = Keep, 2 = Remove, 3 = Set(keys) });
+
+/// A change of [`UserKeys`].
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+pub struct KeysChanges {
+    /// For SHA-256.
+    pub sha256: KeysChange,
+    /// For SHA-512.
+    pub sha512: KeysChange,
 }
 
 #[cfg(test)]
@@ -473,7 +505,7 @@ mod tests {
             stored_key: secret.clone(),
             server_key: secret,
         };
-        let keys = UserKeys { sha256: keys.clone(), sha512: keys };
+        let keys = UserKeys { sha256: Some(keys.clone()), sha512: Some(keys) };
         assert!(!format!("{keys:?}").contains("77"));
         assert!(!keys.is_valid(), "the keys of SHA-512 have 64 bytes");
     }

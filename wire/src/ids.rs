@@ -196,6 +196,11 @@ random_id!(
     /// Random UUID of a channel's generation, for protocols that identify channels by UUID.
     ChannelUuid
 );
+random_id!(
+    /// Identifies a certificate or an authority: the first 16 bytes of the SHA-256 hash of its public key.
+    CertificateId
+);
+encode_newtype!(CertificateId);
 
 /// The text is not 32 hexadecimal digits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -7,6 +7,7 @@
 pub mod access;
 pub mod address;
 pub mod batch;
+pub mod certificates;
 pub mod fields;
 pub mod ids;
 pub mod kafka;
@@ -15,3 +16,5 @@ pub mod limits;
 pub mod murmur2;
 pub mod protocol;
 pub mod records;
+pub mod suggest;
+pub mod zones;

@@ -72,6 +72,9 @@ pub use usage::{
     UsageAnswer, UsageRequest,
 };
 
+/// The QUIC code with which a node closes a connection because it no longer accepts the client's certificate.
+pub const CLOSE_CODE_CERTIFICATE: u32 = 5;
+
 /// Oldest protocol version that this build speaks.
 pub const VERSION_LOWEST: u16 = 1;
 /// Newest protocol version that this build speaks.

@@ -3,11 +3,11 @@
 Usage: clients.py TIDELOG FOLDER [--quick] [NAME...]
 
 TIDELOG is the command line program. FOLDER has the installed clients, and gets the directory of the
-cluster and the output of the clients. The names of clients and scenarios select what runs; the
-default is everything, or with `--quick` the clients of the gate.
+cluster and the output of the clients. The names of clients, scenarios and applications select what runs;
+the default is everything, or with `--quick` the clients of the gate.
 
 Each client is a process that obeys commands (`drivers`). Each run has a topic and a group of its own,
-so several run at the same time.
+so several run at the same time. The applications follow one after the other, each with a cluster of its own.
 """
 
 import concurrent.futures
@@ -20,7 +20,9 @@ import threading
 import time
 import traceback
 
+import connect
 import install
+import management
 import scenarios
 from cluster import Cluster
 from driver import Driver, Member
@@ -45,6 +47,12 @@ CLIENTS = {
 }
 # The clients of the gate, whose time is limited.
 QUICK = ["kcat", "confluent-kafka", "kafka-python", "aiokafka"]
+# Installs each application, and tests it with the resulting command line.
+APPLICATIONS = {
+    "java-admin": (install.java(main="ApacheAdmin"), management.test),
+    "confluent-admin": (install.python("confluent_admin.py"), management.test),
+    "connect": (install.connect, connect.test),
+}
 LACKS = {
     "kcat": {Feature.ADMINISTRATION},
     "kafkajs": {Feature.HEADER_ORDER},
@@ -141,15 +149,39 @@ def disturb(cluster, runs):
 
 
 def select(names):
-    """The clients and scenarios that the arguments select."""
+    """The clients, scenarios and applications that the arguments select."""
     is_quick = "--quick" in names
     names = [name for name in names if name != "--quick"]
-    known = [*CLIENTS, *(scenario.__name__ for scenario in scenarios.ALL)]
+    known = [*CLIENTS, *(scenario.__name__ for scenario in scenarios.ALL), *APPLICATIONS]
     for name in names:
         if name not in known:
-            sys.exit(f"`{name}` is no client and no scenario; the names are {', '.join(known)}")
+            sys.exit(f"`{name}` is no client, scenario or application; the names are {', '.join(known)}")
+    applications = [name for name in APPLICATIONS if name in names or not (names or is_quick)]
+    if names and set(names) <= set(APPLICATIONS):
+        return [], [], applications
     clients = [name for name in CLIENTS if name in names] or (QUICK if is_quick else list(CLIENTS))
-    return clients, [scenario for scenario in scenarios.ALL if scenario.__name__ in names] or scenarios.ALL
+    chosen = [scenario for scenario in scenarios.ALL if scenario.__name__ in names] or scenarios.ALL
+    return clients, chosen, applications
+
+
+def run_application(tidelog, folder, name):
+    """Returns the result for the output."""
+    installer, test = APPLICATIONS[name]
+    log = folder / f"logs/{name}.log"
+    try:
+        line = installer(folder)
+    except install.Missing as missing:
+        return f"does NOT run: {missing}"
+    started = time.monotonic()
+    (folder / name).mkdir(exist_ok=True)
+    try:
+        with open(log, "w") as output:
+            test(tidelog, folder / name, line, output)
+    except Exception:
+        print(f"\n{name} failed; its output: {log}", file=sys.stderr)
+        traceback.print_exc()
+        return "FAILED"
+    return f"passed {time.monotonic() - started:.0f} s"
 
 
 def install_all(folder, clients):
@@ -180,17 +212,22 @@ def print_table(clients, chosen, runs):
 def main():
     tidelog, folder, *names = sys.argv[1:]
     folder = pathlib.Path(folder)
-    clients, chosen = select(names)
+    clients, chosen, applications = select(names)
     lines = install_all(folder, clients)
     shutil.rmtree(folder / "logs", ignore_errors=True)
     os.makedirs(folder / "logs")
-    cluster = Cluster(tidelog, folder)
-    try:
-        runs = run_all(cluster, folder, lines, chosen)
-    finally:
-        cluster.down()
-    print_table(clients, chosen, runs)
-    results = [run.result for run in runs]
+    results = []
+    if clients:
+        cluster = Cluster(tidelog, folder)
+        try:
+            runs = run_all(cluster, folder, lines, chosen)
+        finally:
+            cluster.down()
+        print_table(clients, chosen, runs)
+        results = [run.result for run in runs]
+    for name in applications:
+        results.append(run_application(tidelog, folder, name))
+        print(f"{name}: {results[-1]}", flush=True)
     # A run in which nothing passed has shown nothing.
     is_success = "FAILED" not in results and any(result.startswith("passed") for result in results)
     sys.exit(0 if is_success else 1)

@@ -1,4 +1,4 @@
-"""Three nodes that `tidelog up` starts."""
+"""Nodes that `tidelog up` starts: three, unless a test needs more."""
 
 import pathlib
 import shutil
@@ -11,16 +11,16 @@ REPEATS_MAX = 3
 
 
 class Cluster:
-    def __init__(self, tidelog, folder, *options):
+    def __init__(self, tidelog, folder, *options, nodes=NODES):
         """`options` are more arguments of `tidelog up`."""
         self.tidelog = tidelog
         self.dir = pathlib.Path(folder) / "cluster"
         if self.dir.exists():
             self.run("down", "--dir", self.dir, "--force", check=False)
             shutil.rmtree(self.dir)
-        self.run("up", "--dir", self.dir, "--nodes", NODES, *options)
+        self.run("up", "--dir", self.dir, "--nodes", nodes, *options)
         properties = (self.dir / "kafka.properties").read_text()
-        self.servers = properties.split("bootstrap.servers=")[1].strip()
+        self.servers = properties.split("bootstrap.servers=")[1].split()[0]
 
     def run(self, *arguments, check=True):
         line = [self.tidelog, *map(str, arguments)]

@@ -177,7 +177,7 @@ def configure(cluster, kind):
     for config in cluster.dir.glob("node-*/config.toml"):
         # The tests keep all cores busy. A node that gets no time must not lose its leaders.
         text = config.read_text().replace("[raft]\n", "[raft]\ntick_ms = 200\n")
-        config.write_text(text.replace("[kafka]\n", f"[kafka]\n{kind.nodes}\n"))
+        config.write_text(text.replace("[kafka]\n", f"[kafka]\nreplicas_min = 1\n{kind.nodes}\n"))
     cluster.run("up", "--dir", cluster.dir)
 
 

@@ -55,6 +55,11 @@ pub(crate) fn suite(workspace: &Workspace, source: &Path, numbers: &[OsString]) 
     workspace.run(&tests.arguments([&tidelog, &folder, source]).arguments(numbers))
 }
 
+/// Returns a Python that has the pinned Kafka clients, for the scripts of other tasks.
+pub(crate) fn python(workspace: &Workspace) -> Result<PathBuf> {
+    install_python(workspace, &workspace.folder(Path::new(FOLDER))?)
+}
+
 /// Returns the Python of a virtual environment that has the pinned packages.
 fn install_python(workspace: &Workspace, folder: &Path) -> Result<PathBuf> {
     install_packages(workspace, folder, REQUIREMENTS)

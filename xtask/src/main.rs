@@ -13,7 +13,9 @@ mod fuzzing;
 mod gate;
 mod kafka_clients;
 mod monitoring;
+mod package;
 mod programs;
+mod scripts;
 mod steps;
 mod stores;
 mod tidy;
@@ -23,8 +25,8 @@ use std::process::ExitCode;
 
 use crate::programs::{Failure, Result, Workspace};
 
-/// Every task with its options and its purpose, as `--help` prints them.
-const TASKS: [(&str, &str); 28] = [
+/// Every task with its options and its purpose, as `--help` prints them. [`scripts::SCRIPTS`] has further ones.
+const TASKS: &[(&str, &str)] = &[
     ("demo [ARGS]", "build the programs, then kill the leader of a cluster while a client writes to it"),
     ("test", "build the programs, then run the tests of the workspace"),
     ("slow-tests", "run the few tests that take minutes, and the engine's threads in a few orders"),
@@ -82,6 +84,12 @@ const TASKS: [(&str, &str); 28] = [
         "monitoring-cost [--programs DIR] [ARGS]",
         "measure verdict, scrapes and console with 10,000 partitions and 1,000 consumer groups",
     ),
+    ("package [--programs DIR]", "make the tar file, the Debian package and the SBOM in TARGET/packages"),
+    (
+        "package-check [ARGS]",
+        "install and run them, and the image; needs root: --root DIR, debian, systemd, image",
+    ),
+    ("crates", "pack the embeddable crates, and compile each from its archive"),
     ("console [NAME...]", "test the console in headless Chromium, and save screenshots: cluster, login"),
     ("catch-up [ARGS]", "measure how a node catches up with 1 GiB: --mib N, --channels N, --json"),
     ("stores [NAME...]", "archive and restore with real object stores: azure, azure-tls, s3, s3-tls"),
@@ -118,6 +126,10 @@ fn help() -> String {
     for (usage, about) in TASKS {
         help.push_str(&format!("  {usage:<32} {about}\n"));
     }
+    for script in scripts::SCRIPTS {
+        let usage = format!("{} [--programs DIR] [ARGS]", script.name);
+        help.push_str(&format!("  {usage:<32} {}\n", script.about));
+    }
     help.push_str("\nThe task passes ARGS to the program that it starts. Add --help to list them.\n");
     help
 }
@@ -125,6 +137,9 @@ fn help() -> String {
 /// Runs the task `name`. Rejects unknown arguments before it starts anything.
 fn run(name: &str, mut options: pico_args::Arguments) -> Result<()> {
     let workspace = Workspace::find()?;
+    if let Some(script) = scripts::find(name) {
+        return script.run(&workspace, scripts::programs_option(&mut options)?, &options.finish());
+    }
     match name {
         "demo" => steps::demo(&workspace, &options.finish()),
         "kafka-clients" => kafka_clients::run(&workspace, &options.finish()),
@@ -138,10 +153,14 @@ fn run(name: &str, mut options: pico_args::Arguments) -> Result<()> {
         }
         "faults" => faults::run(&workspace, &options.finish()),
         "monitoring-cost" => {
-            let programs =
-                options.opt_value_from_os_str("--programs", |folder| std::path::absolute(folder))?;
-            monitoring::cost(&workspace, programs, &options.finish())
+            monitoring::cost(&workspace, scripts::programs_option(&mut options)?, &options.finish())
         }
+        "package" => {
+            let programs = scripts::programs_option(&mut options)?;
+            reject_remaining(options)?;
+            package::build(&workspace, programs)
+        }
+        "package-check" => package::check(&workspace, &options.finish()),
         "console" => console::run(&workspace, &options.finish()),
         "stores" => stores::run(&workspace, &options.finish()),
         "interleavings" => steps::interleavings(&workspace, &options.finish()),
@@ -193,6 +212,7 @@ fn task_without_options(name: &str) -> Result<Task> {
         "slow-tests" => steps::slow_tests,
         "defects" => steps::defects,
         "monitoring" => monitoring::run,
+        "crates" => package::crates,
         _ => return Err(Failure::Usage { problem: format!("there is no task `{name}`") }),
     })
 }
@@ -237,6 +257,6 @@ mod tests {
 
     #[test]
     fn the_help_has_one_line_for_each_task() {
-        assert_eq!(help().lines().count(), TASKS.len() + 4);
+        assert_eq!(help().lines().count(), TASKS.len() + scripts::SCRIPTS.len() + 4);
     }
 }

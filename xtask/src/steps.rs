@@ -70,6 +70,12 @@ pub(crate) fn long_gate() -> Vec<Step> {
             deny,
         ),
         Step::new("docs", "the documentation builds, and its links work", "cargo xtask docs", docs),
+        Step::new(
+            "crates",
+            "the embeddable crates compile from their archives",
+            "cargo xtask crates",
+            crate::package::crates,
+        ),
         Step::new("slow tests", "the tests that take minutes", "cargo xtask slow-tests", slow_tests),
         Step::new(
             "crashes",
@@ -278,9 +284,9 @@ fn ensure_component(workspace: &Workspace, component: &str, command: &str) -> Re
 
 /// A program from crates.io, pinned to one version.
 pub(crate) struct Tool {
-    package: &'static str,
-    program: &'static str,
-    version: &'static str,
+    pub(crate) package: &'static str,
+    pub(crate) program: &'static str,
+    pub(crate) version: &'static str,
 }
 
 impl Tool {
@@ -291,7 +297,9 @@ impl Tool {
     pub(crate) fn install(&self, workspace: &Workspace) -> Result<PathBuf> {
         let root = workspace.target.join("installed");
         let program = root.join("bin").join(self.program);
-        let version = Program::new(&program).arguments(["--version"]);
+        // Cargo passes a subcommand its name first, and some insist on it.
+        let version =
+            Program::new(&program).arguments(self.program.strip_prefix("cargo-")).arguments(["--version"]);
         if version.output(None).is_ok_and(|output| String::from_utf8_lossy(&output).contains(self.version)) {
             return Ok(program);
         }

@@ -28,7 +28,7 @@ impl Broker {
         }
     }
 
-    fn log_refusal(&self, line: &str) {
+    pub(super) fn log_refusal(&self, line: &str) {
         let Some(left_out) = self.shared.refusals.admit(self.shared.effects.now(), &self.principal, line)
         else {
             return;

@@ -4,12 +4,13 @@
 //! 10 s. Open connections have the new permissions from then on. Those of a removed user, or with an old
 //! password, end.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::entry::{AccessChange, MetaCommand};
 use tidelog_consensus::outcome::Outcome;
-use tidelog_tls::scram;
+use tidelog_tls::scram::{self, ScramHash, ScramKeys};
 use tidelog_wire::access::{Acl, InvalidAccess, Operation, Principal, UserKeys};
 use tidelog_wire::protocol::{AccessRequest, Answer};
 
@@ -37,7 +38,7 @@ impl Broker {
                 return Ok(Answer::Acls(self.open()?.catalogue().rules().collect()));
             }
             AccessRequest::SaltCluster => {
-                let catalogue = self.newest_users().await?;
+                let catalogue = self.confirmed_catalogue(Operation::Alter).await?;
                 let own = self.attached()?.identity().cluster;
                 return Ok(Answer::SaltCluster(catalogue.salt_cluster().unwrap_or(own)));
             }
@@ -45,8 +46,12 @@ impl Broker {
                 self.check_keys(&name, &keys).await?;
                 AccessChange::SetUser { name: named(name)?, keys: *keys }
             }
+            AccessRequest::ChangeKeys { name, changes } => {
+                AccessChange::ChangeKeys { name: named(name)?, changes: *changes }
+            }
             AccessRequest::AddUser { name, keys } => {
-                self.check_keys(&name, &keys).await?;
+                // A restore also brings the users whose salt one of Kafka's tools has chosen.
+                check_salt(&*self.confirmed_catalogue(Operation::Alter).await?, &name, &keys)?;
                 match self.open()?.catalogue().user(&name) {
                     Some(known) if *known == *keys => return Ok(Answer::Done),
                     Some(_) => return Err(BrokerError::UserExists { name }),
@@ -54,10 +59,26 @@ impl Broker {
                 }
             }
             AccessRequest::RemoveUser { name } => AccessChange::RemoveUser { name: named(name)? },
+            AccessRequest::Revoke { id, revocation, force } => {
+                return self.revoke(id, revocation, force).await;
+            }
+            AccessRequest::Reinstate { id } => {
+                self.check_cluster(Operation::Alter)?;
+                let _turn = self.revocation_turn().await?;
+                return self.propose_access(AccessChange::Reinstate { id }).await;
+            }
+            AccessRequest::Revocations => return self.revocations().await,
+            AccessRequest::Certificates => {
+                return Ok(Answer::Certificates(Box::new(self.certificate_status()?)));
+            }
             AccessRequest::Allow(acl) => AccessChange::Allow(checked(acl)?),
             AccessRequest::Withdraw(acl) => AccessChange::Withdraw(checked(acl)?),
         };
         self.check_cluster(Operation::Alter)?;
+        self.propose_access(change).await
+    }
+
+    pub(super) async fn propose_access(&self, change: AccessChange) -> Result<Answer, BrokerError> {
         match self.meta(MetaCommand::ChangeAccess(change)).await? {
             Outcome::Noted => Ok(Answer::Done),
             Outcome::Refused(refusal) => Err((&refusal).into()),
@@ -65,10 +86,29 @@ impl Broker {
         }
     }
 
-    /// The catalogue with all users that were acknowledged before the call, for a client that may change
-    /// them.
-    async fn newest_users(&self) -> Result<Arc<Catalogue>, BrokerError> {
-        self.check_cluster(Operation::Alter)?;
+    /// All rules. Fails if this node cannot confirm that it has the newest ones.
+    pub async fn rules(&self) -> Result<Vec<Acl>, BrokerError> {
+        Ok(self.confirmed_catalogue(Operation::Describe).await?.rules().collect())
+    }
+
+    /// The hash functions for which each user has a password, with its iterations. Fails if this node cannot confirm
+    /// that it has the newest users.
+    pub async fn mechanisms(&self) -> Result<BTreeMap<String, Vec<(ScramHash, u32)>>, BrokerError> {
+        let catalogue = self.confirmed_catalogue(Operation::Describe).await?;
+        let users = catalogue.user_keys().map(|(name, keys)| {
+            let of = |hash| Some((hash, ScramKeys::of_user(keys, hash)?.iterations.get()));
+            (name.to_owned(), [ScramHash::Sha256, ScramHash::Sha512].into_iter().filter_map(of).collect())
+        });
+        Ok(users.collect())
+    }
+
+    /// The catalogue with all changes that were acknowledged before the call, for a client that has the permission
+    /// `operation` on the cluster.
+    pub(crate) async fn confirmed_catalogue(
+        &self,
+        operation: Operation,
+    ) -> Result<Arc<Catalogue>, BrokerError> {
+        self.check_cluster(operation)?;
         if !self.catch_up_catalogue().await {
             return Err(BrokerError::NotReady { what: "the meta group".to_owned() });
         }
@@ -78,19 +118,23 @@ impl Broker {
     /// Refuses keys by which a login would show that the user exists. The first user may have the salt of
     /// any cluster, because all other names then follow it.
     async fn check_keys(&self, name: &str, keys: &UserKeys) -> Result<(), BrokerError> {
-        let catalogue = self.newest_users().await?;
-        let Some(found) = keys.salt_cluster().filter(|found| scram::has_usual_salt(keys, *found, name))
-        else {
+        let catalogue = self.confirmed_catalogue(Operation::Alter).await?;
+        if !scram::salt_cluster(keys, name).is_some_and(|found| scram::has_usual_salt(keys, found, name)) {
             let reason = "the keys of the password have another salt or other iterations than this node \
                           expects: use a client of the same version";
             return Err(BrokerError::InvalidRequest { reason: reason.to_owned() });
-        };
-        match catalogue.salt_cluster() {
-            Some(expected) if expected != found => {
-                Err(BrokerError::OtherSalt { name: name.to_owned(), found, expected })
-            }
-            Some(_) | None => Ok(()),
         }
+        check_salt(&catalogue, name, keys)
+    }
+}
+
+/// Refuses keys with the salt of another cluster than that of the users in `catalogue`.
+fn check_salt(catalogue: &Catalogue, name: &str, keys: &UserKeys) -> Result<(), BrokerError> {
+    match (scram::salt_cluster(keys, name), catalogue.salt_cluster()) {
+        (Some(found), Some(expected)) if found != expected => {
+            Err(BrokerError::OtherSalt { name: name.to_owned(), found, expected })
+        }
+        _ => Ok(()),
     }
 }
 

@@ -6,10 +6,11 @@
 //! nodes are connected.
 
 use tidelog_consensus::entry::MetaCommand;
-use tidelog_consensus::outcome::Outcome;
+use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_consensus::placement;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, NodeId};
+use tidelog_wire::zones::is_zone_name;
 
 use crate::{Broker, BrokerError};
 
@@ -24,11 +25,16 @@ pub struct Balance {
 
 impl Broker {
     /// Drains `node`: the cluster moves all its replicas away. Returns once that is committed.
-    pub async fn drain_node(&self, node: NodeId) -> Result<(), BrokerError> {
+    /// With `force`, also if the cluster then no longer survives the loss of a zone.
+    pub async fn drain_node(&self, node: NodeId, force: bool) -> Result<(), BrokerError> {
         self.check_cluster(Operation::Alter)?;
         let handle = self.open()?;
         self.check_leads(handle, GroupId::META)?;
-        if let Some(reason) = placement::refuse_removal(&handle.catalogue(), node, &handle.connected()) {
+        let catalogue = handle.catalogue();
+        let for_zones = || placement::refuse_for_zones(&catalogue, node).filter(|_| !force);
+        if let Some(reason) =
+            placement::refuse_removal(&catalogue, node, &handle.connected()).or_else(for_zones)
+        {
             return Err(BrokerError::Unsafe { node, reason: reason.to_string() });
         }
         self.change_member(node, MetaCommand::DrainNode { node }).await
@@ -41,7 +47,23 @@ impl Broker {
     /// as for every command.
     pub async fn keep_node(&self, node: NodeId) -> Result<(), BrokerError> {
         self.check_cluster(Operation::Alter)?;
-        match self.meta(MetaCommand::KeepNode { node }).await? {
+        self.note(MetaCommand::KeepNode { node }).await
+    }
+
+    /// Declares a zone, so that nodes may use it. Returns once that is committed.
+    pub async fn add_zone(&self, zone: String) -> Result<(), BrokerError> {
+        self.check_cluster(Operation::Alter)?;
+        self.note(MetaCommand::AddZone { zone: zone_name(zone)? }).await
+    }
+
+    /// Removes a zone that no node is in. Returns once that is committed.
+    pub async fn remove_zone(&self, zone: String) -> Result<(), BrokerError> {
+        self.check_cluster(Operation::Alter)?;
+        self.note(MetaCommand::RemoveZone { zone: zone_name(zone)? }).await
+    }
+
+    async fn note(&self, command: MetaCommand) -> Result<(), BrokerError> {
+        match self.meta(command).await? {
             Outcome::Noted => Ok(()),
             Outcome::Refused(refusal) => Err((&refusal).into()),
             outcome => Err(BrokerError::unexpected(&outcome)),
@@ -107,4 +129,9 @@ impl Broker {
             outcome => Err(BrokerError::unexpected(&outcome)),
         }
     }
+}
+
+/// A name that is too long would not fit into an entry.
+fn zone_name(zone: String) -> Result<String, BrokerError> {
+    if is_zone_name(&zone) { Ok(zone) } else { Err((&Refusal::InvalidZone).into()) }
 }

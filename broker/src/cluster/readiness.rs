@@ -141,7 +141,7 @@ impl Broker {
         let waiting_for: Vec<_> = found.replicas.iter().filter_map(waiting).collect();
         let stage = if self.is_stopping() {
             Stage::Stopping
-        } else if groups.is_empty() {
+        } else if groups.is_empty() && !handle.is_some_and(runtime::NodeHandle::is_empty) {
             Stage::Recovering
         } else if found.ready {
             Stage::Serving

@@ -119,6 +119,7 @@ impl Broker {
             groups: groups
                 .map(|(group, placement)| member_group(group, placement, handle.leader(group)))
                 .collect(),
+            zones: catalogue.zones().iter().cloned().collect(),
         })
     }
 
@@ -234,11 +235,19 @@ fn node_info(record: &NodeRecord) -> NodeInfo {
         kafka: record.kafka.clone(),
         admin: record.admin.clone(),
         version: record.version.clone(),
+        zone: record.zone.clone(),
     }
 }
 
 fn unregistered(node: NodeId) -> NodeInfo {
-    NodeInfo { node, native: String::new(), kafka: None, admin: String::new(), version: String::new() }
+    NodeInfo {
+        node,
+        native: String::new(),
+        kafka: None,
+        admin: String::new(),
+        version: String::new(),
+        zone: None,
+    }
 }
 
 fn channel_info(handle: &NodeHandle, catalogue: &Catalogue, channel: &Channel) -> ChannelInfo {

@@ -6,6 +6,7 @@
 //! | `replicas` | groups without a leader or with too few copies |
 //! | `losses` | damaged ranges, and records that are gone |
 //! | `resources` | disks, certificates, the archive, limits |
+//! | `zones` | groups that need one zone |
 //!
 //! A cause and its consequence are two findings. Only the cause has a step that acts, and the consequence waits for
 //! it. A step that gives up records says so in its `effect`.
@@ -15,11 +16,12 @@ mod losses;
 mod nodes;
 mod replicas;
 mod resources;
+mod zones;
 
 use std::cmp::Reverse;
 
 use tidelog_wire::ids::GroupId;
-use tidelog_wire::protocol::{GroupHealth, Health, Level, LossBudget};
+use tidelog_wire::protocol::{FindingKind, GroupHealth, Health, Level, LossBudget};
 
 use super::survey::Survey;
 use losses::NewLoss;
@@ -28,13 +30,13 @@ use losses::NewLoss;
 /// the catalogue recently.
 pub(super) fn judge(survey: Survey<'_>, is_confirmed: bool) -> (Health, Vec<NewLoss>) {
     let (mut findings, new_losses) = losses::find(&survey);
-    for rules in [nodes::find, replicas::find, resources::find] {
+    for rules in [nodes::find, replicas::find, resources::find, zones::find] {
         findings.extend(rules(&survey));
     }
     findings.sort_by_key(|finding| (Reverse(finding.level), finding.kind));
     let mut loss_budget = loss_budget(&survey);
     if findings.iter().any(|finding| finding.level == Level::Unavailable) {
-        loss_budget.before_unavailable = None;
+        (loss_budget.before_unavailable, loss_budget.zones) = (None, None);
     }
     let health = Health {
         level: findings.first().map_or(Level::Healthy, |worst| worst.level),
@@ -47,6 +49,16 @@ pub(super) fn judge(survey: Survey<'_>, is_confirmed: bool) -> (Health, Vec<NewL
         groups: survey.groups,
     };
     (health, new_losses)
+}
+
+/// Replaces the findings of a node that has no catalogue, because it waits to found a cluster or to join one.
+pub(super) fn blame_empty_directory(health: &mut Health, waits_for: Option<String>) {
+    let summary = format!("node {} has an empty data directory, and belongs to no cluster yet", health.node);
+    let risk = "None on this node. It knows nothing about the data of the others.";
+    let next = draft::person("Start the nodes that it waits for, and let all nodes reach each other.");
+    let mut found = draft::finding(FindingKind::NoMajority, Level::Unavailable, summary, risk, next);
+    (found.nodes, found.evidence) = (vec![health.node], waits_for.into_iter().collect());
+    (health.level, health.findings) = (found.level, vec![found]);
 }
 
 /// A group is served while a majority of its voters runs. A record is acknowledged when a majority has it, so the
@@ -72,5 +84,6 @@ fn loss_budget(survey: &Survey<'_>) -> LossBudget {
     LossBudget {
         before_unavailable: before_unavailable.map(narrow),
         before_loss: copies.map(|copies| narrow(copies.saturating_sub(1))),
+        zones: zones::budget(survey, &helps),
     }
 }

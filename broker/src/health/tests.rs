@@ -32,6 +32,8 @@ fn record(node: NodeId, incarnation: u128) -> NodeRecord {
         peer: address(),
         version: String::new(),
         apply_version_max: 1,
+        zone: None,
+        zones: BTreeSet::new(),
     }
 }
 
@@ -88,6 +90,17 @@ impl World {
         self.reports.get_mut(&NodeId(number)).unwrap()
     }
 
+    /// Restarts the nodes in these zones, of which the cluster has three.
+    fn move_to(&mut self, zones: [Option<&str>; 3]) {
+        for zone in ["a", "b", "c"] {
+            self.catalogue.apply(MetaCommand::AddZone { zone: zone.to_owned() });
+        }
+        for (node, zone) in NODES.into_iter().zip(zones) {
+            let (known, zone) = (self.catalogue.node(node).unwrap().clone(), zone.map(str::to_owned));
+            self.catalogue.apply(MetaCommand::RegisterNode(NodeRecord { zone, ..known }));
+        }
+    }
+
     fn log(&self) -> LogId {
         self.catalogue.channel("orders").unwrap().logs().next().unwrap().0
     }
@@ -110,7 +123,7 @@ impl World {
 }
 
 fn budget(before_unavailable: Option<u32>, before_loss: Option<u32>) -> LossBudget {
-    LossBudget { before_unavailable, before_loss }
+    LossBudget { before_unavailable, before_loss, zones: None }
 }
 
 #[test]
@@ -265,4 +278,33 @@ fn a_node_with_a_blank_catalogue_finds_no_loss() {
     let world = World { catalogue: Catalogue::genesis(&[], &[]), reports: BTreeMap::new() };
     let (health, losses) = world.judge();
     assert_eq!((health.level, losses), (Level::Unavailable, Vec::new()));
+}
+
+#[test]
+fn a_zone_may_be_lost_only_if_the_voters_in_sync_allow_it() {
+    let spread = [Some("a"), Some("b"), Some("c")];
+    let zones_after = |replicas, harm: fn(&mut World)| {
+        let mut world = World::new(replicas);
+        world.move_to(spread);
+        harm(&mut world);
+        world.judge().0.loss_budget.zones
+    };
+    assert_eq!(zones_after(None, |_| {}), Some(1));
+    assert_eq!(zones_after(Some(1), |_| {}), Some(0), "one replica");
+    assert_eq!(zones_after(None, |world| world.node(0).replicas[1].in_sync.truncate(2)), Some(0), "behind");
+    assert_eq!(zones_after(None, |world| world.node(2).disk.is_full = true), Some(0));
+    assert_eq!(zones_after(None, |world| world.damage(1, 0, 5)), Some(0));
+    assert_eq!(zones_after(None, |world| drop(world.reports.remove(&NodeId(0)))), None, "no leader");
+}
+
+#[test]
+fn two_voters_in_one_zone_and_a_node_without_a_zone_are_findings() {
+    for (third, advice) in [(Some("a"), "Add a node"), (None, "Set `zone`")] {
+        let mut world = World::new(None);
+        world.move_to([Some("a"), Some("b"), third]);
+        assert_eq!(world.found(), [(FindingKind::ZoneMajority, Level::Degraded)]);
+        let health = world.judge().0;
+        assert!(matches!(&health.findings[0].next, NextStep::Person { task } if task.starts_with(advice)));
+        assert_eq!(health.loss_budget.zones, Some(0));
+    }
 }

@@ -24,6 +24,11 @@ pub(super) fn publish(page: &mut Registry, health: Option<&Health>) {
     );
     let help = "Nodes that may fail `before` something is `unavailable`, or before a `loss`. Missing if unknown or too late.";
     register(page, "tidelog_health_loss_budget_nodes", help, each(loss_budget));
+    let help = "Whole zones that may be lost. Missing without zones, or if something is unavailable.";
+    let zones = |health: &Health| {
+        health.loss_budget.zones.map(|zones| (Vec::new(), zones.into())).into_iter().collect()
+    };
+    register(page, "tidelog_health_loss_budget_zones", help, each(zones));
     let help = "1 for the `state` of each `node`: `up`, `cut_off`, `silent` or `down`.";
     register(page, "tidelog_health_node_presence", help, each(presences));
 }

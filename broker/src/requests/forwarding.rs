@@ -4,7 +4,7 @@
 //! 2. If the error names a leader, the request goes there over the connection between the nodes. If it names
 //!    none, the next connected member gets it, because that one may have a replica.
 //! 3. The receiver answers with the permissions of the client. It trusts the sender about who that is, as it
-//!    trusts every member with the raft log.
+//!    trusts every member with the raft log. It checks the client's certificate against its own revocations.
 //!
 //! A request is sent again only if the error says that nothing was done. So no change happens twice.
 //!
@@ -104,7 +104,12 @@ impl Broker {
             true => BrokerError::NoAnswer { node, what: request.name() }.reply(),
             false => not_reached(node),
         };
-        let forwarded = Forwarded { principal: self.principal.clone(), request, payload: payload.to_vec() };
+        let forwarded = Forwarded {
+            principal: self.principal.clone(),
+            certificate: self.certificate,
+            request,
+            payload: payload.to_vec(),
+        };
         let invalid = |reason: String| BrokerError::InvalidRequest { reason }.reply();
         let bytes = forwarded.encode().map_err(|error| invalid(error.to_string()))?;
         match self.open().map_err(|error| error.reply())?.ask_broker(node, bytes).await {
@@ -124,9 +129,7 @@ impl Broker {
         let Request::Produce { log } = request else { return self.answer(request).await };
         let batches = if self.takes_batches(log) { vec![payload] } else { Vec::new() };
         let batch = self.check_batches(batches).await.pop().unwrap_or_else(Checked::skipped);
-        let own = Arc::new(self.own());
-        let broker = self.principal.clone().map_or_else(|| Arc::clone(&own), |client| own.serve_as(client));
-        broker.produce(log, batch).await.map(Answer::from)
+        self.with_certificate(self.certificate).produce(log, batch).await.map(Answer::from)
     }
 }
 
@@ -136,9 +139,10 @@ pub(crate) fn service(shared: Weak<Shared>) -> Arc<BrokerService> {
         let own = shared.upgrade().map(|shared| Arc::new(Broker::of(shared)));
         Box::pin(async move {
             let (Some(own), Ok(forwarded)) = (own, Forwarded::decode(&bytes)) else { return Bytes::new() };
-            let Forwarded { principal, request, payload } = forwarded;
+            let Forwarded { principal, certificate, request, payload } = forwarded;
             let (node, what) = (own.node(), request.name());
             let broker = principal.map_or_else(|| Arc::clone(&own), |client| own.serve_as(client));
+            let broker = broker.with_certificate(certificate);
             let answer = broker.answer_with(request, payload.into()).await.map_err(|error| error.reply());
             let encoded =
                 Forwarded::encode_answer(&answer).ok().filter(|bytes| bytes.len() <= ANSWER_BYTES_MAX);

@@ -37,6 +37,10 @@ const FREE: &[(&str, &str)] = &[
     ("cut_off", "ends the connection"),
     ("gone_nodes", "shortens a list that every client may see"),
     ("shows_channel", "is the check"),
+    ("with_certificate", "creates a broker with fewer permissions"),
+    ("is_revoked", "is the check"),
+    ("certificate_revoked", "ends the connection"),
+    ("log_certificate_refused", "returns no data"),
     ("login_ended", "ends the connection"),
     ("salt_cluster", "a login shows it before a client has any permission"),
     ("scram_keys", "needed before a client has any permission; never sent to one"),
@@ -119,6 +123,9 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         denied("archive", SEE_CLUSTER, &broker.archive().await),
         denied("health", SEE_CLUSTER, &broker.health().await),
         denied("events", SEE_CLUSTER, &broker.events(events::NEWEST).await),
+        denied("rules", SEE_CLUSTER, &broker.rules().await),
+        denied("mechanisms", SEE_CLUSTER, &broker.mechanisms().await),
+        denied("partition_groups", SEE_CLUSTER, &broker.partition_groups().await),
         denied("members", SEE_CLUSTER, &broker.members().await),
         denied("node_status", SEE_CLUSTER, &broker.node_status(true).await),
         denied("log_sizes", SEE_CLUSTER, &broker.log_sizes(|_, _| true).await),
@@ -169,8 +176,11 @@ async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
             &broker.configure_channel("orders", Some(log.generation), None, &settings).await,
         ),
         denied("transfer_leader", CHANGE_CLUSTER, &broker.transfer_leader(GROUP, node).await),
+        denied("elect_preferred", CHANGE_CLUSTER, &broker.elect_preferred([GROUP].into(), PROMPT).await),
         denied("acknowledge_loss", CHANGE_CLUSTER, &broker.acknowledge_loss(1).await),
-        denied("drain_node", CHANGE_CLUSTER, &broker.drain_node(node).await),
+        denied("drain_node", CHANGE_CLUSTER, &broker.drain_node(node, false).await),
+        denied("add_zone", CHANGE_CLUSTER, &broker.add_zone("west".to_owned()).await),
+        denied("remove_zone", CHANGE_CLUSTER, &broker.remove_zone("west".to_owned()).await),
         denied("keep_node", CHANGE_CLUSTER, &broker.keep_node(node).await),
         denied("move_votes", CHANGE_CLUSTER, &broker.move_votes(node).await),
         denied("forget_node", CHANGE_CLUSTER, &broker.forget_node(node).await),
@@ -378,6 +388,24 @@ async fn the_first_user_decides_to_which_cluster_all_salts_belong() {
     let raced = MetaCommand::ChangeAccess(AccessChange::SetUser { name: "bob".to_owned(), keys });
     let outcome = Catalogue::clone(&node.handle().catalogue()).apply(raced);
     assert!(matches!(outcome, Outcome::Refused(_)), "{outcome:?}");
+}
+
+/// Kafka's tools choose a random salt, which may have the length of ours.
+#[tokio::test]
+async fn a_user_with_the_salt_of_another_program_is_restored_and_decides_no_salts() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let keys = scram::ScramKeys::derive(ScramHash::Sha256, "sesame", &[7; 32], 4096.try_into().unwrap());
+    let keys = Box::new(tidelog_wire::access::UserKeys { sha256: Some(keys.into()), sha512: None });
+    change_access(&broker, AccessRequest::AddUser { name: "alice".to_owned(), keys }).await;
+    assert_eq!(broker.access(AccessRequest::SaltCluster).await, Ok(Answer::SaltCluster(CLUSTER_ID)));
+    let keys = Box::new(scram::user_keys(CLUSTER_ID, "bob", "x"));
+    assert_eq!(
+        broker.access(AccessRequest::SetUser { name: "bob".to_owned(), keys }).await,
+        Ok(Answer::Done)
+    );
+    assert_eq!(broker.salt_cluster(), Some(CLUSTER_ID));
+    assert_eq!(broker.mechanisms().await.unwrap()["alice"], [(ScramHash::Sha256, 4096)]);
 }
 
 /// Story: a node was down while a permission was withdrawn and a password changed. After its start it

@@ -326,7 +326,7 @@ impl Task {
         }
         let waited = self.shared.options.delivery_timeout.as_millis();
         let waited_ms = u64::try_from(waited).unwrap_or(u64::MAX);
-        let (what, last) = ("Produce".to_owned(), "no acknowledgement".to_owned());
+        let (what, last) = ("Produce".to_owned(), self.shared.client.cluster.cause("no acknowledgement"));
         self.fail_all(&ClientError::Timeout { what, waited_ms, last });
         true
     }

@@ -295,12 +295,18 @@ impl Node {
             Request::Metadata { .. } => plain(Ok(Answer::Metadata(self.metadata()))),
             Request::Cluster => {
                 let current = self.state.lock().unwrap().leader == self.id;
-                let info = ClusterInfo { cluster: CLUSTER, current, nodes: vec![], groups: vec![] };
+                let info = ClusterInfo {
+                    cluster: CLUSTER,
+                    current,
+                    nodes: vec![],
+                    groups: vec![],
+                    zones: Vec::new(),
+                };
                 plain(Ok(Answer::Cluster(Box::new(info))))
             }
             Request::Health(_) => {
                 let (node, current) = (NodeId(self.id), self.state.lock().unwrap().leader == self.id);
-                let loss_budget = LossBudget { before_unavailable: None, before_loss: None };
+                let loss_budget = LossBudget { before_unavailable: None, before_loss: None, zones: None };
                 let (level, time) = (Level::Degraded, TimestampMs(0));
                 let (findings, nodes, groups) = (vec![], vec![], vec![]);
                 let health = Health { level, node, time, current, loss_budget, findings, nodes, groups };
@@ -344,6 +350,8 @@ impl Node {
             | Request::SetCursor { .. }
             | Request::Cursors { .. }
             | Request::KeepNode { .. }
+            | Request::AddZone { .. }
+            | Request::RemoveZone { .. }
             | Request::MoveVotes { .. }
             | Request::Verify { .. }
             | Request::Consumers(_)

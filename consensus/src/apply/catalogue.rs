@@ -13,12 +13,12 @@
 //! | file | content |
 //! |---|---|
 //! | `channel`, `node_state`, `group_placement` | the state of one channel, node or group |
-//! | `access` | users and permissions |
+//! | `access` | users, permissions and revoked certificates |
 //! | `channels` | generations of channels, and reports about their logs |
 //! | `changes` | settings and more partitions for a channel |
 //! | `defaults` | settings of all channels whose names begin alike |
 //! | `consumers` | which group stores a consumer group |
-//! | `nodes` | joining, registering, draining, removing |
+//! | `nodes` | joining, registering, draining, removing; zones |
 //! | `groups` | groups, their replicas, and reports about their members |
 //! | `producers` | producer ids, and which of them may be older than a channel |
 //! | `events`, `notes`, `audit` | the list of events; what nodes report for it; the events of changes |
@@ -54,6 +54,7 @@ use std::sync::Arc;
 
 use rpds::RedBlackTreeMapSync as PersistentMap;
 use tidelog_wire::access::UserKeys;
+use tidelog_wire::certificates::Revocations;
 use tidelog_wire::ids::{
     ChannelUuid, Generation, GroupId, Incarnation, LeaderEpoch, LogId, NodeId, ProducerId, ReplicaId,
 };
@@ -79,6 +80,7 @@ pub use groups::GROUPS_MAX;
 pub(crate) use groups::odd;
 pub use losses::{LOSSES_MAX, Loss};
 use node_state::NodeState;
+pub use nodes::zones::ZoneLayout;
 pub use nodes::{INCARNATIONS_RETIRED_MAX, NODES_MAX};
 
 /// The state of the meta group.
@@ -91,6 +93,8 @@ pub struct Catalogue {
     pub(super) origin: Option<Incarnation>,
     /// Incarnations that may never rejoin.
     pub(super) retired: BTreeSet<Incarnation>,
+    /// The zones that nodes may be in.
+    zones: BTreeSet<String>,
     pub(super) channels: PersistentMap<Generation, Channel>,
     /// Channels by name. Derived from `channels`.
     pub(super) names: PersistentMap<String, Generation>,
@@ -114,6 +118,7 @@ pub struct Catalogue {
     pub(super) epoch_floor: LeaderEpoch,
     pub(super) users: Arc<BTreeMap<String, UserKeys>>,
     pub(super) acls: Arc<Acls>,
+    pub(super) revoked: Arc<Revocations>,
     /// Default settings, by name prefix.
     pub(super) defaults: Arc<BTreeMap<String, Settings>>,
     /// The coordinator group of each consumer group.
@@ -173,6 +178,7 @@ impl Catalogue {
             nodes: nodes.into_iter().map(|id| (id, node.clone())).collect(),
             origin: None,
             retired: BTreeSet::new(),
+            zones: BTreeSet::new(),
             channels: PersistentMap::default(),
             names: PersistentMap::default(),
             uuids: PersistentMap::default(),
@@ -185,6 +191,7 @@ impl Catalogue {
             epoch_floor: LeaderEpoch(0),
             users: Arc::default(),
             acls: Arc::default(),
+            revoked: Arc::default(),
             defaults: Arc::default(),
             claims: PersistentMap::default(),
             last_claim: 0,
@@ -208,6 +215,8 @@ impl Catalogue {
             MetaCommand::DrainNode { node } => self.drain(node),
             MetaCommand::KeepNode { node } => self.keep(node),
             MetaCommand::ForgetNode { node } => self.forget(node),
+            MetaCommand::AddZone { zone } => self.add_zone(zone),
+            MetaCommand::RemoveZone { zone } => self.remove_zone(zone),
             MetaCommand::CreateGroup { group, replication, nodes } => {
                 self.create_group(group, replication, &nodes)
             }

@@ -47,6 +47,11 @@ pub fn genesis_checkpoint(group: GroupId, nodes: &[NodeId], data_groups: &[Group
     first_checkpoint(group, GENESIS_VERSION, Members::of_voters(replicas), state)
 }
 
+/// The first checkpoint of the meta group in a cluster of these `founders`, with their encoded first catalogue.
+pub(crate) fn founded_checkpoint(founders: impl Iterator<Item = NodeId>, catalogue: Vec<u8>) -> Checkpoint {
+    first_checkpoint(GroupId::META, GENESIS_VERSION, Members::of_voters(genesis_members(founders)), catalogue)
+}
+
 fn first_checkpoint(group: GroupId, apply_version: u16, members: Members, state: Vec<u8>) -> Checkpoint {
     let first = EntryId { index: RaftIndex(1), term: Term(1) };
     Checkpoint {

@@ -4,11 +4,16 @@
 //! proposal was committed. A command that allocates an id names what it expects, so a repeat
 //! allocates nothing: a new group names its id, a new replica names its node.
 
-use tidelog_wire::access::{Acl, UserKeys};
+use std::collections::BTreeSet;
+
+use tidelog_wire::access::{Acl, KeysChanges, UserKeys};
+use tidelog_wire::certificates::Revocation;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{
-    BootEpoch, ChannelUuid, Generation, GroupId, Incarnation, NodeId, Offset, RaftIndex, ReplicaId,
+    BootEpoch, CertificateId, ChannelUuid, Generation, GroupId, Incarnation, NodeId, Offset, RaftIndex,
+    ReplicaId,
 };
+use tidelog_wire::zones::ZONES_MAX;
 use tidelog_wire::{encode_enum, encode_struct};
 
 use super::events::{Cause, NOTES_PER_ENTRY_MAX, Note, Sender};
@@ -83,7 +88,7 @@ encode_enum! {
         14 = DeleteChannels(generations: Vec<Generation> as list LOGS_PER_ENTRY_MAX) => Member,
         /// Assigns a producer id.
         15 = MintProducer => Member,
-        /// Changes users or permissions.
+        /// Changes users, permissions or revoked certificates.
         16 = ChangeAccess(change: AccessChange) => Leader,
         /// Changes the default settings of all channels whose names have this prefix. Those in `reset`
         /// are removed, unless `set` has them.
@@ -105,6 +110,10 @@ encode_enum! {
         /// Applies another command. If that changes something, an event says what, and who asked for it. The
         /// sender must be allowed to propose the other command.
         22 = Audited(audited: Audited) => Member,
+        /// Declares a zone, so that nodes may register with it. A declared one is not an error.
+        23 = AddZone { zone: String } => Leader,
+        /// Removes a zone that no node is in. A missing one is not an error.
+        24 = RemoveZone { zone: String } => Leader,
     }
 }
 
@@ -140,7 +149,7 @@ impl MetaCommand {
 }
 
 /// The numbers of the commands that can have a cause.
-const AUDITED: [u8; 9] = [3, 4, 5, 12, 13, 14, 16, 17, 21];
+const AUDITED: [u8; 11] = [3, 4, 5, 12, 13, 14, 16, 17, 21, 23, 24];
 
 /// A command with its cause. [`MetaCommand::caused_by`] makes it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -266,6 +275,13 @@ encode_enum! {
         3 = Allow(rule: Acl),
         /// Takes operations away from a rule. A missing rule is not an error.
         4 = Withdraw(rule: Acl),
+        /// Sets or removes the keys of a user for single hash functions. A user without keys no longer exists. The
+        /// rules for the name stay, because Kafka's tools remove one mechanism before they set another.
+        5 = ChangeKeys { name: String, changes: KeysChanges },
+        /// Revokes a certificate. One that is revoked already keeps its time and note.
+        6 = Revoke { id: CertificateId, revocation: Revocation },
+        /// Undoes a revocation. A missing one is not an error.
+        7 = Reinstate { id: CertificateId },
     }
 }
 
@@ -306,6 +322,10 @@ pub struct NodeRecord {
     pub version: String,
     /// The newest apply version that this release supports, see [`crate::apply::APPLY_VERSION`].
     pub apply_version_max: u16,
+    /// Its zone. The catalogue refuses one that is not declared.
+    pub zone: Option<String>,
+    /// The zones in its configuration. The first founder with such a list declares them for the cluster.
+    pub zones: BTreeSet<String>,
 }
 
 encode_struct!(NodeRecord {
@@ -319,4 +339,6 @@ encode_struct!(NodeRecord {
     peer,
     version,
     apply_version_max,
+    zone,
+    zones: set ZONES_MAX,
 });

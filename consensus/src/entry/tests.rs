@@ -1,6 +1,6 @@
 use proptest::prelude::*;
 use tidelog_engine::log::compaction::CompactionGoal;
-use tidelog_wire::access::{Acl, Operation, PasswordKeys, UserKeys};
+use tidelog_wire::access::{Acl, KeysChange, KeysChanges, Operation, PasswordKeys, UserKeys};
 use tidelog_wire::ids::{BootEpoch, ChannelUuid, Incarnation, LeaderEpoch, NodeId, Partition, ReplicaId};
 
 use super::*;
@@ -21,6 +21,8 @@ fn record() -> NodeRecord {
         peer: "127.0.0.1:9021".to_owned(),
         version: "0.1.0".to_owned(),
         apply_version_max: 2,
+        zone: Some("west".to_owned()),
+        zones: ["east", "west"].map(str::to_owned).into(),
     }
 }
 
@@ -70,21 +72,28 @@ fn golden_of_access() -> Vec<Golden> {
         stored_key: vec![1; bytes],
         server_key: vec![2; bytes],
     };
-    let keys = UserKeys { sha256: keys(32), sha512: keys(64) };
+    let changes = KeysChanges { sha256: KeysChange::Remove, sha512: KeysChange::Set(keys(64)) };
+    let keys = UserKeys { sha256: Some(keys(32)), sha512: Some(keys(64)) };
     let acl = |principal: &str, operations: &str, resource: &str| Acl {
         principal: principal.parse().unwrap(),
         resource: resource.parse().unwrap(),
         operations: Operation::parse_list(operations).unwrap(),
     };
     let name = "alice".to_owned();
+    let id = tidelog_wire::ids::CertificateId(0xabcd);
+    let time = TimestampMs(5);
+    let revocation = tidelog_wire::certificates::Revocation { time, note: "lost".to_owned() };
     let change = |change| Command::Meta(MetaCommand::ChangeAccess(change));
     vec![
         case!("set-user", change(AccessChange::SetUser { name: name.clone(), keys })),
+        case!("change-keys", change(AccessChange::ChangeKeys { name: name.clone(), changes })),
         case!("remove-user", change(AccessChange::RemoveUser { name })),
         case!(
             "allow-operations",
             change(AccessChange::Allow(acl("user:alice", "read,describe-configs", "channel:orders-*")))
         ),
+        case!("revoke-certificate", change(AccessChange::Revoke { id, revocation })),
+        case!("reinstate-certificate", change(AccessChange::Reinstate { id })),
         case!("withdraw-operations", change(AccessChange::Withdraw(acl("anonymous", "all", "cluster")))),
     ]
 }
@@ -238,6 +247,8 @@ fn golden_of_nodes() -> Vec<Golden> {
         case!("join-node", Command::Meta(MetaCommand::JoinNode(record()))),
         case!("drain-node", Command::Meta(MetaCommand::DrainNode { node: NodeId(2) })),
         case!("keep-node", Command::Meta(MetaCommand::KeepNode { node: NodeId(2) })),
+        case!("add-zone", Command::Meta(MetaCommand::AddZone { zone: "west".to_owned() })),
+        case!("remove-zone", Command::Meta(MetaCommand::RemoveZone { zone: "west".to_owned() })),
         case!("forget-node", Command::Meta(MetaCommand::ForgetNode { node: NodeId(2) })),
     ]
 }

@@ -9,7 +9,12 @@
 //! 5. Remove replicas from draining nodes, once enough others are intended. The replica of the meta
 //!    group is removed last, because through it the node receives the intent for the others.
 //! 6. Remove a surplus voter, from the node with the most replicas, once all other voters are
-//!    actual members.
+//!    actual members. With zones it is removed at once, and the group swaps it for its successor.
+//! 7. If a zone has more than its share of the voters, add one in another zone. Step 6 follows.
+//!
+//! **Zones come before the balance.** Steps 2 and 6 choose a node by its zone first. A move for the
+//! balance never takes a zone above its share. So each move reduces either the voters above the
+//! shares or the imbalance, and the moves end.
 //!
 //! If both 5 and 6 are due, as when three nodes become two, both commands are returned together.
 //! The group then makes one change and never has two voters, of which it would need both.
@@ -26,16 +31,17 @@
 //! **Limited concurrency.** A settled group starts to change only while fewer than
 //! [`UNSETTLED_MAX`] groups are changing. A missing voter is always added at once.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::removal::voters_of;
-use super::target::{Target, active_nodes, target};
+use super::target::{Target, swaps_voters, target};
 use crate::apply::Catalogue;
-use crate::apply::catalogue::GROUPS_MAX;
 use crate::apply::catalogue::group_placement::{GroupPlacement, Replica, UNBOUND};
 use crate::apply::catalogue::node_state::NodeState;
+use crate::apply::catalogue::{GROUPS_MAX, ZoneLayout};
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
 use crate::entry::items;
@@ -86,8 +92,8 @@ pub fn is_settled(placement: &GroupPlacement) -> bool {
 struct Planner<'a> {
     catalogue: &'a Catalogue,
     alive: &'a BTreeSet<NodeId>,
-    /// Number of active nodes, including failed ones.
-    size: usize,
+    /// The active nodes, including failed ones.
+    layout: ZoneLayout<'a>,
     /// Intended number of data replicas on each active node.
     load: BTreeMap<NodeId, usize>,
     unsettled: usize,
@@ -120,7 +126,7 @@ impl<'a> Planner<'a> {
             !is_settled(placement) && begins(placement) && !catalogue.is_group_lost(*group)
         };
         let unsettled = catalogue.groups().filter(moves).count();
-        Self { catalogue, alive, size: active_nodes(catalogue), load, unsettled }
+        Self { catalogue, alive, layout: catalogue.zone_layout(), load, unsettled }
     }
 
     /// Counts a proposed replica at once, so that one result does not place everything on one node.
@@ -144,11 +150,11 @@ impl<'a> Planner<'a> {
         if placement.reported.is_none() {
             return [None, None];
         }
-        let want = target(group, placement.replication, self.size);
+        let want = target(group, placement.replication, &self.layout);
         if let Some(command) = self
             .missing_meta_replica(group, placement)
             .or_else(|| self.missing_voter(group, placement, want))
-            .or_else(|| self.stranded(group, placement))
+            .or_else(|| self.stranded(group, placement, want))
         {
             return [Some(command), None];
         }
@@ -166,7 +172,9 @@ impl<'a> Planner<'a> {
                 // Removing a replica from a draining node also reduces the surplus, so the surplus
                 // waits for it.
                 let waits = leaving.is_none() && placement.wanted().any(|(_, one)| !self.is_active(one.node));
-                [leaving, self.surplus(group, placement, want).filter(|_| !waits)]
+                let may_spread = settled && leaving.is_none();
+                let spread = || self.spread(group, placement, want).filter(|_| may_spread);
+                [leaving, self.surplus(group, placement, want).or_else(spread).filter(|_| !waits)]
             }
         };
         if settled && commands.iter().any(Option::is_some) {
@@ -195,11 +203,49 @@ impl<'a> Planner<'a> {
         if self.staying(placement, Want::Voter).count() >= want.voters {
             return None;
         }
-        let learners = self.staying(placement, Want::Learner).map(|(_, replica)| replica.node);
-        let promoted =
-            learners.filter(|node| self.alive.contains(node)).min_by_key(|node| self.weight(*node));
-        let node = promoted.or_else(|| self.free_node(placement))?;
+        // If a zone is down, a voter in a full zone is better than none. It moves later.
+        let (node, _) = self.next_voter(placement, self.share(group, want))?;
         Some(MetaCommand::PlaceReplica { group, node, want: Want::Voter })
+    }
+
+    /// The best node for another voter, and whether its zone has less than `share` voters.
+    fn next_voter(&self, placement: &GroupPlacement, share: usize) -> Option<(NodeId, bool)> {
+        let voters = self.voter_nodes(placement);
+        let fits = |node: NodeId| self.layout.in_zone_of(node, &voters) < share;
+        let learners = self.staying(placement, Want::Learner).map(|(_, replica)| replica.node);
+        let candidates = learners.filter(|node| self.alive.contains(node)).chain(self.free_nodes(placement));
+        let node = candidates
+            .min_by_key(|node| (!fits(*node), placement.on(*node).is_none(), self.weight(*node)))?;
+        Some((node, fits(node)))
+    }
+
+    /// Adds a voter in another zone, if one zone has more than its share.
+    fn spread(&self, group: GroupId, placement: &GroupPlacement, want: Target) -> Option<MetaCommand> {
+        let (voters, share) = (self.voter_nodes(placement), self.share(group, want));
+        if voters.len() != want.voters
+            || voters.iter().all(|node| self.layout.in_zone_of(*node, &voters) <= share)
+        {
+            return None;
+        }
+        let (node, fits) = self.next_voter(placement, share)?;
+        fits.then_some(MetaCommand::PlaceReplica { group, node, want: Want::Voter })
+    }
+
+    /// The most voters that the group should have in one zone.
+    #[cfg_attr(
+        not(feature = "defects"),
+        expect(unused_variables, reason = "only a seeded defect needs the group")
+    )]
+    fn share(&self, group: GroupId, want: Target) -> usize {
+        #[cfg(feature = "defects")]
+        if group != GroupId::META && plays(Defect::SpreadOnlyMetaGroup) {
+            return want.voters;
+        }
+        self.layout.share(want.voters)
+    }
+
+    fn voter_nodes(&self, placement: &GroupPlacement) -> Vec<NodeId> {
+        self.staying(placement, Want::Voter).map(|(_, replica)| replica.node).collect()
     }
 
     fn missing_learner(
@@ -220,10 +266,13 @@ impl<'a> Planner<'a> {
 
     /// The reachable node with the fewest replicas that has none of this group.
     fn free_node(&self, placement: &GroupPlacement) -> Option<NodeId> {
-        let free = |node: &NodeId| {
+        self.free_nodes(placement).min_by_key(|node| self.weight(*node))
+    }
+
+    fn free_nodes(&self, placement: &GroupPlacement) -> impl Iterator<Item = NodeId> {
+        self.load.keys().copied().filter(move |node| {
             self.can_take(*node) && placement.replicas.values().all(|replica| replica.node != *node)
-        };
-        self.load.keys().copied().filter(free).min_by_key(|node| self.weight(*node))
+        })
     }
 
     fn can_take(&self, node: NodeId) -> bool {
@@ -237,15 +286,46 @@ impl<'a> Planner<'a> {
 
     /// Removes a replica that never became a voter, if its node is unreachable and another node can
     /// take it.
-    fn stranded(&self, group: GroupId, placement: &GroupPlacement) -> Option<MetaCommand> {
+    fn stranded(&self, group: GroupId, placement: &GroupPlacement, want: Target) -> Option<MetaCommand> {
         let reported = placement.reported.as_ref()?;
         let stranded = |(id, replica): &(ReplicaId, &Replica)| {
             let counted = reported.voters.contains(id) || reported.outgoing.contains(id);
             !counted && !self.alive.contains(&replica.node)
         };
-        let (replica, _) = placement.wanted().find(stranded).filter(|_| group != GroupId::META)?;
+        let (replica, known) = placement.wanted().find(stranded).filter(|_| group != GroupId::META)?;
+        if known.want == Want::Voter && self.is_active(known.node) && swaps_voters(want, &self.layout) {
+            return self.instead_of_stranded(group, placement, want, known.node);
+        }
         self.free_node(placement)?;
         Some(MetaCommand::RetireReplica { group, replica })
+    }
+
+    /// Adds a voter for the one that is `stranded`, which then is the surplus. The voter that it was to replace may
+    /// still vote. It must not leave without a successor, nor for one in a full zone.
+    fn instead_of_stranded(
+        &self,
+        group: GroupId,
+        placement: &GroupPlacement,
+        want: Target,
+        stranded: NodeId,
+    ) -> Option<MetaCommand> {
+        let mut others = self.voter_nodes(placement);
+        others.retain(|node| *node != stranded);
+        if others.len() >= want.voters {
+            return None;
+        }
+        let share = self.share(group, want);
+        let fits = |node: &NodeId| self.layout.in_zone_of(*node, &others) < share;
+        let voters = &placement.reported.as_ref()?.voters;
+        let still_votes = placement.replicas.iter().any(|(id, replica)| {
+            replica.want == Want::Gone
+                && voters.contains(id)
+                && self.alive.contains(&replica.node)
+                && !self.catalogue.is_lost(group, *id)
+        });
+        let able = self.free_nodes(placement).filter(|node| fits(node) || !still_votes);
+        let node = able.min_by_key(|node| (!fits(node), self.weight(*node)))?;
+        Some(MetaCommand::PlaceReplica { group, node, want: Want::Voter })
     }
 
     /// Removes a replica from a draining node. The caller has checked that enough others are
@@ -272,9 +352,14 @@ impl<'a> Planner<'a> {
             (!self.alive.contains(&replica.node), self.weight(replica.node))
         };
         if voters.len() > want.voters {
-            let (id, replica) = voters.iter().max_by_key(|voter| most(voter))?;
+            let (nodes, share) = (self.voter_nodes(placement), self.share(group, want));
+            let (id, replica) = voters.iter().max_by_key(|voter| {
+                let (id, Replica { node, .. }) = voter;
+                let is_stranded = !reported.voters.contains(id) && !self.alive.contains(node);
+                (is_stranded, self.layout.in_zone_of(*node, &nodes) > share, most(voter))
+            })?;
             let rest_counts = voters.iter().all(|(other, _)| other == id || reported.voters.contains(other));
-            if !rest_counts {
+            if !rest_counts && !swaps_voters(want, &self.layout) {
                 return None;
             }
             return Some(if learners < want.learners {
@@ -313,35 +398,46 @@ impl<'a> Planner<'a> {
         nodes.sort_by_key(|node| self.weight(*node));
         let possible = |replication: &Replication| match replication {
             Replication::Auto => true,
-            Replication::Fixed(copies) => items(*copies) <= self.size,
+            Replication::Fixed(copies) => items(*copies) <= self.layout.nodes(),
         };
-        let few = kinds.into_iter().filter(|(kind, count)| *count < self.size && possible(kind));
+        let few = kinds.into_iter().filter(|(kind, count)| *count < self.layout.nodes() && possible(kind));
         few.into_iter().find_map(|(replication, _)| {
-            let Target { voters, learners } = target(group, replication, self.size);
-            let nodes = nodes.get(..voters.saturating_add(learners))?.to_vec();
-            Some(MetaCommand::CreateGroup { group, replication, nodes })
+            let replicas = target(group, replication, &self.layout).replicas();
+            let nodes = self.layout.choose(nodes.iter().copied(), replicas);
+            (nodes.len() == replicas).then_some(MetaCommand::CreateGroup { group, replication, nodes })
         })
     }
 
-    /// Moves one replica from the node with the most to the one with the fewest. This adds the new
-    /// replica; a later step removes the surplus one.
+    /// Moves one replica from the node with the most to the one with the fewest, as far as the zones
+    /// allow. This adds the new replica; a later step removes the surplus one.
     fn balance(&self) -> Option<MetaCommand> {
-        let fewest = |node: &NodeId| self.alive.contains(node);
-        let to = self.load.keys().copied().filter(fewest).min_by_key(|node| self.weight(*node))?;
-        let from = self.load.keys().copied().max_by_key(|node| self.weight(*node))?;
-        let apart = self.load.get(&from)?.saturating_sub(*self.load.get(&to)?);
-        if apart < 2 {
+        if self.load.values().max()?.saturating_sub(*self.load.values().min()?) < 2 {
             return None;
         }
         let movable = |(group, placement): &(GroupId, &GroupPlacement)| {
-            *group != GroupId::META
-                && placement.reported.is_some()
-                && !self.catalogue.is_group_lost(*group)
-                && placement.on(from).is_some_and(|(_, replica)| replica.want == Want::Voter)
-                && placement.replicas.values().all(|replica| replica.node != to)
+            *group != GroupId::META && placement.reported.is_some() && !self.catalogue.is_group_lost(*group)
         };
-        let (group, _) = self.catalogue.groups().find(movable)?;
-        Some(MetaCommand::PlaceReplica { group, node: to, want: Want::Voter })
+        let moves = self.catalogue.groups().filter(movable);
+        let moves = moves.filter_map(|(group, placement)| Some((group, self.best_move(group, placement)?)));
+        let (group, (_, node)) = moves.min_by_key(|(_, pair)| self.rank(*pair))?;
+        Some(MetaCommand::PlaceReplica { group, node, want: Want::Voter })
+    }
+
+    /// The nodes from and to which a voter of the group can move to improve the balance most.
+    fn best_move(&self, group: GroupId, placement: &GroupPlacement) -> Option<(NodeId, NodeId)> {
+        let voters = self.voter_nodes(placement);
+        let share = self.share(group, target(group, placement.replication, &self.layout));
+        let pairs = self.free_nodes(placement).flat_map(|to| voters.iter().map(move |from| (*from, to)));
+        let improves = |&(from, to): &(NodeId, NodeId)| {
+            self.weight(from).0 >= self.weight(to).0.saturating_add(2)
+                && (self.layout.in_zone_of(to, &[from]) == 1 || self.layout.in_zone_of(to, &voters) < share)
+        };
+        pairs.filter(improves).min_by_key(|pair| self.rank(*pair))
+    }
+
+    /// The best move has the lowest rank.
+    fn rank(&self, (from, to): (NodeId, NodeId)) -> (Reverse<(usize, NodeId)>, (usize, NodeId)) {
+        (Reverse(self.weight(from)), self.weight(to))
     }
 }
 

@@ -22,7 +22,7 @@ use tidelog_engine::directory::identity::Identity;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
 
-use super::target::{active_nodes, target};
+use super::target::target;
 use crate::apply::Catalogue;
 use crate::apply::catalogue::group_placement::GroupPlacement;
 use crate::core::{GroupStatus, PeerStatus};
@@ -206,7 +206,7 @@ fn is_needed(catalogue: &Catalogue, group: GroupId, placement: &GroupPlacement, 
     let (voters, all) = others.fold((0_usize, 0_usize), |(voters, all), (_, other)| {
         (voters.saturating_add(usize::from(other.want == Want::Voter)), all.saturating_add(1))
     });
-    let target = target(group, placement.replication, active_nodes(catalogue));
+    let target = target(group, placement.replication, &catalogue.zone_layout());
     match own.want {
         Want::Voter => voters < target.voters || target.voters == 1,
         Want::Learner => all < target.replicas(),

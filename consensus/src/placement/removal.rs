@@ -39,6 +39,28 @@ pub enum RemovalRefusal {
          nodes or add one first"
     )]
     WouldLoseQuorum { group: GroupId, node: NodeId, voters: usize, alive: usize },
+    /// The remaining nodes are in too few zones.
+    #[error(
+        "E1291 group {group} can now survive the loss of any zone, but not without node {node}: first add a node in \
+         its zone or in a new one, or accept that with `tidelog cluster remove-node {node} --force`"
+    )]
+    WouldNeedZone { group: GroupId, node: NodeId },
+}
+
+/// Returns a refusal if the meta group or the group of a channel can be spread over the zones only with `node`.
+#[must_use]
+pub fn refuse_for_zones(catalogue: &Catalogue, node: NodeId) -> Option<RemovalRefusal> {
+    let before = catalogue.zone_layout();
+    let after = before.without(node);
+    let of_channels = catalogue.channels().flat_map(|channel| channel.groups.iter().copied());
+    let needed: BTreeSet<GroupId> = of_channels.chain([GroupId::META]).collect();
+    let mut groups = catalogue.groups().filter(|(group, _)| needed.contains(group));
+    let (group, _) = groups.find(|(group, placement)| {
+        let [before, after] = [&before, &after]
+            .map(|layout| layout.can_spread(target(*group, placement.replication, layout).voters));
+        before && !after
+    })?;
+    Some(RemovalRefusal::WouldNeedZone { group, node })
 }
 
 /// Returns why `node` cannot be removed now, or `None` if it can. `alive` are the reachable nodes.
@@ -65,6 +87,7 @@ pub fn refuse_removal(
         let channel = channel.name.clone();
         return Some(RemovalRefusal::TooFewNodes { channel, copies, nodes: left.len() });
     }
+    let layout = catalogue.zone_layout().without(node);
     for (group, placement) in catalogue.groups() {
         if placement.on(node).is_none() {
             continue;
@@ -79,7 +102,7 @@ pub fn refuse_removal(
         if heard.saturating_mul(2) <= voters {
             return Some(RemovalRefusal::NoQuorum { group, alive: heard, voters });
         }
-        let voters = target(group, placement.replication, left.len()).voters;
+        let voters = target(group, placement.replication, &layout).voters;
         if left_alive.saturating_mul(2) <= voters {
             return Some(RemovalRefusal::WouldLoseQuorum { group, node, voters, alive: left_alive });
         }

@@ -21,9 +21,10 @@ use std::collections::BTreeSet;
 
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
-use super::target::{active_nodes, target};
+use super::target::{swaps_voters, target};
 use crate::apply::Catalogue;
 use crate::apply::catalogue::group_placement::{GroupPlacement, UNBOUND};
+use crate::apply::catalogue::node_state::NodeState;
 use crate::core::{GroupStatus, MemberChange, Role};
 use crate::entry::{MetaCommand, Want};
 
@@ -67,8 +68,8 @@ struct View<'a> {
     status: &'a GroupStatus,
     /// Members that are to leave: the catalogue says so, or no longer has them.
     gone: BTreeSet<ReplicaId>,
-    /// The catalogue will intend more voters than now.
-    grows: bool,
+    /// The catalogue will soon intend another number of voters.
+    is_provisional: bool,
 }
 
 impl<'a> View<'a> {
@@ -79,8 +80,12 @@ impl<'a> View<'a> {
             None => catalogue.was_replica_minted(*replica),
         };
         let gone = status.members.all().filter(gone).collect();
-        let target = target(status.group, placement.replication, active_nodes(catalogue));
-        Self { placement, status, gone, grows: placement.voters() < target.voters }
+        let layout = catalogue.zone_layout();
+        let target = target(status.group, placement.replication, &layout);
+        let is_active = |node| catalogue.node_state(node) == Some(NodeState::Active);
+        let staying = placement.wanted().filter(|(_, one)| one.want == Want::Voter && is_active(one.node));
+        let shrinks = swaps_voters(target, &layout) && staying.count() > target.voters;
+        Self { placement, status, gone, is_provisional: shrinks || placement.voters() < target.voters }
     }
 
     fn report(&self, group: GroupId) -> Option<MetaCommand> {
@@ -151,7 +156,7 @@ impl<'a> View<'a> {
             change.remove.truncate(change.promote.len());
         } else if change.promote.len() < promised.len() {
             self.put_off(&mut change);
-        } else if self.grows && self.voters_after(&change).is_multiple_of(2) {
+        } else if self.is_provisional && self.voters_after(&change).is_multiple_of(2) {
             change.promote.pop();
         }
         let nothing = change.is_empty();

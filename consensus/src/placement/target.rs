@@ -2,16 +2,19 @@
 //!
 //! The number of voters is always odd. Two voters are worse than one, because the group needs both.
 //! So in a cluster of two nodes, one node has the voter and the other one a learner.
+//!
+//! The meta group has three voters instead of five if only then it survives the loss of a zone. An example is
+//! a cluster with three nodes in one zone, and one node in each of two others.
 
 use tidelog_wire::ids::GroupId;
 
-use crate::apply::Catalogue;
-use crate::apply::catalogue::node_state::NodeState;
-use crate::apply::catalogue::{AUTO_COPIES, odd};
+use crate::apply::catalogue::{AUTO_COPIES, ZoneLayout, odd};
 use crate::entry::Replication;
 
 /// Maximum number of voters in the meta group. Every other node has a learner.
 const META_VOTERS_MAX: usize = 5;
+/// The fewest voters that survive a failure.
+pub(super) const SPREAD_VOTERS_MIN: usize = 3;
 
 /// Number of replicas of each kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,20 +33,25 @@ impl Target {
     }
 }
 
-/// The intended replicas of a group in a cluster with this number of active nodes, including those
+/// The intended replicas of a group in a cluster with these active nodes, including those
 /// that are down or slow.
 #[must_use]
-pub fn target(group: GroupId, replication: Replication, nodes: usize) -> Target {
+pub fn target(group: GroupId, replication: Replication, layout: &ZoneLayout<'_>) -> Target {
+    let nodes = layout.nodes();
     let replicas = match replication {
         _ if group == GroupId::META => nodes,
         Replication::Auto => nodes.min(usize::try_from(AUTO_COPIES).unwrap_or(usize::MAX)),
         Replication::Fixed(replicas) => nodes.min(usize::try_from(replicas).unwrap_or(usize::MAX)),
     };
     let voters = odd(if group == GroupId::META { replicas.min(META_VOTERS_MAX) } else { replicas });
+    let needs_fewer =
+        group == GroupId::META && !layout.can_spread(voters) && layout.can_spread(SPREAD_VOTERS_MIN);
+    let voters = if needs_fewer { SPREAD_VOTERS_MIN } else { voters };
     Target { voters, learners: replicas.saturating_sub(voters) }
 }
 
-/// Number of active nodes.
-pub(super) fn active_nodes(catalogue: &Catalogue) -> usize {
-    catalogue.members().filter(|(_, node)| node.state == NodeState::Active).count()
+/// Whether a voter that moves leaves in the same change in which its successor starts to vote. With both, the
+/// group would have two of four voters in one zone for a while, and could not do without that zone.
+pub(super) fn swaps_voters(want: Target, layout: &ZoneLayout<'_>) -> bool {
+    layout.has_several_zones() && want.voters >= SPREAD_VOTERS_MIN
 }

@@ -3,6 +3,7 @@
 mod lost_disks;
 mod model;
 mod readiness;
+mod zones;
 
 use std::collections::BTreeSet;
 

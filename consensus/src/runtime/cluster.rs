@@ -4,6 +4,7 @@
 //! | file | content |
 //! |---|---|
 //! | `register`, `registration_step` | joins the cluster and keeps the node registered |
+//! | `founding_rounds` | lets an empty node found a cluster, or finds that it must join one |
 //! | `membership` | brings replicas and members of groups closer to the catalogue's intent |
 //! | `lost_replicas` | shows what replicas that have lost state still have, and requests their replacement |
 //! | `question` | the format of requests to other nodes |
@@ -20,6 +21,7 @@
 
 pub(super) mod cluster_time;
 pub(super) mod confirmation;
+mod founding_rounds;
 pub(super) mod lost_replicas;
 pub(super) mod member_state;
 pub(super) mod membership;

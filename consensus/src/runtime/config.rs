@@ -1,6 +1,6 @@
 //! Configuration of a node, and the errors of its start.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -21,6 +21,7 @@ use tidelog_wire::ids::{ClusterId, Incarnation, NodeId};
 
 use super::executor::Executor;
 use super::fatal::Fatal;
+use super::founding::{FoundingError, FoundingPlan};
 use super::observer::Observer;
 use super::threads::checkpoint_pace::CheckpointPace;
 use crate::apply::{APPLY_VERSION, PRODUCER_EXPIRY_DELAY};
@@ -55,7 +56,7 @@ pub struct NodeConfig {
     /// Number of groups for logs in a new cluster. Has no effect after the cluster was
     /// bootstrapped.
     pub data_groups: u32,
-    /// Addresses and version of this node, for the catalogue.
+    /// Addresses, zone and version of this node, for the catalogue.
     pub addresses: Addresses,
     /// Limits and timing.
     pub tuning: NodeTuning,
@@ -87,6 +88,9 @@ pub struct NodeConfig {
 pub enum Start {
     /// Continue with it. A directory that was never formatted is refused.
     Resume,
+    /// Follow the founding rule: format a new directory, then found a cluster if all hosts are empty, and
+    /// join if one is not. Continue with a formatted directory.
+    ByRule(FoundingPlan),
     /// Format a new directory, as that of a voter in a new cluster. Continue with a formatted one.
     /// `voters` are all nodes of the new cluster. The list must be the same on each of them.
     Bootstrap { voters: Vec<NodeId> },
@@ -117,7 +121,7 @@ pub struct Reformat {
     pub why: String,
 }
 
-/// Addresses and version of a node, for the catalogue.
+/// Addresses, zone and version of a node, for the catalogue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Addresses {
     /// Address of the native protocol.
@@ -130,6 +134,10 @@ pub struct Addresses {
     pub peer: String,
     /// Release of the program.
     pub version: String,
+    /// Zone of the node.
+    pub zone: Option<String>,
+    /// The zones that a new cluster declares.
+    pub zones: BTreeSet<String>,
 }
 
 /// Limits and timing. The defaults are for a server.
@@ -253,6 +261,9 @@ pub enum StartError {
     /// The votes file cannot be opened.
     #[error(transparent)]
     Votes(#[from] VotesError),
+    /// The state of the founding cannot be read or written.
+    #[error(transparent)]
+    Founding(#[from] FoundingError),
     /// The core refuses its configuration.
     #[error(transparent)]
     Core(#[from] CoreError),
@@ -262,7 +273,7 @@ pub enum StartError {
     /// The data directory belongs to another node or cluster.
     #[error(
         "E1120 {dir}: belongs to node {found_node} of cluster {found_cluster}, but this is node {node} of \
-         cluster {cluster}: configure the right directory; a new node needs an empty one and `--join`"
+         cluster {cluster}: configure the right directory; a new node needs an empty one"
     )]
     Foreign { dir: PathBuf, node: NodeId, cluster: ClusterId, found_node: NodeId, found_cluster: ClusterId },
     /// The node has peers but no certificate.

@@ -2,8 +2,8 @@
 
 use tidelog_wire::fields::Field;
 
-/// Whether a request decodes.
+/// Whether a request decodes, or an answer or a record of the founding.
 #[must_use]
 pub fn question(request: &[u8]) -> bool {
-    super::cluster::question::Question::from_bytes(request).is_ok()
+    super::cluster::question::Question::from_bytes(request).is_ok() | super::founding::decodes(request)
 }

@@ -33,6 +33,7 @@ use super::cluster::recent_peers::RecentPeers;
 use super::config::Reformat;
 use super::events::outbox::Outbox;
 use super::executor::{Executor, Job};
+use super::founding::Founding;
 use super::full_disks::FullDisks;
 use super::snapshots::SnapshotManager;
 use super::threads::apply_queue::{ApplyBox, ApplyInput};
@@ -94,8 +95,9 @@ pub(super) struct Shared {
     /// Whether this node has lost replicas. It then starts no replica before it has a new
     /// incarnation.
     pub(super) lost_state: bool,
-    /// Whether the node was started with `Start::Join` or `Start::Rejoin`.
+    /// Whether the node may have started before its catalogue listed it.
     pub(super) joined: bool,
+    pub(super) founding: Founding,
     pub(super) reformat: watch::Sender<Option<Reformat>>,
     pub(super) readiness: LastReadiness,
     pub(super) confirmed: Confirmed,

@@ -111,7 +111,7 @@ impl Wiring {
 
 /// Recovers the data directory, and starts transport, threads and tasks. Blocks its thread.
 pub(crate) fn start(config: &NodeConfig, archive: Option<ArchiveLink>) -> Result<NodeHandle, StartError> {
-    let Recovered { engine, identity, raft_log, votes, found, machines, core, absent, loss, notes } =
+    let Recovered { engine, identity, raft_log, votes, found, machines, core, absent, loss, notes, founding } =
         recover(config)?;
     let wiring = Wiring::new(&machines, absent, identity.node, config);
     // The handle shows all replicas from the beginning, including those that did not start.
@@ -155,7 +155,8 @@ pub(crate) fn start(config: &NodeConfig, archive: Option<ArchiveLink>) -> Result
         transport: transport.clone(),
         notes,
         lost_state: loss.is_some(),
-        joined: matches!(config.start, Start::Join | Start::Rejoin { .. }),
+        joined: matches!(config.start, Start::ByRule(_) | Start::Join | Start::Rejoin { .. }),
+        founding,
         reformat: watch::Sender::new(None),
         readiness: LastReadiness::default(),
         confirmed: Confirmed::default(),
@@ -326,6 +327,8 @@ fn record(identity: Identity, config: &NodeConfig) -> NodeRecord {
         peer: addresses.peer,
         version: addresses.version,
         apply_version_max: config.tuning.apply_version_max,
+        zone: addresses.zone,
+        zones: addresses.zones,
     }
 }
 

@@ -22,8 +22,10 @@
 //! Not here: the rules for each connection (`link`), and the source of this data (the runtime).
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use tidelog_wire::address::Address;
+use tidelog_wire::certificates::Revocations;
 use tidelog_wire::ids::{BootEpoch, Incarnation, NodeId, RaftIndex};
 
 /// What a node knows about its cluster.
@@ -40,6 +42,8 @@ pub struct Directory {
     pub named_at: RaftIndex,
     /// All nodes in the catalogue. An entry for this node is ignored.
     pub nodes: BTreeMap<NodeId, KnownNode>,
+    /// A peer with one of these certificates gets no connection, not even as a guest.
+    pub revoked: Arc<Revocations>,
 }
 
 /// What is known about one node.

@@ -1,9 +1,9 @@
 //! Exchange of hellos: the dialling node sends its hello first. The other node responds with its
 //! own, or closes the connection with a reason.
 //!
-//! TLS has already proved that both nodes have the same authority, and that the dialled node has
+//! TLS has already proved that each node trusts the authority of the other, and that the dialled node has
 //! the expected id. The hellos agree on a protocol version, and show the cluster and the peer's
-//! incarnation.
+//! incarnation. A peer whose certificate is revoked gets no hello.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -105,6 +105,7 @@ async fn exchange(
 ) -> Result<HelloFrame, TransportError> {
     let peer = Remote::Node(node);
     let lost = |source| TransportError::from_closed(peer, source);
+    shared.check_certificate(connection)?;
     let (mut send, mut receive) = connection.open_bi().await.map_err(lost)?;
     let ours = shared.introduction(VERSIONS);
     let malformed = || TransportError::Malformed { node, what: "hello" };
@@ -193,6 +194,7 @@ pub(super) async fn greet(shared: &Shared, incoming: quinn::Incoming) -> Result<
 
 async fn read_hello(shared: &Shared, connection: &quinn::Connection) -> Result<Greeted, TransportError> {
     let peer = Remote::Address(connection.remote_address());
+    shared.check_certificate(connection)?;
     let (send, mut receive) =
         connection.accept_bi().await.map_err(|source| TransportError::from_closed(peer, source))?;
     let mut bytes = [0; HELLO_LEN];

@@ -35,6 +35,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// Replaces the known data: adds, moves and removes peers, and checks all connections again.
 pub(super) fn know(shared: &Arc<Shared>, directory: Directory) {
     let nodes: BTreeSet<_> = shared.seeds.keys().chain(directory.nodes.keys()).copied().collect();
+    shared.revoked.send_replace(Arc::clone(&directory.revoked));
     *shared.directory.write().unwrap_or_else(PoisonError::into_inner) = directory;
     for node in nodes.iter().copied().filter(|node| *node != shared.hello.node) {
         let Some(peer) = shared.peer_or_guest(node) else { continue };

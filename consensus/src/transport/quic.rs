@@ -83,6 +83,8 @@ impl Transport {
             hello,
             session,
             endpoint,
+            credentials,
+            revoked: watch::Sender::default(),
             tuning,
             events,
             bulk,

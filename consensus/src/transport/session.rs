@@ -2,7 +2,7 @@
 //!
 //! A session runs these tasks: send both lanes, receive both lanes, serve RPCs and bulk transfers.
 //! Lane messages of a guest are read and dropped. When one task ends, the session ends. A violation
-//! closes the connection, and the peer gets the reason.
+//! closes the connection, and the peer gets the reason. So does the revocation of its certificate.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -48,6 +48,7 @@ pub(super) async fn run(
             Some(Ok(cause)) => cause,
             Some(Err(_)) | None => TransportError::Stopped,
         },
+        error = shared.certificate_ended(connection) => error.into(),
         () = process_ended(connection) => {
             TransportError::ProcessEnded { node, address: connection.remote_address() }
         }

@@ -8,7 +8,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_engine::directory::identity::Identity;
+use tidelog_tls::{Credentials, TlsError};
 use tidelog_wire::address::Address;
+use tidelog_wire::certificates::Revocations;
 use tidelog_wire::ids::NodeId;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::time::Instant;
@@ -37,6 +39,9 @@ pub(super) struct Shared {
     /// Random number of this process. It is part of the hello.
     pub(super) session: u64,
     pub(super) endpoint: quinn::Endpoint,
+    pub(super) credentials: Credentials,
+    /// Those of the directory. Each session waits for a change.
+    pub(super) revoked: watch::Sender<Arc<Revocations>>,
     pub(super) tuning: TransportTuning,
     pub(super) events: Arc<dyn PeerEvents>,
     pub(super) bulk: Arc<dyn BulkSource>,
@@ -121,6 +126,26 @@ impl Shared {
         let directory = self.directory();
         let (origin, named_at) = (directory.origin, directory.named_at);
         HelloFrame { versions, hello: self.hello, session: self.session, origin, named_at }
+    }
+
+    /// Refuses a peer whose certificate is revoked. Call it before the connection can replace another one.
+    pub(super) fn check_certificate(&self, connection: &quinn::Connection) -> Result<(), TlsError> {
+        let peer = self.credentials.peer(connection)?;
+        if self.revoked.borrow().contains_key(&peer.id) { Err(TlsError::revoked(&peer)) } else { Ok(()) }
+    }
+
+    /// Completes once the peer's certificate is revoked, or its authority is no longer trusted.
+    pub(super) async fn certificate_ended(&self, connection: &quinn::Connection) -> TlsError {
+        let peer = match self.credentials.peer(connection) {
+            Ok(peer) => peer,
+            Err(error) => return error,
+        };
+        let mut revoked = self.revoked.subscribe();
+        tokio::select! {
+            // The sender is in `self`, so waiting cannot fail.
+            _ = revoked.wait_for(|revoked| revoked.contains_key(&peer.id)) => TlsError::revoked(&peer),
+            error = self.credentials.distrusted(&peer) => error,
+        }
     }
 
     pub(super) fn close(&self) {

@@ -9,6 +9,8 @@ mod amnesia;
 #[cfg(test)]
 mod archive;
 #[cfg(test)]
+mod certificates;
+#[cfg(test)]
 mod damaged_together;
 #[cfg(test)]
 mod disks;

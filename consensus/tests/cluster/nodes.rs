@@ -48,7 +48,7 @@ pub(crate) struct Cluster {
     configs: Vec<NodeConfig>,
     nodes: Vec<Option<NodeHandle>>,
     dirs: Vec<TempDir>,
-    authority: Authority,
+    pub(crate) authority: Authority,
     /// Number of incarnations created so far.
     incarnations: u128,
     /// The clock of all nodes.

@@ -229,6 +229,18 @@ pub(crate) fn read(
     })
 }
 
+/// Reads the kept checkpoints of each group, one after the other. Leaves out folders that cannot be listed.
+pub(crate) fn peek<'a>(
+    storage: &'a dyn Storage,
+    data: &'a Path,
+) -> impl Iterator<Item = (PathBuf, Result<Checkpoint, CheckpointFault>)> + 'a {
+    groups(storage, data).unwrap_or_default().into_iter().flat_map(move |group| {
+        let dir = group_dir(data, group);
+        let kept = list(storage, &dir).unwrap_or_default().into_iter();
+        kept.map(move |one| (dir.join(file_name(one)), read(storage, &dir, group, one)))
+    })
+}
+
 /// Result of [`crate::replica::Engine::verify_checkpoints`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VerifiedCheckpoints {

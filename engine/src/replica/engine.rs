@@ -1,13 +1,13 @@
 //! The engine of a node: opens, syncs and removes its logs, and keeps the checkpoints of its groups.
 
 use std::io::{self, ErrorKind};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use tidelog_wire::ids::{GroupId, Incarnation, LeaderEpoch, LogId, Offset, RaftIndex};
 
 use crate::checkpoint::{
-    Checkpoint, CheckpointError, LoadedCheckpoint, LogCheckpoint, LogConfig, LogState, VerifiedCheckpoints,
-    store,
+    Checkpoint, CheckpointError, CheckpointFault, LoadedCheckpoint, LogCheckpoint, LogConfig, LogState,
+    VerifiedCheckpoints, store,
 };
 use crate::classifier::table::Mode;
 use crate::data_directory::{self, DataDirectory, NewIdentity, Options};
@@ -81,6 +81,15 @@ impl Engine {
         Identity::renew(storage, dir, incarnation)?;
         drop(lock);
         Ok(())
+    }
+
+    /// The checkpoint files of each group, with their contents. Takes no lock and changes nothing, so a
+    /// caller can look before [`Engine::open`] writes. Leaves out folders that cannot be listed.
+    pub fn peek_checkpoints<'a>(
+        storage: &'a dyn Storage,
+        dir: &'a Path,
+    ) -> impl Iterator<Item = (PathBuf, Result<Checkpoint, CheckpointFault>)> + 'a {
+        store::peek(storage, dir)
     }
 
     /// Locks the directory for this engine, raises its boot epoch durably, and lists its logs and

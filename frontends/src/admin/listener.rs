@@ -20,7 +20,7 @@ use hyper::server::conn::http1;
 use hyper::service::{Service as _, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
-use tidelog_tls::{ClientCertificate, HostCredentials};
+use tidelog_tls::HostCredentials;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -123,9 +123,8 @@ async fn open(
     if first != [TLS_HANDSHAKE] {
         return Some((Box::new(stream), Some(LacksTls)));
     }
-    let accepted = Box::pin(tls.accept(stream, ClientCertificate::Ignored)).await;
-    let (stream, _) =
-        accepted.inspect_err(|error| tracing::debug!(%error, "TLS of admin HTTP failed")).ok()?;
+    let accepted = Box::pin(tls.accept(stream)).await;
+    let stream = accepted.inspect_err(|error| tracing::debug!(%error, "TLS of admin HTTP failed")).ok()?;
     Some((Box::new(stream), None))
 }
 
@@ -169,5 +168,30 @@ async fn answer(
     };
     if let Err(error) = ended {
         tracing::debug!(%error, "a connection to admin HTTP failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::sync::Semaphore;
+
+    use super::*;
+
+    /// Regression: the oldest connection of all was closed for a new one. So one address that opened many connections
+    /// ended the requests of everybody else.
+    #[tokio::test]
+    async fn a_flood_closes_its_own_connections_but_no_event_stream() {
+        let from = |last| Arc::new(Connection { from: [10, 0, 0, last].into(), stream: OnceLock::new() });
+        let (operator, flood) = (1, 2);
+        let open = [operator, flood, flood, flood].map(from);
+        open[1].stream.set(Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap()).unwrap();
+        let known = |connection| (tokio::spawn(async {}).abort_handle(), Arc::downgrade(connection));
+        let mut oldest_first: VecDeque<_> = open.iter().map(known).collect();
+
+        assert_eq!(first_to_close(&oldest_first), Some(2));
+        oldest_first.truncate(2);
+        assert_eq!(first_to_close(&oldest_first), Some(0));
+        oldest_first.pop_front();
+        assert_eq!(first_to_close(&oldest_first), None, "only a stream is left");
     }
 }

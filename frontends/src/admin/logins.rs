@@ -168,8 +168,10 @@ impl Logins {
     ) -> Result<ScramKeys, Problem> {
         let own =
             self.broker.identity().filter(|_| !self.broker.is_cut_off()).ok_or(Refusal::UsersUnconfirmed)?;
-        let nobody = ScramKeys::of_nobody(self.broker.salt_cluster().unwrap_or(own.cluster), user, HASH);
-        let keys = self.broker.scram_keys(user, HASH).unwrap_or(nobody);
+        let [first, _] = ScramHash::PREFERRED;
+        let nobody = ScramKeys::of_nobody(self.broker.salt_cluster().unwrap_or(own.cluster), user, first);
+        let known = ScramHash::PREFERRED.into_iter().find_map(|hash| self.broker.scram_keys(user, hash));
+        let keys = known.unwrap_or(nobody);
         let ((answer, answered), logins) = (oneshot::channel(), Arc::clone(self));
         tokio::spawn(async move {
             let hash = move || {

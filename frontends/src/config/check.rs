@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 
 use tidelog_wire::address::{Address, Host};
 use tidelog_wire::ids::NodeId;
+use tidelog_wire::zones::{ZONES_MAX, instead_of};
 
 use super::Configuration;
 use super::error::ConfigError;
@@ -68,6 +69,7 @@ impl Configuration {
         self.check_tls()?;
         self.check_exposure()?;
         self.check_peers()?;
+        self.check_zone()?;
         self.check_traces()?;
         self.check_raft()
     }
@@ -86,6 +88,25 @@ impl Configuration {
             because,
             allowed,
         }
+    }
+
+    /// The cluster checks the zone too, but only after the node has opened its data directory.
+    fn check_zone(&self) -> Result<(), ConfigError> {
+        let zones = &self.settings.zones;
+        if zones.len() > ZONES_MAX {
+            let because = format!("it has {} names", zones.len());
+            return Err(self.contradiction("zones", because, format!("at most {ZONES_MAX}")));
+        }
+        if self.settings.zone.is_none() && !zones.is_empty() {
+            let allowed = "the name from `zones` of the zone that this node is in".to_owned();
+            return Err(self.contradiction("zone", "`zones` declares zones".to_owned(), allowed));
+        }
+        let Some(zone) = self.settings.zone.as_ref().filter(|zone| !zones.contains(*zone)) else {
+            return Ok(());
+        };
+        let allowed = "a name from `zones`; for a new zone, add it there, and in a running cluster also run \
+                       `tidelog cluster zone add`";
+        Err(self.contradiction("zone", instead_of(zone, zones), allowed.to_owned()))
     }
 
     fn check_traces(&self) -> Result<(), ConfigError> {

@@ -1,10 +1,11 @@
 //! The listeners for Kafka clients: their addresses, and the rules that keep them safe.
 //!
 //! Only an encrypted listener that authenticates its clients may be open to other machines. An
-//! operator can allow others with `kafka.allow_plaintext`, for example in a trusted network.
+//! operator can allow others with `kafka.allow_plaintext`, for example in a trusted network. `development`
+//! allows them too, but only for a cluster of one.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 
 use tidelog_consensus::entry::TEXT_BYTES_MAX;
 use tidelog_wire::address::{Address, Host};
@@ -24,12 +25,17 @@ impl Configuration {
             Some(advertised) => advertised.clone(),
             // Only clients on this machine can connect, and other names may not lead here.
             None if address.ip().is_loopback() => (*address).into(),
+            // The client runs on the machine of the container, and reaches it through a published port.
+            None if self.settings.development && self.settings.advertise_host.is_none() => {
+                SocketAddr::from((Ipv4Addr::LOCALHOST, address.port())).into()
+            }
             None => self.advertised(*address),
         })
     }
 
     pub(super) fn check_kafka(&self) -> Result<(), ConfigError> {
         let listening = self.endpoints().kafka;
+        self.check_development()?;
         self.check_listener_names()?;
         self.check_kafka_files()?;
         let mut seen = BTreeSet::new();
@@ -42,18 +48,27 @@ impl Configuration {
                 ));
             }
             let is_open = !address.ip().is_loopback() && !self.kafka_security(name).has_tls();
-            if is_open && !self.settings.kafka_allow_plaintext {
+            if is_open && !self.settings.kafka_allow_plaintext && !self.settings.development {
                 return Err(ConfigError::Exposed {
                     key: "kafka.listen",
                     address: *address,
                     origin: self.origin("kafka.listen"),
                     because: "set `kafka.security` to `sasl_tls` or `tls` for this listener, with `kafka.tls_cert` and \
                               `kafka.tls_key`; or set `kafka.allow_plaintext = true` if everyone who reaches the port may \
-                              read, write and delete everything",
+                              read, write and delete everything; in a container on your own machine, set TIDELOG_DEVELOPMENT=true",
                 });
             }
         }
         self.check_advertised(&self.advertised_kafka(&listening))
+    }
+
+    /// A forgotten `development` must not open a real cluster. Only a node with configured certificates can be in one.
+    fn check_development(&self) -> Result<(), ConfigError> {
+        if !self.settings.development || self.settings.tls_ca.is_none() {
+            return Ok(());
+        }
+        let allowed = "false; for a cluster in a trusted network, set `kafka.allow_plaintext`".to_owned();
+        Err(self.contradiction("development", "`tls.ca` lets other nodes join".to_owned(), allowed))
     }
 
     /// Every name that a key uses must be the name of a listener.

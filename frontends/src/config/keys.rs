@@ -16,7 +16,7 @@ use tidelog_wire::ids::NodeId;
 use super::error::ConfigError;
 use super::rules::{
     ADDRESS, Bytes, Choice, FilePath, HOST_NAMES, HTTP_URL, IP, NODE_MAX, Number, Optional, PRINCIPALS,
-    Peers, PerListener, REACHED, REACHED_ADDRESS, Ratio, Rule, STORE_URL, YES_NO,
+    Peers, PerListener, REACHED, REACHED_ADDRESS, Ratio, Rule, STORE_URL, YES_NO, ZONE, ZONES,
 };
 use super::sources::Text;
 use crate::listeners::{ByListener, Security};
@@ -116,6 +116,8 @@ settings! {
     node: u64 = "node", "0", Number { min: 0, max: NODE_MAX };
     #[doc = "Directory for all data of this node. Only one process can use it at a time."]
     data_dir: PathBuf = "data_dir", "tidelog-data", FilePath;
+    #[doc = "For one node in a container on a developer's machine. Kafka clients may connect without encryption and login, as with `kafka.allow_plaintext`. They get 127.0.0.1 as the node's host, unless `kafka.advertise` or `advertise_host` is set. Publish the port on 127.0.0.1 only."]
+    development: bool = "development", "false", YES_NO;
     #[doc = "IP address that the node listens on, with the ports derived from `base_port`."]
     host: IpAddr = "host", "127.0.0.1", IP;
     #[doc = "First port P of the cluster. Node i listens on P+10i for clients (UDP), P+10i+1 for other nodes (UDP) and P+10i+3 for admin HTTP (TCP). P+10i+2 is reserved for Kafka (TCP), see `kafka.listen`. 0 chooses four free consecutive ports."]
@@ -144,12 +146,18 @@ settings! {
     kafka_auto_create: bool = "kafka.auto_create", "true", YES_NO;
     #[doc = "Partitions of a topic that a Kafka client creates by asking for it, or with the number -1. Use the same on every node."]
     kafka_default_partitions: u64 = "kafka.default_partitions", "4", Number { min: 1, max: 4096 };
+    #[doc = "Fewest replicas of a topic that a Kafka client creates. A client that asks for fewer gets 3, or fewer until the cluster has three nodes. With 4 or 5, every such topic gets 5, and needs five nodes. Use the same on every node."]
+    kafka_replicas_min: u64 = "kafka.replicas_min", "3", Number { min: 1, max: 5 };
     #[doc = "Hours until the offsets of a Kafka consumer group without members are deleted."]
     kafka_offsets_hours: u64 = "kafka.offsets_hours", "168", Number { min: 1, max: 1_000_000 };
     #[doc = "Allows Kafka clients of other machines to connect without encryption. With `plaintext`, everyone who reaches the port can read, write and delete all channels."]
     kafka_allow_plaintext: bool = "kafka.allow_plaintext", "false", YES_NO;
     #[doc = "Clients that may do everything. `client:NAME` is the holder of a client certificate, `user:NAME` logs in with a password, and `anonymous` does neither. All others need permissions: `tidelog acl`. Use the same list on every node."]
     access_admins: BTreeSet<Principal> = "access.admins", "anonymous,client:*", PRINCIPALS;
+    #[doc = "Whether administrators can read and write records on a node that is cut off from the majority. Such a node cannot learn that their certificate was revoked. With `false` it only describes its state to them."]
+    access_admins_when_cut_off: bool = "access.admins_when_cut_off", "true", YES_NO;
+    #[doc = "File with the users that a new cluster begins with, and the keys of their passwords. `tidelog cluster init` writes it. It has no effect after the cluster was founded, or with `--bootstrap`."]
+    access_first_users: Option<PathBuf> = "access.first_users", "", Optional(FilePath);
     #[doc = "Host names that admin HTTP accepts, for example behind a proxy. IP addresses, `localhost` and the names in `admin.tls_cert` need no entry. Requests for other names are rejected, so that no web page can read the answers."]
     admin_hosts: BTreeSet<String> = "admin.hosts", "", HOST_NAMES;
     #[doc = "Certificate for admin HTTP (PEM), followed by those of its intermediate authorities. With it, admin HTTP demands TLS. It may be the certificate for Kafka clients."]
@@ -160,6 +168,10 @@ settings! {
     advertise_host: Option<Host> = "advertise_host", "", Optional(REACHED);
     #[doc = "The nodes of the cluster, each with its address for other nodes. Host names are resolved for every connection attempt. The list may contain this node. Empty: a cluster of one node."]
     peers: BTreeMap<NodeId, address::Address> = "peers", "", Peers;
+    #[doc = "Zone of this node, such as its rack or its availability zone. The cluster spreads the voters of each group over the zones, and Kafka clients see them as racks. It must be in `zones`. Empty: none."]
+    zone: Option<String> = "zone", "", Optional(ZONE);
+    #[doc = "The zones of the cluster. A new cluster declares them. Later, a new zone also needs `tidelog cluster zone add`."]
+    zones: BTreeSet<String> = "zones", "", ZONES;
     #[doc = "File that receives the addresses in use. Empty: `addresses.json` in the data directory."]
     addresses_file: Option<PathBuf> = "addresses_file", "", Optional(FilePath);
     #[doc = "Certificate of the cluster's authority (PEM). Set all three `tls` keys or none."]

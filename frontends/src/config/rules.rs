@@ -14,6 +14,7 @@ use std::str::FromStr;
 use tidelog_wire::access::Principal;
 use tidelog_wire::address::{self, Host};
 use tidelog_wire::ids::NodeId;
+use tidelog_wire::zones::{ZONE_NAME_RULE, is_zone_name};
 
 use crate::listeners::ByListener;
 
@@ -234,6 +235,16 @@ pub(super) const HOST_NAMES: List<String> = List(Parsed {
     parse: host_name,
     allowed: "host names without ports, separated by commas, such as tidelog.example.com; in a file also a list",
 });
+
+pub(super) const ZONE: Parsed<String> = Parsed { parse: zone_name, allowed: ZONE_NAME_RULE };
+pub(super) const ZONES: List<String> = List(Parsed {
+    parse: zone_name,
+    allowed: "names as for `zone`, separated by commas; in a file also a list",
+});
+
+fn zone_name(text: &str) -> Option<String> {
+    is_zone_name(text).then(|| text.to_owned())
+}
 
 /// A host name in lower case.
 fn host_name(text: &str) -> Option<String> {

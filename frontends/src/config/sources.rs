@@ -11,7 +11,7 @@ use toml::de::{DeTable, DeValue};
 
 use super::error::{ConfigError, Origin};
 use super::keys::{KEYS, Key, VARIABLE_PREFIX};
-use super::suggest::nearest;
+use tidelog_wire::suggest::nearest;
 
 /// A value as text, and where it comes from.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -83,8 +83,20 @@ pub(super) fn command() -> Command {
             switch("rejoin", "Move the contents of the data directory to its quarantine, and join the cluster of `peers` again; use it for one start only")
                 .conflicts_with_all(["bootstrap", "join"]),
         )
+        .arg(
+            switch("resume", "Refuse an empty data directory, instead of founding a cluster or joining one")
+                .conflicts_with_all(["bootstrap", "join", "rejoin"]),
+        )
         .arg(switch("check-config", "Print the effective configuration, and where each value comes from; do not start"))
-        .arg(switch("print-config-reference", "Print the table of all keys (Markdown)"));
+        .arg(switch("print-config-reference", "Print the table of all keys (Markdown)"))
+        .arg(switch("print-manual", "Print the manual page (roff)"))
+        .arg(
+            Arg::new("print-completions")
+                .long("print-completions")
+                .value_name("SHELL")
+                .value_parser(clap::value_parser!(clap_complete::Shell))
+                .help("Print completions for a shell"),
+        );
     for key in KEYS {
         let help = if key.default.is_empty() {
             key.doc.to_owned()

@@ -3,6 +3,7 @@ use std::ffi::OsString;
 
 use proptest::prelude::*;
 
+use super::reference::reference;
 use super::rules::{Bytes, Number, Peers, Rule};
 use super::*;
 use crate::listeners::Security;
@@ -306,28 +307,26 @@ fn host_names_are_allowed_for_all_addresses_that_other_machines_use() {
     }
 }
 
-/// The variables in docs/operations/kubernetes.md, as the second pod has them.
+/// All pods of a stateful set listen on the same ports of any address, and have the same list of peers.
 #[test]
 fn the_variables_of_a_stateful_set_are_consistent() {
-    let page = include_str!("../../../docs/operations/kubernetes.md");
-    let values: BTreeMap<_, _> = page
-        .lines()
-        .filter_map(|line| {
-            line.trim().strip_prefix("- { name: TIDELOG_")?.strip_suffix(" }")?.split_once(", value: ")
-        })
-        .map(|(name, value)| {
-            (format!("TIDELOG_{name}"), value.trim_matches('"').replace("$(TIDELOG_NODE)", "1"))
-        })
-        .collect();
-    let peers =
-        page.lines().find_map(|line| line.trim().strip_prefix("value: \"")?.strip_suffix('"')).unwrap();
-    let own = [("TIDELOG_NODE", "1"), ("TIDELOG_PEERS", peers)];
-    let all = values.iter().map(|(name, value)| (name.as_str(), value.as_str())).chain(own);
-    let pod = run(&[], &all.collect::<Vec<_>>(), "").unwrap();
+    let peers = [0, 1, 2].map(|node| format!("{node}=tidelog-{node}.tidelog.default.svc:7401")).join(",");
+    let variables = [
+        ("TIDELOG_NODE", "1"),
+        ("TIDELOG_PEERS", peers.as_str()),
+        ("TIDELOG_LISTEN_NATIVE", "0.0.0.0:7400"),
+        ("TIDELOG_LISTEN_PEERS", "0.0.0.0:7401"),
+        ("TIDELOG_LISTEN_ADMIN", "127.0.0.1:7403"),
+        ("TIDELOG_LISTEN_METRICS", "0.0.0.0:7404"),
+        ("TIDELOG_TLS_CA", "/tls/ca.pem"),
+        ("TIDELOG_TLS_CERT", "/tls/node-1.pem"),
+        ("TIDELOG_TLS_KEY", "/tls/node-1.key"),
+    ];
+    let pod = run(&[], &variables, "").unwrap();
     let told = |listening| pod.advertised(listening).to_string();
     assert_eq!(told(pod.endpoints().native), "tidelog-1.tidelog.default.svc:7400");
     assert_eq!(told(pod.endpoints().peers), "tidelog-1.tidelog.default.svc:7401");
-    assert_eq!((values.len(), pod.settings.peers.len()), (8, 3));
+    assert_eq!(pod.settings.peers.len(), 3);
 }
 
 #[test]
@@ -379,6 +378,27 @@ fn each_key_has_its_own_flag_and_variable_and_a_valid_default() {
 }
 
 #[test]
+fn the_configuration_of_the_image_serves_plaintext_only_for_development() {
+    let image = include_str!("../../../packaging/container.toml");
+    assert!(message(run(&[], &[], image)).starts_with("E2206"));
+
+    let development = [("TIDELOG_DEVELOPMENT", "true")];
+    let advertised = |flags: &[&str]| {
+        let node = run(flags, &development, image).unwrap();
+        assert!(node.is_bare());
+        node.advertised_kafka(&node.endpoints().kafka).to_string()
+    };
+    assert_eq!(advertised(&[]), "127.0.0.1:9092");
+    assert_eq!(advertised(&["--kafka-advertise", "127.0.0.1:19092"]), "127.0.0.1:19092");
+    assert_eq!(advertised(&["--advertise-host", "tidelog"]), "tidelog:9092");
+
+    // Others can join a node whose own `peers` are empty.
+    let member = ["--tls-ca", "a", "--tls-cert", "c", "--tls-key", "k"];
+    let text = message(run(&member, &development, image));
+    assert!(text.starts_with("E2205") && text.contains("key `development`"), "{text}");
+}
+
+#[test]
 fn the_reference_page_contains_the_generated_table() {
     let page = include_str!("../../../docs/operations/configuration.md");
     assert!(
@@ -423,4 +443,20 @@ fn a_sample_ratio_is_a_decimal_number_and_traces_need_their_feature() {
     let names_feature = refusal.map(|error| error.to_string().contains("--features otlp"));
     assert_eq!(names_feature, (!cfg!(feature = "otlp")).then_some(true));
     assert!(message(run(&["--otlp-endpoint", "http://me:secret@host"], &[], "")).starts_with("E2204"));
+}
+
+#[test]
+fn a_misspelled_zone_is_rejected_with_the_nearest_declared_one() {
+    let file = "zones = [\"paris\", \"frankfurt\"]\n";
+    assert_eq!(run(&["--zone", "paris"], &[], file).unwrap().settings.zone.as_deref(), Some("paris"));
+    let text = message(run(&[], &[("TIDELOG_ZONE", "frankfrut")], file));
+    assert!(text.contains("TIDELOG_ZONE") && text.contains("did you mean `frankfurt`?"), "{text}");
+    assert!(message(run(&["--zone", "paris"], &[], "")).contains("no zone is declared"));
+}
+
+/// A pod gets an empty variable if it lacks the label with its zone.
+#[test]
+fn a_node_with_declared_zones_must_be_in_one() {
+    let text = message(run(&["--zones", "paris"], &[("TIDELOG_ZONE", "")], ""));
+    assert!(text.starts_with("E2205") && text.contains("`zones` declares zones"), "{text}");
 }

@@ -8,11 +8,14 @@ mod delete_records;
 mod delete_topics;
 mod describe_cluster;
 mod describe_log_dirs;
+mod describe_topic_partitions;
 mod fetch;
 mod groups;
 mod init_producer_id;
 mod list_offsets;
+mod management;
 mod metadata;
+mod node_configs;
 mod offset_for_leader_epoch;
 mod produce;
 
@@ -30,7 +33,7 @@ use super::brokers;
 use super::connection::{Broken, Client, Reply};
 use crate::budget::ResponseBudget;
 
-/// The APIs that the node serves and advertises, besides those of consumer groups. A request of
+/// The APIs that the node serves and advertises, besides those of `groups` and `management`. A request of
 /// another API closes the connection, as in Kafka.
 const SERVED: &[ApiKey] = &[
     ApiKey::Produce,
@@ -51,6 +54,8 @@ const SERVED: &[ApiKey] = &[
     ApiKey::CreatePartitions,
     ApiKey::IncrementalAlterConfigs,
     ApiKey::DescribeCluster,
+    ApiKey::ListConfigResources,
+    ApiKey::DescribeTopicPartitions,
 ];
 
 /// The requests that a client may send before it has logged in.
@@ -124,6 +129,17 @@ fn named(request: &Request) -> usize {
         Request::DescribeConfigs(request) => request.resources.len(),
         Request::AlterConfigs(request) => request.resources.len(),
         Request::IncrementalAlterConfigs(request) => request.resources.len(),
+        Request::DescribeTopicPartitions(request) => request.topics.len(),
+        Request::CreateAcls(request) => request.creations.len(),
+        Request::DeleteAcls(request) => request.filters.len(),
+        Request::DescribeUserScramCredentials(request) => request.users.as_ref().map_or(0, Vec::len),
+        Request::AlterUserScramCredentials(request) => request.deletions.len() + request.upsertions.len(),
+        Request::ElectLeaders(request) => {
+            most(request.topic_partitions.as_deref().unwrap_or_default(), |topic| topic.partitions.len())
+        }
+        Request::ListPartitionReassignments(request) => {
+            most(request.topics.as_deref().unwrap_or_default(), |topic| topic.partition_indexes.len())
+        }
         _ => 0,
     }
 }
@@ -152,9 +168,9 @@ async fn answer(client: &Client, header: &RequestHeader, request: Request) -> Op
         Request::InitProducerId(request) => {
             Response::InitProducerId(init_producer_id::answer(broker, &request).await)
         }
-        Request::CreateTopics(request) => Response::CreateTopics(
-            create_topics::answer(broker, client.shared.settings.default_partitions, request).await,
-        ),
+        Request::CreateTopics(request) => {
+            Response::CreateTopics(create_topics::answer(broker, &client.shared.settings, request).await)
+        }
         Request::DeleteTopics(request) => {
             Response::DeleteTopics(delete_topics::answer(broker, version, request).await)
         }
@@ -173,6 +189,15 @@ async fn answer(client: &Client, header: &RequestHeader, request: Request) -> Op
         }
         Request::DescribeLogDirs(request) => {
             Response::DescribeLogDirs(describe_log_dirs::answer(broker, request).await)
+        }
+        Request::ListConfigResources(request) => {
+            Response::ListConfigResources(configs::list(client, version, &request).await)
+        }
+        Request::DescribeTopicPartitions(request) => {
+            Response::DescribeTopicPartitions(describe_topic_partitions::answer(client, request).await)
+        }
+        other if management::APIS.contains(&other.api()) => {
+            return Box::pin(management::answer(broker, other)).await;
         }
         // The client has logged in, or the listener has no passwords.
         Request::SaslHandshake(_) => Response::SaslHandshake(SaslHandshakeResponse {
@@ -194,7 +219,7 @@ async fn answer(client: &Client, header: &RequestHeader, request: Request) -> Op
 }
 
 fn is_served(api: ApiKey) -> bool {
-    SERVED.contains(&api) || groups::APIS.contains(&api)
+    SERVED.contains(&api) || groups::APIS.contains(&api) || management::APIS.contains(&api)
 }
 
 /// The APIs and versions that the node serves.
@@ -213,7 +238,7 @@ mod tests {
     #[test]
     fn exactly_the_served_apis_are_advertised() {
         let advertised = api_versions(3).api_keys;
-        assert_eq!(advertised.len(), SERVED.len() + groups::APIS.len());
+        assert_eq!(advertised.len(), SERVED.len() + groups::APIS.len() + management::APIS.len());
         assert!(advertised.is_sorted_by_key(|api| api.api_key));
         assert_eq!(advertised.first().map(|api| (api.api_key, api.min_version)), Some((0, 0)));
         assert_eq!(api_versions(99).error_code, ErrorCode::UNSUPPORTED_VERSION);

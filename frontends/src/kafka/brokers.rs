@@ -24,14 +24,24 @@ fn reachable(nodes: &[NodeInfo], listener: &ListenerName) -> Vec<NodeEndpoint> {
     let reachable = nodes.iter().filter_map(|node| {
         let addresses: ByListener<Address> = node.kafka.as_deref()?.parse().ok()?;
         let address = addresses.get(listener)?;
-        let host = match address.host() {
-            Host::Ip(ip) => ip.to_string(),
-            Host::Name(name) => name.as_str().to_owned(),
-        };
+        let host = host_of(address);
         let (node_id, port) = (i32::try_from(node.node.get()).ok()?, i32::from(address.port()));
-        Some(NodeEndpoint { node_id, host, port, rack: None })
+        Some(NodeEndpoint { node_id, host, port, rack: node.zone.clone() })
     });
     reachable.collect()
+}
+
+/// The host of an address. An IPv6 address has no brackets.
+pub(super) fn host_of(address: &Address) -> String {
+    match address.host() {
+        Host::Ip(ip) => ip.to_string(),
+        Host::Name(name) => name.as_str().to_owned(),
+    }
+}
+
+/// The number of a node in Kafka's protocol. -1 if it is too large for that.
+pub(super) fn number_of(node: NodeId) -> i32 {
+    i32::try_from(node.get()).unwrap_or(-1)
 }
 
 /// The host and port of a node, as the client reaches it.

@@ -11,6 +11,7 @@
 //! | does not complete TLS and login in time | closes the connection, and counts it as broken |
 //! | has no valid certificate, or a wrong password | closes the connection, and counts a failed login |
 //! | has a user that is removed or gets another password | closes the connection |
+//! | has a certificate that is revoked, or whose authority is dropped | closes the connection, and counts a failed login |
 //! | is connected to a node that is cut off | closes the connection, so that the client asks another node |
 //! | sends no request for [`IDLE_MAX`] | closes the connection |
 //! | sends other bytes than requests, or a frame above the limit | closes the connection, and counts it as broken |
@@ -27,7 +28,7 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_tls::{ClientCertificate, HandshakeError, HostCredentials};
+use tidelog_tls::{CertifiedUser, HandshakeError, HostCredentials};
 use tidelog_wire::kafka::{ApiKey, DecodeError};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -41,7 +42,7 @@ use super::{Listener, Shared, apis};
 use crate::budget::{ConnectionBudget, ConnectionRequests, RequestShare, ResponseBudget, Stalled};
 use crate::entrance::Place;
 use crate::listeners::Security;
-use tidelog_broker::{Broker, Later, Principal, ProducePipeline};
+use tidelog_broker::{Broker, Later, Principal, ProducePipeline, ZoneReads};
 
 /// Longest time between two requests. Kafka's limit is the same.
 const IDLE_MAX: Duration = Duration::from_secs(600);
@@ -64,6 +65,8 @@ pub(super) struct Client {
     pub(super) fetches: AtomicUsize,
     /// Its fetch session.
     pub(super) session: Mutex<Option<Session>>,
+    /// Which replicas serve its fetches, if it names its zone.
+    pub(super) zone_reads: Mutex<ZoneReads>,
     /// Its produce requests.
     pub(super) pipeline: Arc<ProducePipeline>,
 }
@@ -201,12 +204,21 @@ async fn serve_encrypted(
     credentials: &HostCredentials,
     arrival: Arrival,
 ) -> Result<(), End> {
-    let clients = match arrival.listener.security {
-        Security::Tls => ClientCertificate::Required,
-        Security::SaslTls | Security::Plaintext | Security::SaslPlaintext => ClientCertificate::Ignored,
+    let broker = Arc::clone(&arrival.shared.broker);
+    let handshake = async {
+        match arrival.listener.security {
+            Security::Tls => {
+                let broker = Arc::clone(&broker);
+                let (stream, user) = credentials.accept_user(stream, move |id| broker.is_revoked(id)).await?;
+                Ok((stream, Some(user)))
+            }
+            Security::SaslTls | Security::Plaintext | Security::SaslPlaintext => {
+                Ok((credentials.accept(stream).await?, None))
+            }
+        }
     };
     let accepting = async {
-        credentials.accept(stream, clients).await.map_err(|error| match error {
+        handshake.await.map_err(|error: HandshakeError| match error {
             HandshakeError::Certificate(reason) => End::Denied(Denied::Certificate(reason)),
             HandshakeError::Protocol(reason) => Broken::Handshake(reason).into(),
             HandshakeError::Gone => End::Gone,
@@ -214,7 +226,19 @@ async fn serve_encrypted(
     };
     let (mut stream, user) = enter(&arrival, accepting).await?;
     let (read, write) = tokio::io::split(&mut stream);
-    let ended = converse(read, write, arrival, user).await;
+    let certificate = user.as_ref().map(|user| user.certificate.clone());
+    let certificate_ended = async {
+        let Some(certificate) = &certificate else { return pending().await };
+        tokio::select! {
+            error = broker.certificate_revoked(certificate) => error,
+            error = credentials.distrusted(certificate) => error,
+        }
+    };
+    let ended = tokio::select! {
+        biased;
+        error = certificate_ended => Err(End::Denied(Denied::Certificate(error.to_string()))),
+        ended = converse(read, write, arrival, user) => ended,
+    };
     // Without this, some clients report that the connection was cut off.
     drop(timeout(FAREWELL_MAX, stream.shutdown()).await);
     ended
@@ -230,13 +254,14 @@ async fn enter<T>(arrival: &Arrival, entering: impl Future<Output = Result<T, En
     }
 }
 
-/// Lets the client log in, and then serves its requests. `user` is the name in its certificate.
+/// Lets the client log in, and then serves its requests. `user` is the holder of its certificate.
 async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     read: R,
     write: W,
     arrival: Arrival,
-    user: Option<String>,
+    user: Option<CertifiedUser>,
 ) -> Result<(), End> {
+    let certificate = user.as_ref().map(|user| user.certificate.id);
     let limits = arrival.shared.settings.limits;
     let (mut read, mut out) = (FrameReader::new(read, limits.stall), Outbox::new(write, limits));
     let (principal, login_ended): (Principal, Later<()>) = if arrival.listener.security.has_passwords() {
@@ -244,12 +269,12 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         (Principal::User(name.clone()), arrival.shared.broker.login_ended(name, keys))
     } else {
         // The cluster does not know the users who have certificates.
-        (user.map_or(Principal::Anonymous, Principal::User), Box::pin(pending()))
+        (user.map_or(Principal::Anonymous, |user| Principal::User(user.name)), Box::pin(pending()))
     };
     let Arrival { from, listener, shared, entering, login_until: _ } = arrival;
     drop(entering);
     let memory = ConnectionRequests::new(&shared.request_budget, principal.clone(), limits.bytes);
-    let broker = shared.broker.serve_from(principal, Some(from));
+    let broker = shared.broker.serve_from(principal, Some(from)).with_certificate(certificate);
     let client = Arc::new(Client {
         pipeline: ProducePipeline::new(Arc::clone(&broker)),
         broker,
@@ -258,6 +283,7 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         budget: ConnectionBudget::new(limits.bytes, &shared.budget),
         fetches: AtomicUsize::new(0),
         session: Mutex::default(),
+        zone_reads: Mutex::default(),
         shared,
     });
     let (queue, unanswered) = mpsc::channel(limits.requests);

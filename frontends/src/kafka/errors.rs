@@ -8,6 +8,7 @@
 
 use tidelog_wire::access::ResourceKind;
 use tidelog_wire::kafka::ErrorCode;
+use tidelog_wire::protocol::{self, ErrorReply, Retry};
 
 use tidelog_broker::{BrokerError, ProposeError};
 
@@ -44,6 +45,29 @@ pub(super) fn of_change(error: &BrokerError) -> ErrorCode {
         BrokerError::Propose(_) | BrokerError::NotReady { .. } => ErrorCode::NOT_CONTROLLER,
         error => of_any(error),
     }
+}
+
+/// The code and the message for a change that the leader of the meta group did not confirm.
+pub(super) fn of_reply(reply: ErrorReply) -> Refused {
+    let code = match (reply.code, reply.retry) {
+        (_, Retry::MayHaveCommitted) => ErrorCode::REQUEST_TIMED_OUT,
+        (protocol::ErrorCode::DiskFull, _) => ErrorCode::KAFKA_STORAGE_ERROR,
+        (_, Retry::Here { .. } | Retry::Leader) => ErrorCode::NOT_CONTROLLER,
+        (protocol::ErrorCode::Unauthorized, _) => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
+        (protocol::ErrorCode::InvalidRequest, _) => ErrorCode::INVALID_REQUEST,
+        (_, Retry::Never) => ErrorCode::UNKNOWN_SERVER_ERROR,
+    };
+    (code, reply.message)
+}
+
+/// The code and the message for a request about the whole cluster that was not begun.
+pub(super) fn of_cluster(error: &BrokerError) -> Refused {
+    (of_change(error), error.to_string())
+}
+
+/// The two fields in which a response has a result.
+pub(super) fn fields(result: Result<(), Refused>) -> (ErrorCode, Option<String>) {
+    result.map_or_else(|(code, message)| (code, Some(message)), |()| (ErrorCode::NONE, None))
 }
 
 /// The code for settings that cannot be read or changed.
@@ -99,6 +123,11 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
             ResourceKind::Cluster => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
         },
         BrokerError::InvalidRequest { .. } | BrokerError::Unsafe { .. } => ErrorCode::INVALID_REQUEST,
+        // The connection ends at the same time, and the next handshake names the cause.
+        BrokerError::Revoked { .. } => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
+        BrokerError::TakesMajority { .. }
+        | BrokerError::OwnCertificate { .. }
+        | BrokerError::NotRevocable { .. } => ErrorCode::INVALID_REQUEST,
         BrokerError::UserExists { .. } | BrokerError::OtherSalt { .. } => ErrorCode::INVALID_REQUEST,
         BrokerError::NotReady { .. } => ErrorCode::LEADER_NOT_AVAILABLE,
         BrokerError::NoAnswer { .. } => ErrorCode::REQUEST_TIMED_OUT,

@@ -30,7 +30,6 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_broker::{Random as _, SystemRandom};
-use tidelog_tls::scram::ScramHash;
 use tidelog_wire::kafka::{
     ErrorCode, Request, RequestHeader, Response, SaslAuthenticateResponse, SaslHandshakeRequest,
     SaslHandshakeResponse, decode_header, decode_request, encode_response_parts,
@@ -123,7 +122,7 @@ impl Login {
             Self::Begun => return Err(Denied::Malformed),
             Self::Chosen(Mechanism::Plain) => {
                 let (name, password) = plain::parse(message)?;
-                let found = users.find(&name, ScramHash::Sha512);
+                let found = users.find_any(&name);
                 let is_right = users.matches(found.keys.clone(), password).await;
                 (name, found, is_right.then(String::new))
             }

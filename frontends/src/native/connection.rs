@@ -3,6 +3,7 @@
 //! | the client sends | the node |
 //! |---|---|
 //! | no certificate, one of another authority, or another ALPN | fails the TLS handshake, and counts the connection as refused |
+//! | a certificate that is revoked, or whose authority is dropped, at any time | closes with [`CloseCode::Certificate`] and the error as text |
 //! | no hello within [`NativeLimits::hello`](super::NativeLimits::hello) | closes the connection with [`CloseCode::NotGreeted`] |
 //! | other bytes than a hello | closes with [`CloseCode::Protocol`] and the error as text |
 //! | a hello without a common version | answers with its own versions, then closes with [`CloseCode::Protocol`] |
@@ -15,8 +16,8 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use quinn::{Connection, Incoming, RecvStream, SendStream, VarInt};
-use tidelog_tls::Holder;
-use tidelog_wire::ids::Incarnation;
+use tidelog_tls::{Holder, Refusal};
+use tidelog_wire::ids::{CertificateId, Incarnation};
 use tidelog_wire::limits::TEXT_BYTES_MAX;
 use tidelog_wire::protocol::{
     FrameLimits, Hello, HelloAnswer, HelloRefusal, ProtocolError, ServerLimits, Welcome,
@@ -56,7 +57,7 @@ pub(super) struct Peer {
 }
 
 impl Peer {
-    fn new(connection: Connection, holder: &Holder, shared: Arc<Shared>) -> Self {
+    fn new(connection: Connection, holder: &Holder, certificate: CertificateId, shared: Arc<Shared>) -> Self {
         let bytes = shared.limits.bytes.max(FRAME_BYTES_MAX);
         let requests = Arc::new(Semaphore::new(shared.limits.requests));
         let budget = ConnectionBudget::new(bytes, &shared.budget);
@@ -68,6 +69,7 @@ impl Peer {
             // Nodes are part of the cluster.
             Holder::Node(_) | Holder::Authority => (Arc::clone(&shared.broker), holder.to_string()),
         };
+        let broker = broker.with_certificate(Some(certificate));
         let memory = ConnectionRequests::new(&shared.request_budget, Principal::Client(client), bytes);
         let (origin, is_writer) = (broker.origin(), AtomicBool::new(false));
         Self { connection, shared, broker, requests, memory, is_writer, budget, origin }
@@ -89,6 +91,9 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
         Ok(Ok(connection)) => connection,
         Ok(Err(error)) => {
             tracing::debug!(%from, %error, "a native connection was refused");
+            if let Some(Refusal::OfPeer(reason)) = tidelog_tls::refusal(&error) {
+                shared.broker.serve_from(Principal::Anonymous, Some(from)).log_certificate_refused(&reason);
+            }
             shared.broker.counts().connections_refused.inc();
             return;
         }
@@ -98,17 +103,32 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
         }
     };
     let counts = shared.broker.counts();
-    let holder = match tidelog_tls::peer_holder(&connection, shared.cluster) {
-        Ok(holder) => holder,
-        Err(error) => {
-            counts.connections_refused.inc();
-            return close(&connection, CloseCode::Protocol, &error.to_string());
-        }
-    };
+    let holder = tidelog_tls::peer_holder(&connection, shared.credentials.cluster());
+    let (holder, certificate) =
+        match holder.and_then(|holder| Ok((holder, shared.credentials.peer(&connection)?))) {
+            Ok(found) => found,
+            Err(error) => {
+                counts.connections_refused.inc();
+                return close(&connection, CloseCode::Protocol, &error.to_string());
+            }
+        };
     counts.connections_opened.inc();
     tracing::debug!(%from, %holder, "a native connection is open");
-    let peer = Arc::new(Peer::new(connection.clone(), &holder, Arc::clone(&shared)));
+    let peer = Arc::new(Peer::new(connection.clone(), &holder, certificate.id, Arc::clone(&shared)));
+    let certificate_ended = async {
+        tokio::select! {
+            error = shared.broker.certificate_revoked(&certificate) => error,
+            error = shared.credentials.distrusted(&certificate) => error,
+        }
+    };
     tokio::select! {
+        // First, so that a revoked client gets no welcome.
+        biased;
+        error = certificate_ended => {
+            counts.connections_refused.inc();
+            peer.broker.log_certificate_refused(&error.to_string());
+            close(&connection, CloseCode::Certificate, &error.to_string());
+        }
         ended = converse(&peer) => if let Err(error) = ended {
             counts.connections_broken.inc();
             tracing::info!(%from, %holder, %error, "a native connection violated the protocol and is closed");

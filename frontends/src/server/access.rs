@@ -1,4 +1,5 @@
-//! Warns if other users of this machine can read the data directory or the private key.
+//! Warns if other users of this machine can read the data directory or the private key, or if the key `development`
+//! is set.
 //!
 //! The engine creates directories and files for the user of the node only. A directory or key with
 //! wider permissions is used all the same, and the log shows the `chmod` command that corrects
@@ -26,8 +27,19 @@ pub(super) struct Exposed {
     narrower: &'static str,
 }
 
+/// The node runs with the key `development`.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "E2290 `development` is set, so everyone who reaches a Kafka port without TLS may read, write and delete all \
+     channels: publish the port on 127.0.0.1 only"
+)]
+struct Development;
+
 /// Logs a warning if other users can read the records or a private key. `key` is that of the node.
 pub(super) fn warn_of_others(settings: &Settings, key: &Path) {
+    if settings.development {
+        tracing::warn!("{Development}");
+    }
     let found =
         [exposed(&settings.data_dir, "the records", "700"), exposed(key, "the node's private key", "600")];
     let keys = [

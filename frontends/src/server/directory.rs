@@ -6,8 +6,9 @@
 //! | `--join` | cluster | any | join |
 //! | `--bootstrap` | any | any | bootstrap |
 //! | none | local | any | bootstrap a cluster of one node |
-//! | none | cluster | formatted | resume |
-//! | none | cluster | not formatted | refuse with E2210 |
+//! | none | with `peers` | any | follow the founding rule: found, join, wait, or resume |
+//! | none or `--resume` | any other | formatted | resume |
+//! | none or `--resume` | any other | not formatted | refuse with E2210 |
 //! | `--join` or `--rejoin` | no other node in `peers` | any | refuse with E2213 |
 //!
 //! A "local" configuration has no peers, no certificates and only loopback addresses.
@@ -15,26 +16,34 @@
 //! With a formatted directory, `--bootstrap` and `--join` finish an interrupted start, or simply
 //! resume. Both flags may stay in a script. Use `--rejoin` for one start only.
 //!
-//! So a node that lost its directory cannot create a second cluster after a restart. If an operator
-//! bootstraps it again by mistake, its peers do not accept it as a member, and it rejoins them
-//! automatically.
+//! So a node that lost its directory cannot create a second cluster while another node in `peers` has
+//! data. If an operator bootstraps it again by mistake, its peers do not accept it as a member, and it
+//! rejoins them automatically.
 //!
 //! Not here: whether a formatted directory belongs to this node and cluster
 //! (`tidelog_consensus::runtime`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use tidelog_consensus::runtime::{GivenUp, Start};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use tidelog_consensus::runtime::{FoundingPlan, GivenUp, Start};
 use tidelog_engine::directory::NewIdentity;
 use tidelog_engine::directory::identity::{Identity, IdentityError};
 use tidelog_engine::replica::Engine;
-use tidelog_engine::storage::Storage;
+use tidelog_engine::storage::os::OsStorage;
+use tidelog_engine::storage::{Storage, read_whole};
+use tidelog_wire::access::UserKeys;
+use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{ClusterId, Incarnation, NodeId};
 
 use super::error::ServerError;
 use crate::config::{Configuration, StartMode};
+
+/// Size limit of the file of `access.first_users`.
+const FIRST_USERS_BYTES_MAX: u64 = 64 << 10;
 
 /// Reads the identity of the directory, or returns `None` if it is not formatted. Changes nothing.
 pub(super) fn owner(storage: &dyn Storage, data_dir: &Path) -> Result<Option<Identity>, ServerError> {
@@ -57,6 +66,20 @@ pub(super) fn format(
     Ok(cluster)
 }
 
+/// Reads the file of `access.first_users`. Each line has a name, a space, and the encoded keys in base64.
+fn first_users(path: &Path) -> Result<BTreeMap<String, UserKeys>, ServerError> {
+    let unreadable =
+        |source| ServerError::File { path: path.to_owned(), action: "read the first users", source };
+    let bytes = read_whole(&OsStorage, path, FIRST_USERS_BYTES_MAX).map_err(unreadable)?;
+    let user = |(line, text): (usize, &str)| {
+        let parsed = text.split_once(' ').and_then(|(name, keys)| {
+            Some((name.to_owned(), UserKeys::from_bytes(&STANDARD.decode(keys).ok()?).ok()?))
+        });
+        parsed.ok_or_else(|| ServerError::FirstUsers { path: path.to_owned(), line })
+    };
+    (1..).zip(String::from_utf8_lossy(&bytes).lines()).map(user).collect()
+}
+
 /// Applies the table above.
 pub(super) fn decide(
     configuration: &Configuration,
@@ -67,7 +90,7 @@ pub(super) fn decide(
     let wanted = match mode {
         StartMode::Join => Some(Start::Join),
         StartMode::Rejoin => Some(Start::Rejoin { given_up: GivenUp::Everything }),
-        StartMode::Bootstrap | StartMode::Resume => None,
+        StartMode::Usual | StartMode::Bootstrap | StartMode::Resume => None,
     };
     if let Some(start) = wanted {
         return match configuration.has_other_peers() {
@@ -75,9 +98,17 @@ pub(super) fn decide(
             false => Err(ServerError::NobodyToJoin),
         };
     }
-    if mode == StartMode::Bootstrap || configuration.is_bare() {
-        let voters: BTreeSet<_> = settings.peers.keys().copied().chain([NodeId(settings.node)]).collect();
-        return Ok(Start::Bootstrap { voters: voters.into_iter().collect() });
+    let hosts: BTreeSet<_> = settings.peers.keys().copied().chain([NodeId(settings.node)]).collect();
+    if mode == StartMode::Bootstrap || mode == StartMode::Usual && configuration.is_bare() {
+        return Ok(Start::Bootstrap { voters: hosts.into_iter().collect() });
+    }
+    if mode == StartMode::Usual && !settings.peers.is_empty() {
+        // A node that has started before must not depend on a file that has no effect any more.
+        let users = match settings.access_first_users.as_deref().map(first_users) {
+            Some(Err(ServerError::File { .. })) if owner.is_some() => BTreeMap::new(),
+            users => users.transpose()?.unwrap_or_default(),
+        };
+        return Ok(Start::ByRule(FoundingPlan { hosts, zones: settings.zones.clone(), users }));
     }
     match owner {
         Some(_) => Ok(Start::Resume),
@@ -122,7 +153,9 @@ mod tests {
     fn voters(start: &Start) -> &[NodeId] {
         match start {
             Start::Bootstrap { voters, .. } => voters,
-            Start::Resume | Start::Join | Start::Rejoin { .. } => panic!("a bootstrap was expected"),
+            Start::Resume | Start::ByRule(_) | Start::Join | Start::Rejoin { .. } => {
+                panic!("a bootstrap was expected")
+            }
         }
     }
 
@@ -133,7 +166,13 @@ mod tests {
             let bootstrapped = |configuration, mode| decide(configuration, mode, owner).unwrap();
             assert_eq!(voters(&bootstrapped(&member, StartMode::Bootstrap)), [NodeId(0), NodeId(1)]);
             assert_eq!(voters(&bootstrapped(&bare, StartMode::Bootstrap)), [NodeId(0)]);
-            assert_eq!(voters(&bootstrapped(&bare, StartMode::Resume)), [NodeId(0)]);
+            assert_eq!(voters(&bootstrapped(&bare, StartMode::Usual)), [NodeId(0)]);
+            let plan = FoundingPlan {
+                hosts: [NodeId(0), NodeId(1)].into(),
+                zones: BTreeSet::new(),
+                users: BTreeMap::new(),
+            };
+            assert_eq!(bootstrapped(&member, StartMode::Usual), Start::ByRule(plan));
             assert_eq!(bootstrapped(&member, StartMode::Join), Start::Join);
             let everything = Start::Rejoin { given_up: GivenUp::Everything };
             assert_eq!(bootstrapped(&member, StartMode::Rejoin), everything);

@@ -18,10 +18,15 @@ pub(crate) enum ServerError {
     #[error("E2209 {path}: cannot {action}: {source}; check the path and its permissions, then start again")]
     File { path: PathBuf, action: &'static str, source: io::Error },
     #[error(
-        "E2210 {path}: the data directory is not formatted, and this node belongs to a cluster; if the cluster is new, start once \
-         with --bootstrap; if the cluster exists and this node is new or has lost its directory, start with --join"
+        "E2210 {path}: the data directory is not formatted, and this node has --resume or no `peers`; if it has data, correct \
+         `data_dir`; otherwise list all nodes in `peers` and start it without a flag, or with --join if the cluster exists"
     )]
     NotFormatted { path: PathBuf },
+    #[error(
+        "E2220 {path}: line {line} is not a user's name with the keys of a password: install the bundle of \
+         `tidelog cluster init` again, or remove `access.first_users` from the configuration"
+    )]
+    FirstUsers { path: PathBuf, line: usize },
     #[error(
         "E2213 --join and --rejoin need another node of the cluster: list the cluster's nodes in `peers`, and configure a certificate of \
          the cluster's authority (tls.ca, tls.cert, tls.key)"
@@ -37,6 +42,8 @@ pub(crate) enum ServerError {
     #[error(transparent)]
     Identity(#[from] IdentityError),
     #[error(transparent)]
+    Downgrade(#[from] tidelog_consensus::downgrade::DowngradeRefused),
+    #[error(transparent)]
     Format(#[from] tidelog_engine::directory::OpenError),
     #[error(transparent)]
     Node(#[from] tidelog_consensus::runtime::StartError),
@@ -46,4 +53,15 @@ pub(crate) enum ServerError {
     Archive(#[from] tidelog_archive::ObjectError),
     #[error("E2212 cannot {action}: {source}; check the limits of the process, then start again")]
     System { action: &'static str, source: io::Error },
+}
+
+impl ServerError {
+    /// Whether a later start may succeed without any change, for example once the network is up.
+    pub(super) const fn may_pass(&self) -> bool {
+        use tidelog_consensus::runtime::StartError::Thread;
+        matches!(
+            self,
+            Self::Address { .. } | Self::FrontEnd(_) | Self::System { .. } | Self::Node(Thread { .. })
+        )
+    }
 }

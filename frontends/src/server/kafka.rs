@@ -131,5 +131,10 @@ pub(super) fn start(
 
 fn settings(settings: &Settings, limits: NativeLimits) -> KafkaSettings {
     let default_partitions = u32::try_from(settings.kafka_default_partitions).unwrap_or(u32::MAX);
-    KafkaSettings { auto_create: settings.kafka_auto_create, default_partitions, limits }
+    KafkaSettings {
+        auto_create: settings.kafka_auto_create,
+        default_partitions,
+        replicas_min: u32::try_from(settings.kafka_replicas_min).unwrap_or(u32::MAX),
+        limits,
+    }
 }

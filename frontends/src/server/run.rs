@@ -45,6 +45,7 @@ use super::ports::{self, Claimed};
 use super::profile::ProfileWriter;
 use super::renewal::{Renewal, Renewed};
 use super::signals::{self, EndSignals};
+use super::systemd::{Phase, Systemd};
 use super::{access, limits, logs, notices};
 use crate::FrontEnd;
 use crate::config::{Configuration, Endpoints, Settings, StartMode};
@@ -71,6 +72,8 @@ pub(crate) enum Ending {
     DiskFailed,
     /// The stop took too long, or a second signal came.
     CutShort,
+    /// The node could not start, because an address or a resource was not available. A later start may succeed.
+    Unavailable,
 }
 
 impl Ending {
@@ -82,6 +85,7 @@ impl Ending {
             Self::Failed => 1,
             Self::DiskFailed => 3,
             Self::CutShort => 4,
+            Self::Unavailable => 5,
         }
     }
 }
@@ -100,11 +104,11 @@ pub(crate) fn run(configuration: &Configuration, mode: StartMode, advice: &str) 
             "{}; {advice}",
             ServerError::System { action: "start the thread that writes the log", source }
         );
-        return Ending::Failed;
+        return Ending::Unavailable;
     }
     let ending = run_logged(configuration, mode).unwrap_or_else(|error| {
         tracing::error!("{error}; {advice}");
-        Ending::Failed
+        if error.may_pass() { Ending::Unavailable } else { Ending::Failed }
     });
     logs::flush();
     ending
@@ -155,9 +159,10 @@ struct Serving {
 
 async fn run_node(configuration: &Configuration, mode: StartMode) -> Result<Ending, ServerError> {
     let mut signals = EndSignals::listen()?;
+    let systemd = Systemd::connect()?;
     let mut again = None;
     loop {
-        let starting = Box::pin(start(configuration, mode, again.take()));
+        let starting = Box::pin(start(configuration, mode, again.take(), &systemd));
         let mut serving = tokio::select! {
             serving = starting => serving?,
             signal = signals.next() => {
@@ -166,16 +171,19 @@ async fn run_node(configuration: &Configuration, mode: StartMode) -> Result<Endi
                 return Ok(Ending::Stopped);
             }
         };
+        systemd.enter(Phase::Running(Arc::downgrade(&serving.broker), serving.handle.metrics()));
         let signal = tokio::select! {
             signal = signals.next() => signal,
             reset = serving.must_rejoin() => {
                 // The next start gives up all replicas, so there is nothing to transfer or to sync.
                 serving.handle.abandon().await;
                 stop(serving).await;
+                systemd.enter(Phase::Starting);
                 again = Some(Start::Rejoin { given_up: reset.given_up });
                 continue;
             }
         };
+        systemd.enter(Phase::Stopping);
         return Ok(end(configuration, serving, &mut signals, signal).await);
     }
 }
@@ -240,6 +248,11 @@ fn prepare(configuration: &Configuration, mode: StartMode) -> Result<Prepared, S
     let (node, data_dir) = (NodeId(settings.node), &settings.data_dir);
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
     let owner = directory::owner(storage.as_ref(), data_dir)?;
+    tidelog_consensus::downgrade::check(
+        storage.as_ref(),
+        data_dir,
+        limits::tuning(settings).apply_version_max,
+    )?;
     let start = directory::decide(configuration, mode, owner)?;
     let (paths, client) = match credentials::given(settings) {
         Some(paths) => (paths, None),
@@ -267,6 +280,7 @@ async fn start(
     configuration: &Configuration,
     mode: StartMode,
     again: Option<Start>,
+    systemd: &Systemd,
 ) -> Result<Serving, ServerError> {
     let settings = &configuration.settings;
     // First of all, because the recovery may take long and SIGHUP must not end the process.
@@ -297,6 +311,7 @@ async fn start(
     let admin = Http::start(&broker, configuration, (&endpoints, http), prepared.admin_credentials.clone())?;
 
     let config = node_config(configuration, &prepared, &endpoints, metrics)?;
+    systemd.enter(Phase::Recovering(Arc::downgrade(&broker)));
     let handle = Node::start(config).await?;
     for note in handle.recovery_notes() {
         tracing::info!("recovery: {note}");
@@ -447,6 +462,8 @@ fn node_config(
             admin: configuration.registered_admin(endpoints.admin),
             peer: advertised(endpoints.peers),
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            zone: settings.zone.clone(),
+            zones: settings.zones.clone(),
         },
         tuning: limits::tuning(settings),
         session: random_u64()?,

@@ -301,7 +301,7 @@ async fn partitions_are_added_and_usable_at_once() {
 /// that it had itself, so producers waited for ever.
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_name_the_leaders_of_partitions_that_they_do_not_have() {
-    let (_cluster, addresses) = start().await;
+    let (_cluster, addresses) = start_for_one_replica().await;
     let single = CreatableTopic { replication_factor: 1, ..topic(TOPIC, 3, &[]) };
     assert_eq!(create(&addresses, vec![single]).await[0].error_code, ErrorCode::NONE);
     let expected = leaders(addresses[0], TOPIC).await;

@@ -172,6 +172,11 @@ impl Cluster {
 
     /// Starts all nodes with `more` flags.
     pub(crate) async fn start_with(more: &[&str]) -> Self {
+        Self::start_each(|_| more.to_vec()).await
+    }
+
+    /// Starts each node with `more` flags of its own.
+    pub(crate) async fn start_each<'a>(more: impl Fn(usize) -> Vec<&'a str>) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let authority = Authority::create(ClusterId(0xabc)).unwrap();
         let write = |name: &str, text: &str| std::fs::write(folder.path().join(name), text).unwrap();
@@ -186,7 +191,7 @@ impl Cluster {
         write("client.key", &pair.key);
         let mut made = Self { folder, ports: Ports::reserve(), nodes: BTreeMap::new() };
         for node in 0..3 {
-            made.start_node(node, &[&["--bootstrap"], more].concat()).await;
+            made.start_node(node, &[vec!["--bootstrap"], more(node.try_into().unwrap())].concat()).await;
         }
         made.ready().await;
         made

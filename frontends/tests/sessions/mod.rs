@@ -56,7 +56,7 @@ async fn create_topic(node: SocketAddr, num_partitions: i32) -> Vec<SocketAddr> 
 
 /// A cluster with a topic, the node that leads most of its partitions, and those partitions.
 async fn start_with_topic(partitions: i32) -> (Cluster, SocketAddr, Vec<i32>) {
-    let (cluster, addresses) = start().await;
+    let (cluster, addresses) = start_for_one_replica().await;
     let leaders = create_topic(addresses[controller(&addresses).await], partitions).await;
     let led_by = |node| {
         (0..).zip(&leaders).filter(move |(_, leader)| **leader == node).map(|(partition, _)| partition)

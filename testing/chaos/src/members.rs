@@ -97,7 +97,7 @@ impl TestCluster {
 
     /// Drains a node, ends its membership and its process, and removes its data directory.
     async fn leave(&mut self, node: u64) -> Result<()> {
-        self.client.drain_node(NodeId(node)).await?;
+        self.client.drain_node(NodeId(node), false).await?;
         let gone = |info: &ClusterInfo| state(info, node) == Some(NodeState::Removed);
         self.settled(&format!("after node {node} was drained"), gone).await?;
         self.nodes.retain(|member| *member != node);
@@ -174,11 +174,18 @@ mod tests {
                 kafka: None,
                 admin: String::new(),
                 version: String::new(),
+                zone: None,
             };
             let (boot_epoch, incarnation) = (BootEpoch(1), Incarnation(incarnation));
             let member =
                 MemberNode { info, peer: String::new(), incarnation, boot_epoch, state, apply_version: 1 };
-            ClusterInfo { cluster: ClusterId(1), current: true, nodes: vec![member], groups: Vec::new() }
+            ClusterInfo {
+                cluster: ClusterId(1),
+                current: true,
+                nodes: vec![member],
+                groups: Vec::new(),
+                zones: Vec::new(),
+            }
         };
         let before = cluster(7, NodeState::Active);
         assert!(!is_renewed(1, &before, &cluster(7, NodeState::Active)));
@@ -196,8 +203,13 @@ mod tests {
             learners: Vec::new(),
         };
         let groups = vec![group(1, vec![ReplicaId(4)]), group(2, vec![ReplicaId(1), ReplicaId(2)])];
-        let said =
-            unsettled(&ClusterInfo { cluster: ClusterId(1), current: true, nodes: Vec::new(), groups });
+        let said = unsettled(&ClusterInfo {
+            cluster: ClusterId(1),
+            current: true,
+            nodes: Vec::new(),
+            groups,
+            zones: Vec::new(),
+        });
         assert_eq!(said, "; group 2 wants Voter 4 on node 2, has voters 1 2 and learners ");
     }
 }

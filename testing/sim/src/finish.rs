@@ -91,6 +91,9 @@ impl World {
         let waiting = waiting.or_else(|| self.clients.waiting()).or_else(|| self.unfinished_channel());
         let damaged = self.damaged_log()?;
         let waiting = waiting.or(damaged).or_else(|| self.unwritten_checkpoint());
+        // The cluster may still have to move voters into other zones.
+        let crowded = if waiting.is_none() { self.check_spread().err() } else { None };
+        let waiting = waiting.or_else(|| crowded.as_ref().map(ToString::to_string));
         // Followers may still receive the last entry.
         let had_settled = std::mem::replace(&mut self.has_settled, waiting.is_none());
         let waiting = waiting.or_else(|| (!had_settled).then(|| "the last entries".to_owned()));
@@ -119,10 +122,8 @@ impl World {
         let more = if is_compacted { EXPORT_MICROS.max(more) } else { more };
         if self.schedule.now() > self.calm_since.after(self.settings.calm_micros).after(more) {
             let steps = self.next_steps();
-            return Err(Violation::of(
-                "eventual full redundancy",
-                format!("{waiting}; {}", steps.join("; ")),
-            ));
+            let property = crowded.map_or("eventual full redundancy", |crowded| crowded.property);
+            return Err(Violation::of(property, format!("{waiting}; {}", steps.join("; "))));
         }
         let pause = if is_damaged || is_compacted { LOOK_MICROS.saturating_mul(10) } else { LOOK_MICROS };
         self.schedule.after(pause, Event::CheckConvergence);

@@ -57,6 +57,7 @@ pub(crate) const FREE_BYTES: u64 = 1 << 40;
 
 /// The limits of the broker. Times are short, so that runs reach them.
 const LIMITS: Limits = Limits {
+    admins_when_cut_off: true,
     batch_bytes: 1 << 20,
     fetch_bytes: 1 << 20,
     fetch_wait: Duration::from_millis(100),
@@ -313,7 +314,13 @@ impl SimNode {
             peers: BTreeMap::new(),
             credentials: None,
             data_groups: u32::try_from(settings.data_groups).unwrap_or(1),
-            addresses: Addresses { peer: address.clone(), native: address, ..Addresses::default() },
+            addresses: Addresses {
+                peer: address.clone(),
+                native: address,
+                zone: settings.zone_of(node).map(String::from),
+                zones: settings.zones.chars().filter(|zone| *zone != '-').map(String::from).collect(),
+                ..Addresses::default()
+            },
             tuning: self.tuning(settings),
             session,
             seed: settings.seed ^ node.get().rotate_left(32) ^ session.rotate_left(16),

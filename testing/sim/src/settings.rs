@@ -4,6 +4,8 @@
 //! need its absence. With constant crashes, no follower lags far enough to need a snapshot. With
 //! constant message loss, no leader pipelines its entries.
 
+use tidelog_wire::ids::NodeId;
+
 use crate::chance::Chance;
 use crate::coverage::Seen;
 use crate::faults::operator::NODES_MAX;
@@ -47,6 +49,8 @@ pub struct Settings {
     pub focus: Option<Focus>,
     /// Number of nodes of the new cluster.
     pub nodes: u64,
+    /// The zones of the nodes, one letter each. The pattern repeats. `-` stands for no zone.
+    pub zones: &'static str,
     /// Whether the nodes of the new cluster begin with different releases.
     pub mixes_releases: bool,
     /// Number of its groups that have logs.
@@ -113,6 +117,8 @@ pub struct Settings {
     pub operator_micros: u64,
     /// The actions that the operator may take.
     pub operator: Vec<OperatorKind>,
+    /// Whether the nodes follow the founding rule, instead of flags that say whether to bootstrap or to join.
+    pub founds_by_rule: bool,
     /// Whether the run continues for some minutes without faults, so that left-over files must be gone.
     pub lingers: bool,
     /// Duration of the phase with faults.
@@ -160,6 +166,8 @@ pub enum FaultKind {
     JumpClock,
     /// Takes the free space of a disk for a while.
     FillDisk,
+    /// Cuts the power of all machines in one zone.
+    LoseZone,
 }
 
 /// Actions of the operator, and permanent losses.
@@ -204,7 +212,7 @@ impl OperatorKind {
 }
 
 impl FaultKind {
-    /// All kinds of faults.
+    /// The kinds of faults that need no zones.
     pub const ALL: [Self; 16] = [
         Self::CutLink,
         Self::CutOneWay,
@@ -244,6 +252,7 @@ impl FaultKind {
             Self::Pause => Seen::Pause,
             Self::JumpClock => Seen::JumpClock,
             Self::FillDisk => Seen::FillDisk,
+            Self::LoseZone => Seen::LoseZone,
         }
     }
 
@@ -291,6 +300,7 @@ impl Settings {
             seed,
             focus: None,
             nodes: if chance.one_in(2) { 3 } else { chance.between(1, NODES_MAX) },
+            zones: "-",
             mixes_releases: chance.one_in(4),
             data_groups: if chance.one_in(4) { chance.between(4, 12) } else { chance.between(1, 3) },
             producers: chance.between(1, 3),
@@ -330,6 +340,7 @@ impl Settings {
                 false => chance.between(200_000, 1_000_000),
             },
             operator: OperatorKind::ALL.into_iter().filter(|_| chance.permille(operator_share)).collect(),
+            founds_by_rule: false,
             lingers: chance.one_in(20),
             storm_micros: chance.between(5_000_000, 12_000_000),
             little_memory: chance.one_in(4),
@@ -337,7 +348,27 @@ impl Settings {
             calm_micros: 30_000_000,
             scrub_micros: 20_000_000,
         };
-        settings.with_limits().focused(Chance::new(seed).fork(2)).with_reserve()
+        settings
+            .with_limits()
+            .focused(Chance::new(seed).fork(2))
+            .with_zones(Chance::new(seed).fork(7))
+            .with_reserve()
+            .with_founding()
+    }
+
+    /// A quarter of the runs without a focus has zones.
+    fn with_zones(mut self, mut chance: Chance) -> Self {
+        if self.focus.is_none() && chance.one_in(4) {
+            self.zones = chance.pick(&["abc", "abc", "aabc", "ab", "abcd", "abc-"]).unwrap_or("abc");
+            self.faults.push((FaultKind::LoseZone, chance.between(1, 3)));
+        }
+        self
+    }
+
+    /// The zone of a node.
+    #[must_use]
+    pub fn zone_of(&self, node: NodeId) -> Option<char> {
+        self.zones.chars().cycle().nth(usize::try_from(node.get()).ok()?).filter(|zone| *zone != '-')
     }
 
     /// Draws what the channels keep.
@@ -346,6 +377,14 @@ impl Settings {
         self.archived_beyond = self.archived_beyond(Chance::new(self.seed).fork(4));
         self.tombstones_ms = self.tombstones_ms(Chance::new(self.seed).fork(5));
         self
+    }
+
+    /// A quarter of the clusters follows the founding rule, unless their focus has nothing to do with empty disks. A
+    /// single host would found a new cluster on each of them.
+    fn with_founding(self) -> Self {
+        let fits =
+            self.nodes > 1 && matches!(self.focus, None | Some(Focus::SecondMachine | Focus::DisksInTurn));
+        Self { founds_by_rule: fits && Chance::new(self.seed).fork(31).one_in(4), ..self }
     }
 
     /// Only nodes whose disks become full have a reserve, because each copy of a disk takes time.

@@ -62,6 +62,8 @@ pub(crate) enum Event {
     /// The next trouble of a run with a focus.
     Trouble,
     DamageEntries,
+    /// The next trouble while nodes found their cluster.
+    DisturbFounding,
     FaultEnd(FaultEnd),
     Restart {
         node: NodeId,
@@ -212,6 +214,10 @@ impl World {
             let delay = if self.settings.focus == Some(Focus::CutOff) { 3_000_000 } else { 1_000_000 };
             self.schedule.after(delay, Event::Trouble);
         }
+        if self.settings.founds_by_rule {
+            let delay = self.chance.below(400_000);
+            self.schedule.after(delay, Event::DisturbFounding);
+        }
         if self.settings.entry_damage_micros > 0 {
             self.schedule.after(self.settings.entry_damage_micros, Event::DamageEntries);
         }
@@ -223,7 +229,7 @@ impl World {
 
     /// Adds a machine, or replaces the disk of one that is down, and starts it.
     pub(crate) fn add(&mut self, node: NodeId, disk: SimDisk, start: Start, ahead_ms: i64, release: u16) {
-        let mut state = SimNode::new(node, disk, start);
+        let mut state = SimNode::new(node, disk, self.start_of(node, start));
         state.apply_version_max = release;
         state.tick_micros = self.chance.between(22_500, 27_500);
         state.ahead_ms.store(ahead_ms, Ordering::Relaxed);
@@ -281,6 +287,7 @@ impl World {
                 let pause = if self.has_lingered { SAMPLE_MICROS.saturating_mul(100) } else { SAMPLE_MICROS };
                 self.schedule.after(pause, Event::Sample);
                 self.drain_failed();
+                self.check_founding()?;
                 self.sample()
             }
             Event::Operate => self.operate(),
@@ -295,6 +302,10 @@ impl World {
             Event::Trouble => self.trouble(),
             Event::DamageEntries => {
                 self.damage_entries();
+                Ok(())
+            }
+            Event::DisturbFounding => {
+                self.disturb_founding();
                 Ok(())
             }
             Event::FaultEnd(end) => self.fault_ends(end),
@@ -355,8 +366,9 @@ impl World {
 
     fn started(&mut self, node: NodeId, handle: NodeHandle) -> Result<(), Violation> {
         self.trace.note(self.schedule.now(), "started", &[("node", node.get())]);
+        let next = self.start_of(node, Start::Resume);
         let Some(state) = self.nodes.get_mut(&node) else { return Ok(()) };
-        state.start = Start::Resume;
+        state.start = next;
         if let Some(running) = &mut state.running {
             running.handle = Some(handle);
         }

@@ -47,6 +47,14 @@ fn client(
     })
 }
 
+/// What the server does with the certificate of a client.
+#[derive(Clone, Copy, PartialEq)]
+enum ClientCertificate {
+    Ignored,
+    Required,
+    Revoked,
+}
+
 /// Connects to `name`. Returns whether the client got an answer, and the user that the server found.
 async fn meet(
     server: &HostCredentials,
@@ -64,7 +72,15 @@ async fn meet(
         stream.read_to_end(&mut answer).await.is_ok() && answer == b"welcome"
     };
     let accept = async {
-        let (mut stream, user) = server.accept(listener.accept().await.unwrap().0, clients).await?;
+        let stream = listener.accept().await.unwrap().0;
+        let (mut stream, user) = match clients {
+            ClientCertificate::Ignored => (server.accept(stream).await?, None),
+            ClientCertificate::Required | ClientCertificate::Revoked => {
+                let is_revoked = move |_| clients == ClientCertificate::Revoked;
+                let (stream, user) = server.accept_user(stream, is_revoked).await?;
+                (stream, Some(user.name))
+            }
+        };
         stream.write_all(b"welcome").await.unwrap();
         stream.shutdown().await.unwrap();
         Ok(user)
@@ -157,4 +173,17 @@ fn a_renewal_replaces_the_certificate_unless_it_has_expired() {
     let error = current.renew(&server(&later.expiring(now)), now).unwrap_err().to_string();
     assert!(error.starts_with("E1463 k.pem"), "{error}");
     assert_eq!(current.expires(), Some(TimestampMs(now.get() + 1_000)));
+}
+
+#[tokio::test]
+async fn a_revoked_user_fails_the_handshake_and_the_server_names_the_certificate() {
+    let authority = HostAuthority::create().unwrap();
+    let (server, alice) = (server(&authority), authority.issue_user("alice").unwrap());
+    let id = CertificateFacts::read(&file("a.pem", &alice.cert)).unwrap().id;
+    for version in [&TLS12, &TLS13] {
+        let client = client(&authority, version, Some(&alice));
+        let (answered, user) = meet(&server, ClientCertificate::Revoked, client, HOST).await;
+        let error = user.unwrap_err().to_string();
+        assert!(!answered && error.contains(&format!("E1413 the certificate {id} of user alice")), "{error}");
+    }
 }

@@ -1,6 +1,11 @@
 //! `tidelog certs`: creates certificate authorities and issues certificates, as files.
 //!
-//! `tidelog_tls` defines their contents.
+//! `tidelog_tls` defines their contents. The commands that need a running cluster have their own files:
+//! `revocations`, `status`, and `replacement` for the steps that replace an authority.
+
+mod replacement;
+mod revocations;
+mod status;
 
 use std::path::{Path, PathBuf};
 
@@ -8,10 +13,10 @@ use clap::{ArgGroup, Args, Subcommand, ValueHint};
 use jiff::Timestamp;
 use rustix::rand::{GetRandomFlags, getrandom};
 use serde_json::{Value, json};
-use tidelog_tls::{Authority, HostAuthority, PemFile, PemPair};
+use tidelog_tls::{Authority, CertificateFacts, HostAuthority, PemFile, PemPair};
 use tidelog_wire::access::Principal;
 use tidelog_wire::address::Host;
-use tidelog_wire::ids::{ClusterId, NodeId, TimestampMs};
+use tidelog_wire::ids::{CertificateId, ClusterId, NodeId, TimestampMs};
 
 use crate::error::{CliError, Result};
 use crate::files::{self, Access};
@@ -38,6 +43,29 @@ pub(crate) enum Certs {
     /// certificates need an authority of their own. The first use creates it in DIR: give ca.pem to
     /// all clients, and keep ca.key secret.
     Kafka(CertsKafka),
+    /// Shows the certificates of all nodes and connected clients, and the authorities that each node trusts.
+    Status,
+    /// Revokes the certificate of a client, a Kafka user or a node. The nodes close its connections.
+    ///
+    /// A new certificate with the same name works. See docs/operations/certificates.md.
+    Revoke(revocations::Revoke),
+    /// Lists the revoked certificates.
+    Revoked,
+    /// Undoes a revocation.
+    Reinstate {
+        /// The id that `tidelog certs revoked` shows.
+        id: CertificateId,
+    },
+    /// Replaces the authority of the cluster or of Kafka clients, while the cluster runs.
+    #[command(subcommand)]
+    Authority(replacement::Step),
+}
+
+impl Certs {
+    /// Whether the command changes the cluster.
+    pub(crate) const fn has_side_effects(&self) -> bool {
+        matches!(self, Self::Revoke(_) | Self::Reinstate { .. })
+    }
 }
 
 #[derive(Debug, Args)]
@@ -85,8 +113,8 @@ fn user_name(text: &str) -> Result<String, &'static str> {
     Err("expected visible ASCII characters except `*`, `,` and `/`")
 }
 
-pub(crate) fn run(certs: Certs, output: &Output) -> Result<()> {
-    let (cluster, cert, key, expires) = match certs {
+pub(crate) async fn run(certs: Certs, profile: Option<&Path>, output: &Output) -> Result<()> {
+    match certs {
         Certs::Create { dir } => {
             let ca = dir.join("ca.pem");
             if files::exists(&ca) {
@@ -94,48 +122,70 @@ pub(crate) fn run(certs: Certs, output: &Output) -> Result<()> {
             }
             let authority = new_authority()?;
             write_authority(&dir, authority.cert_pem(), authority.key_pem())?;
-            (authority.cluster(), ca, dir.join("ca.key"), None)
+            show_for_cluster(authority.cluster(), wrote(&ca, &dir.join("ca.key"), None)?, output);
         }
-        Certs::Issue(CertsIssue { dir, node, client, days }) => {
-            let expires = days.map(in_days);
-            let authority = read_authority(&dir, Authority::load)?;
-            let authority = match expires {
-                Some(end) => authority.expiring(TimestampMs(end.as_millisecond())),
-                None => authority,
-            };
-            let (name, pair) = match (node, client) {
-                (Some(node), _) => (format!("node-{node}"), authority.issue_node(NodeId(node))?),
-                (None, client) => {
-                    let name = client.unwrap_or_else(|| CLIENT.to_owned());
-                    let pair = authority.issue_client(&name)?;
-                    (name, pair)
-                }
-            };
-            let (cert, key) = write_pair(&dir, &name, &pair)?;
-            (authority.cluster(), cert, key, expires)
-        }
+        Certs::Issue(asked) => issue(asked, output)?,
         Certs::Kafka(asked) => {
             let (cert, key, expires) = issue_for_kafka(&asked)?;
-            let (text, mut json) = wrote(&cert, &key, expires);
+            let (text, json) = wrote(&cert, &key, expires)?;
             let ca = asked.dir.join("ca.pem").display().to_string();
-            json = with(json, "ca", ca.as_str());
-            output.show(&format!("{text}; clients trust it with {ca}"), &json);
-            return Ok(());
+            output.show(&format!("{text}; clients trust it with {ca}"), &with(json, "ca", ca.as_str()));
         }
-    };
-    let (text, mut json) = wrote(&cert, &key, expires);
-    json = with(json, "cluster_id", cluster.to_string());
-    output.show(&format!("cluster {cluster}: {text}"), &json);
+        Certs::Status => status::run(profile, output).await?,
+        Certs::Revoke(asked) => revocations::revoke(asked, profile, output).await?,
+        Certs::Revoked => revocations::list(profile, output).await?,
+        Certs::Reinstate { id } => revocations::reinstate(id, profile, output).await?,
+        Certs::Authority(step) => replacement::run(step, profile, output).await?,
+    }
     Ok(())
 }
 
+fn issue(CertsIssue { dir, node, client, days }: CertsIssue, output: &Output) -> Result<()> {
+    let expires = days.map(in_days);
+    let authority = read_authority(&dir, Authority::load)?;
+    let authority = match expires {
+        Some(end) => authority.expiring(TimestampMs(end.as_millisecond())),
+        None => authority,
+    };
+    let (name, pair) = match (node, client) {
+        (Some(node), _) => (format!("node-{node}"), authority.issue_node(NodeId(node))?),
+        (None, client) => {
+            let name = client.unwrap_or_else(|| CLIENT.to_owned());
+            let pair = authority.issue_client(&name)?;
+            (name, pair)
+        }
+    };
+    note_replaced(&dir, &name);
+    let (cert, key) = write_pair(&dir, &name, &pair)?;
+    show_for_cluster(authority.cluster(), wrote(&cert, &key, expires)?, output);
+    Ok(())
+}
+
+/// The file that a new certificate replaces may be the last place with the id of the old one.
+fn note_replaced(folder: &Path, name: &str) {
+    if let Ok(CertificateFacts { id, .. }) = read_facts(&folder.join(format!("{name}.pem"))) {
+        crate::output::warn(&format!(
+            "the earlier certificate in {name}.pem stays valid: to end that, run `tidelog certs revoke {id}`"
+        ));
+    }
+}
+
+fn read_facts(path: &Path) -> Result<CertificateFacts> {
+    Ok(CertificateFacts::read(&PemFile { path, text: &files::read(path)? })?)
+}
+
+fn show_for_cluster(cluster: ClusterId, (text, json): (String, Value), output: &Output) {
+    output.show(&format!("cluster {cluster}: {text}"), &with(json, "cluster_id", cluster.to_string()));
+}
+
 /// Describes a new certificate, which may expire, as text and as JSON.
-fn wrote(cert: &Path, key: &Path, expires: Option<Timestamp>) -> (String, Value) {
+fn wrote(cert: &Path, key: &Path, expires: Option<Timestamp>) -> Result<(String, Value)> {
+    let id = read_facts(cert)?.id;
     let [cert, key] = [cert, key].map(|path| path.display().to_string());
     let expires = expires.map(|end| end.to_string());
     let valid = expires.as_ref().map(|end| format!(", valid until {end}")).unwrap_or_default();
-    let text = format!("wrote {cert} and {key}{valid}");
-    (text, json!({ "cert": cert, "key": key, "expires": expires }))
+    let text = format!("wrote {cert} and {key}, id {id}{valid}");
+    Ok((text, json!({ "cert": cert, "key": key, "id": id, "expires": expires })))
 }
 
 /// Returns the paths of the new certificate and its key, and when it expires.
@@ -159,6 +209,9 @@ fn issue_for_kafka(asked: &CertsKafka) -> Result<(PathBuf, PathBuf, Option<Times
             (first.map(Host::to_string).unwrap_or_default(), authority.issue_server(&asked.hosts)?)
         }
     };
+    if asked.user.is_some() {
+        note_replaced(dir, &name);
+    }
     let (cert, key) = write_pair(dir, &name, &pair)?;
     Ok((cert, key, expires))
 }
@@ -201,18 +254,21 @@ pub(crate) fn issue_node(ca: &Path, folder: &Path, node: NodeId) -> Result<()> {
     write_pair(folder, &name, &authority.issue_node(node)?).map(|_| ())
 }
 
-fn write_authority(folder: &Path, cert: &str, key: String) -> Result<()> {
+pub(crate) fn write_authority(folder: &Path, cert: &str, key: String) -> Result<()> {
     files::create_folder(folder)?;
     write_pair(folder, "ca", &PemPair { cert: cert.to_owned(), key }).map(drop)
 }
 
-fn read_authority<T>(folder: &Path, load: fn(&PemFile, &PemFile) -> tidelog_tls::Result<T>) -> Result<T> {
+pub(crate) fn read_authority<T>(
+    folder: &Path,
+    load: fn(&PemFile, &PemFile) -> tidelog_tls::Result<T>,
+) -> Result<T> {
     let (cert_path, key_path) = (folder.join("ca.pem"), folder.join("ca.key"));
     let (cert, key) = (files::read(&cert_path)?, files::read(&key_path)?);
     Ok(load(&PemFile { path: &cert_path, text: &cert }, &PemFile { path: &key_path, text: &key })?)
 }
 
-fn write_pair(folder: &Path, name: &str, pair: &PemPair) -> Result<(PathBuf, PathBuf)> {
+pub(crate) fn write_pair(folder: &Path, name: &str, pair: &PemPair) -> Result<(PathBuf, PathBuf)> {
     let (cert, key) = (folder.join(format!("{name}.pem")), folder.join(format!("{name}.key")));
     files::replace(&key, &pair.key, Access::Owner)?;
     files::replace(&cert, &pair.cert, Access::Public)?;
@@ -221,9 +277,14 @@ fn write_pair(folder: &Path, name: &str, pair: &PemPair) -> Result<(PathBuf, Pat
 
 /// The authority of a cluster with a random id.
 pub(crate) fn new_authority() -> Result<Authority> {
+    Ok(Authority::create(ClusterId(random()?))?)
+}
+
+/// Random bits that are fit for a secret.
+pub(crate) fn random() -> Result<u128> {
     let mut bytes = [0; 16];
     let filled = getrandom(&mut bytes, GetRandomFlags::empty())
         .map_err(|errno| CliError::Runtime { source: errno.into() })?;
     assert_eq!(filled, bytes.len(), "the kernel returns up to 256 random bytes at once");
-    Ok(Authority::create(ClusterId(u128::from_ne_bytes(bytes)))?)
+    Ok(u128::from_ne_bytes(bytes))
 }

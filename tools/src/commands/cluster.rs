@@ -6,9 +6,11 @@
 //!
 //! | file | does |
 //! |---|---|
+//! | `init`, `bundle`, `install` | prepare a cluster of several machines |
 //! | `status` | shows nodes, groups and changes in progress, also when the meta group has no leader |
 //! | `members` | adds, removes and replaces nodes, and manages their processes on this machine |
 //! | `balance` | transfers leadership, spreads replicas |
+//! | `zones` | lists, adds and removes zones |
 //! | `compare` | verifies that replicas are equal |
 //! | `copies` | checks whether the cluster can do without a node |
 //! | `recover` | recovers a single node whose raft log is lost |
@@ -17,13 +19,17 @@
 
 pub(crate) mod arguments;
 mod balance;
+mod bundle;
 pub(crate) mod compare;
 pub(crate) mod copies;
+mod init;
+mod install;
 mod members;
 mod recover;
 mod settle;
 mod status;
 mod survivor;
+mod zones;
 
 use std::path::Path;
 
@@ -36,10 +42,13 @@ use crate::output::Output;
 pub(crate) async fn run(cluster: Cluster, profile: Option<&Path>, output: &Output) -> Result<()> {
     let online = |patience| online::reach(profile, patience);
     match cluster {
+        Cluster::Init(asked) => init::run(asked, output),
+        Cluster::Install(asked) => install::run(&asked, output),
         Cluster::Status => status::run(profile, output).await,
         Cluster::AddNode(add) => Box::pin(members::add(add, profile, output)).await,
         Cluster::RemoveNode(remove) => Box::pin(members::remove(remove, profile, output)).await,
         Cluster::ReplaceNode(replace) => Box::pin(members::replace(replace, profile, output)).await,
+        Cluster::Zone(zone) => zones::run(zone, &online(Patience::Work).await?, output).await,
         Cluster::TransferLeader(transfer) => {
             balance::transfer(&transfer, &online(Patience::Work).await?, output).await
         }

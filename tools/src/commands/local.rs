@@ -48,9 +48,9 @@ fn show_nodes(layout: &Layout, started: &[u64], output: &Output) -> Result<()> {
         let [native, admin] = [addresses.native, addresses.admin].map(|address| address.to_string());
         let is_started = started.contains(&id);
         let state = if is_started { "started" } else { "was running" };
-        let kafka = layout.serves_kafka(id).then(|| addresses.kafka.to_string());
-        rows.push(row(&[&id, &pid, &state, &or_dash(kafka.as_ref()), &native, &admin, &log]));
-        servers.extend(kafka.clone());
+        let kafka = addresses.kafka.to_string();
+        rows.push(row(&[&id, &pid, &state, &kafka, &native, &admin, &log]));
+        servers.push(kafka.clone());
         console.get_or_insert_with(|| format!("http://{admin}/"));
         nodes.push(json!({
             "id": id, "pid": pid, "started": is_started, "kafka": kafka, "native": native, "admin": admin, "log": log
@@ -58,15 +58,11 @@ fn show_nodes(layout: &Layout, started: &[u64], output: &Output) -> Result<()> {
     }
     let warning = (nodes.len() == 2).then_some(TWO_NODES);
     let (cluster, profile) = (layout.cluster_id(), layout.profile().display().to_string());
-    let servers = Some(servers.join(",")).filter(|servers| !servers.is_empty());
+    let servers = servers.join(",");
     let text = format!(
-        "cluster {cluster} is ready\n{}\nconsole: {}\n{}{}next: export TIDELOG_PROFILE={profile}",
+        "cluster {cluster} is ready\n{}\nconsole: {}\nKafka clients: bootstrap.servers={servers}\n{}next: export TIDELOG_PROFILE={profile}",
         table(&["node", "pid", "state", "kafka", "native", "admin", "log"], rows),
         or_dash(console.as_ref()),
-        servers
-            .as_ref()
-            .map(|servers| format!("Kafka clients: bootstrap.servers={servers}\n"))
-            .unwrap_or_default(),
         warning.map(|warning| format!("warning: {warning}\n")).unwrap_or_default(),
     );
     let dir = layout.dir().display().to_string();

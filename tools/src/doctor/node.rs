@@ -121,7 +121,8 @@ fn check_identity(dir: &Path, start: &Start, has_records: bool, report: &mut Rep
         IdentityError::Missing { .. } if !has_records => {
             let next = shell::person(
                 "If the path is wrong or the disk is not mounted, correct that. If the disk is lost, start the node \
-                 with --join: see docs/operations/replace.md. A new cluster starts with --bootstrap.",
+                 with the other nodes in `peers`, or with --join: see docs/operations/replace.md. A new cluster starts \
+                 once all nodes in `peers` run.",
             );
             let found = Diagnosis::new(
                 Kind::NoDirectory,

@@ -165,6 +165,8 @@ pub(crate) async fn restart_node(
 /// later, its node must not return as a voter that has lost its votes. A node that joins asks the
 /// other members.
 pub(super) fn start_node(layout: &Layout, node: u64, server: &Path) -> Result<()> {
+    // A node of a copy would take the place of a node that is down in the original.
+    layout.nodes().try_for_each(|node| layout.process(node).check_original())?;
     let mut arguments = vec!["--config", "config.toml"];
     let peers = layout.peers();
     if layout.is_joining(node) {
@@ -172,6 +174,8 @@ pub(super) fn start_node(layout: &Layout, node: u64, server: &Path) -> Result<()
         arguments.extend(["--join", "--peers", &peers]);
     } else if !layout.is_formed() {
         arguments.push("--bootstrap");
+    } else {
+        arguments.push("--resume");
     }
     layout.process(node).start(server, &arguments).map(|_| ())
 }

@@ -64,9 +64,6 @@ struct Facts {
     /// Time between two checkpoints of a group, unless it is the node's default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     checkpoint_seconds: Option<u64>,
-    /// The nodes that serve Kafka clients.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    kafka: Vec<u64>,
     /// Whether Kafka clients must use TLS and log in.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     kafka_tls: bool,
@@ -128,8 +125,11 @@ impl Layout {
     ///
     /// An interrupted call can be repeated: no node starts before `cluster.toml` exists. An
     /// existing certificate authority that no such call created belongs to another cluster and is
-    /// kept.
+    /// kept. If a port of a node is in use, it creates nothing.
     pub(crate) fn make(dir: &Path, shape: Shape) -> Result<Self> {
+        if let Some(base_port) = shape.base_port.filter(|port| *port != 0) {
+            (0..shape.nodes.unwrap_or(NODES_DEFAULT)).try_for_each(|node| ports::check(base_port, node))?;
+        }
         Self::make_with(dir, shape, &certs::new_authority()?)
     }
 
@@ -161,15 +161,13 @@ impl Layout {
             groups,
             base_port,
             checkpoint_seconds: shape.checkpoint_seconds,
-            kafka: Vec::new(),
             kafka_tls: shape.kafka_tls,
             archive: shape.archive,
             has_own_hosts: shape.has_own_hosts,
             formed: false,
             tidelogd: None,
         };
-        let mut layout = Self { dir, facts };
-        layout.facts.kafka = layout.nodes().filter(|node| layout.may_serve_kafka(*node)).collect();
+        let layout = Self { dir, facts };
         for node in layout.nodes() {
             layout.write_config(node)?;
         }
@@ -196,9 +194,6 @@ impl Layout {
         facts.joining.push(node);
         facts.next_node = node.saturating_add(1);
         self.facts = facts;
-        if self.may_serve_kafka(node) {
-            self.facts.kafka.push(node);
-        }
         self.write_config(node)?;
         self.write_profile()?;
         self.save()?;
@@ -239,19 +234,8 @@ impl Layout {
         self.facts.nodes.retain(|known| *known != node);
         self.facts.joining.retain(|joining| *joining != node);
         self.facts.replacing.retain(|replacing| *replacing != node);
-        self.facts.kafka.retain(|serving| *serving != node);
         self.write_profile()?;
         self.save()
-    }
-
-    /// Whether another program leaves the port for Kafka clients to the node.
-    fn may_serve_kafka(&self, node: u64) -> bool {
-        self.addresses(node).is_ok_and(|addresses| ports::is_free(addresses.kafka))
-    }
-
-    /// Whether the node listens for Kafka clients.
-    pub(crate) fn serves_kafka(&self, node: u64) -> bool {
-        self.facts.kafka.contains(&node)
     }
 
     /// Whether the node starts with `--join`.
@@ -273,11 +257,10 @@ impl Layout {
         let needed = node_config(node, self.facts.base_port, peers, "../tls");
         let (host, checkpoint) = (self.host(node), self.facts.checkpoint_seconds);
         let checkpoint = checkpoint.map(|seconds| format!("\n[checkpoint]\nseconds = {seconds}\n"));
-        let kafka = self.serves_kafka(node).then(|| kafka::section(host, self.facts.kafka_tls));
+        let kafka = kafka::section(host, self.facts.kafka_tls);
         let archive = self.facts.archive.as_ref().map(|url| format!("\n[archive]\nurl = {url:?}\n"));
         let text = format!(
-            "# Written by `tidelog up`. Every key: `tidelogd --print-config-reference`.\nhost = \"{host}\"\n{needed}{}\n[raft]\ndata_groups = {}\n{}{}",
-            kafka.unwrap_or_default(),
+            "# Written by `tidelog up`. Every key: `tidelogd --print-config-reference`.\nhost = \"{host}\"\n{needed}{kafka}\n[raft]\ndata_groups = {}\n{}{}",
             self.facts.groups,
             checkpoint.unwrap_or_default(),
             archive.unwrap_or_default()
@@ -300,13 +283,10 @@ impl Layout {
         self.write_kafka_properties()
     }
 
-    /// Writes the file that Kafka clients read, unless no node serves them.
+    /// Writes the file that Kafka clients read.
     fn write_kafka_properties(&self) -> Result<()> {
-        let addresses = self.facts.kafka.iter().filter_map(|node| self.addresses(*node).ok());
+        let addresses = self.nodes().filter_map(|node| self.addresses(node).ok());
         let servers: Vec<String> = addresses.map(|addresses| addresses.kafka.to_string()).collect();
-        if servers.is_empty() {
-            return Ok(());
-        }
         kafka::write_properties(&self.dir, &servers, self.facts.kafka_tls)
     }
 

@@ -61,11 +61,6 @@ pub(super) fn check(base_port: u16, node: u64) -> Result<()> {
     if node_is_free(base_port, node) { Ok(()) } else { Err(CliError::PortsTaken { node, first, last }) }
 }
 
-/// Whether nothing listens on a TCP address of this machine.
-pub(crate) fn is_free(address: SocketAddr) -> bool {
-    TcpListener::bind(address).is_ok()
-}
-
 /// Whether the peer address of a member (an IP address or a host name) belongs to another machine.
 /// That member could not reach a node that listens on loopback.
 pub(crate) fn is_remote(peer: &str) -> bool {

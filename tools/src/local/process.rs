@@ -4,6 +4,9 @@
 //! machine's boot. To send a signal, this module opens a pidfd, compares the start time, and
 //! signals through the pidfd. So it never signals a process that got the same id later.
 //!
+//! A copy of the node's folder has the same record. So the process counts only if this folder is its
+//! working directory. That stays true if somebody renames the folder.
+//!
 //! The record does not show whether the node runs: someone may have started it in another container
 //! or by hand. The lock of the data directory does, because a node holds it as long as it runs.
 
@@ -94,8 +97,22 @@ impl NodeProcess {
         self.folder.join("log")
     }
 
-    /// The recorded process, if it still runs.
+    /// The recorded process, if it still runs, and runs in this folder.
     pub(crate) fn running(&self) -> Result<Option<Identity>> {
+        Ok(self.recorded()?.filter(|process| !process.runs_outside(&self.folder)))
+    }
+
+    /// # Errors
+    /// [`CliError::CopyOfRunning`] if the recorded process runs in another folder.
+    pub(crate) fn check_original(&self) -> Result<()> {
+        match self.recorded()?.filter(|process| process.runs_outside(&self.folder)) {
+            Some(Identity { pid, .. }) => Err(CliError::CopyOfRunning { folder: self.folder.clone(), pid }),
+            None => Ok(()),
+        }
+    }
+
+    /// The recorded process, if it still runs anywhere.
+    fn recorded(&self) -> Result<Option<Identity>> {
         let path = self.record();
         let Some(text) = files::read_if_there(&path)? else { return Ok(None) };
         let recorded: Identity = toml::from_str(&text).map_err(|error| CliError::Layout {
@@ -221,6 +238,14 @@ impl NodeProcess {
 }
 
 impl Identity {
+    /// Whether the working directory of the process is known to be another one than `folder`. A process that is
+    /// ending has none.
+    fn runs_outside(&self, folder: &Path) -> bool {
+        let file = |path: &Path| rustix::fs::stat(path).map(|found| (found.st_dev, found.st_ino));
+        let working = format!("/proc/{}/cwd", self.pid);
+        matches!((file(Path::new(&working)), file(folder)), (Ok(working), Ok(own)) if working != own)
+    }
+
     /// Whether a signal or a debugger has stopped the process.
     pub(crate) fn is_paused(&self) -> bool {
         let stat = files::read(Path::new(&format!("/proc/{}/stat", self.pid))).unwrap_or_default();

@@ -377,3 +377,42 @@ fn a_member_is_remote_by_host_name_and_by_address() {
     assert!(!ports::is_remote("localhost:7401") && !ports::is_remote("127.0.0.1:7401"));
     assert!(ports::is_remote("192.0.2.1:7401"));
 }
+
+/// Regression: somebody copied the directory of a running cluster. `up` took the processes of the original for
+/// those of the copy, and `down` of the copy stopped them.
+#[tokio::test]
+async fn a_copy_of_a_running_cluster_neither_starts_nor_stops_the_original() {
+    let (dir, other) = (folder(), folder());
+    let (original, copy) = (dir.path(), other.path().join("copy"));
+    let layout = Layout::make(original, Shape { nodes: Some(2), ..Shape::default() }).unwrap();
+    // Node 0 is down, so its ports are free for the copy.
+    let running = layout.process(1).start(Path::new("/bin/sleep"), &["60"]).unwrap();
+    assert!(Command::new("cp").arg("-a").arg(original).arg(&copy).status().unwrap().success());
+
+    let stopped = stop(&copy, 20, true).await.unwrap();
+    let refused = start(&copy, Shape::default(), FAILING_SERVER.as_ref(), 20).await.unwrap_err();
+
+    assert_eq!(stopped, [(0, Stopped::NotRunning), (1, Stopped::NotRunning)]);
+    assert!(matches!(refused, CliError::CopyOfRunning { pid, .. } if pid == running.pid), "{refused}");
+    assert!(!files::exists(&copy.join("node-0/log")), "no node of the copy was started");
+    // A renamed directory is still the original.
+    let renamed = other.path().join("renamed");
+    assert!(Command::new("mv").arg(original).arg(&renamed).status().unwrap().success());
+    assert_eq!(stop(&renamed, 20, true).await.unwrap(), [(0, Stopped::NotRunning), (1, Stopped::Gracefully)]);
+}
+
+/// Regression: another program had the Kafka port of one node. `up` created that node without a listener and said
+/// "ready", so the partitions that it led had no leader for Kafka clients.
+#[test]
+fn a_new_cluster_is_refused_if_the_kafka_port_of_a_node_is_in_use() {
+    let (dir, ports) = (folder(), Ports::reserve());
+    let make = || Layout::make(dir.path(), Shape { nodes: Some(3), ..single_node(&ports) });
+    let taken = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, ports.first() + 22)).unwrap();
+    assert!(matches!(make(), Err(CliError::PortsTaken { node: 2, .. })));
+    assert!(Layout::load(dir.path()).unwrap().is_none());
+
+    drop(taken);
+    make().unwrap();
+    let config = files::read(&dir.path().join("node-2/config.toml")).unwrap();
+    assert!(config.contains("[kafka]\nlisten"), "{config}");
+}

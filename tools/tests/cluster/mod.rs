@@ -33,7 +33,8 @@ pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
 /// The program under test.
 pub(crate) fn tidelog() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_tidelog"));
-    command.env_remove("TIDELOG_PROFILE").stdin(Stdio::null());
+    // No test may reach the cluster that the developer has selected.
+    command.env_remove("TIDELOG_PROFILE").env("XDG_CONFIG_HOME", "/nonexistent").stdin(Stdio::null());
     command
 }
 
@@ -111,9 +112,21 @@ impl Cluster {
         }
     }
 
-    fn first_up(nodes: u64, arguments: &[&str]) -> (Self, Output) {
+    /// Starts the cluster whose files `prepare` creates. It gets the directory and the base port.
+    pub(crate) fn prepared(prepare: impl FnOnce(&Path, u16)) -> Self {
+        let cluster = Self::empty();
+        prepare(cluster.dir(), cluster.ports.first());
+        cluster.up();
+        cluster
+    }
+
+    fn empty() -> Self {
         let (dir, ports) = (tempfile::tempdir().unwrap(), Ports::reserve());
-        let cluster = Self { profile: Profile(dir.path().join("client.toml")), dir, ports };
+        Self { profile: Profile(dir.path().join("client.toml")), dir, ports }
+    }
+
+    fn first_up(nodes: u64, arguments: &[&str]) -> (Self, Output) {
+        let cluster = Self::empty();
         let (nodes, base_port) = (nodes.to_string(), cluster.ports.first().to_string());
         let up = ["up", "--nodes", &nodes, "--dir", cluster.text(), "--base-port", &base_port];
         let up = output(tidelog().args(up).args(arguments));

@@ -2,6 +2,7 @@
 
 mod groups;
 mod health;
+mod init;
 
 use serde_json::Value;
 

@@ -10,7 +10,7 @@ use std::process::Command;
 
 use serde_json::Value;
 
-use crate::cluster::{Cluster, flights, output, tidelog};
+use crate::cluster::{Cluster, flights, output, replicas_agree, tidelog};
 
 /// The report and the exit code.
 fn doctor(command: &mut Command) -> (Value, Option<i32>) {
@@ -71,6 +71,50 @@ fn the_doctor_finds_the_damage_of_a_stopped_node_and_changes_nothing() {
 
     fs::remove_dir_all(data.join("logs")).unwrap();
     assert_eq!(kinds(&examine().0), ["lost_state", "damaged_records"], "the checkpoint knows of the records");
+}
+
+/// Regression: without checkpoints, the doctor knew no replica that could have lost something, and found nothing.
+#[test]
+fn segments_without_any_checkpoint_are_a_finding() {
+    let cluster = Cluster::of(1);
+    cluster.create("orders", &[]);
+    cluster.send_with(&["orders"], b"paid\n");
+    cluster.down();
+    let data = cluster.dir().join("node-0/data");
+    fs::remove_dir_all(data.join("checkpoints")).unwrap();
+    fs::create_dir(data.join("checkpoints")).unwrap();
+
+    let (report, exit_code) = doctor(tidelog().args(["doctor", "--json", "--data-dir"]).arg(&data));
+
+    assert!(kinds(&report).contains(&"check_failed") && exit_code != Some(0), "{report}");
+    assert!(report["findings"].to_string().contains("has segments, but no checkpoint"), "{report}");
+}
+
+/// Regression: the doctor printed the command that recovers the last running node, while the segments of a node that
+/// could not start had further acknowledged records.
+#[test]
+fn the_doctor_offers_no_recovery_while_a_node_that_cannot_start_has_segments() {
+    let cluster = Cluster::start();
+    cluster.create("orders", &[]);
+    cluster.send_with(&["orders"], b"paid\n");
+    cluster.wait_until("all nodes have the record", |status| replicas_agree(status, 1));
+    let data = |node: u64| cluster.dir().join(format!("node-{node}/data"));
+    cluster.kill(1);
+    cluster.kill(2);
+    fs::remove_dir_all(data(1).join("identity")).unwrap();
+    fs::remove_dir_all(data(2)).unwrap();
+    let offers_recovery = |report: &Value| {
+        let commands = report["findings"].as_array().unwrap().iter().map(|found| &found["next"]["command"]);
+        commands.filter_map(Value::as_str).any(|command| command.contains(" cluster recover "))
+    };
+
+    let report = cluster.wait_for(&["doctor"], "the doctor knows that the majority is lost", |report| {
+        offers_recovery(report) || report.to_string().contains("Node 1 cannot start, but its segments")
+    });
+    assert!(!offers_recovery(&report), "{report}");
+
+    fs::remove_dir_all(data(1)).unwrap();
+    cluster.wait_for(&["doctor"], "only the recovery is left", offers_recovery);
 }
 
 #[test]

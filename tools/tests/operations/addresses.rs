@@ -118,7 +118,12 @@ fn the_node_of_another_cluster_does_not_pass_for_ours() {
     let config = std::fs::read_to_string(first.dir().join("node-0/config.toml")).unwrap();
     let base_port = config.lines().find_map(|line| line.strip_prefix("base_port = ")).unwrap();
     let dir = tempfile::tempdir().unwrap();
-    for command in [&["up", "--nodes", "1", "--base-port", base_port][..], &["restart-node", "--node", "0"]] {
+    // The second cluster is created while the ports are free. Its server exits at once.
+    first.down();
+    let create = ["up", "--nodes", "1", "--base-port", base_port, "--tidelogd", "/bin/false"];
+    assert_eq!(output(tidelog().args(create).arg("--dir").arg(dir.path())).status.code(), Some(1));
+    first.up();
+    for command in [&["up"][..], &["restart-node", "--node", "0"]] {
         let ended = output(tidelog().args(command).arg("--dir").arg(dir.path()));
         let errors = String::from_utf8_lossy(&ended.stderr);
         assert!(ended.status.code() == Some(1) && errors.contains("E2208"), "{command:?}: {errors}");

@@ -1,5 +1,5 @@
 //! docs/operations/certificates.md: a node loads a new certificate without a restart, and keeps the
-//! old one if the new one is invalid.
+//! old one if the new one is invalid. `cargo xtask certificates` tests revocations and authorities under load.
 
 use rustix::process::Signal;
 use serde_json::Value;
@@ -40,4 +40,39 @@ fn a_new_certificate_needs_no_restart_and_an_invalid_one_is_ignored() {
     cluster.wait_until("the node was not restarted", |status| {
         status.pointer("/nodes/0/pid").and_then(Value::as_u64) == Some(process)
     });
+}
+
+#[test]
+fn each_step_of_a_new_authority_waits_for_the_node_and_the_old_certificate_can_be_revoked() {
+    let cluster = Cluster::of(1);
+    let tls = cluster.dir().join("tls");
+    let dir = tls.to_str().unwrap();
+    let step = |name| ["certs", "authority", name, "--dir", dir];
+    let reload = |what: &str, is_loaded: &dyn Fn(&Value) -> bool| {
+        cluster.signal(0, Signal::HUP);
+        cluster.wait_for(&["certs", "status"], what, |status| is_loaded(&status["nodes"][0]["own"][0]));
+    };
+    let old = cluster.json(&["certs", "status"])["nodes"][0]["own"][0].clone();
+    let old_id = old["id"].as_str().unwrap();
+    assert!(cluster.refused(1, &["certs", "revoke", old_id]).contains("E2191"));
+
+    assert!(cluster.refused(1, &step("switch")).contains("E3361"));
+    let new = cluster.json(&step("begin"))["authority"].clone();
+    assert!(cluster.refused(1, &step("switch")).contains("node 0 does not trust the new authority"));
+    reload("the node trusts both", &|own| own["trusted"][1] == new);
+    cluster.json(&step("switch"));
+
+    let issued = cluster.json(&["certs", "issue", "--node", "0", "--dir", dir]);
+    cluster.json(&["certs", "issue", "--client", "client", "--dir", dir]);
+    assert!(
+        cluster.refused(1, &step("finish")).contains("node 0 has no valid certificate of the new authority")
+    );
+    reload("the node has its new certificate", &|own| own["id"] == issued["id"]);
+    cluster.wait_for(&step("finish"), "no client has an old certificate", |done| done["authority"] == new);
+
+    assert!(cluster.refused(1, &step("verify")).contains("node 0 still trusts the old authority"));
+    reload("the node trusts only the new authority", &|own| own["trusted"][0] == new);
+    cluster.json(&step("verify"));
+    cluster.json(&["certs", "revoke", old_id]);
+    assert_eq!(cluster.json(&["certs", "revoked"])["revoked"][0]["id"], old["id"]);
 }

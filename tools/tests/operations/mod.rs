@@ -16,7 +16,7 @@ mod kafka_log;
 mod members;
 mod recovery;
 mod recreated;
-mod restored_clients;
+pub(crate) mod restored_clients;
 mod settings;
 mod stores;
 mod two_histories;

@@ -19,7 +19,7 @@ fn begin_login(cluster: &Cluster, mechanism: &str, message: String) -> Option<St
     (answer.error_code == ErrorCode::NONE).then(|| String::from_utf8(answer.auth_bytes.to_vec()).unwrap())
 }
 
-fn logs_in(cluster: &Cluster, user: &str, password: &str) -> bool {
+pub(crate) fn logs_in(cluster: &Cluster, user: &str, password: &str) -> bool {
     begin_login(cluster, "PLAIN", format!("\0{user}\0{password}")).is_some()
 }
 
@@ -38,7 +38,7 @@ fn set_password(cluster: &Cluster, user: &str, password: &str) {
 }
 
 /// Restarts the only node, which then asks Kafka clients for a password.
-fn require_logins(cluster: &Cluster) {
+pub(crate) fn require_logins(cluster: &Cluster) {
     cluster.down();
     let path = cluster.dir().join("node-0/config.toml");
     let section = "[kafka]\nsecurity = \"sasl_plaintext\"\nallow_plaintext = true\n";

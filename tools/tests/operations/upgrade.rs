@@ -6,14 +6,17 @@
 
 #![cfg(debug_assertions)]
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use serde_json::Value;
 use tidelog_consensus::apply::versions::{APPLY_VERSION, TEST_APPLY_VERSION, TEST_CURSOR};
+use tidelog_engine::replica::{Checkpoint, Engine};
+use tidelog_engine::storage::os::OsStorage;
 
 use super::{Stream, failed_with};
-use crate::cluster::{Cluster, output};
+use crate::cluster::{Cluster, flights, output, tidelog};
 
 /// A server program that supports apply versions up to this one.
 fn release(dir: &Path, version: u16) -> PathBuf {
@@ -87,12 +90,102 @@ fn new_features_start_with_the_last_upgraded_node_and_old_releases_are_then_refu
     let shortly = ["--dir", cluster.text(), "--wait-seconds", "1", "--tidelogd", old];
     cluster.kill(1);
     cluster.wait_for(&[&["up"], &shortly[..]].concat(), "the member is refused", |answer| {
-        failed_with(answer, "E1266") || failed_with(answer, "supports apply version 1")
+        ["E1134", "E1266", "supports apply version 1"].iter().any(|text| failed_with(answer, text))
     });
-    restart(1, new);
+    // The refused node has ended, so it has no leadership to transfer.
+    cluster.json(&["restart-node", "--dir", cluster.text(), "--node", "1", "--tidelogd", new]);
     let add = [&["cluster", "add-node"], &shortly[..]].concat();
     cluster.wait_for(&add, "the new node is refused", |answer| {
         failed_with(answer, "node 3 supports apply version 1")
     });
     stream.finish(&cluster, &[0, 1, 2]);
+}
+
+/// The time of the last change of everything below `dir`, and the bytes of each file.
+fn contents(dir: &Path) -> BTreeMap<PathBuf, (std::time::SystemTime, Option<Vec<u8>>)> {
+    let (mut found, mut unvisited) = (BTreeMap::new(), vec![dir.to_owned()]);
+    while let Some(path) = unvisited.pop() {
+        unvisited.extend(std::fs::read_dir(&path).into_iter().flatten().map(|entry| entry.unwrap().path()));
+        let content = (path.metadata().unwrap().modified().unwrap(), std::fs::read(&path).ok());
+        found.insert(path, content);
+    }
+    found
+}
+
+/// Runs a command for the stopped node 0. It must fail with all `words`, and leave the data directory alone.
+#[track_caller]
+fn assert_refused(cluster: &Cluster, command: &[&str], words: &[&str]) {
+    let data = cluster.dir().join("node-0/data");
+    let before = contents(&data);
+    let ended = output(tidelog().args(command));
+    let errors = String::from_utf8_lossy(&ended.stderr);
+    assert_eq!(ended.status.code(), Some(1), "{errors}");
+    assert!(words.iter().all(|word| errors.contains(word)), "{errors}");
+    assert!(contents(&data) == before, "{command:?} has changed the data directory");
+}
+
+/// The node is killed soon after the upgrade, long before its regular checkpoint.
+///
+/// Regression: the old release raised the boot epoch and ran its recovery before it noticed the apply version.
+/// Then it kept running with halted replicas.
+#[test]
+fn an_old_release_refuses_a_newer_apply_version_before_it_changes_a_byte() {
+    let programs = tempfile::tempdir().unwrap();
+    let [old, new] = [APPLY_VERSION, TEST_APPLY_VERSION].map(|version| release(programs.path(), version));
+    let [old, new] = [&old, &new].map(|program| program.to_str().unwrap());
+    let cluster = Cluster::with(1, &["--tidelogd", old]);
+    cluster.create("flights", &[]);
+    cluster.send("flights", &flights());
+    cluster.down();
+    let config = cluster.dir().join("node-0/config.toml");
+    let rarely = format!("{}\n[checkpoint]\nseconds = 86400\n", std::fs::read_to_string(&config).unwrap());
+    std::fs::write(config, rarely).unwrap();
+    cluster.json(&["up", "--dir", cluster.text(), "--tidelogd", new]);
+    let data = cluster.dir().join("node-0/data");
+    cluster.wait_until("a checkpoint has the new apply version", |_| {
+        let mut kept = Engine::peek_checkpoints(&OsStorage, &data);
+        kept.any(|(_, read)| read.is_ok_and(|read| read.apply_version == TEST_APPLY_VERSION))
+    });
+    cluster.kill(0);
+
+    let up = ["up", "--dir", cluster.text(), "--wait-seconds", "10", "--tidelogd", old];
+    assert_refused(&cluster, &up, &["E1134", "apply version 2", "start the newer release again"]);
+
+    cluster.json(&["up", "--dir", cluster.text(), "--tidelogd", new]);
+    assert!(cluster.consume_from(0) == flights());
+}
+
+/// Both the server and the unsafe recovery refuse. The files are made here, as a later release would write them.
+#[test]
+fn files_of_a_newer_release_are_refused_before_a_byte_changes() {
+    let cluster = Cluster::of(1);
+    cluster.down();
+    let data = cluster.dir().join("node-0/data");
+    let (checkpoint, read) = Engine::peek_checkpoints(&OsStorage, &data).last().unwrap();
+    let newer_rules = Checkpoint { apply_version: 99, ..read.unwrap() }.encode().to_vec();
+    // Offsets: docs/formats/checkpoint.md and identity.md.
+    let mut newer_checkpoint = std::fs::read(&checkpoint).unwrap();
+    newer_checkpoint[8] = 99;
+    let (checked, crc) = newer_checkpoint.split_last_chunk_mut().unwrap();
+    *crc = crc32c::crc32c(checked).to_le_bytes();
+    let identity = data.join("identity/a");
+    let mut newer_identity = std::fs::read(&identity).unwrap();
+    newer_identity[12] = 99;
+    let crc = crc32c::crc32c(&newer_identity[12..]).to_le_bytes();
+    newer_identity[8..12].copy_from_slice(&crc);
+
+    let up = ["up", "--dir", cluster.text(), "--wait-seconds", "10"];
+    let recover = ["cluster", "recover", "--data-dir", data.to_str().unwrap()];
+    for (path, bytes, words) in [
+        (&checkpoint, newer_rules, ["E1134", "apply version 99"]),
+        (&checkpoint, newer_checkpoint, ["E1134", "format 99"]),
+        (&identity, newer_identity, ["E0205", "format 99"]),
+    ] {
+        let original = std::fs::read(path).unwrap();
+        std::fs::write(path, bytes).unwrap();
+        assert_refused(&cluster, &up, &words);
+        assert_refused(&cluster, &recover, &words);
+        std::fs::write(path, original).unwrap();
+    }
+    cluster.up();
 }

@@ -158,17 +158,28 @@ apis! {
     21 DeleteRecords DeleteRecordsRequest DeleteRecordsResponse 0..=2 2;
     22 InitProducerId InitProducerIdRequest InitProducerIdResponse 0..=5 2;
     23 OffsetForLeaderEpoch OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse 2..=4 4;
+    29 DescribeAcls DescribeAclsRequest DescribeAclsResponse 1..=3 2;
+    30 CreateAcls CreateAclsRequest CreateAclsResponse 1..=3 2;
+    31 DeleteAcls DeleteAclsRequest DeleteAclsResponse 1..=3 2;
     32 DescribeConfigs DescribeConfigsRequest DescribeConfigsResponse 1..=4 4;
     33 AlterConfigs AlterConfigsRequest AlterConfigsResponse 0..=2 2;
     35 DescribeLogDirs DescribeLogDirsRequest DescribeLogDirsResponse 1..=4 2;
     36 SaslAuthenticate SaslAuthenticateRequest SaslAuthenticateResponse 0..=2 2;
     37 CreatePartitions CreatePartitionsRequest CreatePartitionsResponse 0..=3 2;
     42 DeleteGroups DeleteGroupsRequest DeleteGroupsResponse 0..=2 2;
+    43 ElectLeaders ElectLeadersRequest ElectLeadersResponse 0..=2 2;
     44 IncrementalAlterConfigs IncrementalAlterConfigsRequest IncrementalAlterConfigsResponse 0..=1 1;
+    46 ListPartitionReassignments ListPartitionReassignmentsRequest ListPartitionReassignmentsResponse 0..=0 0;
     47 OffsetDelete OffsetDeleteRequest OffsetDeleteResponse 0..=0 NEVER;
+    48 DescribeClientQuotas DescribeClientQuotasRequest DescribeClientQuotasResponse 0..=1 1;
+    50 DescribeUserScramCredentials DescribeUserScramCredentialsRequest DescribeUserScramCredentialsResponse 0..=0 0;
+    51 AlterUserScramCredentials AlterUserScramCredentialsRequest AlterUserScramCredentialsResponse 0..=0 0;
+    55 DescribeQuorum DescribeQuorumRequest DescribeQuorumResponse 0..=2 0;
     60 DescribeCluster DescribeClusterRequest DescribeClusterResponse 0..=2 0;
     68 ConsumerGroupHeartbeat ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse 0..=1 0;
     69 ConsumerGroupDescribe ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse 0..=1 0;
+    74 ListConfigResources ListConfigResourcesRequest ListConfigResourcesResponse 0..=1 0;
+    75 DescribeTopicPartitions DescribeTopicPartitionsRequest DescribeTopicPartitionsResponse 0..=0 0;
 }
 
 /// The APIs to advertise, ordered by number.

@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::error::DecodeError;
 use super::error_code::ErrorCode;
-use super::messages::{Assignment, Batches, Secret};
+use super::messages::{Assignment, Batches, FloatBits, PartitionCursor, Secret};
 use super::reader::Reader;
 use super::writer::Writer;
 use crate::ids::ChannelUuid;
@@ -32,7 +32,17 @@ macro_rules! integers {
     )+};
 }
 
-integers!(i8 i16 i32 i64 u128);
+integers!(i8 i16 i32 i64 u16 u64 u128);
+
+impl Field for FloatBits {
+    fn read(from: &mut Reader, version: i16) -> Result<Self, DecodeError> {
+        u64::read(from, version).map(Self)
+    }
+
+    fn write(&self, to: &mut Writer, version: i16) {
+        self.0.write(to, version);
+    }
+}
 
 impl Field for bool {
     fn read(from: &mut Reader, _: i16) -> Result<Self, DecodeError> {
@@ -125,22 +135,28 @@ impl Field for Secret {
     }
 }
 
-/// The only struct that may be null. A byte tells whether it is there.
-impl Field for Option<Assignment> {
-    fn read(from: &mut Reader, version: i16) -> Result<Self, DecodeError> {
-        if i8::read(from, version)? == 1 { Assignment::read(from, version).map(Some) } else { Ok(None) }
-    }
-
-    fn write(&self, to: &mut Writer, version: i16) {
-        match self {
-            Some(assignment) => {
-                1_i8.write(to, version);
-                assignment.write(to, version);
+/// Structs that may be null. A byte tells whether the struct is there.
+macro_rules! nullable_structs {
+    ($($type:ident)+) => {$(
+        impl Field for Option<$type> {
+            fn read(from: &mut Reader, version: i16) -> Result<Self, DecodeError> {
+                if i8::read(from, version)? == 1 { $type::read(from, version).map(Some) } else { Ok(None) }
             }
-            None => (-1_i8).write(to, version),
+
+            fn write(&self, to: &mut Writer, version: i16) {
+                match self {
+                    Some(value) => {
+                        1_i8.write(to, version);
+                        value.write(to, version);
+                    }
+                    None => (-1_i8).write(to, version),
+                }
+            }
         }
-    }
+    )+};
 }
+
+nullable_structs!(Assignment PartitionCursor);
 
 impl<T: Field> Field for Option<Vec<T>> {
     fn read(from: &mut Reader, version: i16) -> Result<Self, DecodeError> {

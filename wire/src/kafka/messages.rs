@@ -17,12 +17,16 @@
 //! `Default`, so write `..Default::default()` for the fields that you do not set. The encoder skips
 //! the fields that a version lacks.
 
+mod access;
 mod administration;
+mod cluster;
 mod groups;
 mod produce_fetch;
 mod security;
 
+pub use access::*;
 pub use administration::*;
+pub use cluster::*;
 pub use groups::*;
 pub use produce_fetch::*;
 pub use security::*;

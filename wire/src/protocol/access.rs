@@ -1,8 +1,10 @@
-//! Requests about users and the rules for access.
+//! Requests about users, certificates, and the rules for access.
 
 use bincode::{Decode, Encode};
 
-use crate::access::{Acl, UserKeys};
+use crate::access::{Acl, KeysChanges, UserKeys};
+use crate::certificates::Revocation;
+use crate::ids::CertificateId;
 
 /// A request about users and rules. Add new variants at the end only, because their order is the
 /// encoding.
@@ -27,6 +29,17 @@ pub enum AccessRequest {
     SaltCluster,
     /// As `SetUser`, but never changes a password: fails if the user exists with other keys.
     AddUser { name: String, keys: Box<UserKeys> },
+    /// Revokes a certificate. With `force`, also if a group loses its majority, or the client its own access.
+    Revoke { id: CertificateId, revocation: Revocation, force: bool },
+    /// Undoes a revocation. A missing one is not an error.
+    Reinstate { id: CertificateId },
+    /// Lists the revoked certificates, as the answering node knows them.
+    Revocations,
+    /// Returns the certificates that the answering node uses and sees.
+    Certificates,
+    /// Sets or removes the keys of a user for single hash functions, with any salt. A user without keys no longer
+    /// exists, and the rules for the name stay.
+    ChangeKeys { name: String, changes: Box<KeysChanges> },
 }
 
 impl AccessRequest {
@@ -42,6 +55,11 @@ impl AccessRequest {
             Self::Withdraw(_) => "Withdraw",
             Self::SaltCluster => "SaltCluster",
             Self::AddUser { .. } => "AddUser",
+            Self::Revoke { .. } => "Revoke",
+            Self::Reinstate { .. } => "Reinstate",
+            Self::Revocations => "Revocations",
+            Self::Certificates => "Certificates",
+            Self::ChangeKeys { .. } => "ChangeKeys",
         }
     }
 
@@ -49,9 +67,12 @@ impl AccessRequest {
     #[must_use]
     pub const fn has_side_effects(&self) -> bool {
         match self {
-            Self::Users | Self::Acls | Self::SaltCluster => false,
+            Self::Users | Self::Acls | Self::SaltCluster | Self::Revocations | Self::Certificates => false,
             Self::SetUser { .. }
             | Self::AddUser { .. }
+            | Self::Revoke { .. }
+            | Self::Reinstate { .. }
+            | Self::ChangeKeys { .. }
             | Self::RemoveUser { .. }
             | Self::Allow(_)
             | Self::Withdraw(_) => true,
@@ -63,7 +84,7 @@ impl AccessRequest {
 #[cfg(test)]
 pub(super) mod samples {
     use super::*;
-    use crate::access::{Operation, PasswordKeys};
+    use crate::access::{KeysChange, Operation, PasswordKeys};
     use crate::ids::ClusterId;
     use crate::protocol::Answer;
 
@@ -75,7 +96,7 @@ pub(super) mod samples {
         }
     }
 
-    pub(in crate::protocol) fn requests() -> [AccessRequest; 8] {
+    pub(in crate::protocol) fn requests() -> [AccessRequest; 9] {
         let name = || "alice".to_owned();
         let keys = |bytes| PasswordKeys {
             salt: b"eight or more".to_vec(),
@@ -83,7 +104,8 @@ pub(super) mod samples {
             stored_key: vec![1; bytes],
             server_key: vec![2; bytes],
         };
-        let keys = Box::new(UserKeys { sha256: keys(32), sha512: keys(64) });
+        let changes = Box::new(KeysChanges { sha256: KeysChange::Remove, sha512: KeysChange::Set(keys(64)) });
+        let keys = Box::new(UserKeys { sha256: Some(keys(32)), sha512: Some(keys(64)) });
         [
             AccessRequest::Users,
             AccessRequest::SetUser { name: name(), keys: keys.clone() },
@@ -93,6 +115,7 @@ pub(super) mod samples {
             AccessRequest::Withdraw(acl()),
             AccessRequest::SaltCluster,
             AccessRequest::AddUser { name: name(), keys },
+            AccessRequest::ChangeKeys { name: name(), changes },
         ]
     }
 

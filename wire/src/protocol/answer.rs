@@ -12,9 +12,10 @@ use super::failure::ErrorReply;
 use super::health::{Health, NodeReport};
 use super::usage::UsageAnswer;
 use crate::access::Acl;
+use crate::certificates::{CertificateStatus, Revocation};
 use crate::ids::{
-    BootEpoch, Chain, ChannelUuid, ClusterId, Generation, GroupId, Incarnation, LogId, NodeId, Offset,
-    ProducerId, RaftIndex, ReplicaId, Term, TimestampMs,
+    BootEpoch, CertificateId, Chain, ChannelUuid, ClusterId, Generation, GroupId, Incarnation, LogId, NodeId,
+    Offset, ProducerId, RaftIndex, ReplicaId, Term, TimestampMs,
 };
 
 /// The answer to a request. Add new variants at the end only, because their order is the encoding.
@@ -106,6 +107,10 @@ pub enum Answer {
     Usage(UsageAnswer),
     /// To `Browse`.
     Browsed(Browsed),
+    /// To `AccessRequest::Revocations`, ascending by id. `current` says whether a majority has confirmed the list.
+    Revocations { revoked: Vec<(CertificateId, Revocation)>, current: bool },
+    /// To `AccessRequest::Certificates`.
+    Certificates(Box<CertificateStatus>),
 }
 
 impl Answer {
@@ -205,6 +210,8 @@ pub struct NodeInfo {
     pub admin: String,
     /// Release that the node runs.
     pub version: String,
+    /// Its zone, if it has one.
+    pub zone: Option<String>,
 }
 
 impl NodeInfo {

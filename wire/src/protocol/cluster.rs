@@ -22,6 +22,8 @@ pub struct ClusterInfo {
     pub nodes: Vec<MemberNode>,
     /// All groups, ordered by number.
     pub groups: Vec<MemberGroup>,
+    /// The declared zones, ordered by name.
+    pub zones: Vec<String>,
 }
 
 /// A node and the state of its membership.

@@ -11,6 +11,7 @@ use super::failure::ErrorReply;
 use super::frame::Frame;
 use super::request::Request;
 use crate::access::Principal;
+use crate::ids::CertificateId;
 use crate::limits;
 
 /// Memory limit for decoding one header. Decoded structures are several times larger than their
@@ -121,6 +122,8 @@ pub fn encode_answer(
 pub struct Forwarded {
     /// The client. `None` if the node asks for itself.
     pub principal: Option<Principal>,
+    /// The client's certificate, if it has one. The receiver may know a revocation that the sender does not.
+    pub certificate: Option<CertificateId>,
     /// The request.
     pub request: Request,
     /// Its payload.

@@ -109,6 +109,9 @@ pub struct LossBudget {
     pub before_unavailable: Option<u32>,
     /// Disks that may be lost without the loss of an acknowledged record. `None` if it is unknown.
     pub before_loss: Option<u32>,
+    /// Whole zones that may be lost while everything is still served, and no acknowledged record is lost. `None`
+    /// if the cluster has no zones, or if something is not served already.
+    pub zones: Option<u32>,
 }
 
 impl std::fmt::Display for LossBudget {
@@ -120,9 +123,15 @@ impl std::fmt::Display for LossBudget {
             Some(nodes) => write!(out, "{nodes} more nodes may fail before something is unavailable")?,
         }
         match self.before_loss {
-            None => out.write_str("; it is unknown how many may fail before records are lost"),
-            Some(0) => out.write_str("; the next lost disk can lose records"),
-            Some(nodes) => write!(out, "; {nodes} more may fail before records can be lost"),
+            None => out.write_str("; it is unknown how many may fail before records are lost")?,
+            Some(0) => out.write_str("; the next lost disk can lose records")?,
+            Some(nodes) => write!(out, "; {nodes} more may fail before records can be lost")?,
+        }
+        match self.zones {
+            None => Ok(()),
+            Some(0) => out.write_str("; the loss of a zone can stop partitions or lose records"),
+            Some(1) => out.write_str("; any 1 zone may be lost"),
+            Some(zones) => write!(out, "; any {zones} zones may be lost"),
         }
     }
 }
@@ -189,6 +198,8 @@ finding_kinds! {
     ClockSkew = "clock_skew",
     /// A limit is reached, or nearly.
     LimitNear = "limit_near",
+    /// The cluster has three zones or more, but a raft group needs the voters of one of them.
+    ZoneMajority = "zone_majority",
 }
 
 /// One thing that is wrong.
@@ -460,7 +471,7 @@ pub struct CertificateReport {
 }
 
 /// Who checks a certificate.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CertificatePurpose {
     /// Other nodes and native clients.

@@ -46,8 +46,9 @@ pub enum Request {
     /// Returns the nodes and groups with their membership. Any node answers.
     Cluster,
     /// Moves all replicas off a node, so that it can leave. The node answers when the drain is
-    /// committed. The cluster then moves the replicas in the background.
-    DrainNode { node: NodeId },
+    /// committed. The cluster then moves the replicas in the background. Without `force`, the node refuses
+    /// if the cluster would no longer survive the loss of a zone.
+    DrainNode { node: NodeId, force: bool },
     /// Ends the membership of a node that holds no replicas any more.
     ForgetNode { node: NodeId },
     /// Spreads replicas and leaders evenly over the nodes. A dry run only returns the planned steps.
@@ -103,6 +104,10 @@ pub enum Request {
     Usage(UsageRequest),
     /// Returns decoded records.
     Browse(BrowseRequest),
+    /// Declares a zone, so that nodes may use it. A declared one is not an error.
+    AddZone { zone: String },
+    /// Removes a zone that no node is in. A missing one is not an error.
+    RemoveZone { zone: String },
 }
 
 /// Most channels in one request.
@@ -213,6 +218,8 @@ impl Request {
             Self::Events(_) => "Events",
             Self::Usage(_) => "Usage",
             Self::Browse(_) => "Browse",
+            Self::AddZone { .. } => "AddZone",
+            Self::RemoveZone { .. } => "RemoveZone",
         }
     }
 
@@ -231,6 +238,8 @@ impl Request {
             | Self::KeepNode { .. }
             | Self::MoveVotes { .. }
             | Self::ForgetNode { .. }
+            | Self::AddZone { .. }
+            | Self::RemoveZone { .. }
             | Self::SetCursor { .. }
             | Self::Copy { .. }
             | Self::Backup(_) => true,

@@ -1,5 +1,6 @@
 //! Tests of the protocol: every message survives encoding, and malformed bytes only cause errors.
 
+mod certificates;
 mod monitoring;
 mod samples;
 
@@ -26,11 +27,11 @@ fn a_group_is_settled_when_it_has_exactly_the_wanted_members() {
 }
 
 fn requests() -> Vec<Request> {
-    [samples::requests(), monitoring::requests()].concat()
+    [samples::requests(), certificates::requests(), monitoring::requests()].concat()
 }
 
 fn answers() -> Vec<Result<Answer, ErrorReply>> {
-    [samples::answers(), monitoring::answers()].concat()
+    [samples::answers(), certificates::answers(), monitoring::answers()].concat()
 }
 
 fn payload_of(request: &Request) -> &'static [u8] {

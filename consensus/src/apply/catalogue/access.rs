@@ -1,18 +1,21 @@
-//! Users and their permissions. Each front-end's broker reads them here.
+//! Users, their permissions, and revoked certificates. Each front-end's broker reads them here.
 //!
 //! A rule belongs to a principal and a resource, and has all operations that the principal may do
 //! there. So rules for the same pair are merged, and a repeated change has no effect.
 //!
 //! The salts of all users belong to one cluster. A login shows the salt, and a name without a user gets one
-//! of the same cluster. So users with salts of a second cluster would be recognizable.
+//! of the same cluster. So users with salts of a second cluster would be recognizable. The salts that Kafka's tools
+//! choose belong to no cluster.
 //!
 //! Not here: the decision about a request, which the front-ends share.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidelog_tls::scram;
 use tidelog_wire::access::{Acl, Operations, Principal, Resource, UserKeys};
-use tidelog_wire::ids::ClusterId;
+use tidelog_wire::certificates::{REVOCATIONS_MAX, Revocation, Revocations};
+use tidelog_wire::ids::{CertificateId, ClusterId};
 
 use super::{Catalogue, count};
 use crate::entry::AccessChange;
@@ -39,10 +42,10 @@ impl Catalogue {
     }
 
     /// The cluster to which the salts of all users belong. After a restore it is not this one. `None` while
-    /// there are no users.
+    /// no user has the salt of a cluster.
     #[must_use]
     pub fn salt_cluster(&self) -> Option<ClusterId> {
-        self.users.values().next()?.salt_cluster()
+        self.user_keys().find_map(|(name, keys)| scram::salt_cluster(keys, name))
     }
 
     /// All rules.
@@ -65,20 +68,54 @@ impl Catalogue {
         &self.acls
     }
 
+    fn set_user(&mut self, name: String, keys: UserKeys) -> Result<(), Refusal> {
+        check_user(&name, &keys)?;
+        let is_other = |found| self.salt_cluster().is_some_and(|known| known != found);
+        if scram::salt_cluster(&keys, &name).is_some_and(is_other) {
+            let problem = "the salt belongs to another cluster than those of the other users".to_owned();
+            return Err(Refusal::InvalidAccess { problem });
+        }
+        if count(self.users.len()) >= USERS_MAX && !self.users.contains_key(&name) {
+            return Err(Refusal::TooMuchAccess { what: "users".to_owned(), max: USERS_MAX });
+        }
+        Arc::make_mut(&mut self.users).insert(name, keys);
+        Ok(())
+    }
+
+    /// The revoked certificates. It is the same value until one is added or removed.
+    #[must_use]
+    pub const fn revoked(&self) -> &Arc<Revocations> {
+        &self.revoked
+    }
+
+    fn revoke(&mut self, id: CertificateId, revocation: Revocation) -> Result<(), Refusal> {
+        if !revocation.is_valid() {
+            return Err(Refusal::InvalidAccess { problem: "the note is not one short line".to_owned() });
+        }
+        if self.revoked.contains_key(&id) {
+            return Ok(());
+        }
+        // No revocation is ever dropped for another one: its certificate would work again.
+        if count(self.revoked.len()) >= REVOCATIONS_MAX {
+            return Err(Refusal::TooMuchAccess {
+                what: "revoked certificates".to_owned(),
+                max: REVOCATIONS_MAX,
+            });
+        }
+        Arc::make_mut(&mut self.revoked).insert(id, revocation);
+        Ok(())
+    }
+
     pub(super) fn change_access(&mut self, change: AccessChange) -> Result<Outcome, Refusal> {
         match change {
-            AccessChange::SetUser { name, keys } => {
-                check_user(&name, &keys)?;
-                if !self.users.is_empty() && keys.salt_cluster() != self.salt_cluster() {
-                    return Err(Refusal::InvalidAccess {
-                        problem: "the salt belongs to another cluster than those of the other users"
-                            .to_owned(),
-                    });
+            AccessChange::SetUser { name, keys } => self.set_user(name, keys)?,
+            AccessChange::ChangeKeys { name, changes } => {
+                let keys = self.user(&name).cloned().unwrap_or_default().changed(changes);
+                if keys.iter().next().is_some() {
+                    self.set_user(name, keys)?;
+                } else if self.users.contains_key(&name) {
+                    Arc::make_mut(&mut self.users).remove(&name);
                 }
-                if count(self.users.len()) >= USERS_MAX && !self.users.contains_key(&name) {
-                    return Err(Refusal::TooMuchAccess { what: "users".to_owned(), max: USERS_MAX });
-                }
-                Arc::make_mut(&mut self.users).insert(name, keys);
             }
             AccessChange::RemoveUser { name } => {
                 if self.users.contains_key(&name) {
@@ -88,6 +125,12 @@ impl Catalogue {
                 let user = Principal::User(name);
                 if self.acls.keys().any(|(principal, _)| *principal == user) {
                     Arc::make_mut(&mut self.acls).retain(|(principal, _), _| *principal != user);
+                }
+            }
+            AccessChange::Revoke { id, revocation } => self.revoke(id, revocation)?,
+            AccessChange::Reinstate { id } => {
+                if self.revoked.contains_key(&id) {
+                    Arc::make_mut(&mut self.revoked).remove(&id);
                 }
             }
             AccessChange::Allow(acl) => {

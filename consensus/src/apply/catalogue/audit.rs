@@ -42,6 +42,8 @@ impl Catalogue {
                 (EventKind::Member, change.node(*node, "cancelled the drain of"))
             }
             MetaCommand::ForgetNode { node } => (EventKind::Member, change.node(*node, "removed")),
+            MetaCommand::AddZone { zone } => (EventKind::Member, change.zone(zone, "added")),
+            MetaCommand::RemoveZone { zone } => (EventKind::Member, change.zone(zone, "removed")),
             MetaCommand::AcknowledgeLoss { number } => (EventKind::Loss, change.acknowledged(*number)),
             _ => return,
         };
@@ -98,10 +100,16 @@ impl Change<'_> {
 
     fn access(&self, change: &AccessChange) -> Option<String> {
         match change {
-            AccessChange::SetUser { name, keys } => match self.before.user(name) {
-                None => Some(format!("added user {}", quoted(name))),
-                Some(old) => (old != keys).then(|| format!("changed the password of user {}", quoted(name))),
-            },
+            AccessChange::SetUser { name, .. } | AccessChange::ChangeKeys { name, .. } => {
+                match (self.before.user(name), self.after.user(name)) {
+                    (old, new) if old == new => None,
+                    (None, _) => Some(format!("added user {}", quoted(name))),
+                    (Some(_), Some(_)) => Some(format!("changed the password of user {}", quoted(name))),
+                    (Some(_), None) => {
+                        Some(format!("removed user {}, but not the rules for this user", quoted(name)))
+                    }
+                }
+            }
             AccessChange::RemoveUser { name } => {
                 let rules = self.before.acls.len().saturating_sub(self.after.acls.len());
                 let rules = Some(rules).filter(|rules| *rules > 0);
@@ -109,6 +117,16 @@ impl Change<'_> {
                     let rules = rules.map(|rules| format!(", and the rules for this user ({rules})"));
                     format!("removed user {}{}", quoted(name), rules.unwrap_or_default())
                 })
+            }
+            AccessChange::Revoke { id, revocation } => (!self.before.revoked.contains_key(id)).then(|| {
+                let note = Some(&revocation.note).filter(|note| !note.is_empty());
+                format!(
+                    "revoked certificate {id}{}",
+                    note.map(|note| format!(" ({note})")).unwrap_or_default()
+                )
+            }),
+            AccessChange::Reinstate { id } => {
+                self.before.revoked.contains_key(id).then(|| format!("reinstated certificate {id}"))
             }
             AccessChange::Allow(rule) => self.rule(rule, ("granted", "to")),
             AccessChange::Withdraw(rule) => self.rule(rule, ("withdrew", "from")),
@@ -127,6 +145,10 @@ impl Change<'_> {
 
     fn node(&self, node: NodeId, verb: &str) -> Option<String> {
         (self.before.node_state(node) != self.after.node_state(node)).then(|| format!("{verb} node {node}"))
+    }
+
+    fn zone(&self, zone: &str, verb: &str) -> Option<String> {
+        (self.before.zones() != self.after.zones()).then(|| format!("{verb} zone {}", quoted(zone)))
     }
 
     fn acknowledged(&self, number: u64) -> Option<String> {

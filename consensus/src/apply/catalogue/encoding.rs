@@ -6,10 +6,12 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use tidelog_wire::certificates::{REVOCATIONS_MAX, Revocation};
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
+use tidelog_wire::zones::ZONES_MAX;
 
 use super::channel::{Channel, ChannelState};
 use super::defaults::{DEFAULTS_MAX, check_prefix};
@@ -85,7 +87,9 @@ impl Catalogue {
     /// | `ends`            | list | order (8), text name, ends; ascending by order |
     /// | `users`           | list | text name, keys as in entries; ascending by name |
     /// | `acls`            | list | rule as in entries; ascending by principal, then by resource |
+    /// | `revoked`         | list | id of a certificate (16), time (8), text note; ascending by id |
     /// | `defaults`        | list | text name prefix, settings as in entries, not empty; ascending by prefix |
+    /// | `zones`           | list | text name of a declared zone; ascending |
     /// | `last_claim`      |    8 | number of the newest claim |
     /// | `claims`          | list | text name of a consumer group, raft group (8), number (8); ascending by name |
     /// | `events`          | list | number (8), time (8), node (8), kind (1), optional text actor, text; ascending by number |
@@ -107,7 +111,9 @@ impl Catalogue {
         out.each(self.channels.values(), items(CHANNELS_MAX), |out, channel| channel.write(out));
         out.each(self.ended.iter(), ENDED_GENERATIONS_MAX, write_pair);
         out.put(&self.ends).map(&self.users, items(USERS_MAX)).map(&self.acls, items(ACLS_MAX));
+        out.map(&self.revoked, items(REVOCATIONS_MAX));
         out.map(&self.defaults, items(DEFAULTS_MAX));
+        out.set(&self.zones, ZONES_MAX);
         out.put(&self.last_claim).each(self.claims.iter(), items(CLAIMS_MAX), write_pair);
         out.put(&self.events).put(&self.losses).each(
             self.failed_drills.iter(),
@@ -152,6 +158,7 @@ impl Catalogue {
         catalogue.ends = from.get("ends")?;
         catalogue.read_access(&mut from)?;
         catalogue.read_defaults(&mut from)?;
+        catalogue.zones = from.set("zones", ZONES_MAX)?;
         catalogue.last_claim = from.get("last_claim")?;
         catalogue.claims = from.map("claims", items(CLAIMS_MAX))?.into_iter().collect();
         catalogue.events = from.get("events")?;
@@ -194,6 +201,10 @@ impl Catalogue {
             && self.rules().all(|acl| check_acl(&acl).is_ok());
         if !is_valid {
             return Err(MalformedField { field: "acls", problem: "a user or a rule that is not allowed" });
+        }
+        self.revoked = Arc::new(from.map("revoked", items(REVOCATIONS_MAX))?);
+        if !self.revoked.values().all(Revocation::is_valid) {
+            return Err(MalformedField { field: "revoked", problem: "a note that is not one line" });
         }
         Ok(())
     }

@@ -207,8 +207,8 @@ impl Catalogue {
             let mut by_load: Vec<(usize, NodeId)> =
                 load.iter().map(|(node, count)| (*count, *node)).collect();
             by_load.sort_unstable();
-            let least = by_load.into_iter().take(items(copies)).map(|(_, node)| node);
-            let nodes: BTreeSet<NodeId> = least.collect();
+            let least = self.zone_layout().choose(by_load.into_iter().map(|(_, node)| node), items(copies));
+            let nodes: BTreeSet<NodeId> = least.into_iter().collect();
             for node in &nodes {
                 load.entry(*node).and_modify(|count| *count = count.saturating_add(1));
             }

@@ -5,8 +5,11 @@
 //! the catalogue gives up these replicas and creates new ones on the node. The old incarnation can
 //! never rejoin.
 
-use std::collections::BTreeSet;
+pub(super) mod zones;
 
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_wire::access::UserKeys;
 use tidelog_wire::ids::{GroupId, Incarnation, NodeId, ReplicaId};
 
 use super::{Catalogue, Node, count};
@@ -14,8 +17,9 @@ use crate::apply::catalogue::group_placement::{Replica, UNBOUND};
 use crate::apply::catalogue::node_state::{NodeEvent, NodeState};
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
-use crate::entry::{NodeRecord, Want};
+use crate::entry::{AccessChange, NodeRecord, Want};
 use crate::outcome::{Outcome, Refusal};
+use zones::check_zone;
 
 /// Maximum number of nodes in the catalogue, including removed ones.
 pub const NODES_MAX: u32 = 1024;
@@ -26,6 +30,34 @@ pub(super) const NODES_AT_A_TIME_MAX: u32 = 63;
 pub const INCARNATIONS_RETIRED_MAX: u32 = 65_536;
 
 impl Catalogue {
+    /// The catalogue of a new cluster of these directories. Unlike that of a bootstrap, it names them from
+    /// the beginning, so no other directory is a member. Its origin is that of the lowest node.
+    ///
+    /// # Errors
+    /// One of the `users` is not valid.
+    pub(crate) fn founded(
+        data_groups: &[GroupId],
+        founders: &BTreeMap<NodeId, Incarnation>,
+        users: &BTreeMap<String, UserKeys>,
+    ) -> Result<Self, Refusal> {
+        let mut catalogue = Self::genesis(data_groups, &founders.keys().copied().collect::<Vec<_>>());
+        for (node, incarnation) in founders {
+            catalogue.bind_origin(*incarnation);
+            if let Some(known) = catalogue.nodes.get_mut(node) {
+                known.incarnation = *incarnation;
+            }
+            let replicas =
+                catalogue.groups.values_mut().flat_map(|placement| placement.replicas.values_mut());
+            for replica in replicas.filter(|replica| replica.node == *node) {
+                replica.incarnation = *incarnation;
+            }
+        }
+        for (name, keys) in users {
+            catalogue.change_access(AccessChange::SetUser { name: name.clone(), keys: keys.clone() })?;
+        }
+        Ok(catalogue)
+    }
+
     /// The record of a node. It exists from registration to removal.
     #[must_use]
     pub fn node(&self, node: NodeId) -> Option<&NodeRecord> {
@@ -89,6 +121,12 @@ impl Catalogue {
             return Err(Refusal::StaleNode { node, found: record.boot_epoch, known: newer.boot_epoch });
         }
         let binds = known.incarnation == UNBOUND;
+        // Only now, because an old copy of a directory must learn that it is one, whatever its zone.
+        let declares = known.record.is_none() && self.zones.is_empty();
+        check_zone(&record, if declares { &record.zones } else { &self.zones })?;
+        if declares {
+            self.zones.clone_from(&record.zones);
+        }
         known.incarnation = found;
         known.record = Some(record);
         self.bind_origin(found);
@@ -122,6 +160,7 @@ impl Catalogue {
         {
             return self.register(record);
         }
+        check_zone(&record, &self.zones)?;
         if known.is_none() && count(self.nodes.len()) >= NODES_MAX {
             return Err(Refusal::TooManyNodes { max: NODES_MAX });
         }

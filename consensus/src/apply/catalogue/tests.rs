@@ -76,6 +76,8 @@ fn node(boot_epoch: u64, incarnation: u128) -> MetaCommand {
         peer: "127.0.0.1:2".to_owned(),
         version: "0.1.0".to_owned(),
         apply_version_max: 2,
+        zone: None,
+        zones: BTreeSet::new(),
     })
 }
 
@@ -481,8 +483,9 @@ fn golden_catalogue() -> Catalogue {
     let leaving = created(&mut catalogue, "leaving", 1);
     delete(&mut catalogue, leaving).unwrap();
     catalogue.apply(MetaCommand::MintProducer);
+    catalogue.apply(MetaCommand::AddZone { zone: "west".to_owned() });
     let MetaCommand::RegisterNode(record) = node(1, 0x3344) else { unreachable!() };
-    catalogue.apply(MetaCommand::JoinNode(record));
+    catalogue.apply(MetaCommand::JoinNode(NodeRecord { zone: Some("west".to_owned()), ..record }));
     catalogue.apply(MetaCommand::DrainNode { node: NodeId(2) });
     create(&mut catalogue, NewChannel { replicas: Some(1), ..creation("two", 1) }).unwrap();
     catalogue.apply(MetaCommand::ReportMembers {

@@ -104,6 +104,8 @@ impl World {
             peer: at(),
             version: at(),
             apply_version_max,
+            zone: None,
+            zones: BTreeSet::new(),
         };
         self.apply_meta(Command::Meta(MetaCommand::RegisterNode(record)))
     }

@@ -15,6 +15,8 @@ use crate::outcome::Outcome;
 
 /// More steps than any of these clusters needs.
 const STEPS_MAX: usize = 20_000;
+/// The declared zones.
+const ZONES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
 pub(super) struct Model {
     pub(super) catalogue: Catalogue,
@@ -33,6 +35,8 @@ pub(super) struct Model {
     pub(super) sizes: BTreeSet<usize>,
     /// The leader of the meta group does not fail before all its proposals are committed.
     pub(super) commits_all: bool,
+    /// The configured zone of each node that has one.
+    zones: BTreeMap<NodeId, String>,
 }
 
 struct Group {
@@ -48,6 +52,12 @@ pub(super) fn nodes<const N: usize>(nodes: [u64; N]) -> BTreeSet<NodeId> {
 
 impl Model {
     pub(super) fn new(size: u64, groups: u64, seed: u64) -> Self {
+        Self::in_zones("", size, groups, seed)
+    }
+
+    /// `zones` has one letter for each node, also for those that join later. `-` stands for no zone.
+    pub(super) fn in_zones(zones: &str, size: u64, groups: u64, seed: u64) -> Self {
+        let zones = (0..).map(NodeId).zip(zones.chars()).filter(|(_, zone)| *zone != '-');
         let genesis: Vec<NodeId> = (0..size).map(NodeId).collect();
         let data: Vec<GroupId> = (1..=groups).map(GroupId).collect();
         let mut model = Self {
@@ -62,6 +72,7 @@ impl Model {
             fewest_voters: usize::MAX,
             sizes: BTreeSet::new(),
             commits_all: false,
+            zones: zones.map(|(node, zone)| (node, zone.to_string())).collect(),
         };
         for node in genesis {
             let record = model.record(node);
@@ -96,6 +107,8 @@ impl Model {
             peer: at(),
             version: at(),
             apply_version_max: APPLY_VERSION,
+            zone: self.zones.get(&node).cloned(),
+            zones: ZONES.map(str::to_owned).into(),
         }
     }
 
@@ -113,10 +126,8 @@ impl Model {
         if matches!(outcome, Outcome::Refused(_)) {
             assert_eq!(self.catalogue, before, "{said}: {outcome:?}");
         }
-        if let Outcome::GroupCreated { group } = outcome
-            && group >= before.next_group()
-        {
-            self.begin(group);
+        for group in before.next_group().get()..self.catalogue.next_group().get() {
+            self.begin(GroupId(group));
         }
         assert_eq!(Catalogue::decode(&self.catalogue.encode()), Ok(self.catalogue.clone()));
     }
@@ -126,6 +137,16 @@ impl Model {
             let record = self.record(node);
             self.apply(MetaCommand::JoinNode(record));
             self.alive.insert(node);
+        }
+    }
+
+    /// The node restarts with another zone.
+    pub(super) fn move_to(&mut self, node: NodeId, zone: char) {
+        self.zones.remove(&node);
+        self.zones.extend((zone != '-').then(|| (node, zone.to_string())));
+        if let Some(known) = self.catalogue.node(node).cloned() {
+            let (boot_epoch, zone) = (BootEpoch(known.boot_epoch.get() + 1), self.zones.get(&node).cloned());
+            self.apply(MetaCommand::RegisterNode(NodeRecord { boot_epoch, zone, ..known }));
         }
     }
 
@@ -396,7 +417,7 @@ impl Model {
             assert!(is_settled(placement), "group {group}: {placement:#?}");
             let of = &self.groups[&group].members;
             assert!(!of.is_joint());
-            let want = target(group, placement.replication, active);
+            let want = target(group, placement.replication, &self.catalogue.zone_layout());
             assert_eq!((of.voters.len(), of.learners.len()), (want.voters, want.learners), "group {group}");
             let on: BTreeSet<NodeId> = of.replicas.iter().map(|(_, node)| *node).collect();
             assert_eq!(on.len(), of.replicas.len(), "group {group}: two replicas on one node: {of:?}");
@@ -404,7 +425,7 @@ impl Model {
         let states = self.catalogue.members().map(|(_, node)| node.state);
         assert!(states.into_iter().all(|state| matches!(state, NodeState::Active | NodeState::Removed)));
         let spread = self.spread();
-        if active > 2 {
+        if active > 2 && self.zones.is_empty() {
             assert!(spread.iter().max().unwrap() - spread.iter().min().unwrap() <= 1, "{spread:?}");
         }
     }

@@ -66,6 +66,8 @@ fn rejoined(number: u64) -> MetaCommand {
         peer: String::new(),
         version: String::new(),
         apply_version_max: 1,
+        zone: None,
+        zones: BTreeSet::new(),
     })
 }
 

@@ -26,7 +26,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_engine::directory::identity::Identity;
-use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
+use tidelog_wire::ids::{BootEpoch, GroupId, NodeId, RaftIndex, ReplicaId};
 use tokio::sync::{Mutex, mpsc, oneshot};
 
 use super::lost_replicas::LostReplicas;
@@ -175,7 +175,9 @@ impl Membership {
         };
         let first_named = before.named_at == RaftIndex::ZERO && directory.named_at > RaftIndex::ZERO;
         // The index rises with every entry. A new index alone does not matter to the transport.
-        let same = before.nodes == directory.nodes && before.origin == directory.origin;
+        let same = before.nodes == directory.nodes
+            && before.origin == directory.origin
+            && before.revoked == directory.revoked;
         if !same || first_named || before.index == RaftIndex::ZERO {
             transport.know(directory);
         } else {
@@ -422,7 +424,11 @@ pub fn directory(identity: Identity, index: RaftIndex, catalogue: &Catalogue) ->
     let known = |(id, known): (NodeId, &crate::apply::catalogue::Node)| {
         let registration = match (known.state, known.incarnation, &known.record) {
             (NodeState::Removed, incarnation, _) => KnownIncarnation::Removed(incarnation),
-            (_, UNBOUND, _) | (_, _, None) => KnownIncarnation::Unbound,
+            (_, UNBOUND, _) => KnownIncarnation::Unbound,
+            // A founder that has not registered yet. Every start has a higher boot epoch.
+            (_, incarnation, None) => {
+                KnownIncarnation::Bound(Seen { incarnation, boot_epoch: BootEpoch::ZERO, session: 0 })
+            }
             (_, incarnation, Some(record)) => {
                 let (boot_epoch, session) = (record.boot_epoch, record.session);
                 KnownIncarnation::Bound(Seen { incarnation, boot_epoch, session })
@@ -436,5 +442,6 @@ pub fn directory(identity: Identity, index: RaftIndex, catalogue: &Catalogue) ->
         index,
         named_at: if named { index } else { RaftIndex::ZERO },
         nodes: catalogue.members().map(known).collect(),
+        revoked: Arc::clone(catalogue.revoked()),
     }
 }

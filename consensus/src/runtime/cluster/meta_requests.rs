@@ -53,7 +53,7 @@ encode_enum! {
         /// The leader applied the command. A node that registered, or replaced its replica of the meta group, gets
         /// the id of that replica.
         1 = Applied { outcome: Outcome, replica: Option<ReplicaId> },
-        /// The sender may not join. The command was not proposed.
+        /// Another machine has the node id of the sender. The command was not proposed.
         2 = Refused { reason: String as text REASON_BYTES_MAX },
         /// Another node leads the meta group; `None` if it is unknown. The command was not proposed.
         3 = NotLeader(leader: Option<NodeId>),
@@ -266,6 +266,7 @@ impl AskSource for Answers {
                 Question::Propose(command) => command,
                 Question::MyReplicas => return Ok(reports(peer.hello.node, &node.group_status()).to_bytes()),
                 Question::Time => return Ok(node.clock().wall().to_bytes()),
+                Question::Standing(confirms) => return Ok(standing(&node, confirms)),
                 Question::Runs((group, replica)) => {
                     let status = node.status(group);
                     let runs = status.is_some_and(|found| found.replica == replica && found.halted.is_none());
@@ -317,6 +318,12 @@ impl AskSource for Answers {
             Ok(asked.encode())
         })
     }
+}
+
+/// The answer to [`Question::Standing`].
+fn standing(node: &NodeHandle, confirms: bool) -> Bytes {
+    let standing = node.shared.founding.answer(node.identity().incarnation, confirms);
+    standing.map(|standing| standing.to_bytes()).unwrap_or_default()
 }
 
 /// Checks that the sender may send this command, according to the table of commands.

@@ -66,6 +66,8 @@ encode_enum! {
         7 = Relay(command: MetaCommand),
         /// Pass these bytes to your broker, and return its answer. The answer is empty if the broker has none.
         8 = Broker(request: Opaque),
+        /// Is your data directory empty? The answer is a `Standing`, or empty if the node cannot say yet.
+        9 = Standing(confirms: bool),
     }
 }
 

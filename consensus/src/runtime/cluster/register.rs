@@ -13,6 +13,9 @@
 //!    directory that the cluster has retired: an operator must decide it. A directory that has lost its
 //!    raft log waits until each of its groups has a majority without it.
 //!
+//! An empty node that follows the founding rule first asks whether there is a cluster
+//! (`super::founding_rounds`).
+//!
 //! Not here: the effect of a registration on the catalogue (`crate::apply`).
 
 use std::sync::Arc;
@@ -21,11 +24,13 @@ use std::time::Duration;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 use tokio::sync::Mutex;
 
+use super::founding_rounds::{self, Next};
 use super::meta_requests::{ForwardOutcome, ask_leader};
 use super::registration_step::{NextAction, NotRegistered, RegistrationStep};
 use crate::entry::NodeRecord;
 use crate::outcome::{Outcome, Refusal};
 use crate::runtime::config::{GivenUp, Reformat};
+use crate::runtime::founding::Waiting;
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::replicas::Replicas;
 
@@ -33,6 +38,8 @@ use crate::runtime::replicas::Replicas;
 const IDLE: Duration = Duration::from_secs(1);
 /// First and longest pause after an attempt.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+/// Longest pause of an empty node. The founding takes two of them.
+const EMPTY_PAUSE: Duration = Duration::from_millis(400);
 
 /// The task that keeps the node registered.
 pub(in crate::runtime) struct Registration {
@@ -55,6 +62,7 @@ impl Registration {
             // The next round sees all changes from here on.
             catalogue.mark_unchanged();
             let step = self.next_step().await;
+            let longest = if self.node.is_empty() { EMPTY_PAUSE } else { PAUSE.1 };
             let round = async {
                 let Some(step) = step else {
                     tokio::select! {
@@ -73,7 +81,7 @@ impl Registration {
                 let reason = outcome.as_ref().err().map(ToString::to_string);
                 self.node.shared.published.unknown.send_replace(reason.clone());
                 // Only after the longest pause, because no node leads right after a start.
-                if let Some(reason) = reason.filter(|reason| *reason != told && pause == PAUSE.1) {
+                if let Some(reason) = reason.filter(|reason| *reason != told && pause == longest) {
                     tracing::warn!("this node is not registered in the catalogue yet: {reason}; retrying");
                     told = reason;
                 }
@@ -87,7 +95,7 @@ impl Registration {
                 entered = round => entered,
             };
             pause = match entered {
-                Some(false) => pause.saturating_mul(2).min(PAUSE.1),
+                Some(false) => pause.saturating_mul(2).min(longest),
                 Some(true) | None => PAUSE.0,
             };
             if self.node.reformat().is_some() {
@@ -116,8 +124,23 @@ impl Registration {
 
     /// Makes one attempt. The error says why the node is not registered yet.
     async fn attempt(&self, step: RegistrationStep) -> Result<(), NotRegistered> {
+        match founding_rounds::advance(&self.node, &self.replicas).await? {
+            Next::Begun => Ok(()),
+            Next::Register => self.request(step, Next::Register).await,
+            next @ Next::Join { member, .. } => {
+                let not_admitted =
+                    |why: NotRegistered| Waiting::NotAdmitted { member, reason: why.to_string() };
+                Ok(self.request(step, next).await.map_err(not_admitted)?)
+            }
+        }
+    }
+
+    /// Sends the request of `step` to the leader of the meta group, and acts on the answer.
+    async fn request(&self, step: RegistrationStep, next: Next) -> Result<(), NotRegistered> {
         let command = step.command(&self.record, &self.node.catalogue());
         let asked = ask_leader(&self.node, command).await;
+        let id_is_taken = matches!(asked, ForwardOutcome::Refused { .. });
+        founding_rounds::note_answer(&self.node, &self.replicas, next, id_is_taken).await?;
         // Otherwise the cluster has given up the replicas of this directory already.
         let still_counts = !matches!(
             asked,
@@ -132,7 +155,7 @@ impl Registration {
         );
         match step.next_action(asked) {
             NextAction::Entered => Ok(()),
-            NextAction::BeginMeta(replica) => self.begin_meta(replica).await,
+            NextAction::BeginMeta(replica) => self.begin_meta(replica, next).await,
             NextAction::Reformat(why) => {
                 if still_counts {
                     self.check_majorities().await?;
@@ -158,9 +181,10 @@ impl Registration {
     }
 
     /// Starts this node's replica of the meta group, unless it or a newer one is here.
-    async fn begin_meta(&self, replica: ReplicaId) -> Result<(), NotRegistered> {
+    async fn begin_meta(&self, replica: ReplicaId, next: Next) -> Result<(), NotRegistered> {
         // A replica that is being restarted has no status.
         let replicas = self.replicas.lock().await;
+        founding_rounds::join(&self.node, &replicas, next).await?;
         match self.node.status(GroupId::META) {
             Some(shown) if shown.replica >= replica => Ok(()),
             Some(_) | None => {

@@ -24,6 +24,7 @@ use crate::apply::catalogue::group_placement::UNBOUND;
 use crate::core::GroupStatus;
 use crate::entry::{MetaCommand, NodeRecord};
 use crate::outcome::{Outcome, Refusal};
+use crate::runtime::founding::Waiting;
 
 /// A request of the node to the leader of the meta group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -71,6 +72,9 @@ pub enum NotRegistered {
          `tidelogd --rejoin`, which moves the old data to quarantine and joins as a new node"
     )]
     Retired { reason: String },
+    /// The zone of the node is not declared. The text has the code and the next step.
+    #[error("{reason}")]
+    UndeclaredZone { reason: String },
     /// The node's replica of the meta group has lost state, and there is no new one yet.
     #[error("E1132 replica {replica} of the meta group has lost state and is not replaced yet: {answer}")]
     NotReplaced { replica: ReplicaId, answer: String },
@@ -81,6 +85,9 @@ pub enum NotRegistered {
          this node and run `tidelog cluster recover`"
     )]
     NoMajority { group: GroupId },
+    /// The directory is empty, and the founding rule has not given it a replica yet.
+    #[error(transparent)]
+    Empty(#[from] Waiting),
     /// The new replica of the meta group did not start.
     #[error("E1133 replica {replica} of the meta group did not start: {reason}")]
     NotStarted { replica: ReplicaId, reason: String },
@@ -165,6 +172,9 @@ impl RegistrationStep {
             (Self::Join | Self::Register, Some(why @ Refusal::IncarnationRetired { .. }), _) => {
                 NextAction::NotYet(NotRegistered::Retired { reason: why.to_string() })
             }
+            (_, Some(why @ Refusal::UndeclaredZone { .. }), _) => {
+                NextAction::NotYet(NotRegistered::UndeclaredZone { reason: why.to_string() })
+            }
             (step, Some(refusal), _) => step.not_yet(refusal.to_string()),
         }
     }
@@ -205,6 +215,8 @@ mod tests {
             peer: String::new(),
             version: String::new(),
             apply_version_max: 1,
+            zone: None,
+            zones: std::collections::BTreeSet::new(),
         }
     }
 

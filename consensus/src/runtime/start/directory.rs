@@ -52,7 +52,9 @@ pub(super) fn prepare(config: &NodeConfig, notes: &mut Vec<String>) -> Result<()
             }
             return format(config);
         }
-        (Err(IdentityError::Missing { .. }), Start::Join | Start::Rejoin { .. }) => return format(config),
+        (Err(IdentityError::Missing { .. }), Start::ByRule(_) | Start::Join | Start::Rejoin { .. }) => {
+            return format(config);
+        }
         (Err(error), _) => return Err(error.into()),
     };
     if found.cluster != config.cluster || found.node != config.node {
@@ -68,7 +70,9 @@ pub(super) fn prepare(config: &NodeConfig, notes: &mut Vec<String>) -> Result<()
         Start::Rejoin { given_up } if found.incarnation != config.incarnation => {
             renew(config, found.incarnation, *given_up, notes)
         }
-        Start::Resume | Start::Bootstrap { .. } | Start::Join | Start::Rejoin { .. } => Ok(()),
+        Start::Resume | Start::ByRule(_) | Start::Bootstrap { .. } | Start::Join | Start::Rejoin { .. } => {
+            Ok(())
+        }
     }
 }
 

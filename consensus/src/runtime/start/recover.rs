@@ -23,7 +23,7 @@
 //!   Nothing of the older incarnation is started or served. Snapshots can reuse its files.
 //! - The directory was started before, and has not even the meta group any more. It gets a new
 //!   incarnation at once. It has nothing left to lose, and must not run a replica whose votes it no
-//!   longer knows.
+//!   longer knows. The exception is a directory that the founding rule knows to be empty.
 //!
 //! Not here: whether the raft log continues a replica's checkpoint (`crate::core`).
 
@@ -48,6 +48,7 @@ use crate::raft_log::GroupLog;
 use crate::raft_log::{GroupWrite, RaftLog};
 use crate::recover::only_voter;
 use crate::runtime::config::{NodeConfig, Start, StartError};
+use crate::runtime::founding::{self, Founding, Stage};
 use crate::runtime::replicas::beginning::{Beginning, Held};
 use crate::runtime::replicas::error::ReplicaError;
 use crate::runtime::snapshots::finish_installs;
@@ -82,6 +83,7 @@ pub(super) struct Recovered {
     /// Why the directory needs a new incarnation, if it does.
     pub(super) loss: Option<String>,
     pub(super) notes: Vec<String>,
+    pub(super) founding: Founding,
 }
 
 /// What a start finds of one group.
@@ -105,9 +107,7 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
     let identity = engine.identity();
     let (mut votes, found) = Votes::open(engine.storage().as_ref(), &config.data_dir)?;
     notes.extend(found.damage.iter().map(ToString::to_string));
-    if let Start::Bootstrap { voters } = &config.start {
-        write_genesis(&engine, raft_log.as_ref(), &found, voters, config)?;
-    }
+    let founding = begin_cluster(&engine, raft_log.as_ref(), &found, config)?;
     let groups = groups(&engine, raft_log.as_ref())?;
     config.metrics.groups.set(u64::try_from(groups.len()).unwrap_or(u64::MAX));
     let unfinished = finish_installs(&engine, raft_log.as_ref(), &groups, &mut notes);
@@ -156,7 +156,22 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
         tracing::warn!("{note}");
     }
     let found = found.votes;
-    Ok(Recovered { engine, identity, raft_log, votes, found, machines, core, absent, loss, notes })
+    Ok(Recovered { engine, identity, raft_log, votes, found, machines, core, absent, loss, notes, founding })
+}
+
+/// Writes what a node of a new cluster needs before its replicas start.
+fn begin_cluster(
+    engine: &Engine,
+    raft_log: &dyn RaftLog,
+    votes: &VotesFound,
+    config: &NodeConfig,
+) -> Result<Founding, StartError> {
+    match &config.start {
+        Start::ByRule(plan) => return Ok(Founding::open(engine, raft_log, plan, config.data_groups)?),
+        Start::Bootstrap { voters } => write_genesis(engine, raft_log, votes, voters, config)?,
+        Start::Resume | Start::Join | Start::Rejoin { .. } => {}
+    }
+    Ok(Founding::of_member())
 }
 
 fn core(
@@ -184,6 +199,12 @@ fn open(config: &NodeConfig, notes: &mut Vec<String>) -> Result<(Arc<Engine>, Ar
     let nothing = raft_log.load(GroupId::META).is_ok_and(|log| log.replica.is_none())
         && matches!(engine.load_checkpoint(GroupId::META), Ok(None));
     if boot_epoch <= BootEpoch(1) || incarnation == config.incarnation || !nothing {
+        return Ok((engine, raft_log));
+    }
+    // No replica has run, and a genesis may name this incarnation already.
+    if matches!(config.start, Start::ByRule(_))
+        && matches!(founding::read(&engine)?, Some(Stage::Empty | Stage::Chosen(_) | Stage::Duplicate))
+    {
         return Ok((engine, raft_log));
     }
     drop((engine, raft_log));

@@ -321,7 +321,8 @@ impl ApplyThread {
         let (mut told, now) = (Vec::with_capacity(applied.outcomes.len()), self.clock.now());
         for (token, outcome) in applied.outcomes {
             self.state.removals.applied(group, &outcome, now);
-            if outcome == Outcome::CheckpointDue {
+            // An older release learns from the checkpoint that it must not start: see `crate::downgrade`.
+            if matches!(outcome, Outcome::CheckpointDue | Outcome::ApplyVersionRaised { .. }) {
                 self.state.pacer.soon(group);
             }
             match token {

@@ -95,6 +95,7 @@ impl Worker<Input> for EffectExecutor {
             for input in inputs.drain(..some) {
                 if matches!(input, Input::Tick) {
                     changed = true;
+                    self.thread.metrics.ticks.inc();
                     self.watch_disk();
                 }
                 self.feed(input);

@@ -14,6 +14,7 @@ fn directory(index: u64, members: &[(u64, SocketAddr)], named: bool) -> Director
         index: RaftIndex(index),
         named_at: RaftIndex(if named { index } else { 0 }),
         nodes: members.iter().map(|(node, address)| (NodeId(*node), known(*node, *address))).collect(),
+        ..Directory::default()
     }
 }
 

@@ -146,3 +146,23 @@ async fn a_compacted_segment_is_uploaded_only_after_the_older_ones_are_compacted
         assert_eq!(archive.manifest(&segment).await.unwrap().compacted_to, Offset(2));
     }
 }
+
+/// Regression: the report, and so the verdict, knew only of failed segments. It stayed healthy while the archive got
+/// no checkpoint, although a restore takes cursors and offsets from there.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_report_shows_a_refused_checkpoint_until_the_store_takes_it() {
+    let store = Arc::new(Store { failing: Mutex::new(Some("/groups/".to_owned())), ..Store::default() });
+    let archived = Archived::start(|config| config.objects = Arc::<Store>::clone(&store)).await;
+    archived.append(archived.log).await;
+    let fails = || archived.report().failing.is_some_and(|(_, error)| error.contains("/groups/"));
+    archived.cluster.until("the report names the checkpoint", fails).await;
+
+    // The verdict waits until a failure has lasted. So passes without an attempt must not end it.
+    let since = || archived.report().failing.map(|(since, _)| since);
+    let (first, failures) = (since(), archived.metrics().archive_failures.get());
+    archived.cluster.until("it fails again", || archived.metrics().archive_failures.get() > failures).await;
+    assert!(first.is_some() && since() == first);
+
+    *store.failing.lock().unwrap() = None;
+    archived.cluster.until("archiving works", || since().is_none()).await;
+}

@@ -160,6 +160,10 @@ const GROUP: Schema = Object(&[
 const LOSS_BUDGET: Schema = Object(&[
     unknown_or("before_unavailable", "Nodes that may stop. null if something is unavailable already."),
     unknown_or("before_loss", "Disks that may be lost without the loss of an acknowledged record."),
+    unknown_or(
+        "zones",
+        "Whole zones that may be lost. null without zones, or if something is unavailable already.",
+    ),
 ]);
 
 pub(super) const HEALTH: Schema = Named(

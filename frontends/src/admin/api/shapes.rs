@@ -98,6 +98,7 @@ pub(super) const NODE: Schema = Named(
         field("kafka", MAYBE_TEXT, ""),
         field("admin", Text, "Host and port. It begins with https:// if the node demands TLS."),
         text("version"),
+        field("zone", MAYBE_TEXT, ""),
     ]),
 );
 

@@ -105,7 +105,7 @@ fn full(health: &Health) -> Markup {
     }
 }
 
-fn budget(LossBudget { before_unavailable, before_loss }: LossBudget) -> Markup {
+fn budget(LossBudget { before_unavailable, before_loss, zones }: LossBudget) -> Markup {
     let more =
         |nodes: Option<u32>| if nodes == Some(1) { "more node may fail" } else { "more nodes may fail" };
     html! {
@@ -118,6 +118,12 @@ fn budget(LossBudget { before_unavailable, before_loss }: LossBudget) -> Markup 
             div {
                 dt { (if before_loss.is_some() { more(before_loss) } else { "how many may fail" }) " before records can be lost" }
                 dd { (widgets::known(before_loss, |nodes| nodes.to_string())) }
+            }
+            @if let Some(zones) = zones {
+                div {
+                    dt { (if zones == 1 { "zone" } else { "zones" }) " may be lost" }
+                    dd { (zones) }
+                }
             }
         }
     }

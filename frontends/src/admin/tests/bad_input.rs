@@ -180,3 +180,29 @@ async fn a_flood_of_connections_does_not_close_an_open_stream() {
     let bytes = 64 << 20;
     assert_eq!(tokio::io::copy(&mut stream.take(bytes), &mut tokio::io::sink()).await.unwrap(), bytes);
 }
+
+/// Regression: a change ended when its client went away. So it could stay half done, or be done without its event.
+#[tokio::test]
+async fn a_change_is_completed_after_its_client_has_gone() {
+    let (steps, mut done) = tokio::sync::mpsc::channel(2);
+    let has_gone = Arc::new(tokio::sync::Notify::new());
+    let awaited = Arc::clone(&has_gone);
+    let change = move || async move {
+        steps.send("begun").await.unwrap();
+        awaited.notified().await;
+        steps.send("completed").await.unwrap();
+    };
+    let (node, (listener, address)) = (TestNode::start().await, client::bound("127.0.0.1"));
+    let (broker, settings) = (node.broker(tidelog_broker::test_node::LIMITS), AdminSettings::default());
+    let routes = Router::new().route("/change", axum::routing::post(change));
+    let _front_end = AdminFrontEnd::serve(broker, listener, settings, Purpose::Everything, routes).unwrap();
+    let mut socket = TcpStream::connect(address).await.unwrap();
+    socket.write_all(b"POST /change HTTP/1.1\r\nHost: localhost\r\n\r\n").await.unwrap();
+    assert_eq!(done.recv().await, Some("begun"));
+
+    socket.shutdown().await.unwrap();
+    assert_eq!(socket.read(&mut [0]).await.unwrap_or(0), 0, "the node gives the connection up");
+    has_gone.notify_one();
+
+    assert_eq!(timeout(5 * PROMPTLY, done.recv()).await, Ok(Some("completed")));
+}

@@ -140,6 +140,40 @@ async fn a_missing_permission_is_named_and_changes_nothing() {
     assert_eq!((logs.as_array().unwrap().len(), &logs[0]["end"]), (1, &json!(0)));
 }
 
+/// Regression: on a loopback address, the list of users needed a login. But the events named users and their
+/// permissions to every visitor.
+#[tokio::test]
+async fn events_name_users_and_permissions_only_after_a_login() {
+    let node = TestNode::start().await;
+    let served = Served::local(&node);
+    served.set_user("alice", "secret", &[("describe", "cluster"), ("create", "channel:orders")]).await;
+    let alice = served.client().basic("alice", "secret");
+    alice.ok("POST", "/v1/channels", orders()).await;
+
+    let whole = alice.read("/v1/events").await.to_string();
+    assert!(whole.contains(r#""user:alice""#) && whole.contains("granted create"), "{whole}");
+    let redacted = served.client().read("/v1/events").await.to_string();
+    assert!(!redacted.contains("alice") && !redacted.contains("granted"), "{redacted}");
+    assert!(redacted.contains("created channel `orders`"), "{redacted}");
+}
+
+/// Regression: a visitor who could not read a channel got its chains. A chain confirms a guess of the records.
+#[tokio::test]
+async fn only_a_reader_of_a_channel_sees_its_chains() {
+    let node = TestNode::start().await;
+    let served = Served::local(&node);
+    served.set_user("alice", "secret", &[("describe", "cluster"), ("all", "channel:orders")]).await;
+    let alice = served.client().basic("alice", "secret");
+    let generation = alice.ok("POST", "/v1/channels", orders()).await["generation"].clone();
+    alice.ok("POST", "/v1/channels/orders/records", json!({ "generation": generation, "value": "x" })).await;
+
+    for (client, sees_chain) in [(alice, true), (served.client(), false)] {
+        let compared = client.read("/v1/channels/orders/replicas").await;
+        let replica = &compared["partitions"][0]["replicas"][0];
+        assert_eq!((replica["chain"].is_string(), &replica["end"]), (sees_chain, &json!(1)), "{compared}");
+    }
+}
+
 #[tokio::test]
 async fn a_new_password_and_a_removal_end_sessions_and_their_streams() {
     let node = TestNode::start().await;

@@ -1,4 +1,4 @@
-//! Settings of topics: describe and change them.
+//! Settings of topics: list, describe and change them.
 //!
 //! Every node answers these requests. The broker knows the settings and refuses the values whose
 //! promise it does not keep. The settings of the nodes themselves are in their configuration files, so clients
@@ -12,8 +12,11 @@ use tidelog_wire::kafka::{
     CreatableTopicConfigs, DescribeConfigsRequest, DescribeConfigsResource, DescribeConfigsResourceResult,
     DescribeConfigsResponse, DescribeConfigsResult, ErrorCode, IncrementalAlterConfigsRequest,
     IncrementalAlterConfigsResource, IncrementalAlterConfigsResponse, IncrementalAlterableConfig,
+    ListConfigResourcesRequest, ListConfigResourcesResponse, ListedConfigResource,
 };
 
+use super::{metadata, node_configs};
+use crate::kafka::brokers::serving;
 use crate::kafka::connection::Client;
 use crate::kafka::errors::{self, Refused};
 use tidelog_broker::{
@@ -23,6 +26,8 @@ use tidelog_broker::{
 /// Types of resources.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
+/// Kafka also has loggers, metrics of clients, and groups.
+const RESOURCE_TYPES: [i8; 5] = [TOPIC, BROKER, 8, 16, 32];
 /// Sources of a value: set for the topic, set for many topics while the cluster runs, from the
 /// configuration of the node, or a default.
 const OF_TOPIC: i8 = 1;
@@ -111,30 +116,65 @@ const fn type_number(value_type: ValueType) -> i8 {
     }
 }
 
-/// Settings of this node that clients ask for. An empty name stands for all nodes.
+/// The settings of this node. An empty name stands for all nodes.
 fn of_broker(client: &Client, name: &str) -> Result<Vec<DescribeConfigsResourceResult>, Refused> {
-    let (broker, settings) = (&client.broker, &client.shared.settings);
+    let broker = &client.broker;
     if !name.is_empty() && name != broker.node().to_string() {
         let message = format!("node {} knows only its own settings, not those of `{name}`", broker.node());
         return Err((ErrorCode::INVALID_REQUEST, message));
     }
-    let setting = |name: &str, kind, value: &dyn ToString| DescribeConfigsResourceResult {
+    let refused = |error: BrokerError| (errors::of_settings(&error), error.to_string());
+    broker.check(Operation::DescribeConfigs, ResourceKind::Cluster, "").map_err(refused)?;
+    let setting = |name: &str, kind, value, config_source| DescribeConfigsResourceResult {
         name: name.to_owned(),
-        value: Some(value.to_string()),
+        value,
         read_only: true,
-        config_source: OF_NODE,
+        config_source,
         config_type: type_number(kind),
         ..DescribeConfigsResourceResult::default()
     };
-    let allowed = broker.check(Operation::DescribeConfigs, ResourceKind::Cluster, "");
-    allowed.map_err(|error| (errors::of_settings(&error), error.to_string()))?;
-    let limits = broker.limits();
-    Ok(vec![
-        setting("auto.create.topics.enable", ValueType::Boolean, &settings.auto_create),
-        setting("log.segment.bytes", ValueType::Int, &limits.segment_bytes),
-        setting("message.max.bytes", ValueType::Int, &limits.batch_bytes),
-        setting("num.partitions", ValueType::Int, &settings.default_partitions),
-    ])
+    let defaults = node_configs::defaults(client).map_err(refused)?.into_iter().map(|(name, described)| {
+        let source = if described.source == SettingSource::Prefix { OF_CLUSTER } else { OF_NODE };
+        setting(name, described.setting.value_type(), Some(described.value), source)
+    });
+    let mut fixed = node_configs::fixed(client).map_err(refused)?;
+    fixed.retain(|(key, _, _)| !name.is_empty() || !["broker.id", "broker.rack", "node.id"].contains(key));
+    let fixed = fixed.into_iter().map(|(name, kind, value)| setting(name, kind, value, OF_NODE));
+    let mut all: Vec<_> = defaults.chain(fixed).collect();
+    all.sort_unstable_by(|left, right| left.name.cmp(&right.name));
+    Ok(all)
+}
+
+/// Lists the topics that the client may see, and the brokers. Loggers, groups and metrics of clients have no settings.
+pub(super) async fn list(
+    client: &Client,
+    version: i16,
+    request: &ListConfigResourcesRequest,
+) -> ListConfigResourcesResponse {
+    let failed =
+        |error_code| ListConfigResourcesResponse { error_code, ..ListConfigResourcesResponse::default() };
+    let (broker, types) = (&client.broker, &request.resource_types);
+    if let Err(error) = broker.check(Operation::DescribeConfigs, ResourceKind::Cluster, "") {
+        return failed(errors::of_any(&error));
+    }
+    if !types.iter().all(|wanted| RESOURCE_TYPES.contains(wanted)) {
+        return failed(ErrorCode::UNSUPPORTED_VERSION);
+    }
+    let is_current = broker.catch_up_catalogue().await;
+    let Some(found) = broker.metadata(None).ok().filter(|_| is_current) else {
+        return failed(ErrorCode::LEADER_NOT_AVAILABLE);
+    };
+    let brokers = serving(client, &found.nodes).into_iter().map(|node| (BROKER, node.node_id.to_string()));
+    let topics = metadata::listed(&found.channels).map(|channel| (TOPIC, channel.name.clone()));
+    // Version 0 asks only for metrics of clients.
+    let wanted =
+        topics.chain(brokers).filter(|(kind, _)| version > 0 && (types.is_empty() || types.contains(kind)));
+    let listed =
+        wanted.map(|(resource_type, resource_name)| ListedConfigResource { resource_name, resource_type });
+    ListConfigResourcesResponse {
+        config_resources: listed.collect(),
+        ..ListConfigResourcesResponse::default()
+    }
 }
 
 /// Replaces all settings of topics. Settings that the client does not name get their defaults.
@@ -214,9 +254,6 @@ fn response(
     resource_name: String,
     changed: Result<(), Refused>,
 ) -> AlterConfigsResourceResponse {
-    let (error_code, error_message) = match changed {
-        Ok(()) => (ErrorCode::NONE, None),
-        Err((code, message)) => (code, Some(message)),
-    };
+    let (error_code, error_message) = errors::fields(changed);
     AlterConfigsResourceResponse { error_code, error_message, resource_type, resource_name }
 }

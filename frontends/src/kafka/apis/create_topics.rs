@@ -1,7 +1,8 @@
 //! `CreateTopics`.
 //!
 //! A client that asks for something that the cluster cannot keep gets an error with its name. It
-//! would surprise its user later if the cluster accepted and ignored it.
+//! would surprise its user later if the cluster accepted and ignored it. The number of replicas is an exception:
+//! many frameworks ask for one by default, so `kafka.replicas_min` raises it. The answer has the real number.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,6 +15,7 @@ use tidelog_wire::kafka::{
 use tidelog_wire::protocol::{CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChannel, NewChannel};
 
 use super::configs;
+use crate::kafka::KafkaSettings;
 use crate::kafka::errors::{self, Refused};
 use tidelog_broker::{Broker, BrokerError, ChannelRef, NewSettings};
 
@@ -23,16 +25,15 @@ const REPLICAS_MAX: i16 = 5;
 /// A topic that may be created.
 type Checked = (NewChannel, NewSettings);
 
-/// A topic without a number of partitions gets `default_partitions`.
 pub(super) async fn answer(
     broker: &Arc<Broker>,
-    default_partitions: u32,
+    node_settings: &KafkaSettings,
     request: CreateTopicsRequest,
 ) -> CreateTopicsResponse {
     let nodes = nodes(broker);
     let checked: Vec<(String, Result<Checked, Refused>)> = once_each(request.topics)
         .into_iter()
-        .map(|(name, topic)| (name, topic.and_then(|topic| check(broker, topic, &nodes, default_partitions))))
+        .map(|(name, topic)| (name, topic.and_then(|topic| check(broker, topic, &nodes, node_settings))))
         .collect();
     let valid: Vec<&Checked> = checked.iter().filter_map(|(_, new)| new.as_ref().ok()).collect();
     let created: Vec<Result<CreatedChannel, Refused>> = if request.validate_only {
@@ -142,7 +143,7 @@ fn check(
     broker: &Broker,
     topic: CreatableTopic,
     nodes: &BTreeSet<i32>,
-    default_partitions: u32,
+    node_settings: &KafkaSettings,
 ) -> Result<Checked, Refused> {
     if !Broker::is_channel_name(&topic.name) {
         let message = "1 to 249 letters, digits, `.`, `_` and `-` are allowed, but not `.` or `..`";
@@ -158,32 +159,38 @@ fn check(
         (partitions, check_assigned(is_complete, assigned.into_values(), nodes)?)
     };
     let partitions = match partitions {
-        -1 => default_partitions,
+        -1 => node_settings.default_partitions,
         number => match u32::try_from(number) {
             Ok(number) if number > 0 => number,
             _ => return Err((ErrorCode::INVALID_PARTITIONS, format!("{number} partitions"))),
         },
     };
-    let replicas = match replicas {
-        -1 => None,
-        number => {
-            // An even number is rounded up to the next odd one.
-            let needed = usize::try_from(number | 1).unwrap_or(usize::MAX);
-            if !(1..=REPLICAS_MAX).contains(&number) || needed > nodes.len() {
-                let message = format!(
-                    "{number} replicas: a topic has 1, 3 or 5, and the cluster has {} nodes",
-                    nodes.len()
-                );
-                return Err((ErrorCode::INVALID_REPLICATION_FACTOR, message));
-            }
-            u32::try_from(number).ok()
-        }
-    };
+    let replicas = check_replicas(replicas, nodes.len(), node_settings)?;
     let wanted =
         topic.configs.iter().filter_map(|config| Some((config.name.as_str(), config.value.as_deref()?)));
     let settings = broker.new_settings(wanted, replicas);
     let settings = settings.map_err(|error| (errors::of_settings(&error), error.to_string()))?;
     Ok((NewChannel { name: topic.name, partitions, replicas, segment_bytes: None }, settings))
+}
+
+/// The replicas of a topic for which a client has `asked`. -1 leaves the choice to the cluster.
+fn check_replicas(asked: i16, nodes: usize, settings: &KafkaSettings) -> Result<Option<u32>, Refused> {
+    let refused = |what: String| {
+        let message = format!("{what}: a topic has 1, 3 or 5, and the cluster has {nodes} nodes");
+        Err((ErrorCode::INVALID_REPLICATION_FACTOR, message))
+    };
+    if asked != -1 && !(1..=REPLICAS_MAX).contains(&asked) {
+        return refused(format!("{asked} replicas"));
+    }
+    let asked = u32::try_from(asked).ok();
+    match settings.replicas(asked) {
+        // An even number is rounded up to the next odd one.
+        Some(number) if usize::try_from(number | 1).unwrap_or(usize::MAX) > nodes => {
+            let why = if asked == Some(number) { "" } else { " (`kafka.replicas_min`)" };
+            refused(format!("{number} replicas{why}"))
+        }
+        replicas => Ok(replicas),
+    }
 }
 
 /// Accepts replicas that a client chose if they are the only possible ones: an odd number, and all

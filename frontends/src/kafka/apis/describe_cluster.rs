@@ -31,10 +31,11 @@ pub(super) fn answer(client: &Client, request: &DescribeClusterRequest) -> Descr
         controller_id: controller(broker, &brokers),
         brokers: brokers
             .into_iter()
-            .map(|NodeEndpoint { node_id, host, port, .. }| DescribeClusterBroker {
+            .map(|NodeEndpoint { node_id, host, port, rack }| DescribeClusterBroker {
                 broker_id: node_id,
                 host,
                 port,
+                rack,
                 ..DescribeClusterBroker::default()
             })
             .collect(),

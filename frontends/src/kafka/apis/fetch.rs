@@ -1,4 +1,7 @@
 //! `Fetch`: committed batches of several partitions, with or without a [session](crate::kafka::sessions).
+//!
+//! A consumer with `client.rack` reads from a replica in that zone. [`tidelog_broker::ZoneReads`] chooses it. A follower
+//! answers every problem with `NOT_LEADER_OR_FOLLOWER`, after which clients ask the leader and keep their offset.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,12 +16,12 @@ use tidelog_wire::kafka::{
 };
 
 use crate::budget::ResponseBudget;
-use crate::kafka::brokers::{endpoints, leader_hint};
+use crate::kafka::brokers::{address_of, endpoints, leader_hint};
 use crate::kafka::connection::Client;
 use crate::kafka::errors;
 use crate::kafka::partitions::{check_epoch, offset, topic_ref};
 use crate::kafka::sessions::{self, FAILED_MAX, Key, Session, Topic};
-use tidelog_broker::{Broker, BrokerError, FetchLimits, Fetched, FoundChannel, LogFetch};
+use tidelog_broker::{Broker, BrokerError, FetchLimits, Fetched, FoundChannel, LogFetch, ReadFrom, Source};
 
 /// First version that names topics by id.
 const TOPIC_IDS_FROM: i16 = 13;
@@ -28,6 +31,15 @@ const NOT_AVAILABLE_FROM: i16 = 11;
 /// With these two session epochs, a request names all of its partitions, whatever its session id.
 const NO_SESSION: i32 = -1;
 const NEW_SESSION: i32 = 0;
+
+/// What the partitions of a request have in common.
+#[derive(Clone, Copy)]
+struct Fetcher<'a> {
+    client: &'a Client,
+    version: i16,
+    /// The zone of the consumer. Empty if it names none.
+    rack: &'a str,
+}
 
 /// What the node knows of a partition before it reads.
 enum Asked {
@@ -57,13 +69,14 @@ pub(super) async fn answer(
         Ok(session) => session,
         Err(error_code) => return (FetchResponse { error_code, ..FetchResponse::default() }, None),
     };
+    let fetcher = Fetcher { client, version, rack: &request.rack_id };
     let (mut session, found) = match session {
         Some(mut session) if request.session_epoch != NEW_SESSION => {
-            let found = read_changes(client, version, &mut session, limits, &mut budget).await;
+            let found = read_changes(fetcher, &mut session, limits, &mut budget).await;
             (Some(session), found)
         }
         mut session => {
-            let found = read(client, version, sessions::named(&request), limits, &mut budget).await;
+            let found = read(fetcher, sessions::named(&request), limits, &mut budget).await;
             if let Some(session) = &mut session {
                 for (key, read, data) in &found {
                     session.note(key, *read, data);
@@ -109,8 +122,7 @@ fn session_of(
 
 /// Waits until partitions of a session have changed, and returns those.
 async fn read_changes(
-    client: &Client,
-    version: i16,
+    fetcher: Fetcher<'_>,
     session: &mut Session,
     limits: FetchLimits,
     budget: &mut ResponseBudget,
@@ -119,7 +131,7 @@ async fn read_changes(
     loop {
         // This does not wait for new records, but it does wait for the archive.
         let present = FetchLimits { bytes_min: 0, ..limits };
-        let mut found = read(client, version, session.due(), present, budget).await;
+        let mut found = read(fetcher, session.due(), present, budget).await;
         let bytes: usize =
             found.iter().flat_map(|(_, _, data)| &data.records.0).map(|batch| batch.len()).sum();
         let wait = session.watch.wait_left();
@@ -127,7 +139,7 @@ async fn read_changes(
             // The client wants more, and any partition may bring it.
             found.clear();
             session.watch.expire();
-            found = read(client, version, session.due(), FetchLimits { wait, ..limits }, budget).await;
+            found = read(fetcher, session.due(), FetchLimits { wait, ..limits }, budget).await;
         }
         found.retain(|(key, read, data)| session.note(key, *read, data));
         if !found.is_empty() || !session.watch.wait().await {
@@ -179,30 +191,30 @@ fn with_idle(request: &FetchRequest, session: &Session, found: Vec<Read>) -> Vec
 /// Reads the partitions, for each request beginning with another one. So a busy partition does not
 /// fill every response.
 async fn read(
-    client: &Client,
-    version: i16,
+    fetcher: Fetcher<'_>,
     partitions: Vec<(Key, FetchPartition)>,
     mut limits: FetchLimits,
     budget: &mut ResponseBudget,
 ) -> Vec<Read> {
+    let Fetcher { client, version, .. } = fetcher;
     let mut data: Vec<Read> = Vec::with_capacity(partitions.len());
     let mut places = Vec::with_capacity(partitions.len());
-    let mut last = None;
-    for (place, (key, partition)) in partitions.into_iter().enumerate() {
-        // The partitions of a topic follow each other.
-        last.take_if(|_| data.last().is_none_or(|(before, ..)| !before.has_topic_of(&key)));
-        let channel = last.get_or_insert_with(|| find(&client.broker, version, &key));
-        let asked = match channel {
-            Ok(channel) => resolve(&client.broker, version, channel, &partition).await,
-            Err(error_code) => Err(*error_code),
+    let starts = starts(&client.broker, version, &partitions);
+    let mut sources = sources(fetcher, &starts).await.into_iter();
+    for (place, ((key, partition), start)) in partitions.into_iter().zip(starts).enumerate() {
+        let asked = match start {
+            Ok(start) => {
+                resolve(&client.broker, start, sources.next().unwrap_or(Source::Leader), &partition).await
+            }
+            Err(error_code) => Err(error_code),
         };
         match asked.unwrap_or_else(|error_code| Asked::Known(failed(error_code))) {
             Asked::Read(fetch) => {
-                places.push((place, fetch));
+                places.push((place, fetch, partition.current_leader_epoch));
                 data.push((key, None, PartitionData::default()));
             }
             Asked::Known(known) => {
-                // An error is answered at once.
+                // An error or a referral is answered at once.
                 limits.wait = Duration::ZERO;
                 data.push((key, None, known));
             }
@@ -211,15 +223,27 @@ async fn read(
     let turn = client.fetches.load(Ordering::Relaxed);
     let first = turn.checked_rem(places.len()).unwrap_or(0);
     places.rotate_left(first);
-    let requests: Vec<LogFetch> = places.iter().map(|(_, fetch)| *fetch).collect();
+    let requests: Vec<LogFetch> = places.iter().map(|(_, fetch, _)| *fetch).collect();
     let fetched = client.broker.fetch_many(&requests, limits, budget).await;
-    for ((place, LogFetch { log, .. }), fetched) in places.into_iter().zip(fetched) {
+    for ((place, LogFetch { log, any_replica, .. }, epoch), fetched) in places.into_iter().zip(fetched) {
         let Some((_, read, slot)) = data.get_mut(place) else { continue };
+        // A fetch from a follower waits across a change of the leader. If it brought records of the new epoch
+        // while librdkafka validates its position in the old one, librdkafka could report a truncation.
+        if !fetcher.rack.is_empty()
+            && fetched.as_ref().is_ok_and(|fetched| !fetched.batches.is_empty())
+            && let Err(error_code) = check_epoch(client.broker.leader_epoch(log), epoch)
+        {
+            *slot = failed(error_code);
+            continue;
+        }
         *read = fetched.as_ref().ok().map(|fetched| (log, fetched.next_offset));
         *slot = fetched.map_or_else(
             |error| PartitionData {
                 current_leader: leader_hint(&client.broker, Some(log), &error),
-                ..failed(errors::of_read(&error, version >= NOT_AVAILABLE_FROM))
+                ..failed(match any_replica {
+                    true => ErrorCode::NOT_LEADER_OR_FOLLOWER,
+                    false => errors::of_read(&error, version >= NOT_AVAILABLE_FROM),
+                })
             },
             found,
         );
@@ -238,44 +262,81 @@ fn find(broker: &Broker, version: i16, key: &Key) -> Result<FoundChannel, ErrorC
     }
 }
 
-async fn resolve(
+/// Where the client continues in each partition.
+fn starts(
     broker: &Broker,
     version: i16,
-    channel: &FoundChannel,
-    partition: &FetchPartition,
-) -> Result<Asked, ErrorCode> {
+    partitions: &[(Key, FetchPartition)],
+) -> Vec<Result<ReadFrom, ErrorCode>> {
+    let mut starts = Vec::with_capacity(partitions.len());
+    // The partitions of a topic follow each other.
+    for topic in partitions.chunk_by(|(one, _), (next, _)| one.has_topic_of(next)) {
+        let Some(channel) = topic.first().map(|(key, _)| find(broker, version, key)) else { continue };
+        starts.extend(topic.iter().map(|(_, partition)| {
+            start(version, channel.as_ref().map_err(|error_code| *error_code)?, partition)
+        }));
+    }
+    starts
+}
+
+fn start(version: i16, channel: &FoundChannel, partition: &FetchPartition) -> Result<ReadFrom, ErrorCode> {
     let log = channel.log(partition.partition);
     let log = log.map_err(|error| errors::of_read(&error, version >= NOT_AVAILABLE_FROM))?;
     check_epoch(channel.leader_epoch(log.partition), partition.current_leader_epoch)?;
-    let from =
+    let offset =
         u64::try_from(partition.fetch_offset).map(Offset).map_err(|_| ErrorCode::OFFSET_OUT_OF_RANGE)?;
-    let diverged = diverging(broker, log, from, partition.last_fetched_epoch).await;
-    if let Some(diverging_epoch) = diverged.map_err(|error| errors::of_read(&error, true))? {
-        return Ok(Asked::Known(PartitionData { diverging_epoch, ..PartitionData::default() }));
+    let last_epoch = (partition.last_fetched_epoch >= 0).then_some(LeaderEpoch(partition.last_fetched_epoch));
+    Ok(ReadFrom { log, offset, last_epoch })
+}
+
+/// The replica for each start that is no error. Empty for a consumer without a zone.
+async fn sources(
+    Fetcher { client, rack, .. }: Fetcher<'_>,
+    starts: &[Result<ReadFrom, ErrorCode>],
+) -> Vec<Source> {
+    if rack.is_empty() {
+        return Vec::new();
+    }
+    let reads: Vec<ReadFrom> = starts.iter().flatten().copied().collect();
+    let has_address = |node| address_of(client, node).is_some();
+    client.zone_reads.lock().await.route(&client.broker, rack, has_address, &reads).await
+}
+
+async fn resolve(
+    broker: &Broker,
+    start: ReadFrom,
+    source: Source,
+    partition: &FetchPartition,
+) -> Result<Asked, ErrorCode> {
+    let any_replica = source == Source::ThisFollower;
+    if !any_replica {
+        let diverged = diverging(broker, start).await;
+        if let Some(diverging_epoch) = diverged.map_err(|error| errors::of_read(&error, true))? {
+            return Ok(Asked::Known(PartitionData { diverging_epoch, ..PartitionData::default() }));
+        }
+    }
+    if let Source::OtherFollower { node, log_start, high_watermark } = source
+        && let Ok(preferred_read_replica) = i32::try_from(node.get())
+    {
+        let ends = (offset(high_watermark.get()), offset(log_start.get()));
+        return Ok(Asked::Known(PartitionData { preferred_read_replica, ..without_records(ends) }));
     }
     let bytes_max = usize::try_from(partition.partition_max_bytes).unwrap_or(0);
-    Ok(Asked::Read(LogFetch { log, offset: from, bytes_max, any_replica: false }))
+    Ok(Asked::Read(LogFetch { log: start.log, offset: start.offset, bytes_max, any_replica }))
 }
 
 /// Where the client's log and this one part, if the client has read records that this log does not
 /// have. That needs a lost disk or an unsafe recovery, because clients read committed records only.
-async fn diverging(
-    broker: &Broker,
-    log: LogId,
-    from: Offset,
-    last_epoch: i32,
-) -> Result<Option<EpochEndOffset>, BrokerError> {
-    if last_epoch < 0 {
-        return Ok(None);
-    }
-    let (mut epoch, mut end) = broker.epoch_end(log, LeaderEpoch(last_epoch)).await?;
+async fn diverging(broker: &Broker, start: ReadFrom) -> Result<Option<EpochEndOffset>, BrokerError> {
+    let ReadFrom { log, offset: from, last_epoch: Some(last_epoch) } = start else { return Ok(None) };
+    let (mut epoch, mut end) = broker.epoch_end(log, last_epoch).await?;
     if end < from {
         // Another replica may have told the client of newer records.
         broker.catch_up(log).await?;
-        (epoch, end) = broker.epoch_end(log, LeaderEpoch(last_epoch)).await?;
+        (epoch, end) = broker.epoch_end(log, last_epoch).await?;
     }
     // Compaction may have removed the records of the last epoch.
-    let parts = end < from || epoch.get() < last_epoch && from > broker.compacted_to(log)?;
+    let parts = end < from || epoch < last_epoch && from > broker.compacted_to(log)?;
     Ok(parts.then(|| EpochEndOffset { epoch: epoch.get(), end_offset: offset(end.get()) }))
 }
 

@@ -133,7 +133,7 @@ fn once_each(topics: Vec<MetadataRequestTopic>) -> impl Iterator<Item = Metadata
 
 /// What a client sees that asks for all topics: none that is being created or deleted. kafkajs asks so
 /// before it sends, and gives up if any topic in the answer has an error.
-fn listed(channels: &[ChannelInfo]) -> impl Iterator<Item = &ChannelInfo> {
+pub(super) fn listed(channels: &[ChannelInfo]) -> impl Iterator<Item = &ChannelInfo> {
     channels.iter().filter(|channel| channel.state == ChannelState::Active)
 }
 
@@ -167,7 +167,7 @@ async fn look(
             let new = NewChannel {
                 name,
                 partitions: settings.default_partitions,
-                replicas: None,
+                replicas: settings.replicas(None),
                 segment_bytes: None,
             };
             match broker.ensure_channel(new).await {

@@ -132,3 +132,16 @@ async fn a_mechanism_is_chosen_once_and_before_the_first_message() {
     }
     assert_eq!(Login::Begun.next(&users, 9, b"n,,n=alice,r=x").await.err(), Some(Denied::Malformed));
 }
+
+/// Kafka's tools set the password of one mechanism at a time.
+#[tokio::test]
+async fn a_password_in_plain_text_works_with_the_keys_of_either_mechanism() {
+    for stored in HASHES {
+        let hashing = Hashing::default();
+        let both = users(&hashing);
+        let keys = Box::new(move |user: &str, hash| (both.keys)(user, hash).filter(|_| hash == stored));
+        let users = Users { keys, cluster: Box::new(|| CLUSTER), hashing: &hashing };
+        let next = Login::Chosen(Mechanism::Plain).next(&users, 9, b"\0alice\0sesame").await;
+        assert!(matches!(next, Ok(Next::LoggedIn { .. })), "{stored:?}: {next:?}");
+    }
+}

@@ -64,6 +64,12 @@ impl<'a> Users<'a> {
         }
     }
 
+    /// Returns the keys for a password in plain text. Kafka's tools may have set only those of one hash function.
+    pub(super) fn find_any(&self, user: &str) -> Found {
+        let [first, second] = ScramHash::PREFERRED.map(|hash| self.find(user, hash));
+        if second.is_known && !first.is_known { second } else { first }
+    }
+
     /// Whether these are the keys of the password.
     pub(super) async fn matches(&self, keys: ScramKeys, password: String) -> bool {
         // The semaphore is never closed. The caller limits the time.

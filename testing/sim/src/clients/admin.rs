@@ -173,7 +173,10 @@ fn access(channel: String, chance: &mut Chance) -> AccessRequest {
     let operations = chance.pick(&Operation::ALL).into_iter().collect();
     let acl = Acl { principal: Principal::User(name.clone()), resource, operations };
     match chance.below(4) {
-        0 => AccessRequest::SetUser { name, keys: Box::new(UserKeys { sha256: keys(32), sha512: keys(64) }) },
+        0 => AccessRequest::SetUser {
+            name,
+            keys: Box::new(UserKeys { sha256: Some(keys(32)), sha512: Some(keys(64)) }),
+        },
         1 => AccessRequest::RemoveUser { name },
         2 => AccessRequest::Allow(acl),
         _ => AccessRequest::Withdraw(acl),

@@ -15,6 +15,7 @@ use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::FaultEnd;
 use super::second_machine::SecondMachine;
+use super::zones::Outage;
 use crate::coverage::Seen;
 use crate::node::{DATA, SimNode};
 use crate::oracle::Violation;
@@ -36,6 +37,8 @@ pub(crate) struct Focused {
     pub(super) needed: Vec<(GroupId, ReplicaId)>,
     /// Time of the last request for a channel with one replica.
     pub(crate) one_replica_asked: Micros,
+    /// The zone that is down.
+    pub(super) outage: Option<Outage>,
 }
 
 impl World {
@@ -49,6 +52,10 @@ impl World {
             }
             Focus::SingleNode => return self.lose_part_of_single_node(),
             Focus::LostMajority => return self.damage_majority(),
+            Focus::Zones => {
+                self.lose_zones_in_turn()?;
+                100_000
+            }
             Focus::CutOff => {
                 let kind = self.chance.pick(&[FaultKind::Isolate, FaultKind::Isolate, FaultKind::CutLink]);
                 let node = self.chance.pick(&self.node_ids());

@@ -5,10 +5,12 @@
 pub(crate) mod copies;
 mod disks;
 pub(crate) mod focus;
+mod founding;
 pub(crate) mod operator;
 mod second_machine;
 mod single_node;
 mod together;
+pub(crate) mod zones;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -104,6 +106,7 @@ impl World {
             FaultKind::StopNode => return self.stop(node),
             FaultKind::RefuseDisk => return self.refuse_disk(node),
             FaultKind::FillDisk => return self.fill_disk(node),
+            FaultKind::LoseZone => return self.lose_zone(node),
             FaultKind::SlowDisk => {
                 let length = self.chance.between(100_000, 2_000_000);
                 process.inspect(|process| self.processes.slow_disk(*process, length));

@@ -38,7 +38,8 @@ impl World {
         self.trace.note(self.schedule.now(), "second_machine", &[("node", node.get())]);
         self.coverage.note(Seen::SecondMachine);
         self.kill(node, Crash::ProcessOnly);
-        let mut machine = SimNode::new(node, SimDisk::new(self.chance.draw()), Start::Join);
+        let start = self.start_of(node, Start::Join);
+        let mut machine = SimNode::new(node, SimDisk::new(self.chance.draw()), start);
         // It has a correct clock.
         self.oracles.log_start.clock(node, 0);
         let Some(state) = self.nodes.get_mut(&node) else { return };

@@ -26,6 +26,7 @@
 //! | [`raft::amnesia`] | a replica that lost state neither votes nor acknowledges |
 //! | [`raft::safe_removal`] | a node deletes a replica only once its group can do without it |
 //! | [`full_redundancy`] | soon after all faults end, every group has all its replicas |
+//! | [`zone_spread`] | no zone has a majority of the voters of a group |
 //! | [`continuation`] | a channel that is created again continues its offsets |
 //! | [`cursors`] | a cursor keeps its position, and belongs to one generation of its channel |
 //! | [`log_start`] | records are deleted only on request |
@@ -54,6 +55,7 @@ pub(crate) mod offset_density;
 pub(crate) mod raft;
 pub(crate) mod sealed_segments;
 pub(crate) mod segments;
+pub(crate) mod zone_spread;
 
 use std::fmt;
 

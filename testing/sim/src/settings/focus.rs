@@ -48,11 +48,13 @@ pub enum Focus {
     FullDisks,
     /// Channels are deleted and created again while producers and groups use them, and leaders change.
     Recreation,
+    /// Whole zones lose their power, one after the other. The groups must go on without each of them.
+    Zones,
 }
 
 impl Focus {
     /// All kinds.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::RefusedOperations,
         Self::NewGroups,
         Self::OnlyReplicas,
@@ -71,6 +73,7 @@ impl Focus {
         Self::CutOff,
         Self::FullDisks,
         Self::Recreation,
+        Self::Zones,
     ];
 }
 
@@ -78,12 +81,13 @@ impl Settings {
     /// Gives about half of the runs a focus.
     pub(super) fn focused(self, mut chance: Chance) -> Self {
         // Those about the broker are for one of five of the other runs.
-        let [of_nodes @ .., _, _, _, _] = Focus::ALL;
+        let [of_nodes @ .., _, _, _, _, _] = Focus::ALL;
         let of_broker = [Focus::Groups, Focus::Groups, Focus::CutOff, Focus::FullDisks, Focus::Recreation];
         let focus = match chance.one_in(3) {
             true => chance.pick(&of_nodes),
             false => chance.pick(&of_broker).filter(|_| chance.one_in(5)),
         };
+        let focus = focus.or_else(|| chance.one_in(12).then_some(Focus::Zones));
         let Some(focus) = focus else { return self };
         let few = Self {
             focus: Some(focus),
@@ -167,6 +171,7 @@ impl Settings {
                 // A hold on checkpoints expires after a minute.
                 self.calm_micros = 90_000_000;
             }
+            Focus::Zones => self.spread_over_zones(chance),
             Focus::Groups | Focus::CutOff | Focus::FullDisks | Focus::Recreation => {
                 self.trouble_broker(focus, chance);
             }
@@ -196,6 +201,13 @@ impl Settings {
         if focus == Focus::CutOff {
             (self.has_guest, self.faults) = (true, vec![(Transfer, 1)]);
         }
+    }
+
+    /// Three to six nodes in three zones, also in zones of different sizes. No channel is deleted or has one replica.
+    fn spread_over_zones(&mut self, chance: &mut Chance) {
+        let layouts = [("abc", 3), ("aabc", 4), ("aabbc", 5), ("aabbc", 5), ("aaabc", 5), ("aabbcc", 6)];
+        (self.zones, self.nodes) = chance.pick(&layouts).unwrap_or(("abc", 3));
+        (self.admin_micros, self.pause_micros, self.storm_micros) = (0, 30_000, 16_000_000);
     }
 
     /// Frequent changes of leaders while replicas move, and these faults.

@@ -10,6 +10,7 @@ mod broker;
 mod bugs;
 mod events;
 mod forwarding;
+mod founding;
 mod health;
 mod isolation;
 mod lost_replicas;

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 
 use clap::{ArgGroup, Args, Subcommand, ValueHint};
 
+use super::init::Init;
+use super::install::Install;
 use crate::error::{CliError, Result};
 use crate::values::{Server, channel_name, size};
 
@@ -14,6 +16,16 @@ const SENTENCE: &str = "accept the loss";
 /// The commands for clusters.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Cluster {
+    /// Prepares a cluster of several machines, with TLS and logins.
+    ///
+    /// Writes one bundle for each machine, and a profile, a password and Kafka settings for the
+    /// administrator. It contacts no machine. See docs/operations/three-machines.md.
+    Init(Init),
+    /// Checks that a bundle of `cluster init` belongs on this machine, and installs it in /etc/tidelog.
+    ///
+    /// Run it as root. It never replaces a configuration, and refuses if the machine has data of
+    /// another node or cluster.
+    Install(Install),
     /// Shows the nodes, the members of each group, and changes in progress.
     ///
     /// A group is a set of replicas that agree by Raft; it replicates the logs of some partitions.
@@ -45,6 +57,9 @@ pub(crate) enum Cluster {
     /// directory is renamed, not deleted. The command refuses if the other nodes have no majority
     /// without this node.
     ReplaceNode(ReplaceNode),
+    /// Lists, adds and removes the zones that nodes may be in.
+    #[command(subcommand)]
+    Zone(Zone),
     /// Transfers leadership of one group, or of all groups that a node leads.
     TransferLeader(TransferLeader),
     /// Spreads replicas and leaders evenly over the nodes.
@@ -108,6 +123,9 @@ pub(crate) struct RemoveNode {
     /// Cancels the removal. The node stays and gets its replicas back.
     #[arg(long)]
     pub(crate) cancel: bool,
+    /// Removes the node even if the cluster then no longer survives the loss of a zone.
+    #[arg(long, conflicts_with = "cancel")]
+    pub(crate) force: bool,
     #[command(flatten)]
     pub(crate) waiting: Waiting,
 }
@@ -128,6 +146,22 @@ pub(crate) struct ReplaceNode {
     pub(crate) waiting: Waiting,
     #[command(flatten)]
     pub(crate) server: Server,
+}
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Zone {
+    /// Lists the declared zones with their nodes.
+    List,
+    /// Declares a zone. Then start its nodes with the keys `zone` and `zones`.
+    Add {
+        /// Name of the zone.
+        name: String,
+    },
+    /// Removes a zone that no node is in.
+    Remove {
+        /// Name of the zone.
+        name: String,
+    },
 }
 
 /// How long to wait for a change.

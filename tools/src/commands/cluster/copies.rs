@@ -198,8 +198,13 @@ mod tests {
             voters: Vec::new(),
             learners: Vec::new(),
         };
-        let info =
-            ClusterInfo { cluster: ClusterId(1), current: true, nodes: Vec::new(), groups: vec![member] };
+        let info = ClusterInfo {
+            cluster: ClusterId(1),
+            current: true,
+            nodes: Vec::new(),
+            groups: vec![member],
+            zones: Vec::new(),
+        };
         (info, vec![leader])
     }
 

@@ -154,7 +154,7 @@ pub(super) async fn remove(remove: RemoveNode, profile: Option<&Path>, output: &
                 let layout = remove.dir.as_deref().map(Layout::existing).transpose()?;
                 copies::suffice(&client, layout.as_ref(), node, Change::Restart).await?;
                 // A node that drains already may leave at any moment, and the cluster would then refuse this.
-                client.drain_node(node).await?;
+                client.drain_node(node, remove.force).await?;
             }
             let what = "moving replicas off the node";
             let gone = |info: &ClusterInfo| settle::held(info, node).filter(|_| !stays(info));
@@ -244,6 +244,7 @@ mod tests {
             kafka: None,
             admin: String::new(),
             version: String::new(),
+            zone: None,
         };
         let peer = format!("127.0.0.1:{}", 7401 + 10 * node);
         let (incarnation, boot_epoch) = (Incarnation(1), BootEpoch(1));
@@ -253,12 +254,23 @@ mod tests {
     #[test]
     fn a_node_id_is_never_reused_and_only_members_are_asked() {
         let silent = MemberNode { peer: String::new(), ..member(0, NodeState::Active) };
-        let starting =
-            ClusterInfo { cluster: ClusterId(1), current: true, nodes: vec![silent], groups: Vec::new() };
+        let starting = ClusterInfo {
+            cluster: ClusterId(1),
+            current: true,
+            nodes: vec![silent],
+            groups: Vec::new(),
+            zones: Vec::new(),
+        };
         assert!(no_addresses(&starting).is_some(), "the new node could not reach a member yet");
         let folder = tempfile::tempdir().unwrap();
         let nodes = vec![member(0, NodeState::Active), member(1, NodeState::Removed)];
-        let info = ClusterInfo { cluster: ClusterId(1), current: true, nodes, groups: Vec::new() };
+        let info = ClusterInfo {
+            cluster: ClusterId(1),
+            current: true,
+            nodes,
+            groups: Vec::new(),
+            zones: Vec::new(),
+        };
         let new = new_node(&info, folder.path().to_owned(), PathBuf::from("ca"), None).unwrap();
         assert_eq!(new.node, NodeId(2), "1 was a member before");
         assert_eq!(new.members, [(NodeId(0), "127.0.0.1:7401".to_owned())]);
@@ -273,7 +285,13 @@ mod tests {
     #[test]
     fn no_node_is_created_that_remote_members_cannot_reach() {
         let far = MemberNode { peer: "192.0.2.1:7401".to_owned(), ..member(0, NodeState::Active) };
-        let info = ClusterInfo { cluster: ClusterId(1), current: true, nodes: vec![far], groups: Vec::new() };
+        let info = ClusterInfo {
+            cluster: ClusterId(1),
+            current: true,
+            nodes: vec![far],
+            groups: Vec::new(),
+            zones: Vec::new(),
+        };
         let refused = new_node(&info, PathBuf::from("folder"), PathBuf::from("ca"), None).unwrap_err();
         assert!(refused.to_string().starts_with("E3244"), "{refused}");
     }

@@ -142,7 +142,13 @@ mod tests {
             voters: voters.iter().copied().map(ReplicaId).collect(),
             learners: Vec::new(),
         };
-        ClusterInfo { cluster: ClusterId(1), current: true, nodes: Vec::new(), groups: vec![group] }
+        ClusterInfo {
+            cluster: ClusterId(1),
+            current: true,
+            nodes: Vec::new(),
+            groups: vec![group],
+            zones: Vec::new(),
+        }
     }
 
     #[test]

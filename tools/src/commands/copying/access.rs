@@ -1,7 +1,10 @@
-//! Users and permissions in a restore.
+//! Users, permissions and revoked certificates in a restore.
 //!
 //! Users get the keys that they had, so their passwords work. A user that exists keeps the password, because
 //! somebody may have changed it since the backup. Rules only allow, so they add to the existing ones.
+//!
+//! Revocations come first. The new cluster may trust the same authorities, and no revoked certificate may get its
+//! permissions back.
 //!
 //! Not here: why all salts of a cluster must belong together (`tidelog_tls::scram`).
 
@@ -18,7 +21,9 @@ pub(in crate::commands) struct RestoredAccess {
     pub(in crate::commands) users: usize,
     /// Archived rules that are in effect now.
     pub(in crate::commands) rules: usize,
-    /// Each user and rule that the cluster refused, with the reason.
+    /// Archived revocations that are in effect now.
+    pub(in crate::commands) revocations: usize,
+    /// Each revocation, user and rule that the cluster refused, with the reason.
     pub(in crate::commands) failed_access: Vec<String>,
 }
 
@@ -31,6 +36,13 @@ pub(in crate::commands) async fn restore_access(
     catalogue: &Catalogue,
 ) -> Result<RestoredAccess> {
     let mut restored = RestoredAccess::default();
+    for (id, revocation) in catalogue.revoked().iter() {
+        match refusal(client.revoke(*id, revocation.clone(), false).await)? {
+            None => restored.revocations += 1,
+            Some(reason) => restored.failed_access.push(format!("revocation of certificate {id}: {reason}")),
+        }
+    }
+    let are_all_revoked = restored.failed_access.is_empty();
     for (name, keys) in catalogue.user_keys() {
         match refusal(client.add_user(name, keys.clone()).await)? {
             None => restored.users += 1,
@@ -39,7 +51,8 @@ pub(in crate::commands) async fn restore_access(
     }
     for acl in catalogue.rules() {
         let rule = format!("permissions of {} for {}", acl.principal, acl.resource);
-        match refusal(client.allow(acl).await)? {
+        let withheld = || Some("they wait until every revocation is restored".to_owned());
+        match if are_all_revoked { refusal(client.allow(acl).await)? } else { withheld() } {
             None => restored.rules += 1,
             Some(reason) => restored.failed_access.push(format!("{rule}: {reason}")),
         }

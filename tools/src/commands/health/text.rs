@@ -101,7 +101,7 @@ mod tests {
             node: NodeId(0),
             time: TimestampMs(200_000),
             current: false,
-            loss_budget: LossBudget { before_unavailable: None, before_loss: Some(0) },
+            loss_budget: LossBudget { before_unavailable: None, before_loss: Some(0), zones: None },
             findings: vec![finding],
             nodes: Vec::new(),
             groups: Vec::new(),

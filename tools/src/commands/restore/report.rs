@@ -108,6 +108,9 @@ impl Answer for Restored {
         lines.push(format!(
             "{verdict}; also {cursors} cursors, {consumer_groups} consumer groups, {users} users and {rules} permissions"
         ));
+        if self.access.revocations > 0 {
+            lines.push(format!("{} certificates are revoked again", self.access.revocations));
+        }
         lines.join("\n")
     }
 }

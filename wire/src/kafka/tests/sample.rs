@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use crate::ids::ChannelUuid;
-use crate::kafka::{Batches, ErrorCode, Secret};
+use crate::kafka::{Batches, ErrorCode, FloatBits, Secret};
 
 /// A generator of random numbers (SplitMix64). Its seed names a test case.
 pub(in crate::kafka) struct Random(pub(in crate::kafka) u64);
@@ -43,7 +43,13 @@ macro_rules! integers {
     )+};
 }
 
-integers!(i8 i16 i32 i64);
+integers!(i8 i16 i32 i64 u16);
+
+impl Sample for FloatBits {
+    fn sample(random: &mut Random, version: i16) -> Self {
+        Self((f64::from(i32::sample(random, version)) / 8.0).to_bits())
+    }
+}
 
 impl Sample for bool {
     fn sample(random: &mut Random, _: i16) -> Self {

@@ -69,7 +69,7 @@ fn health() -> Health {
         node: NodeId(1),
         time: TIME,
         current: true,
-        loss_budget: LossBudget { before_unavailable: Some(1), before_loss: Some(2) },
+        loss_budget: LossBudget { before_unavailable: Some(1), before_loss: Some(2), zones: Some(1) },
         findings: steps.map(finding).to_vec(),
         nodes: vec![NodeHealth {
             info: samples::node(),

@@ -27,7 +27,7 @@ pub(super) fn requests() -> Vec<Request> {
         Request::ChainAt { log: LOG, offset: Offset(9) },
         Request::TransferLeader { group: GroupId(2), to: NodeId(1) },
         Request::Cluster,
-        Request::DrainNode { node: NodeId(2) },
+        Request::DrainNode { node: NodeId(2), force: true },
         Request::ForgetNode { node: NodeId(2) },
         Request::Rebalance { dry_run: true },
         Request::SetCursor { log: LOG, name: "reader".to_owned(), offset: Some(Offset(7)) },
@@ -36,6 +36,8 @@ pub(super) fn requests() -> Vec<Request> {
         Request::KeepNode { node: NodeId(2) },
         Request::MoveVotes { node: NodeId(2) },
         Request::Verify { log: LOG, from: Offset(7) },
+        Request::AddZone { zone: "west".to_owned() },
+        Request::RemoveZone { zone: "west".to_owned() },
     ];
     requests.extend(channel_requests());
     requests.extend(consumers::samples::requests().map(Request::Consumers));
@@ -81,6 +83,7 @@ pub(super) fn node() -> NodeInfo {
         kafka: None,
         admin: "127.0.0.1:9013".to_owned(),
         version: "0.1.0".to_owned(),
+        zone: Some("west".to_owned()),
     }
 }
 
@@ -169,6 +172,7 @@ pub(super) fn cluster() -> Answer {
             voters: vec![ReplicaId(1), ReplicaId(3)],
             learners: vec![ReplicaId(4)],
         }],
+        zones: vec!["west".to_owned()],
     }))
 }
 

@@ -1,6 +1,8 @@
 //! Users and permissions.
 
-use tidelog_wire::access::{Acl, Operation, Operations, PasswordKeys, Principal, Resource, UserKeys};
+use tidelog_wire::access::{
+    Acl, KeysChange, KeysChanges, Operation, Operations, PasswordKeys, Principal, Resource, UserKeys,
+};
 
 use super::*;
 use crate::entry::AccessChange;
@@ -12,7 +14,7 @@ fn keys(salt: &[u8]) -> UserKeys {
         stored_key: vec![1; bytes],
         server_key: vec![2; bytes],
     };
-    UserKeys { sha256: keys(32), sha512: keys(64) }
+    UserKeys { sha256: Some(keys(32)), sha512: Some(keys(64)) }
 }
 
 pub(super) fn set_user(name: &str) -> MetaCommand {
@@ -89,6 +91,28 @@ fn a_removed_user_leaves_no_permissions() {
     }
 }
 
+/// Kafka's tools move a user to another mechanism in two requests, and may remove the old one first.
+#[test]
+fn keys_change_for_each_hash_function_and_the_rules_stay() {
+    let mut catalogue = catalogue();
+    catalogue.apply(allow("user:alice", "read", "channel:orders"));
+    let UserKeys { sha256, sha512 } = keys(&[7; 32]);
+    let set = |keys: &Option<PasswordKeys>| KeysChange::Set(keys.clone().unwrap());
+    let mut change = |sha256, sha512| {
+        let (name, changes) = ("alice".to_owned(), KeysChanges { sha256, sha512 });
+        let outcome = catalogue.apply(MetaCommand::ChangeAccess(AccessChange::ChangeKeys { name, changes }));
+        assert_eq!((rules(&catalogue).len(), catalogue.salt_cluster()), (1, None));
+        (outcome == Outcome::Noted, catalogue.user("alice").cloned())
+    };
+    let only_one = UserKeys { sha256: sha256.clone(), sha512: None };
+    assert_eq!(change(set(&sha256), KeysChange::Keep), (true, Some(only_one.clone())));
+    assert_eq!(change(KeysChange::Remove, set(&sha256)), (false, Some(only_one)), "keys of a wrong size");
+    assert_eq!(change(KeysChange::Keep, set(&sha512)), (true, Some(keys(&[7; 32]))));
+    for _ in 0..2 {
+        assert_eq!(change(KeysChange::Remove, KeysChange::Remove), (true, None));
+    }
+}
+
 /// Nodes check users and rules before. The catalogue does not rely on it.
 #[test]
 fn what_cannot_be_stored_changes_nothing() {
@@ -103,6 +127,7 @@ fn what_cannot_be_stored_changes_nothing() {
         user("*", keys(b"eight or more")),
         user("", keys(b"eight or more")),
         user("alice", short),
+        user("alice", UserKeys::default()),
         user("alice", keys(b"short")),
         rule(Acl { operations: Operations::new(), ..good() }),
         rule(Acl { principal: Principal::User("a,b".to_owned()), ..good() }),
@@ -146,4 +171,28 @@ fn a_recovered_cluster_keeps_users_and_rules() {
     catalogue.recover_on((NodeId(0), Incarnation(1)), None, &[(GroupId::META, BTreeSet::new())].into());
     let catalogue = Catalogue::decode(&catalogue.encode()).unwrap();
     assert_eq!((catalogue.users, catalogue.acls), expected);
+}
+
+#[test]
+fn revocations_survive_a_checkpoint_and_a_full_list_drops_none() {
+    use tidelog_wire::certificates::{REVOCATIONS_MAX, Revocation};
+    use tidelog_wire::ids::{CertificateId, TimestampMs};
+
+    let revoke = |id: u32, note: &str| {
+        let revocation = Revocation { time: TimestampMs(5), note: note.to_owned() };
+        MetaCommand::ChangeAccess(AccessChange::Revoke { id: CertificateId(id.into()), revocation })
+    };
+    let mut catalogue = catalogue();
+    assert!(matches!(catalogue.apply(revoke(0, "two\nlines")), Outcome::Refused(_)));
+    for id in 0..REVOCATIONS_MAX {
+        assert_eq!(catalogue.apply(revoke(id, "first")), Outcome::Noted);
+    }
+    let full = catalogue.clone();
+    assert_eq!(catalogue.apply(revoke(0, "repeated")), Outcome::Noted);
+    let refused = catalogue.apply(revoke(REVOCATIONS_MAX, "one more"));
+    assert!(matches!(refused, Outcome::Refused(Refusal::TooMuchAccess { .. })), "{refused:?}");
+    assert!(catalogue == full && Catalogue::decode(&catalogue.encode()).unwrap() == full);
+    catalogue.apply(MetaCommand::ChangeAccess(AccessChange::Reinstate { id: CertificateId(0) }));
+    assert_eq!(catalogue.apply(revoke(REVOCATIONS_MAX, "one more")), Outcome::Noted);
+    assert!(!catalogue.revoked().contains_key(&CertificateId(0)));
 }

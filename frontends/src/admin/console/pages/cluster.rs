@@ -89,7 +89,11 @@ fn node_row(NodeHealth { info, membership, presence, report }: &NodeHealth, heal
     let is_address = address.bytes().all(|byte| byte.is_ascii_alphanumeric() || b".-:[]".contains(&byte));
     html! {
         tr class=(tone.class()) data-key=(info.node) {
-            th scope="row" { (widgets::node(info.node)) @if info.node == health.node { span.faint { " (this one)" } } }
+            th scope="row" {
+                (widgets::node(info.node))
+                @if let Some(zone) = &info.zone { span.faint { " in " (zone) } }
+                @if info.node == health.node { span.faint { " (this one)" } }
+            }
             td {
                 (tone.state(presence.name()))
                 span.faint { @if let Some(since) = since { " for " (text::between(since, health.time)) } (membership) }

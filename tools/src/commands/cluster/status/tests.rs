@@ -12,6 +12,7 @@ fn member(number: u64, state: NodeState) -> MemberNode {
         kafka: None,
         admin: String::new(),
         version: "0.1.0".to_owned(),
+        zone: None,
     };
     MemberNode {
         info,
@@ -24,7 +25,7 @@ fn member(number: u64, state: NodeState) -> MemberNode {
 }
 
 fn cluster(nodes: Vec<MemberNode>, groups: Vec<MemberGroup>) -> ClusterInfo {
-    ClusterInfo { cluster: ClusterId(1), current: true, nodes, groups }
+    ClusterInfo { cluster: ClusterId(1), current: true, nodes, groups, zones: Vec::new() }
 }
 
 /// The report of a node.

@@ -2,7 +2,8 @@
 
 /// Returns the candidate with the smallest edit distance, if that is small enough for a typing
 /// error.
-pub(super) fn nearest(name: &str, candidates: impl Iterator<Item = String>) -> Option<String> {
+#[must_use]
+pub fn nearest(name: &str, candidates: impl Iterator<Item = String>) -> Option<String> {
     let allowed = (name.chars().count() / 3).max(2);
     candidates
         .map(|candidate| (strsim::levenshtein(name, &candidate), candidate))

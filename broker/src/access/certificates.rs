@@ -1,0 +1,249 @@
+//! Revoked certificates: the checks of clients that have a certificate, and the checks before a revocation.
+//!
+//! 1. The leader of the meta group asks all connected nodes for their certificates. It refuses a revocation that
+//!    would leave a group without a majority, or the caller without its certificate. It handles one at a time, so
+//!    two revocations cannot take a majority together.
+//! 2. The revocation is one entry in the meta group. Each node that has applied it refuses all calls with the
+//!    certificate, also forwarded ones, and ends its connections.
+//! 3. A node that lacks the entry is cut off within 10 s. It then serves only native administrators, and changes
+//!    the catalogue for none of them. Without `Limits::admins_when_cut_off` it only describes its state to them.
+//!
+//! Not here: connections between nodes (`tidelog_consensus::transport`), and authorities (`tidelog_tls`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::core::ProposeError;
+use tidelog_consensus::entry::{AccessChange, Want};
+use tidelog_consensus::runtime::Confirmation;
+use tidelog_tls::TlsError;
+use tidelog_wire::access::Operation;
+use tidelog_wire::certificates::{
+    CLIENTS_LISTED_MAX, CertificateStatus, NOTE_BYTES_MAX, PeerCertificate, Revocation,
+};
+use tidelog_wire::ids::{CertificateId, GroupId, NodeId, ReplicaId};
+use tidelog_wire::protocol::{AccessRequest, Answer, CertificatePurpose, Request};
+
+use super::rules::Caller;
+use crate::{Broker, BrokerError};
+
+/// How long the leader waits for the certificates of the other nodes.
+const REPORTS_MAX: Duration = Duration::from_secs(2);
+/// Pause while a connection waits for the start of the node.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// What a node keeps about certificates.
+#[derive(Default)]
+pub(crate) struct Certificates {
+    /// The number of open connections with each certificate. The limits of connections bound it.
+    connected: Mutex<BTreeMap<PeerCertificate, usize>>,
+    /// Held from the checks of a revocation until it is committed.
+    revoking: tokio::sync::Mutex<()>,
+}
+
+impl Certificates {
+    fn connected(&self) -> MutexGuard<'_, BTreeMap<PeerCertificate, usize>> {
+        self.connected.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Counts one connection until it is dropped.
+struct Counted<'a>(&'a Certificates, &'a PeerCertificate);
+
+impl<'a> Counted<'a> {
+    fn new(all: &'a Certificates, peer: &'a PeerCertificate) -> Self {
+        *all.connected().entry(peer.clone()).or_default() += 1;
+        Self(all, peer)
+    }
+}
+
+impl Drop for Counted<'_> {
+    fn drop(&mut self) {
+        let mut connected = self.0.connected();
+        if let Some((peer, count @ 2..)) = connected.remove_entry(self.1) {
+            connected.insert(peer, count - 1);
+        }
+    }
+}
+
+impl Broker {
+    /// Returns a broker for the same client, which refuses every call once `certificate` is revoked.
+    pub fn with_certificate(&self, certificate: Option<CertificateId>) -> Arc<Self> {
+        let (principal, shared) = (self.principal.clone(), Arc::clone(&self.shared));
+        let caller =
+            principal.clone().map_or(Caller::Unlimited, |client| Caller::new(client, &shared.admins));
+        Arc::new(Self { shared, caller, principal, address: self.address, certificate })
+    }
+
+    /// Whether this node knows that the certificate is revoked.
+    pub fn is_revoked(&self, id: CertificateId) -> bool {
+        self.shared.handle.get().is_some_and(|handle| handle.catalogue().revoked().contains_key(&id))
+    }
+
+    /// Completes once the certificate of a client is revoked, at once if it is already. The connection must then
+    /// end. Until then, the status of this node lists the certificate.
+    pub async fn certificate_revoked(&self, peer: &PeerCertificate) -> TlsError {
+        let _counted = Counted::new(&self.shared.certificates, peer);
+        let mut watched = loop {
+            match self.shared.handle.get() {
+                Some(handle) => break handle.watch_catalogue(),
+                None => self.shared.effects.sleep(PAUSE).await,
+            }
+        };
+        if watched.wait_for(|catalogue| catalogue.revoked().contains_key(&peer.id)).await.is_err() {
+            // The node stops, and ends all connections itself.
+            std::future::pending::<()>().await;
+        }
+        TlsError::revoked(peer)
+    }
+
+    /// Logs why the node does not accept the certificate of this client, at a limited rate.
+    pub fn log_certificate_refused(&self, reason: &str) {
+        self.log_refusal(reason);
+    }
+
+    /// Fails if the caller's certificate is revoked.
+    pub(super) fn check_certificate(&self) -> Result<(), BrokerError> {
+        match self.certificate {
+            Some(id) if self.is_revoked(id) => Err(BrokerError::Revoked { id }),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// For a change of the catalogue. A node that is cut off, or has just started, may lack a revocation. The other
+    /// nodes would accept its proposal, so it must catch up first.
+    pub(crate) async fn confirm_certificate(&self) -> Result<(), BrokerError> {
+        if self.certificate.is_some() && self.is_cut_off() && !self.catch_up_catalogue().await {
+            return Err(ProposeError::NoLeader { group: GroupId::META }.into());
+        }
+        self.check_certificate()
+    }
+
+    pub(super) async fn revocations(&self) -> Result<Answer, BrokerError> {
+        self.check_cluster(Operation::Describe)?;
+        // A node that is cut off answers at once.
+        let current = self.confirmation() != Confirmation::Missing && self.catch_up_catalogue().await;
+        let catalogue = self.open()?.catalogue();
+        let revoked = catalogue.revoked().iter().map(|(id, revocation)| (*id, revocation.clone())).collect();
+        Ok(Answer::Revocations { revoked, current })
+    }
+
+    pub(super) fn certificate_status(&self) -> Result<CertificateStatus, BrokerError> {
+        self.check_cluster(Operation::Describe)?;
+        let credentials = self.shared.credentials.get();
+        let kafka = credentials.and_then(|(_, kafka)| kafka.as_ref());
+        let own = [
+            credentials.map(|(own, _)| own.own()),
+            kafka.map(|kafka| kafka.own(CertificatePurpose::Kafka)),
+            self.shared.health.admin_certificate.get().map(|admin| admin.own(CertificatePurpose::Admin)),
+        ];
+        let connected = self.shared.certificates.connected();
+        Ok(CertificateStatus {
+            node: self.node(),
+            own: own.into_iter().flatten().collect(),
+            clients: connected.keys().take(CLIENTS_LISTED_MAX).cloned().collect(),
+            is_complete: connected.len() <= CLIENTS_LISTED_MAX,
+        })
+    }
+
+    /// Revokes a certificate, if this node leads the meta group. Returns once that is committed.
+    pub(super) async fn revoke(
+        &self,
+        id: CertificateId,
+        revocation: Revocation,
+        force: bool,
+    ) -> Result<Answer, BrokerError> {
+        self.check_cluster(Operation::Alter)?;
+        if !revocation.is_valid() {
+            let reason = format!("the note must be one line of at most {NOTE_BYTES_MAX} bytes");
+            return Err(BrokerError::InvalidRequest { reason });
+        }
+        let _turn = self.revocation_turn().await?;
+        if !force {
+            self.check_revocation(id).await?;
+        }
+        self.propose_access(AccessChange::Revoke { id, revocation }).await
+    }
+
+    /// Waits until no other revocation is under way. Its holder cannot undo a revocation from before the turn.
+    pub(super) async fn revocation_turn(&self) -> Result<tokio::sync::MutexGuard<'_, ()>, BrokerError> {
+        self.check_leads(self.open()?, GroupId::META)?;
+        let turn = self.shared.effects.by(self.deadline(), self.shared.certificates.revoking.lock()).await;
+        let turn = turn.ok_or_else(|| BrokerError::NotReady { what: "another revocation".to_owned() })?;
+        self.confirmed_catalogue(Operation::Alter).await?;
+        self.check_certificate().map(|()| turn)
+    }
+
+    async fn check_revocation(&self, id: CertificateId) -> Result<(), BrokerError> {
+        if self.certificate == Some(id) {
+            return Err(BrokerError::OwnCertificate { id });
+        }
+        let (catalogue, connected) = (self.confirmed_catalogue(Operation::Alter).await?, self.connected());
+        let answers = self.own().call_all(Request::Access(AccessRequest::Certificates), REPORTS_MAX).await;
+        let statuses: Vec<CertificateStatus> = answers
+            .into_iter()
+            .filter_map(
+                |(_, answer)| if let Answer::Certificates(status) = answer { Some(*status) } else { None },
+            )
+            .collect();
+        let silent = connected.into_iter().filter(|node| statuses.iter().all(|status| status.node != *node));
+        judge(&catalogue, (&statuses, &silent.collect()), id)
+    }
+}
+
+/// Decides whether the certificate `id` may be revoked. The nodes that run have sent their `statuses`, or are
+/// `silent`. The certificate may be that of a silent node, so no majority may depend on one.
+pub(crate) fn judge(
+    catalogue: &Catalogue,
+    (statuses, silent): (&[CertificateStatus], &BTreeSet<NodeId>),
+    id: CertificateId,
+) -> Result<(), BrokerError> {
+    for own in statuses.iter().flat_map(|status| &status.own) {
+        if own.trusted.contains(&id) {
+            return Err(BrokerError::NotRevocable { id, what: "an authority" });
+        }
+        if own.id == id && own.purpose != CertificatePurpose::Node {
+            return Err(BrokerError::NotRevocable {
+                id,
+                what: "the certificate of a host, which only clients check",
+            });
+        }
+    }
+    let id_of = |status: &CertificateStatus| status.own(CertificatePurpose::Node).map(|own| own.id);
+    let holder = statuses.iter().find(|status| id_of(status) == Some(id)).map(|status| status.node);
+    // A node whose certificate was revoked a moment ago may still have answered.
+    let is_revoked =
+        |status: &CertificateStatus| id_of(status).is_some_and(|id| catalogue.revoked().contains_key(&id));
+    let answered = statuses.iter().filter(|status| !is_revoked(status)).map(|status| status.node);
+    let before: BTreeSet<NodeId> = answered.clone().chain(silent.iter().copied()).collect();
+    let after: BTreeSet<NodeId> = answered.filter(|node| Some(*node) != holder).collect();
+    let groups = catalogue.groups().map(|(group, _)| group);
+    let mut lost = groups
+        .filter(|group| has_majority(catalogue, *group, &before) && !has_majority(catalogue, *group, &after));
+    match (lost.next(), silent.first(), holder) {
+        (Some(_), Some(node), _) => {
+            Err(BrokerError::NotReady { what: format!("the certificate of node {node}") })
+        }
+        (Some(group), None, Some(node)) => {
+            Err(BrokerError::TakesMajority { id, node, group, others: lost.count() })
+        }
+        (Some(_), None, None) | (None, _, _) => Ok(()),
+    }
+}
+
+/// Whether the nodes `alive` have a majority of a group, in both halves of a joint configuration.
+fn has_majority(catalogue: &Catalogue, group: GroupId, alive: &BTreeSet<NodeId>) -> bool {
+    let Some(placement) = catalogue.group(group) else { return false };
+    let votes = |replica: &&ReplicaId| {
+        let node = placement.replicas.get(*replica).map(|known| known.node);
+        node.is_some_and(|node| alive.contains(&node)) && !catalogue.is_lost(group, **replica)
+    };
+    let suffices = |voters: &[ReplicaId]| voters.iter().filter(votes).count() > voters.len() / 2;
+    if let Some(reported) = &placement.reported {
+        return suffices(&reported.voters) && (reported.outgoing.is_empty() || suffices(&reported.outgoing));
+    }
+    let wanted = placement.wanted().filter(|(_, replica)| replica.want == Want::Voter);
+    suffices(&wanted.map(|(id, _)| id).collect::<Vec<_>>())
+}

@@ -1,0 +1,93 @@
+//! Moves leaders to their preferred nodes at the request of a client, from any node.
+//!
+//! 1. Ask the preferred node whether it leads. This node may have no replica of the group, and so not know.
+//! 2. If not, ask the leader to hand over.
+//! 3. Ask the preferred node again, because another replica may have won the election.
+//!
+//! A hand-over is an ordinary election of raft, so it cannot lose an acknowledged record. The cluster makes the same
+//! moves without a request, once the preferred node has kept up for a while.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+use tidelog_consensus::placement;
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{GroupId, NodeId};
+use tidelog_wire::protocol::Request;
+
+use crate::{Broker, BrokerError};
+
+/// Hand-overs at a time. Each takes one of the few turns for requests to other nodes.
+const HAND_OVERS_MAX: usize = 2;
+
+/// The result of [`Broker::elect_preferred`] for one group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Election {
+    /// The preferred node has taken over.
+    Done,
+    /// It was the leader already.
+    NotNeeded,
+    /// It has not taken over, for this reason.
+    Unavailable(String),
+    /// The time has passed. It may still take over.
+    TimedOut,
+}
+
+impl Broker {
+    /// The group of each partition, by the name of its channel. Has all channels that take records, also those that
+    /// the client may not see otherwise.
+    pub async fn partition_groups(&self) -> Result<BTreeMap<String, Vec<GroupId>>, BrokerError> {
+        let catalogue = self.confirmed_catalogue(Operation::Describe).await?;
+        let live = catalogue.channels().filter(|channel| channel.is_live());
+        Ok(live
+            .map(|channel| (channel.name.clone(), channel.logs().map(|(_, group)| group).collect()))
+            .collect())
+    }
+
+    /// Hands each of `groups` over to its preferred leader. Returns a result for each, `within` this time.
+    pub async fn elect_preferred(
+        &self,
+        groups: BTreeSet<GroupId>,
+        within: Duration,
+    ) -> Result<BTreeMap<GroupId, Election>, BrokerError> {
+        let (effects, deadline) = (&self.shared.effects, self.shared.effects.after(within));
+        let preferred = placement::preferred_leaders(&*self.confirmed_catalogue(Operation::Alter).await?);
+        let elections = stream::iter(groups).map(|group| {
+            let to = preferred.get(&group).copied();
+            async move {
+                if effects.has_passed(deadline) {
+                    return (group, Election::TimedOut);
+                }
+                (
+                    group,
+                    effects.by(deadline, Box::pin(self.elect(group, to))).await.unwrap_or(Election::TimedOut),
+                )
+            }
+        });
+        Ok(elections.buffer_unordered(HAND_OVERS_MAX).collect().await)
+    }
+
+    async fn elect(&self, group: GroupId, preferred: Option<NodeId>) -> Election {
+        let Some(to) = preferred else {
+            return Election::Unavailable(format!("group {group} has no voter on an active node"));
+        };
+        if !self.connected().contains(&to) {
+            return Election::Unavailable(format!("the preferred leader, node {to}, is not connected"));
+        }
+        // For its target, this request only checks that it leads.
+        let transfer = || Request::TransferLeader { group, to };
+        if self.call_node(to, transfer()).await.is_ok() {
+            return Election::NotNeeded;
+        }
+        let handed = self.call(transfer(), Bytes::new()).await;
+        match (self.call_node(to, transfer()).await, handed) {
+            (Ok(_), _) => Election::Done,
+            (Err(_), Err(error)) | (Err(error), Ok(_)) => Election::Unavailable(format!(
+                "the preferred leader, node {to}, has not taken over: {}",
+                error.message
+            )),
+        }
+    }
+}

@@ -1,0 +1,203 @@
+//! Decides which replica serves a consumer that names its zone (Kafka's KIP-392).
+//!
+//! 1. The leader refers the consumer to a voter in that zone, if the voter is connected and has caught up. It does
+//!    so only for an offset that it has on its own disk.
+//! 2. That follower serves committed records. Every [`CURRENT_FOR`] it proves with a read index that it has all
+//!    acknowledged ones. So a follower that lags or is cut off does not look like an idle log.
+//! 3. A follower gives no final answer. If it has no proof, or lacks the offset, the consumer returns to the leader.
+//!    So only the leader can make a consumer reset its offset.
+//! 4. If the consumer returns at the same offset, the leader serves it for [`HELD_FOR`]. So the consumer advances,
+//!    whatever is wrong with the follower or with the network to it.
+//!
+//! Not here: the reads, which check the permissions (`super::fetch`).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::core::{GroupStatus, Role, SnapshotPhase};
+use tidelog_consensus::runtime::{Confirmation, NodeHandle};
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, NodeId, Offset};
+
+use crate::effects::Deadline;
+use crate::{Broker, place, read_barrier};
+
+/// How long the proof is valid that a follower is current.
+const CURRENT_FOR: Duration = Duration::from_secs(2);
+/// Longest wait for such a proof.
+const PROOF_MAX: Duration = Duration::from_secs(1);
+/// How long the leader serves a consumer that got nothing from the follower.
+const HELD_FOR: Duration = Duration::from_secs(30);
+/// Most referrals that a connection remembers. The leader serves further logs itself.
+const REFERRALS_MAX: usize = 8_192;
+/// A referral of this age makes space for another one. Clients give up a dead follower earlier.
+const REFERRAL_AGE_MAX: Duration = Duration::from_secs(120);
+
+/// Where a consumer continues in a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReadFrom {
+    /// The log.
+    pub log: LogId,
+    /// The next offset.
+    pub offset: Offset,
+    /// The leader epoch of the last batch that it has read, if it tells that.
+    pub last_epoch: Option<LeaderEpoch>,
+}
+
+/// The replica that serves a read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(missing_docs, reason = "the comments of the variants explain the fields")]
+pub enum Source {
+    /// The leader, as for a consumer without a zone. That may be this node.
+    Leader,
+    /// This node, although it follows. After an error of the read, the consumer must ask the leader.
+    ThisFollower,
+    /// The follower on `node`. This node leads, and its log has these ends.
+    OtherFollower { node: NodeId, log_start: Offset, high_watermark: Offset },
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Referral {
+    /// The consumer was sent to a follower at this offset.
+    Sent { offset: Offset, kept_until: Deadline },
+    /// It has returned without progress.
+    Held { until: Deadline },
+}
+
+/// What a node remembers about the reads of one connection.
+#[derive(Debug, Default)]
+pub struct ZoneReads {
+    referrals: BTreeMap<LogId, Referral>,
+    /// Until when the replicas of this node count as current.
+    current: BTreeMap<GroupId, Deadline>,
+}
+
+impl ZoneReads {
+    /// Returns the source for each of the `reads` of a consumer in `zone`, in order. `has_address` says whether
+    /// the consumer can connect to a node. Waits up to 1 s.
+    pub async fn route(
+        &mut self,
+        broker: &Broker,
+        zone: &str,
+        has_address: impl Fn(NodeId) -> bool,
+        reads: &[ReadFrom],
+    ) -> Vec<Source> {
+        let Ok(handle) = broker.open() else { return vec![Source::Leader; reads.len()] };
+        let catalogue = handle.catalogue();
+        let group_of = |read: &ReadFrom| {
+            broker.check_log(Operation::Read, read.log).ok()?;
+            place::group_of(&catalogue, read.log).ok()
+        };
+        let reads: Vec<_> = reads.iter().map(|read| (*read, group_of(read))).collect();
+        if catalogue.zone_of(broker.node()) == Some(zone) {
+            return self.follow(broker, handle, &reads).await;
+        }
+        if self.referrals.len() >= REFERRALS_MAX {
+            self.referrals.retain(|_, referral| {
+                let (Referral::Sent { kept_until: until, .. } | Referral::Held { until }) = referral;
+                !broker.shared.effects.has_passed(*until)
+            });
+        }
+        let mut followers = BTreeMap::new();
+        let find = |group| follower_in(handle, &catalogue, group, zone).filter(|node| has_address(*node));
+        let mut refer = |(read, group): &(ReadFrom, Option<GroupId>)| {
+            let group = (*group)?;
+            let node = (*followers.entry(group).or_insert_with(|| find(group)))?;
+            self.refer(broker, handle, *read, node)
+        };
+        reads.iter().map(|read| refer(read).unwrap_or(Source::Leader)).collect()
+    }
+
+    fn refer(
+        &mut self,
+        broker: &Broker,
+        handle: &NodeHandle,
+        read: ReadFrom,
+        node: NodeId,
+    ) -> Option<Source> {
+        let (effects, reader) = (&broker.shared.effects, handle.reader(read.log)?);
+        let (log_start, high_watermark) = (handle.log_start(read.log)?, reader.end());
+        if !(log_start.max(reader.start())..=high_watermark).contains(&read.offset) {
+            return None;
+        }
+        match self.referrals.get(&read.log) {
+            None if self.referrals.len() >= REFERRALS_MAX => return None,
+            Some(Referral::Held { until }) if !effects.has_passed(*until) => return None,
+            Some(Referral::Sent { offset, .. }) if *offset == read.offset => {
+                self.referrals.insert(read.log, Referral::Held { until: effects.after(HELD_FOR) });
+                return None;
+            }
+            None | Some(Referral::Held { .. } | Referral::Sent { .. }) => {}
+        }
+        let sent = Referral::Sent { offset: read.offset, kept_until: effects.after(REFERRAL_AGE_MAX) };
+        self.referrals.insert(read.log, sent);
+        Some(Source::OtherFollower { node, log_start, high_watermark })
+    }
+
+    /// The sources if this node is in the zone of the consumer.
+    async fn follow(
+        &mut self,
+        broker: &Broker,
+        handle: &NodeHandle,
+        reads: &[(ReadFrom, Option<GroupId>)],
+    ) -> Vec<Source> {
+        let effects = &broker.shared.effects;
+        // For each group: whether the consumer is ahead of this replica in one of the logs.
+        let mut groups: BTreeMap<GroupId, bool> = BTreeMap::new();
+        for (read, group) in reads.iter().filter_map(|(read, group)| Some((read, (*group)?))) {
+            *groups.entry(group).or_default() |=
+                handle.reader(read.log).is_none_or(|log| log.end() < read.offset);
+        }
+        self.current.retain(|_, until| !effects.has_passed(*until));
+        let proven = &self.current;
+        let checks = groups.into_iter().map(|(group, is_ahead)| async move {
+            let status = handle.status(group).filter(|status| follows(status))?;
+            let until = proven.get(&group).copied().filter(|_| !is_ahead);
+            // A group hibernates only if all members have every entry. A read index would wake it.
+            let is_idle = status.hibernated
+                && status.applied == status.last
+                && !is_ahead
+                && handle.confirmation() == Confirmation::Recent;
+            if until.is_none() && !is_idle {
+                effects.timeout(PROOF_MAX, read_barrier(handle, group, PROOF_MAX)).await.ok()?.ok()?;
+            }
+            Some((group, until.unwrap_or_else(|| effects.after(CURRENT_FOR))))
+        });
+        let current: BTreeMap<GroupId, Deadline> = join_all(checks).await.into_iter().flatten().collect();
+        let source = |(read, group): &(ReadFrom, Option<GroupId>)| {
+            let serves = group.is_some_and(|group| current.contains_key(&group)) && continues(handle, read);
+            if serves { Source::ThisFollower } else { Source::Leader }
+        };
+        let sources = reads.iter().map(source).collect();
+        self.current.extend(current);
+        sources
+    }
+}
+
+/// Whether a replica is a voter that works and knows its leader.
+fn follows(status: &GroupStatus) -> bool {
+    status.role == Role::Follower && status.leader.is_some() && status.snapshot == SnapshotPhase::None
+}
+
+/// Whether this replica has the offset, and the history that the consumer has read before it.
+fn continues(handle: &NodeHandle, read: &ReadFrom) -> bool {
+    let Some(reader) = handle.reader(read.log) else { return false };
+    let has_epoch = |last: LeaderEpoch| {
+        let (epoch, end) = reader.epoch_end(last);
+        // Compaction may have removed the records of the last epoch.
+        let is_compacted = || read.offset <= handle.compaction_goal(read.log).unwrap_or_default().keys;
+        read.offset <= end && (epoch >= last || is_compacted())
+    };
+    read.offset <= reader.end() && read.last_epoch.is_none_or(has_epoch)
+}
+
+/// A voter in `zone` that can serve the logs of `group`. `None` unless this node leads the group.
+fn follower_in(handle: &NodeHandle, catalogue: &Catalogue, group: GroupId, zone: &str) -> Option<NodeId> {
+    let status = handle.status(group).filter(|status| status.serves)?;
+    let in_sync = status.peers.iter().filter(|peer| peer.active && peer.caught_up && !peer.learner);
+    // The peers of a hibernated group look active after their connection has ended.
+    let serves = |node: &NodeId| handle.connected().contains(node) && handle.serving_nodes().contains(node);
+    in_sync.map(|peer| peer.node).filter(|node| catalogue.zone_of(*node) == Some(zone)).find(serves)
+}

@@ -1,0 +1,73 @@
+//! Requests about certificates: revocations, and what each node uses and sees.
+
+use tidelog_wire::certificates::{CertificateStatus, Revocation};
+use tidelog_wire::ids::{CertificateId, NodeId};
+use tidelog_wire::protocol::{AccessRequest, Answer, Request};
+use tokio::time::Instant;
+
+use crate::admin::{ANOTHER_NODE, unexpected};
+use crate::client::{Call, Client, Target};
+use crate::error::ClientError;
+
+/// The revoked certificates, as one node knows them.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RevokedCertificates {
+    /// Ascending by id.
+    pub revoked: Vec<(CertificateId, Revocation)>,
+    /// Whether a majority has confirmed the list. If not, it may be outdated.
+    pub current: bool,
+}
+
+impl Client {
+    /// Revokes a certificate. Succeeds if it is revoked already. On return, the revocation is durable on a quorum.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] without `force`, if a group would lose its majority or this client its access;
+    /// [`ClientError::Timeout`].
+    pub async fn revoke(
+        &self,
+        id: CertificateId,
+        revocation: Revocation,
+        force: bool,
+    ) -> Result<(), ClientError> {
+        self.change_access(AccessRequest::Revoke { id, revocation, force }).await
+    }
+
+    /// Undoes a revocation. Succeeds if there is none.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn reinstate(&self, id: CertificateId) -> Result<(), ClientError> {
+        self.change_access(AccessRequest::Reinstate { id }).await
+    }
+
+    /// Returns the revoked certificates that `node` knows.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`]; [`ClientError::Timeout`] after a few seconds.
+    pub async fn revocations(&self, node: NodeId) -> Result<RevokedCertificates, ClientError> {
+        let request = Request::Access(AccessRequest::Revocations);
+        match self.answer(self.short_call(node, &request)).await? {
+            (_, Answer::Revocations { revoked, current }) => Ok(RevokedCertificates { revoked, current }),
+            (node, _) => Err(unexpected(node, &request)),
+        }
+    }
+
+    /// Returns the certificates that `node` uses, and those of its clients.
+    ///
+    /// # Errors
+    /// As [`Client::revocations`].
+    pub async fn certificates(&self, node: NodeId) -> Result<CertificateStatus, ClientError> {
+        let request = Request::Access(AccessRequest::Certificates);
+        match self.answer(self.short_call(node, &request)).await? {
+            (_, Answer::Certificates(status)) => Ok(*status),
+            (node, _) => Err(unexpected(node, &request)),
+        }
+    }
+
+    /// A call that does not wait long for a node that is down.
+    fn short_call<'a>(&self, node: NodeId, request: &'a Request) -> Call<'a> {
+        let deadline = self.deadline().min(Instant::now() + ANOTHER_NODE);
+        Call { deadline, ..self.call_of(Target::Node(node), request) }
+    }
+}

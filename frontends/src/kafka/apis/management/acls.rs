@@ -1,0 +1,162 @@
+//! `DescribeAcls`, `CreateAcls` and `DeleteAcls`. They read and change the same rules as `tidelog acl`.
+//!
+//! Each request begins with the rules that the cluster had acknowledged at that time. Each change is one entry in the
+//! meta group, and has its own result.
+//!
+//! Not here: what a binding and a filter mean (`super::bindings`).
+
+use std::collections::BTreeMap;
+
+use tidelog_broker::Broker;
+use tidelog_wire::access::Acl;
+use tidelog_wire::kafka::{
+    AclCreation, AclCreationResult, AclDescription, CreateAclsRequest, CreateAclsResponse, DeleteAclsFilter,
+    DeleteAclsFilterResult, DeleteAclsMatchingAcl, DeleteAclsRequest, DeleteAclsResponse,
+    DescribeAclsRequest, DescribeAclsResource, DescribeAclsResponse, ErrorCode,
+};
+use tidelog_wire::protocol::AccessRequest;
+
+use super::bindings::{self, ALL, ALLOW, Pattern, Shown, WILDCARD};
+use super::changes::Changes;
+use crate::kafka::errors::{self, Refused};
+
+async fn rules(broker: &Broker) -> Result<Vec<Acl>, Refused> {
+    broker.rules().await.map_err(|error| errors::of_cluster(&error))
+}
+
+pub(super) async fn describe(broker: &Broker, request: DescribeAclsRequest) -> DescribeAclsResponse {
+    let filter = DeleteAclsFilter {
+        resource_type_filter: request.resource_type_filter,
+        resource_name_filter: request.resource_name_filter,
+        pattern_type_filter: request.pattern_type_filter,
+        principal_filter: request.principal_filter,
+        host_filter: request.host_filter,
+        operation: request.operation,
+        permission_type: request.permission_type,
+    };
+    let rules = match rules(broker).await.and_then(|rules| bindings::check_filter(&filter).map(|()| rules)) {
+        Ok(rules) => rules,
+        Err((error_code, message)) => {
+            return DescribeAclsResponse { error_code, error_message: Some(message), ..Default::default() };
+        }
+    };
+    let mut found: BTreeMap<Pattern, Vec<AclDescription>> = BTreeMap::new();
+    for shown in rules.into_iter().map(Shown::of) {
+        for operation in shown.matching(&filter) {
+            let (principal, host) = (shown.principal.clone(), WILDCARD.to_owned());
+            let described = AclDescription { principal, host, operation, permission_type: ALLOW };
+            found.entry(shown.pattern.clone()).or_default().push(described);
+        }
+    }
+    let resources = found.into_iter().map(|(Pattern { resource_type, name, pattern_type }, acls)| {
+        DescribeAclsResource { resource_type, resource_name: name, pattern_type, acls }
+    });
+    DescribeAclsResponse { resources: resources.collect(), ..Default::default() }
+}
+
+pub(super) async fn create(broker: &Broker, request: CreateAclsRequest) -> CreateAclsResponse {
+    let results = create_all(broker, &request.creations).await;
+    let results = results.unwrap_or_else(|refused| vec![Err(refused); request.creations.len()]);
+    let results = results.into_iter().map(errors::fields);
+    let results = results.map(|(error_code, error_message)| AclCreationResult { error_code, error_message });
+    CreateAclsResponse { results: results.collect(), ..Default::default() }
+}
+
+async fn create_all(broker: &Broker, creations: &[AclCreation]) -> Result<Vec<Result<(), Refused>>, Refused> {
+    let mut changes = Changes::begin(broker)?;
+    let known = rules(broker).await?;
+    let known: BTreeMap<_, _> =
+        known.iter().map(|rule| ((&rule.principal, &rule.resource), &rule.operations)).collect();
+    // So a client that repeats a large request after its timeout gets further.
+    let exists = |rule: &Acl| {
+        known.get(&(&rule.principal, &rule.resource)).is_some_and(|known| rule.operations.is_subset(known))
+    };
+    let mut results = Vec::with_capacity(creations.len());
+    for binding in creations {
+        results.push(match bindings::rule(binding) {
+            Ok(rule) if exists(&rule) => Ok(()),
+            Ok(rule) => changes.make(AccessRequest::Allow(rule)).await,
+            Err(refused) => Err(refused),
+        });
+    }
+    Ok(results)
+}
+
+pub(super) async fn delete(broker: &Broker, request: DeleteAclsRequest) -> DeleteAclsResponse {
+    let results = delete_all(broker, &request.filters).await;
+    let results = results.unwrap_or_else(|refused| vec![failed(refused); request.filters.len()]);
+    DeleteAclsResponse { filter_results: results, ..Default::default() }
+}
+
+fn failed((error_code, message): Refused) -> DeleteAclsFilterResult {
+    DeleteAclsFilterResult { error_code, error_message: Some(message), matching_acls: Vec::new() }
+}
+
+/// A binding is in the result of the first filter that matches it, or a small request could have an answer of any size.
+async fn delete_all(
+    broker: &Broker,
+    filters: &[DeleteAclsFilter],
+) -> Result<Vec<DeleteAclsFilterResult>, Refused> {
+    let mut changes = Changes::begin(broker)?;
+    let mut left: Vec<Shown> = rules(broker).await?.into_iter().map(Shown::of).collect();
+    let mut results = Vec::with_capacity(filters.len());
+    for filter in filters {
+        results.push(match bindings::check_filter(filter) {
+            Ok(()) => {
+                let matching_acls = withdraw(&mut changes, &mut left, filter).await;
+                DeleteAclsFilterResult { matching_acls, ..Default::default() }
+            }
+            Err(refused) => failed(refused),
+        });
+        // Each filter goes through all rules.
+        tokio::task::yield_now().await;
+    }
+    // The client wants such an operation to end. An answer without a match would say that nothing allows it.
+    for (filter, result) in
+        filters.iter().zip(&mut results).filter(|(_, result)| result.error_code == ErrorCode::NONE)
+    {
+        let message = "E2233 the operation is still allowed, because it is part of an ACL with the operation ALL: \
+                       remove that ACL, and then add the operations that should stay";
+        let kept = left.extract_if(.., |shown| shown.hides_match(filter));
+        let refused = || Err((ErrorCode::INVALID_REQUEST, message.to_owned()));
+        result.matching_acls.extend(kept.map(|shown| matching_acl(&shown, ALL, refused())));
+        tokio::task::yield_now().await;
+    }
+    Ok(results)
+}
+
+/// Withdraws the operations that `filter` selects, and takes them out of `rules`.
+async fn withdraw(
+    changes: &mut Changes<'_>,
+    rules: &mut [Shown],
+    filter: &DeleteAclsFilter,
+) -> Vec<DeleteAclsMatchingAcl> {
+    let mut matching = Vec::new();
+    for shown in rules {
+        let numbers = shown.matching(filter);
+        if numbers.is_empty() {
+            continue;
+        }
+        let operations = numbers.iter().copied().filter_map(bindings::operations).flatten().collect();
+        let withdrawn = Acl { operations, ..shown.rule.clone() };
+        shown.rule.operations.retain(|operation| !withdrawn.operations.contains(operation));
+        let result = changes.make(AccessRequest::Withdraw(withdrawn)).await;
+        matching.extend(numbers.into_iter().map(|number| matching_acl(shown, number, result.clone())));
+    }
+    matching
+}
+
+fn matching_acl(shown: &Shown, operation: i8, result: Result<(), Refused>) -> DeleteAclsMatchingAcl {
+    let (error_code, error_message) = errors::fields(result);
+    DeleteAclsMatchingAcl {
+        error_code,
+        error_message,
+        resource_type: shown.pattern.resource_type,
+        resource_name: shown.pattern.name.clone(),
+        pattern_type: shown.pattern.pattern_type,
+        principal: shown.principal.clone(),
+        host: WILDCARD.to_owned(),
+        operation,
+        permission_type: ALLOW,
+    }
+}

@@ -1,0 +1,198 @@
+//! Translates between the rules of the cluster and Kafka's ACL bindings, and matches Kafka's filters.
+//!
+//! A binding has one operation, a rule has several. A rule with all operations is one binding with `ALL`.
+//!
+//! A binding that no rule expresses is refused, because a similar rule could allow more. In particular, a `*` at the
+//! end of a name is an ordinary character for Kafka, and stands for any rest here.
+
+use tidelog_wire::access::{Acl, Operation, Operations, Principal, Resource, ResourceKind};
+use tidelog_wire::kafka::{AclCreation, DeleteAclsFilter, ErrorCode};
+
+use crate::kafka::errors::Refused;
+
+/// In a filter, matches every type of resource, type of pattern, operation or type of permission.
+pub(super) const ANY: i8 = 1;
+/// Types of resources.
+pub(super) const TOPIC: i8 = 2;
+pub(super) const GROUP: i8 = 3;
+pub(super) const CLUSTER: i8 = 4;
+/// Types of patterns. A filter with `MATCH` selects all patterns that cover its name.
+pub(super) const MATCH: i8 = 2;
+pub(super) const LITERAL: i8 = 3;
+pub(super) const PREFIXED: i8 = 4;
+/// The only type of permission that rules have.
+pub(super) const ALLOW: i8 = 3;
+/// The operation that stands for all others.
+pub(super) const ALL: i8 = 2;
+/// As a host or a literal name, stands for all of them.
+pub(super) const WILDCARD: &str = "*";
+const CLUSTER_NAME: &str = "kafka-cluster";
+const ANONYMOUS: &str = "ANONYMOUS";
+
+/// The resource of a binding.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Pattern {
+    pub(super) resource_type: i8,
+    pub(super) name: String,
+    pub(super) pattern_type: i8,
+}
+
+/// A rule with Kafka's names.
+#[derive(Debug)]
+pub(super) struct Shown {
+    pub(super) pattern: Pattern,
+    pub(super) principal: String,
+    pub(super) rule: Acl,
+}
+
+impl Shown {
+    pub(super) fn of(rule: Acl) -> Self {
+        let principal = match &rule.principal {
+            Principal::Anonymous => format!("User:{ANONYMOUS}"),
+            Principal::User(name) => format!("User:{name}"),
+            Principal::Client(name) => format!("Client:{name}"),
+        };
+        let Resource { kind, name } = &rule.resource;
+        let (resource_type, name) = match kind {
+            ResourceKind::Channel => (TOPIC, name.as_str()),
+            ResourceKind::ConsumerGroup => (GROUP, name.as_str()),
+            ResourceKind::Cluster => (CLUSTER, CLUSTER_NAME),
+        };
+        let prefix = name.strip_suffix('*').filter(|prefix| !prefix.is_empty());
+        let (name, pattern_type) = prefix.map_or((name, LITERAL), |prefix| (prefix, PREFIXED));
+        Self { pattern: Pattern { resource_type, name: name.to_owned(), pattern_type }, principal, rule }
+    }
+
+    /// The operations of its bindings that `filter` selects.
+    pub(super) fn matching(&self, filter: &DeleteAclsFilter) -> Vec<i8> {
+        if !self.matches_but_for_operation(filter) {
+            return Vec::new();
+        }
+        let mut operations = match self.has_all() {
+            true => vec![ALL],
+            false => self.rule.operations.iter().copied().map(number).collect(),
+        };
+        operations.retain(|operation| [ANY, *operation].contains(&filter.operation));
+        operations
+    }
+
+    /// Whether `filter` selects one operation of this rule, which has no binding of its own because it is part of `ALL`.
+    pub(super) fn hides_match(&self, filter: &DeleteAclsFilter) -> bool {
+        let is_single = operations(filter.operation).is_some_and(|named| named.len() == 1);
+        self.has_all() && self.matches_but_for_operation(filter) && is_single
+    }
+
+    fn has_all(&self) -> bool {
+        self.rule.operations.len() == Operation::ALL.len()
+    }
+
+    fn matches_but_for_operation(&self, filter: &DeleteAclsFilter) -> bool {
+        let Pattern { resource_type, name, pattern_type } = &self.pattern;
+        let is =
+            |wanted: &Option<String>, found: &str| wanted.as_deref().is_none_or(|wanted| wanted == found);
+        let has_name = match (filter.pattern_type_filter, &filter.resource_name_filter) {
+            (MATCH, Some(wanted)) if *pattern_type == PREFIXED => wanted.starts_with(name.as_str()),
+            (MATCH, Some(wanted)) => wanted == name || name == WILDCARD,
+            (_, wanted) => is(wanted, name),
+        };
+        has_name
+            && [ANY, *resource_type].contains(&filter.resource_type_filter)
+            && [ANY, MATCH, *pattern_type].contains(&filter.pattern_type_filter)
+            && [ANY, ALLOW].contains(&filter.permission_type)
+            && is(&filter.principal_filter, &self.principal)
+            && is(&filter.host_filter, WILDCARD)
+    }
+}
+
+/// Refuses a filter with a part that the client itself calls unknown, as Kafka does.
+pub(super) fn check_filter(filter: &DeleteAclsFilter) -> Result<(), Refused> {
+    let parts =
+        [filter.resource_type_filter, filter.pattern_type_filter, filter.operation, filter.permission_type];
+    if parts.iter().all(|part| *part >= ANY) {
+        return Ok(());
+    }
+    let message =
+        "the filter has an unknown type of resource, type of pattern, operation or type of permission";
+    Err((ErrorCode::INVALID_REQUEST, message.to_owned()))
+}
+
+/// The rule that allows what `binding` allows.
+pub(super) fn rule(binding: &AclCreation) -> Result<Acl, Refused> {
+    let rule = || {
+        if binding.permission_type != ALLOW {
+            return Err(
+                "its permission is not ALLOW, and tidelog has no rules that deny: allow less instead",
+            );
+        }
+        if binding.host != WILDCARD {
+            return Err("it names a host, and rules hold for all hosts: use the host `*`, and a firewall");
+        }
+        let (principal, resource) = (principal(&binding.principal)?, resource(binding)?);
+        let operations = operations(binding.operation).ok_or(
+            "its operation is not ALL, READ, WRITE, CREATE, DELETE, ALTER, DESCRIBE, DESCRIBE_CONFIGS or \
+             ALTER_CONFIGS: leave it out. An idempotent producer needs only WRITE on a topic",
+        )?;
+        Ok(Acl { principal, resource, operations })
+    };
+    rule().map_err(|problem| {
+        (ErrorCode::INVALID_REQUEST, format!("E2230 the ACL was not added, because {problem}"))
+    })
+}
+
+fn principal(text: &str) -> Result<Principal, &'static str> {
+    match text.strip_prefix("User:") {
+        Some(ANONYMOUS) => Ok(Principal::Anonymous),
+        Some(name) if name == WILDCARD || Principal::is_name(name) => Ok(Principal::User(name.to_owned())),
+        Some(_) | None => {
+            Err("its principal is not `User:*` or `User:NAME`: use a name of 1 to 128 visible ASCII \
+                               characters without `,` and `*`, and for a certificate only its common name")
+        }
+    }
+}
+
+fn resource(binding: &AclCreation) -> Result<Resource, &'static str> {
+    let (name, pattern_type) = (binding.resource_name.as_str(), binding.resource_pattern_type);
+    let kind = match binding.resource_type {
+        TOPIC => ResourceKind::Channel,
+        GROUP => ResourceKind::ConsumerGroup,
+        CLUSTER if (name, pattern_type) == (CLUSTER_NAME, LITERAL) => return Ok(Resource::CLUSTER),
+        CLUSTER => return Err("the cluster has another name: use the literal name `kafka-cluster`"),
+        _ => {
+            return Err(
+                "its resource is not a topic, a group or the cluster, and tidelog has no others: leave it out",
+            );
+        }
+    };
+    let is_empty = name.is_empty();
+    let name = match pattern_type {
+        LITERAL if name.ends_with('*') && name != WILDCARD => {
+            return Err(
+                "its literal name ends with `*`, which would stand for any rest: for that, use PREFIXED",
+            );
+        }
+        LITERAL => name.to_owned(),
+        PREFIXED => format!("{name}*"),
+        _ => return Err("its type of pattern is only for filters: use LITERAL or PREFIXED"),
+    };
+    let resource = Some(Resource { kind, name }).filter(|resource| !is_empty && resource.is_valid_in_rule());
+    resource.ok_or("its name is empty or too long: use 1 to 255 bytes, and at most 254 for a prefix")
+}
+
+/// The operations for which Kafka's number stands, if rules have them.
+pub(super) fn operations(wanted: i8) -> Option<Operations> {
+    let named = Operation::ALL.into_iter().filter(|operation| [ALL, number(*operation)].contains(&wanted));
+    Some(named.collect::<Operations>()).filter(|named| !named.is_empty())
+}
+
+const fn number(operation: Operation) -> i8 {
+    match operation {
+        Operation::Read => 3,
+        Operation::Write => 4,
+        Operation::Create => 5,
+        Operation::Delete => 6,
+        Operation::Alter => 7,
+        Operation::Describe => 8,
+        Operation::DescribeConfigs => 10,
+        Operation::AlterConfigs => 11,
+    }
+}

@@ -1,0 +1,43 @@
+//! Makes the changes of users and rules in one request, one after the other.
+//!
+//! Each attempt takes seconds if the meta group has no leader. So the first such failure ends the attempts, and the
+//! later changes get an error that clients retry.
+
+use bytes::Bytes;
+use tidelog_broker::Broker;
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::kafka::ErrorCode;
+use tidelog_wire::protocol::{AccessRequest, Request, Retry};
+
+use crate::kafka::errors::{self, Refused};
+
+/// The changes of one request.
+pub(super) struct Changes<'a> {
+    broker: &'a Broker,
+    /// The error for all further changes.
+    ended: Option<Refused>,
+}
+
+impl<'a> Changes<'a> {
+    /// Fails unless the client may change users and rules.
+    pub(super) fn begin(broker: &'a Broker) -> Result<Self, Refused> {
+        broker
+            .check(Operation::Alter, ResourceKind::Cluster, "")
+            .map_err(|error| errors::of_cluster(&error))?;
+        Ok(Self { broker, ended: None })
+    }
+
+    /// Returns once the change is durable on a majority. After `REQUEST_TIMED_OUT`, its fate is unknown.
+    pub(super) async fn make(&mut self, change: AccessRequest) -> Result<(), Refused> {
+        if let Some(ended) = &self.ended {
+            return Err(ended.clone());
+        }
+        let Err(reply) = self.broker.call(Request::Access(change), Bytes::new()).await else { return Ok(()) };
+        if reply.retry != Retry::Never {
+            let message =
+                "nothing was done, because the cluster did not confirm an earlier change of this request";
+            self.ended = Some((ErrorCode::NOT_CONTROLLER, message.to_owned()));
+        }
+        Err(errors::of_reply(reply))
+    }
+}

@@ -1,0 +1,83 @@
+//! `ListPartitionReassignments`: the replicas that the cluster moves by itself, for example from a node that drains.
+//!
+//! A replica moves while the catalogue wants other members than the leader of its group has reported. Every node has
+//! both, so it can answer for groups without a replica on it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_broker::Broker;
+use tidelog_wire::kafka::{
+    ErrorCode, ListPartitionReassignmentsRequest, ListPartitionReassignmentsResponse,
+    OngoingPartitionReassignment, OngoingTopicReassignment,
+};
+use tidelog_wire::protocol::{MemberGroup, Want};
+
+use crate::kafka::brokers::number_of;
+use crate::kafka::errors::{self, Refused};
+
+pub(super) async fn answer(
+    broker: &Broker,
+    request: ListPartitionReassignmentsRequest,
+) -> ListPartitionReassignmentsResponse {
+    match list(broker, request).await {
+        Ok(topics) => ListPartitionReassignmentsResponse { topics, ..Default::default() },
+        Err((error_code, message)) => ListPartitionReassignmentsResponse {
+            error_code,
+            error_message: Some(message),
+            ..Default::default()
+        },
+    }
+}
+
+async fn list(
+    broker: &Broker,
+    request: ListPartitionReassignmentsRequest,
+) -> Result<Vec<OngoingTopicReassignment>, Refused> {
+    let topics = broker.partition_groups().await.map_err(|error| errors::of_cluster(&error))?;
+    let members = broker.members().await.map_err(|error| errors::of_cluster(&error))?;
+    if !members.current {
+        return Err((ErrorCode::NOT_CONTROLLER, "the meta group has no leader with a majority".to_owned()));
+    }
+    let moves: BTreeMap<_, _> =
+        members.groups.iter().filter_map(|group| Some((group.group, moving(group)?))).collect();
+    let asked: Option<BTreeSet<(&str, i32)>> = request.topics.as_ref().map(|topics| {
+        let topics = topics.iter();
+        topics
+            .flat_map(|topic| topic.partition_indexes.iter().map(move |index| (topic.name.as_str(), *index)))
+            .collect()
+    });
+    let topics = topics.iter().filter_map(|(name, groups)| {
+        let is_asked = |index| asked.as_ref().is_none_or(|asked| asked.contains(&(name.as_str(), index)));
+        let partitions = (0..).zip(groups).filter_map(|(partition_index, group)| {
+            let found = moves.get(group).filter(|_| is_asked(partition_index))?;
+            Some(OngoingPartitionReassignment { partition_index, ..found.clone() })
+        });
+        let partitions: Vec<_> = partitions.collect();
+        (!partitions.is_empty()).then(|| OngoingTopicReassignment { name: name.clone(), partitions })
+    });
+    Ok(topics.collect())
+}
+
+/// The move of each partition of `group`, if it has one. A node whose replica is replaced counts as added.
+pub(super) fn moving(group: &MemberGroup) -> Option<OngoingPartitionReassignment> {
+    let (mut staying, mut adding, mut removing) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+    for wanted in &group.wanted {
+        let (votes, learns) =
+            (group.voters.contains(&wanted.replica), group.learners.contains(&wanted.replica));
+        let nodes = match wanted.want {
+            Want::Gone => &mut removing,
+            Want::Voter if votes => &mut staying,
+            Want::Learner if votes || learns => &mut staying,
+            Want::Voter | Want::Learner => &mut adding,
+        };
+        nodes.insert(number_of(wanted.node));
+    }
+    let target: BTreeSet<i32> = staying.union(&adding).copied().collect();
+    let removing_replicas: Vec<i32> = removing.difference(&target).copied().collect();
+    (!adding.is_empty() || !removing_replicas.is_empty()).then(|| OngoingPartitionReassignment {
+        partition_index: 0,
+        replicas: target.iter().chain(&removing_replicas).copied().collect(),
+        adding_replicas: adding.into_iter().collect(),
+        removing_replicas,
+    })
+}

@@ -1,0 +1,101 @@
+//! Kafka's tools manage a cluster through any of its nodes.
+
+use tidelog_wire::ids::NodeId;
+use tidelog_wire::protocol;
+
+use super::administration::{create, topic};
+use super::*;
+
+async fn elect(from: SocketAddr, election_type: i8, partition: i32) -> ErrorCode {
+    let asked = ElectLeadersTopic { topic: TOPIC.to_owned(), partitions: vec![partition] };
+    let request =
+        ElectLeadersRequest { election_type, topic_partitions: Some(vec![asked]), timeout_ms: 30_000 };
+    let found = ask!(Client::connect(from).await, 2, ElectLeaders, request);
+    found
+        .replica_election_results
+        .first()
+        .map_or(found.error_code, |topic| topic.partition_result[0].error_code)
+}
+
+async fn quorum(from: SocketAddr) -> Option<(QuorumPartition, Vec<QuorumNode>)> {
+    let partitions = vec![DescribeQuorumPartition::default()];
+    let topics = vec![DescribeQuorumTopic { topic_name: "__cluster_metadata".to_owned(), partitions }];
+    let mut found = ask!(Client::connect(from).await, 2, DescribeQuorum, DescribeQuorumRequest { topics });
+    Some((found.topics.pop()?.partitions.remove(0), found.nodes))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_election_brings_the_preferred_leader_back_and_is_never_unclean() {
+    let (cluster, addresses) = start().await;
+    create(&addresses, vec![topic(TOPIC, 1, &[])]).await;
+    let is_preferred = async |from| (elect(from, 0, 0).await == ErrorCode::ELECTION_NOT_NEEDED).then_some(());
+    until("the preferred leader", || is_preferred(addresses[0])).await;
+    let partition = until("a node that knows that it leads", || async {
+        let leader = leaders(addresses[0], TOPIC).await[0];
+        let node = (0..3).find(|node| cluster.kafka(*node) == leader)?;
+        let found = cluster.client(node).await.metadata().await.channels.remove(0).partitions.remove(0);
+        (found.leader == Some(NodeId(node))).then_some(found)
+    })
+    .await;
+    let (group, preferred) = (partition.group, partition.leader.unwrap().get());
+    let (to, third) = (NodeId((preferred + 1) % 3), cluster.kafka((preferred + 2) % 3));
+    // The cluster may move the leader back by itself, before the election.
+    until("an election that moves the leader", || async {
+        let transfer = protocol::Request::TransferLeader { group, to };
+        cluster.client(preferred).await.ask(transfer, &[]).await.0.ok()?;
+        assert_eq!(elect(third, 1, 0).await, ErrorCode::POLICY_VIOLATION);
+        (elect(third, 0, 0).await == ErrorCode::NONE).then_some(())
+    })
+    .await;
+    let found = cluster.client(preferred).await.metadata().await;
+    assert_eq!(found.channels[0].partitions[0].leader, Some(NodeId(preferred)));
+    assert_eq!(elect(third, 0, 1).await, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn each_node_takes_changes_and_describes_the_quorum_and_its_own_settings() {
+    let (_cluster, addresses) = start().await;
+    create(&addresses, vec![topic(TOPIC, 1, &[])]).await;
+    let mut committed = 0;
+    for (node, address) in addresses.iter().enumerate() {
+        let mut client = Client::connect(*address).await;
+        let creation = AclCreation {
+            resource_type: 2,
+            resource_name: TOPIC.to_owned(),
+            resource_pattern_type: 3,
+            principal: format!("User:{node}"),
+            host: "*".to_owned(),
+            operation: 3,
+            permission_type: 3,
+        };
+        until("a new rule", || async {
+            let request = CreateAclsRequest { creations: vec![creation.clone()] };
+            let found = ask!(Client::connect(*address).await, 3, CreateAcls, request);
+            (found.results[0].error_code == ErrorCode::NONE).then_some(())
+        })
+        .await;
+        let (found, nodes) = until("the quorum", || quorum(*address)).await;
+        let voters: Vec<_> = found.current_voters.iter().map(|voter| voter.replica_id).collect();
+        assert_eq!((voters, nodes.len()), (vec![0, 1, 2], 3));
+        let complete =
+            found.current_voters.iter().filter(|voter| voter.log_end_offset >= found.high_watermark);
+        assert!(found.high_watermark > committed && complete.count() >= 2, "{found:?}");
+        committed = found.high_watermark;
+
+        let request = ListConfigResourcesRequest { resource_types: vec![2, 4, 32] };
+        let listed = ask!(client, 1, ListConfigResources, request).config_resources;
+        let names: Vec<_> = listed.iter().map(|resource| resource.resource_name.as_str()).collect();
+        assert_eq!(names, [TOPIC, "0", "1", "2"]);
+        let resource = DescribeConfigsResource {
+            resource_type: 4,
+            resource_name: node.to_string(),
+            configuration_keys: None,
+        };
+        let request = DescribeConfigsRequest { resources: vec![resource], ..Default::default() };
+        let configs = ask!(client, 4, DescribeConfigs, request).results.remove(0).configs;
+        let value =
+            |name| configs.iter().find(|config| config.name == name).and_then(|config| config.value.clone());
+        let names = ["node.id", "default.replication.factor", "min.insync.replicas", "log.retention.ms"];
+        assert_eq!(names.map(|name| value(name).unwrap()), [&node.to_string(), "3", "2", "-1"]);
+    }
+}

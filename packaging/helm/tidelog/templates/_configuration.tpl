@@ -1,0 +1,48 @@
+{{/*
+The keys that the chart sets, with their values. Variables win over the file with `settings`, and over the variables of
+the image. Kubernetes replaces $(TIDELOG_NODE).
+*/}}
+{{- define "tidelog.keys" -}}
+{{- $kafka := .Values.kafka -}}
+data_dir: /var/lib/tidelog/data
+advertise_host: {{ .Release.Name }}-$(TIDELOG_NODE).{{ include "tidelog.domain" . }}
+listen.native: 0.0.0.0:7400
+listen.peers: 0.0.0.0:7401
+listen.admin: 0.0.0.0:7403
+listen.metrics: 0.0.0.0:7404
+tls.ca: /etc/tidelog/nodes/ca.pem
+tls.cert: /etc/tidelog/nodes/node-$(TIDELOG_NODE).pem
+tls.key: /etc/tidelog/nodes/node-$(TIDELOG_NODE).key
+admin.tls_cert: /etc/tidelog/hosts/tls.crt
+admin.tls_key: /etc/tidelog/hosts/tls.key
+kafka.tls_cert: /etc/tidelog/hosts/tls.crt
+kafka.tls_key: /etc/tidelog/hosts/tls.key
+{{- if or (eq $kafka.inside.security "tls") (and $kafka.outside.enabled (eq $kafka.outside.security "tls")) }}
+kafka.tls_client_ca: /etc/tidelog/hosts/ca.crt
+{{- end }}
+{{- if $kafka.outside.enabled }}
+kafka.listen: inside=0.0.0.0:9092,outside=0.0.0.0:9094
+kafka.security: inside={{ $kafka.inside.security }},outside={{ $kafka.outside.security }}
+kafka.advertise: outside={{ replace "{node}" "$(TIDELOG_NODE)" $kafka.outside.host }}:{{ $kafka.outside.port }}
+{{- else }}
+kafka.listen: inside=0.0.0.0:9092
+kafka.security: inside={{ $kafka.inside.security }}
+kafka.advertise: ""
+{{- end }}
+access.admins: {{ join "," .Values.admins | quote }}
+access.admins_when_cut_off: "false"
+archive.url: {{ .Values.archive.url | quote }}
+zones: {{ join "," .Values.zones | quote }}
+{{- end }}
+
+{{/* The configuration file. A text, number or list in JSON is also one in TOML. */}}
+{{- define "tidelog.settings" -}}
+{{- $owned := concat (include "tidelog.keys" . | fromYaml | keys) (list "node" "zone" "peers" "development") -}}
+# The value `settings` of the chart. All other keys are variables of the pod.
+{{- range $key, $value := .Values.settings }}
+{{- if has $key $owned }}
+{{- fail (printf "`settings` has the key `%s`, which the chart sets itself: remove it, and see values.yaml" $key) }}
+{{- end }}
+{{ $key }} = {{ toRawJson $value }}
+{{- end }}
+{{- end }}

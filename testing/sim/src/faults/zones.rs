@@ -1,0 +1,106 @@
+//! The loss of a whole zone.
+//!
+//! Among other faults, a zone is lost at any moment, and the usual checks apply. A run with the focus on zones also
+//! demands progress:
+//! 1. It waits until all nodes run and the cluster plans no more moves. The voters must be spread then.
+//! 2. It cuts the power of one zone.
+//! 3. Every group must have a leader, and producers must get acknowledgements. Only then the zone returns.
+
+use std::collections::BTreeSet;
+
+use tidelog_consensus::placement::{is_settled, plan};
+use tidelog_engine::storage::sim_disk::Crash;
+use tidelog_wire::ids::NodeId;
+
+use crate::coverage::Seen;
+use crate::oracle::{Violation, zone_spread};
+use crate::schedule::Micros;
+use crate::world::World;
+
+/// After this time, no answer from before the loss is on its way, and the others have noticed the loss.
+const NOTICED_MICROS: u64 = 2_000_000;
+/// The cluster must work again within this time.
+const PROGRESS_MICROS: u64 = 12_000_000;
+
+/// A zone that is down.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Outage {
+    zone: Option<char>,
+    since: Micros,
+    /// The number of acknowledged batches when the loss was noticed.
+    acknowledged: u64,
+}
+
+impl World {
+    /// Cuts the power of all machines in the zone of `node`. Returns whether one of them was running.
+    pub(super) fn lose_zone(&mut self, node: NodeId) -> bool {
+        let nodes = self.nodes_in(self.settings.zone_of(node));
+        let was_running = nodes.iter().any(|node| self.handle(*node).is_some());
+        for node in nodes {
+            let seed = self.chance.draw();
+            self.crash(node, Crash::PowerCut { seed });
+        }
+        was_running
+    }
+
+    /// Takes the next step of a run with the focus on zones.
+    pub(super) fn lose_zones_in_turn(&mut self) -> Result<(), Violation> {
+        let (now, acknowledged) = (self.schedule.now(), self.oracles.acknowledged_durability.count());
+        let Some(outage) = self.focused.outage else { return self.begin_outage() };
+        if now < outage.since.after(NOTICED_MICROS) {
+            self.focused.outage = Some(Outage { acknowledged, ..outage });
+            return Ok(());
+        }
+        let catalogue = self.newest_catalogue();
+        let mut groups = catalogue.iter().flat_map(|catalogue| catalogue.groups()).map(|(group, _)| group);
+        let unled = groups.find(|group| !self.leader(*group).is_some_and(|(_, status)| status.serves));
+        if unled.is_none() && acknowledged > outage.acknowledged {
+            self.coverage.note(Seen::ZoneSurvived);
+            self.focused.outage = None;
+            self.nodes_in(outage.zone).into_iter().for_each(|node| self.restart(node));
+        } else if now > outage.since.after(PROGRESS_MICROS) {
+            let seen =
+                format!("zone {:?} is down: no acknowledgement, or no leader of {unled:?}", outage.zone);
+            return Err(Violation::of("writes go on without a zone", seen));
+        }
+        Ok(())
+    }
+
+    fn begin_outage(&mut self) -> Result<(), Violation> {
+        let (Some(nodes), Some((_, catalogue))) = (self.stable_members(), self.best_catalogue()) else {
+            return Ok(());
+        };
+        let alive: BTreeSet<NodeId> = nodes.iter().copied().collect();
+        let is_at_rest = nodes.iter().all(|node| catalogue.node(*node).is_some())
+            && catalogue.groups().all(|(_, placement)| is_settled(placement))
+            && plan(&catalogue, &alive).is_empty();
+        let Some(node) = self.chance.pick(&nodes).filter(|_| is_at_rest) else { return Ok(()) };
+        self.check_spread()?;
+        let (zone, since) = (self.settings.zone_of(node), self.schedule.now());
+        self.trace.words(since, "lose_zone", &format!("{zone:?}"));
+        self.coverage.note(Seen::LoseZone);
+        for node in self.nodes_in(zone) {
+            let seed = self.chance.draw();
+            self.kill(node, Crash::PowerCut { seed });
+        }
+        self.focused.outage = Some(Outage { zone, since, acknowledged: 0 });
+        Ok(())
+    }
+
+    /// Checks the voters that the leaders have. It takes the zones from the settings, not from the catalogue.
+    pub(crate) fn check_spread(&self) -> Result<(), Violation> {
+        let Some(catalogue) = self.newest_catalogue() else { return Ok(()) };
+        let active = catalogue.members().filter(|(_, member)| member.takes_part());
+        let nodes: Vec<_> = active.map(|(node, _)| self.settings.zone_of(node)).collect();
+        for (_, status) in catalogue.groups().filter_map(|(group, _)| self.leader(group)) {
+            let voters = status.members.voters.iter().filter_map(|voter| status.members.node_of(*voter));
+            let voters: Vec<_> = voters.map(|node| self.settings.zone_of(node)).collect();
+            zone_spread::check(status.group, &voters, &nodes)?;
+        }
+        Ok(())
+    }
+
+    fn nodes_in(&self, zone: Option<char>) -> Vec<NodeId> {
+        self.node_ids().into_iter().filter(|node| self.settings.zone_of(*node) == zone).collect()
+    }
+}

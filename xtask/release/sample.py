@@ -1,0 +1,321 @@
+"""Records a release, so that the gate can hold every later build to it.
+
+    sample.py PROGRAMS [--replace]
+
+Writes three files to tools/testdata/releases/VERSION/:
+
+    sample.tar.gz   `data/` and `archive/` of a cluster of one node
+    expected.json   commands with their results, and the names of configuration keys and metrics
+    SHA256SUMS      checksums of these two, and of all golden files
+
+1. The script uses as many features as it can, and notes what it writes. The expected results come from these notes, not
+   from the cluster.
+2. It takes a backup, and restarts the node.
+3. It makes more changes, kills the node, and puts the older segments back. So only the raft log has these changes, as
+   after a power cut.
+
+The sample has no certificate and no key. None of its records expires within 100 years.
+"""
+
+import argparse
+import collections
+import gzip
+import hashlib
+import json
+import pathlib
+import re
+import shutil
+import subprocess
+import tarfile
+import tempfile
+
+from confluent_kafka import Consumer, Producer, TopicPartition
+
+from cluster import ROOT, Cluster, wait
+
+CENTURY_MS = 100 * 365 * 86_400_000
+SMALL_SEGMENTS = {"segment.bytes": 4096}
+CODECS = ["none", "gzip", "snappy", "lz4", "zstd"]
+PASSWORDS = {"shop": "only-for-the-sample"}
+BACKUP = "release"
+SAMPLE_BYTES_MAX = 200_000
+LEFT_OUT = re.compile(r"data/(reserve|addresses\.json|cache|raft/.*\.reserved)")
+"""Files that have no data. A start creates them again."""
+ZONES = 'zone = "a"\nzones = ["a", "b"]\n'
+# A day between two checkpoints, so that the last changes stay in the raft log.
+KEYS = "\n[checkpoint]\nseconds = 86400\n\n[maintenance]\ninterval_ms = 200\n"
+
+
+def among(*items):
+    """A list that has these items in this order, and perhaps others."""
+    return {"among": list(items)}
+
+
+class Writer:
+    """Changes the cluster, and notes what it must show afterwards."""
+
+    def __init__(self, cluster, servers):
+        self.cluster, self.kafka = cluster, {"bootstrap.servers": servers, "log_level": 0}
+        self.records = {}
+        """The records of each (channel, partition) that a reader gets."""
+        self.ends = collections.Counter()
+        self.settings = {}
+        self.cursors = collections.defaultdict(dict)
+        self.commits = collections.defaultdict(dict)
+        self.acls, self.revoked = [], []
+
+    def create(self, channel, settings, partitions=1):
+        options = [f"--set={name}={value}" for name, value in settings.items()]
+        self.cluster.run("channel", "create", channel, "--partitions", partitions, *options)
+        self.settings[channel] = settings
+        self.records.update({(channel, partition): [] for partition in range(partitions)})
+
+    def delete(self, channel):
+        self.cluster.run("channel", "delete", channel)
+        del self.settings[channel], self.records[channel, 0]
+
+    def note(self, channel, partition, **record):
+        self.records[channel, partition].append({"offset": self.ends[channel, partition], **record})
+        self.ends[channel, partition] += 1
+
+    def send(self, channel, count, partition=0, keys=1000):
+        first = self.ends[channel, partition]
+        lines = [f"k{number % keys},{channel} {partition} {number}" for number in range(first, first + count)]
+        options = ["--partition", partition, "--key-column", 1, "--batch-records", 2]
+        self.cluster.run("produce", channel, *options, given="\n".join(lines))
+        for line in lines:
+            self.note(channel, partition, key=line.split(",")[0], value=line)
+
+    def set_cursor(self, channel, name, offset):
+        self.cluster.run("cursor", "set", channel, name, offset)
+        self.cursors[channel][name] = offset
+
+    def commit(self, group, channel, offset):
+        self.cluster.run("group", "reset", group, "--channel", channel, "--partition", 0, "--to", offset, "--apply")
+        self.commits[group][channel] = offset
+
+    def allow(self, principal, operation, resource):
+        self.cluster.run("acl", "add", principal, operation, resource)
+        self.acls.append({"principal": principal, "operations": [operation], "resource": resource})
+
+    def checks(self):
+        """What a cluster with the present state shows."""
+        names = [{"name": name} for name in sorted(self.settings)]
+        yield ["channel", "list"], [{"channels": names}]
+        for (channel, partition), records in self.records.items():
+            yield ["consume", channel, "--partition", str(partition)], list(records)
+        for channel, settings in self.settings.items():
+            ends = [{"high_watermark": self.ends[log]} for log in sorted(self.records) if log[0] == channel]
+            values = [{"name": name, "value": str(value), "is_set": True} for name, value in sorted(settings.items())]
+            yield ["channel", "describe", channel], [{"partitions": ends, "settings": among(*values)}]
+        for channel, cursors in self.cursors.items():
+            listed = [{"name": name, "offset": offset} for name, offset in sorted(cursors.items())]
+            yield ["cursor", "list", channel], [{"cursors": listed}]
+        for group, commits in self.commits.items():
+            listed = [{"channel": channel, "committed": offset} for channel, offset in sorted(commits.items())]
+            yield ["group", "describe", group], [{"partitions": listed}]
+        yield ["user", "list"], [{"users": sorted(PASSWORDS)}]
+        yield ["acl", "list"], [{"acls": list(self.acls)}]
+        yield ["certs", "revoked"], [{"revoked": list(self.revoked)}]
+        yield ["channel", "describe", "logs.*"], [{"settings": among({"name": "retention.records", "value": "5000"})}]
+
+
+def write_channels(writer):
+    cluster = writer.cluster
+    writer.create("orders", {**SMALL_SEGMENTS, "retention.ms": CENTURY_MS, "max.message.bytes": 500_000})
+    writer.send("orders", 130)
+    cluster.run("channel", "configure", "orders", "--partitions", 2)
+    writer.records["orders", 1] = []
+    writer.send("orders", 5, partition=1)
+    writer.set_cursor("orders", "reader", 70)
+    writer.commit("billing", "orders", 90)
+    cluster.run("channel", "configure", "logs.*", "--retention-records", 5000)
+
+    writer.create("trimmed", SMALL_SEGMENTS)
+    writer.send("trimmed", 90)
+    cluster.run("channel", "trim", "trimmed", "--to", 75)
+    del writer.records["trimmed", 0][:75]
+
+    # The second channel of a name continues the offsets of the first.
+    for name in ["recreated", "deleted"]:
+        writer.create(name, {})
+        writer.send(name, 4)
+        writer.delete(name)
+    writer.create("recreated", {"message.timestamp.type": "LogAppendTime"})
+    writer.send("recreated", 3)
+
+
+def write_compacted(writer):
+    writer.create("prices", {"cleanup.policy": "compact", "delete.retention.ms": CENTURY_MS, **SMALL_SEGMENTS})
+    writer.send("prices", 60, keys=7)
+    writer.cluster.run("produce", "prices", "--tombstones", given="k3")
+    writer.note("prices", 0, key="k3", value=None)
+    # The newest segment is never compacted, so it gets only keys that occur once.
+    writer.send("prices", 54)
+    writer.cluster.run("channel", "configure", "prices", "--set=min.cleanable.dirty.ratio=0")
+    last = {record["key"]: record for record in writer.records["prices", 0]}
+    kept = writer.records["prices", 0] = sorted(last.values(), key=lambda record: record["offset"])
+    wait("compaction", lambda: len(writer.cluster.lines("consume", "prices")) == len(kept))
+
+
+def write_tiered(writer, data):
+    """Only the archive has the first records of this channel."""
+    writer.create("tiered", {**SMALL_SEGMENTS, "local.retention.bytes": 0})
+    writer.send("tiered", 100)
+    generation = writer.cluster.json("channel", "describe", "tiered")["generation"]
+    wait("the removal of a segment", lambda: not (data / f"logs/{generation}/0/{0:020}.seg").exists())
+
+
+def write_as_kafka_clients(writer):
+    """One idempotent producer for each codec, and a member of each group protocol. Returns the members."""
+    writer.create("kafka", {})
+    for codec in CODECS:
+        producer = Producer({**writer.kafka, "enable.idempotence": True, "compression.type": codec, "linger.ms": 200})
+        for second in range(2):
+            value = f"{codec} " * 20
+            producer.produce("kafka", value, headers={"codec": codec}, timestamp=1_700_000_000_000 + 1000 * second)
+            headers, time = [{"key": "codec", "value": codec}], f"2023-11-14T22:13:2{second}Z"
+            writer.note("kafka", 0, key=None, value=value, headers=headers, timestamp=time)
+        assert producer.flush(60) == 0
+    members = []
+    for offset, protocol in enumerate(["classic", "consumer"], start=3):
+        names = {"group.id": protocol, "group.protocol": protocol, "group.instance.id": "only"}
+        member = Consumer({**writer.kafka, **names, "enable.auto.commit": False, "auto.offset.reset": "earliest"})
+        member.subscribe(["kafka"])
+        wait(f"the assignment of group {protocol}", lambda: member.poll(0.2) is not None and member.assignment())
+        member.commit(offsets=[TopicPartition("kafka", 0, offset)], asynchronous=False)
+        writer.commits[protocol]["kafka"] = offset
+        members.append(member)
+    return members
+
+
+def write_access(writer):
+    for user, password in {**PASSWORDS, "gone": "removed-at-once"}.items():
+        writer.cluster.run("user", "set", user, "--password-file", "-", given=password)
+    writer.cluster.run("user", "remove", "gone")
+    writer.allow("user:shop", "read", "channel:orders*")
+    issued = writer.cluster.json("certs", "issue", "--dir", writer.cluster.dir / "tls", "--client", "laptop")
+    writer.cluster.run("certs", "revoke", issued["cert"], "--reason", "stolen")
+    writer.revoked.append({"id": issued["id"], "note": "client laptop: stolen"})
+
+
+def write_cluster_state(writer):
+    """Changes what belongs to the cluster, and so is in no restore. Returns the checks."""
+    writer.cluster.run("cluster", "zone", "add", "c")
+    zones = [{"name": "a", "nodes": [0]}, {"name": "b", "nodes": []}, {"name": "c", "nodes": []}]
+    events = among(*[{"kind": kind, "actor": "client:client"} for kind in ["channel", "group", "access", "member", "backup"]])
+    return [
+        (["cluster", "zone", "list"], [{"zones": zones}]),
+        (["events", "--count", "200"], [{"events": events}]),
+        (["backup", "list"], [{"backups": [{"name": BACKUP, "missing_checkpoints": 0}]}]),
+    ]
+
+
+def write_to_raft_log_only(writer, data, spare):
+    """Leaves the node killed, with changes that neither a segment nor a checkpoint has."""
+    checkpoints = lambda: sorted((data / "checkpoints").rglob("*"))
+    before = checkpoints()
+    shutil.copytree(data / "logs", spare)
+    writer.send("orders", 4, partition=1)
+    writer.create("late", {})
+    writer.send("late", 3)
+    writer.set_cursor("orders", "second", 5)
+    writer.commit("billing", "orders", 100)
+    writer.allow("user:shop", "read", "group:billing")
+    writer.cluster.kill(0)
+    assert checkpoints() == before, "the node wrote a checkpoint meanwhile; repeat the command"
+    shutil.rmtree(data / "logs")
+    spare.rename(data / "logs")
+
+
+def pack(folders, forbidden, path):
+    """Writes the tar file, without owners and times. No file may contain one of the `forbidden` texts."""
+    def neutral(entry):
+        entry.uid = entry.gid = entry.mtime = 0
+        entry.uname = entry.gname = ""
+        return None if LEFT_OUT.fullmatch(entry.name) else entry
+
+    with tempfile.TemporaryFile() as plain:
+        with tarfile.open(fileobj=plain, mode="w", format=tarfile.GNU_FORMAT) as tar:
+            for folder in folders:
+                tar.add(folder, folder.name, filter=neutral)
+        plain.seek(0)
+        content = plain.read()
+    assert not (found := [text for text in forbidden if text.encode() in content]), f"the sample contains {found}"
+    packed = gzip.compress(content, mtime=0)
+    assert len(packed) <= SAMPLE_BYTES_MAX, f"the sample has {len(packed)} bytes"
+    path.write_bytes(packed)
+
+
+def write_sample(programs, scratch, path):
+    """Returns the checks for the data directory, and those for a restore."""
+    archive, data = scratch / "archive", scratch / "c/node-0/data"
+    archive.mkdir()
+    with Cluster(programs, scratch / "c") as cluster:
+        cluster.create(["--nodes", 1, "--groups", 2, "--archive", archive.as_uri()], lambda config: ZONES + config + KEYS)
+        writer = Writer(cluster, cluster.up())
+        write_channels(writer)
+        write_compacted(writer)
+        write_tiered(writer, data)
+        members = write_as_kafka_clients(writer)
+        write_access(writer)
+        of_cluster = write_cluster_state(writer)
+        cluster.run("backup", "--name", BACKUP)
+        restored = list(writer.checks())
+        cluster.run("down", "--dir", cluster.dir)
+        cluster.up()
+        write_to_raft_log_only(writer, data, scratch / "logs")
+        pack([data, archive], [str(scratch), str(programs), str(ROOT), "PRIVATE KEY"], path)
+        # A member cannot leave its group without a node.
+        cluster.up()
+        for member in members:
+            member.close()
+    return [*writer.checks(), *of_cluster], restored
+
+
+def write_expected(programs, directory, restored, path):
+    reference = output(programs / "tidelogd", "--print-config-reference")
+    facts = {
+        "backup": BACKUP,
+        "configuration": ZONES,
+        "passwords": PASSWORDS,
+        # The last batch of this channel, which its producer might send again.
+        "idempotent": {"channel": "kafka", "end": 2 * len(CODECS)},
+        "keys": re.findall(r"(?m)^\| `([a-z_.]+)` \|", reference),
+        "metrics": sorted(set(re.findall(r"`(tidelog_\w+)", (ROOT / "docs/operations/metrics.md").read_text()))),
+    }
+    line = lambda value: json.dumps(value, separators=(",", ":"))
+    rows = lambda checks: "[\n" + ",\n".join(line({"command": one, "prints": other}) for one, other in checks) + "]"
+    fields = {name: line(value) for name, value in facts.items()}
+    fields["both"] = rows(check for check in directory if check in restored)
+    fields["directory"] = rows(check for check in directory if check not in restored)
+    fields["restored"] = rows(check for check in restored if check not in directory)
+    path.write_text("{\n" + ",\n".join(f'"{name}":{text}' for name, text in fields.items()) + "\n}\n")
+
+
+def output(*line):
+    return subprocess.run(line, check=True, capture_output=True, text=True).stdout
+
+
+def main():
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("programs", type=lambda path: pathlib.Path(path).resolve())
+    parser.add_argument("--replace", action="store_true", help="replace the record of a version that is not released")
+    arguments = parser.parse_args()
+    version = output(arguments.programs / "tidelogd", "--version").split()[1]
+    folder = ROOT / "tools/testdata/releases" / version
+    if folder.exists() and not arguments.replace:
+        parser.error(f"{version} is recorded already: raise the version, or give --replace if it is not released yet")
+    with tempfile.TemporaryDirectory() as scratch:
+        scratch = pathlib.Path(scratch)
+        files = [scratch / "sample.tar.gz", scratch / "expected.json"]
+        write_expected(arguments.programs, *write_sample(arguments.programs, scratch, files[0]), files[1])
+        folder.mkdir(parents=True, exist_ok=True)
+        files = [pathlib.Path(shutil.copy(file, folder)) for file in files]
+    golden = sorted(path for path in ROOT.glob("*/testdata/format-*/**/*") if path.is_file())
+    sums = [f"{hashlib.sha256(path.read_bytes()).hexdigest()}  {path.relative_to(ROOT)}\n" for path in files + golden]
+    (folder / "SHA256SUMS").write_text("".join(sums))
+    print(f"{folder.relative_to(ROOT)}: a sample of {files[0].stat().st_size} bytes, and {len(golden)} golden files")
+
+
+main()

@@ -1,0 +1,204 @@
+"""Rolls a loaded cluster of three nodes from an older build to the current one.
+
+    upgrade.py PROGRAMS --from COMMIT
+    upgrade.py PROGRAMS --from-programs DIR
+
+1. The older programs create the cluster. A Kafka producer writes all the time, and so does `tidelog produce` of the older
+   build. A member of a consumer group reads and commits.
+2. The nodes get the current program, one after the other. Before the last one, node 0 goes back and forward again.
+   After each step the node must run the expected program, and every partition must take records.
+3. Each acknowledged record must be at its offset. Commits and a cursor must have their values, and the replicas must be
+   equal and intact. The same must be true after a restart of all nodes.
+"""
+
+import argparse
+import os
+import pathlib
+import subprocess
+import sys
+import tempfile
+import threading
+
+from confluent_kafka import Consumer, KafkaException, TopicPartition
+
+from cluster import PATIENCE, ROOT, Cluster, wait
+
+sys.path.append(str(ROOT / "xtask/hosts"))
+from load import Load
+
+STEPS = [(0, "new"), (1, "new"), (0, "old"), (0, "new"), (2, "new")]
+
+
+def git(*arguments, **options):
+    return subprocess.run(["git", *arguments], cwd=ROOT, check=True, stdout=subprocess.PIPE, **options).stdout
+
+
+def build(commit):
+    """Builds the programs of `commit`, and returns their folder.
+
+    All commits share one target directory of their own, so dependencies are compiled once. They do not share it with the
+    workspace: cargo would replace the current programs there. The files of a commit get the present time, so that cargo
+    never takes the crates of another commit for them.
+    """
+    commit = git("rev-parse", "--verify", f"{commit}^{{commit}}", text=True).strip()
+    home = ROOT / os.environ.get("CARGO_TARGET_DIR", "target") / "upgrade"
+    programs = home / commit
+    if not (programs / "tidelogd").exists():
+        programs.mkdir(parents=True, exist_ok=True)
+        with tempfile.TemporaryDirectory(dir=home) as source:
+            subprocess.run(["tar", "--extract", "--touch"], input=git("archive", commit), cwd=source, check=True)
+            line = ["cargo", "build", "--locked", "--bin", "tidelog", "--bin", "tidelogd", "--target-dir", home / "target"]
+            subprocess.run([*line, "--package", "tidelog-tools", "--package", "tidelog-frontends"], cwd=source, check=True)
+        for name in ["tidelog", "tidelogd"]:
+            (home / "target/debug" / name).replace(programs / name)
+    return programs
+
+
+class Member:
+    """A member of a consumer group, which commits what it reads."""
+
+    def __init__(self, servers, topic):
+        self.consumer = Consumer({"bootstrap.servers": servers, "group.id": "readers", "log_level": 0,
+                                  "enable.auto.commit": False, "auto.offset.reset": "earliest"})
+        self.consumer.subscribe([topic])
+        self.topic, self.seen, self.committed = topic, {}, {}
+        self.stopping = threading.Event()
+        self.thread = threading.Thread(target=self.read, daemon=True)
+        self.thread.start()
+
+    def read(self):
+        ends = {}
+        while not self.stopping.is_set():
+            for message in self.consumer.consume(1000, 0.2):
+                if not message.error():
+                    self.seen[message.partition(), message.offset()] = message.value()
+                    ends[message.partition()] = message.offset() + 1
+            if ends != self.committed:
+                offsets = [TopicPartition(self.topic, *end) for end in ends.items()]
+                try:
+                    done = self.consumer.commit(offsets=offsets, asynchronous=False)
+                    self.committed.update({one.partition: one.offset for one in done if not one.error})
+                except KafkaException as error:
+                    print(f"a commit is repeated: {error}")
+
+    def finish(self, acknowledged):
+        """Waits until the member has read and committed all records, and leaves the group."""
+        ends = {partition: offset + 1 for partition, offset in sorted(acknowledged)}
+        wait("the last commit", lambda: self.committed == ends)
+        self.stopping.set()
+        self.thread.join()
+        self.consumer.close()
+        assert self.seen == acknowledged, "the member read other records than the acknowledged ones"
+
+
+class NativeProducer:
+    """One `tidelog produce` that runs through the whole upgrade."""
+
+    def __init__(self, cluster, channel):
+        line = [cluster.programs / "tidelog", "--profile", cluster.dir / "client.toml", "produce", channel]
+        self.process = subprocess.Popen(line, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True)
+        self.sent, self.stopping = [], threading.Event()
+        self.thread = threading.Thread(target=self.write, daemon=True)
+        self.thread.start()
+
+    def write(self):
+        while not self.stopping.wait(0.02):
+            self.sent.append(f"record {len(self.sent)} ".ljust(200, "."))
+            print(self.sent[-1], file=self.process.stdin, flush=True)
+
+    def finish(self):
+        self.stopping.set()
+        self.thread.join()
+        self.process.stdin.close()
+        assert self.process.wait(PATIENCE) == 0, "the older `tidelog produce` has failed"
+
+
+def wait_until_healthy(cluster):
+    """Other programs may fill the disk meanwhile, so that forecast does not count. Prints each other finding once."""
+    shown = set()
+
+    def is_healthy():
+        health = cluster.json("health", check=False)
+        findings = {one["kind"] for one in health.get("findings", [{"kind": "unknown"}])} - {"disk_filling"}
+        for kind in sorted(findings - shown):
+            print(f"waiting for the end of {kind}", flush=True)
+        shown.update(findings)
+        return not findings
+
+    wait("a healthy cluster", is_healthy)
+
+
+def roll(cluster, builds, load):
+    runs = dict.fromkeys(range(3), "old")
+    for node, name in STEPS:
+        wait_until_healthy(cluster)
+        pid = cluster.json("restart-node", "--dir", cluster.dir, "--node", node, "--tidelogd", builds[name] / "tidelogd")["pid"]
+        assert os.path.samefile(f"/proc/{pid}/exe", builds[name] / "tidelogd"), f"node {node} runs another program"
+        runs[node] = name
+        load.wait_for_progress(records=50)
+        print(f"the nodes run {', '.join(runs.values())}: {len(load.acknowledged)} records so far", flush=True)
+
+
+def verify(cluster, load, member, native):
+    count = load.verify()
+    for node in range(3):
+        read = [(one["offset"], one["value"]) for one in cluster.lines("consume", "native", "--node", node)]
+        assert read == list(enumerate(native.sent)), f"node {node} has other records than the acknowledged ones"
+    commits = {one["partition"]: one["committed"] for one in cluster.json("group", "describe", "readers")["partitions"]}
+    assert commits == member.committed, f"the group has {commits}, and committed {member.committed}"
+    assert cluster.json("cursor", "get", "native", "reader")["offset"] == 0
+    return count + len(native.sent)
+
+
+def settle(cluster, logs):
+    """Waits until the cluster is healthy, and all replicas are equal and intact."""
+    wait_until_healthy(cluster)
+
+    def is_equal():
+        compared = cluster.json("cluster", "compare", "--deep", check=False)
+        assert not compared.get("differ"), compared
+        return compared.get("equal") == logs and "error" not in compared
+
+    wait("equal replicas", is_equal)
+    cluster.run("cluster", "compare", "--deep")
+
+
+def upgrade(cluster, builds):
+    # On a busy machine, a late heartbeat must not cause an election.
+    cluster.create(["--nodes", 3], lambda config: config.replace("[raft]\n", "[raft]\ntick_ms = 150\n"))
+    servers = cluster.up()
+    for channel, partitions in [("kafka", 6), ("native", 1)]:
+        # After an election, the outcome of an attempt may be unknown.
+        line = ["channel", "create", channel, "--partitions", partitions, "--segment-bytes", "16KiB"]
+        wait(channel, lambda: (done := cluster.run(*line, check=False)).returncode == 0 or "exists already" in done.stderr)
+    wait("the cursor", lambda: cluster.run("cursor", "set", "native", "reader", 0, check=False).returncode == 0)
+    load, member, native = Load(servers, "kafka"), Member(servers, "kafka"), NativeProducer(cluster, "native")
+    load.wait_for_progress(records=200)
+    wait("the first commit", lambda: member.committed)
+    roll(cluster, builds, load)
+    load.stop()
+    native.finish()
+    member.finish(load.acknowledged)
+    cluster.programs = builds["new"]
+    settle(cluster, logs=7)
+    verify(cluster, load, member, native)
+    cluster.run("down", "--dir", cluster.dir)
+    cluster.up()
+    settle(cluster, logs=7)
+    print(f"passed: {verify(cluster, load, member, native)} acknowledged records, the commits, and equal replicas")
+
+
+def main():
+    folder = lambda path: pathlib.Path(path).resolve()
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("programs", type=folder)
+    older = parser.add_mutually_exclusive_group(required=True)
+    older.add_argument("--from", dest="commit", help="a commit or a tag, which is built first")
+    older.add_argument("--from-programs", type=folder, metavar="DIR", help="a folder with tidelog and tidelogd")
+    arguments = parser.parse_args()
+    builds = {"old": arguments.from_programs or build(arguments.commit), "new": arguments.programs}
+    with tempfile.TemporaryDirectory() as scratch, Cluster(builds["old"], pathlib.Path(scratch)) as cluster:
+        upgrade(cluster, builds)
+
+
+main()
