@@ -111,3 +111,41 @@ async fn a_minimum_of_five_replicas_also_holds_for_assignments_defaults_and_auto
         ErrorCode::INVALID_REQUEST
     );
 }
+
+/// Regression: a fetch waited at a follower across a change of the leader, and brought records of the new epoch.
+/// librdkafka then reported that the log was truncated.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_fetch_that_waits_at_a_follower_brings_no_records_of_a_later_epoch() {
+    let mut cluster = Cluster::start_each(|node| vec!["--zones", "a,b,c", "--zone", ZONES[node]]).await;
+    let addresses: Vec<_> = (0..3).map(|node| cluster.kafka(node)).collect();
+    let (leader, follower, request) = until("a follower that serves", || async {
+        let (leader, follower) = leader_and_follower(&addresses).await;
+        let mut client = Client::connect(addresses[follower]).await;
+        let epoch = ask!(client, 9, Metadata, metadata_of(TOPIC)).topics[0].partitions[0].leader_epoch;
+        let mut request =
+            FetchRequest { rack_id: ZONES[follower].to_owned(), ..fetch(&[(0, 0, 1 << 20)], 1, 0) };
+        request.topics[0].partitions[0].current_leader_epoch = epoch;
+        let data = ask!(client, 12, Fetch, request.clone()).responses.remove(0).partitions.remove(0);
+        (data.error_code == ErrorCode::NONE).then_some((leader, follower, request))
+    })
+    .await;
+    let mut client = Client::connect(addresses[follower]).await;
+    let waiting = async { ask!(client, 12, Fetch, FetchRequest { max_wait_ms: 30_000, ..request }) };
+    let fail_over = async {
+        // These requests take longer than the fetch needs to begin its wait.
+        for _ in 0..20 {
+            leaders(addresses[follower], TOPIC).await;
+        }
+        cluster.nodes.remove(&leader.try_into().unwrap()).unwrap().kill().await;
+        until("a batch of the next epoch", || async {
+            let now =
+                Some(leaders(addresses[follower], TOPIC).await[0]).filter(|now| *now != addresses[leader])?;
+            let mut client = Client::connect(now).await;
+            let response = ask!(client, 9, Produce, produce(0, numbered(0..5), -1));
+            (response.responses[0].partition_responses[0].error_code == ErrorCode::NONE).then_some(())
+        })
+        .await;
+    };
+    let (mut fetched, ()) = tokio::join!(waiting, fail_over);
+    assert!(fetched.responses.remove(0).partitions.remove(0).records.joined().is_empty());
+}
