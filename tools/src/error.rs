@@ -358,6 +358,11 @@ pub enum CliError {
     CannotRevoke { path: PathBuf, found: String, next: &'static str },
     #[error("E3364 {what}: `tidelog health` shows the cause and the next step")]
     CertificatesUnknown { what: &'static str },
+    #[error(
+        "E3365 the backup revokes the certificate that {nodes} of this cluster uses; nothing was restored: issue a new \
+         one with `tidelog certs issue --node`, copy it there, send SIGHUP, and repeat the restore"
+    )]
+    RevokedInBackup { nodes: String },
     #[error(transparent)]
     Checkpoint(#[from] tidelog_consensus::archived::UnknownCheckpoint),
     #[error(transparent)]

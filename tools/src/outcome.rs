@@ -102,6 +102,7 @@ impl CliError {
             | Self::StepNotSafe { .. }
             | Self::WrongStep { .. }
             | Self::NotRevoked { .. }
+            | Self::RevokedInBackup { .. }
             | Self::CannotRevoke { .. }
             | Self::CertificatesUnknown { .. }
             | Self::Input(_)

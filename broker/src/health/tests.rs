@@ -209,6 +209,23 @@ fn a_read_that_the_disk_refuses_degrades_the_cluster_and_is_no_loss() {
     assert_eq!((health.findings[0].affected.to_string().as_str(), losses.len()), ("orders (0)", 0));
 }
 
+/// Regression: the verdict called a revoked node down, and suggested to replace its disk.
+#[test]
+fn a_missing_node_with_a_revoked_certificate_is_told_to_get_a_new_one() {
+    use tidelog_consensus::entry::AccessChange;
+    use tidelog_wire::certificates::Revocation;
+
+    let mut world = World::new(None);
+    let revocation = Revocation { time: NOW, note: "node 2: stolen".to_owned() };
+    let id = tidelog_wire::ids::CertificateId(7);
+    world.catalogue.apply(MetaCommand::ChangeAccess(AccessChange::Revoke { id, revocation }));
+    world.reports.retain(|node, _| *node == NodeId(0));
+    world.node(0).connected.clear();
+    let down = world.judge().0.findings.into_iter().filter(|found| found.kind == FindingKind::NodeDown);
+    let names_it = |next| matches!(next, NextStep::Person { task } if task.contains("is revoked"));
+    assert_eq!(down.map(|found| names_it(found.next)).collect::<Vec<_>>(), [false, true]);
+}
+
 #[test]
 fn full_disks_make_partitions_unavailable_once_they_are_a_majority() {
     let mut world = World::new(None);

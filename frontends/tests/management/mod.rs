@@ -74,12 +74,15 @@ async fn each_node_takes_changes_and_describes_the_quorum_and_its_own_settings()
             (found.results[0].error_code == ErrorCode::NONE).then_some(())
         })
         .await;
-        let (found, nodes) = until("the quorum", || quorum(*address)).await;
+        // The leader publishes its status a moment after it has answered.
+        let has_grown =
+            || async { quorum(*address).await.filter(|(found, _)| found.high_watermark > committed) };
+        let (found, nodes) = until("a quorum with the new rule", has_grown).await;
         let voters: Vec<_> = found.current_voters.iter().map(|voter| voter.replica_id).collect();
         assert_eq!((voters, nodes.len()), (vec![0, 1, 2], 3));
         let complete =
             found.current_voters.iter().filter(|voter| voter.log_end_offset >= found.high_watermark);
-        assert!(found.high_watermark > committed && complete.count() >= 2, "{found:?}");
+        assert!(complete.count() >= 2, "{found:?}");
         committed = found.high_watermark;
 
         let request = ListConfigResourcesRequest { resource_types: vec![2, 4, 32] };

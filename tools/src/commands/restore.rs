@@ -118,6 +118,7 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
 
 /// Restores what belongs to no channel: default settings, users and permissions.
 async fn set_cluster(client: &Client, catalogue: &Catalogue, restored: &mut Restored) -> Result<()> {
+    copying::check_revocations(client, catalogue).await?;
     let existing = client.metadata(None).await?.channels;
     for (beginning, settings) in catalogue.defaults() {
         let names =

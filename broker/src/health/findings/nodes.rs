@@ -60,6 +60,7 @@ fn absence(survey: &Survey<'_>, member: &NodeHealth) -> Option<Finding> {
                 "Start tidelogd on node {node}{place}, or repair its network. If it refuses to start, run `tidelog \
                  doctor --data-dir DIR` there. If its disk is lost, see docs/operations/replace.md."
             );
+            let task = revoked_certificate(survey, node).unwrap_or_default() + &task;
             let evidence = format!("no connection from {witnesses}");
             Finding { since, ..draft(FindingKind::NodeDown, summary, evidence, person(task)) }
         }
@@ -67,6 +68,19 @@ fn absence(survey: &Survey<'_>, member: &NodeHealth) -> Option<Finding> {
     let votes = survey.groups.iter().filter(|group| group.voters.contains(&node));
     let logs = survey.logs_on(&votes.map(|group| group.group).collect());
     Some(Finding { affected: survey.affected(&logs), ..found })
+}
+
+/// The first step for a missing node that may run with a revoked certificate. The note of a revocation begins with
+/// its holder.
+fn revoked_certificate(survey: &Survey<'_>, node: NodeId) -> Option<String> {
+    let holder = format!("node {node}");
+    let own =
+        survey.catalogue.revoked().iter().filter(|(_, one)| one.note.split(':').next() == Some(&holder));
+    let (id, _) = own.max_by_key(|(_, one)| one.time)?;
+    Some(format!(
+        "Certificate {id} of node {node} is revoked. If its log has E1413, keep its disk, and give it a new one: \
+         `tidelog certs issue --node {node}`. Otherwise: "
+    ))
 }
 
 /// The cluster completes a removal by itself, unless it lacks the nodes that take the replicas over.

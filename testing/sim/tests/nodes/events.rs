@@ -66,6 +66,9 @@ fn a_failover_makes_few_events_and_then_the_cluster_is_idle_again() {
         members.sort_unstable();
         assert_eq!(members, ["node 0 is back", "node 0 is missing", "node 0 started"]);
 
+        cluster.settle(group).await;
+        // The new leaders are events too.
+        cluster.pause(Duration::from_secs(10)).await;
         let (watcher, before) = (cluster.node(2).watch_catalogue(), cluster.node(2).catalogue().last_event());
         cluster.node(1).note_event(EventKind::Backup, None, "one more");
         cluster.wait("the event arrives", |cluster| *cluster.node(2).watch_events().borrow() > before).await;

@@ -18,6 +18,12 @@ impl Cluster {
     /// Starts the nodes, and waits until node 0 leads the meta group and node 1 the idle data group.
     pub(crate) async fn begin_settled(&mut self) -> GroupId {
         let (group, _) = self.begin().await;
+        self.settle(group).await;
+        group
+    }
+
+    /// A reordered heartbeat wakes a follower, which may even win an election. So no fixed time is long enough.
+    pub(crate) async fn settle(&self, group: GroupId) {
         self.wait("the preferred nodes lead, and the data group hibernates", |cluster| {
             cluster.handles().iter().all(|node| {
                 (node.leader(GroupId::META), node.leader(group)) == (Some(NodeId(0)), Some(NodeId(1)))
@@ -26,7 +32,6 @@ impl Cluster {
             })
         })
         .await;
-        group
     }
 
     pub(crate) fn cut(&self, one: u64, other: u64) {

@@ -36,6 +36,7 @@ fn a_trim_frees_the_disks_without_further_appends() {
         // The leader stops proposing checkpoints.
         let last = |cluster: &Cluster| cluster.node(0).status(group).unwrap().last;
         cluster.pause(Duration::from_secs(10)).await;
+        cluster.settle(group).await;
         let settled = last(cluster);
         cluster.pause(Duration::from_secs(30)).await;
         assert_eq!(last(cluster), settled);

@@ -18,6 +18,7 @@ use tidelog_wire::ids::{CertificateId, ClusterId, NodeId};
 use super::read_facts;
 use super::status::{Answers, ask_members, statuses};
 use crate::error::{CliError, Result};
+use crate::files;
 use crate::online::{self, Patience};
 use crate::output::{Output, printable, row, table};
 use crate::times;
@@ -39,6 +40,8 @@ pub(crate) struct Revoke {
 pub(super) async fn revoke(asked: Revoke, profile: Option<&Path>, output: &Output) -> Result<()> {
     let Revoke { certificate, reason, force } = asked;
     let client = online::reach(profile, Patience::Work).await?;
+    let has_several =
+        files::read(&certificate).is_ok_and(|text| text.matches("BEGIN CERTIFICATE").count() > 1);
     let (id, holder) = match certificate.to_str().and_then(|text| text.parse().ok()) {
         Some(id) => {
             let nodes = statuses(&client).await?.nodes;
@@ -55,6 +58,9 @@ pub(super) async fn revoke(asked: Revoke, profile: Option<&Path>, output: &Outpu
     }
     client.revoke(id, Revocation { time: times::now(), note }, force).await?;
     let mut warnings = Vec::new();
+    if has_several {
+        warnings.push("the file has several certificates, and only the first one is revoked".to_owned());
+    }
     if holder.is_none() {
         warnings
             .push("no node sees this certificate now, so check that the id has no typing error".to_owned());

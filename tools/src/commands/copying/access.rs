@@ -11,8 +11,9 @@
 use serde::Serialize;
 use tidelog_client::{Client, ClientError};
 use tidelog_consensus::apply::Catalogue;
+use tidelog_wire::protocol::NodeState;
 
-use crate::error::Result;
+use crate::error::{CliError, Result};
 
 /// The result of [`restore_access`].
 #[derive(Debug, Default, Serialize)]
@@ -25,6 +26,24 @@ pub(in crate::commands) struct RestoredAccess {
     pub(in crate::commands) revocations: usize,
     /// Each revocation, user and rule that the cluster refused, with the reason.
     pub(in crate::commands) failed_access: Vec<String>,
+}
+
+/// Refuses a restore whose revocations would cut off a node of this cluster.
+///
+/// # Errors
+/// Also if a node does not answer, because its certificate is then unknown.
+pub(in crate::commands) async fn check_revocations(client: &Client, catalogue: &Catalogue) -> Result<()> {
+    if catalogue.revoked().is_empty() {
+        return Ok(());
+    }
+    let mut nodes = Vec::new();
+    for member in client.cluster().await?.nodes.iter().filter(|member| member.state != NodeState::Removed) {
+        let status = client.certificates(member.info.node).await?;
+        if status.own.iter().any(|own| catalogue.revoked().contains_key(&own.id)) {
+            nodes.push(format!("node {}", status.node));
+        }
+    }
+    if nodes.is_empty() { Ok(()) } else { Err(CliError::RevokedInBackup { nodes: nodes.join(", ") }) }
 }
 
 /// Restores the users and permissions of `catalogue`. A repeated call changes nothing, and returns the same.
