@@ -168,7 +168,7 @@ impl Founding {
         Ok(())
     }
 
-    /// Counts an answer to a request to join. Returns whether this node must stop asking: otherwise it would replace
+    /// Counts a round. Returns whether this node must stop asking: otherwise it would replace
     /// the other machine at its next reboot.
     pub(super) fn is_duplicate(&self, id_is_taken: bool) -> bool {
         let refusals = if id_is_taken { self.refusals.load(Ordering::Relaxed).saturating_add(1) } else { 0 };

@@ -255,6 +255,11 @@ impl TransportError {
         }
     }
 
+    /// Whether the peer has refused this node with [`Self::NodeIdTaken`]. Its code is stable across releases.
+    pub(super) fn says_id_is_taken(&self) -> bool {
+        matches!(self, Self::Refused { reason, .. } if reason.starts_with("E1325"))
+    }
+
     /// Whether the peer broke the protocol. False for lost connections and timeouts.
     pub(super) const fn is_violation(&self) -> bool {
         matches!(self, Self::TooLarge { .. } | Self::Malformed { .. })

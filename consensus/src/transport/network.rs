@@ -107,6 +107,11 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
     /// All connected peers, and whether each is a member.
     fn reachable(&self) -> Vec<(Identity, bool)>;
 
+    /// Whether a peer has refused the last connection because another machine has the id of this node.
+    fn is_id_taken(&self) -> bool {
+        false
+    }
+
     /// The members that are connected now.
     fn connected(&self) -> Vec<Identity> {
         self.reachable().into_iter().filter_map(|(hello, member)| member.then_some(hello)).collect()

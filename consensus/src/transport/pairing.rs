@@ -279,6 +279,8 @@ async fn keep_connected(shared: Arc<Shared>, peer: Arc<Peer>) {
             },
             () = &mut stopped => return,
         };
+        let is_taken = matches!(&outcome, Some(Err(error)) if error.says_id_is_taken());
+        shared.id_taken_at.send_if_modified(|at| if is_taken { at.insert(node) } else { at.remove(&node) });
         match outcome {
             Some(Ok(())) => {
                 pause = first;

@@ -85,6 +85,7 @@ impl Transport {
             endpoint,
             credentials,
             revoked: watch::Sender::default(),
+            id_taken_at: watch::Sender::default(),
             tuning,
             events,
             bulk,
@@ -161,6 +162,10 @@ impl Network for Transport {
 
     fn reachable(&self) -> Vec<(Identity, bool)> {
         self.shared.peers().values().filter_map(|peer| peer.hello()).collect()
+    }
+
+    fn is_id_taken(&self) -> bool {
+        !self.shared.id_taken_at.borrow().is_empty()
     }
 
     fn metrics(&self) -> Arc<TransportMetrics> {

@@ -2,7 +2,7 @@
 //!
 //! Not here: the tasks (`super::pairing`, `super::session`), and the start (`super::quic`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
@@ -42,6 +42,8 @@ pub(super) struct Shared {
     pub(super) credentials: Credentials,
     /// Those of the directory. Each session waits for a change.
     pub(super) revoked: watch::Sender<Arc<Revocations>>,
+    /// The peers that have refused the last connection because another machine has the id of this node.
+    pub(super) id_taken_at: watch::Sender<BTreeSet<NodeId>>,
     pub(super) tuning: TransportTuning,
     pub(super) events: Arc<dyn PeerEvents>,
     pub(super) bulk: Arc<dyn BulkSource>,

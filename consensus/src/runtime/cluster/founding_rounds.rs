@@ -46,7 +46,10 @@ pub(super) async fn advance(node: &NodeHandle, replicas: &Mutex<Replicas>) -> Re
         Phase::Joining | Phase::Founder(_) | Phase::Member => return Ok(Next::Register),
     };
     let genesis = match ask_all(node, false).await {
-        Verdict::Wait(waiting) => return Err(waiting),
+        Verdict::Wait(waiting) => {
+            count_refusal(node, replicas, round, false).await?;
+            return Err(waiting);
+        }
         Verdict::Join(member) => return Ok(Next::Join { round, member }),
         Verdict::Take(genesis) => genesis,
         Verdict::Found(founders) => {
@@ -79,15 +82,16 @@ pub(super) async fn join(node: &NodeHandle, replicas: &Replicas, next: Next) -> 
     Ok(())
 }
 
-/// Takes note of the answer to a request to join. An empty node whose id stays taken gives up, durably.
-pub(super) async fn note_answer(
+/// Takes note of a round without success. An empty node whose id stays taken gives up, durably. The peers say that when
+/// it connects, or the leader has answered that the id `is_taken`.
+pub(super) async fn count_refusal(
     node: &NodeHandle,
     replicas: &Mutex<Replicas>,
-    next: Next,
-    id_is_taken: bool,
+    round: Round,
+    is_taken: bool,
 ) -> Result<(), Waiting> {
-    let (founding, Next::Join { round, .. }) = (&node.shared.founding, next) else { return Ok(()) };
-    if !founding.is_duplicate(id_is_taken) {
+    let founding = &node.shared.founding;
+    if !founding.is_duplicate(is_taken || node.transport().is_some_and(|transport| transport.is_id_taken())) {
         return Ok(());
     }
     founding.leave(round, Phase::Duplicate)?;

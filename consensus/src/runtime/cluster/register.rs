@@ -139,8 +139,10 @@ impl Registration {
     async fn request(&self, step: RegistrationStep, next: Next) -> Result<(), NotRegistered> {
         let command = step.command(&self.record, &self.node.catalogue());
         let asked = ask_leader(&self.node, command).await;
-        let id_is_taken = matches!(asked, ForwardOutcome::Refused { .. });
-        founding_rounds::note_answer(&self.node, &self.replicas, next, id_is_taken).await?;
+        if let Next::Join { round, .. } = next {
+            let is_taken = matches!(asked, ForwardOutcome::Refused { .. });
+            founding_rounds::count_refusal(&self.node, &self.replicas, round, is_taken).await?;
+        }
         // Otherwise the cluster has given up the replicas of this directory already.
         let still_counts = !matches!(
             asked,

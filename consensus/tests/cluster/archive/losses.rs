@@ -151,10 +151,10 @@ async fn a_compacted_segment_is_uploaded_only_after_the_older_ones_are_compacted
 /// no checkpoint, although a restore takes cursors and offsets from there.
 #[tokio::test(flavor = "multi_thread")]
 async fn the_report_shows_a_refused_checkpoint_until_the_store_takes_it() {
-    let store = Arc::new(Store { failing: Mutex::new(Some("/groups/".to_owned())), ..Store::default() });
+    let store = Arc::new(Store { failing: Mutex::new(Some(".checkpoint".to_owned())), ..Store::default() });
     let archived = Archived::start(|config| config.objects = Arc::<Store>::clone(&store)).await;
     archived.append(archived.log).await;
-    let fails = || archived.report().failing.is_some_and(|(_, error)| error.contains("/groups/"));
+    let fails = || archived.report().failing.is_some_and(|(_, error)| error.contains(".checkpoint"));
     archived.cluster.until("the report names the checkpoint", fails).await;
 
     // The verdict waits until a failure has lasted. So passes without an attempt must not end it.
