@@ -245,7 +245,7 @@ def revoke_native_client(site):
     site.json("channel", "list", client="reader")
     site.refused("E2192", "certs", "revoke", site.ca / "admin.pem")
     site.refused("E3363", "certs", "revoke", site.ca / "ca.pem")
-    site.refused("E2193", "certs", "revoke", site.kafka_ca / "ca.pem")
+    site.refused("E3363", "certs", "revoke", site.kafka_ca / "ca.pem")
     assert f"revoked certificate {stolen} (client reader: lost)" in site.run("events").stdout
     passed("a native client is revoked, reinstated and issued again")
 
