@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use tidelog_consensus::apply::catalogue::node_state::NodeState;
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation};
 use tidelog_engine::storage::{OpenMode, Position, read_whole};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ReplicaId};
@@ -181,7 +182,11 @@ impl World {
         };
         let is_whole = |node: &NodeId| self.nodes.get(node).is_some_and(|state| !state.is_damaged(log, base));
         let Some(needed) = length(without) else { return true };
-        let mut others = self.nodes.keys().filter(|node| **node != without && is_whole(node));
+        // The copy of a node that leaves is gone before anybody can find the damage.
+        let catalogue = self.best_catalogue().map(|(_, catalogue)| catalogue);
+        let state = |node: NodeId| catalogue.as_ref().and_then(|catalogue| catalogue.node_state(node));
+        let stays = |node: &NodeId| !matches!(state(*node), Some(NodeState::Draining | NodeState::Removed));
+        let mut others = self.nodes.keys().filter(|node| **node != without && is_whole(node) && stays(node));
         others.any(|node| length(*node).is_some_and(|found| found >= needed))
     }
 
