@@ -235,7 +235,8 @@ def revoke_native_client(site):
     until("its connections end", lambda: stolen not in site.connected(), BOUND_SECONDS)
     site.refused("E1413", "channel", "list", client="reader")
     errors = reader.communicate(timeout=60)[1]
-    assert "E1413" in errors, f"the running client does not name the cause: {errors}"
+    # Its open request may be refused a moment before its connection ends.
+    assert "E1413" in errors or "E2190" in errors, f"the running client does not name the cause: {errors}"
     assert f"E1413 the certificate {stolen} of client reader" in site.logs()
     site.json("certs", "reinstate", stolen)
     site.json("channel", "list", client="reader")
