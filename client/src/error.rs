@@ -204,7 +204,7 @@ impl ClientError {
     /// Describes the error without the outcome, for use in an error that states the outcome itself.
     pub(crate) fn reason(&self) -> String {
         match self {
-            Self::Timeout { waited_ms, .. } => format!("no answer within {waited_ms} ms"),
+            Self::Timeout { waited_ms, last, .. } => format!("no answer within {waited_ms} ms: {last}"),
             Self::MayHaveCommitted { last, .. } => last.clone(),
             Self::Refused { node, reply, .. } => format!("node {node}: {}", reply.code.reason()),
             Self::UnexpectedAnswer { node, .. } => format!("node {node} sent an unexpected answer"),

@@ -102,7 +102,7 @@ fn read_credentials([ca, cert, key]: [&Path; 3]) -> Result<Credentials, ClientEr
 /// Reads the files of `credentials` again, and uses their contents for new connections. Changes nothing after an
 /// error.
 pub(crate) fn reload(credentials: &Credentials) -> Result<bool, ClientError> {
-    Ok(credentials.renew(&read_credentials(credentials.paths())?, crate::clock::now())?)
+    Ok(credentials.replace(&read_credentials(credentials.paths())?, crate::clock::now())?)
 }
 
 fn read(path: &Path) -> Result<String, ClientError> {
@@ -148,6 +148,21 @@ mod tests {
         let nodes = "{ id = 2, native = '127.0.0.1:9020', admin = '127.0.0.1:9023' }";
         let read = load(&profile(CLUSTER, nodes)).unwrap();
         assert_eq!((read.cluster.to_string().as_str(), read.nodes[0].id), (CLUSTER, NodeId(2)));
+    }
+
+    /// Regression: a producer kept one connection during the whole replacement of the authority. Afterwards it
+    /// refused its new files, because they shared no authority with the old ones, and never connected again.
+    #[test]
+    fn a_client_takes_a_new_authority_without_having_seen_both() {
+        let text = profile(CLUSTER, "{ id = 0, native = '127.0.0.1:9000' }");
+        let (old, new) = (folder_with(&text), folder_with(&text));
+        let load = |folder: &Path| Profile::load(&folder.join("client.toml")).unwrap().credentials;
+        let running = load(old.path());
+        for name in ["ca.pem", "c.pem", "c.key"] {
+            std::fs::copy(new.path().join(name), old.path().join(name)).unwrap();
+        }
+        assert!(reload(&running).unwrap());
+        assert_eq!(running.own().trusted, load(new.path()).own().trusted);
     }
 
     #[test]

@@ -96,9 +96,24 @@ impl Credentials {
     /// `false` if both are already in use.
     ///
     /// # Errors
-    /// [`TlsError::Renewal`] if the certificate has another holder, none of the new authorities has issued it, it
-    /// is not valid at `now`, or no authority stays. The old certificate and authorities stay in use.
+    /// As [`Credentials::replace`], and if no authority stays: that would cut a node off from all others.
     pub fn renew(&self, newer: &Self, now: TimestampMs) -> Result<bool> {
+        let (trust, old) = (newer.trusted(), self.trusted());
+        let keeps_authority = old.authorities.ids().into_iter().any(|id| trust.authorities.contains(id));
+        if newer.cluster == self.cluster && !keeps_authority {
+            let reason = "it comes with another authority, and without any that this process trusts now";
+            return Err(TlsError::Renewal { path: newer.cert_path.clone(), reason: reason.to_owned() });
+        }
+        self.replace(newer, now)
+    }
+
+    /// As [`Credentials::renew`], but all authorities may change at once. A client needs that: it reads its files
+    /// only before a new connection, so it may never see the state that has both authorities.
+    ///
+    /// # Errors
+    /// [`TlsError::Renewal`] if the certificate has another holder, none of the new authorities has issued it, or
+    /// it is not valid at `now`. The old certificate and authorities stay in use.
+    pub fn replace(&self, newer: &Self, now: TimestampMs) -> Result<bool> {
         let refused = |reason: String| TlsError::Renewal { path: newer.cert_path.clone(), reason };
         if newer.holder != self.holder || newer.cluster != self.cluster {
             return Err(refused(format!(
@@ -109,11 +124,6 @@ impl Credentials {
         let (pair, trust, old) = (newer.resolver.current(), newer.trusted(), self.trusted());
         if pair.cert == self.resolver.current().cert && trust.authorities == old.authorities {
             return Ok(false);
-        }
-        if !old.authorities.ids().into_iter().any(|id| trust.authorities.contains(id)) {
-            return Err(refused(
-                "it comes with another authority, and without any that this process trusts now".to_owned(),
-            ));
         }
         let since_1970 = Duration::from_millis(u64::try_from(now.get()).unwrap_or(0));
         let verified = trust.verify_client(&pair.cert, &[], UnixTime::since_unix_epoch(since_1970));

@@ -46,6 +46,12 @@ def passed(what):
     print(f"ok: {what}", flush=True)
 
 
+def certificate_id(path):
+    """Computes the id as the documentation describes it."""
+    command = f"openssl x509 -in {path} -pubkey -noout | openssl pkey -pubin -outform der | sha256sum"
+    return subprocess.check_output(command, shell=True, text=True)[:32]
+
+
 class Site:
     """The files and processes of one cluster. Each node and client has its own copies."""
 
@@ -223,10 +229,7 @@ class KafkaUser:
 
 def revoke_native_client(site):
     stolen = site.issue_client("reader")
-    of_openssl = subprocess.check_output(
-        f"openssl x509 -in {site.ca}/reader.pem -pubkey -noout | openssl pkey -pubin -outform der | sha256sum",
-        shell=True, text=True)
-    assert of_openssl[:32] == stolen, of_openssl
+    assert certificate_id(site.ca / "reader.pem") == stolen
     reader = spawn(site.argv("consume", "native", "--follow", client="reader"), text=True,
                    stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
     until("the status lists the reader", lambda: stolen in site.connected())
@@ -357,13 +360,22 @@ def replace_kafka_authority(site, load):
 
 
 def restore(site, settings):
+    (folder := site.folder.parent / "restored").mkdir()
+    new = Site(folder, site.port + 100, 1, site.kafka_ca)
+    in_use = certificate_id(folder / "node-0" / "own.pem")
+    site.json("certs", "revoke", in_use)
     site.json("backup")
     revoked = site.json("certs", "revoked")
     for holder in list(site.running):
         site.kill(holder)
-    (folder := site.folder.parent / "restored").mkdir()
-    new = Site(folder, site.port + 100, 1, site.kafka_ca)
-    new.json("restore", "--from", f"file://{site.folder}/archive")
+    words = ("restore", "--from", f"file://{site.folder}/archive")
+    new.refused("E3365", *words)
+    assert new.json("certs", "revoked") != revoked and "native" not in new.run("channel", "list").stdout
+    passed("a restore that would revoke the certificate of a node does not begin")
+    new.issue_node(0)
+    new.reload(0)
+    until("the node has its new certificate", lambda: in_use not in new.run("certs", "status", "--json").stdout)
+    new.json(*words)
     assert new.json("certs", "revoked") == revoked
     eve = KafkaUser(new, settings)
     until("the restored cluster refuses the user", lambda: eve.has_error("certificate revoked"))

@@ -151,7 +151,11 @@ def main(tidelog, folder):
     promtool("check", "config", "prometheus.yml")
     promtool("test", "rules", "alerts-test.yml")
     print("promtool accepts the configuration, and the tests of the rules pass")
-    with Cluster(tidelog, folder) as cluster, Prometheus(cluster, folder) as prometheus:
+    # Without an archive, its lag has no series.
+    archive = folder.resolve() / "archive"
+    shutil.rmtree(archive, ignore_errors=True)
+    archive.mkdir(parents=True)
+    with Cluster(tidelog, folder, "--archive", f"file://{archive}") as cluster, Prometheus(cluster, folder) as prometheus:
         cluster.create(["orders"], "--partitions", 4)
         cluster.create(["single"], "--replicas", 1)
         (folder / "records").write_text("waiting\n" * WAITING)
