@@ -262,8 +262,9 @@ def revoke_kafka_user(site):
     site.json("certs", "revoke", stolen)
     until("its connections end", lambda: stolen not in site.connected(), BOUND_SECONDS)
     until("the client names the cause", lambda: eve.has_error("certificate revoked"))
+    # A node limits the rate of these lines, and has just refused another client from this address.
+    until("a node logs the cause", lambda: eve.write() and f"E1413 the certificate {stolen} of user eve" in site.logs())
     eve.close()
-    assert f"E1413 the certificate {stolen} of user eve" in site.logs()
     again = KafkaUser(site, site.issue_user("eve")[1])
     until("a new certificate of the same user writes", again.write)
     again.close()
