@@ -7,7 +7,7 @@
 //! [`BrokerError::reply`] sums up each error for programs.
 
 use tidelog_consensus::core::ProposeError;
-use tidelog_consensus::outcome::{Outcome, Refusal};
+use tidelog_consensus::outcome::{Outcome, Refusal, TransactionRefusal};
 use tidelog_engine::log::ReadError;
 use tidelog_wire::access::{Operation, Principal, ResourceKind};
 use tidelog_wire::ids::{
@@ -82,6 +82,9 @@ pub enum BrokerError {
         "E2111 producer {producer}: a newer producer has fenced epoch {found}; nothing was appended: stop this producer"
     )]
     ProducerFenced { producer: ProducerId, found: i16 },
+    /// The state of a transaction does not allow the request. Each refusal has its own code.
+    #[error(transparent)]
+    Transaction(#[from] TransactionRefusal),
     /// Something that the request needs is not ready yet, or is busy.
     #[error("E2114 {what} is not ready yet; nothing was done: retry shortly")]
     NotReady { what: String },
@@ -216,6 +219,10 @@ impl BrokerError {
             Self::OutOfOrderSequence { .. } => (ErrorCode::OutOfOrderSequence, Retry::Never),
             Self::UnknownProducer { .. } => (ErrorCode::UnknownProducer, Retry::Never),
             Self::ProducerFenced { .. } => (ErrorCode::ProducerFenced, Retry::Never),
+            Self::Transaction(TransactionRefusal::Ending | TransactionRefusal::Held) => {
+                (ErrorCode::NotReady, Retry::Here { after_ms: NOT_READY_MS })
+            }
+            Self::Transaction(_) => (ErrorCode::InvalidRequest, Retry::Never),
             Self::NotReady { .. } => (ErrorCode::NotReady, Retry::Here { after_ms: NOT_READY_MS }),
             Self::DamagedRange { start, end, .. } | Self::UnreadableRange { start, end, .. } => {
                 (ErrorCode::DamagedRange { start: *start, end: *end }, Retry::Never)
@@ -302,6 +309,9 @@ impl From<&Refusal> for BrokerError {
     fn from(refusal: &Refusal) -> Self {
         if let Refusal::ApplyVersionTooLow { group, .. } = refusal {
             return Self::NotReady { what: format!("group {group}") };
+        }
+        if let Refusal::Transaction { reason: refusal } = refusal {
+            return Self::Transaction(*refusal);
         }
         Self::InvalidRequest { reason: refusal.to_string() }
     }

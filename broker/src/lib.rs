@@ -18,6 +18,7 @@
 //! | `records` | appends, reads, lookups of offsets |
 //! | `channels` | create, change, delete and trim channels; settings, cursors, producer ids |
 //! | `groups` | consumer groups: members, assignments and offsets |
+//! | `transactions` | transactional producers: their homes, commits and timeouts |
 //! | `cluster` | nodes, distribution of replicas and leaders, readiness |
 //! | `health` | the health verdict |
 //! | `requests` | requests of the native protocol, on this node or on the one that must answer |
@@ -54,6 +55,7 @@ mod requests;
 pub mod test_node;
 #[cfg(test)]
 mod tests;
+mod transactions;
 mod usage;
 
 use std::collections::BTreeSet;
@@ -88,9 +90,10 @@ pub use error::BrokerError;
 use groups::coordinator::Coordinator;
 pub use groups::{ClientInfo, ConsumerGroups, GroupSettings, JoinOptions};
 pub use records::batches::Checked;
+pub use records::committed::Isolation;
 pub use records::fetch::{FetchLimits, Fetched, LogFetch, ResponseBudget};
 pub use records::offsets::{FoundOffset, OffsetQuery};
-pub use records::pipeline::{PartitionBatch, ProducePipeline, Produced};
+pub use records::pipeline::{InTransaction, PartitionBatch, ProducePipeline, Produced};
 pub use records::produce::Acknowledged;
 pub use records::sizes::LogSize;
 #[cfg(feature = "traces")]
@@ -99,6 +102,9 @@ pub use records::watch::LogWatch;
 pub use records::zone_reads::{ReadFrom, Source, ZoneReads};
 pub use tidelog_consensus::apply::catalogue::{AUTO_COPIES, CHANNELS_MAX, PARTITIONS_MAX};
 pub use tidelog_consensus::entry::settings::{Setting, ValueType};
+pub use tidelog_consensus::outcome::TransactionRefusal;
+use transactions::coordinator::TransactionCoordinator;
+pub use transactions::{Protocol, TransactionSession, Transactions};
 
 /// Lookups by time that run at once. Each may decompress a batch, which takes up to
 /// [`tidelog_wire::limits::DECOMPRESSED_BYTES_MAX`] of memory.
@@ -122,6 +128,8 @@ pub struct Limits {
     pub segment_bytes: u64,
     /// The limits of consumer groups.
     pub groups: GroupSettings,
+    /// Longest timeout that a transactional producer may ask for.
+    pub transaction_timeout: Duration,
     /// Whether a node that is cut off serves records to administrators, whose certificates may be revoked by now.
     pub admins_when_cut_off: bool,
 }
@@ -151,6 +159,8 @@ struct Shared {
     credentials: OnceLock<(Credentials, Option<HostCredentials>)>,
     certificates: access::certificates::Certificates,
     coordinator: OnceLock<Arc<Coordinator>>,
+    transactions: OnceLock<TransactionCoordinator>,
+    searches: records::committed::Searches,
     time_lookups: Arc<Semaphore>,
     browsing: Arc<Semaphore>,
     batch_checks: Arc<Semaphore>,
@@ -198,6 +208,8 @@ impl Broker {
             credentials: OnceLock::new(),
             certificates: access::certificates::Certificates::default(),
             coordinator: OnceLock::new(),
+            transactions: OnceLock::new(),
+            searches: records::committed::Searches::default(),
             time_lookups: Arc::new(Semaphore::new(TIME_LOOKUPS_MAX)),
             browsing: Arc::new(Semaphore::new(records::browse::BROWSING_MAX)),
             batch_checks: Arc::new(Semaphore::new(records::batches::threads(effects.processors))),
@@ -226,6 +238,12 @@ impl Broker {
         let settings = (limits.groups, limits.request);
         coordinator.get_or_init(|| {
             Coordinator::start(handle.clone(), effects.clone(), settings, stopping.subscribe())
+        });
+        self.shared.transactions.get_or_init(|| {
+            effects
+                .executor
+                .spawn(Box::pin(transactions::timers::run(Arc::downgrade(&self.shared), effects.clone())));
+            TransactionCoordinator::new(handle.clone(), effects.clone())
         });
         handle.serve_brokers(requests::forwarding::service(Arc::downgrade(&self.shared)));
         if self.shared.handle.set(handle).is_err() {

@@ -5,6 +5,7 @@
 //! | `produce`, `batches` | appends: one validation, then one proposal a batch |
 //! | `pipeline`, `retries` | requests with many batches, and their order on a connection |
 //! | `fetch` | reads from one or several logs, waiting for new records |
+//! | `committed` | hides the records of aborted transactions |
 //! | `browse` | pages of decoded records, for people |
 //! | `watch` | which of many logs have new records |
 //! | `zone_reads` | which replica serves a consumer in a zone |
@@ -16,6 +17,7 @@
 mod archive;
 pub(crate) mod batches;
 pub(crate) mod browse;
+pub(crate) mod committed;
 pub(crate) mod fetch;
 mod history;
 pub(crate) mod offsets;

@@ -39,6 +39,7 @@ pub const LIMITS: Limits = Limits {
     request: Duration::from_secs(30),
     segment_bytes: 1 << 20,
     groups: GroupSettings { initial_delay: Duration::ZERO, ..GroupSettings::DEFAULT },
+    transaction_timeout: Duration::from_secs(3600),
     admins_when_cut_off: true,
 };
 

@@ -53,12 +53,15 @@ pub(crate) use checkpoints::keep_logs;
 pub use checkpoints::{CheckpointDone, CheckpointJob};
 pub use data::consumers::{
     ALL_MEMBERSHIP_BYTES_MAX, CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, ConsumerGroup, ConsumerGroups,
-    ConsumerState, MEMBERSHIP_BYTES_MAX, Membership,
+    ConsumerState, MEMBERSHIP_BYTES_MAX, Membership, Staged,
 };
 pub use data::encoding::LOGS_PER_GROUP_MAX;
 pub use data::encoding::Positions;
 pub use data::expiry::EXPIRY_MS;
+pub use data::home::{HOME_BYTES_MAX, Home, Phase, Transactional};
 pub use data::marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks, SharedMarks};
+pub use data::participant::{PARTS_MAX, Part, Participant};
+pub use data::transaction_state::{SharedTransactions, TransactionState};
 pub use early_syncs::EarlySync;
 pub use error::ApplyError;
 pub use expiry::{Expiries, PRODUCER_EXPIRY_DELAY};

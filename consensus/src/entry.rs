@@ -11,7 +11,7 @@
 //! diverge from the others.
 //!
 //! Each kind of command has one table, which gives its number and its fields in order: `Command` here,
-//! and the enums in `log`, `consumers` and `meta`. [`tidelog_wire::fields`] encodes the fields.
+//! and the enums in `log`, `consumers`, `transactions` and `meta`. [`tidelog_wire::fields`] encodes the fields.
 //!
 //! Not here: the effect of a command ([`crate::apply`]) and its result ([`crate::outcome`]).
 
@@ -23,6 +23,7 @@ mod meta;
 pub mod settings;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
@@ -43,6 +44,9 @@ pub use meta::{
     Replication, Want,
 };
 pub use settings::{Setting, Settings};
+pub use transactions::{
+    Decision, EndRule, Joined, Permit, TRANSACTION_LOGS_MAX, Transaction, TransactionCommand,
+};
 
 /// Version of the entry format that this release writes, and the only one it reads.
 pub const ENTRY_VERSION: u16 = 1;
@@ -53,7 +57,7 @@ pub const LOGS_PER_ENTRY_MAX: usize = ITEMS_MAX;
 /// The number of [`Command::Append`].
 const APPEND: u8 = 1;
 /// The numbers of the commands with a batch.
-const WITH_BATCH: [u8; 3] = [APPEND, 2, 3];
+const WITH_BATCH: [u8; 4] = [APPEND, 2, 3, 11];
 
 encode_enum! {
     /// A command that a group replicates and then applies.
@@ -104,6 +108,17 @@ encode_enum! {
         8 = RaiseApplyVersion { version: u16 },
         /// Changes the catalogue. Meta group only.
         10 = Meta(command: MetaCommand),
+        /// As `Append`, for a batch of a transaction. Refused if this group has finished the transaction. With
+        /// `resumes`, as `Resume` with that value of `inherited`. Data groups only.
+        11 = AppendInTransaction {
+            log: LogId,
+            append_time: TimestampMs,
+            permit: Box<Permit>,
+            resumes: Option<bool>,
+            batch: Bytes as elsewhere InData,
+        },
+        /// Changes the transactions that this group decides or takes part in. Data groups only.
+        12 = Transactions(command: TransactionCommand),
     }
 }
 
@@ -129,7 +144,8 @@ impl Command {
     pub const fn batch(&self) -> Option<(LogId, &Bytes)> {
         if let Self::Append { log, batch, .. }
         | Self::Resume { log, batch, .. }
-        | Self::Copy { log, batch, .. } = self
+        | Self::Copy { log, batch, .. }
+        | Self::AppendInTransaction { log, batch, .. } = self
         {
             return Some((*log, batch));
         }
@@ -137,7 +153,11 @@ impl Command {
     }
 
     const fn batch_mut(&mut self) -> Option<&mut Bytes> {
-        if let Self::Append { batch, .. } | Self::Resume { batch, .. } | Self::Copy { batch, .. } = self {
+        if let Self::Append { batch, .. }
+        | Self::Resume { batch, .. }
+        | Self::Copy { batch, .. }
+        | Self::AppendInTransaction { batch, .. } = self
+        {
             return Some(batch);
         }
         None
@@ -180,7 +200,7 @@ impl OpenLog {
 /// |  2 |    1 | `kind`    | which command                                        |
 /// |  3 |    1 | reserved  | zero, enforced                                       |
 ///
-/// A command with a batch (kinds 1 to 3) has its other fields in the context, and its `data` is the batch.
+/// A command with a batch (kinds 1 to 3, and 11) has its other fields in the context, and its `data` is the batch.
 /// These fields begin with:
 ///
 /// | at | size | field         | meaning                                          |

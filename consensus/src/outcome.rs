@@ -12,12 +12,13 @@ use std::collections::BTreeSet;
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::encode_enum;
 use tidelog_wire::ids::{
-    BootEpoch, Chain, Generation, GroupId, Incarnation, LogId, NodeId, Offset, ProducerId, ReplicaId,
-    TimestampMs,
+    BootEpoch, Chain, Generation, GroupId, Incarnation, LogId, NodeId, Offset, ProducerEpoch, ProducerId,
+    ReplicaId, TimestampMs,
 };
 use tidelog_wire::zones::{ZONE_NAME_RULE, ZONES_MAX, instead_of};
 
 use crate::apply::catalogue::node_state::NodeState;
+use crate::entry::TRANSACTION_LOGS_MAX;
 
 encode_enum! {
     /// The result of an applied command.
@@ -73,6 +74,11 @@ encode_enum! {
         20 = Refused(refusal: Refusal),
         /// The catalogue has the notes of a node, or already had them.
         21 = Recorded,
+        /// The home has the change, or already had it. `producer` is the current run of the transactional id, and `open`
+        /// the number of its open transaction.
+        22 = Transactional { producer: ProducerEpoch, open: Option<u64> },
+        /// The transactions of the group have the change, or already had it.
+        23 = TransactionsChanged,
     }
 }
 
@@ -100,6 +106,8 @@ impl Outcome {
             | Self::ProducersExpired
             | Self::ProducerMinted(_)
             | Self::Recorded
+            | Self::Transactional { .. }
+            | Self::TransactionsChanged
             | Self::Refused(_) => false,
         }
     }
@@ -301,6 +309,95 @@ encode_enum! {
         /// The name of a zone is not valid, or the cluster has the maximum number of zones.
         #[error("a zone has a name of {ZONE_NAME_RULE}, and a cluster has at most {ZONES_MAX} zones")]
         54 = InvalidZone,
+        /// The state of a transaction does not allow the command.
+        #[error("{reason}")]
+        55 = Transaction { reason: TransactionRefusal },
+    }
+}
+
+encode_enum! {
+    /// Why a request of a transaction changed nothing.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+    #[expect(missing_docs, reason = "the messages explain the refusals")]
+    pub enum TransactionRefusal {
+        #[error(
+            "E2401 the transactional id does not have this producer id, or has expired; nothing was done: initialize the \
+             producer again"
+        )]
+        1 = UnknownProducer,
+        #[error(
+            "E2402 a timeout, an operator or a newer producer with the same transactional id has fenced this epoch; nothing \
+             was done: initialize the producer again, unless a newer one runs"
+        )]
+        2 = Fenced,
+        #[error(
+            "E2403 no open transaction includes this partition or consumer group; nothing was done: abort, and add it to the \
+             next transaction before you write"
+        )]
+        3 = NotJoined,
+        #[error(
+            "E2404 no transaction is open, and the last one did not end in this way; nothing was done: abort, then begin a new \
+             transaction"
+        )]
+        4 = OtherEnd,
+        #[error("E2405 the last transaction is still ending; nothing was done: retry shortly")]
+        5 = Ending,
+        #[error(
+            "E2406 transaction {open} is open, but this connection has not seen it begin; nothing was done: repeat the request \
+             on the same connection"
+        )]
+        6 = OtherOpen { open: u64 },
+        #[error("E2407 the transactional id needs a new producer id; nothing was done: retry")]
+        7 = NeedsProducerId,
+        #[error("E2408 a backup holds commits back for a moment; nothing was done: retry shortly")]
+        8 = Held,
+        #[error("E2409 the transaction may have ended meanwhile; nothing was done: retry")]
+        9 = Finished,
+        #[error(
+            "E2410 too many transactions are open in this partition or raft group; nothing was done: retry, and look for \
+             abandoned ones with `tidelog transaction list`"
+        )]
+        10 = Full,
+        #[error(
+            "E2411 a transaction has at most {TRANSACTION_LOGS_MAX} partitions and consumer groups; nothing was done: abort, \
+             and use smaller transactions"
+        )]
+        11 = TooLarge,
+        #[error(
+            "E2412 the producer has an open transaction in this partition, but the batch is not a part of it; nothing was \
+             appended: end the transaction first"
+        )]
+        12 = InsideTransaction,
+        #[error(
+            "E2413 the batch may belong to an aborted transaction; nothing was appended: send it again on the same connection"
+        )]
+        13 = FollowsAbort,
+        #[error(
+            "E2414 the transaction timeout must be 1 to {max_ms} ms; nothing was done: lower `transaction.timeout.ms` of the \
+             producer, or raise `kafka.transaction_timeout_max` of the nodes"
+        )]
+        14 = Timeout { max_ms: u32 },
+        #[error(
+            "E2415 the hold of this backup has timed out, so transactions may have committed meanwhile: repeat the backup"
+        )]
+        15 = NotHeld,
+        #[error(
+            "E2416 only a log that has nothing but copies takes the batches of a copied transaction; nothing was appended: \
+             restore into a new channel"
+        )]
+        16 = NotCopied,
+    }
+}
+
+impl From<TransactionRefusal> for Refusal {
+    fn from(reason: TransactionRefusal) -> Self {
+        Self::Transaction { reason }
+    }
+}
+
+impl From<TransactionRefusal> for Outcome {
+    fn from(reason: TransactionRefusal) -> Self {
+        Self::Refused(reason.into())
     }
 }
 

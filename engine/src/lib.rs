@@ -54,6 +54,7 @@ pub mod replica;
 mod report;
 pub mod segment;
 pub mod storage;
+pub mod transactions;
 
 pub use record_log::error::Error;
 #[cfg(feature = "stream")]

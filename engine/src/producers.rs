@@ -14,7 +14,8 @@
 //! 4. An unknown producer must begin at sequence 0. A later batch may have overtaken one that a node
 //!    refused, and clients take its acknowledgement as proof that all earlier batches are stored.
 //! 5. If the table has [`PRODUCERS_MAX`] producers, the one with the oldest append time is evicted.
-//!    Append times are part of the log, so all replicas evict the same one.
+//!    Append times are part of the log, so all replicas evict the same one. A producer with an open
+//!    transaction stays.
 //! 6. The table keeps the highest id that it has evicted or expired. Ids rise, so it can tell most new
 //!    producers from those that it has forgotten ([`ProducerTable::may_have_forgotten`]).
 //!
@@ -218,6 +219,16 @@ impl ProducerTable {
         chain: Chain,
         append_time: TimestampMs,
     ) {
+        self.record_keeping(stamp, (base_offset, chain, append_time), |_| false);
+    }
+
+    /// As [`ProducerTable::record`], but evicts no producer that `stays`. Those must be fewer than [`PRODUCERS_MAX`].
+    pub fn record_keeping(
+        &mut self,
+        stamp: &ProducerStamp,
+        (base_offset, chain, append_time): (Offset, Chain, TimestampMs),
+        stays: impl Fn(ProducerId) -> bool,
+    ) {
         let batch = RecordedBatch {
             first_sequence: stamp.first_sequence,
             last_sequence: stamp.last_sequence(),
@@ -227,7 +238,7 @@ impl ProducerTable {
             append_time,
         };
         if self.producers.len() >= PRODUCERS_MAX && !self.producers.contains_key(&stamp.id) {
-            self.forget_most_silent();
+            self.forget_most_silent(stays);
         }
         let producer = Arc::make_mut(&mut self.producers)
             .entry(stamp.id)
@@ -245,10 +256,16 @@ impl ProducerTable {
 
     /// Removes the producers whose last batch was appended before `before`. Returns their number.
     pub fn expire(&mut self, before: TimestampMs) -> usize {
+        self.expire_keeping(before, |_| false)
+    }
+
+    /// As [`ProducerTable::expire`], but removes no producer that `stays`.
+    pub fn expire_keeping(&mut self, before: TimestampMs, stays: impl Fn(ProducerId) -> bool) -> usize {
         let known = self.producers.len();
-        let highest = self.producers.iter().rev().find(|(_, producer)| producer.last_time() < before);
+        let expires = |id: ProducerId, producer: &Producer| producer.last_time() < before && !stays(id);
+        let highest = self.producers.iter().rev().find(|(id, producer)| expires(**id, producer));
         self.forgotten_to = self.forgotten_to.max(highest.map(|(id, _)| *id));
-        Arc::make_mut(&mut self.producers).retain(|_, producer| producer.last_time() >= before);
+        Arc::make_mut(&mut self.producers).retain(|id, producer| !expires(*id, producer));
         known - self.producers.len()
     }
 
@@ -258,8 +275,9 @@ impl ProducerTable {
         self.producers.values().map(Producer::last_time).min()
     }
 
-    fn forget_most_silent(&mut self) {
-        let silent = self.producers.iter().map(|(id, producer)| (producer.last_time(), *id)).min();
+    fn forget_most_silent(&mut self, stays: impl Fn(ProducerId) -> bool) {
+        let others = self.producers.iter().filter(|(id, _)| !stays(**id));
+        let silent = others.map(|(id, producer)| (producer.last_time(), *id)).min();
         if let Some((_, id)) = silent {
             Arc::make_mut(&mut self.producers).remove(&id);
             self.forgotten_to = self.forgotten_to.max(Some(id));

@@ -6,7 +6,7 @@
 //! | type | text |
 //! |---|---|
 //! | [`Principal`] | `anonymous`, `client:NAME`, `user:NAME` |
-//! | [`Resource`] | `cluster`, `channel:NAME`, `group:NAME` |
+//! | [`Resource`] | `cluster`, `channel:NAME`, `group:NAME`, `transaction:NAME` |
 //! | [`Operation`] | `read`, `describe-configs` and others |
 //!
 //! Users log in with a password. The cluster stores [`UserKeys`] instead of it.
@@ -35,7 +35,7 @@ pub const ITERATIONS: std::ops::RangeInclusive<u32> = 4096..=65_536;
 /// Longest salt or key in a file or a raft entry, in bytes.
 const KEY_BYTES_MAX: usize = 64;
 
-encode_enum!(ResourceKind { 1 = Cluster, 2 = Channel, 3 = ConsumerGroup });
+encode_enum!(ResourceKind { 1 = Cluster, 2 = Channel, 3 = ConsumerGroup, 4 = Transaction });
 encode_struct! {
     KeysChanges { sha256, sha512 }
     Resource { kind, name }
@@ -60,7 +60,8 @@ pub enum InvalidAccess {
     Principal,
     /// Not a resource.
     #[error(
-        "expected `cluster`, `channel:NAME` or `group:NAME`; a name has 1 to 255 bytes; `*` at its end stands for any rest"
+        "expected `cluster`, `channel:NAME`, `group:NAME` or `transaction:NAME`; a name has 1 to 255 bytes; `*` at its end \
+         stands for any rest"
     )]
     Resource,
     /// Not an operation.
@@ -167,6 +168,8 @@ pub enum ResourceKind {
     Channel,
     /// Consumer groups.
     ConsumerGroup,
+    /// Transactional ids.
+    Transaction,
 }
 
 /// What a rule is about.
@@ -193,7 +196,7 @@ impl Resource {
     pub fn is_valid_in_rule(&self) -> bool {
         match self.kind {
             ResourceKind::Cluster => self.name.is_empty(),
-            ResourceKind::Channel | ResourceKind::ConsumerGroup => {
+            ResourceKind::Channel | ResourceKind::ConsumerGroup | ResourceKind::Transaction => {
                 (1..=RESOURCE_NAME_BYTES_MAX).contains(&self.name.len())
             }
         }
@@ -206,6 +209,7 @@ impl fmt::Display for Resource {
             ResourceKind::Cluster => out.write_str("cluster"),
             ResourceKind::Channel => write!(out, "channel:{}", self.name),
             ResourceKind::ConsumerGroup => write!(out, "group:{}", self.name),
+            ResourceKind::Transaction => write!(out, "transaction:{}", self.name),
         }
     }
 }
@@ -218,6 +222,7 @@ impl FromStr for Resource {
             None if text == "cluster" => return Ok(Self::CLUSTER),
             Some(("channel", name)) => (ResourceKind::Channel, name),
             Some(("group", name)) => (ResourceKind::ConsumerGroup, name),
+            Some(("transaction", name)) => (ResourceKind::Transaction, name),
             _ => return Err(InvalidAccess::Resource),
         };
         let resource = Self { kind, name: name.to_owned() };

@@ -254,6 +254,18 @@ impl BatchHeader {
         Ok(total)
     }
 
+    /// Whether the batch belongs to a transaction: it has records of one, or ends one.
+    #[must_use]
+    pub const fn is_transactional(&self) -> bool {
+        self.attributes & rules::TRANSACTIONAL != 0
+    }
+
+    /// Whether this is a control batch, whose record is not for applications.
+    #[must_use]
+    pub const fn is_control(&self) -> bool {
+        self.attributes & rules::CONTROL != 0
+    }
+
     /// The codec of the records.
     ///
     /// # Errors
@@ -340,6 +352,31 @@ impl Batch {
         let (header, body_bytes) = intact(&bytes, limits)?;
         let (count, codec, producer) = rules::from_producer(&header, body_bytes)?;
         Ok(Self { any: AnyBatch { bytes, header, count, codec }, producer })
+    }
+
+    /// As [`Batch::parse`], for a batch in a transaction. It must have a producer, and the attribute.
+    ///
+    /// # Errors
+    /// [`BatchError`] of the first broken rule.
+    pub fn parse_transactional(bytes: Bytes, limits: BatchLimits) -> Result<Self, BatchError> {
+        let (header, body_bytes) = intact(&bytes, limits)?;
+        let flipped = BatchHeader { attributes: header.attributes ^ rules::TRANSACTIONAL, ..header };
+        let (count, codec, producer) = rules::from_producer(&flipped, body_bytes)?;
+        if producer.is_none() {
+            let (id, epoch, sequence) = (header.producer_id, header.producer_epoch, header.base_sequence);
+            return Err(BatchError::Producer { id, epoch, sequence });
+        }
+        Ok(Self { any: AnyBatch { bytes, header, count, codec }, producer })
+    }
+
+    /// The same records as a part of their producer's transaction. Copies the batch.
+    #[must_use]
+    pub fn in_transaction(&self) -> Self {
+        let attributes = self.header().attributes | rules::TRANSACTIONAL;
+        Self {
+            any: self.any.with_header(BatchHeader { attributes, ..*self.header() }),
+            producer: self.producer,
+        }
     }
 
     /// Removes the first batch from `bytes`, which hold batches back to back.

@@ -347,6 +347,16 @@ impl<T: Field, E: Field> Field for Result<T, E> {
     }
 }
 
+impl<T: Field> Field for Box<T> {
+    fn write(&self, out: &mut FieldWriter) {
+        T::write(self, out);
+    }
+
+    fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
+        from.get(field).map(Self::new)
+    }
+}
+
 impl Field for () {
     fn write(&self, _: &mut FieldWriter) {}
 

@@ -131,6 +131,17 @@ encode_newtype!(Offset Generation Partition GroupId NodeId ReplicaId RaftIndex T
 encode_newtype!(LeaderEpoch TimestampMs ProducerId Chain ClusterId Incarnation ChannelUuid);
 encode_struct!(LogId { generation, partition });
 
+/// One run of a producer. A later run with the same transactional id has a higher epoch, or another id.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+pub struct ProducerEpoch {
+    /// The id of the producer.
+    pub id: ProducerId,
+    /// Its epoch, from 0.
+    pub epoch: i16,
+}
+
+encode_struct!(ProducerEpoch { id, epoch });
+
 impl fmt::Display for LogId {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "{}/{}", self.generation, self.partition)

@@ -11,6 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
+use tidelog_consensus::apply::catalogue::is_home_name;
 use tidelog_consensus::apply::{Catalogue, ConsumerGroup, ConsumerState};
 use tidelog_consensus::core::{ProposeError, Role};
 #[cfg(feature = "defects")]
@@ -325,7 +326,7 @@ impl Coordinator {
         let catalogue = self.node.catalogue();
         let found = self.read_applied(group, |state| {
             let is_gone = |(name, number): &(&str, u64)| {
-                *number <= state.claims_expired() && state.group(name).is_none()
+                *number <= state.claims_expired() && state.group(name).is_none() && !is_home_name(name)
             };
             let gone =
                 catalogue.claims_of(group).filter(is_gone).map(|(name, number)| (name.to_owned(), number));

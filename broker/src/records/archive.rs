@@ -113,7 +113,7 @@ impl Broker {
 }
 
 /// Asks the archive for records before those of `reader`, on a thread that may block.
-async fn ask<T, F>(
+pub(super) async fn ask<T, F>(
     effects: &Effects,
     archive: Option<ArchiveReader>,
     reader: LogReader,

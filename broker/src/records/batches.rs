@@ -15,7 +15,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidelog_consensus::entry::{Setting, Settings};
-use tidelog_wire::batch::{AnyBatch, Batch, BatchError, BatchHeader, BatchLimits, Codec, HEADER_BYTES};
+use tidelog_wire::batch::{
+    AnyBatch, Batch, BatchError, BatchHeader, BatchLimits, Codec, HEADER_BYTES, ProducerStamp,
+};
 use tidelog_wire::ids::TimestampMs;
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{DECOMPRESSED_BYTES_MAX, MIB};
@@ -43,18 +45,24 @@ pub struct Checked(Result<Box<(Batch, Summary)>, BrokerError>);
 #[derive(Clone, Copy, Debug)]
 enum Rules {
     Producer,
+    /// As `Producer`, but the batch may belong to a transaction.
+    Transaction,
     Copy,
     Compacted,
 }
 
 impl Checked {
     fn of(bytes: Bytes, rules: Rules) -> Self {
+        let is_transactional = BatchHeader::parse(&bytes).is_ok_and(|header| header.is_transactional());
         let batch = match rules {
-            Rules::Producer | Rules::Copy => Batch::parse(bytes, BatchLimits::CAP),
+            Rules::Transaction if is_transactional => Batch::parse_transactional(bytes, BatchLimits::CAP),
+            Rules::Producer | Rules::Transaction | Rules::Copy => Batch::parse(bytes, BatchLimits::CAP),
             Rules::Compacted => AnyBatch::parse(bytes, BatchLimits::CAP).map(Batch::copied),
         };
         Self(batch.map_err(refusal).and_then(|batch| match verify(&batch, DECOMPRESSED_BYTES_MAX) {
-            Ok(Summary { binary_header_key: Some(record), .. }) if matches!(rules, Rules::Producer) => {
+            Ok(Summary { binary_header_key: Some(record), .. })
+                if matches!(rules, Rules::Producer | Rules::Transaction) =>
+            {
                 let reason = format!("record {record} has a header key that is not UTF-8");
                 Err(BrokerError::InvalidBatch { reason })
             }
@@ -67,6 +75,12 @@ impl Checked {
     #[must_use]
     pub fn skipped() -> Self {
         Self(Err(BrokerError::NotReady { what: "the verification of batches".to_owned() }))
+    }
+
+    /// The producer of a valid batch that belongs to a transaction.
+    pub(super) fn transactional(&self) -> Option<ProducerStamp> {
+        let (batch, _) = &**self.0.as_ref().ok()?;
+        batch.producer().filter(|_| batch.header().is_transactional())
     }
 
     /// Size of the batch, or 0 if it is refused.
@@ -87,6 +101,11 @@ impl Broker {
     /// Verifies the batches of one request for [`Broker::produce`]. Returns a result for each, in order.
     pub async fn check_batches(&self, batches: Vec<Bytes>) -> Vec<Checked> {
         self.check_all(batches, Rules::Producer).await
+    }
+
+    /// As [`Broker::check_batches`], for a request with a transactional id.
+    pub(super) async fn check_transactional(&self, batches: Vec<Bytes>) -> Vec<Checked> {
+        self.check_all(batches, Rules::Transaction).await
     }
 
     /// Verifies a batch for [`Broker::copy`]. In a compacted log, it may lack records.

@@ -23,7 +23,7 @@ use bytes::Bytes;
 use tidelog_consensus::apply::{Catalogue, SharedMarks};
 use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::runtime::NodeHandle;
-use tidelog_engine::log::{LogReader, ReadError};
+use tidelog_engine::log::{LogReader, ReadError, Visible};
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
@@ -32,14 +32,20 @@ use tidelog_wire::limits::BATCH_BYTES_CAP;
 use tidelog_wire::protocol::{FetchRequest, Traffic};
 use tokio::sync::Notify;
 
+use super::committed::{Hidden, Isolation};
 use crate::effects::Deadline;
 use crate::{Broker, BrokerError, Later, place};
+
+/// Longest search for the outcomes of old transactions in one fetch. The next fetch continues it.
+const SEARCH_MAX: Duration = Duration::from_secs(2);
 
 /// What a fetch has read from one log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetched {
     /// First offset that is not committed yet, as far as this node knows.
     pub high_watermark: Offset,
+    /// First offset of the oldest open transaction, or else the high watermark.
+    pub last_stable_offset: Offset,
     /// Oldest offset in the log.
     pub log_start: Offset,
     /// Offset of the next fetch.
@@ -70,6 +76,8 @@ pub struct LogFetch {
     pub bytes_max: usize,
     /// Whether this node also answers if it does not lead the log. Its replica may lag.
     pub any_replica: bool,
+    /// Whether open and aborted transactions are hidden.
+    pub isolation: Isolation,
 }
 
 /// The common limits of a fetch from several logs.
@@ -96,7 +104,7 @@ impl Broker {
         let (bytes_min, bytes_max) = (size(request.min_bytes), size(request.max_bytes));
         let wait = Duration::from_millis(u64::from(request.max_wait_ms));
         let FetchRequest { log, offset, any_replica, .. } = *request;
-        let one = LogFetch { log, offset, bytes_max, any_replica };
+        let one = LogFetch { log, offset, bytes_max, any_replica, isolation: Isolation::Uncommitted };
         let limits = FetchLimits { bytes_min, bytes_max, wait };
         let mut fetched = self.fetch_many(&[one], limits, budget).await;
         fetched.pop().unwrap_or_else(|| Err(BrokerError::Unexpected { outcome: "no log".to_owned() }))
@@ -152,7 +160,7 @@ impl Broker {
     }
 
     async fn part(&self, request: &LogFetch, checks: &mut Checks<'_>) -> Result<Part, BrokerError> {
-        let LogFetch { log, offset: mut asked, bytes_max, .. } = *request;
+        let LogFetch { log, offset: mut asked, bytes_max, isolation, .. } = *request;
         let may_lag = self.check_fetch(request, checks).await?;
         let open = || {
             let open = checks.handle.readers().reader_with_marks(log);
@@ -174,8 +182,11 @@ impl Broker {
             return Err(BrokerError::OffsetOutOfRange { log, asked, start, end });
         }
         let (batches, gap_to) = (Vec::new(), Offset::ZERO);
+        let visible = if isolation == Isolation::Committed { Visible::Stable } else { Visible::Appended };
         Ok(Part {
             log,
+            visible: reader.seeing(visible),
+            isolation,
             reader,
             marks,
             may_lag,
@@ -223,7 +234,24 @@ impl Broker {
             };
         }
         self.shared.counts.fetches.inc();
+        self.hide_all_aborted(&mut gathering.parts).await;
         self.fetched(gathering.parts)
+    }
+
+    async fn hide_all_aborted(&self, parts: &mut [Result<Part, BrokerError>]) {
+        let deadline = self.shared.effects.after(SEARCH_MAX);
+        for slot in parts {
+            let Some(part) = slot.as_mut().ok().filter(|part| part.isolation == Isolation::Committed) else {
+                continue;
+            };
+            match self.hide_aborted(&part.reader, &mut part.batches, deadline).await {
+                Ok(Hidden { gap_to, cut_at }) => {
+                    part.gap_to = part.gap_to.max(gap_to);
+                    part.next = cut_at.map_or(part.next, |cut_at| cut_at.max(part.first));
+                }
+                Err(error) => *slot = Err(error),
+            }
+        }
     }
 
     /// Completes once the channel of one of the logs is deleted. Its files stay until the next
@@ -262,10 +290,19 @@ impl Broker {
                 readable = Some(log.generation);
             }
             self.count_fetched(log, &batches);
+            // Before the high watermark, so that it is never above it.
+            let last_stable_offset = reader.stable_end();
             let (high_watermark, log_start) = (reader.end(), marks.log_start(&reader));
             // A restored log can have gaps without a goal.
             let compacted_to = marks.goal().keys.max(gap_to);
-            Ok(Fetched { high_watermark, log_start, next_offset: next, compacted_to, batches })
+            Ok(Fetched {
+                high_watermark,
+                last_stable_offset,
+                log_start,
+                next_offset: next,
+                compacted_to,
+                batches,
+            })
         };
         parts.into_iter().map(result).collect()
     }
@@ -362,6 +399,9 @@ struct Checks<'a> {
 pub(super) struct Part {
     pub(super) log: LogId,
     pub(super) reader: LogReader,
+    /// The same log, up to the end that the isolation allows.
+    visible: LogReader,
+    isolation: Isolation,
     pub(super) marks: SharedMarks,
     /// Whether the leader may have records beyond the end of this replica.
     may_lag: bool,
@@ -412,7 +452,7 @@ impl Gathering {
             .flatten()
             .map(|part| {
                 let notify = Arc::clone(&notify);
-                part.reader.on_advance(part.next, Box::new(move || notify.notify_one()))
+                part.visible.on_advance(part.next, Box::new(move || notify.notify_one()))
             })
             .collect();
         notify.notified().await;
@@ -443,14 +483,14 @@ impl Gathering {
 
 impl Part {
     fn is_behind(&self) -> bool {
-        self.next < self.reader.end()
+        self.next < self.visible.end()
     }
 
     /// Reads at most `left` bytes, or one larger batch if it is the `first` of the response.
     /// Returns the number of bytes, and whether everything fitted.
     fn read(&mut self, left: usize, first: bool) -> Result<(usize, bool), BrokerError> {
         let (log, was_behind) = (self.log, self.is_behind());
-        let read = match self.reader.read(self.next, left) {
+        let read = match self.visible.read(self.next, left) {
             // The rest of the log has no records any more.
             Ok(read) if read.batches.is_empty() && read.next > self.next => {
                 (self.next, self.gap_to) = (read.next, read.next);
@@ -467,8 +507,10 @@ impl Part {
             Ok(_) => return Ok((0, true)),
             // Only the archive has the record, or a trim has just removed it. The next fetch knows.
             Err(ReadError::OutOfRange { asked, start, .. }) if asked < start => return Ok((0, false)),
-            // This replica may still receive the offset.
-            Err(ReadError::OutOfRange { asked, end, .. }) if asked > end && self.may_lag => {
+            // This replica may still receive the offset, or an open transaction hides it.
+            Err(ReadError::OutOfRange { asked, end, .. })
+                if asked > end && (self.may_lag || asked <= self.reader.end()) =>
+            {
                 return Ok((0, true));
             }
             Err(error) => return Err(BrokerError::of_read(log, error)),

@@ -11,21 +11,27 @@
 //! | comes after a refused one | retry | retry |
 //! | neither is known | out of order | retry |
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 #[cfg(feature = "defects")]
 use tidelog_consensus::defects::{Defect, plays};
+use tidelog_consensus::entry::Permit;
+use tidelog_consensus::outcome::TransactionRefusal;
 use tidelog_consensus::runtime::Admission;
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{LogId, ProducerId};
+use tidelog_wire::batch::ProducerStamp;
+use tidelog_wire::ids::{LogId, ProducerEpoch, ProducerId};
 
 use super::batches::Checked;
 use super::produce::Acknowledged;
 use super::retries::{Attempt, Order, Retries};
 use crate::effects::Deadline;
+use crate::transactions::Protocol;
+use crate::transactions::coordinator::Writer;
+use crate::transactions::late_batches::LateBatches;
 use crate::{Broker, BrokerError, ChannelRef, Later};
 
 /// The produce requests of one connection.
@@ -33,7 +39,11 @@ use crate::{Broker, BrokerError, ChannelRef, Later};
 pub struct ProducePipeline {
     broker: Arc<Broker>,
     retries: Retries,
+    late_batches: LateBatches,
 }
+
+/// The transactional id of a request, and its protocol.
+pub type InTransaction<'a> = (&'a str, Protocol);
 
 /// The batch of a request for one partition.
 #[derive(Clone, Debug)]
@@ -65,6 +75,7 @@ struct Pending {
     log: Option<LogId>,
     records: Bytes,
     attempt: Option<Attempt>,
+    permit: Option<Permit>,
     result: Later<Option<Result<Acknowledged, BrokerError>>>,
     is_behind: bool,
 }
@@ -73,7 +84,7 @@ impl ProducePipeline {
     /// Begins a connection whose client has the permissions of `broker`.
     #[must_use]
     pub fn new(broker: Arc<Broker>) -> Arc<Self> {
-        Arc::new(Self { broker, retries: Retries::default() })
+        Arc::new(Self { broker, retries: Retries::default(), late_batches: LateBatches::default() })
     }
 
     /// Verifies and proposes the batches of a request. The returned future gives a result for each, in order, after
@@ -85,26 +96,90 @@ impl ProducePipeline {
         batches: Vec<PartitionBatch<'_>>,
         within: Duration,
     ) -> Later<Vec<Produced>> {
+        self.produce_in(None, batches, within).await
+    }
+
+    /// As [`ProducePipeline::produce`], for a request that may have a transactional id. Before the first batch of a
+    /// transaction in a log, it waits for the home. So later batches of the connection wait, too.
+    pub async fn produce_in(
+        self: &Arc<Self>,
+        transaction: Option<InTransaction<'_>>,
+        batches: Vec<PartitionBatch<'_>>,
+        within: Duration,
+    ) -> Later<Vec<Produced>> {
         let broker = &self.broker;
         let deadline = broker.shared.effects.after(within).min(broker.deadline());
         let mut seen = BTreeSet::new();
         let routes: Vec<Route> = batches.iter().map(|batch| self.route(batch, &mut seen)).collect();
-        let to_verify = batches.iter().zip(&routes).filter(|(_, route)| matches!(route, Route::Verify(_)));
-        let to_verify = to_verify.map(|(batch, _)| batch.records.clone()).collect();
-        let (mut checked, mut admission) =
-            (broker.check_batches(to_verify).await.into_iter(), Admission::default());
+        let (logs, to_verify): (Vec<_>, Vec<_>) = batches
+            .iter()
+            .zip(&routes)
+            .filter_map(|(batch, route)| route.to_verify().map(|log| (log, batch.records.clone())))
+            .unzip();
+        let (checked, mut permits) = match transaction {
+            None => (broker.check_batches(to_verify).await, BTreeMap::new()),
+            Some(transaction) => {
+                let checked = broker.check_transactional(to_verify).await;
+                let stamps = logs
+                    .into_iter()
+                    .zip(&checked)
+                    .filter_map(|(log, batch)| Some((log, batch.transactional()?)));
+                let stamps = stamps.collect();
+                (checked, self.permits(transaction, stamps, deadline).await)
+            }
+        };
+        let (mut checked, mut admission) = (checked.into_iter(), Admission::default());
         let pending = batches.into_iter().zip(routes).map(|(batch, route)| {
-            let (log, result): (_, Later<_>) = match route {
-                Route::Verify(log) => {
-                    (Some(log), self.propose(&mut admission, (log, checked.next()), None, deadline))
+            let checked = route.to_verify().and_then(|_| checked.next());
+            let (log, permit) = match route {
+                Route::Verify(log) | Route::Skip(log) => {
+                    (Some(log), permits.remove(&log).transpose().map(|permit| (log, permit)))
                 }
-                Route::Skip(log) => (Some(log), self.propose(&mut admission, (log, None), None, deadline)),
-                Route::Refuse(log, error) => (log, Box::pin(std::future::ready(Some(Err(error))))),
+                Route::Refuse(log, error) => (log, Err(error)),
+            };
+            let (permit, result): (_, Later<_>) = match permit {
+                Ok((log, permit)) => {
+                    (permit.clone(), self.propose(&mut admission, (log, checked), (None, permit), deadline))
+                }
+                Err(error) => (None, Box::pin(std::future::ready(Some(Err(error))))),
             };
             let attempt = Attempt::of(batch.channel, batch.partition, &batch.records);
-            Pending { log, records: batch.records, attempt, result, is_behind: false }
+            Pending { log, records: batch.records, attempt, permit, result, is_behind: false }
         });
-        Box::pin(Arc::clone(self).complete(pending.collect(), deadline))
+        let protocol = transaction.map(|(_, protocol)| protocol);
+        Box::pin(Arc::clone(self).complete(pending.collect(), protocol, deadline))
+    }
+
+    /// A permit or a refusal for each transactional batch of a request. All of them must have the same producer.
+    async fn permits(
+        &self,
+        (id, protocol): InTransaction<'_>,
+        stamps: Vec<(LogId, ProducerStamp)>,
+        deadline: Deadline,
+    ) -> BTreeMap<LogId, Result<Permit, BrokerError>> {
+        let run = |stamp: &ProducerStamp| ProducerEpoch { id: stamp.id, epoch: stamp.epoch };
+        let Some(producer) = stamps.first().map(|(_, stamp)| run(stamp)) else { return BTreeMap::new() };
+        let coordinator = match self.broker.check_transaction(Operation::Write, id) {
+            Ok(coordinator) => coordinator,
+            Err(error) => return stamps.into_iter().map(|(log, _)| (log, Err(error.clone()))).collect(),
+        };
+        let group_of = |log| self.broker.attached().and_then(|handle| self.broker.led_group(handle, log));
+        let groups: BTreeMap<_, _> = stamps.iter().map(|(log, _)| (*log, group_of(*log))).collect();
+        let led = groups.iter().filter_map(|(log, group)| Some((*log, *group.as_ref().ok()?))).collect();
+        let mut permits = coordinator.permits(Writer { id, producer, protocol }, led, deadline).await;
+        permits.extend(groups.into_iter().filter_map(|(log, group)| Some((log, Err(group.err()?)))));
+        for (log, stamp) in stamps {
+            let Some(Ok(permit)) = permits.get(&log) else { continue };
+            let checked = match run(&stamp) == producer {
+                true => self.late_batches.check(log, permit, stamp.first_sequence),
+                // A retry of an older epoch may share the request with a new batch. Alone, it gets its own answer.
+                false => Err(TransactionRefusal::Finished),
+            };
+            if let Err(refusal) = checked {
+                permits.insert(log, Err(refusal.into()));
+            }
+        }
+        permits
     }
 
     /// Makes all checks that do not need the records of a batch. `seen` has the earlier logs of the request.
@@ -125,19 +200,24 @@ impl ProducePipeline {
         &self,
         admission: &mut Admission,
         (log, batch): (LogId, Option<Checked>),
-        resuming: Option<ProducerId>,
+        resuming_and_permit: (Option<ProducerId>, Option<Permit>),
         deadline: Deadline,
     ) -> Later<Option<Result<Acknowledged, BrokerError>>> {
         let (broker, batch) = (Arc::clone(&self.broker), batch.unwrap_or_else(Checked::skipped));
-        let appended = broker.appended(log, broker.submit_batch(admission, log, batch, resuming));
+        let appended = broker.appended(log, broker.submit_batch(admission, log, batch, resuming_and_permit));
         Box::pin(async move { broker.shared.effects.by(deadline, appended).await })
     }
 
-    async fn complete(self: Arc<Self>, mut batches: Vec<Pending>, deadline: Deadline) -> Vec<Produced> {
+    async fn complete(
+        self: Arc<Self>,
+        mut batches: Vec<Pending>,
+        protocol: Option<Protocol>,
+        deadline: Deadline,
+    ) -> Vec<Produced> {
         // All partitions resume at the same time.
         let mut admission = Admission::default();
         for batch in &mut batches {
-            self.settle(batch, &mut admission, deadline).await;
+            self.settle(batch, &mut admission, protocol, deadline).await;
         }
         let (mut produced, mut leader_by) = (Vec::with_capacity(batches.len()), None);
         for Pending { log, attempt, result, is_behind, .. } in batches {
@@ -158,7 +238,13 @@ impl ProducePipeline {
     }
 
     /// Waits for the result of an idempotent producer's batch. Proposes it again if the producer may resume with it.
-    async fn settle(&self, batch: &mut Pending, admission: &mut Admission, deadline: Deadline) {
+    async fn settle(
+        &self,
+        batch: &mut Pending,
+        admission: &mut Admission,
+        protocol: Option<Protocol>,
+        deadline: Deadline,
+    ) {
         let Some(attempt) = batch.attempt else { return };
         let result = batch.result.as_mut().await;
         let is_refused = !matches!(result, Some(Ok(_)));
@@ -167,9 +253,20 @@ impl ProducePipeline {
         let order = if plays(Defect::ResumeWithAnyBatch) { order.map(|_| Order::Oldest) } else { order };
         batch.is_behind = order == Some(Order::Behind);
         batch.result = match (result, order, batch.log) {
+            // Each of its transactions has a new epoch, and so begins at sequence 0.
+            (Some(Err(BrokerError::UnknownProducer { producer, found })), _, _)
+                if protocol == Some(Protocol::New) =>
+            {
+                Box::pin(std::future::ready(Some(Err(BrokerError::OutOfOrderSequence { producer, found }))))
+            }
             (Some(Err(BrokerError::UnknownProducer { .. })), Some(Order::Oldest), Some(log)) => {
-                let checked = self.broker.check_batches(vec![batch.records.clone()]).await.pop();
-                self.propose(admission, (log, checked), Some(attempt.producer), deadline)
+                let checked = self.broker.check_transactional(vec![batch.records.clone()]).await.pop();
+                self.propose(
+                    admission,
+                    (log, checked),
+                    (Some(attempt.producer), batch.permit.take()),
+                    deadline,
+                )
             }
             (result, _, _) => Box::pin(std::future::ready(result)),
         };
@@ -182,4 +279,10 @@ enum Route {
     /// The broker refuses it, and tells the reason.
     Skip(LogId),
     Refuse(Option<LogId>, BrokerError),
+}
+
+impl Route {
+    const fn to_verify(&self) -> Option<LogId> {
+        if let Self::Verify(log) = self { Some(*log) } else { None }
+    }
 }

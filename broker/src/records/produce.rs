@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::core::{GroupStatus, ProposeError};
-use tidelog_consensus::entry::{Command, Settings};
+use tidelog_consensus::entry::{Command, Permit, Settings};
 use tidelog_consensus::outcome::Outcome;
 use tidelog_consensus::runtime::Admission;
 use tidelog_wire::access::Operation;
@@ -58,7 +58,7 @@ impl Broker {
         log: LogId,
         batch: impl Into<Checked>,
     ) -> Later<Result<Acknowledged, BrokerError>> {
-        self.acknowledge(log, self.submit_batch(&mut Admission::default(), log, batch.into(), None))
+        self.acknowledge(log, self.submit_batch(&mut Admission::default(), log, batch.into(), (None, None)))
     }
 
     /// Appends a batch of the log's source, unchanged, if the log ends at the offset and with the chain
@@ -142,13 +142,13 @@ impl Broker {
     }
 
     /// Proposes a batch. `resuming`: it is the oldest one that this producer still waits for. If the log may have
-    /// forgotten the producer, it continues with this batch.
+    /// forgotten the producer, it continues with this batch. A batch of a transaction needs a `permit`.
     pub(super) fn submit_batch(
         &self,
         admission: &mut Admission,
         log: LogId,
         batch: Checked,
-        resuming: Option<ProducerId>,
+        (resuming, permit): (Option<ProducerId>, Option<Permit>),
     ) -> Result<Submitted, BrokerError> {
         let handle = self.attached()?;
         self.check_log(Operation::Write, log)?;
@@ -162,9 +162,13 @@ impl Broker {
             validated(batch, self.shared.limits.batch_bytes, &settings, append_time)?
         };
         let handle = self.open()?;
-        let command = match resuming.map(|producer| handle.catalogue().inherits(log.generation, producer)) {
-            Some(inherited) => Command::Resume { log, append_time, inherited, batch },
-            None => Command::Append { log, append_time, batch },
+        let resumes = resuming.map(|producer| handle.catalogue().inherits(log.generation, producer));
+        let command = match (permit.map(Box::new), resumes) {
+            (Some(permit), resumes) => {
+                Command::AppendInTransaction { log, append_time, permit, resumes, batch }
+            }
+            (None, Some(inherited)) => Command::Resume { log, append_time, inherited, batch },
+            (None, None) => Command::Append { log, append_time, batch },
         };
         let answer: Later<_> =
             Box::pin(handle.submit_next(admission, group, command, self.shared.limits.request));

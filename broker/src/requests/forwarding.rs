@@ -21,6 +21,7 @@ use tidelog_consensus::transport::{ANSWER_BYTES_MAX, TransportError};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{Answer, ErrorReply, Forwarded, Request, Retry};
 
+use crate::transactions::peers;
 use crate::{Broker, BrokerError, Checked, Shared};
 
 /// Most forwarded requests that are open to one node.
@@ -138,6 +139,12 @@ pub(crate) fn service(shared: Weak<Shared>) -> Arc<BrokerService> {
     Arc::new(move |bytes| {
         let own = shared.upgrade().map(|shared| Arc::new(Broker::of(shared)));
         Box::pin(async move {
+            if bytes.first() == Some(&peers::FIRST_BYTE) {
+                let Some(coordinator) = own.and_then(|own| own.shared.transactions.get().cloned()) else {
+                    return Bytes::new();
+                };
+                return coordinator.answer(&bytes).await;
+            }
             let (Some(own), Ok(forwarded)) = (own, Forwarded::decode(&bytes)) else { return Bytes::new() };
             let Forwarded { principal, certificate, request, payload } = forwarded;
             let (node, what) = (own.node(), request.name());

@@ -98,7 +98,13 @@ fn denied<T>(name: &'static str, needs: Needs, result: &Result<T, BrokerError>) 
 
 /// Calls that read. Each says whether it was denied, or returned nothing.
 async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried> {
-    let fetches = [LogFetch { log, offset: Offset(0), bytes_max: 1, any_replica: false }];
+    let fetches = [LogFetch {
+        log,
+        offset: Offset(0),
+        bytes_max: 1,
+        any_replica: false,
+        isolation: Default::default(),
+    }];
     let limits = FetchLimits { bytes_min: 0, bytes_max: 1, wait: Duration::ZERO };
     let fetched = broker.fetch_many(&fetches, limits, &mut Counted::default()).await.remove(0);
     let earliest = broker.offset_at(log, OffsetSpec::Earliest, true).await;
@@ -447,7 +453,13 @@ async fn a_waiting_fetch_returns_nothing_after_its_permission_is_withdrawn() {
     let one = waiting(&alice, fetch(log, 0)).await;
     let many = tokio::spawn(async move {
         let limits = FetchLimits { bytes_min: 1, bytes_max: 1 << 20, wait: Duration::from_secs(30) };
-        let requests = [LogFetch { log, offset: Offset(0), bytes_max: 1 << 20, any_replica: false }];
+        let requests = [LogFetch {
+            log,
+            offset: Offset(0),
+            bytes_max: 1 << 20,
+            any_replica: false,
+            isolation: Default::default(),
+        }];
         alice.fetch_many(&requests, limits, &mut Counted::default()).await.remove(0)
     });
     tokio::task::yield_now().await;

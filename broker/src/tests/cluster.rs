@@ -25,6 +25,7 @@ const LIMITS: Limits = Limits {
     request: Duration::from_secs(30),
     segment_bytes: 1 << 20,
     groups: crate::GroupSettings::DEFAULT,
+    transaction_timeout: Duration::from_secs(3600),
     admins_when_cut_off: true,
 };
 

@@ -71,7 +71,7 @@ pub(super) use channels::EndedGeneration;
 pub use channels::{
     AUTO_COPIES, CHANNELS_MAX, ENDED_GENERATIONS_MAX, PARTITIONS_MAX, REPLICAS_MAX, START_OFFSET_MAX,
 };
-pub use consumers::{CLAIMS_MAX, Claim, CommittedLog};
+pub use consumers::{CLAIMS_MAX, Claim, CommittedLog, home_name, is_home_name};
 pub use defaults::DEFAULTS_MAX;
 pub use drills::FailedDrill;
 pub use events::{EVENT_BYTES_PER_KIND_MAX, EVENTS_PER_KIND_MAX};

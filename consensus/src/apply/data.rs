@@ -20,6 +20,8 @@
 //! | `log_commands` | all other changes of one log |
 //! | `marks` | cursors and other positions in a log |
 //! | `consumers` | offsets of consumer groups |
+//! | `transactions` | the commands of transactions |
+//! | `home`, `participant`, `transaction_state` | the two roles of a group in transactions |
 //! | `expiry` | which idempotent producers have expired |
 //! | `closed` | which generations are closed permanently |
 //! | `encoding` | this state in a checkpoint |
@@ -31,8 +33,12 @@ pub(super) mod closed;
 pub(super) mod consumers;
 pub(super) mod encoding;
 pub(super) mod expiry;
+pub(super) mod home;
 mod log_commands;
 pub(super) mod marks;
+pub(super) mod participant;
+pub(super) mod transaction_state;
+mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -43,13 +49,16 @@ use tidelog_engine::log::{LogError, LogWriter, SyncJob};
 use tidelog_engine::replica::{
     Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, LogState, LogToOpen, ProducerTable,
 };
+use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, Offset, Partition, TimestampMs};
 
 use super::early_syncs::{EarlySync, Unsynced};
 use super::error::ApplyError;
 use super::readers::LogReaders;
 use super::recent_ends::RecentEnds;
-use crate::entry::{CURSORS_CONTINUED_MAX, Command, Ends, LogEnd, MalformedField, OpenLog, items};
+use crate::entry::{
+    CURSORS_CONTINUED_MAX, Command, ConsumerCommand, Ends, LogEnd, MalformedField, OpenLog, items,
+};
 use crate::invariants::{GroupInvariant, at_most, equal};
 use crate::outcome::{Outcome, Refusal};
 use closed::ClosedGenerations;
@@ -57,6 +66,7 @@ use consumers::ConsumerGroups;
 use encoding::{DataState, LOGS_PER_GROUP_MAX};
 use expiry::{Expiry, expire_before};
 use marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks, SharedMarks};
+use transaction_state::{SharedTransactions, TransactionState};
 
 /// The logs of a closed machine, each with the ranges that it knew to be damaged on this node.
 pub(super) type ClosedLogs = BTreeMap<LogId, Vec<Range<Offset>>>;
@@ -97,6 +107,7 @@ pub(super) struct DataMachine {
     leaving: BTreeSet<LogId>,
     /// The consumer groups whose offsets this group stores.
     consumers: ConsumerGroups,
+    transactions: SharedTransactions,
     /// Number of cursors in all logs.
     cursors: usize,
     /// Logs with producers to expire.
@@ -124,10 +135,11 @@ impl DataMachine {
         Checkpoint { group, applied, logs, state, .. }: Checkpoint,
     ) -> Result<Self, ApplyError> {
         let bad_state = |what| ApplyError::BadState { group, applied, what };
-        let DataState { closed, ends, consumers, mut marks } =
+        let DataState { closed, ends, consumers, mut marks, transactions, mut in_logs } =
             DataState::decode(&state).map_err(bad_state)?;
-        let consumers = ConsumerGroups::of(consumers);
-        readers.publish_consumers(group, Some(consumers.clone()));
+        let (consumers, transactions) =
+            (ConsumerGroups::of(consumers), SharedTransactions::new(transactions));
+        readers.publish_group(group, Some((consumers.clone(), transactions.clone())));
         let mut machine = Self {
             group,
             engine,
@@ -137,6 +149,7 @@ impl DataMachine {
             ends,
             leaving: BTreeSet::new(),
             consumers,
+            transactions,
             cursors: 0,
             expiring: BTreeSet::new(),
             to_sync: BTreeSet::new(),
@@ -152,10 +165,11 @@ impl DataMachine {
             let (writer, _) = opened.map_err(|source| machine.cannot(log.log, "open the log", source))?;
             writer.restore_damage(&log.damage);
             writer.restore_compacted(log.compacted);
+            writer.restore_transactions(in_logs.remove(&log.log).unwrap_or_default());
             let marks = marks.remove(&log.log).unwrap_or_default();
             machine.admit(log.log, writer, (log.producers, log.state.append_time), marks);
         }
-        if marks.is_empty() {
+        if marks.is_empty() && in_logs.is_empty() {
             Ok(machine)
         } else {
             let problem = "of a log that is not open";
@@ -246,6 +260,13 @@ impl DataMachine {
             Command::Consumers { term, .. } if term != at.term => {
                 Ok(Outcome::Refused(Refusal::NotCoordinator))
             }
+            Command::Consumers { command: ConsumerCommand::Stage { name, claim, permit, set }, .. } => {
+                self.stage(at, (name, claim), &permit, set)
+            }
+            Command::AppendInTransaction { log, append_time, permit, resumes, batch } => {
+                self.append_in_transaction(log, (&permit, resumes), Append { at, append_time, batch })
+            }
+            Command::Transactions(command) => self.apply_transactions(at, command),
             Command::Consumers { command, .. } => Ok(self.consumers.apply(command)),
             // `Machines` raises the apply version of every group itself.
             Command::Meta(_) | Command::RaiseApplyVersion { .. } => {
@@ -281,7 +302,11 @@ impl DataMachine {
         let marks = self.logs.iter().map(|(log, opened)| (*log, opened.marks.read(Marks::clone)));
         let marks = marks.filter(|(_, marks)| *marks != Marks::default()).collect();
         let (closed, ends) = (self.closed.clone(), self.ends.clone());
-        DataState { closed, ends, consumers: self.consumers.all(), marks }
+        let in_logs =
+            self.logs.iter().map(|(log, opened)| (*log, opened.writer.transactions(LogTransactions::clone)));
+        let in_logs = in_logs.filter(|(_, known)| *known != LogTransactions::default()).collect();
+        let transactions = self.transactions.read(TransactionState::clone);
+        DataState { closed, ends, consumers: self.consumers.all(), marks, transactions, in_logs }
     }
 
     /// The logs for a checkpoint, and the syncs that must finish before it is written.
@@ -340,7 +365,7 @@ impl Drop for DataMachine {
         for log in self.logs.keys() {
             self.readers.remove(*log);
         }
-        self.readers.publish_consumers(self.group, None);
+        self.readers.publish_group(self.group, None);
     }
 }
 

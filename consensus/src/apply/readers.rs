@@ -14,6 +14,7 @@ use tidelog_wire::ids::{GroupId, LogId, Offset};
 
 use super::data::consumers::ConsumerGroups;
 use super::data::marks::SharedMarks;
+use super::data::transaction_state::SharedTransactions;
 
 /// What readers know of an open log.
 #[derive(Clone, Debug)]
@@ -22,13 +23,16 @@ struct Open {
     marks: SharedMarks,
 }
 
+/// What readers know of a data group besides its logs.
+type OfGroup = (ConsumerGroups, SharedTransactions);
+
 /// The readers and cursors of all open logs. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub struct LogReaders {
     by_log: Arc<RwLock<BTreeMap<LogId, Open>>>,
     /// The logs of `by_log` that have a compaction goal.
     with_goal: Arc<RwLock<BTreeSet<LogId>>>,
-    consumers: Arc<RwLock<BTreeMap<GroupId, ConsumerGroups>>>,
+    by_group: Arc<RwLock<BTreeMap<GroupId, OfGroup>>>,
 }
 
 impl LogReaders {
@@ -80,15 +84,21 @@ impl LogReaders {
     /// the current state needs a read barrier on the leader.
     #[must_use]
     pub fn consumer_groups(&self, group: GroupId) -> Option<ConsumerGroups> {
-        self.consumers.read().unwrap_or_else(PoisonError::into_inner).get(&group).cloned()
+        Some(self.by_group.read().unwrap_or_else(PoisonError::into_inner).get(&group)?.0.clone())
     }
 
-    /// Shows the consumer groups of `group` to all readers, or none of them.
-    pub(super) fn publish_consumers(&self, group: GroupId, shown: Option<ConsumerGroups>) {
-        let mut consumers = self.consumers.write().unwrap_or_else(PoisonError::into_inner);
+    /// The transactions of `group`, as [`LogReaders::consumer_groups`].
+    #[must_use]
+    pub fn transactions(&self, group: GroupId) -> Option<SharedTransactions> {
+        Some(self.by_group.read().unwrap_or_else(PoisonError::into_inner).get(&group)?.1.clone())
+    }
+
+    /// Shows the consumer groups and transactions of `group` to all readers, or none of them.
+    pub(super) fn publish_group(&self, group: GroupId, shown: Option<OfGroup>) {
+        let mut by_group = self.by_group.write().unwrap_or_else(PoisonError::into_inner);
         match shown {
-            Some(shown) => drop(consumers.insert(group, shown)),
-            None => drop(consumers.remove(&group)),
+            Some(shown) => drop(by_group.insert(group, shown)),
+            None => drop(by_group.remove(&group)),
         }
     }
 

@@ -16,15 +16,17 @@
 
 use std::sync::Arc;
 
+use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::GroupId;
 
+use super::catalogue::group_placement::TRANSACTIONS_VERSION;
 use super::{Catalogue, GENESIS_VERSION};
-use crate::entry::{Command, LogCommand, MetaCommand};
+use crate::entry::{Command, ConsumerCommand, LogCommand, MetaCommand};
 use crate::outcome::Refusal;
 
 /// The newest apply version that this release supports. It includes the bytes that compaction writes
 /// ([`tidelog_wire::records::retain`]).
-pub const APPLY_VERSION: u16 = 1;
+pub const APPLY_VERSION: u16 = 2;
 
 /// The apply version with which tests play the next release. A node supports it only if its configuration asks
 /// for it, and never in a release build. Its only new feature is the cursor [`TEST_CURSOR`].
@@ -40,7 +42,25 @@ pub(crate) fn since(command: &Command) -> u16 {
         command,
         Command::Log { command: LogCommand::SetCursor { name, .. }, .. } if name == TEST_CURSOR
     );
-    if is_test { TEST_APPLY_VERSION } else { GENESIS_VERSION }
+    if is_test {
+        TEST_APPLY_VERSION
+    } else if is_of_transactions(command) {
+        TRANSACTIONS_VERSION
+    } else {
+        GENESIS_VERSION
+    }
+}
+
+fn is_of_transactions(command: &Command) -> bool {
+    if let Command::Copy { batch, .. } = command {
+        return BatchHeader::parse(batch).is_ok_and(|header| header.is_transactional());
+    }
+    matches!(
+        command,
+        Command::AppendInTransaction { .. }
+            | Command::Transactions(_)
+            | Command::Consumers { command: ConsumerCommand::Stage { .. }, .. }
+    )
 }
 
 /// The newest version that all nodes with a replica of the group support; 0 while one of them has

@@ -5,6 +5,7 @@ use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
 use tidelog_wire::{encode_enum, encode_newtype, encode_struct};
 
+use super::transactions::Permit;
 use super::{LOGS_PER_ENTRY_MAX, TEXT_BYTES_MAX};
 
 /// Maximum length of the metadata of one committed offset, in bytes.
@@ -35,6 +36,9 @@ encode_enum! {
         /// The number `hour` never decreases. `active` names those without members that were active since the last
         /// hour, at most [`LOGS_PER_ENTRY_MAX`]. Claims up to the number `claims_expired` create no group any more.
         3 = Age { hour: u64, hours_kept: u32, active: Vec<String>, claims_expired: u64 },
+        /// Stores offsets of one consumer group that count only if their transaction commits, at most
+        /// [`LOGS_PER_ENTRY_MAX`].
+        5 = Stage { name: String, claim: u64, permit: Box<Permit>, set: Vec<(LogId, ConsumerOffset)> },
     }
 }
 

@@ -368,7 +368,8 @@ impl NodeHandle {
     }
 
     /// The last entry of `group` that this node has applied; 0 if the group has no replica here.
-    pub(super) fn applied(&self, group: GroupId) -> RaftIndex {
+    #[must_use]
+    pub fn applied(&self, group: GroupId) -> RaftIndex {
         self.shared.published.watch_applied(group).map_or(RaftIndex::ZERO, |applied| *applied.borrow())
     }
 

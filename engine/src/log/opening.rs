@@ -56,7 +56,17 @@ impl DataDirectory {
         let dir_made = !recovered.segments.is_empty();
         let Standing { start, end, chain, append_time, epochs } = recovered.standing;
         let (segments, segment_bytes) = (recovered.segments, config.segment_bytes);
-        let view = View { start, end, durable_end: end, chain, epochs, segments, segment_bytes, ended: None };
+        let view = View {
+            start,
+            end,
+            durable_end: end,
+            chain,
+            epochs,
+            segments,
+            segment_bytes,
+            ended: None,
+            transactions: Default::default(),
+        };
         let shared = Arc::new(LogShared::new(Arc::clone(&self.core), log, view, recovered.damage));
         if recovered.report.read_only.is_some() {
             shared.fence();

@@ -20,6 +20,7 @@ use crate::invariants::{BrokenLog, Contradiction};
 use crate::locks::atomic::{AtomicBool, Ordering};
 use crate::locks::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use crate::segment::LogTag;
+use crate::transactions::LogTransactions;
 
 /// The extent of a log.
 #[derive(Debug)]
@@ -37,9 +38,19 @@ pub(crate) struct View {
     pub(crate) segment_bytes: u64,
     /// Why the session has ended.
     pub(crate) ended: Option<Ended>,
+    pub(crate) transactions: LogTransactions,
 }
 
 impl View {
+    /// The first offset that a reader does not see.
+    pub(crate) fn end_for(&self, visible: Visible) -> Offset {
+        match visible {
+            Visible::Appended => self.end,
+            Visible::Durable => self.durable_end,
+            Visible::Stable => self.transactions.oldest().map_or(self.end, |oldest| oldest.max(self.start)),
+        }
+    }
+
     /// The last segment that begins at or below `offset`.
     pub(crate) fn segment_for(&mut self, offset: Offset) -> Option<Arc<Segment>> {
         self.segments.at_or_below(offset, self.end)

@@ -173,7 +173,7 @@ impl World {
             let reader = self.reader().seeing(visible);
             let end = match visible {
                 Visible::Durable => self.durable,
-                Visible::Appended => self.end(),
+                Visible::Appended | Visible::Stable => self.end(),
             };
             assert_eq!((reader.start(), reader.end()), (Offset(self.start), Offset(end)));
             self.check_times(&reader, end);

@@ -97,7 +97,7 @@ async fn echo(broker: &Broker, through: Option<NodeId>, payload: Bytes) -> Reply
 async fn fetch(peer: &Arc<Peer>, broker: &Broker, request: &FetchRequest) -> (Reply, Option<ResponseBudget>) {
     let mut budget = ResponseBudget::new(Arc::clone(&peer.budget));
     match broker.fetch(request, &mut budget).await {
-        Ok(Fetched { high_watermark, log_start, next_offset, compacted_to, batches }) => {
+        Ok(Fetched { high_watermark, log_start, next_offset, compacted_to, batches, .. }) => {
             let answer = Answer::Fetched { high_watermark, log_start, next_offset, compacted_to };
             (Reply { answer: Ok(answer), payload: batches }, Some(budget))
         }

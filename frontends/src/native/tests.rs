@@ -57,6 +57,7 @@ async fn serve_with(limits: NativeLimits) -> Served {
         request: Duration::from_secs(60),
         segment_bytes: 1 << 20,
         groups: tidelog_broker::GroupSettings::DEFAULT,
+        transaction_timeout: Duration::from_secs(3600),
         admins_when_cut_off: true,
     };
     let node = TestNode::start().await;

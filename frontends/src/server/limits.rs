@@ -34,6 +34,7 @@ pub(super) fn of_requests(settings: &Settings) -> Limits {
         request: Duration::from_millis(settings.request_ms),
         segment_bytes: settings.segment_bytes,
         groups: GroupSettings { offsets_kept, ..GroupSettings::DEFAULT },
+        transaction_timeout: std::time::Duration::from_secs(3600),
         admins_when_cut_off: settings.access_admins_when_cut_off,
     }
 }

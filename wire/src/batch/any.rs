@@ -4,7 +4,7 @@ use bytes::{Buf as _, Bytes, BytesMut};
 
 use super::rules::{self, CONTROL, TRANSACTIONAL};
 use super::{Batch, BatchError, BatchHeader, BatchLimits, Codec, HEADER_BYTES, LENGTH_FROM, MAGIC};
-use crate::ids::{Offset, TimestampMs};
+use crate::ids::{Offset, ProducerEpoch, TimestampMs};
 
 /// A complete batch from a log, with a correct checksum. Readers use this type.
 ///
@@ -73,6 +73,20 @@ impl AnyBatch {
         Self { bytes, header, count: 0, codec: Codec::None }
     }
 
+    /// A control batch of `producer`, with the one record in `body`.
+    pub(crate) fn control(producer: ProducerEpoch, time: TimestampMs, body: &[u8]) -> Self {
+        let empty = Self::removed(1);
+        let header = BatchHeader {
+            attributes: TRANSACTIONAL | CONTROL,
+            base_timestamp: time.get(),
+            max_timestamp: time.get(),
+            producer_id: producer.id.get(),
+            producer_epoch: producer.epoch,
+            ..empty.header
+        };
+        Self { header, ..empty }.with_body(1, body)
+    }
+
     /// The bytes of the whole batch.
     #[must_use]
     pub const fn bytes(&self) -> &Bytes {
@@ -100,14 +114,14 @@ impl AnyBatch {
     /// Whether the records belong to a transaction, which may have been aborted.
     #[must_use]
     pub const fn is_transactional(&self) -> bool {
-        self.header.attributes & TRANSACTIONAL != 0
+        self.header.is_transactional()
     }
 
     /// Whether this is a control batch, such as the end of a transaction. Its record is not for
     /// applications.
     #[must_use]
     pub const fn is_control(&self) -> bool {
-        self.header.attributes & CONTROL != 0
+        self.header.is_control()
     }
 
     /// Largest timestamp of a record, as the producer set it; -1 if the producer set none.

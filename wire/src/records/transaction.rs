@@ -1,9 +1,13 @@
-//! The control record that ends a transaction in a Kafka log.
+//! The control record that ends a transaction in a log.
+//!
+//! [`transaction_end`] reads that of any Kafka log. [`ControlRecord`] is the one that tidelog writes.
 
-use bytes::Buf as _;
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 
-use super::{Records, RecordsError};
-use crate::batch::AnyBatch;
+use super::{Records, RecordsError, varint};
+use crate::batch::{AnyBatch, Batch, BatchHeader, HEADER_BYTES};
+use crate::encode_enum;
+use crate::ids::{Offset, ProducerEpoch, ProducerId, TimestampMs};
 
 /// Bytes of a control record, decompressed. Kafka writes less than 100.
 const CONTROL_BYTES_MAX: usize = 4096;
@@ -15,6 +19,90 @@ pub enum TransactionEnd {
     Aborted,
     /// Its records are valid.
     Committed,
+}
+
+encode_enum!(TransactionEnd { 1 = Aborted, 2 = Committed });
+
+/// The end of a transaction in one log. It is the only record of an uncompressed control batch, big-endian:
+///
+/// | part  | size | field             | meaning                                                  |
+/// |-------|-----:|-------------------|----------------------------------------------------------|
+/// | key   |    2 | version           | 0                                                        |
+/// | key   |    2 | type              | 0 for an abort, 1 for a commit                           |
+/// | value |    2 | version           | 0                                                        |
+/// | value |    4 | coordinator epoch | 0                                                        |
+/// | value |    8 | `first`           | offset of the transaction's first record in this log     |
+/// | value |    8 | `stable`          | the last stable offset after this record                 |
+///
+/// Kafka's value ends after the coordinator epoch, and its clients ignore the rest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ControlRecord {
+    /// The producer of the transaction. It is in the header of the batch.
+    pub producer: ProducerEpoch,
+    /// The outcome.
+    pub end: TransactionEnd,
+    /// Offset of the transaction's first record in this log.
+    pub first: Offset,
+    /// Every transaction that began below this offset has ended with this record or before it.
+    pub stable: Offset,
+}
+
+impl ControlRecord {
+    /// The control batch of a transaction that was decided at `time`.
+    #[must_use]
+    pub fn to_batch(&self, time: TimestampMs) -> Batch {
+        Batch::copied(AnyBatch::control(self.producer, time, &self.body()))
+    }
+
+    /// The record of a batch. `None` unless it is a control batch that tidelog wrote. The caller has verified the
+    /// checksum.
+    #[must_use]
+    pub fn of(batch: &[u8]) -> Option<Self> {
+        let header = BatchHeader::parse(batch).ok().filter(BatchHeader::is_control)?;
+        let body = batch.get(HEADER_BYTES..)?;
+        let (_, tail) = body.split_last_chunk::<17>()?;
+        let mut tail = tail.as_slice();
+        let (first, stable) = (Offset(tail.get_u64()), Offset(tail.get_u64()));
+        let producer = ProducerEpoch { id: ProducerId(header.producer_id), epoch: header.producer_epoch };
+        let candidates = [TransactionEnd::Committed, TransactionEnd::Aborted].into_iter();
+        candidates.map(|end| Self { producer, end, first, stable }).find(|record| record.body() == body)
+    }
+
+    fn body(&self) -> BytesMut {
+        body(self.end, &[self.first, self.stable])
+    }
+}
+
+/// What a reader of committed records gets instead of an aborted batch: an abort at that batch's last offset. So the
+/// reader advances, and needs no list of aborted transactions.
+#[must_use]
+pub fn instead_of_aborted(aborted: &BatchHeader) -> Bytes {
+    let producer = ProducerEpoch { id: ProducerId(aborted.producer_id), epoch: aborted.producer_epoch };
+    let time = TimestampMs(aborted.max_timestamp);
+    let control = AnyBatch::control(producer, time, &body(TransactionEnd::Aborted, &[]));
+    let base_offset = aborted.base_offset.saturating_add(aborted.last_offset_delta.into());
+    // The checksum covers neither field.
+    let header = BatchHeader { base_offset, leader_epoch: aborted.leader_epoch, ..*control.header() };
+    [header.encode().as_slice(), &control.body()].concat().into()
+}
+
+/// One record with Kafka's key and value. `offsets` follow in the value.
+fn body(end: TransactionEnd, offsets: &[Offset]) -> BytesMut {
+    let length = |bytes: usize| i64::try_from(bytes).unwrap_or(i64::MAX);
+    let mut record = BytesMut::with_capacity(32);
+    // Attributes, and the deltas of time and offset.
+    record.put_bytes(0, 3);
+    varint::put(4, &mut record);
+    record.put_u32(u32::from(end == TransactionEnd::Committed));
+    varint::put(length(6 + 8 * offsets.len()), &mut record);
+    record.put_bytes(0, 6);
+    offsets.iter().for_each(|offset| record.put_u64(offset.get()));
+    // No headers.
+    record.put_u8(0);
+    let mut body = BytesMut::with_capacity(record.len() + 1);
+    varint::put(length(record.len()), &mut body);
+    body.extend_from_slice(&record);
+    body
 }
 
 /// Returns how `batch` ends the transaction of its producer. `None` if the batch ends none: it

@@ -8,11 +8,30 @@ use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, LogId};
 
 use super::Catalogue;
+use super::group_placement::TRANSACTIONS_VERSION;
 use crate::entry::{Replication, items};
 use crate::outcome::{Outcome, Refusal};
 
 /// Maximum number of consumer groups in a cluster, including those that were deleted in the last hour.
 pub const CLAIMS_MAX: u32 = 65_536;
+
+/// Number of the names over which transactional ids are spread.
+const HOME_NAMES: u64 = 64;
+const HOME_NAME_PREFIX: &str = "__transaction_state-";
+
+/// The name whose [`Claim`] says which raft group is the home of a transactional id. Many ids share one name, so an id
+/// costs the catalogue nothing. Such a claim is never forgotten.
+#[must_use]
+pub fn home_name(transactional_id: &str) -> String {
+    format!("{HOME_NAME_PREFIX}{}", xxhash_rust::xxh3::xxh3_64(transactional_id.as_bytes()) % HOME_NAMES)
+}
+
+/// Whether [`home_name`] returns this name for some id.
+#[must_use]
+pub fn is_home_name(name: &str) -> bool {
+    let number = name.strip_prefix(HOME_NAME_PREFIX).filter(|digits| digits.len() <= 2);
+    number.and_then(|digits| digits.parse::<u64>().ok()).is_some_and(|number| number < HOME_NAMES)
+}
 
 /// The right of a raft group to store a consumer group.
 ///
@@ -52,6 +71,12 @@ impl Catalogue {
         let candidates = self.data_groups().filter(|group| self.takes_consumer_groups(*group));
         let new = || candidates.max_by_key(|group| (weight(name, *group), *group));
         self.claim(name).map(|claim| claim.group).or_else(new)
+    }
+
+    /// Whether every node supports transactions.
+    #[must_use]
+    pub fn has_transactions(&self) -> bool {
+        self.version_known() >= TRANSACTIONS_VERSION
     }
 
     /// The claim for a name, unless its raft group is lost.

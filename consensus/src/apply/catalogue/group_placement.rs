@@ -15,6 +15,8 @@ use crate::entry::{Replication, Want};
 /// releases, and each node writes the first checkpoints by itself. An entry raises a group's
 /// version later.
 pub const GENESIS_VERSION: u16 = 1;
+/// The apply version that introduced transactions.
+pub const TRANSACTIONS_VERSION: u16 = 2;
 
 /// Incarnation of a genesis replica whose node has not registered yet.
 pub const UNBOUND: Incarnation = Incarnation(0);

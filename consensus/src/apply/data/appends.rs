@@ -14,15 +14,16 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tidelog_engine::log::{AppendManyError, AppendStamp, Appended};
-use tidelog_engine::replica::{EntryId, LogConfig, PRODUCERS_MAX, ProducerStamp, ProducerVerdict};
+use tidelog_engine::replica::{EntryId, LogConfig, LogState, PRODUCERS_MAX, ProducerStamp, ProducerVerdict};
 use tidelog_engine::segment::frame::chain_after;
-use tidelog_wire::batch::{AnyBatch, Batch, BatchError, BatchLimits};
+use tidelog_engine::transactions::{LogTransactions, OPEN_TRANSACTIONS_MAX, TransactionStep};
+use tidelog_wire::batch::{AnyBatch, Batch, BatchError, BatchHeader, BatchLimits};
 use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, LogId, Offset, TimestampMs};
 
 use super::{DataMachine, OpenedLog, leader_epoch};
 use crate::apply::ApplyError;
 use crate::invariants::{Contradiction, GroupInvariant, at_most, check};
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Refusal, TransactionRefusal};
 
 /// Most batches in one write.
 const TOGETHER_MAX: usize = 128;
@@ -39,16 +40,25 @@ pub(in crate::apply) struct Append {
 }
 
 /// A valid batch on its way into the log.
-struct Candidate {
-    batch: Batch,
-    stamp: AppendStamp,
-    producer: Option<ProducerStamp>,
+pub(super) struct Candidate {
+    pub(super) batch: Batch,
+    pub(super) stamp: AppendStamp,
+    pub(super) producer: Option<ProducerStamp>,
     /// Its producer may begin at any sequence.
-    resumes: bool,
+    pub(super) resumes: bool,
+}
+
+/// Where a batch comes from.
+#[derive(Clone, Copy)]
+pub(super) enum Source {
+    Producer,
+    Transaction,
+    /// Another log. With the chain behind it there, if that log has compacted it.
+    Copy(Option<Chain>),
 }
 
 /// A batch by itself, without a look at its producer.
-enum Judged {
+pub(super) enum Judged {
     Valid(Candidate),
     Refused(Refusal),
 }
@@ -73,14 +83,17 @@ impl DataMachine {
         };
         let mut together = Vec::with_capacity(appends.len().min(TOGETHER_MAX));
         for append in appends {
-            match judge(append, (group, log), opened.writer.config(), None) {
+            match judge(append, (group, log), opened.writer.config(), Source::Producer) {
                 Ok(Judged::Valid(next)) if opened.joins(&together, &next) => together.push(next),
                 judged => {
                     opened.write((group, log), &mut together, &mut self.to_sync, outcomes)?;
                     match judged? {
                         Judged::Refused(refusal) => outcomes.push(Outcome::Refused(refusal)),
                         Judged::Valid(next) => {
-                            match next.producer.and_then(|producer| opened.known(&producer)) {
+                            let known = |producer| {
+                                opened.inside_transaction(&producer).or_else(|| opened.known(&producer))
+                            };
+                            match next.producer.and_then(known) {
                                 Some(known) => outcomes.push(known),
                                 None => together.push(next),
                             }
@@ -109,20 +122,24 @@ impl DataMachine {
         append: Append,
     ) -> Result<Outcome, ApplyError> {
         let (group, not_open) = (self.group, self.not_open(log));
-        let Some(opened) = self.logs.get_mut(&log) else { return Ok(not_open) };
-        let next = match judge(append, (group, log), opened.writer.config(), None)? {
+        let Some(opened) = self.logs.get(&log) else { return Ok(not_open) };
+        let next = match judge(append, (group, log), opened.writer.config(), Source::Producer)? {
             Judged::Valid(next) => Candidate { resumes: true, ..next },
             Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
         };
-        match next.producer.and_then(|producer| opened.known(&producer)) {
-            Some(Outcome::Refused(Refusal::UnknownProducer { producer, found }))
-                if !inherited && !opened.producers.may_have_forgotten(producer) =>
-            {
-                return Ok(Outcome::Refused(Refusal::OutOfOrderSequence { producer, expected: 0, found }));
-            }
-            Some(Outcome::Refused(Refusal::UnknownProducer { .. })) | None => {}
-            Some(known) => return Ok(known),
+        let known = |producer| {
+            opened.inside_transaction(&producer).or_else(|| opened.known_when_resuming(&producer, inherited))
+        };
+        match next.producer.and_then(known) {
+            Some(known) => Ok(known),
+            None => self.append_one(log, next),
         }
+    }
+
+    /// Appends a batch that is new.
+    pub(super) fn append_one(&mut self, log: LogId, next: Candidate) -> Result<Outcome, ApplyError> {
+        let (group, not_open) = (self.group, self.not_open(log));
+        let Some(opened) = self.logs.get_mut(&log) else { return Ok(not_open) };
         let mut outcomes = Vec::with_capacity(1);
         opened.write((group, log), &mut vec![next], &mut self.to_sync, &mut outcomes)?;
         if opened.expiry.is_due(&opened.producers, opened.append_time) {
@@ -141,7 +158,7 @@ impl DataMachine {
     ) -> Result<Outcome, ApplyError> {
         let (group, not_open) = (self.group, self.not_open(log));
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(not_open) };
-        let next = match judge(append, (group, log), opened.writer.config(), after)? {
+        let next = match judge(append, (group, log), opened.writer.config(), Source::Copy(after))? {
             Judged::Valid(next) => {
                 let stamp = AppendStamp { leader_epoch: LeaderEpoch::ZERO, ..next.stamp };
                 Candidate { producer: None, stamp, ..next }
@@ -150,6 +167,9 @@ impl DataMachine {
         };
         let state = opened.writer.state();
         if (state.end, state.chain) == (base, before) {
+            if let Some(refusal) = opened.refuse_copied_transaction(&next.batch, &state) {
+                return Ok(refusal.into());
+            }
             let mut outcomes = Vec::with_capacity(1);
             opened.write((group, log), &mut vec![next], &mut self.to_sync, &mut outcomes)?;
             return Ok(outcomes.pop().unwrap_or(not_open));
@@ -182,18 +202,21 @@ impl DataMachine {
 /// If a batch with a valid checksum breaks a rule, it is refused, because every replica sees the same
 /// bytes. A damaged batch may be damaged **only on this node**. Refusing it would make this replica
 /// diverge, so apply of the group stops here. Proposers check batches before they propose them.
-///
-/// `after` is the chain behind a batch that was copied from a compacted log.
-fn judge(
+pub(super) fn judge(
     append: Append,
     (group, log): (GroupId, LogId),
     config: LogConfig,
-    after: Option<Chain>,
+    source: Source,
 ) -> Result<Judged, ApplyError> {
     let Append { at, append_time, batch } = append;
-    let parsed = match after {
-        Some(_) => AnyBatch::parse(batch, BatchLimits::CAP).map(Batch::copied),
-        None => Batch::parse(batch, BatchLimits::CAP),
+    let after = if let Source::Copy(after) = source { after } else { None };
+    let is_transactional = || BatchHeader::parse(&batch).is_ok_and(|header| header.is_transactional());
+    let parsed = match source {
+        Source::Copy(after) if after.is_some() || is_transactional() => {
+            AnyBatch::parse(batch, BatchLimits::CAP).map(Batch::copied)
+        }
+        Source::Producer | Source::Copy(_) => Batch::parse(batch, BatchLimits::CAP),
+        Source::Transaction => Batch::parse_transactional(batch, BatchLimits::CAP),
     };
     let batch = match parsed {
         Ok(batch) => batch,
@@ -230,7 +253,10 @@ impl OpenedLog {
         let mut earlier = together.iter().rev().filter_map(|earlier| earlier.producer);
         let is_new = match earlier.find(|earlier| earlier.id == producer.id) {
             Some(before) => producer.follows(&before),
-            None => self.verdict(&producer) == ProducerVerdict::Append,
+            None => {
+                self.verdict(&producer) == ProducerVerdict::Append
+                    && self.inside_transaction(&producer).is_none()
+            }
         };
         let removes_none = self.producers.len().saturating_add(together.len()) < PRODUCERS_MAX;
         is_new && removes_none && together.len() < TOGETHER_MAX
@@ -247,8 +273,37 @@ impl OpenedLog {
         verdict
     }
 
+    /// The refusal of a plain batch whose producer has an open transaction.
+    fn inside_transaction(&self, producer: &ProducerStamp) -> Option<Outcome> {
+        let is_open = self.writer.transactions(|known| known.open().contains_key(&producer.id));
+        is_open.then(|| TransactionRefusal::InsideTransaction.into())
+    }
+
+    /// A copied batch must not end or prolong a transaction of this cluster. Only copies have leader epoch 0.
+    fn refuse_copied_transaction(&self, batch: &Batch, state: &LogState) -> Option<TransactionRefusal> {
+        let step = TransactionStep::of(batch.header(), batch.bytes())?;
+        if state.epochs.last().is_some_and(|(epoch, _)| *epoch > LeaderEpoch::ZERO) {
+            return Some(TransactionRefusal::NotCopied);
+        }
+        let TransactionStep::Records(producer) = step else { return None };
+        let is_full = |known: &LogTransactions| {
+            known.open().len() >= OPEN_TRANSACTIONS_MAX && !known.open().contains_key(&producer.id)
+        };
+        self.writer.transactions(is_full).then_some(TransactionRefusal::Full)
+    }
+
+    /// As [`OpenedLog::known`], for the oldest batch that a producer still waits for.
+    pub(super) fn known_when_resuming(&self, stamp: &ProducerStamp, inherited: bool) -> Option<Outcome> {
+        let known = self.known(stamp)?;
+        let Outcome::Refused(Refusal::UnknownProducer { producer, found }) = known else {
+            return Some(known);
+        };
+        let is_new = !inherited && !self.producers.may_have_forgotten(producer);
+        is_new.then_some(Outcome::Refused(Refusal::OutOfOrderSequence { producer, expected: 0, found }))
+    }
+
     /// The outcome for a batch that must not be appended: a duplicate, or a refusal.
-    fn known(&self, producer: &ProducerStamp) -> Option<Outcome> {
+    pub(super) fn known(&self, producer: &ProducerStamp) -> Option<Outcome> {
         match self.verdict(producer) {
             ProducerVerdict::Append => None,
             ProducerVerdict::Unknown => Some(Outcome::Refused(Refusal::UnknownProducer {
@@ -290,7 +345,7 @@ impl OpenedLog {
     }
 
     /// Writes the batches and empties `together`. Adds an outcome for each appended batch.
-    fn write(
+    pub(super) fn write(
         &mut self,
         (group, log): (GroupId, LogId),
         together: &mut Vec<Candidate>,
@@ -312,7 +367,8 @@ impl OpenedLog {
             self.append_time = append_time;
             self.unsynced.wrote(next.batch.bytes().len(), log, to_sync);
             if let Some(producer) = next.producer {
-                self.producers.record(&producer, base_offset, chain, append_time);
+                let is_open = |id| self.writer.transactions(|known| known.open().contains_key(&id));
+                self.producers.record_keeping(&producer, (base_offset, chain, append_time), is_open);
             }
             outcomes.push(Outcome::Appended {
                 base_offset,

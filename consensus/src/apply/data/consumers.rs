@@ -20,16 +20,18 @@
 //!
 //! Readers on other threads share the state. Only apply writes it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 use std::sync::{Arc, PoisonError, RwLock};
 
 use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
-use tidelog_wire::ids::LogId;
+use tidelog_wire::ids::{LogId, ProducerId, RaftIndex};
 use tidelog_wire::lengths::{narrow, wide};
+use tidelog_wire::records::TransactionEnd;
 
 use crate::entry::{ConsumerCommand, ConsumerOffset, LOGS_PER_ENTRY_MAX, MembershipChange, Opaque, items};
-use crate::outcome::{Outcome, Refusal};
+use crate::outcome::{Outcome, Refusal, TransactionRefusal};
 
 /// Maximum number of consumer groups in one raft group. One entry can name all of them.
 pub const CONSUMER_GROUPS_MAX: u32 = 4096;
@@ -74,6 +76,28 @@ pub struct ConsumerGroup {
     pub offsets: BTreeMap<LogId, ConsumerOffset>,
     /// The members.
     pub membership: Membership,
+    /// The offsets of open transactions. A checkpoint stores them with the transactions.
+    pub staged: Staged,
+}
+
+/// Offsets that count only if their transaction commits: by log and producer, each with its entry.
+pub type Staged = BTreeMap<(LogId, ProducerId), (RaftIndex, ConsumerOffset)>;
+
+/// More offsets than a raft group can store.
+pub(super) fn offsets_max() -> usize {
+    narrow(CONSUMER_BYTES_MAX / OFFSET_BYTES)
+}
+
+/// The hour, the offsets by log, and the members.
+impl Field for ConsumerGroup {
+    fn write(&self, out: &mut FieldWriter) {
+        out.put(&self.active).map(&self.offsets, offsets_max()).put(&self.membership);
+    }
+
+    fn read(from: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
+        let (active, offsets) = (from.get("active")?, from.map("offsets", offsets_max())?);
+        Ok(Self { active, offsets, membership: from.get("membership")?, staged: Staged::new() })
+    }
 }
 
 /// The members of a consumer group, as its coordinator has saved them.
@@ -88,7 +112,6 @@ pub struct Membership {
 }
 
 encode_struct! {
-    ConsumerGroup { active, offsets: map narrow(CONSUMER_BYTES_MAX / OFFSET_BYTES), membership }
     Membership { epoch, state, members: map LOGS_PER_ENTRY_MAX }
 }
 
@@ -125,6 +148,47 @@ impl ConsumerGroups {
 
     pub(in crate::apply) fn all(&self) -> ConsumerState {
         self.read(ConsumerState::clone)
+    }
+
+    /// Stages offsets of the transaction of `producer`, all or none. They count for the limits at once, so that the
+    /// commit needs no space.
+    pub(super) fn stage(
+        &self,
+        at: RaftIndex,
+        (name, claim): (&str, u64),
+        producer: ProducerId,
+        set: Vec<(LogId, ConsumerOffset)>,
+    ) -> Result<(), Refusal> {
+        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        let new: Staged = set.into_iter().map(|(log, offset)| ((log, producer), (at, offset))).collect();
+        let known = state.groups.get(name);
+        let freed =
+            offset_bytes(new.keys().filter_map(|key| known?.staged.get(key)).map(|(_, offset)| offset));
+        let bytes = state.bytes - freed + staged_bytes(&new);
+        if bytes > state.bytes && bytes > CONSUMER_BYTES_MAX {
+            return Err(FULL);
+        }
+        state.active_group(name, claim)?.staged.extend(new);
+        state.bytes = bytes;
+        Ok(())
+    }
+
+    /// Commits or drops what `producer` has staged in the groups `names`.
+    pub(super) fn finish(&self, names: &BTreeSet<String>, producer: ProducerId, end: TransactionEnd) {
+        let state = &mut *self.state.write().unwrap_or_else(PoisonError::into_inner);
+        for name in names {
+            let Some(group) = state.groups.get_mut(name) else { continue };
+            let own: Vec<_> = group.staged.extract_if(.., |(_, of), _| *of == producer).collect();
+            for ((log, _), (at, offset)) in own {
+                state.bytes -= match end {
+                    TransactionEnd::Committed => {
+                        group.unstage(log, at) + offset_bytes(group.offsets.insert(log, offset).iter())
+                    }
+                    TransactionEnd::Aborted => offset_bytes([offset].iter()),
+                };
+            }
+            group.active = state.hour;
+        }
     }
 
     pub(in crate::apply) fn apply(&self, command: ConsumerCommand) -> Outcome {
@@ -172,6 +236,16 @@ impl ConsumerState {
         self.groups.iter().map(|(name, group)| (name.as_str(), group))
     }
 
+    /// Adds the staged offsets of a group from a checkpoint. Returns whether the group exists.
+    pub(super) fn restore_staged(&mut self, name: &str, staged: Staged) -> bool {
+        let Some(group) = self.groups.get_mut(name).filter(|group| group.staged.is_empty()) else {
+            return false;
+        };
+        self.bytes += staged_bytes(&staged);
+        group.staged = staged;
+        true
+    }
+
     fn apply(&mut self, command: ConsumerCommand) -> Result<(), Refusal> {
         match command {
             ConsumerCommand::Commit { name, claim, set, remove } => self.commit(&name, claim, set, &remove),
@@ -187,6 +261,8 @@ impl ConsumerState {
                 self.age(hour, hours_kept, &active);
                 Ok(())
             }
+            // The machine checks its permit, and calls `ConsumerGroups::stage`.
+            ConsumerCommand::Stage { .. } => Err(TransactionRefusal::NotJoined.into()),
         }
     }
 
@@ -251,14 +327,15 @@ impl ConsumerState {
         if added > freed && bytes > CONSUMER_BYTES_MAX {
             return Err(FULL);
         }
-        let group = self.active_group(name, claim)?;
+        let (group, mut unstaged) = (self.active_group(name, claim)?, 0);
         for (log, offset) in changes {
+            unstaged += group.unstage(log, RaftIndex(u64::MAX));
             match offset {
                 Some(offset) => drop(group.offsets.insert(log, offset)),
                 None => drop(group.offsets.remove(&log)),
             }
         }
-        self.bytes = bytes;
+        self.bytes = bytes - unstaged;
         Ok(())
     }
 
@@ -271,7 +348,9 @@ impl ConsumerState {
         }
         let expired = self.groups.iter().filter(|(_, group)| {
             let hours = if group.is_empty() { EMPTY_HOURS } else { u64::from(hours_kept) };
-            group.membership.members.is_empty() && group.active < self.hour.saturating_sub(hours)
+            group.membership.members.is_empty()
+                && group.staged.is_empty()
+                && group.active < self.hour.saturating_sub(hours)
         });
         let expired: Vec<String> = expired.map(|(name, _)| name.clone()).collect();
         for name in expired {
@@ -281,7 +360,7 @@ impl ConsumerState {
 
     fn take(&mut self, name: &str) {
         if let Some(group) = self.groups.remove(name) {
-            self.bytes -= offset_bytes(group.offsets.values());
+            self.bytes -= offset_bytes(group.offsets.values()) + staged_bytes(&group.staged);
             self.membership_bytes -= group.membership.bytes();
         }
     }
@@ -306,12 +385,36 @@ impl ConsumerGroup {
     /// A copy with the offsets only.
     #[must_use]
     pub fn without_members(&self) -> Self {
-        Self { active: self.active, offsets: self.offsets.clone(), membership: Membership::default() }
+        Self {
+            active: self.active,
+            offsets: self.offsets.clone(),
+            membership: Membership::default(),
+            staged: self.staged.clone(),
+        }
+    }
+
+    /// Whether an open transaction may still change the offset of `log`.
+    #[must_use]
+    pub fn is_staged(&self, log: LogId) -> bool {
+        self.staged.range(of_log(log)).next().is_some()
+    }
+
+    /// Drops the offsets of `log` that were staged before the entry `at`, because a later one counts. Returns their size.
+    fn unstage(&mut self, log: LogId, at: RaftIndex) -> u64 {
+        staged_bytes(&self.staged.extract_if(of_log(log), |_, (staged_at, _)| *staged_at < at).collect())
     }
 
     fn is_empty(&self) -> bool {
-        self.offsets.is_empty() && self.membership.members.is_empty()
+        self.offsets.is_empty() && self.staged.is_empty() && self.membership.members.is_empty()
     }
+}
+
+const fn of_log(log: LogId) -> RangeInclusive<(LogId, ProducerId)> {
+    (log, ProducerId(i64::MIN))..=(log, ProducerId(i64::MAX))
+}
+
+fn staged_bytes(staged: &Staged) -> u64 {
+    offset_bytes(staged.values().map(|(_, offset)| offset))
 }
 
 fn offset_bytes<'a>(offsets: impl Iterator<Item = &'a ConsumerOffset>) -> u64 {

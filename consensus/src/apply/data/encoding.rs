@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use tidelog_wire::encode_struct;
-use tidelog_wire::fields::{FieldReader, FieldWriter, MalformedField};
+use tidelog_engine::transactions::LogTransactions;
+use tidelog_wire::fields::{FieldReader, FieldWriter, ITEMS_MAX, MalformedField, TEXT_BYTES_MAX};
 use tidelog_wire::ids::{Generation, LogId, Offset};
 
 use super::closed::ClosedGenerations;
-use super::consumers::ConsumerState;
+use super::consumers::{ConsumerState, offsets_max};
 use super::marks::Marks;
+use super::transaction_state::TransactionState;
 use crate::apply::catalogue::encoding::STATE_VERSION;
 use crate::apply::recent_ends::RecentEnds;
 use crate::entry::items;
@@ -18,6 +19,8 @@ pub const LOGS_PER_GROUP_MAX: u32 = 50_000;
 
 /// Marks the state in a checkpoint as that of a data machine.
 const KIND_DATA: u8 = 2;
+/// The version of a state with transactions. Any other state keeps version 1, which release 0.1 reads.
+const WITH_TRANSACTIONS: u16 = 2;
 
 /// The named positions in a checkpoint of a data group, for a restore from the archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,21 +58,23 @@ pub(in crate::apply) struct DataState {
     pub(super) consumers: ConsumerState,
     /// The marks of each log that has any.
     pub(in crate::apply) marks: BTreeMap<LogId, Marks>,
+    pub(in crate::apply) transactions: TransactionState,
+    /// The transactions of each log that has an open one, or has had an abort.
+    pub(in crate::apply) in_logs: BTreeMap<LogId, LogTransactions>,
 }
-
-encode_struct!(DataState { closed, ends, consumers, marks: map items(LOGS_PER_GROUP_MAX) });
 
 impl DataState {
     /// Removes the marks of all logs for which `kept` is false.
     pub(in crate::apply) fn retain(&mut self, kept: impl Fn(LogId) -> bool) {
         self.marks.retain(|log, _| kept(*log));
+        self.in_logs.retain(|log, _| kept(*log));
     }
 
     /// Encodes the state, little-endian. Texts and lists are as in [`crate::entry::encode`].
     ///
     /// | field             | size | meaning                                                    |
     /// |-------------------|-----:|------------------------------------------------------------|
-    /// | `version`         |    2 | 1; a reader refuses every value it does not know           |
+    /// | `version`         |    2 | 1 or 2; a reader refuses every value it does not know      |
     /// | `kind`            |    1 | 2, a data machine                                          |
     /// | reserved          |    1 | zero, enforced                                             |
     /// | `forgotten_to`    |    8 | all generations up to this one are closed, unless their logs are open |
@@ -80,18 +85,48 @@ impl DataState {
     /// | `claims_expired`  |    8 | number of the last claim that creates no consumer group    |
     /// | `consumers`       | list | text name, hour of the last activity (8), list of: log, signed offset (8), leader epoch (4), text metadata; epoch (4), bytes of the state, list of: text member id, bytes of the member; ascending by name, log and id |
     /// | `marks`           | list | log: generation (8), partition (4); the fields of [`Marks`]; ascending by log |
+    ///
+    /// Version 2 continues with the fields of [`TransactionState`], with those of [`LogTransactions`] by log, and with the
+    /// staged offsets of each consumer group that has any.
     pub(in crate::apply) fn encode(&self) -> Vec<u8> {
-        let mut out = FieldWriter::new();
-        out.put(&STATE_VERSION).put(&[KIND_DATA, 0]).put(self);
+        let staged: Vec<_> = self.consumers.groups().filter(|(_, group)| !group.staged.is_empty()).collect();
+        let is_plain =
+            self.transactions == TransactionState::default() && self.in_logs.is_empty() && staged.is_empty();
+        let (mut out, logs_max) = (FieldWriter::new(), items(LOGS_PER_GROUP_MAX));
+        out.put(if is_plain { &STATE_VERSION } else { &WITH_TRANSACTIONS }).put(&[KIND_DATA, 0]);
+        out.put(&self.closed).put(&self.ends).put(&self.consumers).map(&self.marks, logs_max);
+        if !is_plain {
+            out.put(&self.transactions).map(&self.in_logs, logs_max);
+            out.each(staged.into_iter(), ITEMS_MAX, |out, (name, group)| {
+                out.text(name, TEXT_BYTES_MAX).map(&group.staged, offsets_max());
+            });
+        }
         out.into_bytes()
     }
 
     /// Decodes the bytes of [`DataState::encode`].
     pub(in crate::apply) fn decode(state: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(state);
-        from.only("version", STATE_VERSION)?;
+        let (version, logs_max) = (from.get::<u16>("version")?, items(LOGS_PER_GROUP_MAX));
+        if version != STATE_VERSION && version != WITH_TRANSACTIONS {
+            return Err(MalformedField { field: "version", problem: "not the value that it must have" });
+        }
         from.only("kind", [KIND_DATA, 0])?;
-        let state = from.get("state")?;
+        let (closed, ends, consumers) = (from.get("closed")?, from.get("ends")?, from.get("consumers")?);
+        let mut state =
+            Self { closed, ends, consumers, marks: from.map("marks", logs_max)?, ..Self::default() };
+        if version == WITH_TRANSACTIONS {
+            (state.transactions, state.in_logs) = (from.get("transactions")?, from.map("in_logs", logs_max)?);
+            for _ in 0..from.get::<u32>("staged")? {
+                let name: String = from.get("staged")?;
+                if !state.consumers.restore_staged(&name, from.map("staged", offsets_max())?) {
+                    return Err(MalformedField {
+                        field: "staged",
+                        problem: "of a consumer group that is not stored",
+                    });
+                }
+            }
+        }
         from.end()?;
         Ok(state)
     }

@@ -55,7 +55,8 @@ impl DataMachine {
                 Outcome::Noted
             }
             LogCommand::ExpireProducers { before } => {
-                opened.producers.expire(before);
+                let is_open = |id| opened.writer.transactions(|known| known.open().contains_key(&id));
+                opened.producers.expire_keeping(before, is_open);
                 opened.expiry = Expiry::of(&opened.producers);
                 self.expiring.remove(&log);
                 Outcome::ProducersExpired

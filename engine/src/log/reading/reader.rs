@@ -29,6 +29,7 @@ use crate::segment::stored::StoredBatch;
 use crate::storage::io_errors::is_refusal;
 use crate::storage::open_files::OpenSegment;
 use crate::storage::{File, Position};
+use crate::transactions::{LogTransactions, Outcomes};
 
 /// Limit of bytes returned by one read, unless a single batch is larger.
 const READ_BYTES_MAX: usize = 32 << 20;
@@ -62,11 +63,44 @@ impl LogReader {
     /// End of the log for this reader: the first offset that is not visible.
     #[must_use]
     pub fn end(&self) -> Offset {
+        self.shared.view().end_for(self.visible)
+    }
+
+    /// First offset of the oldest segment, or the log start if that is lower.
+    #[must_use]
+    pub fn first_kept(&self) -> Offset {
+        self.shared.view().first_kept()
+    }
+
+    /// The last stable offset: the first offset of the oldest open transaction, at least the log start. Without
+    /// one, the log end.
+    #[must_use]
+    pub fn stable_end(&self) -> Offset {
+        self.shared.view().end_for(Visible::Stable)
+    }
+
+    /// Returns what `read` returns for the transactions of the log. Appends wait meanwhile.
+    pub fn transactions<T>(&self, read: impl FnOnce(&LogTransactions) -> T) -> T {
+        read(&self.shared.view().transactions)
+    }
+
+    /// The outcomes that are known without a read. In most logs, those of all transactions that have ended.
+    #[must_use]
+    pub fn outcomes(&self) -> Outcomes {
         let view = self.shared.view();
-        match self.visible {
-            Visible::Appended => view.end,
-            Visible::Durable => view.durable_end,
+        view.transactions.outcomes(view.end)
+    }
+
+    /// Continues a search for outcomes with about `bytes_max` bytes of the segments, also before the log start.
+    ///
+    /// # Errors
+    /// As [`LogReader::read`]. The search has not changed.
+    pub fn search_outcomes(&self, search: &mut Outcomes, bytes_max: usize) -> Result<(), ReadError> {
+        if !search.join(&self.outcomes()) {
+            let read = self.seeing(Visible::Appended).read_kept(search.next(), bytes_max)?;
+            search.read(&read.batches, read.next);
         }
+        Ok(())
     }
 
     /// All records below this offset are durable in the segment files of this node.
@@ -182,10 +216,7 @@ impl LogReader {
             let (segment, limit, next_base) = {
                 let mut view = self.shared.view();
                 self.shared.not_ended(&view)?;
-                let limit = match self.visible {
-                    Visible::Appended => view.end,
-                    Visible::Durable => view.durable_end,
-                };
+                let limit = view.end_for(self.visible);
                 if at < first(&view) || at > limit {
                     return Err(self.out_of_range(from, view.start, limit));
                 }

@@ -1,6 +1,6 @@
 //! Lets readers wait for new records without polling, by callbacks that run once.
 //!
-//! A reader waits for the append or for the sync, depending on what it can see. The two kinds are
+//! A reader waits for the append, the sync or a transaction, depending on what it can see. The kinds are
 //! separate, so no callback runs too early.
 //!
 //! A callback runs on the thread that made the records visible, so it should only wake another
@@ -25,6 +25,9 @@ pub enum Visible {
     Appended,
     /// Only durable records. The default for readers of embedded logs.
     Durable,
+    /// The appended records before the oldest open transaction. Some of them may be aborted: see
+    /// [`LogReader::outcomes`](crate::log::LogReader::outcomes).
+    Stable,
 }
 
 type Callback = Box<dyn FnOnce() + Send>;
@@ -37,6 +40,7 @@ struct Waiting {
     next: u64,
     appended: BTreeMap<Key, Callback>,
     durable: BTreeMap<Key, Callback>,
+    stable: BTreeMap<Key, Callback>,
     /// Deferred callbacks, in order. The next call that ends runs them.
     deferred: Vec<(Visible, Key, Callback)>,
     ended: bool,
@@ -47,6 +51,7 @@ impl Waiting {
         match visible {
             Visible::Appended => &mut self.appended,
             Visible::Durable => &mut self.durable,
+            Visible::Stable => &mut self.stable,
         }
     }
 }
@@ -152,9 +157,11 @@ impl Watch {
         let mut waiting = self.waiting();
         waiting.ended = true;
         let (appended, durable) = (mem::take(&mut waiting.appended), mem::take(&mut waiting.durable));
+        let stable = mem::take(&mut waiting.stable);
         drop(waiting);
         run(appended);
         run(durable);
+        run(stable);
     }
 }
 

@@ -12,6 +12,7 @@ use crate::segment::frame::{
 use crate::segment::stored::StoredBatch;
 use crate::segment::{FORMAT, LogTag};
 use crate::storage::Position;
+use crate::transactions::TransactionStep;
 
 /// Bytes of a frame that are not shared with the received batch.
 pub(crate) const HEAD_BYTES: usize = FRAME_HEADER_BYTES + PREFIX_BYTES;
@@ -27,6 +28,7 @@ pub(crate) struct Planned {
     pub(crate) rest: Bytes,
     pub(crate) batch: StoredBatch,
     pub(crate) appended: Appended,
+    pub(crate) step: Option<TransactionStep>,
 }
 
 impl Planned {
@@ -79,7 +81,8 @@ pub(crate) fn frame(place: &Place, batch: &Batch, stamp: &AppendStamp) -> Planne
         ..StoredBatch::of(batch.header())
     };
     let appended = Appended { base_offset: place.end, last_offset: stored.last(), chain, append_time };
-    Planned { position: place.position, header, head, rest, batch: stored, appended }
+    let step = TransactionStep::of(batch.header(), batch.bytes());
+    Planned { position: place.position, header, head, rest, batch: stored, appended, step }
 }
 
 /// Builds a marker at `place`. It has no batch and records that everything before it is durable.

@@ -34,6 +34,7 @@ use crate::segment::state::SegmentState;
 use crate::segment::summary::Summary;
 use crate::storage::io_errors::{is_full, is_out_of_handles};
 use crate::storage::{File, Position, create_dir_durably};
+use crate::transactions::LogTransactions;
 
 /// Up to this number of frames, the writer reuses its buffer.
 const PLANNED_KEPT: usize = 16;
@@ -194,6 +195,16 @@ impl LogWriter {
     /// Continues with the progress from a checkpoint.
     pub fn restore_compacted(&self, compacted: Compacted) {
         *self.shared.compacted() = compacted;
+    }
+
+    /// Returns what `read` returns for the transactions of the log. Readers wait meanwhile.
+    pub fn transactions<T>(&self, read: impl FnOnce(&LogTransactions) -> T) -> T {
+        read(&self.shared.view().transactions)
+    }
+
+    /// Continues with the transactions from a checkpoint. Call it before the log has readers.
+    pub fn restore_transactions(&self, transactions: LogTransactions) {
+        self.shared.view().transactions = transactions;
     }
 
     /// Returns a reader. It sees all appended records, or only durable ones if embedded.
@@ -434,6 +445,9 @@ impl LogWriter {
             if view.epochs.last().is_none_or(|(epoch, _)| *epoch < frame.batch.leader_epoch) {
                 view.epochs.push((frame.batch.leader_epoch, frame.batch.base_offset));
             }
+            if let Some(step) = frame.step {
+                view.transactions.note(frame.batch.base_offset, step);
+            }
         }
         debug_assert!(view.end <= last.batch.end(), "the log end never falls");
         view.end = last.batch.end();
@@ -441,8 +455,12 @@ impl LogWriter {
     }
 
     fn publish(&self) {
-        let end = self.shared.view().end;
+        let (end, stable) = {
+            let view = self.shared.view();
+            (view.end, view.end_for(Visible::Stable))
+        };
         self.shared.grown(Visible::Appended, end);
+        self.shared.grown(Visible::Stable, stable);
     }
 
     fn cut_replay(&mut self, position: Position) -> Result<(), AppendError> {
@@ -561,6 +579,7 @@ impl LogWriter {
         };
         // Wakes readers that wait for an offset below the new start.
         self.shared.grown(Visible::Durable, to);
+        self.shared.grown(Visible::Stable, to);
         self.shared.forget_damage_of_removed_segments();
         self.shared.core.retention.release_files(self.shared.id, &gone);
         Ok(())

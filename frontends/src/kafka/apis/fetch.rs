@@ -322,7 +322,13 @@ async fn resolve(
         return Ok(Asked::Known(PartitionData { preferred_read_replica, ..without_records(ends) }));
     }
     let bytes_max = usize::try_from(partition.partition_max_bytes).unwrap_or(0);
-    Ok(Asked::Read(LogFetch { log: start.log, offset: start.offset, bytes_max, any_replica }))
+    Ok(Asked::Read(LogFetch {
+        log: start.log,
+        offset: start.offset,
+        bytes_max,
+        any_replica,
+        isolation: Default::default(),
+    }))
 }
 
 /// Where the client's log and this one part, if the client has read records that this log does not

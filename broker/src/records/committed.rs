@@ -1,0 +1,163 @@
+//! Reading committed records: the node replaces each aborted batch, so no client has to filter.
+//!
+//! A batch of a transaction is served only if its outcome is proven ([`tidelog_engine::transactions`]). For old batches
+//! of a log with many aborts, that needs a search of the segments behind them, on this node or in the archive. The node
+//! keeps recent searches, so a reader that continues finds its outcomes, and a search that takes longer than one
+//! fetch goes on in the next.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use tidelog_archive::ArchiveReader;
+use tidelog_engine::log::LogReader;
+use tidelog_engine::transactions::Outcomes;
+use tidelog_wire::batch::BatchHeader;
+use tidelog_wire::ids::{LogId, Offset, ProducerId};
+use tidelog_wire::records::{TransactionEnd, instead_of_aborted};
+
+use super::archive::ask;
+use crate::effects::Deadline;
+use crate::{Broker, BrokerError};
+
+/// Bytes that one step of a search reads.
+const STEP_BYTES: usize = 4 << 20;
+/// Searches that a node keeps. Each needs at most 100 KiB.
+const SEARCHES_KEPT: usize = 256;
+
+/// Which records a reader gets.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Isolation {
+    /// All batches as they are stored, up to the high watermark.
+    #[default]
+    Uncommitted,
+    /// The batches up to the last stable offset. Each aborted one is replaced by a control batch at its last offset.
+    Committed,
+}
+
+/// The recent searches of a node, oldest first.
+#[derive(Debug, Default)]
+pub(crate) struct Searches(Mutex<VecDeque<(LogId, Outcomes)>>);
+
+impl Searches {
+    /// The kept search that has come furthest and can prove the outcome at `base`, or a new one.
+    fn take(&self, log: LogId, base: Offset) -> Outcomes {
+        let mut kept = self.lock();
+        let useful = kept.iter().enumerate().filter(|(_, (of, search))| *of == log && search.reaches(base));
+        let place = useful.max_by_key(|(_, (_, search))| search.next()).map(|(place, _)| place);
+        place.and_then(|place| kept.remove(place)).map_or(Outcomes::search(base), |(_, search)| search)
+    }
+
+    fn keep(&self, log: LogId, search: Outcomes) {
+        let mut kept = self.lock();
+        if kept.len() >= SEARCHES_KEPT {
+            kept.pop_front();
+        }
+        kept.push_back((log, search));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<(LogId, Outcomes)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// What [`Broker::hide_aborted`] has done.
+#[derive(Debug, Default)]
+pub(super) struct Hidden {
+    /// The highest offset at which a replacement begins.
+    pub(super) gap_to: Offset,
+    /// The first offset of the batches that were removed, because the outcome of the first one is not proven.
+    pub(super) cut_at: Option<Offset>,
+}
+
+impl Broker {
+    /// Replaces the aborted ones of consecutive `batches` of a log. Cuts them off at the first batch whose outcome is not
+    /// proven by the deadline.
+    ///
+    /// Fails only if no batch is left, because the search cannot read the log.
+    pub(super) async fn hide_aborted(
+        &self,
+        reader: &LogReader,
+        batches: &mut Vec<Bytes>,
+        deadline: Deadline,
+    ) -> Result<Hidden, BrokerError> {
+        let (mut hidden, mut known, mut proven) = (Hidden::default(), None::<Outcomes>, 0);
+        for batch in batches.iter_mut() {
+            if let Ok(header) = BatchHeader::parse(batch)
+                && header.is_transactional()
+                && !header.is_control()
+            {
+                let (producer, base) =
+                    (ProducerId(header.producer_id), Offset(header.base_offset.cast_unsigned()));
+                let mut end = known.get_or_insert_with(|| reader.outcomes()).of(producer, base);
+                if end.is_none() {
+                    match self.search(reader, (producer, base), deadline).await {
+                        Ok(found) => end = known.insert(found).of(producer, base),
+                        Err(error) if proven == 0 => return Err(error),
+                        Err(_) => {}
+                    }
+                }
+                match end {
+                    Some(TransactionEnd::Committed) => {}
+                    Some(TransactionEnd::Aborted) => {
+                        hidden.gap_to = base.plus(header.last_offset_delta.unsigned_abs().into());
+                        *batch = instead_of_aborted(&header);
+                    }
+                    None => {
+                        hidden.cut_at = Some(base);
+                        break;
+                    }
+                }
+            }
+            proven += 1;
+        }
+        batches.truncate(proven);
+        Ok(hidden)
+    }
+
+    /// Searches until the outcome of a batch is proven, or until the deadline.
+    async fn search(
+        &self,
+        reader: &LogReader,
+        (producer, base): (ProducerId, Offset),
+        deadline: Deadline,
+    ) -> Result<Outcomes, BrokerError> {
+        let (searches, effects) = (&self.shared.searches, &self.shared.effects);
+        let (mut search, mut result) = (searches.take(reader.log(), base), Ok(()));
+        while search.of(producer, base).is_none() && !search.join(&reader.outcomes()) {
+            // The steps share the memory of the lookups by time.
+            let turn = effects.by(deadline, self.shared.time_lookups.acquire()).await;
+            if turn.is_none() || effects.has_passed(deadline) {
+                break;
+            }
+            match self.search_on(reader, search.clone()).await {
+                Ok(further) if further.next() > search.next() => search = further,
+                Ok(_) => break,
+                Err(error) => {
+                    result = Err(error);
+                    break;
+                }
+            }
+        }
+        searches.keep(reader.log(), search.clone());
+        result.map(|()| search)
+    }
+
+    /// Reads the next batches of a search.
+    async fn search_on(&self, reader: &LogReader, mut search: Outcomes) -> Result<Outcomes, BrokerError> {
+        let (log, from, effects) = (reader.log(), search.next(), &self.shared.effects);
+        if from < reader.first_kept() {
+            let archive = self.attached()?.archive_reader().cloned();
+            let read = move |archive: ArchiveReader| async move { archive.read(log, from, STEP_BYTES).await };
+            let read = ask(effects, archive, reader.clone(), self.deadline(), read).await?;
+            search.read(&read.batches, read.next);
+            return Ok(search);
+        }
+        let reader = reader.clone();
+        let searched =
+            effects.blocking(async move { reader.search_outcomes(&mut search, STEP_BYTES).map(|()| search) });
+        let searched =
+            searched.await.map_err(|error| BrokerError::ReadFailed { log, reason: error.to_string() })?;
+        searched.map_err(|error| BrokerError::of_read(log, error))
+    }
+}

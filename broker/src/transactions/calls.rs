@@ -1,0 +1,52 @@
+//! What the leaders of two raft groups ask each other about a transaction. Every call can be repeated.
+
+use std::collections::BTreeSet;
+
+use tidelog_consensus::entry::{Decision, Joined, Transaction};
+use tidelog_consensus::outcome::TransactionRefusal;
+use tidelog_wire::encode_enum;
+use tidelog_wire::ids::{LogId, NodeId, ProducerEpoch};
+
+encode_enum! {
+    /// The transaction protocol of a request. Its version selects it.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum Protocol {
+        /// The client adds partitions and consumer groups itself, and keeps its epoch from one transaction to the next.
+        1 = Old,
+        /// KIP-890: a write adds its partition or consumer group, and each end raises the epoch.
+        2 = New,
+    }
+}
+
+encode_enum! {
+    /// A request to the leader of a raft group.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub(super) enum Call {
+        /// To the home: which transaction includes these logs and consumer groups? The new protocol adds them.
+        /// `confirms`: answer only after a read barrier.
+        1 = Enter { id: String, producer: ProducerEpoch, protocol: Protocol, wanted: Joined, confirms: bool },
+        /// To a participant: carry out this decision.
+        2 = Finish(decision: Decision),
+        /// To the home: the timeout of this transaction has passed.
+        3 = Overdue { id: String, number: u64 },
+    }
+}
+
+encode_enum! {
+    /// The answer to a [`Call`].
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    pub(super) enum Reply {
+        /// The transaction is open. It includes all wanted consumer groups, and all wanted logs but the `missing` ones.
+        1 = Entered { transaction: Transaction, missing: BTreeSet<LogId>, aborted_in: BTreeSet<LogId> },
+        /// The participant has applied the decision.
+        2 = Finished,
+        /// The home will send its decision.
+        3 = Pending,
+        /// The home has ended the transaction in all participants, or does not know it.
+        4 = Past,
+        /// The call changed nothing.
+        5 = Refused(refusal: TransactionRefusal),
+        /// Repeat the call, at this node if there is one. It may have had its effect.
+        6 = Retry(leader: Option<NodeId>),
+    }
+}

@@ -1,0 +1,397 @@
+//! The steps of a transaction on the leaders of its home and of its participants.
+//!
+//! A step that meets a passing state waits and tries again until its deadline, because clients sleep for up to a second
+//! after `CONCURRENT_TRANSACTIONS`. A [`Call`] from another node never waits for a further call: the RPCs to a node are
+//! few, and two nodes could block each other.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tidelog_consensus::apply::catalogue::home_name;
+use tidelog_consensus::apply::{Phase, TransactionState, Transactional};
+use tidelog_consensus::core::ProposeError;
+use tidelog_consensus::entry::{
+    Command, Joined, MetaCommand, Permit, TRANSACTION_LOGS_MAX, Transaction, TransactionCommand,
+};
+use tidelog_consensus::outcome::{Outcome, Refusal, TransactionRefusal};
+use tidelog_consensus::runtime::NodeHandle;
+use tidelog_wire::fields::Field as _;
+use tidelog_wire::ids::{GroupId, LogId, NodeId, ProducerEpoch, ProducerId, RaftIndex};
+
+use super::calls::{Call, Protocol, Reply};
+use super::peers::{self, Peers};
+use crate::effects::Deadline;
+use crate::{BrokerError, Effects, place, read_barrier};
+
+/// Longest time for one call. A slow one delays the others in its RPC.
+const CALL_MAX: Duration = Duration::from_secs(1);
+/// First and longest pause before a step is repeated.
+const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_millis(50));
+
+/// Carries out the steps of transactions on one node. Clones are the same one.
+#[derive(Clone, Debug)]
+pub(crate) struct TransactionCoordinator {
+    pub(super) node: NodeHandle,
+    pub(super) effects: Effects,
+    peers: Peers,
+}
+
+/// A producer that writes in a transaction.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Writer<'a> {
+    pub(crate) id: &'a str,
+    pub(crate) producer: ProducerEpoch,
+    pub(crate) protocol: Protocol,
+}
+
+/// The pauses between the attempts of one step.
+struct Backoff(Duration, Deadline);
+
+impl Backoff {
+    const fn until(deadline: Deadline) -> Self {
+        Self(PAUSE.0, deadline)
+    }
+
+    /// Returns whether there is time for another attempt.
+    async fn pause(&mut self, coordinator: &TransactionCoordinator) -> bool {
+        let effects = &coordinator.effects;
+        effects.sleep_until(effects.after(self.0).min(self.1)).await;
+        self.0 = self.0.saturating_mul(2).min(PAUSE.1);
+        !effects.has_passed(self.1) && !*coordinator.node.watch_stopping().borrow()
+    }
+}
+
+impl TransactionCoordinator {
+    pub(crate) fn new(node: NodeHandle, effects: Effects) -> Self {
+        Self { node, effects, peers: Peers::default() }
+    }
+
+    /// Reads the transactions of `group` as this node has applied them.
+    pub(super) fn read<T>(&self, group: GroupId, read: impl FnOnce(&TransactionState) -> T) -> Option<T> {
+        Some(self.node.readers().transactions(group)?.read(read))
+    }
+
+    pub(super) fn left(&self, deadline: Deadline) -> Duration {
+        deadline.0.saturating_sub(self.effects.now())
+    }
+
+    /// The node that leads `group`, or one that knows it.
+    pub(super) fn leader(&self, group: GroupId) -> Option<NodeId> {
+        match self.node.status(group) {
+            Some(_) => self.node.reported_leader(group),
+            None => place::expected_leaders(&self.node).remove(&group),
+        }
+    }
+
+    /// The home of `id`. `None` if no producer has ever used one of the ids with its [`home_name`].
+    pub(super) async fn home(&self, id: &str, deadline: Deadline) -> Result<Option<GroupId>, BrokerError> {
+        let name = home_name(id);
+        let claimed = || self.node.catalogue().claim(&name).map(|claim| claim.group);
+        if claimed().is_none() && !self.node.confirm_catalogue(self.left(deadline)).await {
+            return Err(BrokerError::NotReady { what: "the catalogue".to_owned() });
+        }
+        Ok(claimed())
+    }
+
+    /// Proposes a command to the home of `id`, which this node leads. Returns the current producer and the open
+    /// transaction. Waits while the last transaction ends, and while a backup holds commits back.
+    pub(super) async fn change(
+        &self,
+        (home, id): (GroupId, &str),
+        mut command: TransactionCommand,
+        deadline: Deadline,
+    ) -> Result<(ProducerEpoch, Option<u64>), BrokerError> {
+        let mut backoff = Backoff::until(deadline);
+        loop {
+            let error = match self.propose(home, command.clone(), deadline).await? {
+                Outcome::Transactional { producer, open } => return Ok((producer, open)),
+                Outcome::Refused(refusal) => BrokerError::from(&refusal),
+                outcome => return Err(BrokerError::unexpected(&outcome)),
+            };
+            match error {
+                BrokerError::Transaction(TransactionRefusal::NeedsProducerId) => {
+                    command = command.with_spare(self.mint(deadline).await?);
+                }
+                BrokerError::Transaction(TransactionRefusal::Ending) => {
+                    self.settle(home, id, deadline).await?
+                }
+                BrokerError::Transaction(TransactionRefusal::Held) | BrokerError::NotReady { .. } => {}
+                error => return Err(error),
+            }
+            if !backoff.pause(self).await {
+                return Err(error);
+            }
+        }
+    }
+
+    pub(super) fn propose(
+        &self,
+        group: GroupId,
+        command: TransactionCommand,
+        deadline: Deadline,
+    ) -> impl Future<Output = Result<Outcome, ProposeError>> + use<> {
+        self.node.submit(group, Command::Transactions(command), self.left(deadline))
+    }
+
+    pub(super) async fn mint(&self, deadline: Deadline) -> Result<ProducerId, BrokerError> {
+        match self.node.change_catalogue(MetaCommand::MintProducer, self.left(deadline)).await {
+            Ok(Outcome::ProducerMinted(producer)) => Ok(producer),
+            Ok(Outcome::Refused(refusal)) => Err((&refusal).into()),
+            // The error would name the leader of the meta group, which is not where the client has to go.
+            Ok(_) | Err(_) => Err(BrokerError::NotReady { what: "a new producer id".to_owned() }),
+        }
+    }
+
+    /// Completes once all participants have finished the decided transaction of `id`, if it has one. The caller has
+    /// seen the decision applied on this node.
+    pub(super) async fn settle(
+        &self,
+        home: GroupId,
+        id: &str,
+        deadline: Deadline,
+    ) -> Result<(), BrokerError> {
+        let ending = self.read(home, |state| match &state.home.get(id)?.phase {
+            Phase::Ending { joined, decision, .. } => Some((joined.participants(), *decision)),
+            Phase::Idle | Phase::Open { .. } => None,
+        });
+        let Some((participants, decision)) = ending.ok_or(ProposeError::NoLeader { group: home })? else {
+            return Ok(());
+        };
+        let call = Call::Finish(decision);
+        let others = participants.into_iter().filter(|group| *group != home);
+        let replies = join_all(others.map(|group| self.call(group, &call, deadline))).await;
+        // A lost group has nothing left to finish.
+        if !replies.iter().all(|reply| matches!(reply, Some(Reply::Finished | Reply::Past))) {
+            return Err(TransactionRefusal::Ending.into());
+        }
+        // The next command of this producer follows in the same raft log, so nobody waits.
+        let done = TransactionCommand::Done { id: id.to_owned(), number: decision.number };
+        let done = self.propose(home, done, self.effects.after(CALL_MAX));
+        self.effects.executor.spawn(Box::pin(async move { drop(done.await) }));
+        Ok(())
+    }
+
+    /// Has the leader of `group` answer a call. `None` if none has by the deadline. A lost group is [`Reply::Past`].
+    pub(super) async fn call(&self, group: GroupId, call: &Call, deadline: Deadline) -> Option<Reply> {
+        let (mut backoff, mut named) = (Backoff::until(deadline), None);
+        loop {
+            let catalogue = self.node.catalogue();
+            if catalogue.is_group_lost(group) || catalogue.is_group_abandoned(group) {
+                // An older catalogue may not know that a recovery has continued the group.
+                let is_current = self.node.confirm_catalogue(self.left(deadline)).await;
+                let catalogue = self.node.catalogue();
+                if is_current && (catalogue.is_group_lost(group) || catalogue.is_group_abandoned(group)) {
+                    return Some(Reply::Past);
+                }
+            }
+            let reply = match named.take().or_else(|| self.leader(group)) {
+                Some(here) if here == self.node.identity().node => self.serve(group, call.clone()).await,
+                Some(to) => {
+                    let sent = self.peers.send(&self.node, to, group, call);
+                    let until = self.effects.after(2 * CALL_MAX).min(deadline);
+                    self.effects.by(until, sent).await.unwrap_or(Reply::Retry(None))
+                }
+                None => Reply::Retry(None),
+            };
+            let Reply::Retry(leader) = reply else { return Some(reply) };
+            named = leader;
+            if !backoff.pause(self).await {
+                return None;
+            }
+        }
+    }
+
+    /// Answers an RPC of another node. The answer is empty if the request is malformed.
+    pub(crate) async fn answer(&self, request: &[u8]) -> Bytes {
+        let Some(calls) = peers::decode(request) else { return Bytes::new() };
+        join_all(calls.into_iter().map(|(group, call)| self.serve(group, call))).await.to_bytes()
+    }
+
+    async fn serve(&self, group: GroupId, call: Call) -> Reply {
+        let (leader, deadline) = (self.node.leader(group), self.effects.after(CALL_MAX));
+        if leader != Some(self.node.identity().node) {
+            return Reply::Retry(leader);
+        }
+        let reply = match call {
+            Call::Enter { id, producer, protocol, wanted, confirms } => {
+                self.enter(group, Writer { id: &id, producer, protocol }, (&wanted, confirms), deadline).await
+            }
+            Call::Finish(decision) => {
+                let outcome = self.propose(group, TransactionCommand::Finish(decision), deadline).await;
+                (outcome == Ok(Outcome::TransactionsChanged)).then_some(Reply::Finished)
+            }
+            Call::Overdue { id, number } => self.overdue(group, id, number, deadline).await,
+        };
+        reply.unwrap_or(Reply::Retry(None))
+    }
+
+    /// A positive answer needs no read barrier, because the participant checks it again. A refusal does.
+    async fn enter(
+        &self,
+        home: GroupId,
+        writer: Writer<'_>,
+        (wanted, confirms): (&Joined, bool),
+        deadline: Deadline,
+    ) -> Option<Reply> {
+        let look_up = || self.read(home, |state| entered(state.home.get(writer.id), writer.producer, wanted));
+        let known = look_up()?;
+        let has_joined = matches!(&known, Reply::Entered { missing, .. } if missing.is_empty());
+        if has_joined && !confirms {
+            return Some(known);
+        }
+        if has_joined || writer.protocol == Protocol::Old {
+            read_barrier(&self.node, home, self.left(deadline)).await.ok()?;
+            return look_up();
+        }
+        let (id, producer, time) = (writer.id.to_owned(), writer.producer, self.node.append_time());
+        let join = TransactionCommand::Join { id, producer, joined: wanted.clone(), time };
+        match self.propose(home, join, deadline).await.ok()? {
+            Outcome::Transactional { .. } => look_up(),
+            Outcome::Refused(Refusal::Transaction { reason: refusal }) if refusal != TransactionRefusal::Ending => {
+                Some(Reply::Refused(refusal))
+            }
+            _ => None,
+        }
+    }
+
+    async fn overdue(&self, home: GroupId, id: String, number: u64, deadline: Deadline) -> Option<Reply> {
+        read_barrier(&self.node, home, self.left(deadline)).await.ok()?;
+        let is_open = self.read(home, |state| {
+            let phase = &state.home.get(&id)?.phase;
+            (phase.transaction()?.0.number == number).then(|| phase.open().is_some())
+        })?;
+        if is_open == Some(true) {
+            // The timer of the home repeats this if necessary, and finishes the abort.
+            let abort = TransactionCommand::Abort { id, number, spare: None, time: self.node.append_time() };
+            drop(self.propose(home, abort, deadline).await);
+        }
+        Some(if is_open.is_some() { Reply::Pending } else { Reply::Past })
+    }
+
+    /// The permits of `writer` for logs that this node leads, each with its raft group. Asks the home once, and only
+    /// for the logs in which the transaction has no records yet.
+    pub(crate) async fn permits(
+        &self,
+        writer: Writer<'_>,
+        logs: BTreeMap<LogId, GroupId>,
+        deadline: Deadline,
+    ) -> BTreeMap<LogId, Result<Permit, BrokerError>> {
+        let (mut permits, mut wanted) = (BTreeMap::new(), Joined::default());
+        for (log, group) in logs {
+            let known = self.read(group, |state| {
+                let part = state.participant.parts().get(&writer.producer.id)?;
+                let (transaction, follows_abort) = (&part.transaction, part.logs.get(&log)?.is_some());
+                let permit = || Permit {
+                    transaction: transaction.clone(),
+                    follows_abort,
+                    confirmed_at: RaftIndex::ZERO,
+                };
+                (transaction.producer == writer.producer && transaction.id == writer.id).then(permit)
+            });
+            match known.flatten() {
+                Some(permit) => drop(permits.insert(log, Ok(permit))),
+                None => drop(wanted.logs.insert(log, group)),
+            }
+        }
+        if wanted.logs.is_empty() {
+            return permits;
+        }
+        let asked = self.ask_home(writer, &wanted, deadline).await;
+        for (log, group) in wanted.logs {
+            let permit = asked.as_ref().map_err(Clone::clone).and_then(|entered| {
+                if entered.missing.contains(&log) {
+                    return Err(TransactionRefusal::NotJoined.into());
+                }
+                Ok(Permit { follows_abort: entered.aborted_in.contains(&log), ..entered.permit(group) })
+            });
+            permits.insert(log, permit);
+        }
+        permits
+    }
+
+    /// The permit of `writer` for the consumer group `name`, which `group` stores.
+    pub(crate) async fn permit_for_offsets(
+        &self,
+        writer: Writer<'_>,
+        (name, group): (&str, GroupId),
+        deadline: Deadline,
+    ) -> Result<Permit, BrokerError> {
+        let wanted = Joined { consumers: [(name.to_owned(), group)].into(), ..Joined::default() };
+        Ok(self.ask_home(writer, &wanted, deadline).await?.permit(group))
+    }
+
+    async fn ask_home(
+        &self,
+        writer: Writer<'_>,
+        wanted: &Joined,
+        deadline: Deadline,
+    ) -> Result<Entered, BrokerError> {
+        if wanted.count() > TRANSACTION_LOGS_MAX {
+            return Err(TransactionRefusal::TooLarge.into());
+        }
+        let home = self.home(writer.id, deadline).await?.ok_or(TransactionRefusal::UnknownProducer)?;
+        let (participants, mut confirmed_at) = (wanted.participants(), BTreeMap::new());
+        loop {
+            let (Writer { id, producer, protocol }, confirms) = (writer, !confirmed_at.is_empty());
+            let call =
+                Call::Enter { id: id.to_owned(), producer, protocol, wanted: wanted.clone(), confirms };
+            let (transaction, missing, aborted_in) = match self.call(home, &call, deadline).await {
+                Some(Reply::Entered { transaction, missing, aborted_in }) => {
+                    (transaction, missing, aborted_in)
+                }
+                Some(Reply::Refused(refusal)) => return Err(refusal.into()),
+                Some(Reply::Past) => return Err(TransactionRefusal::UnknownProducer.into()),
+                _ => {
+                    return Err(BrokerError::NotReady {
+                        what: format!("group {home}, the home of the transaction,"),
+                    });
+                }
+            };
+            let may_have_forgotten = |group: &GroupId| {
+                self.read(*group, |state| state.participant.may_have_forgotten(&transaction)) == Some(true)
+            };
+            if confirms || !participants.iter().any(may_have_forgotten) {
+                return Ok(Entered { transaction, missing, aborted_in, confirmed_at });
+            }
+            confirmed_at = participants.iter().map(|group| (*group, self.node.applied(*group))).collect();
+        }
+    }
+}
+
+/// The answer of a home, and for each participant the entry that it had applied before a confirmed question.
+struct Entered {
+    transaction: Transaction,
+    missing: BTreeSet<LogId>,
+    aborted_in: BTreeSet<LogId>,
+    confirmed_at: BTreeMap<GroupId, RaftIndex>,
+}
+
+impl Entered {
+    fn permit(&self, group: GroupId) -> Permit {
+        let confirmed_at = self.confirmed_at.get(&group).copied().unwrap_or_default();
+        Permit { transaction: self.transaction.clone(), follows_abort: false, confirmed_at }
+    }
+}
+
+/// What the state of an id says about the `wanted` logs and consumer groups.
+fn entered(known: Option<&Transactional>, producer: ProducerEpoch, wanted: &Joined) -> Reply {
+    let Some(known) = known else { return Reply::Refused(TransactionRefusal::UnknownProducer) };
+    if let Err(refusal) = known.check(producer) {
+        return Reply::Refused(refusal);
+    }
+    match &known.phase {
+        Phase::Open { transaction, joined }
+            if wanted.consumers.iter().all(|(name, group)| joined.consumers.get(name) == Some(group)) =>
+        {
+            let logs = wanted.logs.keys().copied();
+            Reply::Entered {
+                transaction: Transaction::clone(transaction),
+                missing: logs.clone().filter(|log| !joined.logs.contains_key(log)).collect(),
+                aborted_in: logs.filter(|log| known.follows_abort(*log)).collect(),
+            }
+        }
+        _ => Reply::Refused(TransactionRefusal::NotJoined),
+    }
+}

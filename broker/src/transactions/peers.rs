@@ -1,0 +1,104 @@
+//! Takes calls to the brokers of other nodes, many in one RPC.
+//!
+//! A node may have only a few RPCs open to a peer. So calls queue while those are in use, and the next RPC takes all that
+//! wait. An idle node sends a call at once.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use tidelog_consensus::entry::Opaque;
+use tidelog_consensus::runtime::NodeHandle;
+use tidelog_wire::fields::{Field as _, FieldWriter};
+use tidelog_wire::ids::{GroupId, NodeId};
+use tokio::sync::oneshot;
+
+use super::calls::{Call, Reply};
+
+/// The first byte of these RPCs. That of a forwarded request is 0 or 1.
+pub(crate) const FIRST_BYTE: u8 = 2;
+/// Most open RPCs to one node.
+const OPEN_MAX: usize = 3;
+/// Most calls in one RPC. Further ones join only while it has less than [`RPC_BYTES`].
+const CALLS_MAX: usize = 256;
+const RPC_BYTES: usize = 512 << 10;
+/// Most calls that wait for one node.
+const WAITING_MAX: usize = 4096;
+
+/// The calls that wait for other nodes. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Peers(Arc<Mutex<BTreeMap<NodeId, Queue>>>);
+
+#[derive(Debug, Default)]
+struct Queue {
+    waiting: VecDeque<(Bytes, oneshot::Sender<Reply>)>,
+    /// Number of tasks that send.
+    open: usize,
+}
+
+impl Peers {
+    /// Sends `call` for `group` to the node `to`, once.
+    pub(super) async fn send(&self, node: &NodeHandle, to: NodeId, group: GroupId, call: &Call) -> Reply {
+        let (sender, receiver) = oneshot::channel();
+        let mut bytes = FieldWriter::new();
+        bytes.put(&group).put(call);
+        let needs_task = {
+            let mut queues = self.lock();
+            let queue = queues.entry(to).or_default();
+            if queue.waiting.len() >= WAITING_MAX {
+                return Reply::Retry(None);
+            }
+            queue.waiting.push_back((bytes.into_bytes().into(), sender));
+            let needs_task = queue.open < OPEN_MAX;
+            queue.open += usize::from(needs_task);
+            needs_task
+        };
+        if needs_task {
+            node.executor().spawn(Box::pin(self.clone().drain(node.clone(), to)));
+        }
+        receiver.await.unwrap_or(Reply::Retry(None))
+    }
+
+    async fn drain(self, node: NodeHandle, to: NodeId) {
+        while let Some((calls, senders)) = self.take(to) {
+            let mut request = FieldWriter::new();
+            request.put(&FIRST_BYTE).put(&calls);
+            let answer = node.ask_broker(to, request.into_bytes().into()).await.unwrap_or_default();
+            // A caller without a reply repeats its call.
+            for (sender, reply) in
+                senders.into_iter().zip(Vec::<Reply>::from_bytes(&answer).unwrap_or_default())
+            {
+                drop(sender.send(reply));
+            }
+        }
+    }
+
+    /// The calls of the next RPC. Without any, the task ends.
+    fn take(&self, to: NodeId) -> Option<(Vec<Opaque>, Vec<oneshot::Sender<Reply>>)> {
+        let mut queues = self.lock();
+        let queue = queues.entry(to).or_default();
+        let (mut calls, mut senders, mut bytes) = (Vec::new(), Vec::new(), 0);
+        while calls.len() < CALLS_MAX
+            && bytes < RPC_BYTES
+            && let Some((call, sender)) = queue.waiting.pop_front()
+        {
+            if !sender.is_closed() {
+                bytes += call.len();
+                calls.push(Opaque(call));
+                senders.push(sender);
+            }
+        }
+        queue.open -= usize::from(calls.is_empty());
+        (!calls.is_empty()).then_some((calls, senders))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<NodeId, Queue>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// The calls in an RPC. `None` if one is malformed.
+pub(super) fn decode(request: &[u8]) -> Option<Vec<(GroupId, Call)>> {
+    let (_, calls) = <(u8, Vec<Opaque>)>::from_bytes(request).ok()?;
+    calls.iter().map(|call| <(GroupId, Call)>::from_bytes(&call.0).ok()).collect()
+}

@@ -1,0 +1,148 @@
+//! The timers of transactions. With them, no transaction can hang.
+//!
+//! Each replica notes when it first sees something that must not last, on a clock that cannot jump. So a failover extends
+//! no timeout, and only a restart does. The leader acts once the time has passed, and again until the thing is gone.
+//!
+//! | the raft group has | after | its leader |
+//! |---|---|---|
+//! | an open transaction as its home | the timeout | aborts it |
+//! | a decided one | a moment | repeats `Finish` |
+//! | a part of a transaction | the timeout and a moment | asks the home, and aborts the part if the home is past it |
+//! | a hold of a backup | [`HOLD_MAX`] | releases it |
+//! | transactional ids | an hour | counts the hour, which removes idle ids |
+
+use std::collections::BTreeMap;
+use std::sync::Weak;
+use std::time::Duration;
+
+use tidelog_consensus::apply::{Phase, TransactionState};
+use tidelog_consensus::entry::{Transaction, TransactionCommand};
+use tidelog_wire::ids::GroupId;
+use tidelog_wire::records::TransactionEnd;
+
+use super::calls::{Call, Reply};
+use super::coordinator::TransactionCoordinator;
+use crate::{Effects, Shared};
+
+/// Longest time for which a backup holds commits back.
+pub(crate) const HOLD_MAX: Duration = Duration::from_secs(5);
+/// An idle transactional id is kept for this many hours, and up to one more.
+const IDLE_HOURS: u32 = 7 * 24;
+const HOUR: Duration = Duration::from_secs(3600);
+/// The timers are checked this often.
+const TICK: Duration = Duration::from_millis(500);
+/// Longest time for one action. Then it is repeated.
+const ATTEMPT_MAX: Duration = Duration::from_secs(2);
+/// Most actions that one check begins.
+const ACTIONS_MAX: usize = 512;
+
+/// Something in a raft group that must not last. Numbers are those of transactions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Timed {
+    Open(u64),
+    Ending(u64),
+    Part(GroupId, u64),
+    Hold(u64),
+    Hour(u64),
+}
+
+/// Runs the timers of all replicas of a node, until its broker stops or is dropped.
+pub(crate) async fn run(shared: Weak<Shared>, effects: Effects) {
+    let mut due = BTreeMap::new();
+    loop {
+        effects.sleep(TICK).await;
+        let Some(shared) = shared.upgrade().filter(|shared| !*shared.stopping.borrow()) else { return };
+        if let Some(coordinator) = shared.transactions.get() {
+            due = advance(coordinator, &due);
+        }
+    }
+}
+
+/// Begins the actions that are due. Returns when each thing that still exists is due next.
+fn advance(
+    coordinator: &TransactionCoordinator,
+    before: &BTreeMap<(GroupId, Timed), Duration>,
+) -> BTreeMap<(GroupId, Timed), Duration> {
+    let (node, now) = (&coordinator.node, coordinator.effects.now());
+    let (mut after, mut actions) = (BTreeMap::new(), Vec::new());
+    for group in node.groups() {
+        let leads = node.leader(group) == Some(node.identity().node);
+        coordinator.read(group, |state| {
+            for (timed, limit, transaction) in timed(state) {
+                let mut due = before.get(&(group, timed)).copied().unwrap_or(now.saturating_add(limit));
+                if leads && due <= now && actions.len() < ACTIONS_MAX {
+                    actions.push((group, timed, transaction.cloned()));
+                    due = now.saturating_add(ATTEMPT_MAX);
+                }
+                after.insert((group, timed), due);
+            }
+        });
+    }
+    for (group, timed, transaction) in actions {
+        coordinator.effects.executor.spawn(Box::pin(act(coordinator.clone(), group, timed, transaction)));
+    }
+    after
+}
+
+/// Everything that has a timer, with its limit.
+fn timed(state: &TransactionState) -> impl Iterator<Item = (Timed, Duration, Option<&Transaction>)> {
+    let timeout = |transaction: &Transaction| Duration::from_millis(transaction.timeout_ms.into());
+    let busy = state.home.busy().filter_map(move |known| match &known.phase {
+        Phase::Open { transaction, .. } => {
+            Some((Timed::Open(transaction.number), timeout(transaction), Some(&**transaction)))
+        }
+        Phase::Ending { transaction, .. } => {
+            Some((Timed::Ending(transaction.number), TICK, Some(&**transaction)))
+        }
+        Phase::Idle => None,
+    });
+    let parts = state.participant.parts().values().map(move |part| {
+        let transaction = &part.transaction;
+        (
+            Timed::Part(transaction.home, transaction.number),
+            timeout(transaction) + 2 * TICK,
+            Some(transaction),
+        )
+    });
+    let holds = state.home.holds().iter().map(|token| (Timed::Hold(*token), HOLD_MAX, None));
+    let hour = (!state.home.ids().is_empty()).then(|| (Timed::Hour(state.home.hour()), HOUR, None));
+    busy.chain(parts).chain(holds).chain(hour)
+}
+
+/// A failure needs no handling, because the timer fires again.
+async fn act(
+    coordinator: TransactionCoordinator,
+    group: GroupId,
+    timed: Timed,
+    transaction: Option<Transaction>,
+) {
+    let (deadline, time) = (coordinator.effects.after(ATTEMPT_MAX), coordinator.node.append_time());
+    let command = match (timed, transaction) {
+        (Timed::Open(number), Some(Transaction { id, timeout_ms, .. })) => {
+            let abort = TransactionCommand::Abort { id: id.clone(), number, spare: None, time };
+            if coordinator.change((group, &id), abort, deadline).await.is_ok() {
+                tracing::info!(transactional_id = ?id, timeout_ms, "a transaction has timed out");
+                drop(coordinator.settle(group, &id, deadline).await);
+            }
+            return;
+        }
+        (Timed::Ending(_), Some(Transaction { id, .. })) => {
+            return drop(coordinator.settle(group, &id, deadline).await);
+        }
+        (Timed::Part(home, number), Some(transaction)) => {
+            let overdue = Call::Overdue { id: transaction.id.clone(), number };
+            // A recovery gives the meta group as the home of transactions whose home it does not know.
+            if home != GroupId::META && coordinator.call(home, &overdue, deadline).await != Some(Reply::Past)
+            {
+                return;
+            }
+            TransactionCommand::Finish(transaction.decision(TransactionEnd::Aborted, time))
+        }
+        (Timed::Hold(token), _) => TransactionCommand::Release { token },
+        (Timed::Hour(hour), _) => {
+            TransactionCommand::Age { hour: hour.saturating_add(1), hours_kept: IDLE_HOURS }
+        }
+        (_, None) => return,
+    };
+    drop(coordinator.propose(group, command, deadline).await);
+}

@@ -1,0 +1,395 @@
+//! The transactional ids whose home is this raft group. The home decides their transactions.
+//!
+//! ```text
+//!        Join            End, Abort, Init              Done
+//! Idle --------> Open ----------------------> Ending --------> Idle
+//! ```
+//! The entry that leaves `Open` is the decision. It never changes, and the next transaction opens only after every
+//! participant has finished this one. So a participant that asks about an older number may abort what it has left.
+//!
+//! A command first computes the next state of its id, and the machine stores that afterwards. In between, it writes
+//! control batches. If that fails, the home has not changed, and the entry can be applied again.
+//!
+//! **Ids are cheap.** An idle id expires by counted hours, as a consumer group does. A full home evicts the ids that
+//! have been idle longest.
+//!
+//! Not here: what participants do ([`super::participant`]), and timers (the broker).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
+use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId, RaftIndex, TimestampMs};
+use tidelog_wire::records::TransactionEnd;
+use tidelog_wire::{encode_enum, encode_struct};
+
+use crate::entry::{Decision, EndRule, Joined, TRANSACTION_LOGS_MAX, Transaction};
+use crate::outcome::TransactionRefusal;
+
+/// Maximum size of the transactional ids of one raft group. Each counts its name twice, 256 bytes, and its logs.
+pub const HOME_BYTES_MAX: usize = 16 << 20;
+/// The size that an id counts besides its name.
+const ID_BYTES: usize = 256;
+/// The size that a log or a consumer group of a transaction counts besides its name.
+const LOG_BYTES: usize = 48;
+/// The highest epoch that a producer gets. Kafka's clients expect that one more exists.
+const EPOCH_MAX: i16 = i16::MAX - 1;
+/// Most backups that hold commits back at a time.
+const HOLDS_MAX: usize = 16;
+
+/// The state of one transactional id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transactional {
+    /// The current run of its producer.
+    pub producer: ProducerEpoch,
+    /// The run before, if it may still learn the current one: its request may have had no answer.
+    pub previous: Option<ProducerEpoch>,
+    /// The timeout of its transactions.
+    pub timeout_ms: u32,
+    /// Its transaction.
+    pub phase: Phase,
+    /// How the last transaction ended. `None` after an `Init`.
+    pub last: Option<TransactionEnd>,
+    /// The logs in which a transaction of this epoch was aborted, and none committed since. `None` stands for all logs.
+    aborted_in: Option<BTreeSet<LogId>>,
+    /// The hour and the entry of its last change.
+    active: (u64, RaftIndex),
+}
+
+encode_enum! {
+    /// Where the transaction of an id is.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[expect(missing_docs, reason = "the comments of the phases explain the fields")]
+    pub enum Phase {
+        /// There is none.
+        1 = Idle,
+        /// It is not decided.
+        2 = Open { transaction: Box<Transaction>, joined: Joined },
+        /// It is decided, and some participants may not have finished it.
+        3 = Ending { transaction: Box<Transaction>, joined: Joined, decision: Decision },
+    }
+}
+
+encode_struct!(Transactional { producer, previous, timeout_ms, phase, last, aborted_in, active });
+
+/// The next state of an id, or the reason why it keeps its state.
+pub(super) type Next = Result<Transactional, TransactionRefusal>;
+
+impl Phase {
+    /// The transaction and what has joined it, unless the id is idle.
+    #[must_use]
+    pub fn transaction(&self) -> Option<(&Transaction, &Joined)> {
+        match self {
+            Self::Idle => None,
+            Self::Open { transaction, joined } | Self::Ending { transaction, joined, .. } => {
+                Some((transaction, joined))
+            }
+        }
+    }
+
+    /// The number of the open transaction.
+    #[must_use]
+    pub fn open(&self) -> Option<u64> {
+        match self {
+            Self::Open { transaction, .. } => Some(transaction.number),
+            Self::Idle | Self::Ending { .. } => None,
+        }
+    }
+}
+
+impl Transactional {
+    /// Checks that `producer` is the current run.
+    ///
+    /// # Errors
+    /// [`TransactionRefusal::Fenced`] for an older run; [`TransactionRefusal::UnknownProducer`] for another producer.
+    pub fn check(&self, producer: ProducerEpoch) -> Result<(), TransactionRefusal> {
+        if producer == self.producer {
+            Ok(())
+        } else if producer.id == self.producer.id || self.previous.is_some_and(|run| run.id == producer.id) {
+            Err(TransactionRefusal::Fenced)
+        } else {
+            Err(TransactionRefusal::UnknownProducer)
+        }
+    }
+
+    /// Whether a late batch of an aborted transaction may arrive in `log` with the current epoch.
+    #[must_use]
+    pub fn follows_abort(&self, log: LogId) -> bool {
+        self.aborted_in.as_ref().is_none_or(|logs| logs.contains(&log))
+    }
+
+    pub(super) fn new(spare: Option<ProducerId>, timeout_ms: u32) -> Next {
+        let producer = ProducerEpoch { id: spare.ok_or(TransactionRefusal::NeedsProducerId)?, epoch: 0 };
+        let (aborted_in, active) = (Some(BTreeSet::new()), (0, RaftIndex::ZERO));
+        Ok(Self { producer, previous: None, timeout_ms, phase: Phase::Idle, last: None, aborted_in, active })
+    }
+
+    pub(super) fn init(
+        mut self,
+        named: Option<ProducerEpoch>,
+        timeout_ms: u32,
+        (spare, time): (Option<ProducerId>, TimestampMs),
+    ) -> Next {
+        if named.is_some() && named == self.previous {
+            return Ok(self);
+        }
+        if named.is_some_and(|named| named != self.producer) {
+            return Err(TransactionRefusal::Fenced);
+        }
+        if matches!(self.phase, Phase::Ending { .. }) {
+            return Err(TransactionRefusal::Ending);
+        }
+        self.decide(TransactionEnd::Aborted, time);
+        Ok(Self { previous: named, timeout_ms, last: None, ..self.with_next_epoch(spare)? })
+    }
+
+    /// `opening` is the transaction if this entry opens one.
+    pub(super) fn join(mut self, opening: Transaction, more: Joined) -> Next {
+        self.check(opening.producer)?;
+        let (transaction, mut joined) = match self.phase {
+            Phase::Idle => {
+                (Box::new(Transaction { timeout_ms: self.timeout_ms, ..opening }), Joined::default())
+            }
+            Phase::Open { transaction, joined } => (transaction, joined),
+            Phase::Ending { .. } => return Err(TransactionRefusal::Ending),
+        };
+        // A consumer group that has moved was lost, and its staged offsets with it.
+        joined.logs.extend(more.logs);
+        joined.consumers.extend(more.consumers);
+        if joined.count() > TRANSACTION_LOGS_MAX {
+            return Err(TransactionRefusal::TooLarge);
+        }
+        self.phase = Phase::Open { transaction, joined };
+        Ok(self)
+    }
+
+    pub(super) fn end(
+        mut self,
+        (producer, end, rule): (ProducerEpoch, TransactionEnd, EndRule),
+        (spare, time): (Option<ProducerId>, TimestampMs),
+    ) -> Next {
+        let repeated =
+            |known: Self| if known.last == Some(end) { Ok(known) } else { Err(TransactionRefusal::OtherEnd) };
+        let open = self.phase.open();
+        if rule == EndRule::ByEpoch
+            && self.previous == Some(producer)
+            && open.is_none()
+            && self.last.is_some()
+        {
+            return repeated(self);
+        }
+        self.check(producer)?;
+        match (rule, open) {
+            (EndRule::ByNumber(_), None) => repeated(self),
+            (EndRule::ByNumber(seen), Some(open)) if seen != Some(open) => {
+                Err(TransactionRefusal::OtherOpen { open })
+            }
+            (EndRule::ByNumber(_), Some(_)) => {
+                self.decide(end, time);
+                Ok(self)
+            }
+            (EndRule::ByEpoch, None) if self.phase != Phase::Idle => Err(TransactionRefusal::Ending),
+            (EndRule::ByEpoch, None) if end == TransactionEnd::Committed => Err(TransactionRefusal::OtherEnd),
+            (EndRule::ByEpoch, _) => {
+                self.decide(end, time);
+                Ok(Self { last: Some(end), ..self.with_next_epoch(spare)? })
+            }
+        }
+    }
+
+    pub(super) fn abort(mut self, number: u64, (spare, time): (Option<ProducerId>, TimestampMs)) -> Next {
+        if self.phase.open() != Some(number) {
+            return Ok(self);
+        }
+        self.decide(TransactionEnd::Aborted, time);
+        self.with_next_epoch(spare)
+    }
+
+    pub(super) fn done(mut self, number: u64) -> Self {
+        if matches!(self.phase, Phase::Ending { decision, .. } if decision.number == number) {
+            self.phase = Phase::Idle;
+        }
+        self
+    }
+
+    /// Decides the open transaction, if there is one.
+    fn decide(&mut self, end: TransactionEnd, time: TimestampMs) {
+        let Phase::Open { transaction, joined } = &mut self.phase else { return };
+        let (transaction, joined) = (transaction.clone(), std::mem::take(joined));
+        if let Some(logs) = &mut self.aborted_in {
+            match end {
+                TransactionEnd::Aborted => logs.extend(joined.logs.keys()),
+                TransactionEnd::Committed => logs.retain(|log| !joined.logs.contains_key(log)),
+            }
+        }
+        self.aborted_in.take_if(|logs| logs.len() > TRANSACTION_LOGS_MAX);
+        let decision = transaction.decision(end, time);
+        (self.phase, self.last) = (Phase::Ending { transaction, joined, decision }, Some(end));
+    }
+
+    fn with_next_epoch(self, spare: Option<ProducerId>) -> Next {
+        let producer = if self.producer.epoch < EPOCH_MAX {
+            ProducerEpoch { epoch: self.producer.epoch + 1, ..self.producer }
+        } else {
+            ProducerEpoch { id: spare.ok_or(TransactionRefusal::NeedsProducerId)?, epoch: 0 }
+        };
+        Ok(Self { producer, previous: Some(self.producer), aborted_in: Some(BTreeSet::new()), ..self })
+    }
+
+    /// The size that it counts. No end raises it: until then, each log of a transaction counts for `aborted_in` too.
+    fn bytes(&self, id: &str) -> usize {
+        let marked = self.aborted_in.as_ref().map_or(0, BTreeSet::len);
+        let of_transaction = self.phase.transaction().map_or(0, |(_, joined)| {
+            let names: usize = joined.consumers.keys().map(String::len).sum();
+            let copies = if self.phase.open().is_some() { 2 } else { 1 };
+            ID_BYTES + id.len() + names + copies * LOG_BYTES * joined.count()
+        });
+        ID_BYTES + 2 * id.len() + LOG_BYTES * marked + of_transaction
+    }
+}
+
+/// The transactional ids of one raft group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Home {
+    hour: u64,
+    holds: BTreeSet<u64>,
+    ids: BTreeMap<String, Transactional>,
+    /// The idle ids by their last change.
+    idle: BTreeMap<(u64, RaftIndex), String>,
+    /// All other ids.
+    busy: BTreeSet<String>,
+    /// The sizes of the idle ids, and of the others.
+    idle_bytes: usize,
+    busy_bytes: usize,
+}
+
+impl Home {
+    /// One transactional id.
+    #[must_use]
+    pub fn get(&self, id: &str) -> Option<&Transactional> {
+        self.ids.get(id)
+    }
+
+    /// All transactional ids, by name.
+    #[must_use]
+    pub const fn ids(&self) -> &BTreeMap<String, Transactional> {
+        &self.ids
+    }
+
+    /// The ids whose transaction is open or ending.
+    pub fn busy(&self) -> impl Iterator<Item = &Transactional> {
+        self.busy.iter().filter_map(|id| self.ids.get(id))
+    }
+
+    /// The number of hours that leaders have counted.
+    #[must_use]
+    pub const fn hour(&self) -> u64 {
+        self.hour
+    }
+
+    /// The tokens of the backups that hold commits back.
+    #[must_use]
+    pub const fn holds(&self) -> &BTreeSet<u64> {
+        &self.holds
+    }
+
+    /// The size of all ids, as counted for [`HOME_BYTES_MAX`].
+    #[must_use]
+    pub const fn bytes(&self) -> usize {
+        self.idle_bytes + self.busy_bytes
+    }
+
+    /// Checks that the home can store `next`, once it has evicted all idle ids.
+    pub(super) fn admit(&self, id: &str, next: Transactional) -> Next {
+        let known = self.ids.get(id);
+        let before = known.map_or(0, |known| known.bytes(id));
+        let replaced = if self.busy.contains(id) { before } else { 0 };
+        let after = next.bytes(id);
+        if after > before && self.busy_bytes - replaced + after > HOME_BYTES_MAX {
+            return Err(TransactionRefusal::Full);
+        }
+        let commits =
+            matches!(next.phase, Phase::Ending { decision, .. } if decision.end == TransactionEnd::Committed);
+        if commits && !self.holds.is_empty() && known.is_some_and(|known| known.phase.open().is_some()) {
+            return Err(TransactionRefusal::Held);
+        }
+        Ok(next)
+    }
+
+    /// Stores the state that the entry `at` has given an id.
+    pub(super) fn put(&mut self, at: RaftIndex, id: String, next: Transactional) {
+        self.remove(&id);
+        while self.bytes() + next.bytes(&id) > HOME_BYTES_MAX
+            && let Some((_, oldest)) = self.idle.pop_first()
+        {
+            self.remove(&oldest);
+        }
+        self.insert(id, Transactional { active: (self.hour, at), ..next });
+    }
+
+    pub(super) fn age(&mut self, hour: u64, hours_kept: u32) {
+        self.hour = self.hour.max(hour);
+        let kept = self.idle.split_off(&(self.hour.saturating_sub(hours_kept.into()), RaftIndex::ZERO));
+        for id in std::mem::replace(&mut self.idle, kept).into_values() {
+            self.remove(&id);
+        }
+    }
+
+    pub(super) fn hold(&mut self, token: u64) -> Result<(), TransactionRefusal> {
+        if self.holds.len() >= HOLDS_MAX && !self.holds.contains(&token) {
+            return Err(TransactionRefusal::Held);
+        }
+        self.holds.insert(token);
+        Ok(())
+    }
+
+    pub(super) fn release(&mut self, token: u64) -> Result<(), TransactionRefusal> {
+        if self.holds.remove(&token) { Ok(()) } else { Err(TransactionRefusal::NotHeld) }
+    }
+
+    fn insert(&mut self, id: String, state: Transactional) {
+        if state.phase == Phase::Idle {
+            self.idle_bytes += state.bytes(&id);
+            self.idle.insert(state.active, id.clone());
+        } else {
+            self.busy_bytes += state.bytes(&id);
+            self.busy.insert(id.clone());
+        }
+        self.ids.insert(id, state);
+    }
+
+    fn remove(&mut self, id: &str) {
+        let Some(state) = self.ids.remove(id) else { return };
+        if self.busy.remove(id) {
+            self.busy_bytes -= state.bytes(id);
+        } else {
+            self.idle_bytes -= state.bytes(id);
+            self.idle.remove(&state.active);
+        }
+    }
+}
+
+/// The transaction that a `Join` at the entry `at` of `home` would open.
+pub(super) fn opening(
+    (home, at): (GroupId, RaftIndex),
+    id: &str,
+    producer: ProducerEpoch,
+    opened: TimestampMs,
+) -> Transaction {
+    Transaction { id: id.to_owned(), producer, home, number: at.get(), timeout_ms: 0, opened }
+}
+
+/// The hour, the holds, and the ids by name.
+impl Field for Home {
+    fn write(&self, out: &mut FieldWriter) {
+        out.put(&self.hour).set(&self.holds, HOLDS_MAX).map(&self.ids, HOME_BYTES_MAX / ID_BYTES);
+    }
+
+    fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
+        let mut home =
+            Self { hour: from.get("hour")?, holds: from.set("holds", HOLDS_MAX)?, ..Self::default() };
+        for (id, state) in from.map(field, HOME_BYTES_MAX / ID_BYTES)? {
+            home.insert(id, state);
+        }
+        Ok(home)
+    }
+}

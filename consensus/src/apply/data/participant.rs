@@ -1,0 +1,151 @@
+//! The parts of open transactions that this raft group stores: records in its logs, and staged offsets.
+//!
+//! The leader asks the home before it proposes the first batch of a log, but a `Finish` may overtake the answer. So apply
+//! checks the [`Permit`] again, against the last finished transaction of the producer.
+//!
+//! That list is bounded. If the group may have dropped the transaction from it, a permit must be confirmed: the home gave
+//! it after a read barrier, and after this group had applied all `Finish` entries that it has dropped. An open
+//! transaction is none of those.
+//!
+//! Not here: the decision ([`super::home`]), and the open transactions of each log (the engine).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_wire::encode_struct;
+use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
+use tidelog_wire::ids::{GroupId, LogId, ProducerId, RaftIndex};
+
+use crate::entry::{Decision, Permit, TRANSACTION_LOGS_MAX, Transaction};
+use crate::outcome::TransactionRefusal;
+
+/// Most open transactions in which one raft group takes part.
+pub const PARTS_MAX: usize = 16_384;
+/// Number of producers whose last finished transaction a raft group remembers.
+const FINISHED_KEPT: usize = 4096;
+/// More homes than a cluster can have.
+const HOMES_MAX: usize = 1 << 20;
+
+/// What a raft group stores of one open transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Part {
+    /// The transaction.
+    pub transaction: Transaction,
+    /// The logs with its records. Each has the checksum of its first batch if [`Permit::follows_abort`].
+    pub logs: BTreeMap<LogId, Option<u32>>,
+    /// The consumer groups with its offsets.
+    pub consumers: BTreeSet<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Finished {
+    home: GroupId,
+    number: u64,
+    /// The entry that has finished it here.
+    at: RaftIndex,
+}
+
+encode_struct! {
+    Part { transaction, logs: map TRANSACTION_LOGS_MAX, consumers: set TRANSACTION_LOGS_MAX }
+    Finished { home, number, at }
+}
+
+/// The transactions in which one raft group takes part.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Participant {
+    parts: BTreeMap<ProducerId, Part>,
+    finished: BTreeMap<ProducerId, Finished>,
+    /// `finished`, oldest first.
+    order: BTreeSet<(RaftIndex, ProducerId)>,
+    /// The highest number of each home that was dropped from `finished`.
+    dropped: BTreeMap<GroupId, u64>,
+    /// The newest entry that was dropped from it.
+    dropped_at: RaftIndex,
+}
+
+impl Participant {
+    /// The open transactions, by producer.
+    #[must_use]
+    pub const fn parts(&self) -> &BTreeMap<ProducerId, Part> {
+        &self.parts
+    }
+
+    /// Whether this group may have finished and forgotten the transaction. Then its permit must be confirmed.
+    #[must_use]
+    pub fn may_have_forgotten(&self, transaction: &Transaction) -> bool {
+        self.part(transaction).is_none() && Some(&transaction.number) <= self.dropped.get(&transaction.home)
+    }
+
+    /// The part of a transaction, if it is open here.
+    #[must_use]
+    pub fn part(&self, transaction: &Transaction) -> Option<&Part> {
+        self.parts.get(&transaction.producer.id).filter(|part| part.transaction.number == transaction.number)
+    }
+
+    /// Checks that the transaction of `permit` may add records or offsets. Returns an older transaction of its producer
+    /// that is still open here, and must be aborted first.
+    pub(super) fn admit(&self, permit: &Permit) -> Result<Option<Transaction>, TransactionRefusal> {
+        let transaction = &permit.transaction;
+        if self.part(transaction).is_some() {
+            return Ok(None);
+        }
+        let other = self.parts.get(&transaction.producer.id).map(|part| &part.transaction);
+        let finished = self.finished.get(&transaction.producer.id).map(|finished| finished.number);
+        let is_unconfirmed = self.may_have_forgotten(transaction) && permit.confirmed_at < self.dropped_at;
+        if finished.max(other.map(|other| other.number)) >= Some(transaction.number) || is_unconfirmed {
+            return Err(TransactionRefusal::Finished);
+        }
+        if other.is_none() && self.parts.len() >= PARTS_MAX {
+            return Err(TransactionRefusal::Full);
+        }
+        Ok(other.cloned())
+    }
+
+    /// The part of a transaction that was admitted. Opens it if necessary.
+    pub(in crate::apply) fn open(&mut self, transaction: &Transaction) -> &mut Part {
+        let new =
+            || Part { transaction: transaction.clone(), logs: BTreeMap::new(), consumers: BTreeSet::new() };
+        self.parts.entry(transaction.producer.id).or_insert_with(new)
+    }
+
+    /// Notes that the entry `at` has finished a transaction. Removes its part, and that of an older one.
+    pub(super) fn finish(&mut self, at: RaftIndex, Decision { home, number, producer, .. }: Decision) {
+        if self.parts.get(&producer).is_some_and(|part| part.transaction.number <= number) {
+            self.parts.remove(&producer);
+        }
+        if self.finished.get(&producer).is_some_and(|known| known.number >= number) {
+            return;
+        }
+        if let Some(known) = self.finished.insert(producer, Finished { home, number, at }) {
+            self.order.remove(&(known.at, producer));
+        }
+        self.order.insert((at, producer));
+        if self.finished.len() > FINISHED_KEPT
+            && let Some((_, oldest)) = self.order.pop_first()
+            && let Some(oldest) = self.finished.remove(&oldest)
+        {
+            let highest = self.dropped.entry(oldest.home).or_default();
+            (*highest, self.dropped_at) = (oldest.number.max(*highest), oldest.at);
+        }
+    }
+}
+
+/// The parts and the finished transactions by producer, then what was dropped.
+impl Field for Participant {
+    fn write(&self, out: &mut FieldWriter) {
+        out.map(&self.parts, PARTS_MAX).map(&self.finished, FINISHED_KEPT);
+        out.map(&self.dropped, HOMES_MAX).put(&self.dropped_at);
+    }
+
+    fn read(from: &mut FieldReader<'_>, _: &'static str) -> Result<Self, MalformedField> {
+        let parts = from.map("parts", PARTS_MAX)?;
+        let finished: BTreeMap<ProducerId, Finished> = from.map("finished", FINISHED_KEPT)?;
+        let order = finished.iter().map(|(producer, finished)| (finished.at, *producer)).collect();
+        Ok(Self {
+            parts,
+            finished,
+            order,
+            dropped: from.map("dropped", HOMES_MAX)?,
+            dropped_at: from.get("dropped_at")?,
+        })
+    }
+}

@@ -1,0 +1,246 @@
+//! Applies the commands of transactions, as their home and as a participant.
+//!
+//! A `Finish` writes to several logs, and the disk may be full after some of them. The entry is then applied again, also
+//! from a checkpoint that was taken in between. That is safe, because each log has either ended the transaction or not,
+//! and all other state changes only after the last write.
+//!
+//! Not here: the rules of the home ([`super::home`]) and of permits ([`super::participant`]).
+
+use tidelog_engine::log::AppendStamp;
+use tidelog_engine::replica::EntryId;
+use tidelog_engine::transactions::OPEN_TRANSACTIONS_MAX;
+use tidelog_wire::ids::{LeaderEpoch, LogId, ProducerId, TimestampMs};
+use tidelog_wire::records::TransactionEnd;
+
+use super::appends::{Append, Candidate, Judged, Source, judge};
+use super::home::{Next, Phase, Transactional, opening};
+use super::{DataMachine, OpenedLog, leader_epoch};
+use crate::apply::ApplyError;
+use crate::entry::{ConsumerOffset, Decision, Permit, TRANSACTION_LOGS_MAX, TransactionCommand};
+use crate::outcome::{Outcome, Refusal, TransactionRefusal};
+
+impl DataMachine {
+    pub(super) fn apply_transactions(
+        &mut self,
+        at: EntryId,
+        command: TransactionCommand,
+    ) -> Result<Outcome, ApplyError> {
+        let shared = self.transactions.clone();
+        let known = |id: &str| {
+            shared.read(|state| state.home.get(id).cloned()).ok_or(TransactionRefusal::UnknownProducer)
+        };
+        let changed =
+            |result: Result<(), _>| result.map_or_else(Outcome::from, |()| Outcome::TransactionsChanged);
+        let (next, id) = match command {
+            TransactionCommand::Init { id, named, timeout_ms, spare, time } => match known(&id) {
+                Ok(known) => (known.init(named, timeout_ms, (spare, time)), id),
+                Err(_) => (Transactional::new(spare, timeout_ms), id),
+            },
+            TransactionCommand::Join { id, producer, joined, time } => {
+                let opening = opening((self.group, at.index), &id, producer, time);
+                (known(&id).and_then(|known| known.join(opening, joined)), id)
+            }
+            TransactionCommand::End { id, producer, end, rule, spare, time } => {
+                (known(&id).and_then(|known| known.end((producer, end, rule), (spare, time))), id)
+            }
+            TransactionCommand::Abort { id, number, spare, time } => {
+                (known(&id).and_then(|known| known.abort(number, (spare, time))), id)
+            }
+            TransactionCommand::Done { id, number } => (known(&id).map(|known| known.done(number)), id),
+            TransactionCommand::Finish(decision) => {
+                return self.finish(at, decision).map(|()| Outcome::TransactionsChanged);
+            }
+            TransactionCommand::EndCopied { log, producer, end, time } => {
+                return self.end_copied(at, (log, producer), (end, time));
+            }
+            TransactionCommand::Age { hour, hours_kept } => {
+                shared.change(|state| state.home.age(hour, hours_kept));
+                return Ok(Outcome::TransactionsChanged);
+            }
+            TransactionCommand::Hold { token } => {
+                return Ok(changed(shared.change(|state| state.home.hold(token))));
+            }
+            TransactionCommand::Release { token } => {
+                return Ok(changed(shared.change(|state| state.home.release(token))));
+            }
+        };
+        self.change_id(at, id, next)
+    }
+
+    /// Stores the next state of a transactional id. Finishes this group's own part of a decided transaction first.
+    fn change_id(&mut self, at: EntryId, id: String, next: Next) -> Result<Outcome, ApplyError> {
+        let mut next = match next.and_then(|next| self.transactions.read(|state| state.home.admit(&id, next)))
+        {
+            Ok(next) => next,
+            Err(refusal) => return Ok(refusal.into()),
+        };
+        if let Phase::Ending { joined, decision, .. } = &next.phase {
+            let (mut participants, decision) = (joined.participants(), *decision);
+            if participants.remove(&self.group) {
+                self.finish(at, decision)?;
+            }
+            if participants.is_empty() {
+                next = next.done(decision.number);
+            }
+        }
+        let outcome = Outcome::Transactional { producer: next.producer, open: next.phase.open() };
+        self.transactions.change(|state| state.home.put(at.index, id, next));
+        Ok(outcome)
+    }
+
+    /// Ends this group's part of a transaction. A part of an older one is aborted, and one of a newer one stays.
+    fn finish(&mut self, at: EntryId, decision: Decision) -> Result<(), ApplyError> {
+        let Decision { number, producer, time, .. } = decision;
+        let part = self.transactions.read(|state| state.participant.parts().get(&producer).cloned());
+        if let Some(part) = part.filter(|part| part.transaction.number <= number) {
+            let end = if part.transaction.number == number { decision.end } else { TransactionEnd::Aborted };
+            for log in part.logs.into_keys() {
+                self.write_control(at, (log, producer), (end, time))?;
+            }
+            self.consumers.finish(&part.consumers, producer, end);
+        }
+        self.transactions.change(|state| state.participant.finish(at.index, decision));
+        Ok(())
+    }
+
+    fn end_copied(
+        &mut self,
+        at: EntryId,
+        (log, producer): (LogId, ProducerId),
+        outcome: (TransactionEnd, TimestampMs),
+    ) -> Result<Outcome, ApplyError> {
+        if !self.is_open(log) {
+            return Ok(self.not_open(log));
+        }
+        if self.first_checksum(log, producer).is_some() {
+            return Ok(TransactionRefusal::NotCopied.into());
+        }
+        self.write_control(at, (log, producer), outcome).map(|()| Outcome::TransactionsChanged)
+    }
+
+    /// The entry of `log` in the part of `producer`. `None` if no part has the log.
+    fn first_checksum(&self, log: LogId, producer: ProducerId) -> Option<Option<u32>> {
+        self.transactions.read(|state| state.participant.parts().get(&producer)?.logs.get(&log).copied())
+    }
+
+    /// Appends the control batch that ends the transaction of `producer` in `log`, if that is open and has one.
+    fn write_control(
+        &mut self,
+        at: EntryId,
+        (log, producer): (LogId, ProducerId),
+        (end, time): (TransactionEnd, TimestampMs),
+    ) -> Result<(), ApplyError> {
+        let Some(opened) = self.logs.get_mut(&log) else { return Ok(()) };
+        let offset = opened.writer.reader().end();
+        let Some(record) = opened.writer.transactions(|known| known.ending(producer, end, offset)) else {
+            return Ok(());
+        };
+        let leader_epoch = leader_epoch(opened.writer.config(), at).unwrap_or(LeaderEpoch(i32::MAX));
+        let stamp = AppendStamp { raft_index: at.index, append_time: time, leader_epoch, chain: None };
+        let control = Candidate { batch: record.to_batch(time), stamp, producer: None, resumes: false };
+        opened.write((self.group, log), &mut vec![control], &mut self.to_sync, &mut Vec::new())
+    }
+
+    /// Checks a permit. Aborts an older transaction of its producer, so that the two never merge.
+    fn admit_permit(
+        &mut self,
+        at: EntryId,
+        permit: &Permit,
+    ) -> Result<Option<TransactionRefusal>, ApplyError> {
+        match self.transactions.read(|state| state.participant.admit(permit)) {
+            Ok(Some(older)) => self
+                .finish(at, older.decision(TransactionEnd::Aborted, permit.transaction.opened))
+                .map(|()| None),
+            Ok(None) => Ok(None),
+            Err(refusal) => Ok(Some(refusal)),
+        }
+    }
+
+    pub(super) fn append_in_transaction(
+        &mut self,
+        log: LogId,
+        (permit, resumes): (&Permit, Option<bool>),
+        append: Append,
+    ) -> Result<Outcome, ApplyError> {
+        let (at, time, transaction) = (append.at, append.append_time, &permit.transaction);
+        let Some(opened) = self.logs.get(&log) else { return Ok(self.not_open(log)) };
+        let next = match judge(append, (self.group, log), opened.writer.config(), Source::Transaction)? {
+            Judged::Valid(next) => Candidate { resumes: resumes.is_some(), ..next },
+            Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
+        };
+        let producer = transaction.producer;
+        if next.producer.is_none_or(|own| (own.id, own.epoch) != (producer.id, producer.epoch)) {
+            return Ok(TransactionRefusal::UnknownProducer.into());
+        }
+        if let Some(refusal) = self.admit_permit(at, permit)? {
+            return Ok(refusal.into());
+        }
+        let first_checksum = self.first_checksum(log, producer.id);
+        if first_checksum.is_none() {
+            // A restore has copied an open transaction of this producer.
+            self.write_control(at, (log, producer.id), (TransactionEnd::Aborted, time))?;
+        }
+        let joined =
+            self.transactions.read(|state| state.participant.part(transaction).map(|part| part.logs.len()));
+        let Some(opened) = self.logs.get_mut(&log) else { return Ok(self.not_open(log)) };
+        let open = opened.writer.transactions(|known| known.open().len());
+        if first_checksum.is_none() && (open >= OPEN_TRANSACTIONS_MAX || joined >= Some(TRANSACTION_LOGS_MAX))
+        {
+            return Ok(TransactionRefusal::Full.into());
+        }
+        if let Some(known) = opened.known_in_transaction(&next, resumes, first_checksum.flatten()) {
+            return Ok(known);
+        }
+        let checksum = permit.follows_abort.then_some(next.batch.header().crc);
+        let outcome = self.append_one(log, next)?;
+        self.transactions.change(|state| {
+            state.participant.open(transaction).logs.entry(log).or_insert(checksum);
+        });
+        Ok(outcome)
+    }
+
+    pub(super) fn stage(
+        &mut self,
+        at: EntryId,
+        (name, claim): (String, u64),
+        permit: &Permit,
+        set: Vec<(LogId, ConsumerOffset)>,
+    ) -> Result<Outcome, ApplyError> {
+        if let Some(refusal) = self.admit_permit(at, permit)? {
+            return Ok(refusal.into());
+        }
+        let transaction = &permit.transaction;
+        if let Err(refusal) = self.consumers.stage(at.index, (&name, claim), transaction.producer.id, set) {
+            return Ok(Outcome::Refused(refusal));
+        }
+        self.transactions.change(|state| state.participant.open(transaction).consumers.insert(name));
+        Ok(Outcome::ConsumersChanged)
+    }
+}
+
+impl OpenedLog {
+    /// The outcome for a batch of a transaction that must not be appended.
+    ///
+    /// Some clients use a sequence number again after an abort. So a batch is a duplicate only of one in its own
+    /// transaction. After an abort, even the first of those may be a late one, and then its checksum differs.
+    fn known_in_transaction(
+        &self,
+        next: &Candidate,
+        resumes: Option<bool>,
+        first_checksum: Option<u32>,
+    ) -> Option<Outcome> {
+        let producer = next.producer?;
+        let known = match resumes {
+            Some(inherited) => self.known_when_resuming(&producer, inherited),
+            None => self.known(&producer),
+        }?;
+        let Outcome::Appended { base_offset, .. } = known else { return Some(known) };
+        let first = self.writer.transactions(|known| known.open().get(&producer.id).map(|open| open.first));
+        let is_same = first_checksum.is_none_or(|checksum| checksum == next.batch.header().crc);
+        if first.is_some_and(|first| first < base_offset || first == base_offset && is_same) {
+            return Some(known);
+        }
+        let (expected, found) = (producer.last_sequence().saturating_add(1), producer.first_sequence);
+        Some(Outcome::Refused(Refusal::OutOfOrderSequence { producer: producer.id, expected, found }))
+    }
+}

@@ -1,0 +1,162 @@
+//! Commands of transactions. `docs/transactions.md` describes how they work together.
+//!
+//! Each of them can be repeated without a further effect, except for an `Init` without a named producer. That only
+//! raises the epoch again.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId, RaftIndex, TimestampMs};
+use tidelog_wire::records::TransactionEnd;
+use tidelog_wire::{encode_enum, encode_struct};
+
+/// Most logs and consumer groups of one transaction, together.
+pub const TRANSACTION_LOGS_MAX: usize = 4096;
+
+encode_enum! {
+    /// Changes the transactions of a data group.
+    ///
+    /// `id` is a transactional id of 1 to 255 bytes. `spare` is a producer id that was never used. The home takes it for
+    /// a new transactional id, and if the epochs are used up. `time` is the clock of the leader, and decides nothing.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[expect(missing_docs, reason = "the comments of the commands explain the fields")]
+    pub enum TransactionCommand {
+        /// Begins a new run of the producer of `id`: aborts its open transaction, and raises the epoch. `named` must be
+        /// the current or the previous run. Without it, the previous run can no longer learn the new epoch.
+        1 = Init {
+            id: String,
+            named: Option<ProducerEpoch>,
+            timeout_ms: u32,
+            spare: Option<ProducerId>,
+            time: TimestampMs,
+        },
+        /// Adds logs and consumer groups to the open transaction of `id`. Opens one if there is none.
+        2 = Join { id: String, producer: ProducerEpoch, joined: Joined, time: TimestampMs },
+        /// The decision of the producer. The home finishes its own part in the same entry.
+        3 = End {
+            id: String,
+            producer: ProducerEpoch,
+            end: TransactionEnd,
+            rule: EndRule,
+            spare: Option<ProducerId>,
+            time: TimestampMs,
+        },
+        /// Aborts the transaction `number` of `id` if it is still open, and raises the epoch.
+        4 = Abort { id: String, number: u64, spare: Option<ProducerId>, time: TimestampMs },
+        /// All participants have finished the transaction `number` of `id`.
+        5 = Done { id: String, number: u64 },
+        /// Carries out a decision in the logs and offsets of this group. Never refused.
+        6 = Finish(decision: Decision),
+        /// Ends a transaction that a restore has copied into `log`. It has no home here.
+        7 = EndCopied { log: LogId, producer: ProducerId, end: TransactionEnd, time: TimestampMs },
+        /// Counts hours, and removes the ids that were idle for `hours_kept`. The number `hour` never decreases.
+        8 = Age { hour: u64, hours_kept: u32 },
+        /// Refuses commits until the `Release` with the same token. A backup takes its cut meanwhile.
+        9 = Hold { token: u64 },
+        /// Ends a `Hold`. Refused if that has ended before.
+        10 = Release { token: u64 },
+    }
+}
+
+encode_enum! {
+    /// How the home knows which transaction an `End` means.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum EndRule {
+        /// The old protocol. The number is the one that the client's connection has seen last.
+        1 = ByNumber(number: Option<u64>),
+        /// The protocol of KIP-890. Each end raises the epoch.
+        2 = ByEpoch,
+    }
+}
+
+/// Logs and consumer groups of a transaction, each with the raft group that stores it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Joined {
+    /// The logs.
+    pub logs: BTreeMap<LogId, GroupId>,
+    /// The consumer groups, by name.
+    pub consumers: BTreeMap<String, GroupId>,
+}
+
+/// One transaction, as its participants know it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Transaction {
+    /// The transactional id.
+    pub id: String,
+    /// The producer that has opened it.
+    pub producer: ProducerEpoch,
+    /// The raft group that decides it.
+    pub home: GroupId,
+    /// The index of the home's entry that has opened it. So a later transaction of the home has a higher number.
+    pub number: u64,
+    /// It is aborted after this time.
+    pub timeout_ms: u32,
+    /// When it was opened. Only for people and tools.
+    pub opened: TimestampMs,
+}
+
+/// The answer of a home that a transaction is open, and includes a log or a consumer group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Permit {
+    /// The transaction.
+    pub transaction: Transaction,
+    /// Whether an earlier transaction of the same epoch was aborted in this log. Its batches may still arrive.
+    pub follows_abort: bool,
+    /// The participant had applied this entry before it asked, and the home has answered after a read barrier.
+    /// Otherwise 0.
+    pub confirmed_at: RaftIndex,
+}
+
+/// The outcome of a transaction, for its participants.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Decision {
+    /// The home of the transaction.
+    pub home: GroupId,
+    /// Its number.
+    pub number: u64,
+    /// Its producer.
+    pub producer: ProducerId,
+    /// The outcome.
+    pub end: TransactionEnd,
+    /// When the home decided. It becomes the timestamp of the control batches.
+    pub time: TimestampMs,
+}
+
+encode_struct! {
+    Joined { logs: map TRANSACTION_LOGS_MAX, consumers: map TRANSACTION_LOGS_MAX }
+    Transaction { id, producer, home, number, timeout_ms, opened }
+    Permit { transaction, follows_abort, confirmed_at }
+    Decision { home, number, producer, end, time }
+}
+
+impl Joined {
+    /// The number of logs and consumer groups.
+    #[must_use]
+    pub fn count(&self) -> usize {
+        self.logs.len() + self.consumers.len()
+    }
+
+    /// The raft groups that take part.
+    #[must_use]
+    pub fn participants(&self) -> BTreeSet<GroupId> {
+        self.logs.values().chain(self.consumers.values()).copied().collect()
+    }
+}
+
+impl Transaction {
+    /// The decision that ends this transaction at `time`.
+    #[must_use]
+    pub const fn decision(&self, end: TransactionEnd, time: TimestampMs) -> Decision {
+        Decision { home: self.home, number: self.number, producer: self.producer.id, end, time }
+    }
+}
+
+impl TransactionCommand {
+    /// The same command with a spare producer id, if it takes one.
+    #[must_use]
+    pub fn with_spare(mut self, producer: ProducerId) -> Self {
+        if let Self::Init { spare, .. } | Self::End { spare, .. } | Self::Abort { spare, .. } = &mut self {
+            *spare = Some(producer);
+        }
+        self
+    }
+}
