@@ -24,10 +24,11 @@ tests:
       - {series: 'tidelog_health_findings{instance="a", kind="clock_skew", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="limit_near", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="zone_majority", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="transaction_open", level="degraded"}', values: 0x3 1x3 0x3}
     promql_expr_test:
       - expr: count by (alertstate) (ALERTS{kind!=""})
         eval_time: 75s
-        exp_samples: [{labels: '{alertstate="pending"}', value: 19}]
+        exp_samples: [{labels: '{alertstate="pending"}', value: 20}]
       - expr: ALERTS{kind!=""}
         eval_time: 90s
         exp_samples:
@@ -50,6 +51,7 @@ tests:
           - {labels: 'ALERTS{alertname="TidelogClockSkew", alertstate="firing", kind="clock_skew", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogLimitNear", alertstate="firing", kind="limit_near", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogZoneMajority", alertstate="firing", kind="zone_majority", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogTransactionOpen", alertstate="firing", kind="transaction_open", level="degraded", severity="warning"}', value: 1}
       - {expr: 'ALERTS{kind!=""}', eval_time: 45s, exp_samples: []}
       - {expr: 'ALERTS{kind!=""}', eval_time: 2m, exp_samples: []}
 

@@ -177,6 +177,15 @@ groups:
           summary: Some partitions may not survive the loss of a zone
           description: Run `tidelog doctor` for the evidence and the next command.
           runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#zone_majority
+      - alert: TidelogTransactionOpen
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="transaction_open"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: An open transaction holds readers of committed records back
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#transaction_open
 
   - name: tidelog-service
     rules:

@@ -85,6 +85,18 @@ pub enum BrokerError {
     /// The state of a transaction does not allow the request. Each refusal has its own code.
     #[error(transparent)]
     Transaction(#[from] TransactionRefusal),
+    /// The transaction that an operator wants to abort is not open.
+    #[error(
+        "E2420 transaction {number} of {id} is no longer open, and may have committed; nothing was done: see `tidelog \
+         transaction describe`"
+    )]
+    NotAborted { id: String, number: u64 },
+    /// The transaction that an operator wants to abort in one log is not a copied one.
+    #[error(
+        "E2421 log {log}: the transaction of producer {producer} has a transactional id, and an abort in one log would \
+         tear it; nothing was done: find the id with `tidelog channel describe`, and abort that"
+    )]
+    HasHome { log: LogId, producer: ProducerId },
     /// Something that the request needs is not ready yet, or is busy.
     #[error("E2114 {what} is not ready yet; nothing was done: retry shortly")]
     NotReady { what: String },
@@ -222,7 +234,9 @@ impl BrokerError {
             Self::Transaction(TransactionRefusal::Ending | TransactionRefusal::Held) => {
                 (ErrorCode::NotReady, Retry::Here { after_ms: NOT_READY_MS })
             }
-            Self::Transaction(_) => (ErrorCode::InvalidRequest, Retry::Never),
+            Self::Transaction(_) | Self::NotAborted { .. } | Self::HasHome { .. } => {
+                (ErrorCode::InvalidRequest, Retry::Never)
+            }
             Self::NotReady { .. } => (ErrorCode::NotReady, Retry::Here { after_ms: NOT_READY_MS }),
             Self::DamagedRange { start, end, .. } | Self::UnreadableRange { start, end, .. } => {
                 (ErrorCode::DamagedRange { start: *start, end: *end }, Retry::Never)

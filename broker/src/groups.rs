@@ -61,6 +61,7 @@ use std::time::Duration;
 
 pub use members::JoinOptions;
 pub use messages::ClientInfo;
+pub use patterns::compile_pattern;
 pub use requests::ConsumerGroups;
 
 /// How the node treats consumer groups.

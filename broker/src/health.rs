@@ -29,7 +29,10 @@ use tidelog_consensus::runtime::Confirmation;
 use tidelog_tls::HostCredentials;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
-use tidelog_wire::protocol::{Answer, Health, HealthRequest, Level, NodeReport, Request};
+use tidelog_wire::protocol::{
+    Answer, FindingKind, Health, HealthRequest, Level, NodeReport, OpenRecords, Request, TransactionAnswer,
+    TransactionRequest,
+};
 
 use crate::{Broker, BrokerError, Effects};
 use report::Limit;
@@ -60,7 +63,7 @@ impl Monitor {
 
 impl Broker {
     /// Returns the verdict for the whole cluster. It is at most 1 s old, so frequent calls are cheap. Takes up to
-    /// 1.4 s if a node does not answer.
+    /// 2.1 s if a node does not answer.
     pub async fn health(&self) -> Result<Arc<Health>, BrokerError> {
         self.check_cluster(Operation::Describe)?;
         self.verdict(AGE_MAX).await
@@ -119,8 +122,13 @@ impl Broker {
         self.check_cluster(Operation::Describe)?;
         match request {
             // A script may have changed something a moment ago, so no earlier verdict is good enough.
-            HealthRequest::Verdict => {
-                Ok(Answer::Health(Box::new(Health::clone(&*self.verdict(Duration::ZERO).await?))))
+            HealthRequest::Verdict | HealthRequest::FullVerdict => {
+                let mut health = Health::clone(&*self.verdict(Duration::ZERO).await?);
+                if request == HealthRequest::Verdict {
+                    let newer = health.findings.iter_mut().filter(|one| one.kind > FindingKind::ZoneMajority);
+                    newer.for_each(|one| one.kind = FindingKind::LimitNear);
+                }
+                Ok(Answer::Health(Box::new(health)))
             }
             HealthRequest::Report => Ok(Answer::Report(Box::new(self.report(self.open()?)))),
             // It takes no turn, so clients could use up the RPCs of the node with it.
@@ -150,9 +158,10 @@ impl Broker {
         }
         let (begun, time) = (effects.now(), effects.clock.wall());
         let reports = self.own().reports(self.report(handle)).await;
+        let held = self.own().held_partitions(&reports).await;
         let is_confirmed = handle.confirmation() != Confirmation::Missing;
         let catalogue = handle.catalogue();
-        let survey = Survey::new(&catalogue, (self.node(), time), &reports);
+        let survey = Survey { held, ..Survey::new(&catalogue, (self.node(), time), &reports) };
         let (mut health, losses) = findings::judge(survey, is_confirmed);
         if handle.is_empty() {
             findings::blame_empty_directory(&mut health, handle.unknown_because());
@@ -175,6 +184,22 @@ impl Broker {
             routes.into_iter().map(|(node, peer)| self.ask_report(peer, HealthRequest::ReportOf { node }));
         let far = join_all(asked).await.into_iter().flatten();
         far.chain(near).chain([own]).map(|report| (report.node, report)).collect()
+    }
+
+    /// The oldest open transaction of each partition, from the nodes that have reported. A report cannot contain them,
+    /// because nodes of release 0.1 could not decode it.
+    async fn held_partitions(&self, reports: &BTreeMap<NodeId, NodeReport>) -> Vec<OpenRecords> {
+        let ask = |node: &NodeId| {
+            let asked = self.send(*node, Request::Transactions(TransactionRequest::Held), Bytes::new());
+            self.shared.effects.timeout(REPORTS_MAX, asked)
+        };
+        let nodes = reports.keys().filter(|_| self.transactions().are_supported());
+        let answers = join_all(nodes.map(ask)).await.into_iter().flatten().flatten();
+        let of_node = |answer| match answer {
+            Answer::Transactions(TransactionAnswer::Open(held)) => held,
+            _ => Vec::new(),
+        };
+        answers.flat_map(of_node).collect()
     }
 
     /// Takes no turn of the forwarded requests, so that slow ones never make a node look silent.

@@ -88,7 +88,7 @@ use effects::Deadline;
 pub use effects::{Effects, Random, SystemRandom};
 pub use error::BrokerError;
 use groups::coordinator::Coordinator;
-pub use groups::{ClientInfo, ConsumerGroups, GroupSettings, JoinOptions};
+pub use groups::{ClientInfo, ConsumerGroups, GroupSettings, JoinOptions, compile_pattern};
 pub use records::batches::Checked;
 pub use records::committed::Isolation;
 pub use records::fetch::{FetchLimits, Fetched, LogFetch, ResponseBudget};
@@ -104,7 +104,7 @@ pub use tidelog_consensus::apply::catalogue::{AUTO_COPIES, CHANNELS_MAX, PARTITI
 pub use tidelog_consensus::entry::settings::{Setting, ValueType};
 pub use tidelog_consensus::outcome::TransactionRefusal;
 use transactions::coordinator::TransactionCoordinator;
-pub use transactions::{Protocol, TransactionSession, Transactions};
+pub use transactions::{ProducerInfo, Protocol, TransactionSession, Transactions};
 
 /// Lookups by time that run at once. Each may decompress a batch, which takes up to
 /// [`tidelog_wire::limits::DECOMPRESSED_BYTES_MAX`] of memory.
@@ -161,6 +161,7 @@ struct Shared {
     coordinator: OnceLock<Arc<Coordinator>>,
     transactions: OnceLock<TransactionCoordinator>,
     searches: records::committed::Searches,
+    copied_since: transactions::held::FirstSeen,
     time_lookups: Arc<Semaphore>,
     browsing: Arc<Semaphore>,
     batch_checks: Arc<Semaphore>,
@@ -210,6 +211,7 @@ impl Broker {
             coordinator: OnceLock::new(),
             transactions: OnceLock::new(),
             searches: records::committed::Searches::default(),
+            copied_since: transactions::held::FirstSeen::default(),
             time_lookups: Arc::new(Semaphore::new(TIME_LOOKUPS_MAX)),
             browsing: Arc::new(Semaphore::new(records::browse::BROWSING_MAX)),
             batch_checks: Arc::new(Semaphore::new(records::batches::threads(effects.processors))),

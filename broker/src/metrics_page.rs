@@ -7,12 +7,14 @@
 //! |---|---|
 //! | `verdict` | the health of the cluster |
 //! | `names` | channels and consumer groups, with a bounded number of series |
+//! | `transactions` | open transactions, and how others have ended |
 //! | `process` | processor time, memory and files |
 //! | `samples` | a family whose values are read for one page |
 
 mod names;
 mod process;
 mod samples;
+mod transactions;
 mod verdict;
 
 use std::collections::BTreeMap;
@@ -94,6 +96,7 @@ impl Broker {
                 health.as_deref(),
             );
             names::consumer_groups(&mut page, usage.names_max(), lags.as_ref().map(|lags| lags.as_slice()));
+            transactions::publish(&mut page, &own, handle);
             raft(&mut page, self.node(), &handle.group_status());
             if let Some(transport) = handle.transport() {
                 transport.metrics().publish(&mut page);

@@ -8,10 +8,11 @@
 pub(crate) mod forwarding;
 
 use futures_util::future::BoxFuture;
-use tidelog_wire::protocol::{Answer, ChannelOptions, ChannelStart, CreatedChannel, Request, SettingInfo};
+use tidelog_wire::protocol::{Answer, ChannelOptions, ChannelStart, NewChannel, Request, SettingInfo};
 
 use crate::{
-    Acknowledged, Balance, Broker, BrokerError, DescribedSetting, NewSettings, SettingChange, SettingSource,
+    Acknowledged, Balance, Broker, BrokerError, DescribedSetting, Isolation, NewSettings, SettingChange,
+    SettingSource,
 };
 
 impl Broker {
@@ -32,17 +33,12 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
     let done = |()| Answer::Done;
     match request {
         Request::Metadata { channels } => broker.metadata(channels.as_deref()).map(Answer::Metadata),
-        Request::CreateChannels { channels, options: ChannelOptions { start, settings } } => {
-            let replicas = channels.first().and_then(|channel| channel.replicas);
-            let named = settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-            let settings = match start {
-                ChannelStart::Restored(_) => NewSettings::restored(named)?,
-                ChannelStart::Continue | ChannelStart::At(_) => broker.new_settings(named, replicas)?,
-            };
-            broker.create_channels(channels, start, &settings).await.map(created)
-        }
+        Request::CreateChannels { channels, options } => create(broker, channels, options).await,
         Request::Archive => broker.archive().await.map(Answer::Archive),
         Request::Backup(step) => broker.back_up(step).await.map(Answer::Backup),
+        Request::Cut { token, group, step } => {
+            broker.cut((token, group), step).await.map(|noted| Answer::Cut { noted })
+        }
         Request::Settings { channel } => settings(broker, &channel).await.map(Answer::Settings),
         Request::ConfigureChannel { channel, partitions, set, reset } => {
             configure(broker, &channel, partitions, (set, reset)).await.map(done)
@@ -87,15 +83,33 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::Events(request) => broker.events(request).await.map(Answer::Events),
         Request::Usage(request) => broker.usage(request).await.map(Answer::Usage),
         Request::Browse(request) => broker.browse(request).await.map(Answer::Browsed),
-        Request::Produce { .. } | Request::Copy { .. } | Request::Fetch(_) | Request::Echo { .. } => {
+        Request::BrowseCommitted(request) => {
+            broker.browse_with(request, Isolation::Committed).await.map(Answer::Browsed)
+        }
+        Request::Transactions(request) => broker.transactions().answer(request).await,
+        Request::Produce { .. }
+        | Request::Copy { .. }
+        | Request::Fetch(_)
+        | Request::FetchCommitted(_)
+        | Request::Echo { .. } => {
             Err(BrokerError::InvalidRequest { reason: format!("{} needs a payload", request.name()) })
         }
     }
 }
 
-fn created(channels: Vec<Result<CreatedChannel, BrokerError>>) -> Answer {
-    let channels = channels.into_iter().map(|one| one.map_err(|error| error.reply()));
-    Answer::ChannelsCreated(channels.collect())
+async fn create(
+    broker: &Broker,
+    channels: Vec<NewChannel>,
+    ChannelOptions { start, settings }: ChannelOptions,
+) -> Result<Answer, BrokerError> {
+    let replicas = channels.first().and_then(|channel| channel.replicas);
+    let named = settings.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+    let settings = match start {
+        ChannelStart::Restored(_) => NewSettings::restored(named)?,
+        ChannelStart::Continue | ChannelStart::At(_) => broker.new_settings(named, replicas)?,
+    };
+    let created = broker.create_channels(channels, start, &settings).await?;
+    Ok(Answer::ChannelsCreated(created.into_iter().map(|one| one.map_err(|error| error.reply())).collect()))
 }
 
 /// The settings that have an effect, or that somebody has set.
@@ -125,7 +139,7 @@ async fn configure(
 #[cfg(test)]
 mod tests {
     use tidelog_wire::access::Principal;
-    use tidelog_wire::protocol::{AccessRequest, NewChannel};
+    use tidelog_wire::protocol::AccessRequest;
 
     use super::*;
     use crate::test_node::{LIMITS, TestNode, acl, change_access};

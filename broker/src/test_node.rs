@@ -19,7 +19,7 @@ use tidelog_consensus::runtime::{
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_tls::{Authority, Credentials, PemFile};
 use tidelog_wire::access::{Acl, Operation};
-use tidelog_wire::ids::{ClusterId, GroupId, Incarnation, NodeId, RaftIndex, ReplicaId, Term};
+use tidelog_wire::ids::{ClusterId, GroupId, Incarnation, NodeId, ProducerEpoch, RaftIndex, ReplicaId, Term};
 use tidelog_wire::protocol::{AccessRequest, Answer};
 
 use crate::{Broker, BrokerError, Effects, GroupSettings, Limits, Principal};
@@ -236,4 +236,33 @@ pub fn batch_of(values: &[&str]) -> bytes::Bytes {
         assert_eq!(pushed, Pushed::Taken);
     }
     builder.build(None).unwrap().into_bytes()
+}
+
+/// The first batch of `producer` in a transaction, with one record.
+#[must_use]
+pub fn transactional_batch_of(producer: ProducerEpoch, value: &str) -> bytes::Bytes {
+    use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+
+    let mut builder = BatchBuilder::new(tidelog_wire::batch::Codec::None, BuilderLimits::default());
+    let pushed = builder.push(tidelog_wire::ids::TimestampMs(0), None, Some(value.as_bytes()), &[]);
+    assert_eq!(pushed, Ok(Pushed::Taken));
+    let stamp =
+        tidelog_wire::batch::ProducerStamp { id: producer.id, epoch: producer.epoch, first_sequence: 0 };
+    builder.build(Some(stamp)).unwrap().in_transaction().into_bytes()
+}
+
+/// Begins a new run of the producer of `id`, and opens a transaction with one record in partition 0 of `channel`.
+pub async fn begin_transaction(broker: &Arc<Broker>, id: &str, channel: &str, value: &str) -> ProducerEpoch {
+    let producer = loop {
+        match broker.transactions().init(id, 600_000, None).await {
+            Err(BrokerError::NotReady { .. }) => tokio::task::yield_now().await,
+            other => break other.unwrap(),
+        }
+    };
+    let (channel, records) = (crate::ChannelRef::Name(channel), transactional_batch_of(producer, value));
+    let batch = crate::PartitionBatch { channel, partition: 0, records, refusal: None };
+    let pipeline = crate::ProducePipeline::new(Arc::clone(broker));
+    let produced = pipeline.produce_in(Some((id, crate::Protocol::New)), vec![batch], TIMEOUT).await;
+    produced.await.remove(0).result.unwrap().unwrap();
+    producer
 }

@@ -6,6 +6,7 @@ mod certificates;
 mod cluster;
 mod continued;
 mod events;
+mod inspection;
 mod settings;
 mod usage;
 

@@ -15,16 +15,25 @@
 //! | `coordinator` | the steps of the home's leader, and the permits of participants |
 //! | `calls`, `peers` | what the leaders of two raft groups ask each other, and how it gets there |
 //! | `timers` | timeouts, interrupted ends, expiry of ids |
-//! | `late_batches` | how a connection proves that its batch is not a late one |
+//! | `inspection`, `held` | what operators see of transactional ids and of logs, and their aborts |
+//! | `ends` | counts the decisions |
+//! | `cut` | how a backup gets each transaction completely or not at all |
+//! | `late_batches`, `late_offsets` | how a connection proves that its write is not a late one |
 //!
 //! Not here: reading committed records (`crate::records`), and the state (`tidelog_consensus::apply`).
 
 mod calls;
 pub(crate) mod coordinator;
+mod cut;
+pub(crate) mod ends;
+pub(crate) mod held;
+mod inspection;
 pub(crate) mod late_batches;
+mod late_offsets;
 pub(crate) mod peers;
 mod requests;
 pub(crate) mod timers;
 
 pub use calls::Protocol;
+pub use inspection::ProducerInfo;
 pub use requests::{TransactionSession, Transactions};

@@ -5,12 +5,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_wire::access::{Acl, UserKeys};
 use tidelog_wire::ids::{
-    Chain, ChannelUuid, ClusterId, Generation, GroupId, LogId, NodeId, Offset, ProducerId,
+    Chain, ChannelUuid, ClusterId, Generation, GroupId, LogId, NodeId, Offset, ProducerId, RaftIndex, Term,
 };
 use tidelog_wire::protocol::{
     AccessRequest, Answer, AnswerFrame, ArchiveInfo, BackupProgress, BackupStep, CHANNELS_PER_REQUEST_MAX,
     ChannelOptions, ClusterInfo, Commit, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerRequest,
-    CreatedChannel, CursorInfo, DELETIONS_PER_REQUEST_MAX, ErrorReply, NewChannel, NodeStatus,
+    CreatedChannel, CursorInfo, CutStep, DELETIONS_PER_REQUEST_MAX, ErrorReply, NewChannel, NodeStatus,
     OFFSETS_PER_REQUEST_MAX, OffsetSpec, Request, Retry, SettingInfo, VerifiedPart,
 };
 use tokio::task::JoinSet;
@@ -157,6 +157,18 @@ impl Client {
     /// [`ClientError::Refused`], for example because the nodes have no archive; [`ClientError::Timeout`].
     pub async fn back_up(&self, step: BackupStep) -> Result<BackupProgress, ClientError> {
         ask!(self, Target::Any, Request::Backup(step), Answer::Backup(progress) => progress)
+    }
+
+    /// Takes a step of the cut of a backup in one group. For [`CutStep::Note`], returns the last entry in the copy.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], for example because the hold has ended; [`ClientError::Timeout`].
+    pub async fn cut(
+        &self,
+        (token, group): (u64, GroupId),
+        step: CutStep,
+    ) -> Result<Option<(Term, RaftIndex)>, ClientError> {
+        ask!(self, Target::Any, Request::Cut { token, group, step }, Answer::Cut { noted } => noted)
     }
 
     /// Returns the offset of a position in a partition, as its leader knows it.

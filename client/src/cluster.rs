@@ -21,7 +21,7 @@ use bytes::Bytes;
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
 use tidelog_wire::limits;
 use tidelog_wire::protocol::{
-    Answer, AnswerFrame, ChannelInfo, MetadataInfo, NodeInfo, PartitionInfo, Request,
+    Answer, AnswerFrame, ChannelInfo, ErrorReply, MetadataInfo, NodeInfo, PartitionInfo, Request,
 };
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -335,8 +335,24 @@ impl Cluster {
         }
     }
 
-    /// Sends one request to one node and waits for the answer.
+    /// Sends one request to one node and waits for the answer. A node of release 0.1 gets the form that it knows.
     pub(crate) async fn call(
+        &self,
+        node: NodeId,
+        lane: Lane,
+        request: &Request,
+        payload: Bytes,
+        deadline: Instant,
+    ) -> Result<AnswerFrame, CallError> {
+        let answered = self.send(node, lane, request, payload, deadline).await?;
+        let is_unknown = answered.answer.as_ref().is_err_and(ErrorReply::is_undecodable);
+        match is_unknown.then(|| request.without_transactions()).flatten() {
+            Some(older) => Box::pin(self.send(node, lane, &older, Bytes::new(), deadline)).await,
+            None => Ok(answered),
+        }
+    }
+
+    async fn send(
         &self,
         node: NodeId,
         lane: Lane,

@@ -6,8 +6,10 @@
 //! requested offset only if it is the oldest one of the log.
 //!
 //! Inside a batch, compaction in a Kafka log may have left gaps, or no records at all. The consumer
-//! skips control batches. It also returns the records of aborted transactions, as Kafka consumers do
-//! by default.
+//! skips control batches.
+//!
+//! By default the consumer stops before the oldest open transaction, and the node leaves out the
+//! records of aborted ones. [`ConsumerOptions::uncommitted`] returns all records.
 //!
 //! If a range is damaged on the leader, the consumer reads it from another replica. All replicas
 //! hold the same bytes.
@@ -50,7 +52,7 @@ const POLL_RECORDS: usize = 1 << 18;
 pub enum Start {
     /// At the oldest record.
     Earliest,
-    /// After the newest committed record.
+    /// After the newest record that the consumer can read now: at [`Fetched::end`].
     Latest,
     /// At this offset.
     Offset(Offset),
@@ -65,6 +67,9 @@ pub struct Fetched {
     pub records: Vec<Record>,
     /// First uncommitted offset, as far as the answering node knows.
     pub high_watermark: Offset,
+    /// First offset that this consumer cannot read yet: that of the oldest open transaction, or else the
+    /// high watermark. With [`ConsumerOptions::uncommitted`] it is always the high watermark.
+    pub end: Offset,
     /// Oldest offset kept.
     pub log_start: Offset,
     /// Node that answered.
@@ -87,6 +92,8 @@ pub struct Consumer {
 }
 
 type Answered = Result<(NodeId, AnswerFrame), ClientError>;
+/// The request for committed records, or that for all.
+type FetchKind = fn(FetchRequest) -> Request;
 
 /// A fetch in the background. Dropping it cancels the fetch.
 #[derive(Debug)]
@@ -125,7 +132,8 @@ impl Consumer {
                 return Ok(consumer);
             }
             Start::Earliest => OffsetSpec::Earliest,
-            Start::Latest => OffsetSpec::Latest,
+            Start::Latest if consumer.options.uncommitted => OffsetSpec::Latest,
+            Start::Latest => OffsetSpec::Stable,
             Start::Time(time) => OffsetSpec::Time(time),
         };
         // Ask a node other than the leader only if the caller chose it: other replicas may be
@@ -178,7 +186,7 @@ impl Consumer {
             };
             let records = self.take_records()?;
             // Batches without records only move the position. The caller waits for records.
-            if !records.is_empty() || self.next == before || self.next >= info.high_watermark {
+            if !records.is_empty() || self.next == before || self.next >= info.end {
                 return Ok(Fetched { records, ..info });
             }
         }
@@ -194,10 +202,21 @@ impl Consumer {
             answered = self.await_fetch().await;
         }
         let (node, answered) = answered?;
-        let Ok(Answer::Fetched { high_watermark, log_start, next_offset, compacted_to }) = answered.answer
-        else {
-            let (what, outcome) = ("Fetch".to_owned(), Outcome::NotCommitted);
-            return Err(ClientError::UnexpectedAnswer { node, what, outcome });
+        let (end, high_watermark, log_start, next_offset, compacted_to) = match answered.answer {
+            Ok(Answer::Fetched { high_watermark, log_start, next_offset, compacted_to }) => {
+                (high_watermark, high_watermark, log_start, next_offset, compacted_to)
+            }
+            Ok(Answer::FetchedCommitted {
+                last_stable_offset,
+                high_watermark,
+                log_start,
+                next_offset,
+                compacted_to,
+            }) => (last_stable_offset, high_watermark, log_start, next_offset, compacted_to),
+            _ => {
+                let (what, outcome) = ("Fetch".to_owned(), Outcome::NotCommitted);
+                return Err(ClientError::UnexpectedAnswer { node, what, outcome });
+            }
         };
         let bounds = (self.next, log_start, compacted_to);
         let (batches, next) = check_batches(answered.payload, self.log, bounds, node)?;
@@ -205,10 +224,10 @@ impl Consumer {
             // Compaction has removed all records up to there.
             self.next = self.next.max(next_offset);
         }
-        if next > self.next && next < high_watermark {
+        if next > self.next && next < end {
             self.prefetch = Some(self.fetch(next));
         }
-        let info = Fetched { records: Vec::new(), high_watermark, log_start, node };
+        let info = Fetched { records: Vec::new(), high_watermark, end, log_start, node };
         (self.buffered, self.info) = (batches, Some(info.clone()));
         Ok(info)
     }
@@ -265,10 +284,13 @@ impl Consumer {
             None => leader_of(&self.channel, self.log),
         };
         let (client, channel) = (self.client.clone(), self.channel.clone());
+        let kind: FetchKind = if self.options.uncommitted { Request::Fetch } else { Request::FetchCommitted };
         let task = tokio::spawn(async move {
             let is_named = matches!(target, Target::Node(_));
-            match fetch_at(&client, target, &request).await {
-                Err(error) if !is_named => fetch_from_other_replica(&client, &channel, request, error).await,
+            match fetch_at(&client, target, (kind, &request)).await {
+                Err(error) if !is_named => {
+                    fetch_from_other_replica(&client, &channel, (kind, request), error).await
+                }
                 answered => answered,
             }
         });
@@ -276,12 +298,12 @@ impl Consumer {
     }
 }
 
-async fn fetch_at(client: &Client, target: Target, request: &FetchRequest) -> Answered {
+async fn fetch_at(client: &Client, target: Target, (kind, request): (FetchKind, &FetchRequest)) -> Answered {
     let wait = Duration::from_millis(request.max_wait_ms.into());
     let call = Call {
         target,
         lane: Lane::Fetch,
-        request: &Request::Fetch(request.clone()),
+        request: &kind(request.clone()),
         payload: Bytes::new(),
         deadline: Instant::now() + wait + client.cluster.options.request_timeout,
         attempt: wait + client.attempt(),
@@ -294,7 +316,7 @@ async fn fetch_at(client: &Client, target: Target, request: &FetchRequest) -> An
 async fn fetch_from_other_replica(
     client: &Client,
     channel: &str,
-    request: FetchRequest,
+    (kind, request): (FetchKind, FetchRequest),
     error: ClientError,
 ) -> Answered {
     let ClientError::Refused { node: damaged, reply, .. } = &error else { return Err(error) };
@@ -306,7 +328,7 @@ async fn fetch_from_other_replica(
     let replicas = client.cluster.known_replicas(channel, request.log);
     let others = client.cluster.nodes().into_iter();
     for node in others.filter(|node| node != damaged && replicas.contains(node)) {
-        if let Ok(answered) = fetch_at(client, Target::Node(node), &request).await {
+        if let Ok(answered) = fetch_at(client, Target::Node(node), (kind, &request)).await {
             return Ok(answered);
         }
     }

@@ -27,7 +27,7 @@
 //!    unanswered batches until their deadline. A retry never creates a duplicate, because nodes
 //!    recognise it by producer id and sequence number.
 //! 4. [`Consumer`] reads one partition. It checks the checksum of every batch, and that no offset
-//!    is missing.
+//!    is missing. By default it returns no records of open or aborted transactions.
 //!
 //! Every wait has a deadline and every queue has a limit. [`ClientError::outcome`] says whether a
 //! failed request took effect.
@@ -55,6 +55,7 @@ mod producer;
 mod profile;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 pub use admin::{Appended, Balance, channel_portions};
 pub use certificates::RevokedCertificates;
@@ -68,12 +69,12 @@ pub use tidelog_wire::batch::Codec;
 pub use tidelog_wire::protocol::{
     ArchiveInfo, BackupProgress, BackupStep, BadRange, ChannelInfo, ChannelOptions, ChannelStart,
     ChannelState, ClusterInfo, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo,
-    ConsumerPartitionInfo, CreatedChannel, CursorInfo, ErrorCode, ErrorReply, MemberGroup, MemberNode,
-    MetadataInfo, NewChannel, NodeInfo, NodeState, NodeStatus, PartitionInfo, Retry, SettingInfo,
+    ConsumerPartitionInfo, CreatedChannel, CursorInfo, CutStep, ErrorCode, ErrorReply, MemberGroup,
+    MemberNode, MetadataInfo, NewChannel, NodeInfo, NodeState, NodeStatus, PartitionInfo, Retry, SettingInfo,
     VerifiedPart, Want, WantedReplica,
 };
 pub use tidelog_wire::protocol::{
     ChannelUsage, Event, EventKind, EventPage, EventsRequest, Finding, GroupLag, GroupLagDetail, GroupLags,
-    Health, Level, PartitionLag,
+    Health, Level, OpenRecords, Owner, PartitionLag, TransactionInfo, TransactionStatus, TransactionSummary,
 };
 pub use tidelog_wire::records::{Record, RecordHeader};

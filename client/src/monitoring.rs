@@ -60,7 +60,7 @@ impl Client {
     /// - [`ClientError::Refused`]: the client lacks the permission to describe the cluster.
     /// - [`ClientError::Untrusted`], [`ClientError::WrongCluster`].
     pub async fn health(&self) -> Result<Health, ClientError> {
-        let (request, deadline) = (Request::Health(HealthRequest::Verdict), self.deadline());
+        let (request, deadline) = (Request::Health(HealthRequest::FullVerdict), self.deadline());
         loop {
             match self.most_current(&request).await {
                 Ok((_, Answer::Health(health))) => return Ok(*health),

@@ -158,6 +158,8 @@ pub struct ConsumerOptions {
     pub node: Option<u64>,
     /// Read from any replica instead of the leader.
     pub any_replica: bool,
+    /// Also return the records of open and aborted transactions.
+    pub uncommitted: bool,
 }
 
 impl Default for ConsumerOptions {
@@ -168,6 +170,7 @@ impl Default for ConsumerOptions {
             max_wait: Duration::from_millis(500),
             node: None,
             any_replica: false,
+            uncommitted: false,
         }
     }
 }

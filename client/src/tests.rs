@@ -51,6 +51,19 @@ async fn outcomes(deliveries: Vec<Delivery>) -> Vec<Result<u64, ClientError>> {
 }
 
 #[tokio::test]
+async fn nodes_without_transactions_get_the_requests_that_they_know() {
+    let cluster = FakeCluster::start().await;
+    cluster.with(|state| state.first_release = true);
+    let client = client(&cluster);
+    let mut consumer = client.consumer(CHANNEL, 0, Start::Latest, ConsumerOptions::default()).await.unwrap();
+    let producer = client.producer(CHANNEL, small_batches()).await.unwrap();
+    all_delivered(send(&producer, &values(0..10)).await).await;
+    let fetched = consumer.poll().await.unwrap();
+    assert_eq!((fetched.records.len(), fetched.end), (10, Offset(10)));
+    assert!(client.health().await.unwrap().current);
+}
+
+#[tokio::test]
 async fn produced_records_are_consumed_in_order() {
     let cluster = FakeCluster::start().await;
     let client = client(&cluster);

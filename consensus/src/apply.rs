@@ -19,6 +19,7 @@
 //! | `genesis`, `versions` | the first checkpoint of a group; changes of these rules |
 //! | `checkpoints`, `early_syncs` | what a checkpoint contains; syncs before it |
 //! | `reconcile`, `expiry` | the commands that the groups' leaders propose |
+//! | `salvaged` | the transactions after an unsafe recovery |
 //! | `readers` | what threads that serve clients see |
 //!
 //! Not here: threads, and returning outcomes to proposers (the runtime); which entries are
@@ -36,6 +37,7 @@ mod genesis;
 mod readers;
 mod recent_ends;
 pub mod reconcile;
+mod salvaged;
 #[cfg(test)]
 mod tests;
 pub mod versions;
@@ -47,7 +49,7 @@ use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, Members};
 use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, RaftIndex, TimestampMs};
 
-pub use catalogue::group_placement::GENESIS_VERSION;
+pub use catalogue::group_placement::{GENESIS_VERSION, TRANSACTIONS_VERSION};
 pub use catalogue::{Catalogue, Claim};
 pub(crate) use checkpoints::keep_logs;
 pub use checkpoints::{CheckpointDone, CheckpointJob};
@@ -68,6 +70,7 @@ pub use expiry::{Expiries, PRODUCER_EXPIRY_DELAY};
 pub(crate) use genesis::{founded_checkpoint, rebuilt_state};
 pub use genesis::{genesis_checkpoint, group_genesis};
 pub use readers::LogReaders;
+pub(crate) use salvaged::{fence_transactional_ids, follow_transactions};
 pub use versions::APPLY_VERSION;
 
 use crate::core::{ApplyTask, CheckpointFacts, Committed, Token};

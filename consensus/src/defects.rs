@@ -7,7 +7,8 @@
 //! work. A run uses one thread, so the active defect is thread-local.
 //!
 //! The second part of the table has bugs that the project really had and that somebody found by
-//! reading. The third part is in the broker. `docs/defects.md` says what triggers each one, and which checker should see it.
+//! reading. The third part is in the broker, and the fourth in transactions. `docs/defects.md` says what triggers each
+//! one, and which checker should see it.
 
 use std::cell::Cell;
 
@@ -187,6 +188,51 @@ defects! {
     AssignBeforeRelease: Quick,
     /// A node that is cut off decides by the permissions that it knows.
     ServeWhileCutOff: Quick,
+
+    /// A home sends `Finish` before its decision is committed.
+    FinishBeforeDecision: Quick,
+    /// A home proposes `Done` before its participants have finished.
+    DoneBeforeFinish: Quick,
+    /// A new leader of a home does not repeat `Finish`.
+    ForgetEnding: Long,
+    /// The `EndTxn` of a zombie returns the epoch of its successor.
+    TellZombieEpoch: Quick,
+    /// A commit after a timeout passes as a repetition of the abort.
+    RepeatAnyEnd: Quick,
+    /// Only the leader of a participant checks that a transaction is open, and apply does not.
+    AppendAfterFinish: Long,
+    /// A repeated `Finish` ends the next transaction of its producer.
+    FinishAnyNumber: Long,
+    /// A participant aborts after the timeout without asking the home.
+    AbortWithoutAsking: Long,
+    /// The transactions that a node finds at its start get no timers.
+    LoseTimersAtStart: Long,
+    /// Checkpoints and snapshots lack the open transactions of the logs.
+    RestoreWithoutOpen: Quick,
+    /// A producer expires while it has an open transaction.
+    ExpireOpenProducer: Long,
+    /// An `EndTxn` of the old protocol ends whichever transaction is open.
+    EndAnyNumber: Quick,
+    /// A batch is acknowledged as a duplicate of one in a finished transaction.
+    AckAbortedDuplicate: Long,
+    /// A late batch of an aborted transaction joins the next one.
+    AcceptLateBatch: Long,
+    /// Late offsets of a finished transaction join the next one.
+    AcceptLateOffsets: Long,
+    /// A committed fetch includes the batch at the last stable offset.
+    ReadStableOffset: Quick,
+    /// A batch counts as committed if the list of the newest aborts lacks it.
+    SkipSearch: Quick,
+    /// A batch counts as committed if the search for its outcome fails.
+    ServeUnsearched: Long,
+    /// Consumers see the offsets of open transactions.
+    ShowStagedOffsets: Quick,
+    /// A participant refuses `Finish` if one of its logs was deleted.
+    RefuseFinish: Quick,
+    /// Compaction lets an aborted record replace a committed one.
+    CompactAborted: Quick,
+    /// Compaction passes the last stable offset.
+    CompactOpen: Quick,
 }
 
 thread_local! {
@@ -215,7 +261,11 @@ pub fn plays(defect: Defect) -> bool {
 /// The active defect, if it is one of the engine. The engine uses several threads, so it gets its
 /// defects when it opens.
 pub(crate) fn of_engine() -> EngineDefects {
-    EngineDefects { stop_for_one_group: plays(Defect::StopForOneGroup), ..EngineDefects::default() }
+    EngineDefects {
+        stop_for_one_group: plays(Defect::StopForOneGroup),
+        compact_aborted: plays(Defect::CompactAborted),
+        ..EngineDefects::default()
+    }
 }
 
 /// Whether this defect is active for `node` on the current thread.

@@ -17,6 +17,8 @@ pub mod raft_log;
 pub mod recover;
 pub mod runtime;
 pub mod snapshot;
+#[cfg(test)]
+mod test_transactions;
 pub mod transport;
 pub mod votes;
 

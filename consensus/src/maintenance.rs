@@ -27,6 +27,8 @@ mod scrubbing;
 mod segment_sizes;
 #[cfg(test)]
 mod test_catalogue;
+#[cfg(test)]
+mod test_log;
 mod unused;
 
 use tokio::sync::mpsc;

@@ -205,8 +205,9 @@ pub fn accept_loss(storage: &Arc<dyn Storage>, dir: &Path, now: TimestampMs) -> 
     if state.unreadable.is_empty() {
         return recover_groups(storage, dir, (engine, state));
     }
-    rebuild::restore(&engine, (&state.catalogue, state.apply_version()), &state.unreadable)?;
-    let found = Loss { node: state.node, by_files: state.by_files(), ..Loss::default() };
+    rebuild::restore(&engine, (&state.catalogue, state.apply_version()), &state.unreadable, &state.skipped)?;
+    let found =
+        Loss { node: state.node, kept: state.skipped.clone(), by_files: state.by_files(), ..Loss::default() };
     drop((engine, state));
     match open(storage, dir, now).and_then(|rest| recover_groups(storage, dir, rest)) {
         Ok(loss) => Ok(Loss { by_files: found.by_files, ..loss }),
@@ -218,7 +219,8 @@ pub fn accept_loss(storage: &Arc<dyn Storage>, dir: &Path, now: TimestampMs) -> 
 /// Notes the loss, unless other voters have all entries.
 fn note_loss(engine: &Engine, state: &State, now: TimestampMs) -> Result<(), RecoverError> {
     let Loss { kept, by_files, .. } = state.loss(engine)?;
-    let cut = kept.into_keys().filter(|group| !state.intact.contains(group));
+    let cut =
+        kept.into_keys().filter(|group| !state.intact.contains(group) && !state.skipped.contains_key(group));
     let mut groups: BTreeSet<GroupId> = cut.collect();
     let mut parts = Vec::new();
     if groups.contains(&GroupId::META) {
@@ -229,6 +231,9 @@ fn note_loss(engine: &Engine, state: &State, now: TimestampMs) -> Result<(), Rec
     }
     if !by_files.is_empty() {
         parts.push("checkpoints were rebuilt, without cursors and the offsets of consumer groups");
+    }
+    if !state.skipped.is_empty() {
+        parts.push("transactions may be torn, and records that had not reached a segment are lost");
     }
     groups.extend(by_files);
     if !parts.is_empty() {
@@ -342,9 +347,10 @@ fn open(
     let mut continuing = BTreeSet::new();
     for (group, newest) in &state.unreadable {
         let (vote, node) = (found.votes.get(group).copied(), state.node);
-        if let Some(replica) = only_voter(&state.catalogue, *group, node)
-            && intact::continues(&raft_log, vote, (*group, replica, node), *newest)?
-        {
+        let Some(replica) = only_voter(&state.catalogue, *group, node) else { continue };
+        if let Some(last) = rebuild::skipped_to(dir, &raft_log, (*group, replica), *newest)? {
+            state.skipped.insert(*group, last);
+        } else if intact::continues(&raft_log, vote, (*group, replica, node), *newest)? {
             continuing.insert(*group);
         }
     }

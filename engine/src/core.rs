@@ -33,6 +33,8 @@ pub struct Defects {
     pub skip_recovered_tail_sync: bool,
     /// The directory does not open if the checkpoints of one group cannot be synced.
     pub stop_for_one_group: bool,
+    /// Compaction lets an aborted record replace an earlier one.
+    pub compact_aborted: bool,
 }
 
 /// The data directory of one engine.

@@ -181,6 +181,11 @@ impl ProducerTable {
         self.producers.is_empty()
     }
 
+    /// Each producer with its epoch and its last batch, by id.
+    pub fn last_batches(&self) -> impl Iterator<Item = (ProducerId, i16, RecordedBatch)> {
+        self.producers.iter().filter_map(|(id, producer)| Some((*id, producer.epoch, *producer.last()?)))
+    }
+
     /// Decides about a batch without changing the table.
     #[must_use]
     pub fn check(&self, stamp: &ProducerStamp) -> Verdict {

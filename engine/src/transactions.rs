@@ -104,6 +104,12 @@ impl LogTransactions {
         }
     }
 
+    /// Notes that the batches before `offset` are missing, so the list may lack their aborts.
+    pub fn skip_to(&mut self, offset: Offset) {
+        self.aborts.clear();
+        self.listed_from = offset;
+    }
+
     /// The open transactions, by producer.
     #[must_use]
     pub const fn open(&self) -> &BTreeMap<ProducerId, OpenTransaction> {
@@ -209,6 +215,115 @@ impl Outcomes {
         if self.aborts.len() > ABORTS_FOUND_MAX {
             self.dropped_from = self.aborts.iter().map(|abort| abort.first).max();
             self.aborts.retain(|abort| Some(abort.first) < self.dropped_from);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use tidelog_wire::ids::{LeaderEpoch, TimestampMs};
+
+    use super::*;
+
+    /// A log with one batch at each offset. Only the control batches have bytes.
+    #[derive(Default)]
+    struct History {
+        known: LogTransactions,
+        batches: Vec<Bytes>,
+    }
+
+    impl History {
+        fn end(&self) -> Offset {
+            Offset(u64::try_from(self.batches.len()).unwrap())
+        }
+
+        fn write(&mut self, producer: i64) -> Offset {
+            let base = self.end();
+            self.known
+                .note(base, TransactionStep::Records(ProducerEpoch { id: ProducerId(producer), epoch: 0 }));
+            self.batches.push(Bytes::new());
+            base
+        }
+
+        fn finish(&mut self, producer: i64, end: TransactionEnd) {
+            let base = self.end();
+            let record = self.known.ending(ProducerId(producer), end, base).unwrap();
+            self.known.note(base, TransactionStep::End(record));
+            self.batches.push(record.to_batch(TimestampMs(1)).stamped_bytes(base, LeaderEpoch(1)));
+        }
+
+        /// Continues a search, as a reader does, until it proves the outcome or reaches the log end.
+        fn outcome(&self, search: &mut Outcomes, producer: i64, base: Offset) -> Option<TransactionEnd> {
+            let listed = self.known.outcomes(self.end());
+            while search.of(ProducerId(producer), base).is_none() {
+                if !search.reaches(base) {
+                    *search = Outcomes::search(base);
+                } else if search.next() == self.end() {
+                    break;
+                } else if !search.join(&listed) {
+                    let from = usize::try_from(search.next().get()).unwrap();
+                    search.read(&self.batches[from..=from], search.next().plus(1));
+                }
+            }
+            search.of(ProducerId(producer), base)
+        }
+    }
+
+    /// Five producers overlap, and abort more often than the log lists.
+    #[test]
+    fn list_and_search_prove_the_true_outcome_or_none() {
+        let (mut history, mut ended, mut open) =
+            (History::default(), Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for step in 0..1_500_u64 {
+            let random = xxhash_rust::xxh3::xxh3_64(&step.to_le_bytes());
+            let producer = i64::try_from(random % 5).unwrap();
+            if !(random >> 8).is_multiple_of(3) {
+                open.entry(producer).or_default().push(history.write(producer));
+            } else if let Some(bases) = open.remove(&producer) {
+                let end = if (random >> 16).is_multiple_of(2) {
+                    TransactionEnd::Aborted
+                } else {
+                    TransactionEnd::Committed
+                };
+                history.finish(producer, end);
+                ended.extend(bases.into_iter().map(|base| (base, producer, end)));
+            }
+        }
+        let (stable, listed) = (history.known.oldest().unwrap(), history.known.outcomes(history.end()));
+        assert_eq!(Some(&stable), open.values().flatten().min());
+        assert!(history.known.listed_from > Offset::ZERO, "the list has dropped aborts");
+        ended.sort_by_key(|(base, ..)| *base);
+        let mut continued = Outcomes::search(Offset::ZERO);
+        for (base, producer, end) in ended.into_iter().filter(|(base, ..)| *base < stable) {
+            assert!(listed.of(ProducerId(producer), base).is_none_or(|found| found == end), "{base}");
+            assert_eq!(history.outcome(&mut continued, producer, base), Some(end), "{base}");
+            assert_eq!(history.outcome(&mut Outcomes::search(base), producer, base), Some(end), "{base}");
+        }
+        for (producer, bases) in open {
+            assert_eq!(
+                history.outcome(&mut Outcomes::search(bases[0]), producer, bases[0]),
+                None,
+                "it is open"
+            );
+        }
+    }
+
+    #[test]
+    fn a_search_that_drops_aborts_takes_none_of_them_for_a_commit() {
+        let mut history = History::default();
+        let long = history.write(0);
+        let mut short = Vec::new();
+        for _ in 0..ABORTS_FOUND_MAX + 2 * ABORTS_LISTED {
+            short.push(history.write(1));
+            history.finish(1, TransactionEnd::Aborted);
+        }
+        history.finish(0, TransactionEnd::Committed);
+        let mut search = Outcomes::search(long);
+        assert_eq!(history.outcome(&mut search, 0, long), Some(TransactionEnd::Committed));
+        assert!(search.aborts.len() <= ABORTS_FOUND_MAX);
+        for base in short {
+            assert_eq!(history.outcome(&mut search, 1, base), Some(TransactionEnd::Aborted), "{base}");
         }
     }
 }

@@ -13,6 +13,7 @@ mod management;
 mod producers;
 mod refusals;
 mod sessions;
+mod transactions;
 mod zones;
 
 use std::net::SocketAddr;

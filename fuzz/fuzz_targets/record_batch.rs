@@ -9,7 +9,7 @@ use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits};
 use tidelog_wire::ids::{LeaderEpoch, Offset};
-use tidelog_wire::records::{Records, retain, transaction_end};
+use tidelog_wire::records::{ControlRecord, Records, instead_of_aborted, retain, transaction_end};
 
 fuzz_target!(|input: &[u8]| {
     let mut bytes = input.to_vec();
@@ -28,6 +28,15 @@ fuzz_target!(|input: &[u8]| {
         if bytes.len() < 1 << 10 {
             drop((transaction_end(any), retain(any, |record| record.offset.get() % 2 == 0)));
         }
+        assert!(ControlRecord::of(&bytes).is_none() || any.is_control());
+        let instead = instead_of_aborted(any.header());
+        assert!(AnyBatch::parse(instead, BatchLimits::default()).is_ok_and(|batch| batch.is_control()));
+    }
+    if let Ok(batch) = Batch::parse_transactional(bytes.clone(), BatchLimits::default()) {
+        assert!(
+            batch.producer().is_some() && batch.header().is_transactional() && !batch.header().is_control()
+        );
+        assert_eq!(any.as_ref(), Ok(batch.as_ref()), "readers accept every batch of a transaction");
     }
     let Ok(batch) = Batch::parse(bytes.clone(), BatchLimits::default()) else { return };
     assert_eq!(any.as_ref(), Ok(batch.as_ref()), "readers accept every batch of a producer");

@@ -6,7 +6,8 @@ use bytes::Bytes;
 use clap::{Args, Parser, Subcommand, ValueHint};
 use tidelog_client::Start;
 
-use crate::commands::acl::Permission;
+use crate::commands::access::acl::Permission;
+use crate::commands::access::user::User;
 use crate::commands::backup::Backup;
 use crate::commands::bench::Bench;
 use crate::commands::certs::Certs;
@@ -18,7 +19,7 @@ use crate::commands::health::HealthFlags;
 use crate::commands::import::Import;
 use crate::commands::restore::Restore;
 use crate::commands::segment::arguments::Segment;
-use crate::commands::user::User;
+use crate::commands::transaction::Transaction;
 use crate::doctor::Doctor;
 use crate::profiles::command::ProfileCommand;
 use crate::values::{
@@ -119,6 +120,8 @@ pub(crate) enum Command {
     /// records were acknowledged. These records are on the disks of a majority.
     Produce(Produce),
     /// Reads records from a channel and prints their values, one per line.
+    ///
+    /// It leaves out aborted transactions, and stops before the oldest open one.
     Consume(Consume),
     /// Sets, shows, lists and deletes cursors: durable, named offsets of a partition.
     #[command(subcommand)]
@@ -126,6 +129,9 @@ pub(crate) enum Command {
     /// Lists, describes, resets and deletes consumer groups of Kafka clients.
     #[command(subcommand)]
     Group(Group),
+    /// Lists, describes and aborts transactions of Kafka clients.
+    #[command(subcommand)]
+    Transaction(Transaction),
     /// Adds, lists and removes users, who log in with a password.
     #[command(subcommand)]
     User(User),
@@ -398,6 +404,7 @@ pub(crate) struct Produce {
 }
 
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct Consume {
     /// Name of the channel.
     #[arg(value_parser = channel_name)]
@@ -416,7 +423,7 @@ pub(crate) struct Consume {
     /// Stops after this many records.
     #[arg(long, value_name = "N")]
     pub(crate) max: Option<u64>,
-    /// Stops at the high watermark of the start. This is the default without --follow.
+    /// Stops at the end that the partition had at the start. This is the default without --follow.
     #[arg(long, conflicts_with = "follow")]
     pub(crate) until_end: bool,
     /// Waits for new records until Ctrl-C or --max.
@@ -432,6 +439,9 @@ pub(crate) struct Consume {
     /// Prints the headers of each record and a tab before its value. The JSON always has them.
     #[arg(long)]
     pub(crate) headers: bool,
+    /// Also prints the records of open and aborted transactions.
+    #[arg(long)]
+    pub(crate) uncommitted: bool,
 }
 
 #[cfg(test)]
@@ -474,6 +484,8 @@ mod tests {
             "group reset billing --to 7d --channel orders --partition 1 --apply",
             "group delete --empty --prefix test- --apply",
             "topic list",
+            "transaction abort billing-0 --number 7",
+            "transaction abort --channel orders --partition 1 --producer 9",
             "health --acknowledge 3 --wait 10",
             "events --follow --kind leader,member --kind loss --count 0",
             "produce a -H k=v --header k=",
@@ -499,6 +511,9 @@ mod tests {
             "group delete billing --prefix b",
             "group delete billing --apply",
             "events --kind weather",
+            "transaction abort",
+            "transaction abort --channel orders --partition 1",
+            "transaction abort billing-0 --channel orders --partition 1 --producer 9",
             "produce a --header k:v",
             "consume a --group g --node 1",
             "group reset billing",

@@ -1,12 +1,12 @@
 //! The commands: one module each, named as on the command line.
 //!
 //! Exceptions: `local` has `up`, `down` and `restart-node`, which change a cluster on this machine.
-//! `profile` is beside its list, in `crate::profiles`.
+//! `access` has `user` and `acl`. `profile` is beside its list, in `crate::profiles`.
 //!
 //! Not here: how the command line is read (`crate::arguments`), and how results are printed
 //! (`crate::output`).
 
-pub(crate) mod acl;
+pub(crate) mod access;
 pub(crate) mod backup;
 pub(crate) mod bench;
 pub(crate) mod certs;
@@ -25,4 +25,4 @@ pub(crate) mod produce;
 pub(crate) mod restore;
 pub(crate) mod segment;
 pub(crate) mod status;
-pub(crate) mod user;
+pub(crate) mod transaction;

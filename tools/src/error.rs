@@ -214,6 +214,10 @@ pub enum CliError {
     NoCursor { log: LogId, name: String },
     #[error("E3274 there is no consumer group `{name}`: `tidelog group list` shows all")]
     NoGroup { name: String },
+    #[error("E3390 there is no transactional id `{id}`: `tidelog transaction list --all` shows all")]
+    NoTransactionalId { id: String },
+    #[error("E3391 {found}; nothing was aborted: `tidelog transaction list` shows the open transactions")]
+    NothingOpen { found: String },
     #[error(
         "E3270 the password was not set: {reason}; type it when asked, or give --password-file FILE (`-` is standard input)"
     )]
@@ -273,6 +277,11 @@ pub enum CliError {
     OtherPartitions { channel: String, found: usize, expected: usize },
     #[error("E3277 the backup is not complete: {why}")]
     NotBackedUp { why: String },
+    #[error(
+        "E3380 there is no new backup, because {attempts} attempts have not saved all groups between the same two \
+         commits; the last one failed for this reason: {why}; check `tidelog health`, and repeat the command"
+    )]
+    NoCut { attempts: u32, why: String },
     #[error(
         "E3283 the restore is not complete: {gaps} ranges of records and {others} other things are missing, as listed; \
          everything else is restored"

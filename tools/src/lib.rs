@@ -31,9 +31,10 @@ use clap::{CommandFactory as _, Parser as _};
 use serde_json::json;
 
 use arguments::{Arguments, Command};
+use commands::access::{acl, user};
 use commands::{
-    acl, backup, bench, certs, channel, cluster, consume, cursor, demo, events, group, health, import,
-    produce, restore, segment, status, user,
+    backup, bench, certs, channel, cluster, consume, cursor, demo, events, group, health, import, produce,
+    restore, segment, status, transaction,
 };
 use error::CliError;
 use online::Patience;
@@ -86,6 +87,9 @@ async fn run(arguments: Arguments, output: &Output) -> Result<(), CliError> {
         Command::Consume(consume) => consume::run(consume, &online(Patience::Work).await?, output).await,
         Command::Cursor(cursor) => cursor::run(cursor, &online(Patience::Work).await?, output).await,
         Command::Group(group) => group::run(group, &online(Patience::Work).await?, output).await,
+        Command::Transaction(command) => {
+            Box::pin(transaction::run(command, &online(Patience::Work).await?, output)).await
+        }
         Command::User(user) => user::run(user, &online(Patience::Work).await?, output).await,
         Command::Acl(acl) => acl::run(acl, &online(Patience::Work).await?, output).await,
         Command::Import(import) => {

@@ -5,11 +5,12 @@
 use tidelog_client::Outcome;
 
 use crate::arguments::{Channel, Command};
-use crate::commands::acl::Permission;
+use crate::commands::access::acl::Permission;
+use crate::commands::access::user::User;
 use crate::commands::cluster::arguments::Cluster;
 use crate::commands::cursor::Cursor;
 use crate::commands::group::Group;
-use crate::commands::user::User;
+use crate::commands::transaction::Transaction;
 use crate::error::CliError;
 
 impl Command {
@@ -23,6 +24,7 @@ impl Command {
             Self::Cursor(cursor) => !matches!(cursor, Cursor::Get { .. } | Cursor::List { .. }),
             Self::Group(Group::Reset(reset)) => reset.apply,
             Self::Group(Group::Delete(delete)) => delete.name.is_some() || delete.apply,
+            Self::Transaction(transaction) => matches!(transaction, Transaction::Abort(_)),
             Self::Health(flags) => flags.acknowledge.is_some(),
             Self::Consume(consume) => consume.group.is_some(),
             Self::User(user) => !matches!(user, User::List),
@@ -72,6 +74,7 @@ impl CliError {
             | Self::Interrupted
             | Self::Archive(_)
             | Self::NotBackedUp { .. }
+            | Self::NoCut { .. }
             | Self::PartlyRestored { .. }
             | Self::Recover(_)
             | Self::Offline(_)
@@ -133,6 +136,8 @@ impl CliError {
             | Self::NotCreated { .. }
             | Self::NoCursor { .. }
             | Self::NoGroup { .. }
+            | Self::NoTransactionalId { .. }
+            | Self::NothingOpen { .. }
             | Self::NotHealthy { .. }
             | Self::HealthUnknown { .. }
             | Self::NotServed { .. }

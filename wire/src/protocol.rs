@@ -34,6 +34,7 @@ mod hello;
 mod request;
 #[cfg(test)]
 mod tests;
+mod transactions;
 mod usage;
 
 pub use access::AccessRequest;
@@ -42,7 +43,7 @@ pub use answer::{
     GroupInfo, LogInfo, MetadataInfo, NodeInfo, NodeStatus, PartitionInfo, PeerInfo, RecoveryProgress,
     RemovedInfo, ReplicaRole, SettingInfo, VerifiedPart,
 };
-pub use backup::{ArchiveInfo, BackupProgress, BackupStep};
+pub use backup::{ArchiveInfo, BackupProgress, BackupStep, CutStep, HOLD_MAX};
 pub use browse::{BROWSED_RECORDS_MAX, BrowseFrom, BrowseRequest, Browsed, BrowsedRecord, Excerpt};
 pub use cluster::{ClusterInfo, MemberGroup, MemberNode, NodeState, Want, WantedReplica};
 pub use codec::{AnswerFrame, Forwarded, RequestFrame, encode_answer, encode_request};
@@ -65,6 +66,10 @@ pub use health::{
 pub use hello::{Hello, HelloAnswer, HelloRefusal, ServerLimits, Welcome};
 pub use request::{
     CHANNELS_PER_REQUEST_MAX, ChannelOptions, ChannelStart, FetchRequest, NewChannel, OffsetSpec, Request,
+};
+pub use transactions::{
+    OpenRecords, OpenSelection, Owner, TRANSACTIONS_PER_ANSWER_MAX, TransactionAnswer, TransactionInfo,
+    TransactionRequest, TransactionStatus, TransactionSummary,
 };
 pub use usage::{
     ChannelUsage, CoordinatedGroups, GroupLag, GroupLagDetail, GroupLags, POSITIONS_PER_REQUEST_MAX,

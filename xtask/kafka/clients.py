@@ -4,7 +4,8 @@ Usage: clients.py TIDELOG FOLDER [--quick] [NAME...]
 
 TIDELOG is the command line program. FOLDER has the installed clients, and gets the directory of the
 cluster and the output of the clients. The names of clients, scenarios and applications select what runs;
-the default is everything, or with `--quick` the clients of the gate.
+the default is everything, or with `--quick` the clients and scenarios of the gate. `transactions` selects all scenarios
+of transactions.
 
 Each client is a process that obeys commands (`drivers`). Each run has a topic and a group of its own,
 so several run at the same time. The applications follow one after the other, each with a cluster of its own.
@@ -23,7 +24,9 @@ import traceback
 import connect
 import install
 import management
+import quix
 import scenarios
+import transactions
 from cluster import Cluster
 from driver import Driver, Member
 from features import CannotApply, Feature
@@ -52,11 +55,17 @@ APPLICATIONS = {
     "java-admin": (install.java(main="ApacheAdmin"), management.test),
     "confluent-admin": (install.python("confluent_admin.py"), management.test),
     "connect": (install.connect, connect.test),
+    "connect-exactly-once": (install.connect, connect.test_exactly_once),
+    "quix-streams": (install.quix, quix.test),
 }
+SCENARIOS = [*scenarios.ALL, *transactions.ALL]
+QUICK_SCENARIOS = [*scenarios.ALL, *transactions.QUICK]
 LACKS = {
-    "kcat": {Feature.ADMINISTRATION},
-    "kafkajs": {Feature.HEADER_ORDER},
-    "rskafka": {Feature.GROUPS, Feature.IDEMPOTENCE, Feature.REPEATED_HEADERS, Feature.SETTINGS},
+    "kcat": {Feature.ADMINISTRATION, Feature.REPEATED_TRANSACTIONS, Feature.STABLE_OFFSETS, Feature.TRANSACTION_OFFSETS},
+    "aiokafka": {Feature.STABLE_OFFSETS},
+    "kafkajs": {Feature.HEADER_ORDER, Feature.STABLE_OFFSETS},
+    "platformatic": {Feature.STABLE_OFFSETS},
+    "rskafka": {Feature.GROUPS, Feature.IDEMPOTENCE, Feature.REPEATED_HEADERS, Feature.SETTINGS, Feature.TRANSACTIONS},
 }
 
 
@@ -125,11 +134,11 @@ class Run:
 def run_all(cluster, folder, lines, chosen):
     """Runs the clients with these command lines. Returns a run for each of them and each scenario."""
     runs = [Run(cluster, folder, name, line, scenario) for scenario in chosen for name, line in lines.items()]
-    calm = [run for run in runs if run.scenario not in scenarios.DISTURBED]
-    disturbed = [run for run in runs if run.scenario in scenarios.DISTURBED]
+    rounds = [scenarios.DISTURBED, transactions.DISTURBED]
+    calm = [run for run in runs if not any(run.scenario in disturbed for disturbed in rounds)]
     with concurrent.futures.ThreadPoolExecutor(RUNS_MAX) as threads:
         list(threads.map(Run.attempt, calm))
-    if disturbed:
+    for disturbed in filter(None, ([run for run in runs if run.scenario in some] for some in rounds)):
         with concurrent.futures.ThreadPoolExecutor(len(disturbed)) as threads:
             attempts = threads.map(Run.attempt, disturbed)
             disturb(cluster, disturbed)
@@ -152,7 +161,7 @@ def select(names):
     """The clients, scenarios and applications that the arguments select."""
     is_quick = "--quick" in names
     names = [name for name in names if name != "--quick"]
-    known = [*CLIENTS, *(scenario.__name__ for scenario in scenarios.ALL), *APPLICATIONS]
+    known = [*CLIENTS, *(scenario.__name__ for scenario in SCENARIOS), "transactions", *APPLICATIONS]
     for name in names:
         if name not in known:
             sys.exit(f"`{name}` is no client, scenario or application; the names are {', '.join(known)}")
@@ -160,8 +169,10 @@ def select(names):
     if names and set(names) <= set(APPLICATIONS):
         return [], [], applications
     clients = [name for name in CLIENTS if name in names] or (QUICK if is_quick else list(CLIENTS))
-    chosen = [scenario for scenario in scenarios.ALL if scenario.__name__ in names] or scenarios.ALL
-    return clients, chosen, applications
+    if "transactions" in names:
+        names += [scenario.__name__ for scenario in transactions.ALL]
+    chosen = [scenario for scenario in SCENARIOS if scenario.__name__ in names]
+    return clients, chosen or (QUICK_SCENARIOS if is_quick else SCENARIOS), applications
 
 
 def run_application(tidelog, folder, name):
@@ -223,7 +234,9 @@ def main():
             runs = run_all(cluster, folder, lines, chosen)
         finally:
             cluster.down()
-        print_table(clients, chosen, runs)
+        for table in (scenarios.ALL, transactions.ALL):
+            if columns := [scenario for scenario in chosen if scenario in table]:
+                print_table(clients, columns, [run for run in runs if run.scenario in table])
         results = [run.result for run in runs]
     for name in applications:
         results.append(run_application(tidelog, folder, name))

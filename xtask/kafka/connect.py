@@ -3,6 +3,8 @@
 1. The worker creates its three topics. It gets a file source and a file sink through its REST API.
 2. It restarts. Connectors and positions must come back from the cluster, so no line is copied twice.
 3. Each node is killed in turn while the file grows. Every line must arrive, in order. Connect may repeat lines then.
+
+With exactly-once sources, the topic must have each line once even then. A sink is always at-least-once.
 """
 
 import concurrent.futures
@@ -23,7 +25,7 @@ CONVERTER = "org.apache.kafka.connect.storage.StringConverter"
 class Worker:
     """A running worker. It stops gracefully at the end of the `with` block."""
 
-    def __init__(self, line, folder, servers, output):
+    def __init__(self, line, folder, servers, output, is_exactly_once):
         with socket.socket() as free:
             free.bind(("127.0.0.1", 0))
             self.address = f"http://127.0.0.1:{free.getsockname()[1]}"
@@ -36,6 +38,8 @@ class Worker:
             "offset.flush.interval.ms": 1000,
             # A task that is cancelled after the default of 5 s commits no position.
             "task.shutdown.graceful.timeout.ms": 60_000,
+            "exactly.once.source.support": "enabled" if is_exactly_once else "disabled",
+            "consumer.isolation.level": "read_committed" if is_exactly_once else "read_uncommitted",
             "plugin.discovery": "service_load",
             **{f"{name}.storage.topic": f"connect-{name}" for name in ["config", "offset", "status"]},
         }
@@ -89,7 +93,11 @@ class Files:
         return self.sink.read_text().splitlines()
 
 
-def test(tidelog, folder, line, output):
+def test_exactly_once(*arguments):
+    test(*arguments, is_exactly_once=True)
+
+
+def test(tidelog, folder, line, output, is_exactly_once=False):
     cluster, files = Cluster(tidelog, folder), Files(folder)
     creation = {"topic.creation.default.partitions": 1, "topic.creation.default.replication.factor": 3}
     connectors = {
@@ -97,7 +105,7 @@ def test(tidelog, folder, line, output):
         "sink": {"connector.class": "FileStreamSink", "file": str(files.sink), "topics": "lines"},
     }
     try:
-        with Worker(line, folder, cluster.servers, output) as worker:
+        with Worker(line, folder, cluster.servers, output, is_exactly_once) as worker:
             files.grow()
             until("the source", lambda: worker.ask("/connectors/source/config", connectors["source"]))
             # Otherwise the sink would create the topic by asking for it, with more partitions.
@@ -105,7 +113,7 @@ def test(tidelog, folder, line, output):
             until("the sink", lambda: worker.ask("/connectors/sink/config", connectors["sink"]))
             compare(files.copied(worker), files.lines)
         files.grow()
-        with Worker(line, folder, cluster.servers, output) as worker:
+        with Worker(line, folder, cluster.servers, output, is_exactly_once) as worker:
             compare(files.copied(worker), files.lines)
             with concurrent.futures.ThreadPoolExecutor() as threads:
                 killing = threads.submit(cluster.kill_each)
@@ -115,5 +123,7 @@ def test(tidelog, folder, line, output):
                 killing.result()
             files.grow()
             compare(list(dict.fromkeys(files.copied(worker))), files.lines)
+            if is_exactly_once:
+                compare(cluster.administer("consume", "lines").splitlines(), files.lines)
     finally:
         cluster.down()

@@ -11,7 +11,11 @@ class Feature(enum.Enum):
     HEADER_ORDER = "an order between header names"
     IDEMPOTENCE = "idempotence"
     REPEATED_HEADERS = "repeated header names"
+    REPEATED_TRANSACTIONS = "second transaction of a producer"
     SETTINGS = "settings of topics"
+    STABLE_OFFSETS = "wait for stable offsets"
+    TRANSACTION_OFFSETS = "offsets in transactions"
+    TRANSACTIONS = "transactions"
 
 
 class CannotApply(Exception):

@@ -37,14 +37,12 @@ GROUPS = """
     0018 0019 0026 0030 0033 0040 0044 0045 0049 0050 0051 0056 0064 0068 0069 0081 0084 0089 0090 0091 0092
     0094 0099 0102 0107 0111 0112 0113 0118 0122 0130 0132 0140
 """.split()
+TRANSACTIONS = ["0103", "0129"]
 LOGINS = ["0135", "0142"]
 # Tests that need something that tidelog does not have.
 MISSING = {
-    "0055": "transactions",
-    "0061": "transactions",
-    "0081": "settings that tidelog refuses, transactions",
+    "0081": "settings that tidelog refuses",
     "0092": "message format 1",
-    "0137": "transactions",
     "0142": "logins that expire",
 }
 # Tests of which only the parts with this text in their names run. The others need share groups.
@@ -71,7 +69,7 @@ class Kind(typing.NamedTuple):
 
 
 KINDS = {
-    "default": Kind([number for number in RECORDS + GROUPS if number not in ["0107", "0111"]]),
+    "default": Kind([number for number in RECORDS + GROUPS + TRANSACTIONS if number not in ["0107", "0111"]]),
     # These tests, or parts of them, create their topics themselves.
     "without-creation-by-use": Kind(["0045", "0107", "0111"], "noautocreate", "auto_create = false"),
     "logins": Kind(LOGINS, nodes='security = "sasl_plaintext"', clients=LOGIN),
@@ -171,7 +169,7 @@ def configure(cluster, kind):
         password.write_text(kind.clients["sasl.password"])
         principal = f"user:{kind.clients['sasl.username']}"
         cluster.administer("user", "set", kind.clients["sasl.username"], "--password-file", password)
-        for resource in ["cluster", "channel:*", "group:*"]:
+        for resource in ["cluster", "channel:*", "group:*", "transaction:*"]:
             cluster.administer("acl", "add", principal, "all", resource)
     cluster.run("down", "--dir", cluster.dir)
     for config in cluster.dir.glob("node-*/config.toml"):
@@ -209,7 +207,8 @@ def main():
         finally:
             cluster.down()
     print()
-    for title, group in [("records", RECORDS), ("groups and administration", GROUPS), ("logins", LOGINS)]:
+    groups = {"records": RECORDS, "groups and administration": GROUPS, "transactions": TRANSACTIONS, "logins": LOGINS}
+    for title, group in groups.items():
         ran = [number for number in group if number in results]
         lost = [number for number in ran if failed(results[number])]
         print(f"{title}: {len(ran) - len(lost)} of {len(ran)} passed")

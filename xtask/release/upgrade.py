@@ -7,6 +7,7 @@
    build. A member of a consumer group reads and commits.
 2. The nodes get the current program, one after the other. Before the last one, node 0 goes back and forward again.
    After each step the node must run the expected program, and every partition must take records.
+   A transactional producer tries all the time. If the older build has no transactions, they start with the last node.
 3. Each acknowledged record must be at its offset. Commits and a cursor must have their values, and the replicas must be
    equal and intact. The same must be true after a restart of all nodes.
 """
@@ -19,7 +20,7 @@ import sys
 import tempfile
 import threading
 
-from confluent_kafka import Consumer, KafkaException, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 
 from cluster import PATIENCE, ROOT, Cluster, wait
 
@@ -27,6 +28,8 @@ sys.path.append(str(ROOT / "xtask/hosts"))
 from load import Load
 
 STEPS = [(0, "new"), (1, "new"), (0, "old"), (0, "new"), (2, "new")]
+TRANSACTIONS_VERSION = 2
+"""The apply version that introduced transactions."""
 
 
 def git(*arguments, **options):
@@ -113,6 +116,63 @@ class NativeProducer:
         assert self.process.wait(PATIENCE) == 0, "the older `tidelog produce` has failed"
 
 
+class Ledger:
+    """Writes the number of each transaction to all partitions, and aborts every third. Begins again after an error."""
+
+    PARTITIONS = 3
+
+    def __init__(self, servers, topic):
+        self.config, self.topic = {"bootstrap.servers": servers, "log_level": 0}, topic
+        self.number, self.committed, self.unknown = 0, [], set()
+        self.stopping = threading.Event()
+        self.thread = threading.Thread(target=self.run, daemon=True)
+        self.thread.start()
+
+    def run(self):
+        while not self.stopping.wait(0.2):
+            try:
+                self.write(Producer({**self.config, "transactional.id": "ledger"}))
+            except KafkaException as error:
+                print(f"the transactional producer begins again: {error.args[0].str()}", flush=True)
+
+    def write(self, producer):
+        producer.init_transactions(5)
+        while not self.stopping.wait(0.02):
+            self.number += 1
+            producer.begin_transaction()
+            for partition in range(self.PARTITIONS):
+                producer.produce(self.topic, str(self.number), partition=partition)
+            producer.flush(30)
+            if self.number % 3 == 0:
+                producer.abort_transaction(30)
+                continue
+            self.unknown.add(self.number)
+            producer.commit_transaction(30)
+            self.unknown.remove(self.number)
+            self.committed.append(self.number)
+
+    def finish(self):
+        goal = len(self.committed) + 20
+        wait("transactions", lambda: len(self.committed) >= goal)
+        self.stopping.set()
+        self.thread.join()
+
+    def read(self, partition):
+        consumer = Consumer({**self.config, "group.id": "audit", "enable.auto.commit": False, "enable.partition.eof": True})
+        consumer.assign([TopicPartition(self.topic, partition, OFFSET_BEGINNING)])
+        numbers = []
+        while (message := consumer.poll(PATIENCE)) is not None and not message.error():
+            numbers.append(int(message.value()))
+        assert message is not None and message.error().code() == KafkaError._PARTITION_EOF, f"cannot read {self.topic}"
+        consumer.close()
+        return numbers
+
+    def verify(self):
+        first, *others = map(self.read, range(self.PARTITIONS))
+        assert all(other == first for other in others), "a transaction is torn"
+        assert [number for number in first if number not in self.unknown] == self.committed, "a transaction has changed"
+
+
 def wait_until_healthy(cluster):
     """Other programs may fill the disk meanwhile, so that forecast does not count. Prints each other finding once."""
     shown = set()
@@ -128,10 +188,13 @@ def wait_until_healthy(cluster):
     wait("a healthy cluster", is_healthy)
 
 
-def roll(cluster, builds, load):
+def roll(cluster, builds, load, ledger):
     runs = dict.fromkeys(range(3), "old")
+    wait_until_healthy(cluster)
+    had_transactions = cluster.json("cluster", "status")["nodes"][0]["apply_version"] >= TRANSACTIONS_VERSION
     for node, name in STEPS:
         wait_until_healthy(cluster)
+        assert had_transactions or ledger.number == 0, "a transaction has begun before the last node was upgraded"
         pid = cluster.json("restart-node", "--dir", cluster.dir, "--node", node, "--tidelogd", builds[name] / "tidelogd")["pid"]
         assert os.path.samefile(f"/proc/{pid}/exe", builds[name] / "tidelogd"), f"node {node} runs another program"
         runs[node] = name
@@ -139,7 +202,8 @@ def roll(cluster, builds, load):
         print(f"the nodes run {', '.join(runs.values())}: {len(load.acknowledged)} records so far", flush=True)
 
 
-def verify(cluster, load, member, native):
+def verify(cluster, load, member, native, ledger):
+    ledger.verify()
     count = load.verify()
     for node in range(3):
         read = [(one["offset"], one["value"]) for one in cluster.lines("consume", "native", "--node", node)]
@@ -167,7 +231,7 @@ def upgrade(cluster, builds):
     # On a busy machine, a late heartbeat must not cause an election.
     cluster.create(["--nodes", 3], lambda config: config.replace("[raft]\n", "[raft]\ntick_ms = 150\n"))
     servers = cluster.up()
-    for channel, partitions in [("kafka", 6), ("native", 1)]:
+    for channel, partitions in [("kafka", 6), ("native", 1), ("ledger", Ledger.PARTITIONS)]:
         # After an election, the outcome of an attempt may be unknown.
         line = ["channel", "create", channel, "--partitions", partitions, "--segment-bytes", "16KiB"]
         wait(channel, lambda: (done := cluster.run(*line, check=False)).returncode == 0 or "exists already" in done.stderr)
@@ -175,17 +239,20 @@ def upgrade(cluster, builds):
     load, member, native = Load(servers, "kafka"), Member(servers, "kafka"), NativeProducer(cluster, "native")
     load.wait_for_progress(records=200)
     wait("the first commit", lambda: member.committed)
-    roll(cluster, builds, load)
+    ledger = Ledger(servers, "ledger")
+    roll(cluster, builds, load, ledger)
+    ledger.finish()
     load.stop()
     native.finish()
     member.finish(load.acknowledged)
     cluster.programs = builds["new"]
-    settle(cluster, logs=7)
-    verify(cluster, load, member, native)
+    settle(cluster, logs=10)
+    verify(cluster, load, member, native, ledger)
     cluster.run("down", "--dir", cluster.dir)
     cluster.up()
-    settle(cluster, logs=7)
-    print(f"passed: {verify(cluster, load, member, native)} acknowledged records, the commits, and equal replicas")
+    settle(cluster, logs=10)
+    records = verify(cluster, load, member, native, ledger)
+    print(f"passed: {records} acknowledged records, {len(ledger.committed)} transactions, the commits, and equal replicas")
 
 
 def main():

@@ -55,6 +55,16 @@ pub(crate) const SCRIPTS: &[Script] = &[
         about: "rolls a loaded cluster from an older build to this one: --from COMMIT, or --from-programs DIR",
     },
     Script {
+        name: "transaction-speed",
+        path: "xtask/kafka/transaction_speed.py",
+        about: "compares transactions and committed reads with plain ones; --before DIR adds an older build",
+    },
+    Script {
+        name: "transaction-ids",
+        path: "xtask/kafka/transaction_ids.py",
+        about: "uses a million transactional ids once each, and checks memory and checkpoints: --ids N",
+    },
+    Script {
         name: "release-sample",
         path: "xtask/release/sample.py",
         about: "records a release: a data directory, an archive, and checksums of the golden files",

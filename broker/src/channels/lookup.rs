@@ -150,6 +150,12 @@ impl Broker {
         self.may(Operation::Describe, ResourceKind::Channel, &name).then_some(name)
     }
 
+    /// Returns the name of the channel of `log`, if this node knows it and the client may see it.
+    pub fn channel_name_of(&self, log: LogId) -> Option<String> {
+        self.check_log(Operation::Describe, log).ok()?;
+        Some(self.attached().ok()?.catalogue().channel_of(log.generation)?.name.clone())
+    }
+
     /// Returns the oldest offset of `log`, if this node has a replica.
     pub fn log_start(&self, log: LogId) -> Option<Offset> {
         self.check_log(Operation::Describe, log).ok()?;

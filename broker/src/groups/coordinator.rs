@@ -520,6 +520,10 @@ fn code_of(result: &Result<Outcome, ProposeError>, too_large: ErrorCode) -> Resu
             Err(too_large)
         }
         Ok(Outcome::Refused(Refusal::NotCoordinator)) => Err(ErrorCode::NOT_COORDINATOR),
+        // The next attempt asks the home again.
+        Ok(Outcome::Refused(Refusal::Transaction { .. } | Refusal::ApplyVersionTooLow { .. })) => {
+            Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
+        }
         Ok(outcome) => {
             tracing::warn!(?outcome, "a raft group has not changed its consumer groups");
             Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)

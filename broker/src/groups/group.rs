@@ -156,6 +156,27 @@ impl Group {
         }
     }
 
+    /// As [`Group::check_commit`], for offsets in a transaction. Producers treat the codes that only consumers know as
+    /// fatal, so this returns none of them.
+    pub(super) fn check_staging(
+        &mut self,
+        now: Duration,
+        sender: &Sender,
+        epoch: i32,
+        logs: &BTreeSet<LogId>,
+    ) -> Result<(), ErrorCode> {
+        // Old producers name no member. Only their transactional id fences them.
+        if epoch < 0 && *sender == Sender::default() {
+            return Ok(());
+        }
+        match self.check_commit(now, sender, epoch, logs) {
+            // The member has the current epoch, and the next owner of a partition waits for the transaction.
+            Err(ErrorCode::REBALANCE_IN_PROGRESS) => Ok(()),
+            Err(ErrorCode::STALE_MEMBER_EPOCH) => Err(ErrorCode::ILLEGAL_GENERATION),
+            checked => checked,
+        }
+    }
+
     /// Checks that nobody depends on the offsets now.
     pub(super) fn check_empty(&self) -> Result<(), ErrorCode> {
         if self.members() == 0 { Ok(()) } else { Err(ErrorCode::NON_EMPTY_GROUP) }

@@ -1,8 +1,13 @@
-//! Committed offsets: commit, fetch, delete.
+//! Committed offsets: commit, fetch, delete. Those of transactions are in `staged`.
+
+mod staged;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use tidelog_consensus::apply::{Catalogue, ConsumerGroup};
+#[cfg(feature = "defects")]
+use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::events::quoted;
 use tidelog_consensus::entry::{
     CommittedOffset, ConsumerCommand, ConsumerOffset, LOGS_PER_ENTRY_MAX, METADATA_BYTES_MAX,
@@ -10,8 +15,8 @@ use tidelog_consensus::entry::{
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LeaderEpoch, LogId};
 use tidelog_wire::kafka::{
-    ErrorCode, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitResponse,
-    OffsetCommitResponsePartition, OffsetCommitResponseTopic, OffsetFetchRequestGroup,
+    ErrorCode, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
+    OffsetCommitResponse, OffsetCommitResponsePartition, OffsetCommitResponseTopic, OffsetFetchRequestGroup,
     OffsetFetchRequestTopic, OffsetFetchResponseGroup, OffsetFetchResponsePartition,
     OffsetFetchResponseTopic,
 };
@@ -22,9 +27,25 @@ use super::group::Group;
 use super::messages::Sender;
 use super::positions;
 use super::requests::ConsumerGroups;
+use crate::effects::Deadline;
 
 /// Offsets to commit.
 type Offsets = Vec<(LogId, ConsumerOffset)>;
+/// Offsets by topic and partition.
+type ByTopic = BTreeMap<String, BTreeMap<i32, ConsumerOffset>>;
+/// Partitions by topic.
+type Partitions = BTreeMap<String, BTreeSet<i32>>;
+
+/// A request for stable offsets looks this often whether a transaction has ended.
+const STAGED_POLL: Duration = Duration::from_millis(10);
+
+/// The offsets of a group.
+#[derive(Default)]
+struct Stored {
+    committed: ByTopic,
+    /// Empty unless the client asks for stable offsets.
+    staged: ByTopic,
+}
 
 impl ConsumerGroups<'_> {
     /// Stores the offsets of a group. They are durable on a majority when the answer comes.
@@ -34,11 +55,28 @@ impl ConsumerGroups<'_> {
         let missing = if epoch < 0 { Missing::Create } else { Missing::Leave };
         let located = self.locate(Operation::Read, &request.group_id, missing);
         let located = async { located.await?.with_current_topics().await }.await;
+        let (set, mut topics) = self.check_offsets(located, request.topics);
+        if !set.is_empty()
+            && let Ok(located) = located
+            && let Err(error_code) = self.commit(located, (&sender, epoch), set).await
+        {
+            self.client.log_group_limit("commit", located.name, error_code);
+            fail_accepted(&mut topics, error_code);
+        }
+        OffsetCommitResponse { topics, ..OffsetCommitResponse::default() }
+    }
+
+    /// Returns the valid offsets of a request, and the result of the check for each partition.
+    fn check_offsets(
+        self,
+        located: Result<Located<'_>, ErrorCode>,
+        asked: Vec<OffsetCommitRequestTopic>,
+    ) -> (Offsets, Vec<OffsetCommitResponseTopic>) {
         let known = located.map(Located::catalogue);
         // If a partition appears twice, its last offset counts.
         let mut set = BTreeMap::new();
-        let mut topics = Vec::with_capacity(request.topics.len());
-        for topic in request.topics {
+        let mut topics = Vec::with_capacity(asked.len());
+        for topic in asked {
             let catalogue = known
                 .as_ref()
                 .map_err(|error_code| *error_code)
@@ -53,28 +91,27 @@ impl ConsumerGroups<'_> {
             let partitions = checked.collect();
             topics.push(OffsetCommitResponseTopic { name: topic.name, partitions });
         }
-        if !set.is_empty()
-            && let Ok(located) = located
-            && let Err(error_code) = self.commit(located, (&sender, epoch), set.into_iter().collect()).await
-        {
-            self.client.log_group_limit("commit", located.name, error_code);
-            for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
-                if partition.error_code == ErrorCode::NONE {
-                    partition.error_code = error_code;
-                }
-            }
-        }
-        OffsetCommitResponse { topics, ..OffsetCommitResponse::default() }
+        (set.into_iter().collect(), topics)
     }
 
     /// Returns the committed offsets of a group. Includes every commit that was acknowledged before the call. An error
     /// of the group is also that of each partition.
     pub async fn fetch_offsets(self, request: OffsetFetchRequestGroup) -> OffsetFetchResponseGroup {
+        self.offsets(request, None).await
+    }
+
+    /// `stable_by`: the client asks for stable offsets, and waits for them until this time.
+    async fn offsets(
+        self,
+        request: OffsetFetchRequestGroup,
+        stable_by: Option<Deadline>,
+    ) -> OffsetFetchResponseGroup {
         let OffsetFetchRequestGroup { group_id, member_id, member_epoch, topics } = request;
         let member = member_id.map(|member_id| (Sender { member_id, instance_id: None }, member_epoch));
         let asked = topics.map(partitions_of);
-        let committed = match self.committed(&group_id, member).await {
-            Ok(committed) => committed,
+        let stored = self.stored(&group_id, member, asked.as_ref(), stable_by).await;
+        let Stored { committed, staged } = match stored {
+            Ok(stored) => stored,
             Err(error_code) => {
                 let failed = |(topic, partitions)| answer(topic, partitions, |_| Err(error_code));
                 let topics = asked.into_iter().flatten().map(failed).collect();
@@ -83,43 +120,94 @@ impl ConsumerGroups<'_> {
         };
         let may_see = |topic: &String| self.check_topic(Operation::Describe, topic);
         let all = || {
-            let topics = committed.iter().filter(|(topic, _)| may_see(topic).is_ok());
-            topics.map(|(topic, offsets)| (topic.clone(), offsets.keys().copied().collect())).collect()
+            let mut all = Partitions::new();
+            for (topic, offsets) in
+                committed.iter().chain(&staged).filter(|(topic, _)| may_see(topic).is_ok())
+            {
+                all.entry(topic.clone()).or_default().extend(offsets.keys());
+            }
+            all
         };
         let found = |(topic, partitions): (String, BTreeSet<i32>)| {
-            let offsets = may_see(&topic).map(|()| committed.get(&topic));
-            answer(topic, partitions, |partition| Ok(offsets?.and_then(|offsets| offsets.get(&partition))))
+            let (offsets, staged) = (may_see(&topic).map(|()| committed.get(&topic)), staged.get(&topic));
+            answer(topic, partitions, |partition| {
+                let offsets = offsets?;
+                // librdkafka would use an offset beside this code, and stops after an error of the whole request.
+                if staged.is_some_and(|staged| staged.contains_key(&partition)) {
+                    return Err(ErrorCode::UNSTABLE_OFFSET_COMMIT);
+                }
+                Ok(offsets.and_then(|offsets| offsets.get(&partition)))
+            })
         };
         let topics = asked.unwrap_or_else(all).into_iter().map(found).collect();
         OffsetFetchResponseGroup { group_id, topics, error_code: ErrorCode::NONE }
     }
 
-    /// All committed offsets of a group, by topic and partition. If a `member` of a consumer protocol group asks, it
-    /// must know its epoch. Otherwise it could begin to read partitions that another member has.
-    async fn committed(
+    /// The offsets of a group, once none of the `asked` ones is staged, or else at `stable_by`. If a `member` of a consumer
+    /// protocol group asks, it must know its epoch. Otherwise it could begin to read partitions that another member has.
+    async fn stored(
         self,
         name: &str,
         member: Option<(Sender, i32)>,
-    ) -> Result<BTreeMap<String, BTreeMap<i32, ConsumerOffset>>, ErrorCode> {
-        let located = self.locate(Operation::Describe, name, Missing::Leave).await?;
-        if let Some((sender, epoch)) = member.filter(|(_, epoch)| *epoch >= 0) {
-            located.check(|group, _| match group {
-                Group::Classic(_) => Ok(()),
-                Group::Consumer(group) => group.check(&sender, epoch, &BTreeSet::new()),
-            })?;
+        asked: Option<&Partitions>,
+        stable_by: Option<Deadline>,
+    ) -> Result<Stored, ErrorCode> {
+        let (located, effects) =
+            (self.locate(Operation::Describe, name, Missing::Leave).await?, &self.client.shared.effects);
+        loop {
+            if let Some((sender, epoch)) = member.as_ref().filter(|(_, epoch)| *epoch >= 0) {
+                located.check(|group, _| match group {
+                    Group::Classic(_) => Ok(()),
+                    Group::Consumer(group) => group.check(sender, *epoch, &BTreeSet::new()),
+                })?;
+            }
+            let stored = self.read_stored(located, stable_by.is_some()).await?;
+            let Some(deadline) =
+                stable_by.filter(|by| !effects.has_passed(*by) && has_any(&stored.staged, asked))
+            else {
+                return Ok(stored);
+            };
+            // These looks need no quorum, because the answer comes from the next read.
+            let is_unstable = |group: &ConsumerGroup| {
+                has_any(&positions::by_topic(&located.catalogue(), &staged_of(group)), asked)
+            };
+            loop {
+                effects.sleep_until(effects.after(STAGED_POLL).min(deadline)).await;
+                let group = located
+                    .coordinator
+                    .read_applied(located.group, |state| state.group(name).map(is_unstable))?;
+                if group != Some(true) || effects.has_passed(deadline) {
+                    break;
+                }
+            }
         }
+    }
+
+    async fn read_stored(self, located: Located<'_>, with_staged: bool) -> Result<Stored, ErrorCode> {
         let Some(stored) = located.read(|stored| stored.map(ConsumerGroup::without_members)).await? else {
-            return Ok(BTreeMap::new());
+            return Ok(Stored::default());
         };
+        #[cfg(feature = "defects")]
+        let stored = if plays(Defect::ShowStagedOffsets) && !stored.staged.is_empty() {
+            ConsumerGroup { offsets: staged_of(&stored).offsets, ..stored }
+        } else {
+            stored
+        };
+        let staged = if with_staged { staged_of(&stored) } else { ConsumerGroup::default() };
         let mut catalogue = located.catalogue();
         // Without its topic, an offset would read as "none", and the consumer could skip records.
-        if positions::current(&catalogue, &stored).len() < stored.offsets.len() {
+        if [&stored, &staged]
+            .iter()
+            .any(|group| positions::current(&catalogue, group).len() < group.offsets.len())
+        {
             if !self.client.catch_up_catalogue().await {
                 return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
             }
             catalogue = located.catalogue();
         }
-        Ok(positions::by_topic(&catalogue, &stored))
+        let (committed, staged) =
+            (positions::by_topic(&catalogue, &stored), positions::by_topic(&catalogue, &staged));
+        Ok(Stored { committed, staged })
     }
 
     /// Commits all of `set`: with one raft entry, unless it exceeds the limit of an entry.
@@ -157,6 +245,29 @@ impl ConsumerGroups<'_> {
     }
 }
 
+/// A group whose offsets are those that `group` has staged.
+fn staged_of(group: &ConsumerGroup) -> ConsumerGroup {
+    let offsets = group.staged.iter().map(|((log, _), (_, offset))| (*log, offset.clone())).collect();
+    ConsumerGroup { offsets, ..ConsumerGroup::default() }
+}
+
+/// Whether one of the `asked` partitions has an offset. `None` asks for all.
+fn has_any(offsets: &ByTopic, asked: Option<&Partitions>) -> bool {
+    let is_asked = |topic: &String, partition: &i32| {
+        asked.is_none_or(|asked| asked.get(topic).is_some_and(|asked| asked.contains(partition)))
+    };
+    offsets.iter().any(|(topic, offsets)| offsets.keys().any(|partition| is_asked(topic, partition)))
+}
+
+/// Gives `error_code` to the partitions that have passed their check.
+fn fail_accepted(topics: &mut [OffsetCommitResponseTopic], error_code: ErrorCode) {
+    for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
+        if partition.error_code == ErrorCode::NONE {
+            partition.error_code = error_code;
+        }
+    }
+}
+
 fn check_offset(
     catalogue: &Catalogue,
     topic: &str,
@@ -183,7 +294,8 @@ pub(super) fn command(
     let remove =
         stored.map(|stored| positions::outdated(&located.catalogue(), stored, &logs)).unwrap_or_default();
     if let Some(stored) = stored.filter(|_| is_settled) {
-        set.retain(|(log, offset)| stored.offsets.get(log) != Some(offset));
+        // The same offset still replaces a staged one.
+        set.retain(|(log, offset)| stored.offsets.get(log) != Some(offset) || stored.is_staged(*log));
     }
     let is_needed = !set.is_empty() || !remove.is_empty();
     is_needed.then(|| ConsumerCommand::Commit { name: located.name.to_owned(), claim, set, remove })
@@ -191,8 +303,8 @@ pub(super) fn command(
 
 /// The partitions that a request names, each once. The answer has up to [`METADATA_BYTES_MAX`] bytes for
 /// each, so a small request that repeats one could have an answer of any size.
-fn partitions_of(topics: Vec<OffsetFetchRequestTopic>) -> BTreeMap<String, BTreeSet<i32>> {
-    let mut asked: BTreeMap<String, BTreeSet<i32>> = BTreeMap::new();
+fn partitions_of(topics: Vec<OffsetFetchRequestTopic>) -> Partitions {
+    let mut asked = Partitions::new();
     for topic in topics {
         asked.entry(topic.name).or_default().extend(topic.partition_indexes);
     }

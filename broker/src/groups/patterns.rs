@@ -121,7 +121,11 @@ impl Known {
     }
 }
 
-fn compile(pattern: &str) -> Result<Regex, ErrorCode> {
+/// Compiles the regular expression of a client, which must match a whole name.
+///
+/// # Errors
+/// [`ErrorCode::INVALID_REGULAR_EXPRESSION`], also for a pattern that is too large.
+pub fn compile_pattern(pattern: &str) -> Result<Regex, ErrorCode> {
     let build = |text: &str| RegexBuilder::new(text).size_limit(COMPILED_BYTES_MAX).build();
     // Without the first check, `a)|(b` would be valid.
     let is_valid = pattern.len() <= PATTERN_BYTES_MAX && build(pattern).is_ok();
@@ -130,7 +134,7 @@ fn compile(pattern: &str) -> Result<Regex, ErrorCode> {
 }
 
 fn search(pattern: &Pattern, catalogue: &Catalogue) -> Result<BTreeSet<String>, ErrorCode> {
-    let regex = compile(&pattern.text)?;
+    let regex = compile_pattern(&pattern.text)?;
     let rules = pattern.reader.as_ref().map(|reader| OwnRules::of(reader, catalogue.acls()));
     let may_read = |name: &str| {
         let rules = rules.as_ref();
@@ -202,7 +206,7 @@ mod tests {
     }
 
     fn is_match(pattern: &str, name: &str) -> Result<bool, ErrorCode> {
-        compile(pattern).map(|regex| regex.is_match(name))
+        compile_pattern(pattern).map(|regex| regex.is_match(name))
     }
 
     #[test]

@@ -6,6 +6,7 @@
 //! | `replicas` | groups without a leader or with too few copies |
 //! | `losses` | damaged ranges, and records that are gone |
 //! | `resources` | disks, certificates, the archive, limits |
+//! | `transactions` | open transactions that hold partitions back |
 //! | `zones` | groups that need one zone |
 //!
 //! A cause and its consequence are two findings. Only the cause has a step that acts, and the consequence waits for
@@ -16,6 +17,7 @@ mod losses;
 mod nodes;
 mod replicas;
 mod resources;
+mod transactions;
 mod zones;
 
 use std::cmp::Reverse;
@@ -30,7 +32,7 @@ use losses::NewLoss;
 /// the catalogue recently.
 pub(super) fn judge(survey: Survey<'_>, is_confirmed: bool) -> (Health, Vec<NewLoss>) {
     let (mut findings, new_losses) = losses::find(&survey);
-    for rules in [nodes::find, replicas::find, resources::find, zones::find] {
+    for rules in [nodes::find, replicas::find, resources::find, transactions::find, zones::find] {
         findings.extend(rules(&survey));
     }
     findings.sort_by_key(|finding| (Reverse(finding.level), finding.kind));

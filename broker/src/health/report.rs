@@ -6,7 +6,8 @@ use std::sync::PoisonError;
 
 use tidelog_consensus::apply::catalogue::{ACLS_MAX, CHANNELS_MAX, PARTITIONS_MAX, USERS_MAX};
 use tidelog_consensus::apply::{
-    CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, Catalogue, ConsumerGroup, ConsumerState,
+    CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, Catalogue, ConsumerGroup, ConsumerState, HOME_BYTES_MAX,
+    PARTS_MAX,
 };
 use tidelog_consensus::core::{GroupStatus, HaltReason, PeerStatus};
 use tidelog_consensus::runtime::NodeHandle;
@@ -106,6 +107,7 @@ impl Broker {
             };
             Some(LimitUse { what: format!("{what} in one raft group"), used: used?, max, next })
         }));
+        all.extend(of_transactions(handle, led));
         all
     }
 }
@@ -114,6 +116,24 @@ impl Broker {
 fn consumer_use(state: &ConsumerState) -> (u64, u64) {
     let stays = |group: &ConsumerGroup| !group.offsets.is_empty() || !group.membership.members.is_empty();
     (wide(state.groups().filter(|(_, group)| stays(group)).count()), state.offset_bytes())
+}
+
+/// The limits at which the fullest of the `led` groups refuses new transactions. Idle ids do not count, because they make
+/// way.
+fn of_transactions(handle: &NodeHandle, led: &[GroupId]) -> impl Iterator<Item = LimitUse> {
+    let states = led.iter().filter_map(|group| handle.readers().transactions(*group));
+    let used: Vec<(usize, usize)> = states
+        .map(|state| state.read(|state| (state.home.busy_bytes(), state.participant.parts().len())))
+        .collect();
+    let fullest = [
+        ("bytes of open transactions in one home", used.iter().map(|one| one.0).max(), HOME_BYTES_MAX),
+        ("open transactions in one raft group", used.iter().map(|one| one.1).max(), PARTS_MAX),
+    ];
+    let task = "Find the application that abandons transactions with `tidelog transaction list`, and lower its \
+                `transaction.timeout.ms`.";
+    fullest.into_iter().filter_map(move |(what, used, max)| {
+        Some(in_use(what.to_owned(), (wide(used.filter(|used| *used > 0)?), wide(max)), task))
+    })
 }
 
 fn of_catalogue(catalogue: &Catalogue) -> [LimitUse; 4] {

@@ -9,7 +9,7 @@ use tidelog_consensus::apply::catalogue::node_state::NodeState;
 use tidelog_consensus::entry::Want;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{
-    Affected, GroupHealth, GroupState, NodeHealth, NodeReport, Presence, ReplicaReport,
+    Affected, GroupHealth, GroupState, NodeHealth, NodeReport, OpenRecords, Presence, ReplicaReport,
 };
 
 use crate::cluster::views::member_node;
@@ -25,6 +25,8 @@ pub(super) struct Survey<'a> {
     pub(super) nodes: Vec<NodeHealth>,
     /// The groups that anybody needs.
     pub(super) groups: Vec<GroupHealth>,
+    /// The oldest open transaction of each partition.
+    pub(super) held: Vec<OpenRecords>,
 }
 
 impl<'a> Survey<'a> {
@@ -33,7 +35,8 @@ impl<'a> Survey<'a> {
         (node, time): (NodeId, TimestampMs),
         reports: &'a BTreeMap<NodeId, NodeReport>,
     ) -> Self {
-        let mut survey = Self { catalogue, node, time, reports, nodes: Vec::new(), groups: Vec::new() };
+        let (nodes, groups, held) = Default::default();
+        let mut survey = Self { catalogue, node, time, reports, nodes, groups, held };
         let members = catalogue.members().filter(|(_, member)| member.state != NodeState::Removed);
         survey.nodes = members
             .map(|(node, member)| {

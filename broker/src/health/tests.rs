@@ -5,7 +5,7 @@ use tidelog_consensus::entry::{MetaCommand, NewChannel, NodeRecord};
 use tidelog_wire::ids::{BootEpoch, ChannelUuid, Incarnation, LogId, Offset, RaftIndex, ReplicaId, Term};
 use tidelog_wire::protocol::{
     ArchiveReport, CertificatePurpose, CertificateReport, DamagedLog, DamagedRange, DiskReport, Drill,
-    FindingKind, LimitUse, LossBudget, NextStep, ReplicaReport, ReplicaRole,
+    FindingKind, LimitUse, LossBudget, NextStep, Owner, ReplicaReport, ReplicaRole,
 };
 
 use super::*;
@@ -278,6 +278,39 @@ fn what_runs_out_is_reported_only_beyond_its_threshold() {
         assert_eq!(world.found(), [(kind, Level::Degraded)]);
         assert_eq!(world.judge().0.findings[0].nodes, [NodeId(1)]);
     }
+}
+
+#[test]
+fn a_transaction_is_a_finding_if_it_is_old_overdue_or_left_by_a_restore() {
+    let world = World::new(None);
+    let producer =
+        |minutes: u32| Owner::Producer { id: Some("billing".to_owned()), timeout_ms: minutes * 60_000 };
+    let judge = |owner, minutes: i64| {
+        let open = OpenRecords {
+            log: world.log(),
+            first: Offset(5),
+            last_stable_offset: Offset(5),
+            high_watermark: Offset(9),
+            producer: tidelog_wire::ids::ProducerEpoch::default(),
+            owner,
+            since: TimestampMs(NOW.get() - minutes * 60_000),
+        };
+        let survey =
+            Survey { held: vec![open], ..Survey::new(&world.catalogue, (NodeId(0), NOW), &world.reports) };
+        findings::judge(survey, true).0.findings.pop()
+    };
+    for (owner, minutes, summary) in [
+        (producer(60), 15, "transactions older than 15 minutes hold 1 partition back"),
+        (producer(1), 2, "transactions beyond their timeout hold 1 partition back"),
+        (Owner::Copied, 1, "transactions that a restore has left open hold 1 partition back"),
+    ] {
+        assert_eq!(judge(owner.clone(), minutes), None);
+        let found = judge(owner, minutes + 1).unwrap();
+        assert_eq!((found.kind, found.summary.as_str()), (FindingKind::TransactionOpen, summary));
+        assert!(!matches!(found.next, NextStep::Run { .. }), "only a person may give records up");
+    }
+    let evidence = judge(producer(60), 20).unwrap().evidence;
+    assert_eq!(evidence, ["`billing` has held the offsets 5..9 of orders/0 back for 20 minutes"]);
 }
 
 #[test]

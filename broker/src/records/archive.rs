@@ -16,6 +16,14 @@ use super::fetch::Gathering;
 use crate::effects::{Deadline, Effects};
 use crate::{Broker, BrokerError, read_barrier};
 
+impl BrokerError {
+    /// The refusal of a backup on a node without an archive.
+    pub(crate) fn no_archive() -> Self {
+        let reason = "this node has no archive: set `archive.url` in the configuration of every node";
+        Self::InvalidRequest { reason: reason.to_owned() }
+    }
+}
+
 impl Broker {
     /// The archive of the cluster, and the data groups that existed at the call and still have a replica.
     pub async fn archive(&self) -> Result<ArchiveInfo, BrokerError> {
@@ -34,10 +42,7 @@ impl Broker {
         self.check_cluster(Operation::Alter)?;
         let handle = self.open()?;
         self.check_leads(handle, step.group)?;
-        handle.back_up(step, self.actor()).await.ok_or_else(|| BrokerError::InvalidRequest {
-            reason: "this node has no archive: set `archive.url` in the configuration of every node"
-                .to_owned(),
-        })
+        handle.back_up(step, self.actor()).await.ok_or_else(BrokerError::no_archive)
     }
 
     /// The oldest offset that clients can read.

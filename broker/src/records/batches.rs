@@ -21,7 +21,7 @@ use tidelog_wire::batch::{
 use tidelog_wire::ids::TimestampMs;
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::{DECOMPRESSED_BYTES_MAX, MIB};
-use tidelog_wire::records::{Summary, verify};
+use tidelog_wire::records::{ControlRecord, Summary, verify};
 
 use crate::{Broker, BrokerError};
 
@@ -55,7 +55,12 @@ impl Checked {
     fn of(bytes: Bytes, rules: Rules) -> Self {
         let is_transactional = BatchHeader::parse(&bytes).is_ok_and(|header| header.is_transactional());
         let batch = match rules {
-            Rules::Transaction if is_transactional => Batch::parse_transactional(bytes, BatchLimits::CAP),
+            Rules::Copy if ControlRecord::of(&bytes).is_some() => {
+                AnyBatch::parse(bytes, BatchLimits::CAP).map(Batch::copied)
+            }
+            Rules::Transaction | Rules::Copy if is_transactional => {
+                Batch::parse_transactional(bytes, BatchLimits::CAP)
+            }
             Rules::Producer | Rules::Transaction | Rules::Copy => Batch::parse(bytes, BatchLimits::CAP),
             Rules::Compacted => AnyBatch::parse(bytes, BatchLimits::CAP).map(Batch::copied),
         };
@@ -81,6 +86,18 @@ impl Checked {
     pub(super) fn transactional(&self) -> Option<ProducerStamp> {
         let (batch, _) = &**self.0.as_ref().ok()?;
         batch.producer().filter(|_| batch.header().is_transactional())
+    }
+
+    /// Whether it is a valid batch that has records of a transaction, or ends one. Refuses a control batch that tidelog
+    /// has not written, because no log would know the outcome in it.
+    pub(super) fn copies_transaction(&self) -> Result<bool, BrokerError> {
+        let Ok((batch, _)) = self.0.as_deref() else { return Ok(false) };
+        let header = batch.header();
+        if header.is_control() && !(header.is_transactional() && ControlRecord::of(batch.bytes()).is_some()) {
+            let reason = "a control batch that tidelog has not written cannot be copied".to_owned();
+            return Err(BrokerError::InvalidBatch { reason });
+        }
+        Ok(header.is_transactional())
     }
 
     /// Size of the batch, or 0 if it is refused.

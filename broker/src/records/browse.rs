@@ -24,6 +24,7 @@ use tidelog_wire::protocol::{
 use tidelog_wire::records::{Record, Records};
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::committed::Isolation;
 use super::fetch::{Fetched, ResponseBudget};
 use crate::{Broker, BrokerError};
 
@@ -48,6 +49,15 @@ impl Broker {
     /// The page may end early, also without a record. Then [`Browsed::next`] is below the high watermark. It also
     /// ends before a range that cannot be read, and the request for the next page fails.
     pub async fn browse(&self, request: BrowseRequest) -> Result<Browsed, BrokerError> {
+        self.browse_with(request, Isolation::Uncommitted).await
+    }
+
+    /// As [`Broker::browse`]. A page of committed records has the last stable offset as its high watermark.
+    pub(crate) async fn browse_with(
+        &self,
+        request: BrowseRequest,
+        isolation: Isolation,
+    ) -> Result<Browsed, BrokerError> {
         let BrowseRequest { log, from, count, search } = request;
         self.check_log(Operation::Read, log)?;
         if !(1..=BROWSED_RECORDS_MAX).contains(&count)
@@ -58,7 +68,7 @@ impl Broker {
             );
             return Err(BrokerError::InvalidRequest { reason });
         }
-        let found = self.first_page(log, from, count).await?;
+        let found = self.first_page(log, (from, count), isolation).await?;
         if found.next >= found.high_watermark {
             return Ok(found);
         }
@@ -67,12 +77,20 @@ impl Broker {
             return Err(BrokerError::NotReady { what: "a thread for browsing".to_owned() });
         };
         let search = search.map(|bytes| Box::new(Finder::new(&bytes).into_owned()));
-        self.fill(log, Page { found, count: narrow(count.into()), search, decoded_bytes: 0, _turn: turn })
-            .await
+        self.fill(
+            log,
+            Page { found, isolation, count: narrow(count.into()), search, decoded_bytes: 0, _turn: turn },
+        )
+        .await
     }
 
     /// A page without records that begins at the right offset.
-    async fn first_page(&self, log: LogId, from: BrowseFrom, count: u32) -> Result<Browsed, BrokerError> {
+    async fn first_page(
+        &self,
+        log: LogId,
+        (from, count): (BrowseFrom, u32),
+        isolation: Isolation,
+    ) -> Result<Browsed, BrokerError> {
         let log_start = self.offset_at(log, OffsetSpec::Earliest, false).await?;
         let wanted = match from {
             BrowseFrom::Offset(offset) => Some(offset),
@@ -80,7 +98,8 @@ impl Broker {
             BrowseFrom::Newest => None,
         };
         // Without a quorum round, because a page that follows a log asks often.
-        let high_watermark = self.offset_at(log, OffsetSpec::Latest, true).await?;
+        let end = if isolation == Isolation::Committed { OffsetSpec::Stable } else { OffsetSpec::Latest };
+        let high_watermark = self.offset_at(log, end, true).await?;
         let wanted = wanted.unwrap_or(Offset(high_watermark.get().saturating_sub(count.into())));
         let from = wanted.min(high_watermark).max(log_start);
         Ok(Browsed { records: Vec::new(), from, next: from, log_start, high_watermark })
@@ -98,7 +117,7 @@ impl Broker {
                 max_wait_ms: 0,
                 any_replica: false,
             };
-            let fetched = match Box::pin(self.fetch(&request, &mut WithinTurn)).await {
+            let fetched = match Box::pin(self.fetch_with(&request, page.isolation, &mut WithinTurn)).await {
                 Ok(fetched) => fetched,
                 // Retention or a trim has just removed the first records.
                 Err(BrokerError::OffsetOutOfRange { start, .. }) if is_first && start > offset => {
@@ -136,6 +155,7 @@ impl ResponseBudget for WithinTurn {
 /// A page that is being filled.
 struct Page {
     found: Browsed,
+    isolation: Isolation,
     count: usize,
     search: Option<Box<Finder<'static>>>,
     decoded_bytes: usize,
@@ -156,7 +176,11 @@ impl Page {
 
     /// Examines the records of a fetch, as far as the limits allow.
     fn add(&mut self, fetched: Fetched) -> Result<(), String> {
-        (self.found.log_start, self.found.high_watermark) = (fetched.log_start, fetched.high_watermark);
+        self.found.log_start = fetched.log_start;
+        self.found.high_watermark = match self.isolation {
+            Isolation::Uncommitted => fetched.high_watermark,
+            Isolation::Committed => fetched.last_stable_offset,
+        };
         for bytes in fetched.batches {
             if self.is_complete() {
                 return Ok(());

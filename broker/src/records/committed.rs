@@ -10,7 +10,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use tidelog_archive::ArchiveReader;
-use tidelog_engine::log::LogReader;
+#[cfg(feature = "defects")]
+use tidelog_consensus::defects::{Defect, plays};
+use tidelog_engine::log::{LogReader, Visible};
 use tidelog_engine::transactions::Outcomes;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{LogId, Offset, ProducerId};
@@ -33,6 +35,16 @@ pub enum Isolation {
     Uncommitted,
     /// The batches up to the last stable offset. Each aborted one is replaced by a control batch at its last offset.
     Committed,
+}
+
+impl Isolation {
+    /// Where a log ends for such a reader.
+    pub(super) const fn visible(self) -> Visible {
+        match self {
+            Self::Uncommitted => Visible::Appended,
+            Self::Committed => Visible::Stable,
+        }
+    }
 }
 
 /// The recent searches of a node, oldest first.
@@ -90,9 +102,16 @@ impl Broker {
                 let (producer, base) =
                     (ProducerId(header.producer_id), Offset(header.base_offset.cast_unsigned()));
                 let mut end = known.get_or_insert_with(|| reader.outcomes()).of(producer, base);
+                #[cfg(feature = "defects")]
+                if plays(Defect::SkipSearch) || plays(Defect::ReadStableOffset) && base == reader.stable_end()
+                {
+                    end = end.or(Some(TransactionEnd::Committed));
+                }
                 if end.is_none() {
                     match self.search(reader, (producer, base), deadline).await {
                         Ok(found) => end = known.insert(found).of(producer, base),
+                        #[cfg(feature = "defects")]
+                        Err(_) if plays(Defect::ServeUnsearched) => end = Some(TransactionEnd::Committed),
                         Err(error) if proven == 0 => return Err(error),
                         Err(_) => {}
                     }

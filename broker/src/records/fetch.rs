@@ -22,8 +22,10 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_consensus::apply::{Catalogue, SharedMarks};
 use tidelog_consensus::core::ProposeError;
+#[cfg(feature = "defects")]
+use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::runtime::NodeHandle;
-use tidelog_engine::log::{LogReader, ReadError, Visible};
+use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
@@ -100,11 +102,21 @@ impl Broker {
         request: &FetchRequest,
         budget: &mut impl ResponseBudget,
     ) -> Result<Fetched, BrokerError> {
+        self.fetch_with(request, Isolation::Uncommitted, budget).await
+    }
+
+    /// As [`Broker::fetch`], which returns the batches of all transactions.
+    pub async fn fetch_with(
+        &self,
+        request: &FetchRequest,
+        isolation: Isolation,
+        budget: &mut impl ResponseBudget,
+    ) -> Result<Fetched, BrokerError> {
         let size = |bytes: u32| usize::try_from(bytes).unwrap_or(usize::MAX).max(1);
         let (bytes_min, bytes_max) = (size(request.min_bytes), size(request.max_bytes));
         let wait = Duration::from_millis(u64::from(request.max_wait_ms));
         let FetchRequest { log, offset, any_replica, .. } = *request;
-        let one = LogFetch { log, offset, bytes_max, any_replica, isolation: Isolation::Uncommitted };
+        let one = LogFetch { log, offset, bytes_max, any_replica, isolation };
         let limits = FetchLimits { bytes_min, bytes_max, wait };
         let mut fetched = self.fetch_many(&[one], limits, budget).await;
         fetched.pop().unwrap_or_else(|| Err(BrokerError::Unexpected { outcome: "no log".to_owned() }))
@@ -182,7 +194,10 @@ impl Broker {
             return Err(BrokerError::OffsetOutOfRange { log, asked, start, end });
         }
         let (batches, gap_to) = (Vec::new(), Offset::ZERO);
-        let visible = if isolation == Isolation::Committed { Visible::Stable } else { Visible::Appended };
+        let visible = isolation.visible();
+        #[cfg(feature = "defects")]
+        let visible =
+            if plays(Defect::ReadStableOffset) { Isolation::Uncommitted.visible() } else { visible };
         Ok(Part {
             log,
             visible: reader.seeing(visible),
@@ -601,6 +616,8 @@ mod tests {
             let (reader, next, batches) = (writer.reader(), Offset(0), Vec::new());
             let part = Part {
                 log,
+                visible: reader.clone(),
+                isolation: Isolation::Uncommitted,
                 reader,
                 marks: node.handle().readers().reader_with_marks(log).unwrap().1,
                 may_lag: true,

@@ -10,6 +10,7 @@ use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, TimestampMs};
 use tidelog_wire::protocol::OffsetSpec;
 
+use super::committed::Isolation;
 use super::produce::Statuses;
 use crate::{Broker, BrokerError, place, read_barrier};
 
@@ -38,6 +39,15 @@ impl Broker {
         &self,
         queries: &[(LogId, OffsetQuery)],
     ) -> Vec<Result<FoundOffset, BrokerError>> {
+        self.list_offsets_with(queries, Isolation::Uncommitted).await
+    }
+
+    /// As [`Broker::list_offsets`]. For a reader of committed records, a log ends at its last stable offset.
+    pub async fn list_offsets_with(
+        &self,
+        queries: &[(LogId, OffsetQuery)],
+        isolation: Isolation,
+    ) -> Vec<Result<FoundOffset, BrokerError>> {
         let groups: Vec<_> = queries.iter().map(|(log, _)| self.visible_group(*log)).collect();
         let distinct: BTreeSet<GroupId> = groups.iter().flatten().copied().collect();
         let rounds =
@@ -47,20 +57,28 @@ impl Broker {
         for ((log, query), group) in queries.iter().zip(groups) {
             let round = group.and_then(|group| rounds.get(&group).cloned().unwrap_or(Ok(())));
             found.push(match round {
-                Ok(()) => self.find_offset(*log, *query).await,
+                Ok(()) => self.find_offset(*log, *query, isolation).await,
                 Err(error) => Err(error),
             });
         }
         found
     }
 
-    async fn find_offset(&self, log: LogId, query: OffsetQuery) -> Result<FoundOffset, BrokerError> {
-        let with_time = |found: Option<_>| found.map(|(offset, time)| (offset, Some(time)));
+    async fn find_offset(
+        &self,
+        log: LogId,
+        query: OffsetQuery,
+        isolation: Isolation,
+    ) -> Result<FoundOffset, BrokerError> {
         let (reader, _) = self.reader(log, true).await?;
+        let with_time = |found: Option<(Offset, TimestampMs)>| {
+            let is_visible = |offset| isolation == Isolation::Uncommitted || offset < reader.stable_end();
+            found.filter(|(offset, _)| is_visible(*offset)).map(|(offset, time)| (offset, Some(time)))
+        };
         Ok(match query {
             OffsetQuery::Earliest => Some((self.start_of(&reader), None)),
             OffsetQuery::EarliestLocal => Some((reader.start(), None)),
-            OffsetQuery::Latest => Some((reader.end(), None)),
+            OffsetQuery::Latest => Some((reader.seeing(isolation.visible()).end(), None)),
             OffsetQuery::Time(time) => with_time(self.record_at_time(log, true, time).await?),
             OffsetQuery::NewestRecord => with_time(self.newest_record(log).await?),
         })
@@ -84,14 +102,15 @@ impl Broker {
                 let (reader, _) = self.reader(log, any_replica).await?;
                 Ok(self.start_of(&reader))
             }
-            OffsetSpec::Latest => {
+            OffsetSpec::Latest | OffsetSpec::Stable => {
                 if !any_replica {
                     let handle = self.open()?;
                     let group = self.led_group(handle, log)?;
                     read_barrier(handle, group, self.shared.limits.request).await?;
                 }
                 // Only now, because a snapshot may have replaced the log meanwhile.
-                Ok(self.reader(log, true).await?.0.end())
+                let (reader, _) = self.reader(log, true).await?;
+                Ok(if at == OffsetSpec::Stable { reader.stable_end() } else { reader.end() })
             }
             OffsetSpec::Time(time) => {
                 // Before the search, so that records which arrive meanwhile come after the answer.

@@ -62,7 +62,8 @@ impl Broker {
     }
 
     /// Appends a batch of the log's source, unchanged, if the log ends at the offset and with the chain
-    /// `end`. A repeated call appends nothing. Otherwise as [`Broker::produce`].
+    /// `end`. A repeated call appends nothing. A batch of a transaction also needs `alter` on the cluster.
+    /// Otherwise as [`Broker::produce`].
     pub fn copy(
         self: &Arc<Self>,
         log: LogId,
@@ -183,6 +184,10 @@ impl Broker {
     ) -> Result<Submitted, BrokerError> {
         let handle = self.attached()?;
         self.check_log(Operation::Write, log)?;
+        if batch.copies_transaction()? {
+            // No transactional id owns it, and it can hide records or hold all committed readers back.
+            self.check_cluster(Operation::Alter)?;
+        }
         let group = self.led_group(handle, log)?;
         let (bytes, append_time) = (batch.len(), handle.append_time());
         // The settings of the channel held for the source, too, or they were different there.

@@ -18,6 +18,7 @@ use tidelog_engine::log::Subscription;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, Term};
 use tokio::sync::Notify;
 
+use super::committed::Isolation;
 use crate::Broker;
 use crate::effects::Deadline;
 
@@ -63,8 +64,9 @@ impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
         Self { broker, idle, ready, catalogue: None, leaders, idle_until: now, wait_until: now }
     }
 
-    /// Takes a log that the client has read up to `end`. Returns `false` if this node has no replica of it any more.
-    pub fn add(&mut self, key: K, log: LogId, end: Offset) -> bool {
+    /// Takes a log that the client has read up to `end`. With [`Isolation::Committed`], it is due when its last stable
+    /// offset has passed that. Returns `false` if this node has no replica of it any more.
+    pub fn add(&mut self, key: K, log: LogId, end: Offset, isolation: Isolation) -> bool {
         let Some(reader) = self.broker.attached().ok().and_then(|handle| handle.reader(log)) else {
             return false;
         };
@@ -73,7 +75,7 @@ impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
             ready.keys().insert(woken);
             ready.added.notify_one();
         };
-        self.idle.insert(key, reader.on_advance(end, Box::new(wake)));
+        self.idle.insert(key, reader.seeing(isolation.visible()).on_advance(end, Box::new(wake)));
         true
     }
 
@@ -170,7 +172,12 @@ mod tests {
         let generation = broker.create_channel(new("orders")).await.unwrap().generation;
         let mut watch = LogWatch::new(Arc::clone(&broker));
         assert!(watch.take_due().is_empty());
-        assert!(watch.add("orders", LogId { generation, partition: Partition(0) }, Offset::ZERO));
+        assert!(watch.add(
+            "orders",
+            LogId { generation, partition: Partition(0) },
+            Offset::ZERO,
+            Isolation::Uncommitted
+        ));
         watch.idle_until = broker.shared.effects.after(Duration::from_secs(3600));
 
         broker.create_channel(new("bills")).await.unwrap();

@@ -55,7 +55,7 @@ pub enum Source {
     /// This node, although it follows. After an error of the read, the consumer must ask the leader.
     ThisFollower,
     /// The follower on `node`. This node leads, and its log has these ends.
-    OtherFollower { node: NodeId, log_start: Offset, high_watermark: Offset },
+    OtherFollower { node: NodeId, log_start: Offset, last_stable_offset: Offset, high_watermark: Offset },
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -118,6 +118,8 @@ impl ZoneReads {
         node: NodeId,
     ) -> Option<Source> {
         let (effects, reader) = (&broker.shared.effects, handle.reader(read.log)?);
+        // Before the high watermark, so that it is never above it.
+        let last_stable_offset = reader.stable_end();
         let (log_start, high_watermark) = (handle.log_start(read.log)?, reader.end());
         if !(log_start.max(reader.start())..=high_watermark).contains(&read.offset) {
             return None;
@@ -133,7 +135,7 @@ impl ZoneReads {
         }
         let sent = Referral::Sent { offset: read.offset, kept_until: effects.after(REFERRAL_AGE_MAX) };
         self.referrals.insert(read.log, sent);
-        Some(Source::OtherFollower { node, log_start, high_watermark })
+        Some(Source::OtherFollower { node, log_start, last_stable_offset, high_watermark })
     }
 
     /// The sources if this node is in the zone of the consumer.

@@ -7,8 +7,11 @@ use tidelog_consensus::entry::{AccessChange, MetaCommand};
 use tidelog_consensus::outcome::Outcome;
 use tidelog_tls::scram::{self, ScramHash};
 use tidelog_wire::access::{Operation, ResourceKind};
-use tidelog_wire::ids::{Chain, ChannelUuid, ClusterId, LeaderEpoch};
-use tidelog_wire::protocol::{AccessRequest, Answer, BackupStep, ConsumerRequest};
+use tidelog_wire::ids::{Chain, ChannelUuid, ClusterId, LeaderEpoch, ProducerEpoch};
+use tidelog_wire::protocol::{
+    AccessRequest, Answer, BackupStep, ConsumerRequest, Request, TransactionRequest,
+};
+use tidelog_wire::records::TransactionEnd;
 
 use super::*;
 use crate::test_node::{CLUSTER as CLUSTER_ID, acl, change_access};
@@ -32,6 +35,7 @@ const FREE: &[(&str, &str)] = &[
     ("serve_from", "creates a broker with fewer permissions"),
     ("consumer_groups", "each of its requests has a check, which the Kafka front-end tests"),
     ("stopped", "part of the stop"),
+    ("transactions", "each of its requests has a check, which these tests call"),
     ("limited_client", "says who calls"),
     ("is_cut_off", "state of this node"),
     ("cut_off", "ends the connection"),
@@ -87,6 +91,8 @@ const DELETE: Needs = (Operation::Delete, CHANNEL);
 const SEE: Needs = (Operation::Describe, CHANNEL);
 const SEE_GROUP: Needs = (Operation::Describe, &[ResourceKind::ConsumerGroup]);
 const SEE_CLUSTER: Needs = (Operation::Describe, CLUSTER);
+const SEE_ID: Needs = (Operation::Describe, &[ResourceKind::Transaction]);
+const WRITE_ID: Needs = (Operation::Write, &[ResourceKind::Transaction]);
 const CHANGE_CLUSTER: Needs = (Operation::Alter, CLUSTER);
 
 /// A method, what it needs, and whether it was denied.
@@ -112,6 +118,11 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
     vec![
         denied("fetch", READ, &broker.fetch(&fetch(log, 0), &mut Counted::default()).await),
         denied("fetch_many", READ, &fetched),
+        denied(
+            "fetch_with",
+            READ,
+            &broker.fetch_with(&fetch(log, 0), Isolation::Committed, &mut Counted::default()).await,
+        ),
         denied("list_offsets", SEE, &broker.list_offsets(&[(log, OffsetQuery::Latest)]).await.remove(0)),
         denied("offset_at", SEE, &earliest),
         denied("keeps_every_key", SEE, &broker.keeps_every_key(log)),
@@ -138,11 +149,37 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         denied("usage", SEE_CLUSTER, &broker.usage(tidelog_wire::protocol::UsageRequest::NodeChannels).await),
         denied("consumers", SEE_GROUP, &described),
         ("metadata", SEE, broker.metadata(None).unwrap().channels.is_empty()),
+        ("channel_name_of", SEE, broker.channel_name_of(log).is_none()),
         ("channel_name", SEE, broker.channel_name(uuid).is_none()),
         ("log_start", SEE, broker.log_start(log).is_none()),
         ("leader_epoch", SEE, broker.leader_epoch(log).is_none()),
         ("leadership", SEE, broker.leadership(log).is_none()),
         ("cluster", SEE_CLUSTER, broker.cluster().is_none()),
+    ]
+}
+
+/// The requests of [`Broker::transactions`]. None of them finds a transaction.
+async fn transact(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
+    let (of, session, run) =
+        (broker.transactions(), TransactionSession::default(), ("shop", ProducerEpoch::default()));
+    let native = async |request| broker.answer(Request::Transactions(request)).await;
+    let ends = [(log, OffsetQuery::Latest)];
+    let abort_copied = TransactionRequest::AbortCopied { log, producer: run.1.id };
+    vec![
+        denied("coordinator_of", SEE_ID, &of.coordinator_of("shop")),
+        denied("describe", SEE_ID, &of.describe("shop").await),
+        denied("init", WRITE_ID, &of.init("shop", 0, None).await),
+        denied("add_logs", WRITE_ID, &of.add_logs(&session, run, &[]).await),
+        denied("end", WRITE_ID, &of.end(&session, run, (TransactionEnd::Aborted, Protocol::New)).await),
+        denied("abort", WRITE_ID, &of.abort("shop", 1).await),
+        denied("producers", READ, &of.producers(log).await),
+        denied(
+            "list_offsets_with",
+            SEE,
+            &broker.list_offsets_with(&ends, Isolation::Committed).await.remove(0),
+        ),
+        denied("held", SEE_CLUSTER, &native(TransactionRequest::Held).await),
+        denied("abort_copied", CHANGE_CLUSTER, &native(abort_copied).await),
     ]
 }
 
@@ -196,6 +233,7 @@ async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
             CHANGE_CLUSTER,
             &broker.access(AccessRequest::RemoveUser { name: "nobody".to_owned() }).await,
         ),
+        denied("cut", CHANGE_CLUSTER, &broker.cut((1, GROUP), tidelog_wire::protocol::CutStep::Hold).await),
         denied("back_up", CHANGE_CLUSTER, &broker.back_up(backup_step()).await),
         denied("trim", DELETE, &broker.trim(log, Offset(0)).await),
         denied(
@@ -257,6 +295,7 @@ async fn every_method_needs_the_right_permission() {
     let own = node.broker(LIMITS);
     for (kind, resource) in [
         (ResourceKind::ConsumerGroup, "group:*"),
+        (ResourceKind::Transaction, "transaction:*"),
         (ResourceKind::Channel, "channel:*"),
         (ResourceKind::Cluster, "cluster"),
     ] {
@@ -268,7 +307,8 @@ async fn every_method_needs_the_right_permission() {
             let log = channel(&own, "orders").await;
             let uuid = own.metadata(Some(&["orders".to_owned()])).unwrap().channels[0].uuid;
             for (name, (operation, kinds), denied) in
-                [read(&client, log, uuid).await, change(&client, log).await].concat()
+                [read(&client, log, uuid).await, transact(&client, log).await, change(&client, log).await]
+                    .concat()
             {
                 let is_allowed = kinds.contains(&kind) && operation.is_in(&[granted].into());
                 assert_eq!(denied, !is_allowed, "{name} with {granted:?} on {resource}");

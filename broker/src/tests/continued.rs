@@ -122,3 +122,38 @@ async fn a_leader_epoch_of_the_source_ends_with_the_restored_records() {
     assert!(broker.leader_epoch(log).unwrap() > of_source);
     assert_eq!(broker.epoch_end(log, of_source).await.unwrap().1, Offset(2));
 }
+
+/// Such a batch can hide records, or hold all committed readers back, and no transactional id owns it.
+#[tokio::test]
+async fn only_an_administrator_copies_batches_of_transactions() {
+    use tidelog_wire::access::Principal;
+    use tidelog_wire::ids::{Chain, ProducerEpoch, ProducerId, TimestampMs};
+    use tidelog_wire::protocol::AccessRequest;
+    use tidelog_wire::records::{ControlRecord, TransactionEnd};
+
+    use crate::test_node::{acl, change_access};
+
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let log = channel(&own, "orders").await;
+    change_access(&own, AccessRequest::Allow(acl("user:alice", "write", "channel:orders"))).await;
+    let alice = own.serve_as(Principal::User("alice".to_owned()));
+    let (producer, end) = (ProducerEpoch { id: ProducerId(7), epoch: 0 }, TransactionEnd::Aborted);
+    let abort = ControlRecord { producer, end, first: Offset(0), stable: Offset(1) };
+    let abort = abort.to_batch(TimestampMs(1)).into_bytes();
+    let records = include_bytes!("../../../wire/testdata/kafka-batches/java-4.3.0-transactional.bin");
+    let foreign = include_bytes!("../../../wire/testdata/kafka-batches/kafka-format-abort-marker.bin");
+    let begin = (Offset(0), own.chain_at(log, Offset(0)).await.unwrap());
+    for after in [None, Some(Chain(1))] {
+        for batch in [abort.clone(), records.as_slice().into()] {
+            let checked = own.check_copy(batch, after.is_some()).await;
+            let denied = alice.copy(log, begin, (checked, after)).await;
+            assert!(matches!(denied, Err(BrokerError::Denied { .. })), "{denied:?}");
+        }
+        let checked = own.check_copy(foreign.as_slice().into(), after.is_some()).await;
+        let refused = own.copy(log, begin, (checked, after)).await;
+        assert!(matches!(refused, Err(BrokerError::InvalidBatch { .. })), "{refused:?}");
+    }
+    let checked = own.check_copy(abort, false).await;
+    assert_eq!(own.copy(log, begin, (checked, None)).await.unwrap().base_offset, Offset(0));
+}

@@ -5,6 +5,7 @@
 //! few, and two nodes could block each other.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -12,6 +13,8 @@ use futures_util::future::join_all;
 use tidelog_consensus::apply::catalogue::home_name;
 use tidelog_consensus::apply::{Phase, TransactionState, Transactional};
 use tidelog_consensus::core::ProposeError;
+#[cfg(feature = "defects")]
+use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::{
     Command, Joined, MetaCommand, Permit, TRANSACTION_LOGS_MAX, Transaction, TransactionCommand,
 };
@@ -21,6 +24,7 @@ use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, ProducerEpoch, ProducerId, RaftIndex};
 
 use super::calls::{Call, Protocol, Reply};
+use super::ends::{Cause, Ends};
 use super::peers::{self, Peers};
 use crate::effects::Deadline;
 use crate::{BrokerError, Effects, place, read_barrier};
@@ -35,6 +39,7 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_mi
 pub(crate) struct TransactionCoordinator {
     pub(super) node: NodeHandle,
     pub(super) effects: Effects,
+    pub(crate) ends: Arc<Ends>,
     peers: Peers,
 }
 
@@ -65,7 +70,7 @@ impl Backoff {
 
 impl TransactionCoordinator {
     pub(crate) fn new(node: NodeHandle, effects: Effects) -> Self {
-        Self { node, effects, peers: Peers::default() }
+        Self { node, effects, ends: Arc::default(), peers: Peers::default() }
     }
 
     /// Reads the transactions of `group` as this node has applied them.
@@ -103,6 +108,10 @@ impl TransactionCoordinator {
         mut command: TransactionCommand,
         deadline: Deadline,
     ) -> Result<(ProducerEpoch, Option<u64>), BrokerError> {
+        #[cfg(feature = "defects")]
+        if plays(Defect::FinishBeforeDecision) {
+            Box::pin(self.finish_early((home, id), &command)).await;
+        }
         let mut backoff = Backoff::until(deadline);
         loop {
             let error = match self.propose(home, command.clone(), deadline).await? {
@@ -115,7 +124,7 @@ impl TransactionCoordinator {
                     command = command.with_spare(self.mint(deadline).await?);
                 }
                 BrokerError::Transaction(TransactionRefusal::Ending) => {
-                    self.settle(home, id, deadline).await?
+                    self.settle(home, id, deadline).await?;
                 }
                 BrokerError::Transaction(TransactionRefusal::Held) | BrokerError::NotReady { .. } => {}
                 error => return Err(error),
@@ -124,6 +133,21 @@ impl TransactionCoordinator {
                 return Err(error);
             }
         }
+    }
+
+    /// As [`TransactionCoordinator::change`], for a command that may decide the open transaction. Counts the decision.
+    pub(super) async fn decide(
+        &self,
+        (home, id): (GroupId, &str),
+        (command, cause): (TransactionCommand, Cause),
+        deadline: Deadline,
+    ) -> Result<(ProducerEpoch, Option<u64>), BrokerError> {
+        let before = self.read(home, |state| state.home.get(id)?.phase.open()).flatten();
+        let (producer, open) = self.change((home, id), command, deadline).await?;
+        if before.is_some() && before != open {
+            self.ends.count(cause);
+        }
+        Ok((producer, open))
     }
 
     pub(super) fn propose(
@@ -159,6 +183,11 @@ impl TransactionCoordinator {
         let Some((participants, decision)) = ending.ok_or(ProposeError::NoLeader { group: home })? else {
             return Ok(());
         };
+        #[cfg(feature = "defects")]
+        if plays(Defect::DoneBeforeFinish) {
+            let done = TransactionCommand::Done { id: id.to_owned(), number: decision.number };
+            drop(self.propose(home, done, deadline).await);
+        }
         let call = Call::Finish(decision);
         let others = participants.into_iter().filter(|group| *group != home);
         let replies = join_all(others.map(|group| self.call(group, &call, deadline))).await;
@@ -171,6 +200,19 @@ impl TransactionCoordinator {
         let done = self.propose(home, done, self.effects.after(CALL_MAX));
         self.effects.executor.spawn(Box::pin(async move { drop(done.await) }));
         Ok(())
+    }
+
+    #[cfg(feature = "defects")]
+    async fn finish_early(&self, (home, id): (GroupId, &str), command: &TransactionCommand) {
+        let TransactionCommand::End { end, time, .. } = command else { return };
+        let open = self.read(home, |state| {
+            let (transaction, joined) = state.home.get(id)?.phase.transaction()?;
+            Some((joined.participants(), Call::Finish(transaction.decision(*end, *time))))
+        });
+        let Some((participants, call)) = open.flatten() else { return };
+        for group in participants {
+            self.call(group, &call, self.effects.after(CALL_MAX)).await;
+        }
     }
 
     /// Has the leader of `group` answer a call. `None` if none has by the deadline. A lost group is [`Reply::Past`].
@@ -249,7 +291,9 @@ impl TransactionCoordinator {
         let join = TransactionCommand::Join { id, producer, joined: wanted.clone(), time };
         match self.propose(home, join, deadline).await.ok()? {
             Outcome::Transactional { .. } => look_up(),
-            Outcome::Refused(Refusal::Transaction { reason: refusal }) if refusal != TransactionRefusal::Ending => {
+            Outcome::Refused(Refusal::Transaction { reason: refusal })
+                if refusal != TransactionRefusal::Ending =>
+            {
                 Some(Reply::Refused(refusal))
             }
             _ => None,
@@ -265,7 +309,9 @@ impl TransactionCoordinator {
         if is_open == Some(true) {
             // The timer of the home repeats this if necessary, and finishes the abort.
             let abort = TransactionCommand::Abort { id, number, spare: None, time: self.node.append_time() };
-            drop(self.propose(home, abort, deadline).await);
+            if matches!(self.propose(home, abort, deadline).await, Ok(Outcome::Transactional { .. })) {
+                self.ends.count(Cause::Timeout);
+            }
         }
         Some(if is_open.is_some() { Reply::Pending } else { Reply::Past })
     }
@@ -320,6 +366,11 @@ impl TransactionCoordinator {
     ) -> Result<Permit, BrokerError> {
         let wanted = Joined { consumers: [(name.to_owned(), group)].into(), ..Joined::default() };
         Ok(self.ask_home(writer, &wanted, deadline).await?.permit(group))
+    }
+
+    /// The number of the last transaction of `producer` that `group` has finished.
+    pub(crate) fn last_finished(&self, group: GroupId, producer: ProducerId) -> Option<u64> {
+        self.read(group, |state| state.participant.last_finished(producer)).flatten()
     }
 
     async fn ask_home(

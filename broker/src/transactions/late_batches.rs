@@ -7,6 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 
+#[cfg(feature = "defects")]
+use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::Permit;
 use tidelog_consensus::outcome::TransactionRefusal;
 use tidelog_wire::ids::{LogId, ProducerId};
@@ -31,6 +33,10 @@ impl LateBatches {
     /// Checks the batch with this `sequence`. Must be called in the order of the requests.
     pub(crate) fn check(&self, log: LogId, permit: &Permit, sequence: i32) -> Result<(), TransactionRefusal> {
         if !permit.follows_abort {
+            return Ok(());
+        }
+        #[cfg(feature = "defects")]
+        if plays(Defect::AcceptLateBatch) {
             return Ok(());
         }
         let (key, number) = ((permit.transaction.producer.id, log), permit.transaction.number);

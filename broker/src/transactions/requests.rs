@@ -18,6 +18,8 @@ use tidelog_wire::records::TransactionEnd;
 
 use super::calls::Protocol;
 use super::coordinator::TransactionCoordinator;
+use super::ends::Cause;
+use super::late_offsets::LateOffsets;
 use crate::effects::Deadline;
 use crate::{Broker, BrokerError, place};
 
@@ -36,7 +38,10 @@ pub struct Transactions<'a> {
 
 /// The open transaction that one connection has seen last, for each transactional id.
 #[derive(Debug, Default)]
-pub struct TransactionSession(Mutex<BTreeMap<String, u64>>);
+pub struct TransactionSession {
+    seen: Mutex<BTreeMap<String, u64>>,
+    pub(crate) offsets: LateOffsets,
+}
 
 impl TransactionSession {
     fn note(&self, id: &str, number: u64) {
@@ -48,7 +53,7 @@ impl TransactionSession {
     }
 
     fn lock(&self) -> MutexGuard<'_, BTreeMap<String, u64>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.seen.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -111,7 +116,7 @@ impl<'a> Transactions<'a> {
         let spare = if is_known { None } else { Some(coordinator.mint(deadline).await?) };
         let time = coordinator.node.append_time();
         let init = TransactionCommand::Init { id: id.to_owned(), named, timeout_ms, spare, time };
-        let (producer, _) = coordinator.change((home, id), init, deadline).await?;
+        let (producer, _) = coordinator.decide((home, id), (init, Cause::Fenced), deadline).await?;
         coordinator.settle(home, id, deadline).await.map(|()| producer)
     }
 
@@ -172,7 +177,8 @@ impl<'a> Transactions<'a> {
         };
         let time = coordinator.node.append_time();
         let command = TransactionCommand::End { id: id.to_owned(), producer, end, rule, spare: None, time };
-        let ended = coordinator.change((home, id), command, deadline).await;
+        let cause = if end == TransactionEnd::Committed { Cause::Commit } else { Cause::Abort };
+        let ended = coordinator.decide((home, id), (command, cause), deadline).await;
         if let Err(BrokerError::Transaction(TransactionRefusal::OtherOpen { open })) = ended {
             session.note(id, open);
         }

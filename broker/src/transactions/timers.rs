@@ -16,16 +16,18 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use tidelog_consensus::apply::{Phase, TransactionState};
+#[cfg(feature = "defects")]
+use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::{Transaction, TransactionCommand};
 use tidelog_wire::ids::GroupId;
+use tidelog_wire::protocol::HOLD_MAX;
 use tidelog_wire::records::TransactionEnd;
 
 use super::calls::{Call, Reply};
 use super::coordinator::TransactionCoordinator;
+use super::ends::Cause;
 use crate::{Effects, Shared};
 
-/// Longest time for which a backup holds commits back.
-pub(crate) const HOLD_MAX: Duration = Duration::from_secs(5);
 /// An idle transactional id is kept for this many hours, and up to one more.
 const IDLE_HOURS: u32 = 7 * 24;
 const HOUR: Duration = Duration::from_secs(3600);
@@ -49,6 +51,13 @@ enum Timed {
 /// Runs the timers of all replicas of a node, until its broker stops or is dropped.
 pub(crate) async fn run(shared: Weak<Shared>, effects: Effects) {
     let mut due = BTreeMap::new();
+    #[cfg(feature = "defects")]
+    if plays(Defect::LoseTimersAtStart) {
+        effects.sleep(TICK).await;
+        let coordinator = shared.upgrade().and_then(|shared| shared.transactions.get().cloned());
+        let found = coordinator.map(|coordinator| advance(&coordinator, &due)).unwrap_or_default();
+        due = found.into_keys().map(|timed| (timed, Duration::MAX)).collect();
+    }
     loop {
         effects.sleep(TICK).await;
         let Some(shared) = shared.upgrade().filter(|shared| !*shared.stopping.borrow()) else { return };
@@ -120,11 +129,17 @@ async fn act(
     let command = match (timed, transaction) {
         (Timed::Open(number), Some(Transaction { id, timeout_ms, .. })) => {
             let abort = TransactionCommand::Abort { id: id.clone(), number, spare: None, time };
-            if coordinator.change((group, &id), abort, deadline).await.is_ok() {
+            if coordinator.decide((group, &id), (abort, Cause::Timeout), deadline).await.is_ok() {
                 tracing::info!(transactional_id = ?id, timeout_ms, "a transaction has timed out");
                 drop(coordinator.settle(group, &id, deadline).await);
             }
             return;
+        }
+        #[cfg(feature = "defects")]
+        (Timed::Ending(_), _) if plays(Defect::ForgetEnding) => return,
+        #[cfg(feature = "defects")]
+        (Timed::Part(..), Some(transaction)) if plays(Defect::AbortWithoutAsking) => {
+            TransactionCommand::Finish(transaction.decision(TransactionEnd::Aborted, time))
         }
         (Timed::Ending(_), Some(Transaction { id, .. })) => {
             return drop(coordinator.settle(group, &id, deadline).await);

@@ -6,6 +6,8 @@
 //!    none while it hangs or has read everything.
 //! 4. If only the archive has the record, the first append time of its segment stands in for its own. The age is
 //!    then too high rather than too low.
+//! 5. Control batches and aborted batches are no records. Consumers commit the offset behind their last record, so
+//!    such batches at the end of a log would otherwise be a lag for good.
 //!
 //! An age is unknown while its read takes too long. The read goes on, and the next request finds its result.
 
@@ -17,10 +19,12 @@ use futures_util::future::join_all;
 use tidelog_archive::ArchiveReader;
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::log::LogReader;
-use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, TimestampMs};
+use tidelog_wire::batch::BatchHeader;
+use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::protocol::{
     Answer, POSITIONS_PER_REQUEST_MAX, ReadPosition, Request, Unread, UsageAnswer, UsageRequest,
 };
+use tidelog_wire::records::TransactionEnd;
 use tokio::sync::Semaphore;
 
 use super::cache::{ANSWER_WITHIN, lock};
@@ -32,6 +36,8 @@ const READS_WITHIN: Duration = Duration::from_millis(400);
 const KEPT: Duration = Duration::from_secs(30);
 /// Most remembered times.
 const TIMES_MAX: usize = 250_000;
+/// Most control batches and aborted batches that one read passes.
+const PASSED_MAX: usize = 1024;
 
 #[derive(Debug)]
 pub(super) struct AppendTimes {
@@ -63,7 +69,9 @@ struct Remembered {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Found {
     Appended(TimestampMs),
-    /// Compaction has left none up to this offset.
+    /// Its transaction is open, so it may still be aborted.
+    Undecided(TimestampMs),
+    /// Compaction and transactions have left none up to this offset.
     NoneBefore(Offset),
     Unreadable,
 }
@@ -91,7 +99,7 @@ impl Known {
         match known.found {
             Found::Appended(_) => is_old && backlog.is_compacted,
             Found::NoneBefore(end) => end < backlog.end,
-            Found::Unreadable => is_old,
+            Found::Undecided(_) | Found::Unreadable => is_old,
         }
     }
 
@@ -107,7 +115,7 @@ impl Known {
         let (records, seconds) = match self.times.get(&backlog.key()).map(|known| known.found) {
             _ if records == 0 => (0, Some(0)),
             Some(Found::NoneBefore(before)) if before >= end => (0, Some(0)),
-            Some(Found::Appended(time)) => {
+            Some(Found::Appended(time) | Found::Undecided(time)) => {
                 (records, Some(u64::try_from(now.get().saturating_sub(time.get()) / 1_000).unwrap_or(0)))
             }
             Some(Found::NoneBefore(_) | Found::Unreadable) | None => (records, None),
@@ -131,8 +139,32 @@ impl Backlog {
             let archive = archive?.before(&self.reader).ok()?;
             return archive.segment_begun(self.reader.log(), self.first).await.ok().map(Found::Appended);
         }
-        let time = self.reader.append_time_from(self.first).ok()?;
-        Some(time.map_or(Found::NoneBefore(self.end), Found::Appended))
+        let (first, is_decided) = self.first_record()?;
+        let time = if first < self.end { self.reader.append_time_from(first).ok()? } else { None };
+        let found = if is_decided { Found::Appended } else { Found::Undecided };
+        Some(time.map_or(Found::NoneBefore(self.end), found))
+    }
+
+    /// Passes control batches and aborted batches. Returns the offset behind them, and whether it is stable.
+    fn first_record(&self) -> Option<(Offset, bool)> {
+        let (stable, outcomes, mut at) = (self.reader.stable_end(), self.reader.outcomes(), self.first);
+        let is_no_record = |header: BatchHeader| {
+            let (producer, base) =
+                (ProducerId(header.producer_id), Offset(header.base_offset.cast_unsigned()));
+            header.is_control()
+                || header.is_transactional() && outcomes.of(producer, base) == Some(TransactionEnd::Aborted)
+        };
+        for _ in 0..PASSED_MAX {
+            if at >= self.end {
+                break;
+            }
+            let read = self.reader.read(at, 1).ok()?;
+            if !read.batches.iter().all(|batch| BatchHeader::parse(batch).is_ok_and(is_no_record)) {
+                break;
+            }
+            at = read.next;
+        }
+        Some((at, at < stable))
     }
 }
 

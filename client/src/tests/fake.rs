@@ -70,6 +70,8 @@ pub(crate) struct State {
     pub(crate) pieces: Option<(usize, Duration)>,
     /// The channel has a second partition without a leader.
     pub(crate) orphan: bool,
+    /// The nodes cannot decode the requests that came with transactions.
+    pub(crate) first_release: bool,
     /// Most requests in progress per connection, or 0 for 256. At the limit the node stops reading.
     pub(crate) requests_max: u32,
     pub(crate) producers: BTreeMap<ProducerId, VecDeque<(i32, i32, u64)>>,
@@ -186,7 +188,7 @@ async fn stream(shared: Shared, send: quinn::SendStream, mut receive: quinn::Rec
             }
             let slot = shared.slots.clone().acquire_owned().await.unwrap();
             let request = RequestFrame::decode(frame).unwrap();
-            let is_fetch = matches!(request.request, Request::Fetch(_));
+            let is_fetch = matches!(request.request, Request::Fetch(_) | Request::FetchCommitted(_));
             let answering = answer(shared.clone(), send.clone(), request, slot);
             if is_fetch {
                 tokio::spawn(answering);
@@ -205,6 +207,11 @@ async fn stream(shared: Shared, send: quinn::SendStream, mut receive: quinn::Rec
     }
 }
 
+fn undecodable() -> ErrorReply {
+    let error = ProtocolError::Header { what: "a request", correlation: None, reason: String::new() };
+    ErrorReply { code: ErrorCode::InvalidRequest, message: error.to_string(), retry: Retry::Never }
+}
+
 /// Returns `false` when the stream has ended.
 async fn answer(
     shared: Shared,
@@ -212,7 +219,7 @@ async fn answer(
     request: RequestFrame,
     _slot: OwnedSemaphorePermit,
 ) -> bool {
-    if let Request::Fetch(fetch) = &request.request {
+    if let Request::Fetch(fetch) | Request::FetchCommitted(fetch) = &request.request {
         let enough = async {
             let mut grown = shared.node.grown.subscribe();
             grown.wait_for(|end| *end > fetch.offset.get()).await.unwrap();
@@ -223,11 +230,14 @@ async fn answer(
         let state = shared.node.state.lock().unwrap();
         (state.withheld.subscribe(), state.pieces)
     };
-    let is_fetch = matches!(request.request, Request::Fetch(_));
+    let is_fetch = matches!(request.request, Request::Fetch(_) | Request::FetchCommitted(_));
     if is_fetch || matches!(request.request, Request::Produce { .. }) {
         withheld.wait_for(|withheld| !*withheld).await.unwrap();
     }
-    let Some(answers) = shared.node.answer(&request) else {
+    let is_unknown =
+        shared.node.state.lock().unwrap().first_release && request.request.without_transactions().is_some();
+    let answers = if is_unknown { plain(Err(undecodable())) } else { shared.node.answer(&request) };
+    let Some(answers) = answers else {
         shared.connection.close(9_u32.into(), b"fault");
         return false;
     };
@@ -295,13 +305,8 @@ impl Node {
             Request::Metadata { .. } => plain(Ok(Answer::Metadata(self.metadata()))),
             Request::Cluster => {
                 let current = self.state.lock().unwrap().leader == self.id;
-                let info = ClusterInfo {
-                    cluster: CLUSTER,
-                    current,
-                    nodes: vec![],
-                    groups: vec![],
-                    zones: Vec::new(),
-                };
+                let (nodes, groups, zones) = Default::default();
+                let info = ClusterInfo { cluster: CLUSTER, current, nodes, groups, zones };
                 plain(Ok(Answer::Cluster(Box::new(info))))
             }
             Request::Health(_) => {
@@ -322,13 +327,13 @@ impl Node {
                 plain(Ok(Answer::Producer { id: ProducerId(state.next_producer), epoch: 0 }))
             }
             Request::Produce { .. } => self.produce(frame.payload.clone()),
-            Request::Fetch(fetch) => self.fetch(fetch),
+            Request::Fetch(fetch) | Request::FetchCommitted(fetch) => self.fetch(fetch),
             Request::OffsetAt { at, any_replica, .. } => {
                 let state = self.state.lock().unwrap();
                 if let Some(refused) = self.not_leader(&state).filter(|_| !*any_replica) {
                     return Some(refused);
                 }
-                let end = if matches!(at, OffsetSpec::Latest) { state.end } else { 0 };
+                let end = if matches!(at, OffsetSpec::Latest | OffsetSpec::Stable) { state.end } else { 0 };
                 plain(Ok(Answer::Offset { offset: Offset(end) }))
             }
             Request::CreateChannels { channels, .. } => plain(Ok(Answer::ChannelsCreated(
@@ -342,6 +347,7 @@ impl Node {
             | Request::Copy { .. }
             | Request::Archive
             | Request::Backup(_)
+            | Request::Cut { .. }
             | Request::Settings { .. }
             | Request::ConfigureChannel { .. }
             | Request::DrainNode { .. }
@@ -358,6 +364,8 @@ impl Node {
             | Request::Access(_)
             | Request::Usage(_)
             | Request::Browse(_)
+            | Request::BrowseCommitted(_)
+            | Request::Transactions(_)
             | Request::Echo { .. } => plain(Err(refusal(ErrorCode::Unsupported, Retry::Never))),
         }
     }

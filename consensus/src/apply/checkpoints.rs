@@ -134,6 +134,9 @@ pub(crate) fn keep_logs(
     Ok(checkpoint)
 }
 
+/// The state of a group: as a checkpoint, the syncs that it needs, and before its encoding.
+type Copied = (Checkpoint, Vec<(LogId, SyncJob)>, Taken);
+
 impl Machines {
     /// Returns the logs of the group to sync before its next checkpoint. Each is returned once.
     pub fn early_syncs(&mut self, group: GroupId) -> Vec<EarlySync> {
@@ -148,10 +151,23 @@ impl Machines {
     /// at a time. `last_durable` is the last durable entry in the raft log.
     #[must_use]
     pub fn checkpoint_job(&self, group: GroupId, last_durable: EntryId) -> Option<CheckpointJob> {
-        let state = self.groups.get(&group)?;
-        if state.has_stopped || state.applied == state.checkpointed {
-            return None;
-        }
+        let previous =
+            self.groups.get(&group).filter(|state| state.applied != state.checkpointed)?.checkpointed;
+        let (checkpoint, syncs, taken) = self.copy(group, last_durable)?;
+        let engine = Arc::clone(&self.engine);
+        let pin = engine.pin_checkpoint(&checkpoint);
+        Some(CheckpointJob { engine, checkpoint, syncs, previous, taken, pin })
+    }
+
+    /// The current state of the group, for a backup. All its entries are committed, but its segments may not be synced
+    /// on this node. So it must not be written to the data directory. `None` if apply of the group has stopped.
+    pub(crate) fn unsynced_checkpoint(&self, group: GroupId) -> Option<Checkpoint> {
+        let (checkpoint, ..) = self.copy(group, self.groups.get(&group)?.applied)?;
+        Some(checkpoint)
+    }
+
+    fn copy(&self, group: GroupId, last_durable: EntryId) -> Option<Copied> {
+        let state = self.groups.get(&group).filter(|state| !state.has_stopped)?;
         let (logs, syncs, taken) = match &state.machine {
             Machine::Catalogue => (Vec::new(), Vec::new(), Taken::Catalogue(Arc::clone(&self.catalogue))),
             Machine::Logs(machine) => {
@@ -168,9 +184,7 @@ impl Machines {
             logs,
             state: Bytes::from(taken.encode()),
         };
-        let engine = Arc::clone(&self.engine);
-        let pin = engine.pin_checkpoint(&checkpoint);
-        Some(CheckpointJob { engine, checkpoint, syncs, previous: state.checkpointed, taken, pin })
+        Some((checkpoint, syncs, taken))
     }
 
     /// Makes the next checkpoint of the group necessary even if nothing is applied until then. The raft log

@@ -37,6 +37,7 @@ pub(super) mod home;
 mod log_commands;
 pub(super) mod marks;
 pub(super) mod participant;
+pub(super) mod producers;
 pub(super) mod transaction_state;
 mod transactions;
 
@@ -66,6 +67,7 @@ use consumers::ConsumerGroups;
 use encoding::{DataState, LOGS_PER_GROUP_MAX};
 use expiry::{Expiry, expire_before};
 use marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks, SharedMarks};
+use producers::SharedProducers;
 use transaction_state::{SharedTransactions, TransactionState};
 
 /// The logs of a closed machine, each with the ranges that it knew to be damaged on this node.
@@ -119,7 +121,7 @@ pub(super) struct DataMachine {
 #[derive(Debug)]
 struct OpenedLog {
     writer: LogWriter,
-    producers: ProducerTable,
+    producers: SharedProducers,
     expiry: Expiry,
     marks: SharedMarks,
     /// Append time of the last batch. It never decreases.
@@ -165,6 +167,10 @@ impl DataMachine {
             let (writer, _) = opened.map_err(|source| machine.cannot(log.log, "open the log", source))?;
             writer.restore_damage(&log.damage);
             writer.restore_compacted(log.compacted);
+            #[cfg(feature = "defects")]
+            if crate::defects::plays(crate::defects::Defect::RestoreWithoutOpen) {
+                in_logs.remove(&log.log);
+            }
             writer.restore_transactions(in_logs.remove(&log.log).unwrap_or_default());
             let marks = marks.remove(&log.log).unwrap_or_default();
             machine.admit(log.log, writer, (log.producers, log.state.append_time), marks);
@@ -186,12 +192,12 @@ impl DataMachine {
     ) {
         self.cursors += marks.cursors.len();
         let marks = SharedMarks::new(marks);
-        self.readers.insert(log, writer.reader(), marks.clone());
         let mut expiry = Expiry::of(&producers);
         if expiry.is_due(&producers, append_time) {
             self.expiring.insert(log);
         }
-        let unsynced = Unsynced::default();
+        let (producers, unsynced) = (SharedProducers::new(producers), Unsynced::default());
+        self.readers.insert(log, writer.reader(), (marks.clone(), producers.clone()));
         let opened = OpenedLog { writer, producers, expiry, marks, append_time, unsynced };
         self.logs.insert(log, opened);
     }
@@ -315,7 +321,7 @@ impl DataMachine {
             log: *log,
             config: opened.writer.config(),
             state: opened.writer.state(),
-            producers: opened.producers.clone(),
+            producers: opened.producers.read().clone(),
             damage: opened.writer.file_damage(),
             compacted: opened.writer.compacted(),
             closed: false,

@@ -10,10 +10,12 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
+use tidelog_engine::replica::ProducerTable;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 
 use super::data::consumers::ConsumerGroups;
 use super::data::marks::SharedMarks;
+use super::data::producers::SharedProducers;
 use super::data::transaction_state::SharedTransactions;
 
 /// What readers know of an open log.
@@ -21,6 +23,7 @@ use super::data::transaction_state::SharedTransactions;
 struct Open {
     reader: LogReader,
     marks: SharedMarks,
+    producers: SharedProducers,
 }
 
 /// What readers know of a data group besides its logs.
@@ -80,6 +83,20 @@ impl LogReaders {
         Some(cursors.into_iter().map(|(name, offset)| (name, offset.max(start))).collect())
     }
 
+    /// The producers of a log, as this node has applied them. `None` if the log is not open here.
+    #[must_use]
+    pub fn producers(&self, log: LogId) -> Option<ProducerTable> {
+        self.open(log).map(|open| open.producers.read().clone())
+    }
+
+    /// The logs that are open here and have an open transaction.
+    #[must_use]
+    pub fn logs_in_transactions(&self) -> Vec<LogId> {
+        let by_log = self.by_log.read().unwrap_or_else(PoisonError::into_inner);
+        let is_held = |open: &Open| open.reader.transactions(|known| !known.open().is_empty());
+        by_log.iter().filter(|(_, open)| is_held(open)).map(|(log, _)| *log).collect()
+    }
+
     /// The consumer groups that `group` stores. `None` if it has no replica here. As with cursors,
     /// the current state needs a read barrier on the leader.
     #[must_use]
@@ -137,11 +154,16 @@ impl LogReaders {
         self.with_goal.write().unwrap_or_else(PoisonError::into_inner).insert(log);
     }
 
-    pub(super) fn insert(&self, log: LogId, reader: LogReader, marks: SharedMarks) {
+    pub(super) fn insert(
+        &self,
+        log: LogId,
+        reader: LogReader,
+        (marks, producers): (SharedMarks, SharedProducers),
+    ) {
         if marks.goal() != CompactionGoal::default() {
             self.note_goal(log);
         }
-        let open = Open { reader, marks };
+        let open = Open { reader, marks, producers };
         self.by_log.write().unwrap_or_else(PoisonError::into_inner).insert(log, open);
     }
 

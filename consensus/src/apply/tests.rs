@@ -11,6 +11,8 @@ mod many;
 mod producers;
 mod random;
 mod restored;
+mod transactional_ids;
+mod transactions;
 mod versions;
 mod world;
 

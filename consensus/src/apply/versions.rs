@@ -16,12 +16,13 @@
 
 use std::sync::Arc;
 
+use tidelog_wire::access::ResourceKind;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::GroupId;
 
 use super::catalogue::group_placement::TRANSACTIONS_VERSION;
 use super::{Catalogue, GENESIS_VERSION};
-use crate::entry::{Command, ConsumerCommand, LogCommand, MetaCommand};
+use crate::entry::{AccessChange, Command, ConsumerCommand, LogCommand, MetaCommand};
 use crate::outcome::Refusal;
 
 /// The newest apply version that this release supports. It includes the bytes that compaction writes
@@ -44,14 +45,15 @@ pub(crate) fn since(command: &Command) -> u16 {
     );
     if is_test {
         TEST_APPLY_VERSION
-    } else if is_of_transactions(command) {
+    } else if is_of_transactions(command) || names_transactional_ids(command) {
         TRANSACTIONS_VERSION
     } else {
         GENESIS_VERSION
     }
 }
 
-fn is_of_transactions(command: &Command) -> bool {
+/// Whether the command changes transactions.
+pub(crate) fn is_of_transactions(command: &Command) -> bool {
     if let Command::Copy { batch, .. } = command {
         return BatchHeader::parse(batch).is_ok_and(|header| header.is_transactional());
     }
@@ -60,6 +62,16 @@ fn is_of_transactions(command: &Command) -> bool {
         Command::AppendInTransaction { .. }
             | Command::Transactions(_)
             | Command::Consumers { command: ConsumerCommand::Stage { .. }, .. }
+    )
+}
+
+/// Whether the command has a permission for transactional ids, which an older release cannot decode.
+fn names_transactional_ids(command: &Command) -> bool {
+    let Command::Meta(command) = command else { return false };
+    matches!(
+        command.plain(),
+        MetaCommand::ChangeAccess(AccessChange::Allow(acl) | AccessChange::Withdraw(acl))
+            if acl.resource.kind == ResourceKind::Transaction
     )
 }
 

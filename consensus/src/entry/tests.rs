@@ -46,10 +46,20 @@ fn other_channel() -> NewChannel {
 
 macro_rules! case {
     ($name:literal, $command:expr) => {
+        case!("format-1", $name, $command)
+    };
+    ($format:literal, $name:literal, $command:expr) => {
         (
             $name,
-            include_bytes!(concat!(env!("CARGO_MANIFEST_DIR"), "/testdata/format-1/entry/", $name, ".bin"))
-                .as_slice(),
+            include_bytes!(concat!(
+                env!("CARGO_MANIFEST_DIR"),
+                "/testdata/",
+                $format,
+                "/entry/",
+                $name,
+                ".bin"
+            ))
+            .as_slice(),
             $command,
         )
     };
@@ -58,11 +68,12 @@ macro_rules! case {
 type Golden = (&'static str, &'static [u8], Command);
 
 mod events;
+mod transactions;
 
 fn golden() -> Vec<Golden> {
     let logs = [golden_of_logs(), golden_of_copies(), golden_of_consumers()].concat();
     let catalogue = [golden_of_nodes(), golden_of_groups(), golden_of_channels(), golden_of_changes()];
-    [logs, catalogue.concat(), golden_of_access(), events::golden()].concat()
+    [logs, catalogue.concat(), golden_of_access(), events::golden(), transactions::golden()].concat()
 }
 
 fn golden_of_access() -> Vec<Golden> {
@@ -396,7 +407,7 @@ fn parted(bytes: &[u8]) -> Entry {
 }
 
 #[test]
-fn format_1_entry_bytes_never_change() {
+fn entry_bytes_never_change() {
     for (name, bytes, command) in golden() {
         let (context, data) = encode(command.clone());
         assert_eq!(joined(&context, &data), bytes, "{name}");
@@ -453,7 +464,7 @@ proptest! {
     #[test]
     fn decoding_is_total_and_exact(
         version in 0_u16..3,
-        kind in 0_u8..12,
+        kind in 0_u8..14,
         more in prop::collection::vec(any::<u8>(), 0..24),
         data in prop::collection::vec(any::<u8>(), 0..120),
     ) {

@@ -12,6 +12,8 @@
 //! A goal ends at segments that both kept checkpoints have as sealed ones. An idle group writes no checkpoints,
 //! so the task proposes them.
 //!
+//! A goal ends at or below the last stable offset, because an open transaction may still be aborted.
+//!
 //! With an archive, a segment is compacted only after it was copied. So the archive has all records as they
 //! were written.
 //!
@@ -168,7 +170,10 @@ impl Rules {
         (now, archived, log_start): (TimestampMs, Option<Offset>, Offset),
     ) -> (Option<CompactionGoal>, Option<Offset>) {
         let before = |ms: i64| TimestampMs(now.get().saturating_sub(ms));
-        let mut end = archived.unwrap_or_else(|| reader.end());
+        let stable = reader.stable_end();
+        #[cfg(feature = "defects")]
+        let stable = if plays(Defect::CompactOpen) { reader.end() } else { stable };
+        let mut end = archived.map_or(stable, |archived| archived.min(stable));
         if self.lag_min_ms > 0 {
             let old = segments.first_kept(reader, Limit::AppendedSince(before(self.lag_min_ms)));
             end = end.min(old.unwrap_or_default());
@@ -213,4 +218,23 @@ fn scan(
         all_stalled.extend(stalled.map(|end| (group, log, end)));
     }
     (all_due, all_stalled)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::maintenance::test_log::held_back;
+    use crate::test_transactions::TIME;
+
+    #[test]
+    fn a_goal_ends_before_an_open_transaction() {
+        let (_engine, writer) = held_back();
+        let rules =
+            Rules { dirty_ratio: 0, tombstones_ms: 0, keeps_tombstones: false, lag_min_ms: 0, lag_max_ms: 0 };
+        for archived in [None, Some(Offset(10))] {
+            let (goal, known) = (CompactionGoal::default(), (TIME, archived, Offset::ZERO));
+            let due = rules.due(&writer.reader(), &mut OldSegments::default(), goal, known);
+            assert_eq!(due, (None, Some(Offset(4))), "the goal only waits for checkpoints");
+        }
+    }
 }

@@ -5,6 +5,7 @@
 use std::ops::Range;
 
 use tidelog_engine::log::{Limit, LogReader, OldSegments};
+use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 
 use crate::apply::Catalogue;
@@ -127,7 +128,7 @@ impl Limits {
         ];
         let from = reader.start();
         let starts = limits.into_iter().filter_map(|(setting, limit)| {
-            let to = segments.first_kept(reader, limit?);
+            let to = segments.first_kept(reader, limit?).map(|to| before_transactions(reader, to));
             #[cfg(feature = "defects")]
             let to = if plays(Defect::RemoveYoungSegment) { Some(reader.end()) } else { to };
             to.filter(|to| *to > from).map(|to| (to, setting))
@@ -175,6 +176,7 @@ impl Limits {
             Some((segments.first_kept(reader, limit?)?, setting))
         };
         let (wanted, setting) = limits.into_iter().filter_map(start).max()?;
+        let wanted = before_transactions(reader, wanted);
         let to = wanted.min(archived.end);
         // Otherwise clients would read a deleted key from the archive, although its tombstone is gone.
         if to > from && to >= archived.start {
@@ -191,7 +193,38 @@ impl Limits {
     }
 }
 
+/// Lowers a new start to the segment in which the oldest open transaction begins. No reader of committed records could
+/// read that far yet.
+fn before_transactions(reader: &LogReader, start: Offset) -> Offset {
+    match reader.transactions(LogTransactions::oldest) {
+        Some(oldest) if oldest < start => reader.complete_end(oldest),
+        Some(_) | None => start,
+    }
+}
+
 /// The time `ms` before `now`.
 fn earlier(now: Option<TimestampMs>, ms: u64) -> Option<TimestampMs> {
     Some(TimestampMs(now?.get().saturating_sub(i64::try_from(ms).ok()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::maintenance::test_log::held_back;
+
+    #[test]
+    fn no_limit_removes_the_segment_of_an_open_transaction() {
+        let (_engine, writer) = held_back();
+        let due = |limits: Limits, archived_to, skips_archive| {
+            let archived = (Some(Offset::ZERO..Offset(archived_to)), skips_archive);
+            limits
+                .removal(&writer.reader(), &mut OldSegments::default(), None, archived)
+                .map(|due| due.command())
+        };
+        let (all, start) = (Limits { records: Some(1), ..Limits::default() }, Offset(4));
+        let local = Limits { local_bytes: Some(1), ..Limits::default() };
+        assert_eq!(due(all, 10, false), Some(LogCommand::SetLogStart { start }));
+        assert_eq!(due(local, 10, false), Some(LogCommand::SetLocalStart { start }));
+        assert_eq!(due(local, 0, true), Some(LogCommand::SkipArchive { start }));
+    }
 }

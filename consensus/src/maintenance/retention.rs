@@ -15,6 +15,8 @@
 //! 3. It proposes the end of a segment that is not full, but has an eighth of the time or of the records
 //!    to keep, or has reached `segment.ms`. So records expire even if nobody appends more.
 //!
+//! No limit removes a record of an open transaction, or a later one.
+//!
 //! A proposal names offsets, not ages. If it is late or repeated, it removes nothing more. The task
 //! keeps no state that a new leader would need.
 //!

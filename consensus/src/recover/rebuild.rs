@@ -11,20 +11,31 @@
 //! first offset again, and nothing in the archive is removed. If retention had removed records there, reading
 //! them is an error that names the first one that exists. Then an operator sets the log start.
 //!
+//! **Transactions.** The open ones are found in the frames and aborted. Later entries of transactions need the lost state.
+//! Without it they would write other control batches, and so move acknowledged records to other offsets. If the raft log
+//! has such an entry, the checkpoint therefore takes all frames, and skips all entries.
+//!
 //! The catalogue has the list of the group's logs, and the first offset of each. So an empty log that
 //! continues an earlier generation of its channel still does.
 
 use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
 
 use tidelog_engine::log::LogError;
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, Members};
-use tidelog_wire::ids::{GroupId, LogId, NodeId, ReplicaId};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, ReplicaId, Term};
 
+use super::intact::{Reach, unless_damaged};
+use super::remains::{later, salvage};
 use super::{RecoverError, WHY};
 use crate::apply::catalogue::channel::{Channel, ChannelState};
-use crate::apply::catalogue::group_placement::GroupPlacement;
-use crate::apply::{Catalogue, EXPIRY_MS, group_genesis, rebuilt_state};
+use crate::apply::catalogue::group_placement::{GroupPlacement, TRANSACTIONS_VERSION};
+use crate::apply::{Catalogue, EXPIRY_MS, follow_transactions, group_genesis, rebuilt_state, versions};
 use crate::archived::ARCHIVE_CACHE;
+use crate::core::lets_another_count;
+use crate::entry;
+use crate::raft_log::{RaftLog, RaftLogError};
 
 /// The replica on `node`, if it is the only surviving voter of the group.
 pub(crate) fn only_voter(catalogue: &Catalogue, group: GroupId, node: NodeId) -> Option<ReplicaId> {
@@ -32,16 +43,46 @@ pub(crate) fn only_voter(catalogue: &Catalogue, group: GroupId, node: NodeId) ->
     catalogue.only_voter(group).filter(|only| replicas.get(only).is_some_and(|known| known.node == node))
 }
 
+/// The last readable entry of the raft log, if one of those after `newest` belongs to a transaction.
+///
+/// # Errors
+/// The disk refuses a read, or one of these entries gives another node a vote.
+pub(super) fn skipped_to(
+    dir: &Path,
+    raft_log: &dyn RaftLog,
+    (group, replica): (GroupId, ReplicaId),
+    newest: EntryId,
+) -> Result<Option<EntryId>, RecoverError> {
+    let Some(span) = unless_damaged(raft_log.load(group))?.and_then(|log| log.span) else { return Ok(None) };
+    let (mut last, mut has_transactions, mut has_voter) = (newest, false, false);
+    for index in newest.index.get().saturating_add(1)..=span.last.get() {
+        let found = match raft_log.entries(group, RaftIndex(index), RaftIndex(index.saturating_add(1)), 0) {
+            Err(error @ (RaftLogError::Io { .. } | RaftLogError::Full { .. })) => return Err(error.into()),
+            read => read.ok().and_then(|mut entries| entries.pop()),
+        };
+        let Some(found) = found else { break };
+        let command = entry::decode(group, &found).ok().flatten();
+        has_transactions |= command.is_some_and(|command| versions::is_of_transactions(&command));
+        has_voter |= lets_another_count(&found, replica);
+        last = EntryId { index: RaftIndex(index), term: Term(found.term) };
+    }
+    if has_transactions && has_voter {
+        return Err(RecoverError::NotAlone { dir: dir.to_path_buf(), group });
+    }
+    Ok(has_transactions.then_some(last))
+}
+
 /// Rebuilds the newest checkpoint of each group in `unreadable`, which has the checkpoint's last
-/// entry.
+/// entry. A group in `skipped` gets all of its frames instead of the entries up to that one.
 ///
 /// # Errors
 /// The disk refuses an operation. The damaged checkpoints are in place or in quarantine, and the
 /// call can be repeated.
 pub(super) fn restore(
-    engine: &Engine,
+    engine: &Arc<Engine>,
     (catalogue, apply_version): (&Catalogue, u16),
     unreadable: &BTreeMap<GroupId, EntryId>,
+    skipped: &BTreeMap<GroupId, EntryId>,
 ) -> Result<(), RecoverError> {
     let node = engine.identity().node;
     for (group, newest) in unreadable {
@@ -49,7 +90,17 @@ pub(super) fn restore(
         else {
             continue;
         };
-        let known = checkpoint(engine, catalogue, (*group, placement), *newest)?;
+        let mut known = checkpoint(engine, catalogue, (*group, placement), *newest)?;
+        if apply_version >= TRANSACTIONS_VERSION {
+            let first = |(channel, log, _): (&Channel, LogId, _)| (log, channel.begin(log.partition).start);
+            let firsts = channel_logs(catalogue, *group).map(first).collect();
+            follow_transactions::<RecoverError>(engine, &mut known, &firsts)?;
+        }
+        if let Some(last) = skipped.get(group) {
+            known = salvage(engine, None, (catalogue, Reach::Alone), &known)?;
+            known.applied = later(*last, Some(known.applied));
+            known.last_durable = known.applied;
+        }
         let members = Members::of_voters(vec![(replica, node)]);
         engine.replace_damaged::<RecoverError>(&Checkpoint { members, apply_version, ..known }, WHY)?;
     }

@@ -5,7 +5,7 @@
 //! 2. The entries that follow it in the raft log, up to the first damaged one and up to the commit index.
 //! 3. The frames in the segments. Only committed entries have frames, and each frame names its entry.
 //!
-//! Frames keep records and the state of their producers. Other entries among them are lost: cursors, offsets of
+//! Frames keep records, the state of their producers, and the ends of transactions. Other entries among them are lost: cursors, offsets of
 //! consumer groups, and trims. So the resulting checkpoint is not the state of any other replica. It must be
 //! written only together with the new members of a recovery, never for a replica that could run with it.
 //!
@@ -25,7 +25,7 @@ use super::RecoverError;
 use super::intact::{self, IntactGroup, Reach, unless_damaged};
 use super::rebuild::channel_logs;
 use crate::apply::catalogue::channel::ChannelState;
-use crate::apply::{Catalogue, Machines};
+use crate::apply::{Catalogue, Machines, follow_transactions};
 use crate::raft_log::{RaftLog, RaftLogError, Span};
 
 /// The first entry of every group. A replica that has nothing else has this one.
@@ -105,15 +105,17 @@ pub(super) fn salvage(
         logs(catalogue, group, Some(checkpoint)).into_iter().map(|known| (known.log, known.state)).collect();
     kept.logs = logs(catalogue, group, Some(&kept));
     let applied = kept.applied.index;
+    let ends = kept.logs.iter().map(|log| (log.log, log.state.end)).collect();
     for log in kept.logs.iter_mut().filter(|log| !log.closed) {
         // Opening cuts a torn tail, and syncs the frames before it.
         drop(engine.open_log(log.log, log.config, durable.get(&log.log))?);
         kept.applied = later(kept.applied, follow(engine, log, applied)?);
     }
+    follow_transactions::<RecoverError>(engine, &mut kept, &ends)?;
     Ok(kept)
 }
 
-fn later(known: EntryId, other: Option<EntryId>) -> EntryId {
+pub(super) fn later(known: EntryId, other: Option<EntryId>) -> EntryId {
     other.filter(|other| other.index > known.index).unwrap_or(known)
 }
 

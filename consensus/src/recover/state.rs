@@ -18,7 +18,7 @@ use super::remains::salvage;
 use super::{Loss, RecoverError};
 use crate::apply::catalogue::group_placement::INDEXES_JUMPED;
 use crate::apply::catalogue::node_state::NodeState;
-use crate::apply::{ApplyError, Catalogue, keep_logs};
+use crate::apply::{ApplyError, Catalogue, fence_transactional_ids, keep_logs};
 use crate::raft_log::{GroupWrite, RaftLog};
 use crate::votes::Vote;
 
@@ -39,6 +39,8 @@ pub(super) struct State {
     pub(super) unusable: Vec<GroupId>,
     /// Groups of `unreadable` whose raft log continues from that entry.
     pub(super) continuing: BTreeSet<GroupId>,
+    /// Groups of `unreadable` whose later entries cannot be applied without the lost state, with the last of them.
+    pub(super) skipped: BTreeMap<GroupId, EntryId>,
     /// Groups whose raft log has lost nothing.
     pub(super) intact: BTreeSet<GroupId>,
     /// Whether all groups with checkpoints are intact.
@@ -114,6 +116,7 @@ impl State {
             unreadable,
             unusable,
             continuing: BTreeSet::new(),
+            skipped: BTreeMap::new(),
             intact: BTreeSet::new(),
             is_whole: false,
             actions,
@@ -183,7 +186,7 @@ impl State {
     pub(super) fn loss(&self, engine: &Engine) -> Result<Loss, RecoverError> {
         let (by_files, others) = (self.by_files(), self.others());
         let lost_too = self.unreadable.iter().filter(|(group, _)| !self.continuing.contains(group));
-        let lost_too = lost_too.map(|(group, newest)| (*group, *newest));
+        let lost_too = lost_too.map(|(group, newest)| (*group, *self.skipped.get(group).unwrap_or(newest)));
         if self.is_whole {
             return Ok(Loss {
                 node: self.node,
@@ -276,6 +279,7 @@ impl State {
                     for log in &mut checkpoint.logs {
                         log.producers.note_loss();
                     }
+                    fence_transactional_ids(&mut checkpoint)?;
                     *replica
                 }
                 (Some(Action::Unchanged), None) => continue,

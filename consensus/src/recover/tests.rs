@@ -18,6 +18,8 @@ use crate::core::{ApplyTask, Committed};
 use crate::entry::{self, ChannelStart, Command, MetaCommand, NewChannel, OpenLog, Settings};
 use crate::votes::Vote;
 
+mod transactions;
+
 const NOW: TimestampMs = TimestampMs(0);
 const NODE: NodeId = NodeId(0);
 const GROUP: GroupId = GroupId(1);
@@ -157,7 +159,7 @@ fn an_empty_log_keeps_its_first_offset_without_checkpoints() {
     catalogue.apply(MetaCommand::CreateChannels { start, settings, channels: vec![new] });
     let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
     let newest = EntryId { index: RaftIndex(9), term: Term(2) };
-    rebuild::restore(&engine, (&catalogue, 3), &BTreeMap::from([(GROUP, newest)])).unwrap();
+    rebuild::restore(&engine, (&catalogue, 3), &BTreeMap::from([(GROUP, newest)]), &BTreeMap::new()).unwrap();
     let rebuilt = engine.load_checkpoint(GROUP).unwrap().unwrap().newest;
     let states: Vec<_> = rebuilt.logs.into_iter().map(|log| log.state).collect();
     assert_eq!(states, [LogState::starting_at(Offset(100)), LogState::starting_at(Offset(100))]);

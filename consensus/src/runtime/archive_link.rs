@@ -2,11 +2,13 @@
 //!
 //! Not here: these tasks (`crate::maintenance`).
 
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, OnceLock};
 use std::time::Duration;
 
 use tidelog_archive::ArchiveReader;
-use tidelog_wire::ids::TimestampMs;
+use tidelog_engine::replica::{Checkpoint, EntryId};
+use tidelog_wire::ids::{GroupId, TimestampMs};
 use tidelog_wire::protocol::{BackupProgress, BackupStep, Drill};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -14,6 +16,9 @@ use tokio::sync::{mpsc, oneshot, watch};
 const REQUESTS_MAX: usize = 64;
 /// The least time that a segment may take from its end into the archive.
 const UPLOAD_TIME: Duration = Duration::from_secs(120);
+/// Copies of one group's state that wait for their backups, and for how long. A backup without its copy cuts again.
+const NOTED_MAX: usize = 4;
+const NOTED_KEPT: Duration = Duration::from_secs(3600);
 
 /// Begins or continues a step of a backup.
 #[derive(Debug)]
@@ -35,6 +40,38 @@ pub(crate) struct ArchiveLink {
     /// The age that a record may reach before the archive has it.
     pub(super) lag_max: Duration,
     pub(super) state: Mutex<ArchiveState>,
+    pub(super) noted: Mutex<Noted>,
+}
+
+/// The states that the cuts of backups have copied: for each group the oldest first, with token and time.
+#[derive(Debug, Default)]
+pub(crate) struct Noted(BTreeMap<GroupId, VecDeque<(u64, Duration, Checkpoint)>>);
+
+impl Noted {
+    /// Keeps `state`, unless the backup has one already: a repeated request may arrive after the cut has ended.
+    pub(super) fn keep(&mut self, token: u64, now: Duration, state: Checkpoint) -> EntryId {
+        let (kept, at) = (self.0.entry(state.group).or_default(), state.applied);
+        if let Some((.., first)) = kept.iter().find(|(of, ..)| *of == token) {
+            return first.applied;
+        }
+        if kept.len() >= NOTED_MAX {
+            kept.pop_front();
+        }
+        kept.push_back((token, now, state));
+        at
+    }
+
+    pub(crate) fn take(&mut self, token: u64, group: GroupId) -> Option<Checkpoint> {
+        let kept = self.0.get_mut(&group)?;
+        let (.., state) = kept.remove(kept.iter().position(|(of, ..)| *of == token)?)?;
+        Some(state)
+    }
+
+    pub(crate) fn expire(&mut self, now: Duration) {
+        for kept in self.0.values_mut() {
+            kept.retain(|(_, at, _)| now.saturating_sub(*at) < NOTED_KEPT);
+        }
+    }
 }
 
 /// What the tasks tell the handle.
@@ -52,6 +89,7 @@ impl ArchiveLink {
     pub(crate) fn new(url: String, segment_age: Duration) -> (Self, mpsc::Receiver<BackupRequest>) {
         let (backups, requests) = mpsc::channel(REQUESTS_MAX);
         let lag_max = segment_age.saturating_add(UPLOAD_TIME.max(segment_age / 4));
-        (Self { url, reader: OnceLock::new(), backups, lag_max, state: Mutex::default() }, requests)
+        let (state, noted) = Default::default();
+        (Self { url, reader: OnceLock::new(), backups, lag_max, state, noted }, requests)
     }
 }

@@ -18,10 +18,15 @@
 //! have seen the key had time to read the tombstone, too ([`Compacted::tombstones_due`]). It is removed only in
 //! a later run than the older records of its key. So these are gone from the disk before it.
 //!
+//! **Transactions.** A goal ends before the oldest open one, so each batch below it has an outcome (`outcomes`). Aborted
+//! records are removed, and replace nothing. A batch that stays loses the attribute of its transaction, so readers need no
+//! outcome for it. A commit is removed like a tombstone, in a later run than that.
+//!
 //! | stays | because |
 //! |---|---|
 //! | records without a key, and batches that this release cannot read | nothing replaces them |
 //! | the header of the last batch of each producer in a segment, as long as tombstones do | it has the last sequence number |
+//! | the control batch of each abort | the archive, or a reader of the old file, may still have its records |
 //! | the newest segment | the end of the log always has a record |
 //!
 //! Keys are compared by a hash of 128 bits.
@@ -30,11 +35,12 @@
 
 mod frames;
 mod keys;
+mod outcomes;
 mod output;
 mod replacing;
 mod rewriting;
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::encode_struct;
@@ -45,6 +51,7 @@ use super::error::{LogError, ReadError};
 use super::reading::reader::LogReader;
 use frames::Frames;
 use keys::Keys;
+use outcomes::Lookup;
 use rewriting::{Rewriting, Rules};
 
 /// Most keys in memory at a time. One needs about 40 bytes.
@@ -125,7 +132,7 @@ pub enum CompactionStep {
         written: u64,
     },
     /// The next segment cannot be replaced yet: a snapshot needs it, or a checkpoint does not have it as a
-    /// sealed one.
+    /// sealed one. Or it has records of an open transaction.
     Waiting,
     /// This run has ended. [`LogReader::compacted`] shows what it has reached.
     Done,
@@ -136,6 +143,7 @@ pub enum CompactionStep {
 pub struct Compaction {
     reader: LogReader,
     keys: Keys,
+    lookup: Lookup,
     /// The offsets whose records are new to this run.
     new: Range<Offset>,
     /// Tombstones below this offset are removed.
@@ -167,6 +175,7 @@ impl Compaction {
         let tombstones = goal.tombstones.min(tombstones_due).min(done.keys);
         let is_due = from < goal.keys || tombstones > done.tombstones;
         is_due.then(|| Self {
+            lookup: Lookup::new(reader.clone()),
             reader,
             keys: Keys::new(keys_max, goal.keys.get().saturating_sub(from.get())),
             new: from..goal.keys.max(from),
@@ -180,6 +189,9 @@ impl Compaction {
     /// # Errors
     /// [`CompactionError`]: the run has to begin again. All segments are whole.
     pub fn step(&mut self, bytes_max: u64) -> Result<CompactionStep, CompactionError> {
+        if let Some(step) = self.lookup.search(bytes_max)? {
+            return Ok(step);
+        }
         match &mut self.stage {
             Stage::Keys(next, _) if *next >= self.new.end || self.keys.is_full() => {
                 self.new.end = self.new.end.min(*next);
@@ -191,16 +203,26 @@ impl Compaction {
                 let Some(current) = started(frames, || Frames::begin(shared, *next))? else {
                     return Ok(CompactionStep::Waiting);
                 };
-                let keys = &mut self.keys;
+                let (keys, lookup) = (&mut self.keys, &mut self.lookup);
                 let read = current.read(shared, bytes_max, |walked, batch| {
                     // After the last key that fits, the other records wait for the next run.
                     if walked.ends() > *next && !keys.is_full() {
+                        let Some(role) = lookup.role(walked.begins(), &batch) else {
+                            return Ok(ControlFlow::Break(()));
+                        };
+                        #[cfg(feature = "defects")]
+                        let role = match role {
+                            outcomes::Role::Ended(_) if shared.core.defects.compact_aborted => {
+                                outcomes::Role::Ended(tidelog_wire::records::TransactionEnd::Committed)
+                            }
+                            outcomes::Role::Ended(_) | outcomes::Role::Outside => role,
+                        };
                         *next = walked.ends();
                         if let Ok(batch) = AnyBatch::parse(batch, BatchLimits::CAP) {
-                            keys.note(&batch)?;
+                            keys.note(&batch, role)?;
                         }
                     }
-                    Ok(())
+                    Ok(ControlFlow::Continue(()))
                 })?;
                 if read == 0 {
                     *frames = None;
@@ -209,8 +231,11 @@ impl Compaction {
             }
             Stage::Segments(at, rewriting) => {
                 let shared = &self.reader.shared;
-                let end =
-                    if self.keys.is_empty() { self.tombstones } else { self.new.end.max(self.tombstones) };
+                let end = if self.keys.change_nothing() {
+                    self.tombstones
+                } else {
+                    self.new.end.max(self.tombstones)
+                };
                 *at = (*at).max(self.reader.first_base());
                 if *at >= end {
                     shared.compacted().reach(self.new.end, self.tombstones);
@@ -219,7 +244,7 @@ impl Compaction {
                 let begin = || Ok(Frames::begin(shared, *at)?.map(|frames| Rewriting::new(shared, frames)));
                 let Some(current) = started(rewriting, begin)? else { return Ok(CompactionStep::Waiting) };
                 let rules = Rules { keys: &self.keys, tombstones: self.tombstones };
-                let step = current.step(shared, &rules, bytes_max)?;
+                let step = current.step(shared, (&rules, &mut self.lookup), bytes_max)?;
                 if step == CompactionStep::Done {
                     (*at, *rewriting) = (current.frames.end, None);
                     return Ok(CompactionStep::Working { read: 0, written: 0 });

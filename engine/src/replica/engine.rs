@@ -1,8 +1,10 @@
 //! The engine of a node: opens, syncs and removes its logs, and keeps the checkpoints of its groups.
 
 use std::io::{self, ErrorKind};
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{GroupId, Incarnation, LeaderEpoch, LogId, Offset, RaftIndex};
 
 use crate::checkpoint::{
@@ -32,6 +34,7 @@ use crate::segment::walk::{Depth, Walk, Walked};
 use crate::segment::{LogTag, read_header};
 use crate::storage::moving::{Unreadable, copy_to, kind_of, remove_tree};
 use crate::storage::{File, OpenMode, Position, Storage, is_gone};
+use crate::transactions::{LogTransactions, TransactionStep};
 
 /// A log to open: see [`Engine::open_log`].
 #[derive(Clone, Copy, Debug)]
@@ -462,6 +465,47 @@ impl Engine {
             })?;
         }
         Ok(newest)
+    }
+
+    /// Adds the batches in `offsets` to the transactions of `log`. If frames are missing or damaged, `known` no longer
+    /// proves the outcomes before them.
+    ///
+    /// # Errors
+    /// [`LogError::Io`]: a file cannot be read. `known` may have some of the batches.
+    pub fn follow_transactions(
+        &self,
+        log: LogId,
+        offsets: Range<Offset>,
+        known: &mut LogTransactions,
+    ) -> Result<(), LogError> {
+        let (tag, mut next) = (LogTag::of(self.core.identity.cluster, log), offsets.start);
+        let mut bases: Vec<Offset> = self.files_of(log)?.into_iter().map(|(base, _)| base).collect();
+        bases.sort_unstable();
+        let first = bases.partition_point(|base| *base <= offsets.start).saturating_sub(1);
+        for base in bases.into_iter().skip(first).take_while(|base| *base < offsets.end) {
+            self.inspect_file(log, base, "walk", |file| {
+                let mut walk = Walk::new(file, tag, Depth::Full, FIRST_FRAME, file.len()?, None);
+                while let Some(frame) = walk.next_valid()?.filter(|frame| frame.begins() < offsets.end) {
+                    if frame.ends() <= next {
+                        continue;
+                    }
+                    if frame.begins() > next {
+                        known.skip_to(frame.begins());
+                    }
+                    next = frame.ends();
+                    let batch = walk.batch_bytes(&frame)?;
+                    let header = BatchHeader::parse(&batch).ok();
+                    if let Some(step) = header.and_then(|header| TransactionStep::of(&header, &batch)) {
+                        known.note(frame.begins(), step);
+                    }
+                }
+                Ok(())
+            })?;
+        }
+        if next < offsets.end {
+            known.skip_to(offsets.end);
+        }
+        Ok(())
     }
 
     fn header_of(&self, log: LogId, base: Offset) -> Result<Option<SegmentHeader>, LogError> {

@@ -28,7 +28,7 @@ pub(crate) struct StoredBatch {
     pub(crate) max_timestamp: TimestampMs,
     /// 0 if compaction has removed all of its records.
     pub(crate) record_count: u32,
-    /// The idempotent producer that wrote the batch, if any.
+    /// The idempotent producer that wrote the batch, if any. A control batch has none, because it has no sequence.
     pub(crate) producer: Option<ProducerStamp>,
 }
 
@@ -48,7 +48,7 @@ impl StoredBatch {
             last_offset_delta: header.last_offset_delta.cast_unsigned(),
             max_timestamp: TimestampMs(header.max_timestamp),
             record_count: header.record_count.cast_unsigned(),
-            producer: (header.producer_id >= 0).then_some(ProducerStamp {
+            producer: (header.producer_id >= 0 && !header.is_control()).then_some(ProducerStamp {
                 id: ProducerId(header.producer_id),
                 epoch: header.producer_epoch,
                 first_sequence: header.base_sequence,

@@ -19,6 +19,8 @@ use crate::world::{
     Content, LOG, data, engine, formatted, log_files, make_checkpoint, open, segment_path, verify_segment,
 };
 
+mod transactions;
+
 const LAST: u64 = 150;
 const KEYS_MAX: usize = 1_000;
 

@@ -12,6 +12,7 @@ mod channels;
 mod groups;
 mod records;
 mod replicas;
+mod transactions;
 
 use std::sync::Arc;
 
@@ -29,6 +30,7 @@ pub(crate) use channels::*;
 pub(crate) use groups::*;
 pub(crate) use records::*;
 pub(crate) use replicas::*;
+pub(crate) use transactions::*;
 
 use super::problem::Problem;
 use super::visitor::Visitor;

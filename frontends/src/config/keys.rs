@@ -15,8 +15,8 @@ use tidelog_wire::ids::NodeId;
 
 use super::error::ConfigError;
 use super::rules::{
-    ADDRESS, Bytes, Choice, FilePath, HOST_NAMES, HTTP_URL, IP, NODE_MAX, Number, Optional, PRINCIPALS,
-    Peers, PerListener, REACHED, REACHED_ADDRESS, Ratio, Rule, STORE_URL, YES_NO, ZONE, ZONES,
+    ADDRESS, Bytes, Choice, FilePath, HOST_NAMES, HTTP_URL, IP, Millis, NODE_MAX, Number, Optional,
+    PRINCIPALS, Peers, PerListener, REACHED, REACHED_ADDRESS, Ratio, Rule, STORE_URL, YES_NO, ZONE, ZONES,
 };
 use super::sources::Text;
 use crate::listeners::{ByListener, Security};
@@ -150,6 +150,8 @@ settings! {
     kafka_replicas_min: u64 = "kafka.replicas_min", "3", Number { min: 1, max: 5 };
     #[doc = "Hours until the offsets of a Kafka consumer group without members are deleted."]
     kafka_offsets_hours: u64 = "kafka.offsets_hours", "168", Number { min: 1, max: 1_000_000 };
+    #[doc = "Longest `transaction.timeout.ms` of a Kafka producer. An abandoned transaction holds back the consumers of its partitions for its timeout. Use the same on every node."]
+    kafka_transaction_timeout_ms_max: u64 = "kafka.transaction_timeout_max", "1h", Millis { min: 1_000, max: 576 * 3_600_000 };
     #[doc = "Allows Kafka clients of other machines to connect without encryption. With `plaintext`, everyone who reaches the port can read, write and delete all channels."]
     kafka_allow_plaintext: bool = "kafka.allow_plaintext", "false", YES_NO;
     #[doc = "Clients that may do everything. `client:NAME` is the holder of a client certificate, `user:NAME` logs in with a password, and `anonymous` does neither. All others need permissions: `tidelog acl`. Use the same list on every node."]

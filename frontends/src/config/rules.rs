@@ -130,6 +130,36 @@ impl Rule for Bytes {
     }
 }
 
+/// A time between two inclusive bounds, in milliseconds. It needs a unit: `ms`, `s`, `m` or `h`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Millis {
+    pub(super) min: u64,
+    pub(super) max: u64,
+}
+
+/// Units of [`Millis`], the largest first.
+const TIME_UNITS: [(&str, u64); 4] = [("h", 3_600_000), ("m", 60_000), ("s", 1_000), ("ms", 1)];
+
+impl Rule for Millis {
+    type Value = u64;
+
+    fn parse(&self, text: &str) -> Option<u64> {
+        let with =
+            |(name, size): &(&str, u64)| digits(text.strip_suffix(name)?.trim_end())?.checked_mul(*size);
+        TIME_UNITS.iter().find_map(with).filter(|millis| (self.min..=self.max).contains(millis))
+    }
+
+    fn show(&self, value: &u64) -> String {
+        let (name, size) =
+            TIME_UNITS.into_iter().find(|(_, size)| value.is_multiple_of(*size)).unwrap_or(("ms", 1));
+        format!("{}{name}", value / size)
+    }
+
+    fn allowed(&self) -> String {
+        format!("a time from {} to {}, with ms, s, m or h", self.show(&self.min), self.show(&self.max))
+    }
+}
+
 fn digits(text: &str) -> Option<u64> {
     let plain = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'_');
     let edged = text.starts_with('_') || text.ends_with('_');

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use proptest::prelude::*;
 
 use super::reference::reference;
-use super::rules::{Bytes, Number, Peers, Rule};
+use super::rules::{Bytes, Millis, Number, Peers, Rule};
 use super::*;
 use crate::listeners::Security;
 
@@ -417,6 +417,10 @@ proptest! {
     fn a_rule_parses_what_it_prints(number in 0u64..1 << 40, nodes in proptest::collection::btree_map(0u64..100, 1u16.., 0..5)) {
         let bytes = Bytes { min: 0, max: u64::MAX };
         prop_assert_eq!(bytes.parse(&bytes.show(&number)), Some(number));
+        let time = Millis { min: 0, max: u64::MAX };
+        for millis in [number, number * 1_000, number * 60_000] {
+            prop_assert_eq!(time.parse(&time.show(&millis)), Some(millis));
+        }
         let count = Number { min: 0, max: u64::MAX };
         prop_assert_eq!(count.parse(&count.show(&number)), Some(number));
         let peers: BTreeMap<_, _> = nodes

@@ -18,11 +18,12 @@ mod metadata;
 mod node_configs;
 mod offset_for_leader_epoch;
 mod produce;
+mod transactions;
 
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tidelog_broker::{ClientInfo, Later, PARTITIONS_MAX};
+use tidelog_broker::{Broker, ClientInfo, Later, PARTITIONS_MAX};
 use tidelog_wire::kafka::{
     ApiKey, ApiVersionsResponse, DecodeError, ErrorCode, Request, RequestHeader, Response,
     SaslAuthenticateResponse, SaslHandshakeResponse, api_versions_response, decode_header, decode_request,
@@ -33,8 +34,8 @@ use super::brokers;
 use super::connection::{Broken, Client, Reply};
 use crate::budget::ResponseBudget;
 
-/// The APIs that the node serves and advertises, besides those of `groups` and `management`. A request of
-/// another API closes the connection, as in Kafka.
+/// The APIs that the node serves and advertises, besides those of `groups`, `management` and `transactions`. A
+/// request of another API closes the connection, as in Kafka.
 const SERVED: &[ApiKey] = &[
     ApiKey::Produce,
     ApiKey::Fetch,
@@ -122,6 +123,12 @@ fn named(request: &Request) -> usize {
         Request::OffsetForLeaderEpoch(request) => most(&request.topics, |topic| topic.partitions.len()),
         Request::DeleteRecords(request) => most(&request.topics, |topic| topic.partitions.len()),
         Request::OffsetCommit(request) => most(&request.topics, |topic| topic.partitions.len()),
+        Request::TxnOffsetCommit(request) => most(&request.topics, |topic| topic.partitions.len()),
+        Request::AddPartitionsToTxn(request) => {
+            most(&request.v3_and_below_topics, |topic| topic.partitions.len())
+        }
+        Request::DescribeProducers(request) => most(&request.topics, |topic| topic.partition_indexes.len()),
+        Request::DescribeTransactions(request) => request.transactional_ids.len(),
         Request::Metadata(request) => request.topics.as_ref().map_or(0, Vec::len),
         Request::CreateTopics(request) => request.topics.len(),
         Request::CreatePartitions(request) => request.topics.len(),
@@ -154,7 +161,7 @@ fn reply(header: &RequestHeader, response: &Response, budget: Option<ResponseBud
 async fn answer(client: &Client, header: &RequestHeader, request: Request) -> Option<Response> {
     let (broker, version) = (&client.broker, header.version);
     Some(match request {
-        Request::ApiVersions(_) => Response::ApiVersions(api_versions(version)),
+        Request::ApiVersions(_) => Response::ApiVersions(api_versions(broker, version)),
         Request::Metadata(request) => Response::Metadata(metadata::answer(client, version, request).await),
         Request::DescribeCluster(request) => {
             Response::DescribeCluster(describe_cluster::answer(client, &request))
@@ -166,7 +173,7 @@ async fn answer(client: &Client, header: &RequestHeader, request: Request) -> Op
             Response::OffsetForLeaderEpoch(offset_for_leader_epoch::answer(broker, request).await)
         }
         Request::InitProducerId(request) => {
-            Response::InitProducerId(init_producer_id::answer(broker, &request).await)
+            Response::InitProducerId(init_producer_id::answer(broker, version, &request).await)
         }
         Request::CreateTopics(request) => {
             Response::CreateTopics(create_topics::answer(broker, &client.shared.settings, request).await)
@@ -199,6 +206,9 @@ async fn answer(client: &Client, header: &RequestHeader, request: Request) -> Op
         other if management::APIS.contains(&other.api()) => {
             return Box::pin(management::answer(broker, other)).await;
         }
+        other if transactions::APIS.contains(&other.api()) => {
+            return Box::pin(transactions::answer(broker, &client.transactions, version, other)).await;
+        }
         // The client has logged in, or the listener has no passwords.
         Request::SaslHandshake(_) => Response::SaslHandshake(SaslHandshakeResponse {
             error_code: ErrorCode::ILLEGAL_SASL_STATE,
@@ -209,38 +219,48 @@ async fn answer(client: &Client, header: &RequestHeader, request: Request) -> Op
             error_message: Some("this listener needs no password, or the client has logged in".to_owned()),
             ..SaslAuthenticateResponse::default()
         }),
-        other => {
-            let host = format!("/{}", client.from.ip());
-            let address_of = |node| brokers::address_of(client, node);
-            let info = ClientInfo { id: header.client_id.as_deref().unwrap_or_default(), host: &host };
-            return groups::answer(broker.consumer_groups(), version, other, info, address_of).await;
-        }
+        other => return answer_about_groups(client, header, other).await,
     })
 }
 
-fn is_served(api: ApiKey) -> bool {
-    SERVED.contains(&api) || groups::APIS.contains(&api) || management::APIS.contains(&api)
+async fn answer_about_groups(client: &Client, header: &RequestHeader, request: Request) -> Option<Response> {
+    let host = format!("/{}", client.from.ip());
+    let address_of = |node| brokers::address_of(client, node);
+    let info = ClientInfo { id: header.client_id.as_deref().unwrap_or_default(), host: &host };
+    groups::answer(&client.broker, header.version, request, info, address_of).await
 }
 
-/// The APIs and versions that the node serves.
-pub(super) fn api_versions(version: i16) -> ApiVersionsResponse {
+fn is_served(api: ApiKey) -> bool {
+    [SERVED, groups::APIS, management::APIS, transactions::APIS].iter().any(|apis| apis.contains(&api))
+}
+
+/// The APIs, versions and features that the node serves.
+pub(super) fn api_versions(broker: &Broker, version: i16) -> ApiVersionsResponse {
     let mut response = api_versions_response(version);
     response.api_keys.retain(|api| ApiKey::from_number(api.api_key).is_some_and(is_served));
+    transactions::add_feature(broker, &mut response);
     response
 }
 
 #[cfg(test)]
 mod tests {
+    use tidelog_broker::Effects;
+    use tidelog_broker::test_node::LIMITS;
+    use tidelog_wire::ids::NodeId;
+
     use super::*;
 
     /// librdkafka turns compression off unless Produce begins at version 0, and a client that finds
     /// an API in the list uses it.
-    #[test]
-    fn exactly_the_served_apis_are_advertised() {
-        let advertised = api_versions(3).api_keys;
-        assert_eq!(advertised.len(), SERVED.len() + groups::APIS.len() + management::APIS.len());
+    #[tokio::test]
+    async fn exactly_the_served_apis_are_advertised() {
+        let starting = Broker::new(NodeId(0), LIMITS, [].into(), Arc::default(), Effects::system());
+        let ApiVersionsResponse { api_keys: advertised, finalized_features, .. } = api_versions(&starting, 3);
+        assert_eq!(finalized_features, [], "it does not know the other nodes yet");
+        let others = groups::APIS.len() + management::APIS.len() + transactions::APIS.len();
+        assert_eq!(advertised.len(), SERVED.len() + others);
         assert!(advertised.is_sorted_by_key(|api| api.api_key));
         assert_eq!(advertised.first().map(|api| (api.api_key, api.min_version)), Some((0, 0)));
-        assert_eq!(api_versions(99).error_code, ErrorCode::UNSUPPORTED_VERSION);
+        assert_eq!(api_versions(&starting, 99).error_code, ErrorCode::UNSUPPORTED_VERSION);
     }
 }

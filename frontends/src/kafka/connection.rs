@@ -42,7 +42,7 @@ use super::{Listener, Shared, apis};
 use crate::budget::{ConnectionBudget, ConnectionRequests, RequestShare, ResponseBudget, Stalled};
 use crate::entrance::Place;
 use crate::listeners::Security;
-use tidelog_broker::{Broker, Later, Principal, ProducePipeline, ZoneReads};
+use tidelog_broker::{Broker, Later, Principal, ProducePipeline, TransactionSession, ZoneReads};
 
 /// Longest time between two requests. Kafka's limit is the same.
 const IDLE_MAX: Duration = Duration::from_secs(600);
@@ -69,6 +69,8 @@ pub(super) struct Client {
     pub(super) zone_reads: Mutex<ZoneReads>,
     /// Its produce requests.
     pub(super) pipeline: Arc<ProducePipeline>,
+    /// The transactions that it has seen open.
+    pub(super) transactions: TransactionSession,
 }
 
 /// What the node does after a request.
@@ -284,6 +286,7 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         fetches: AtomicUsize::new(0),
         session: Mutex::default(),
         zone_reads: Mutex::default(),
+        transactions: TransactionSession::default(),
         shared,
     });
     let (queue, unanswered) = mpsc::channel(limits.requests);

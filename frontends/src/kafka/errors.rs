@@ -10,10 +10,64 @@ use tidelog_wire::access::ResourceKind;
 use tidelog_wire::kafka::ErrorCode;
 use tidelog_wire::protocol::{self, ErrorReply, Retry};
 
-use tidelog_broker::{BrokerError, ProposeError};
+use tidelog_broker::{BrokerError, ProposeError, TransactionRefusal};
 
 /// Why a request is refused.
 pub(super) type Refused = (ErrorCode, String);
+
+/// The newer codes of transactions that the version of a request has.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Knows {
+    /// [`ErrorCode::PRODUCER_FENCED`]
+    pub(super) fenced: bool,
+    /// [`ErrorCode::TRANSACTION_ABORTABLE`]
+    pub(super) abortable: bool,
+}
+
+/// The code for a request to the coordinator of a transactional id. All these requests can be repeated, so an unknown
+/// outcome gets a code after which clients retry.
+pub(super) const fn of_coordinator(error: &BrokerError, knows: Knows) -> ErrorCode {
+    use {ProposeError as P, TransactionRefusal as T};
+    match error {
+        BrokerError::Transaction(T::Ending | T::Held | T::NeedsProducerId) => {
+            ErrorCode::CONCURRENT_TRANSACTIONS
+        }
+        BrokerError::Transaction(refusal) => {
+            of_transaction(*refusal, knows, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
+        }
+        BrokerError::Propose(
+            P::NotLeader { .. } | P::NoLeader { .. } | P::Superseded { .. } | P::Stopping,
+        ) => ErrorCode::NOT_COORDINATOR,
+        BrokerError::Propose(P::MayHaveCommitted { .. }) => ErrorCode::COORDINATOR_NOT_AVAILABLE,
+        // Clients keep their connection, and so the transaction that it has seen.
+        BrokerError::Propose(_) | BrokerError::NotReady { .. } => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
+        error => of_any(error),
+    }
+}
+
+/// The code for a refusal of a transaction. After the code `retry`, clients repeat the request.
+pub(super) const fn of_transaction(refusal: TransactionRefusal, knows: Knows, retry: ErrorCode) -> ErrorCode {
+    use TransactionRefusal as T;
+    match refusal {
+        T::UnknownProducer => ErrorCode::INVALID_PRODUCER_ID_MAPPING,
+        T::Fenced if knows.fenced => ErrorCode::PRODUCER_FENCED,
+        T::Fenced => ErrorCode::INVALID_PRODUCER_EPOCH,
+        T::NotJoined | T::TooLarge if knows.abortable => ErrorCode::TRANSACTION_ABORTABLE,
+        T::NotJoined | T::OtherEnd | T::InsideTransaction | T::NotCopied | T::NotHeld => {
+            ErrorCode::INVALID_TXN_STATE
+        }
+        // Clients abort after it. `INVALID_TXN_STATE` would end the producer.
+        T::TooLarge => ErrorCode::POLICY_VIOLATION,
+        T::Timeout { .. } => ErrorCode::INVALID_TRANSACTION_TIMEOUT,
+        T::Ending
+        | T::OtherOpen { .. }
+        | T::NeedsProducerId
+        | T::Held
+        | T::Finished
+        | T::Full
+        | T::FollowsAbort => retry,
+    }
+}
 
 /// The code for a batch that was not acknowledged.
 pub(super) fn of_produce(error: &BrokerError) -> ErrorCode {
@@ -121,14 +175,23 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
             ResourceKind::Channel => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
             ResourceKind::ConsumerGroup => ErrorCode::GROUP_AUTHORIZATION_FAILED,
             ResourceKind::Cluster => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
+            ResourceKind::Transaction => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
         },
+        BrokerError::Transaction(refusal) => of_transaction(
+            *refusal,
+            Knows { fenced: false, abortable: false },
+            ErrorCode::NOT_ENOUGH_REPLICAS,
+        ),
         BrokerError::InvalidRequest { .. } | BrokerError::Unsafe { .. } => ErrorCode::INVALID_REQUEST,
         // The connection ends at the same time, and the next handshake names the cause.
         BrokerError::Revoked { .. } => ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
         BrokerError::TakesMajority { .. }
         | BrokerError::OwnCertificate { .. }
         | BrokerError::NotRevocable { .. } => ErrorCode::INVALID_REQUEST,
-        BrokerError::UserExists { .. } | BrokerError::OtherSalt { .. } => ErrorCode::INVALID_REQUEST,
+        BrokerError::NotAborted { .. }
+        | BrokerError::HasHome { .. }
+        | BrokerError::UserExists { .. }
+        | BrokerError::OtherSalt { .. } => ErrorCode::INVALID_REQUEST,
         BrokerError::NotReady { .. } => ErrorCode::LEADER_NOT_AVAILABLE,
         BrokerError::NoAnswer { .. } => ErrorCode::REQUEST_TIMED_OUT,
         BrokerError::Unexpected { .. } => ErrorCode::UNKNOWN_SERVER_ERROR,

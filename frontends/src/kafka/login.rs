@@ -168,7 +168,7 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         let header = decode_header(&frame).map_err(Broken::from)?;
         match allowed(&header, frame)? {
             Allowed::Versions => {
-                let versions = apis::api_versions(header.version);
+                let versions = apis::api_versions(&shared.broker, header.version);
                 send(out, &header, &Response::ApiVersions(versions)).await?;
             }
             Allowed::Handshake(request) => {

@@ -1,6 +1,6 @@
 //! How requests name topics and partitions, and how responses encode offsets.
 
-use tidelog_broker::ChannelRef;
+use tidelog_broker::{ChannelRef, Isolation};
 use tidelog_wire::ids::{ChannelUuid, LeaderEpoch};
 use tidelog_wire::kafka::ErrorCode;
 
@@ -21,4 +21,9 @@ pub(super) fn check_epoch(own: Option<LeaderEpoch>, known: i32) -> Result<(), Er
 /// An offset as Kafka encodes it. No log reaches the limit.
 pub(super) fn offset(number: u64) -> i64 {
     i64::try_from(number).unwrap_or(i64::MAX)
+}
+
+/// The records that a request with this `isolation_level` sees. Kafka has 0 and 1. Any other level gets the safe one.
+pub(super) const fn isolation(level: i8) -> Isolation {
+    if level == 0 { Isolation::Uncommitted } else { Isolation::Committed }
 }

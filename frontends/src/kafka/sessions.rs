@@ -18,13 +18,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use tidelog_broker::{Broker, LogWatch};
+use tidelog_broker::{Broker, Isolation, LogWatch};
 use tidelog_wire::ids::{ChannelUuid, LogId, Offset};
 use tidelog_wire::kafka::{ErrorCode, FetchPartition, FetchRequest, PartitionData};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::partitions::offset;
+use super::partitions::{isolation, offset};
 
 const PARTITIONS_MAX: usize = 200_000;
 pub(super) const FAILED_MAX: usize = 1_000;
@@ -77,6 +77,8 @@ pub(super) struct Sessions {
 pub(super) struct Session {
     kind: Kind,
     version: i16,
+    /// A request with another one begins a new session, because idle partitions may have records for it.
+    isolation: Isolation,
     partitions: BTreeMap<Topic, BTreeMap<i32, Cached>>,
     /// The partitions to read. `watch` has the others.
     active: BTreeSet<Key>,
@@ -96,10 +98,26 @@ enum Kind {
 #[derive(Debug, Default)]
 struct Cached {
     asked: FetchPartition,
-    /// The high watermark and the log start of the last read, unless it has failed.
-    ends: Option<(i64, i64)>,
+    /// The ends at the last read, unless it has failed.
+    ends: Option<Ends>,
     /// In an implicit session: the number of the last request that has named the partition.
     named_by: u64,
+}
+
+/// What each answer tells about its partition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Ends {
+    pub(super) log_start_offset: i64,
+    pub(super) last_stable_offset: i64,
+    pub(super) high_watermark: i64,
+}
+
+impl Ends {
+    pub(super) fn of(log_start: Offset, last_stable: Offset, high_watermark: Offset) -> Self {
+        let [log_start_offset, last_stable_offset, high_watermark] =
+            [log_start, last_stable, high_watermark].map(|end| offset(end.get()));
+        Self { log_start_offset, last_stable_offset, high_watermark }
+    }
 }
 
 impl Default for Sessions {
@@ -113,7 +131,7 @@ impl Sessions {
     pub(super) fn open(&self, broker: &Arc<Broker>, version: i16, request: &FetchRequest) -> Option<Session> {
         let number = self.opened.fetch_add(1, Ordering::Relaxed) % i32::MAX.unsigned_abs();
         let kind = Kind::Incremental { id: i32::try_from(number + 1).ok()?, epoch: 1 };
-        let mut session = self.empty(broker, kind, version)?;
+        let mut session = self.empty(broker, kind, version, request)?;
         session.update(request).then_some(session)
     }
 
@@ -126,7 +144,7 @@ impl Sessions {
         version: i16,
         request: &FetchRequest,
     ) -> Option<Session> {
-        let last = last.filter(|last| last.is_implicit() && last.version == version);
+        let last = last.filter(|last| last.is_implicit() && last.fits(version, request));
         let held = last.as_ref().map_or(0, |last| last.places.num_permits());
         let named: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
         // Half of the places stay for the clients that ask for a session.
@@ -134,14 +152,22 @@ impl Sessions {
         if !(IMPLICIT_PARTITIONS_MIN..=held + free).contains(&named) {
             return None;
         }
-        let mut session = last.or_else(|| self.empty(broker, Kind::Implicit { requests: 0 }, version))?;
+        let mut session =
+            last.or_else(|| self.empty(broker, Kind::Implicit { requests: 0 }, version, request))?;
         session.replace(request, named).then_some(session)
     }
 
-    fn empty(&self, broker: &Arc<Broker>, kind: Kind, version: i16) -> Option<Session> {
+    fn empty(
+        &self,
+        broker: &Arc<Broker>,
+        kind: Kind,
+        version: i16,
+        request: &FetchRequest,
+    ) -> Option<Session> {
         Some(Session {
             kind,
             version,
+            isolation: isolation(request.isolation_level),
             partitions: BTreeMap::new(),
             active: BTreeSet::new(),
             watch: LogWatch::new(Arc::clone(broker)),
@@ -163,12 +189,16 @@ impl Session {
         matches!(self.kind, Kind::Implicit { .. })
     }
 
+    fn fits(&self, version: i16, request: &FetchRequest) -> bool {
+        (self.version, self.isolation) == (version, isolation(request.isolation_level))
+    }
+
     /// Continues the session with its next request. After an error, the client begins a new one.
     pub(super) fn resume(mut self, version: i16, request: &FetchRequest) -> Result<Self, ErrorCode> {
         let Kind::Incremental { id, epoch } = self.kind else {
             return Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
         };
-        if request.session_id != id || version != self.version {
+        if request.session_id != id || !self.fits(version, request) {
             return Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND);
         }
         if request.session_epoch != epoch {
@@ -250,8 +280,8 @@ impl Session {
             && more.map(|more| self.places.merge(more)).is_ok()
     }
 
-    /// Returns the high watermark and the log start that were read last, for each partition of a topic.
-    pub(super) fn ends(&self, topic: &Topic) -> impl Fn(i32) -> Option<(i64, i64)> {
+    /// Returns the ends that were read last, for each partition of a topic.
+    pub(super) fn ends(&self, topic: &Topic) -> impl Fn(i32) -> Option<Ends> {
         let partitions = self.partitions.get(topic);
         move |partition| partitions?.get(&partition)?.ends
     }
@@ -272,12 +302,14 @@ impl Session {
             cached.ends = None;
             return true;
         };
-        let ends = Some((data.high_watermark, data.log_start_offset));
+        let PartitionData { log_start_offset, last_stable_offset, high_watermark, .. } = *data;
+        let ends = Some(Ends { log_start_offset, last_stable_offset, high_watermark });
+        let end = if self.isolation == Isolation::Committed { last_stable_offset } else { high_watermark };
         let has_moved = std::mem::replace(&mut cached.ends, ends) != ends;
         let has_records = !data.records.0.is_empty();
         // Not the offset that the client has asked for: those before the end may have no records.
-        let is_idle = !has_records && offset(next.get()) >= data.high_watermark;
-        if is_idle && self.watch.add(key.clone(), log, next) {
+        let is_idle = !has_records && offset(next.get()) >= end;
+        if is_idle && self.watch.add(key.clone(), log, next, self.isolation) {
             self.active.remove(key);
         }
         match self.kind {

@@ -13,7 +13,7 @@ use tidelog_wire::protocol::{Answer, ErrorCode, ErrorReply, FetchRequest, Protoc
 
 use super::connection::Peer;
 use crate::budget::ResponseBudget;
-use tidelog_broker::{Broker, BrokerError, Checked, Fetched};
+use tidelog_broker::{Broker, BrokerError, Checked, Fetched, Isolation};
 
 /// An answer, and the payload behind it.
 #[derive(Debug)]
@@ -77,7 +77,10 @@ pub(super) async fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) ->
     let peer = Arc::clone(peer);
     Box::pin(async move {
         if let Request::Fetch(request) = &request {
-            return fetch(&peer, &broker, request).await;
+            return fetch(&peer, request, Isolation::Uncommitted).await;
+        }
+        if let Request::FetchCommitted(request) = &request {
+            return fetch(&peer, request, Isolation::Committed).await;
         }
         if let Request::Echo { through } = request {
             return (echo(&broker, through, payload).await, None);
@@ -94,11 +97,26 @@ async fn echo(broker: &Broker, through: Option<NodeId>, payload: Bytes) -> Reply
     }
 }
 
-async fn fetch(peer: &Arc<Peer>, broker: &Broker, request: &FetchRequest) -> (Reply, Option<ResponseBudget>) {
+async fn fetch(
+    peer: &Arc<Peer>,
+    request: &FetchRequest,
+    isolation: Isolation,
+) -> (Reply, Option<ResponseBudget>) {
     let mut budget = ResponseBudget::new(Arc::clone(&peer.budget));
-    match broker.fetch(request, &mut budget).await {
-        Ok(Fetched { high_watermark, log_start, next_offset, compacted_to, batches, .. }) => {
-            let answer = Answer::Fetched { high_watermark, log_start, next_offset, compacted_to };
+    match peer.broker.fetch_with(request, isolation, &mut budget).await {
+        Ok(Fetched { last_stable_offset, high_watermark, log_start, next_offset, compacted_to, batches }) => {
+            let answer = match isolation {
+                Isolation::Uncommitted => {
+                    Answer::Fetched { high_watermark, log_start, next_offset, compacted_to }
+                }
+                Isolation::Committed => Answer::FetchedCommitted {
+                    last_stable_offset,
+                    high_watermark,
+                    log_start,
+                    next_offset,
+                    compacted_to,
+                },
+            };
             (Reply { answer: Ok(answer), payload: batches }, Some(budget))
         }
         Err(error) => (Reply::error(error.reply()), None),

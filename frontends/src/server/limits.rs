@@ -34,7 +34,7 @@ pub(super) fn of_requests(settings: &Settings) -> Limits {
         request: Duration::from_millis(settings.request_ms),
         segment_bytes: settings.segment_bytes,
         groups: GroupSettings { offsets_kept, ..GroupSettings::DEFAULT },
-        transaction_timeout: std::time::Duration::from_secs(3600),
+        transaction_timeout: Duration::from_millis(settings.kafka_transaction_timeout_ms_max),
         admins_when_cut_off: settings.access_admins_when_cut_off,
     }
 }

@@ -461,13 +461,20 @@ fn stamped_batch_of(values: &[String], stamp: Option<ProducerStamp>) -> Bytes {
 
 /// Starts a cluster of one node, waits until it is ready, and connects to it.
 pub(crate) async fn alone(data: &Path) -> (Node, Client) {
+    let node = alone_with(data, &[]).await;
+    let client = Client::connect(node.native, NodeId(0), data, "tls").await;
+    (node, client)
+}
+
+/// Starts a cluster of one node with `more` flags, and waits until it is ready.
+pub(crate) async fn alone_with(data: &Path, more: &[&str]) -> Node {
     let ports = Ports::reserve();
-    let started = Node::start(data, &["--base-port", &ports.first().to_string()]).await;
+    let first = ports.first().to_string();
+    let started = Node::start(data, &[&["--base-port", first.as_str()], more].concat()).await;
     let mut node = started.unwrap_or_else(|log| panic!("{log}"));
     node.ports = Some(ports);
     node.ready().await;
-    let client = Client::connect(node.native, NodeId(0), data, "tls").await;
-    (node, client)
+    node
 }
 
 /// Returns a value for each number.

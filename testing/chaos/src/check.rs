@@ -263,7 +263,7 @@ async fn consumer_of(
     node: NodeId,
     (start, deadline): (Offset, Instant),
 ) -> Result<Consumer, ClientError> {
-    let options = ConsumerOptions { node: Some(node.get()), ..ConsumerOptions::default() };
+    let options = ConsumerOptions { node: Some(node.get()), uncommitted: true, ..ConsumerOptions::default() };
     let (start, partition) = (Start::Offset(start), kept.log.partition.get());
     loop {
         let consumer = client.consumer(&kept.channel, partition, start, options.clone()).await;

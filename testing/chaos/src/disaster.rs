@@ -6,6 +6,8 @@
 //! 2. It kills all nodes, starts a new cluster and [restores](restore) the old one into it.
 //! 3. It [reads](observe) the whole new cluster, and [compares](check) it with the model.
 //!
+//! Then it does the same with a [`ledger`] of transactions, which run during the backups.
+//!
 //! A seed mostly waits, so several run at the same time, each with its own ports and folder.
 //!
 //! Not here: faults of single nodes, disks and networks (`crate::faults`).
@@ -13,6 +15,7 @@
 mod backups;
 mod check;
 mod kafka;
+mod ledger;
 mod model;
 mod observe;
 mod restore;

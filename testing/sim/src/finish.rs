@@ -88,6 +88,8 @@ impl World {
         self.switch_off_removed();
         self.rejoin_retired();
         let waiting = self.unsettled_node().or_else(|| missing(&self.intent(), &self.looks()));
+        let unfinished = self.unfinished_transaction(waiting.is_none())?;
+        let waiting = waiting.or(unfinished);
         let waiting = waiting.or_else(|| self.clients.waiting()).or_else(|| self.unfinished_channel());
         let damaged = self.damaged_log()?;
         let waiting = waiting.or(damaged).or_else(|| self.unwritten_checkpoint());
@@ -304,6 +306,7 @@ impl World {
             for (group, checkpoint) in checkpoints.into_iter().filter(|(group, _)| here.contains(group)) {
                 comparison.machine(node, group, &comparable(checkpoint))?;
             }
+            self.record_open_transactions(node)?;
             self.compare_files(node, &mut comparison)?;
             self.compare_logs(node, &mut comparison)?;
         }

@@ -40,6 +40,24 @@ pub struct Kept {
     pub bytes: Option<u64>,
 }
 
+/// Longest timeout of a transaction, in milliseconds.
+pub(crate) const TRANSACTION_MS_MAX: u64 = 3_000;
+
+/// The transactional producers of a run.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct TransactionSettings {
+    /// Their number. 0 in most runs.
+    pub clients: u64,
+    /// Longest pause between two transactions.
+    pub pause_micros: u64,
+    /// A client aborts one of so many transactions.
+    pub abort_one_in: u64,
+    /// A client stalls in one of so many, for up to twice its timeout.
+    pub stall_one_in: u64,
+    /// Whether all clocks jump ahead by days again and again, so that producers expire.
+    pub clocks_race: bool,
+}
+
 /// Parameters of a run.
 #[derive(Clone, Debug)]
 pub struct Settings {
@@ -65,6 +83,8 @@ pub struct Settings {
     pub members: u64,
     /// A member leaves, crashes or stalls at one of so many steps.
     pub restart_one_in: u64,
+    /// The transactional producers.
+    pub transactions: TransactionSettings,
     /// Whether a user reads whose permission comes and goes.
     pub has_guest: bool,
     /// A client waits this long for a response.
@@ -308,6 +328,7 @@ impl Settings {
             current_one_in: 3,
             members: if chance.one_in(2) { 0 } else { chance.between(1, 3) },
             restart_one_in: chance.between(10, 100),
+            transactions: TransactionSettings::default(),
             has_guest: chance.one_in(4),
             // Longer than the broker's own limit, or much shorter.
             request_micros: if chance.one_in(4) { 2_500_000 } else { 400_000 },
@@ -348,12 +369,40 @@ impl Settings {
             calm_micros: 30_000_000,
             scrub_micros: 20_000_000,
         };
-        settings
-            .with_limits()
+        settings.with_features()
+    }
+
+    /// Draws what only some runs have. Each has its own random numbers, so a new one changes no other run.
+    fn with_features(self) -> Self {
+        let seed = self.seed;
+        self.with_limits()
             .focused(Chance::new(seed).fork(2))
             .with_zones(Chance::new(seed).fork(7))
+            .with_transactions(Chance::new(seed).fork(32))
             .with_reserve()
             .with_founding()
+    }
+
+    /// Some runs have a few transactions beside their other clients, unless their focus destroys a group.
+    fn with_transactions(mut self, mut chance: Chance) -> Self {
+        use Focus::{FullDisks, Installations, LateApply, Recreation, Repairs, Snapshots};
+        let fits = matches!(
+            self.focus,
+            None | Some(FullDisks | Installations | LateApply | Recreation | Repairs | Snapshots)
+        );
+        if fits && chance.one_in(5) {
+            let (clients, pause_micros) = (chance.between(2, 4), chance.between(50_000, 300_000));
+            self.transactions = TransactionSettings {
+                clients,
+                pause_micros,
+                abort_one_in: 3,
+                stall_one_in: 15,
+                clocks_race: false,
+            };
+            // The home may delay a batch, and its log must still know the producer then.
+            self.expiry_micros = 3_600_000_000;
+        }
+        self
     }
 
     /// A quarter of the runs without a focus has zones.

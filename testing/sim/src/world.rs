@@ -134,6 +134,8 @@ pub(crate) struct World {
     pub(crate) has_settled: bool,
     /// The number of replicas that was requested for a channel.
     pub(crate) replica_counts: BTreeMap<ChannelUuid, u32>,
+    /// Since when the cluster has been whole again, and no client has begun transactions.
+    pub(crate) transactions_left: Option<Micros>,
     pub(crate) converged: bool,
     pub(crate) focused: Focused,
 }
@@ -178,6 +180,7 @@ impl World {
             has_lingered: false,
             has_settled: false,
             replica_counts: BTreeMap::new(),
+            transactions_left: None,
             converged: false,
             focused: Focused::default(),
             settings,

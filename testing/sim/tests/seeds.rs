@@ -2,6 +2,7 @@
 
 use tidelog_sim::coverage::Seen;
 use tidelog_sim::run::{play, play_all};
+use tidelog_sim::settings::{Focus, Settings};
 
 /// Seeds that once found a bug, oldest first. A change of the simulator gives each seed another run, so these do not
 /// repeat their stories any more.
@@ -56,5 +57,15 @@ fn the_first_seeds_have_no_violation() {
 fn seeds_that_once_found_a_bug_have_no_violation() {
     for seed in REGRESSIONS {
         assert_eq!(play(seed, None, false).violation, None, "seed {seed}");
+    }
+}
+
+#[test]
+fn transactions_of_a_run_with_faults_are_atomic() {
+    let seed = (1..).find(|seed| Settings::of(*seed).focus == Some(Focus::Transactions)).unwrap();
+    let report = play(seed, None, false);
+    assert_eq!(report.violation, None, "seed {seed}");
+    for seen in [Seen::TransactionCommitted, Seen::TransactionAborted, Seen::AbortedHidden] {
+        assert!(report.counts.coverage.of(seen) > 0, "seed {seed}: {seen:?}");
     }
 }

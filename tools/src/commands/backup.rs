@@ -1,14 +1,16 @@
 //! `tidelog backup`: takes, lists and deletes backups.
 //!
 //! The nodes do the work of a backup, so this command needs no access to the store for it:
-//! 1. It asks which data groups there are.
-//! 2. It asks the leader of each to save its group, again and again until that is done.
+//! 1. It asks which data groups there are, and has their leaders copy a state that tears no transaction ([`cut`]).
+//! 2. It asks the leader of each to save its group, again and again until that is done. A new leader has no copy, and
+//!    saves a later state. Then the command begins again, and the second round finds most segments in the store.
 //! 3. It gives their results to the leader of the meta group, which completes the backup.
 //!
 //! Listing and deleting use the store directly, so they also work after the cluster is lost.
 //!
 //! Not here: what the nodes check (`tidelog_consensus::runtime`).
 
+mod cut;
 mod list;
 mod place;
 
@@ -33,6 +35,8 @@ pub(super) use place::Place;
 
 /// Groups that are saved at the same time.
 const GROUPS_AT_ONCE: usize = 64;
+/// Attempts to save a cut. Each may delay commits.
+const CUTS_MAX: u32 = 8;
 /// Pause after a request without an answer.
 const PAUSE: Duration = Duration::from_millis(250);
 
@@ -109,23 +113,13 @@ async fn take(
     }
     let token = fastrand::u64(..);
     let name = name.map_or_else(|| default_name(token), |name| name.to_string());
-    let step =
-        BackupStep { name, token, channels, reads_back: !quick, group: GroupId::META, saved: Vec::new() };
+    let (group, saved) = (GroupId::META, Vec::new());
+    let step = BackupStep { name: name.clone(), token, channels, reads_back: !quick, group, saved };
     let bar = progress::steps(info.groups.len() + 1, "saving groups");
     let (limit, progressed) = (Duration::from_secs(wait_seconds), Mutex::new(Instant::now()));
     let asking = Arc::new(Asking { client: client.clone(), limit, progressed, bar });
-    let save = |group| {
-        let (asking, step) = (Arc::clone(&asking), BackupStep { group, ..step.clone() });
-        async move {
-            let BackupProgress::Saved { term, index } = asking.until_done(step).await? else {
-                return Err(unexpected(group));
-            };
-            Ok((group, term, index))
-        }
-    };
-    let saved = each(info.groups, GROUPS_AT_ONCE, save).await?;
-    let name = step.name.clone();
-    let BackupProgress::Complete { channels } = asking.until_done(BackupStep { saved, ..step }).await? else {
+    let last = save_data_groups(&asking, step).await?;
+    let BackupProgress::Complete { channels } = asking.until_done(last).await? else {
         return Err(unexpected(GroupId::META));
     };
     asking.bar.finish_and_clear();
@@ -147,6 +141,51 @@ async fn take(
     Ok(())
 }
 
+/// Saves all data groups in the state of one cut. Returns the step that completes the backup.
+async fn save_data_groups(asking: &Arc<Asking>, mut step: BackupStep) -> Result<BackupStep> {
+    let (client, mut why) = (&asking.client, String::new());
+    for _ in 0..CUTS_MAX {
+        step.token = fastrand::u64(..);
+        let (groups, mut noted) = (client.archive().await?.groups, None);
+        if cut::is_needed(client).await? {
+            cut::probe(client, &groups, asking.limit).await?;
+            let began = Instant::now();
+            match cut::make(client, step.token, &groups).await {
+                Ok(entries) => noted = Some(entries),
+                Err(reason) => {
+                    why = reason;
+                    // Commits get at least as much time as they have waited.
+                    tokio::time::sleep(began.elapsed().max(PAUSE)).await;
+                    continue;
+                }
+            }
+        }
+        *asking.progressed() = Instant::now();
+        asking.bar.set_position(0);
+        let save = |group| {
+            let (asking, step) = (Arc::clone(asking), BackupStep { group, ..step.clone() });
+            async move {
+                let BackupProgress::Saved { term, index } = asking.until_done(step).await? else {
+                    return Err(unexpected(group));
+                };
+                Ok((group, term, index))
+            }
+        };
+        let saved = each(groups, GROUPS_AT_ONCE, save).await?;
+        let is_whole = match noted {
+            Some(noted) => noted == saved,
+            None => !cut::is_needed(client).await?,
+        };
+        if is_whole {
+            return Ok(BackupStep { saved, ..step });
+        }
+        "a leader has changed, or an upgrade has ended".clone_into(&mut why);
+        // This round has checked the older segments, and each upload reads its segment back.
+        step.reads_back = false;
+    }
+    Err(CliError::NoCut { attempts: CUTS_MAX, why })
+}
+
 /// For example `20261226-013000-9f3a`. The random end keeps two backups in one second apart.
 fn default_name(token: u64) -> String {
     let digits: String = times::rfc3339(times::now()).chars().filter(char::is_ascii_digit).take(14).collect();
@@ -156,6 +195,11 @@ fn default_name(token: u64) -> String {
 
 fn unexpected(group: GroupId) -> CliError {
     CliError::NotBackedUp { why: format!("the leader of group {group} gave an answer for another step") }
+}
+
+fn stalled(group: GroupId, limit: Duration, cause: &str) -> CliError {
+    let why = format!("group {group} has made no progress for {} s: {cause}", limit.as_secs());
+    CliError::NotBackedUp { why }
 }
 
 /// Asks leaders for their steps.
@@ -174,9 +218,7 @@ impl Asking {
         loop {
             let left = self.limit.saturating_sub(self.progressed().elapsed());
             if left.is_zero() {
-                let (group, seconds) = (step.group, self.limit.as_secs());
-                let why = format!("group {group} has made no progress for {seconds} s: {cause}");
-                return Err(CliError::NotBackedUp { why });
+                return Err(stalled(step.group, self.limit, &cause));
             }
             match tokio::time::timeout(left, self.client.back_up(step.clone())).await {
                 Ok(Ok(BackupProgress::Working { segments, waits_for })) => {

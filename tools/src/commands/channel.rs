@@ -13,8 +13,8 @@ use tidelog_wire::ids::{Generation, Offset};
 use tokio::time::Instant;
 
 use crate::arguments::Channel;
-use crate::commands::status;
 use crate::commands::status::view::partition_table;
+use crate::commands::{status, transaction};
 use crate::error::{CliError, Result};
 use crate::output::{Failure, Output, or_unknown, row, table, with};
 use crate::progress;
@@ -93,15 +93,22 @@ pub(crate) async fn run(channel: Channel, client: &Client, output: &Output) -> R
 
 /// Shows a channel, or the default settings of all channels with a prefix.
 async fn describe(client: &Client, name: &str, output: &Output) -> Result<()> {
-    let (partitions, json) = if name.ends_with('*') {
-        (String::new(), json!({ "name": name }))
+    let (partitions, json, warning) = if name.ends_with('*') {
+        (String::new(), json!({ "name": name }), None)
     } else {
-        let channel = status::channel(client, name).await?;
-        (format!("\n\n{}", partition_table(std::slice::from_ref(&channel), true)), json!(channel))
+        let (channel, held) =
+            tokio::join!(Box::pin(status::channel(client, name)), Box::pin(transaction::held(client, name)));
+        let channel = channel?;
+        let text = format!("\n\n{}", partition_table(std::slice::from_ref(&channel), true));
+        match held {
+            Ok((held, views)) => (format!("{text}{held}"), with(json!(channel), "held", views), None),
+            Err(cause) => (text, json!(channel), Some(format!("open transactions are unknown: {cause}"))),
+        }
     };
     let settings = client.settings(name).await?;
     let text = table(&["setting", "value", ""], settings.iter().map(setting_row));
-    output.show(&format!("{text}{partitions}"), &with(json, "settings", json!(settings)));
+    let json = with(json, "settings", json!(settings));
+    output.show_with_warning(&format!("{text}{partitions}"), json, warning.as_deref());
     Ok(())
 }
 

@@ -62,7 +62,8 @@ pub(crate) async fn run(consume: Consume, client: &Client, output: &Output) -> R
     };
     // Otherwise each partition without new records would delay the next one.
     let max_wait = if consume.follow { WAIT } else { Duration::ZERO };
-    let options = ConsumerOptions { max_wait, node: consume.node, ..ConsumerOptions::default() };
+    let (node, uncommitted) = (consume.node, consume.uncommitted);
+    let options = ConsumerOptions { max_wait, node, uncommitted, ..ConsumerOptions::default() };
     let reading =
         Reading::new(client.clone(), info.name.clone(), options, sources(&consume, &info, &committed)?);
     let format = Format::of(output.is_json(), consume.headers);

@@ -24,6 +24,7 @@ use tidelog_client::{Appended, ClientError};
 use tidelog_engine::segment::frame::chain_after;
 use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits, CHAIN_FROM};
 use tidelog_wire::ids::{Chain, Offset};
+use tidelog_wire::records::ControlRecord;
 use tokio::sync::mpsc;
 
 use crate::error::{CliError, Result};
@@ -67,7 +68,7 @@ impl History {
         let covered = batch.get(CHAIN_FROM..).unwrap_or_default();
         let expected = chain_after(before, base, &[covered]);
         let chain = chain.unwrap_or(expected);
-        let has_gaps = expected != chain || Batch::parse(batch.clone(), BatchLimits::CAP).is_err();
+        let has_gaps = expected != chain || !is_whole(&batch);
         *self = Self { end, chain };
         Step { batch, base, before, end, chain, has_gaps }
     }
@@ -85,6 +86,13 @@ impl History {
     }
 }
 
+/// Whether a producer or the end of a transaction could have appended this batch.
+fn is_whole(batch: &Bytes) -> bool {
+    Batch::parse(batch.clone(), BatchLimits::CAP).is_ok()
+        || Batch::parse_transactional(batch.clone(), BatchLimits::CAP).is_ok()
+        || ControlRecord::of(batch).is_some()
+}
+
 /// Copies the batches that arrive in `read`, after those that the partition has already. `copied` gets the bytes
 /// of each. Returns the end and the chain after the last one.
 pub(super) async fn copy_batches(
@@ -95,13 +103,9 @@ pub(super) async fn copy_batches(
 ) -> Result<Option<History>> {
     let (mut last, mut window) = (None, Vec::with_capacity(WINDOW));
     while read.recv_many(&mut window, WINDOW).await > 0 {
-        if let Some(step) = window.iter().find(|step| step.base < resumed_at && step.end >= resumed_at) {
-            target.check_resumed(step, resumed_at).await?;
-        }
+        target.copy_window(&window, resumed_at).await?;
         last = window.last().map(|step| History { end: step.end, chain: step.chain });
         let bytes: usize = window.iter().map(|step| step.batch.len()).sum();
-        window.retain(|step| step.end > resumed_at);
-        copy_all(target, &window).await?;
         copied(u64::try_from(bytes).unwrap_or(u64::MAX));
         window.clear();
     }
@@ -109,6 +113,15 @@ pub(super) async fn copy_batches(
 }
 
 impl Target {
+    /// Copies those of at most [`WINDOW`] consecutive `steps` that end behind `resumed_at`.
+    pub(super) async fn copy_window(&self, steps: &[Step], resumed_at: Offset) -> Result<()> {
+        if let Some(step) = steps.iter().find(|step| step.base < resumed_at && step.end >= resumed_at) {
+            self.check_resumed(step, resumed_at).await?;
+        }
+        let known = steps.partition_point(|step| step.end <= resumed_at);
+        copy_all(self, steps.get(known..).unwrap_or_default()).await
+    }
+
     /// Checks that the partition has the records of the source up to `resumed_at`, which is in `step`.
     async fn check_resumed(&self, step: &Step, resumed_at: Offset) -> Result<()> {
         if step.end == resumed_at {

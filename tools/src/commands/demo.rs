@@ -242,7 +242,8 @@ impl Run {
 
     /// Compares the replica on `node` with the input.
     async fn read_back(&self, client: &Client, node: NodeId) -> Result<comparison::Verdict> {
-        let options = ConsumerOptions { node: Some(node.get()), ..ConsumerOptions::default() };
+        let options =
+            ConsumerOptions { node: Some(node.get()), uncommitted: true, ..ConsumerOptions::default() };
         // The log starts at 0, because nothing is trimmed here. Followers accept only offsets.
         let start = tidelog_client::Start::Offset(Offset::ZERO);
         let consumer = client.consumer(CHANNEL, 0, start, options).await?;

@@ -94,7 +94,7 @@ fn behind(seconds: Option<u64>) -> String {
     or_unknown(seconds.map(rough_duration))
 }
 
-async fn channel_names(client: &Client) -> Result<BTreeMap<Generation, String>> {
+pub(super) async fn channel_names(client: &Client) -> Result<BTreeMap<Generation, String>> {
     let channels = client.metadata(None).await?.channels;
     Ok(channels.into_iter().map(|channel| (channel.generation, channel.name)).collect())
 }

@@ -15,7 +15,7 @@ mod directory;
 mod reading;
 mod source;
 mod stream;
-mod transactions;
+pub(crate) mod transactions;
 
 use std::path::PathBuf;
 

@@ -5,7 +5,7 @@
 //! 2. It creates all channels with the first offsets and chains of their archived logs.
 //! 3. It downloads and verifies one segment after the other, and appends the batches unchanged ([`archived`]).
 //!    So records keep their offsets, and each log has the chains of the source.
-//! 4. It compares the chain at the end with the replicas.
+//! 4. It ends the transactions that are still open ([`transactions`]), and compares the chain at the end with the replicas.
 //! 5. It sets cursors and offsets of consumer groups.
 //!
 //! A lost object or a channel that is in the way costs only its own part. The command restores the rest, lists
@@ -19,6 +19,7 @@ mod plan;
 mod reading;
 mod report;
 mod source;
+mod transactions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -102,6 +103,7 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     let copier = Arc::new(Copier {
         client: client.clone(),
         archive: source.archive.clone(),
+        is_own: archive.id() == own,
         until,
         scratch: scratch.unwrap_or_else(std::env::temp_dir),
         bar: progress::steps(segments, "restoring segments"),
@@ -111,7 +113,11 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     let logs: BTreeMap<_, _> = restored.partitions.iter().map(report::RestoredLog::position).collect();
     let (catalogue, positions) = (source.state.catalogue.as_ref(), &source.state.positions);
     restored.set_positions(copying::set_positions(client, catalogue, positions, &logs).await?);
-    let result = restored.finish();
+    let why_torn = until
+        .map(|_| "--until ends each partition by itself, and the committed offsets are those of the checkpoints")
+        .or(source.why_torn())
+        .or((!wanted.is_all()).then_some("only some channels are restored"));
+    let result = restored.finish(source.has_transactions(), why_torn);
     output.print(&restored);
     result
 }

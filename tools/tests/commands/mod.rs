@@ -3,6 +3,7 @@
 mod groups;
 mod health;
 mod init;
+mod transactions;
 
 use serde_json::Value;
 

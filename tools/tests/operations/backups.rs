@@ -1,5 +1,7 @@
 //! docs/operations/archive.md: a backup is a point to return to, and a restore says what it lacks.
 
+mod transactions;
+
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 

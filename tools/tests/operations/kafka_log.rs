@@ -88,6 +88,19 @@ fn a_dump_prints_the_records_of_a_kafka_log() {
     assert_eq!(offsets, [2, 3, 7, 10, 12, 14, 15, 16]);
 }
 
+#[test]
+fn a_dump_says_how_the_transaction_of_a_record_has_ended() {
+    let dir = tempfile::tempdir().unwrap();
+    let log = [(IN_TRANSACTION, 1), (IN_TRANSACTION, 2), (IN_TRANSACTION, 3), (ABORT, 2), (COMMIT, 1)];
+    let mut batches = log.map(|(batch, producer)| by_producer(batch, producer)).to_vec();
+    batches.push(PLAIN.to_vec());
+    write_log(dir.path(), &batches);
+    let dumped = output(tidelog().args(["segment", "dump", dir.path().to_str().unwrap(), "--max", "4"]));
+    let lines = dumped.stdout.split(|byte| *byte == b'\n').filter(|line| !line.is_empty());
+    let fate = |line| serde_json::from_slice::<Value>(line).unwrap().get("transaction").cloned();
+    assert_eq!(json!(lines.map(fate).collect::<Vec<_>>()), json!(["committed", "aborted", "unknown", null]));
+}
+
 /// Such a log could not be imported.
 #[test]
 fn an_import_of_a_kafka_log_omits_aborted_records_and_keeps_offsets() {

@@ -62,8 +62,8 @@ fn new_features_start_with_the_last_upgraded_node_and_old_releases_are_then_refu
     };
     let look = ["cluster", "status"];
     let set_cursor = ["cursor", "set", "flights", TEST_CURSOR, "0"];
-    let newest = u64::from(TEST_APPLY_VERSION);
-    for (node, knows) in [(0, [1, 1, 1]), (1, [newest, 1, 1]), (2, [newest, newest, 1])] {
+    let [before, newest] = [APPLY_VERSION, TEST_APPLY_VERSION].map(u64::from);
+    for (node, knows) in [(0, [before; 3]), (1, [newest, before, before]), (2, [newest, newest, before])] {
         cluster.wait_for(&look, "the nodes' apply versions", |status| support(status, knows));
         cluster.wait_for(&set_cursor, "the cursor needs the new apply version on all nodes", |answer| {
             failed_with(answer, "upgrade all nodes")
@@ -88,15 +88,16 @@ fn new_features_start_with_the_last_upgraded_node_and_old_releases_are_then_refu
     // From now on the old release is refused, as a member and as a new node. Commands can be
     // repeated, so each attempt waits only a short time.
     let shortly = ["--dir", cluster.text(), "--wait-seconds", "1", "--tidelogd", old];
+    let supports = format!("supports apply version {APPLY_VERSION}");
     cluster.kill(1);
     cluster.wait_for(&[&["up"], &shortly[..]].concat(), "the member is refused", |answer| {
-        ["E1134", "E1266", "supports apply version 1"].iter().any(|text| failed_with(answer, text))
+        ["E1134", "E1266", &supports].iter().any(|text| failed_with(answer, text))
     });
     // The refused node has ended, so it has no leadership to transfer.
     cluster.json(&["restart-node", "--dir", cluster.text(), "--node", "1", "--tidelogd", new]);
     let add = [&["cluster", "add-node"], &shortly[..]].concat();
     cluster.wait_for(&add, "the new node is refused", |answer| {
-        failed_with(answer, "node 3 supports apply version 1")
+        failed_with(answer, &format!("node 3 {supports}"))
     });
     stream.finish(&cluster, &[0, 1, 2]);
 }
@@ -149,7 +150,8 @@ fn an_old_release_refuses_a_newer_apply_version_before_it_changes_a_byte() {
     cluster.kill(0);
 
     let up = ["up", "--dir", cluster.text(), "--wait-seconds", "10", "--tidelogd", old];
-    assert_refused(&cluster, &up, &["E1134", "apply version 2", "start the newer release again"]);
+    let version = format!("apply version {TEST_APPLY_VERSION}");
+    assert_refused(&cluster, &up, &["E1134", &version, "start the newer release again"]);
 
     cluster.json(&["up", "--dir", cluster.text(), "--tidelogd", new]);
     assert!(cluster.consume_from(0) == flights());

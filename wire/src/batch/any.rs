@@ -155,6 +155,12 @@ impl AnyBatch {
         self.with_header(BatchHeader { attributes: self.header.attributes & !TRANSACTIONAL, ..self.header })
     }
 
+    /// The same header without any record. Computes the checksum.
+    #[must_use]
+    pub fn without_records(&self) -> Self {
+        self.with_body(0, &[])
+    }
+
     /// The same header before other records, of which there are `count`. Computes the checksum.
     pub(crate) fn with_body(&self, count: u32, body: &[u8]) -> Self {
         let mut bytes = BytesMut::zeroed(HEADER_BYTES);

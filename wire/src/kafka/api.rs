@@ -158,6 +158,10 @@ apis! {
     21 DeleteRecords DeleteRecordsRequest DeleteRecordsResponse 0..=2 2;
     22 InitProducerId InitProducerIdRequest InitProducerIdResponse 0..=5 2;
     23 OffsetForLeaderEpoch OffsetForLeaderEpochRequest OffsetForLeaderEpochResponse 2..=4 4;
+    24 AddPartitionsToTxn AddPartitionsToTxnRequest AddPartitionsToTxnResponse 0..=3 3;
+    25 AddOffsetsToTxn AddOffsetsToTxnRequest AddOffsetsToTxnResponse 0..=4 3;
+    26 EndTxn EndTxnRequest EndTxnResponse 0..=5 3;
+    28 TxnOffsetCommit TxnOffsetCommitRequest TxnOffsetCommitResponse 0..=5 3;
     29 DescribeAcls DescribeAclsRequest DescribeAclsResponse 1..=3 2;
     30 CreateAcls CreateAclsRequest CreateAclsResponse 1..=3 2;
     31 DeleteAcls DeleteAclsRequest DeleteAclsResponse 1..=3 2;
@@ -176,6 +180,9 @@ apis! {
     51 AlterUserScramCredentials AlterUserScramCredentialsRequest AlterUserScramCredentialsResponse 0..=0 0;
     55 DescribeQuorum DescribeQuorumRequest DescribeQuorumResponse 0..=2 0;
     60 DescribeCluster DescribeClusterRequest DescribeClusterResponse 0..=2 0;
+    61 DescribeProducers DescribeProducersRequest DescribeProducersResponse 0..=0 0;
+    65 DescribeTransactions DescribeTransactionsRequest DescribeTransactionsResponse 0..=0 0;
+    66 ListTransactions ListTransactionsRequest ListTransactionsResponse 0..=2 0;
     68 ConsumerGroupHeartbeat ConsumerGroupHeartbeatRequest ConsumerGroupHeartbeatResponse 0..=1 0;
     69 ConsumerGroupDescribe ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse 0..=1 0;
     74 ListConfigResources ListConfigResourcesRequest ListConfigResourcesResponse 0..=1 0;

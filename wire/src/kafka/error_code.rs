@@ -78,6 +78,7 @@ error_codes! {
     51 CONCURRENT_TRANSACTIONS "The previous transaction is not complete yet."
     53 TRANSACTIONAL_ID_AUTHORIZATION_FAILED "The client has no permission for the transactional id."
     54 SECURITY_DISABLED "The cluster has no access control."
+    55 OPERATION_NOT_ATTEMPTED "Another part of the request has failed. Nothing was done."
     56 KAFKA_STORAGE_ERROR "The disk of the node failed or is full."
     58 SASL_AUTHENTICATION_FAILED "User or password are wrong."
     59 UNKNOWN_PRODUCER_ID "The node does not know the producer."
@@ -105,13 +106,15 @@ error_codes! {
     93 UNACCEPTABLE_CREDENTIAL "The credential breaks a rule."
     100 UNKNOWN_TOPIC_ID "No topic has this id."
     103 INCONSISTENT_TOPIC_ID "The topic has another id."
+    105 TRANSACTIONAL_ID_NOT_FOUND "No producer uses this transactional id."
     110 FENCED_MEMBER_EPOCH "The member must rejoin with epoch 0."
     111 UNRELEASED_INSTANCE_ID "Another member still has the instance id."
     112 UNSUPPORTED_ASSIGNOR "The node does not support the assignor."
     113 STALE_MEMBER_EPOCH "The member has a newer epoch."
     114 MISMATCHED_ENDPOINT_TYPE "The request went to an endpoint of another type."
     115 UNSUPPORTED_ENDPOINT_TYPE "The node has no endpoints of this type."
-    128 INVALID_REGULAR_EXPRESSION "The pattern for names of topics is not valid."
+    120 TRANSACTION_ABORTABLE "The producer must abort its transaction, and can then continue."
+    128 INVALID_REGULAR_EXPRESSION "The pattern for names is not valid."
 }
 
 impl fmt::Display for ErrorCode {

@@ -23,6 +23,7 @@ mod cluster;
 mod groups;
 mod produce_fetch;
 mod security;
+mod transactions;
 
 pub use access::*;
 pub use administration::*;
@@ -30,3 +31,4 @@ pub use cluster::*;
 pub use groups::*;
 pub use produce_fetch::*;
 pub use security::*;
+pub use transactions::*;

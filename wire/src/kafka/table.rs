@@ -12,7 +12,7 @@ macro_rules! messages {
             )+
         }
         $(tagged {
-            $($tag:literal => $tagged:ident: $tagged_type:ty [$($tagged_versions:tt)+],)+
+            $($tag:literal => $tagged:ident: $tagged_type:ty [$($tagged_versions:tt)+] $(= $tagged_default:expr)?,)+
         })?
     )+) => {$(
         $(#[$doc])*
@@ -26,7 +26,7 @@ macro_rules! messages {
             fn default() -> Self {
                 Self {
                     $($field: $crate::kafka::table::default_value!($($default)?),)+
-                    $($($tagged: Default::default(),)+)?
+                    $($($tagged: $crate::kafka::table::default_value!($($tagged_default)?),)+)?
                 }
             }
         }
@@ -57,7 +57,8 @@ macro_rules! messages {
                 })+
                 to.put_tags(&[$($({
                     let present = $crate::kafka::table::has_field!(version, $($tagged_versions)+);
-                    (present && self.$tagged != <$tagged_type>::default()).then(|| {
+                    let unset: $tagged_type = $crate::kafka::table::default_value!($($tagged_default)?);
+                    (present && self.$tagged != unset).then(|| {
                         let mut value = $crate::kafka::writer::Writer::new(false);
                         value.flexible = true;
                         $crate::kafka::field::Field::write(&self.$tagged, &mut value, version);

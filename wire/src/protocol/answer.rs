@@ -10,6 +10,7 @@ use super::consumers::{ConsumerGroupInfo, ConsumerGroupSummary};
 use super::events::EventPage;
 use super::failure::ErrorReply;
 use super::health::{Health, NodeReport};
+use super::transactions::TransactionAnswer;
 use super::usage::UsageAnswer;
 use crate::access::Acl;
 use crate::certificates::{CertificateStatus, Revocation};
@@ -97,7 +98,7 @@ pub enum Answer {
     Archive(ArchiveInfo),
     /// To `Backup`.
     Backup(BackupProgress),
-    /// To `HealthRequest::Verdict`.
+    /// To `HealthRequest::Verdict` and `HealthRequest::FullVerdict`.
     Health(Box<Health>),
     /// To `HealthRequest::Report`.
     Report(Box<NodeReport>),
@@ -105,19 +106,32 @@ pub enum Answer {
     Events(EventPage),
     /// To `Usage`.
     Usage(UsageAnswer),
-    /// To `Browse`.
+    /// To `Browse` and `BrowseCommitted`.
     Browsed(Browsed),
     /// To `AccessRequest::Revocations`, ascending by id. `current` says whether a majority has confirmed the list.
     Revocations { revoked: Vec<(CertificateId, Revocation)>, current: bool },
     /// To `AccessRequest::Certificates`.
     Certificates(Box<CertificateStatus>),
+    /// To `Cut`. For the step `Note`, it has the last entry in the copy.
+    Cut { noted: Option<(Term, RaftIndex)> },
+    /// To `FetchCommitted`, as `Fetched`. Replaced batches leave gaps, so `compacted_to` covers those too.
+    FetchedCommitted {
+        /// First offset of the oldest open transaction, or else the high watermark.
+        last_stable_offset: Offset,
+        high_watermark: Offset,
+        log_start: Offset,
+        next_offset: Offset,
+        compacted_to: Offset,
+    },
+    /// To `Transactions`, unless it aborts one.
+    Transactions(TransactionAnswer),
 }
 
 impl Answer {
     /// Whether a payload may come with it.
     #[must_use]
     pub const fn may_have_payload(&self) -> bool {
-        matches!(self, Self::Fetched { .. } | Self::Echoed { .. })
+        matches!(self, Self::Fetched { .. } | Self::FetchedCommitted { .. } | Self::Echoed { .. })
     }
 }
 

@@ -3,10 +3,18 @@
 //! A backup may take hours, so no request waits for its end. A tool sends one [`BackupStep`] to the leader of
 //! each data group, and repeats it until the group is saved. Then it does the same with the meta group, whose
 //! leader completes the backup. A new leader begins its step again.
+//!
+//! Before that, the tool makes a *cut* with one [`CutStep`] after the other: a state of each data group, such that
+//! each transaction is committed in all of them or in none.
+
+use std::time::Duration;
 
 use bincode::{Decode, Encode};
 
 use crate::ids::{ClusterId, Generation, GroupId, Incarnation, Offset, RaftIndex, Term};
+
+/// Longest time for which a backup holds commits back.
+pub const HOLD_MAX: Duration = Duration::from_secs(5);
 
 /// The archive of a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -36,6 +44,19 @@ pub struct BackupStep {
     pub group: GroupId,
     /// For the meta group: the results of all data groups, sorted.
     pub saved: Vec<(GroupId, Term, RaftIndex)>,
+}
+
+/// The steps of a cut. Every data group must have done one before any begins the next.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode)]
+pub enum CutStep {
+    /// Shows that the group answers. So a group without a leader delays no commit in the others.
+    Probe,
+    /// Lets new commits wait, for at most [`HOLD_MAX`]. Ends when all participants have finished the earlier ones.
+    Hold,
+    /// Copies the state of the group. A [`BackupStep`] with the same token saves this copy, if the node still has it.
+    Note,
+    /// Lets commits continue. Fails if the hold has ended before.
+    Release,
 }
 
 /// How far a [`BackupStep`] is.

@@ -86,7 +86,7 @@ pub enum EventKind {
     Access,
     /// Records were lost, or an operator acknowledged that.
     Loss,
-    /// A client deleted the oldest records of a partition.
+    /// A client deleted the oldest records of a partition, or an operator aborted a transaction.
     Trim,
 }
 

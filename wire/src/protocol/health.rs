@@ -17,7 +17,7 @@ use crate::ids::{GroupId, LogId, NodeId, ReplicaId, Term, TimestampMs};
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
 #[expect(missing_docs, reason = "the comments of the requests explain the fields")]
 pub enum HealthRequest {
-    /// Returns the verdict for the whole cluster.
+    /// As `FullVerdict`, for a client of release 0.1. A finding of a newer kind has the kind `LimitNear`.
     Verdict,
     /// Returns what the answering node knows about itself.
     Report,
@@ -25,6 +25,8 @@ pub enum HealthRequest {
     Acknowledge { loss: u64 },
     /// Returns the report of another node, to which the sender has no link.
     ReportOf { node: NodeId },
+    /// Returns the verdict for the whole cluster.
+    FullVerdict,
 }
 
 /// How bad a finding is, in ascending order.
@@ -200,6 +202,8 @@ finding_kinds! {
     LimitNear = "limit_near",
     /// The cluster has three zones or more, but a raft group needs the voters of one of them.
     ZoneMajority = "zone_majority",
+    /// An open transaction has held readers of committed records back for too long.
+    TransactionOpen = "transaction_open",
 }
 
 /// One thing that is wrong.

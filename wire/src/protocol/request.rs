@@ -3,11 +3,12 @@
 use bincode::{Decode, Encode};
 
 use super::access::AccessRequest;
-use super::backup::BackupStep;
+use super::backup::{BackupStep, CutStep};
 use super::browse::BrowseRequest;
 use super::consumers::ConsumerRequest;
 use super::events::EventsRequest;
 use super::health::HealthRequest;
+use super::transactions::TransactionRequest;
 use super::usage::UsageRequest;
 use crate::ids::{Chain, Generation, GroupId, LogId, NodeId, Offset, TimestampMs};
 
@@ -31,7 +32,7 @@ pub enum Request {
     InitProducer,
     /// Appends the batch in the payload. The node answers when the batch is durable on a quorum.
     Produce { log: LogId },
-    /// Returns batches from an offset on.
+    /// Returns batches from an offset on, also those of open and aborted transactions.
     Fetch(FetchRequest),
     /// Returns the offset of a position in a log. With `any_replica`, any replica answers from its own
     /// copy; otherwise only the leader answers.
@@ -102,12 +103,20 @@ pub enum Request {
     Events(EventsRequest),
     /// Returns sizes, rates or lags.
     Usage(UsageRequest),
-    /// Returns decoded records.
+    /// Returns decoded records, also those of open and aborted transactions.
     Browse(BrowseRequest),
     /// Declares a zone, so that nodes may use it. A declared one is not an error.
     AddZone { zone: String },
     /// Removes a zone that no node is in. A missing one is not an error.
     RemoveZone { zone: String },
+    /// Takes a step of the cut of the backup with this token. The leader of the group answers.
+    Cut { token: u64, group: GroupId, step: CutStep },
+    /// As `Fetch`, up to the last stable offset. A control batch at its last offset replaces each aborted batch.
+    FetchCommitted(FetchRequest),
+    /// As `Browse`, without open and aborted transactions. The page has the last stable offset as its high watermark.
+    BrowseCommitted(BrowseRequest),
+    /// Reads or aborts transactions.
+    Transactions(TransactionRequest),
 }
 
 /// Most channels in one request.
@@ -179,6 +188,8 @@ pub enum OffsetSpec {
     /// The first record at or after a time, by record timestamps. The high watermark if there is
     /// none.
     Time(TimestampMs),
+    /// The last stable offset: the first offset of the oldest open transaction, or else the high watermark.
+    Stable,
 }
 
 impl Request {
@@ -191,7 +202,7 @@ impl Request {
             Self::Trim { .. } => "Trim",
             Self::InitProducer => "InitProducer",
             Self::Produce { .. } => "Produce",
-            Self::Fetch(_) => "Fetch",
+            Self::Fetch(_) | Self::FetchCommitted(_) => "Fetch",
             Self::OffsetAt { .. } => "OffsetAt",
             Self::NodeStatus { .. } => "NodeStatus",
             Self::ChainAt { .. } => "ChainAt",
@@ -214,10 +225,12 @@ impl Request {
             Self::Copy { .. } => "Copy",
             Self::Archive => "Archive",
             Self::Backup(_) => "Backup",
+            Self::Cut { .. } => "Cut",
             Self::Health(_) => "Health",
             Self::Events(_) => "Events",
             Self::Usage(_) => "Usage",
-            Self::Browse(_) => "Browse",
+            Self::Browse(_) | Self::BrowseCommitted(_) => "Browse",
+            Self::Transactions(request) => request.name(),
             Self::AddZone { .. } => "AddZone",
             Self::RemoveZone { .. } => "RemoveZone",
         }
@@ -242,11 +255,13 @@ impl Request {
             | Self::RemoveZone { .. }
             | Self::SetCursor { .. }
             | Self::Copy { .. }
+            | Self::Cut { .. }
             | Self::Backup(_) => true,
             Self::Rebalance { dry_run } => !*dry_run,
             Self::Health(request) => matches!(request, HealthRequest::Acknowledge { .. }),
             Self::Consumers(request) => request.has_side_effects(),
             Self::Access(request) => request.has_side_effects(),
+            Self::Transactions(request) => request.has_side_effects(),
             // A producer id that no producer uses changes nothing.
             Self::InitProducer
             | Self::Metadata { .. }
@@ -262,6 +277,8 @@ impl Request {
             | Self::Events(_)
             | Self::Usage(_)
             | Self::Browse(_)
+            | Self::BrowseCommitted(_)
+            | Self::FetchCommitted(_)
             | Self::Echo { .. } => false,
         }
     }
@@ -284,8 +301,21 @@ impl Request {
             Self::NodeStatus { with_logs: false }
                 | Self::Cluster
                 | Self::Echo { .. }
-                | Self::Health(HealthRequest::Verdict)
+                | Self::Health(HealthRequest::Verdict | HealthRequest::FullVerdict)
         )
+    }
+
+    /// The request with the same effect on a node of release 0.1, if that cannot decode this one. Such a node has no
+    /// transactions.
+    #[must_use]
+    pub fn without_transactions(&self) -> Option<Self> {
+        if let Self::FetchCommitted(fetch) = self {
+            return Some(Self::Fetch(fetch.clone()));
+        }
+        if let Self::OffsetAt { log, at: OffsetSpec::Stable, any_replica } = *self {
+            return Some(Self::OffsetAt { log, at: OffsetSpec::Latest, any_replica });
+        }
+        (*self == Self::Health(HealthRequest::FullVerdict)).then_some(Self::Health(HealthRequest::Verdict))
     }
 
     /// Whether the request needs a payload. All other requests must have none.

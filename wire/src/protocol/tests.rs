@@ -1,8 +1,10 @@
 //! Tests of the protocol: every message survives encoding, and malformed bytes only cause errors.
 
 mod certificates;
+mod cut;
 mod monitoring;
 mod samples;
+mod transactions;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use proptest::prelude::*;
@@ -27,11 +29,25 @@ fn a_group_is_settled_when_it_has_exactly_the_wanted_members() {
 }
 
 fn requests() -> Vec<Request> {
-    [samples::requests(), certificates::requests(), monitoring::requests()].concat()
+    [
+        samples::requests(),
+        certificates::requests(),
+        cut::requests(),
+        monitoring::requests(),
+        transactions::requests(),
+    ]
+    .concat()
 }
 
 fn answers() -> Vec<Result<Answer, ErrorReply>> {
-    [samples::answers(), certificates::answers(), monitoring::answers()].concat()
+    [
+        samples::answers(),
+        certificates::answers(),
+        cut::answers(),
+        monitoring::answers(),
+        transactions::answers(),
+    ]
+    .concat()
 }
 
 fn payload_of(request: &Request) -> &'static [u8] {

@@ -128,3 +128,79 @@ pub fn transaction_end(batch: &AnyBatch) -> Result<Option<TransactionEnd>, Recor
         _ => None,
     })
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::batch::{BatchError, BatchLimits, Codec, ProducerStamp};
+    use crate::ids::LeaderEpoch;
+    use crate::records::{BatchBuilder, BuilderLimits, Pushed};
+
+    const PRODUCER: ProducerEpoch = ProducerEpoch { id: ProducerId(7), epoch: 3 };
+
+    fn parsed(bytes: Bytes) -> AnyBatch {
+        AnyBatch::parse(bytes, BatchLimits::CAP).unwrap()
+    }
+
+    fn three_records(producer: Option<ProducerEpoch>) -> Batch {
+        let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+        for _ in 0..3 {
+            assert_eq!(builder.push(TimestampMs(9), None, Some(b"paid"), &[]), Ok(Pushed::Taken));
+        }
+        let stamp = |ProducerEpoch { id, epoch }| ProducerStamp { id, epoch, first_sequence: 0 };
+        builder.build(producer.map(stamp)).unwrap()
+    }
+
+    /// A commit, and then an abort.
+    #[test]
+    fn format_2_control_batch_bytes_never_change() {
+        let mut written = Vec::new();
+        for end in [TransactionEnd::Committed, TransactionEnd::Aborted] {
+            let record = ControlRecord { producer: PRODUCER, end, first: Offset(70), stable: Offset(65) };
+            let bytes =
+                record.to_batch(TimestampMs(1_700_000_000_123)).stamped_bytes(Offset(77), LeaderEpoch(5));
+            assert_eq!(ControlRecord::of(&bytes), Some(record));
+            assert_eq!(transaction_end(&parsed(bytes.clone())), Ok(Some(end)), "as a Kafka client reads it");
+            written.extend(bytes);
+        }
+        assert_eq!(written, include_bytes!("../../testdata/format-2/batch-control.bin"));
+    }
+
+    /// Otherwise a producer could end the transactions of others with a record that looks like a control record.
+    #[test]
+    fn only_a_control_batch_of_tidelog_has_a_control_record() {
+        let of_kafka = include_bytes!("../../testdata/kafka-batches/kafka-format-abort-marker.bin");
+        assert_eq!(ControlRecord::of(of_kafka), None);
+        let (end, first, stable) = (TransactionEnd::Aborted, Offset(1), Offset(2));
+        let control = ControlRecord { producer: PRODUCER, end, first, stable };
+        let forged = three_records(Some(PRODUCER)).in_transaction().as_ref().with_body(1, &control.body());
+        assert_eq!(ControlRecord::of(forged.bytes()), None);
+    }
+
+    #[test]
+    fn an_aborted_batch_is_replaced_by_an_abort_at_its_last_offset() {
+        let aborted =
+            three_records(Some(PRODUCER)).in_transaction().stamped_bytes(Offset(70), LeaderEpoch(5));
+        let instead = parsed(instead_of_aborted(parsed(aborted).header()));
+        assert_eq!((instead.base_offset(), instead.last_offset()), (Some(Offset(72)), Some(Offset(72))));
+        assert_eq!((instead.header().producer_id, instead.header().leader_epoch), (7, 5));
+        assert_eq!(transaction_end(&instead), Ok(Some(TransactionEnd::Aborted)));
+        assert_eq!(Records::of(&instead).unwrap().count(), 0);
+    }
+
+    #[test]
+    fn a_batch_of_a_transaction_needs_the_attribute_and_a_producer() {
+        let parse = |batch: Batch| Batch::parse_transactional(batch.into_bytes(), BatchLimits::CAP);
+        let valid = three_records(Some(PRODUCER)).in_transaction();
+        assert_eq!(parse(valid.clone()), Ok(valid.clone()));
+        assert!(matches!(
+            Batch::parse(valid.into_bytes(), BatchLimits::CAP),
+            Err(BatchError::Attributes { .. })
+        ));
+        assert!(matches!(parse(three_records(Some(PRODUCER))), Err(BatchError::Attributes { .. })));
+        assert!(matches!(parse(three_records(None).in_transaction()), Err(BatchError::Producer { .. })));
+        let (end, first, stable) = (TransactionEnd::Committed, Offset(1), Offset(2));
+        let control = ControlRecord { producer: PRODUCER, end, first, stable }.to_batch(TimestampMs(1));
+        assert!(matches!(parse(control), Err(BatchError::Attributes { .. })));
+    }
+}

@@ -27,6 +27,7 @@ import org.apache.kafka.clients.admin.NewTopic;
 import org.apache.kafka.clients.admin.TopicDescription;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.clients.consumer.OffsetAndMetadata;
 import org.apache.kafka.clients.consumer.SubscriptionPattern;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
@@ -43,6 +44,8 @@ public final class ApacheClient {
     /** How long {@code poll} waits for the first record. */
     private static final Duration POLL = Duration.ofMillis(300);
     private static final String GROUP_PROTOCOL = System.getProperty("group.protocol", "classic");
+    /** The key of all records of transactions. */
+    private static final String ZERO_KEY = "\0\0\0\0";
     /** Time limit of {@code check}. */
     private static final ListTopicsOptions CHECK = new ListTopicsOptions().timeoutMs(15_000);
 
@@ -52,6 +55,9 @@ public final class ApacheClient {
     private final Admin admin;
     private Member member;
     private Stream stream;
+    private KafkaProducer<String, String> transactional;
+    /** The consumer of committed records. */
+    private KafkaConsumer<String, String> subscriber;
 
     private ApacheClient(String[] arguments) throws IOException {
         connection.put("bootstrap.servers", arguments[0]);
@@ -115,6 +121,14 @@ public final class ApacheClient {
             case "stream" -> stream(request);
             case "delivered" -> stream.delivered.size();
             case "finish" -> stream.finish();
+            case "transactional" -> transactional(request);
+            case "begin" -> run(transactional::beginTransaction);
+            case "write" -> write(topic, request.get("records"));
+            case "commit" -> run(transactional::commitTransaction);
+            case "abort" -> run(transactional::abortTransaction);
+            case "subscribe" -> subscribe(topic, request);
+            case "take" -> take();
+            case "stage" -> stage(topic, request.get("positions"));
             default -> throw new IllegalArgumentException(request.toString());
         };
     }
@@ -227,17 +241,77 @@ public final class ApacheClient {
         return records;
     }
 
-    private Object join(String topic, JsonNode request) {
+    private static Object run(Runnable step) {
+        step.run();
+        return null;
+    }
+
+    private Object transactional(JsonNode request) {
+        if (transactional != null) {
+            transactional.close(Duration.ZERO);
+        }
+        Map<String, Object> settings = Map.of(
+                "transactional.id", request.get("id").asText(),
+                "transaction.timeout.ms", request.get("timeout_ms").asInt(),
+                "delivery.timeout.ms", request.get("send_ms").asInt(),
+                "request.timeout.ms", request.get("send_ms").asInt(),
+                "linger.ms", 0);
+        transactional = new KafkaProducer<>(with(settings), new StringSerializer(), new StringSerializer());
+        return run(transactional::initTransactions);
+    }
+
+    private Object write(String topic, JsonNode records) throws Exception {
+        List<Future<?>> sent = new ArrayList<>();
+        for (JsonNode record : records) {
+            String value = record.get(1).asText();
+            sent.add(transactional.send(new ProducerRecord<>(topic, record.get(0).asInt(), ZERO_KEY, value)));
+        }
+        for (Future<?> one : sent) {
+            one.get();
+        }
+        return null;
+    }
+
+    private Object subscribe(String topic, JsonNode request) {
+        if (subscriber != null) {
+            subscriber.close();
+        }
+        Map<String, Object> settings = memberSettings(request, "earliest");
+        settings.putAll(Map.of("enable.auto.commit", false, "isolation.level", "read_committed"));
+        subscriber = consumer(settings);
+        return run(() -> subscriber.subscribe(List.of(topic)));
+    }
+
+    private Object take() {
+        List<Object> records = new ArrayList<>();
+        subscriber.poll(POLL).forEach(one -> records.add(List.of(one.partition(), one.offset(), one.value())));
+        return records;
+    }
+
+    private Object stage(String topic, JsonNode positions) {
+        Map<TopicPartition, OffsetAndMetadata> offsets = new HashMap<>();
+        for (JsonNode position : positions) {
+            var offset = new OffsetAndMetadata(position.get(1).asLong());
+            offsets.put(new TopicPartition(topic, position.get(0).asInt()), offset);
+        }
+        return run(() -> transactional.sendOffsetsToTransaction(offsets, subscriber.groupMetadata()));
+    }
+
+    private static Map<String, Object> memberSettings(JsonNode request, String reset) {
         Map<String, Object> settings = new HashMap<>(Map.of(
                 "group.id", request.get("group").asText(),
                 "group.protocol", GROUP_PROTOCOL,
-                "auto.offset.reset", request.get("reset").asText()));
+                "auto.offset.reset", reset));
         // With the newer group protocol, the broker chooses these times.
         if (GROUP_PROTOCOL.equals("classic")) {
             settings.put("session.timeout.ms", request.get("session_ms").asInt());
             settings.put("heartbeat.interval.ms", request.get("heartbeat_ms").asInt());
         }
-        member = new Member(topic, consumer(settings));
+        return settings;
+    }
+
+    private Object join(String topic, JsonNode request) {
+        member = new Member(topic, consumer(memberSettings(request, request.get("reset").asText())));
         member.start();
         return null;
     }

@@ -9,7 +9,7 @@ from aiokafka import AIOKafkaConsumer, AIOKafkaProducer, TopicPartition
 from aiokafka.admin import AIOKafkaAdminClient, NewTopic
 from aiokafka.admin.config_resource import ConfigResource, ConfigResourceType
 from aiokafka.errors import KafkaError
-from serve import CHECK_SECONDS, POLL_MS, SECONDS_MAX, decode, encode, login, serve
+from serve import CHECK_SECONDS, POLL_MS, SECONDS_MAX, ZERO_KEY, decode, encode, login, serve
 
 
 class Client:
@@ -26,7 +26,7 @@ class Client:
                 "sasl_plain_password": login["password"],
             }
         self.producers = {}
-        self.consumer = None
+        self.consumer = self.producer = None
         self.loop = asyncio.new_event_loop()
         threading.Thread(target=self.loop.run_forever, daemon=True).start()
 
@@ -73,7 +73,7 @@ class Client:
         await consumer.stop()
         return records
 
-    async def _join(self, group, topic, reset, session_ms, heartbeat_ms):
+    async def _join(self, group, topic, reset, session_ms, heartbeat_ms, **more):
         self.consumer = AIOKafkaConsumer(
             topic,
             **self.settings,
@@ -81,6 +81,7 @@ class Client:
             auto_offset_reset=reset,
             session_timeout_ms=session_ms,
             heartbeat_interval_ms=heartbeat_ms,
+            **more,
         )
         await self.consumer.start()
 
@@ -98,6 +99,39 @@ class Client:
         except KafkaError:
             pass  # The group continues without this member, or nothing is assigned.
         await self.consumer.stop()
+
+    async def _transactional(self, id, timeout_ms, send_ms):
+        self.send_seconds = send_ms / 1_000
+        self.producer = AIOKafkaProducer(**self.settings, transactional_id=id, transaction_timeout_ms=timeout_ms)
+        await self.producer.start()
+
+    async def _begin(self):
+        await self.producer.begin_transaction()
+
+    async def _write(self, topic, records):
+        sent = [await self.producer.send(topic, encode(value), ZERO_KEY, partition) for partition, value in records]
+        # The client itself retries for ever.
+        await asyncio.wait_for(asyncio.shield(asyncio.gather(*sent)), self.send_seconds)
+
+    async def _commit(self):
+        await self.producer.commit_transaction()
+
+    async def _abort(self):
+        await self.producer.abort_transaction()
+
+    async def _subscribe(self, group, topic, **times):
+        if self.consumer:
+            await self.consumer.stop()
+        self.group = group
+        await self._join(group, topic, "earliest", **times, enable_auto_commit=False, isolation_level="read_committed")
+
+    async def _take(self):
+        found = (await self.consumer.getmany(timeout_ms=POLL_MS)).values()
+        return [(record.partition, record.offset, decode(record.value)) for records in found for record in records]
+
+    async def _stage(self, topic, positions):
+        offsets = {TopicPartition(topic, partition): offset for partition, offset in positions}
+        await self.producer.send_offsets_to_transaction(offsets, self.group)
 
     async def _administer(self, work):
         admin = AIOKafkaAdminClient(**self.settings)

@@ -7,7 +7,7 @@ import time
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, ConfigResource, NewTopic
-from serve import CHECK_SECONDS, POLL_MS, SECONDS_MAX, Member, decode, encode, login, serve
+from serve import CHECK_SECONDS, POLL_MS, RECONNECT_MS, SECONDS_MAX, ZERO_KEY, Member, decode, encode, login, serve
 
 
 def end_of(consumer, partition):
@@ -76,7 +76,7 @@ class Client:
                 "sasl.password": login["password"],
             }
         self.producers = {}
-        self.member = None
+        self.member = self.consumer = self.producer = None
         # Its destructor ends all calls that are under way.
         self.admin = AdminClient(self.servers)
 
@@ -123,11 +123,14 @@ class Client:
         consumer.close()
         return records
 
-    def join(self, group, topic, reset, session_ms, heartbeat_ms):
+    def member_settings(self, group, reset, session_ms, heartbeat_ms):
         # With the newer group protocol, the broker chooses these times.
         times = {"session.timeout.ms": session_ms, "heartbeat.interval.ms": heartbeat_ms}
         settings = self.servers | self.settings | ({} if "group.protocol" in self.settings else times)
-        consumer = Consumer(settings | {"group.id": group, "auto.offset.reset": reset})
+        return settings | {"group.id": group, "auto.offset.reset": reset}
+
+    def join(self, group, topic, reset, session_ms, heartbeat_ms):
+        consumer = Consumer(self.member_settings(group, reset, session_ms, heartbeat_ms))
         self.callbacks = []
 
         def note(_consumer, places):
@@ -156,6 +159,41 @@ class Client:
 
     def leave(self):
         self.member.leave()
+
+    def transactional(self, id, timeout_ms, send_ms):
+        times = {"transaction.timeout.ms": timeout_ms, "message.timeout.ms": send_ms, "reconnect.backoff.max.ms": RECONNECT_MS}
+        self.producer = Producer(self.servers | times | {"transactional.id": id})
+        self.producer.init_transactions(SECONDS_MAX)
+
+    def begin(self):
+        self.producer.begin_transaction()
+
+    def write(self, topic, records):
+        errors = []
+        for partition, value in records:
+            self.producer.produce(topic, value, ZERO_KEY, partition, on_delivery=lambda error, _: errors.append(error))
+        left = self.producer.flush(SECONDS_MAX)
+        assert not any(errors) and not left, (errors, left)
+
+    def commit(self):
+        self.producer.commit_transaction(SECONDS_MAX)
+
+    def abort(self):
+        self.producer.abort_transaction(SECONDS_MAX)
+
+    def subscribe(self, group, topic, **times):
+        if self.consumer is not None:
+            self.consumer.close()
+        self.consumer = Consumer(self.member_settings(group, "earliest", **times) | {"enable.auto.commit": False})
+        self.consumer.subscribe([topic])
+
+    def take(self):
+        found = self.consumer.consume(500, POLL_MS / 1_000)
+        return [(record.partition(), record.offset(), decode(record.value())) for record in found if not record.error()]
+
+    def stage(self, topic, positions):
+        offsets = [TopicPartition(topic, partition, offset) for partition, offset in positions]
+        self.producer.send_offsets_to_transaction(offsets, self.consumer.consumer_group_metadata(), SECONDS_MAX)
 
     def create(self, topic, partitions):
         for created in self.admin.create_topics([NewTopic(topic, partitions, 3)]).values():

@@ -4,7 +4,8 @@ import sys
 
 from kafka import ConsumerRebalanceListener, KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, NewTopic
-from serve import CHECK_SECONDS, POLL_MS, SECONDS_MAX, Member, decode, encode, login, serve
+from kafka.structs import OffsetAndMetadata
+from serve import CHECK_SECONDS, POLL_MS, RECONNECT_MS, SECONDS_MAX, ZERO_KEY, Member, decode, encode, login, serve
 
 
 class Listener(ConsumerRebalanceListener):
@@ -30,7 +31,7 @@ class Client:
                 "sasl_plain_password": login["password"],
             }
         self.producers = {}
-        self.member = None
+        self.member = self.consumer = self.producer = None
 
     def send(self, topic, partition, codec, records):
         if codec not in self.producers:
@@ -98,6 +99,54 @@ class Client:
 
     def leave(self):
         self.member.leave()
+
+    def transactional(self, id, timeout_ms, send_ms):
+        if self.producer:
+            self.producer.close(timeout=0)
+        self.producer = KafkaProducer(
+            **self.settings,
+            transactional_id=id,
+            transaction_timeout_ms=timeout_ms,
+            delivery_timeout_ms=send_ms,
+            request_timeout_ms=send_ms,
+            reconnect_backoff_max_ms=RECONNECT_MS,
+        )
+        self.producer.init_transactions()
+
+    def begin(self):
+        self.producer.begin_transaction()
+
+    def write(self, topic, records):
+        for future in [self.producer.send(topic, encode(value), ZERO_KEY, partition=place) for place, value in records]:
+            future.get(timeout=SECONDS_MAX)
+
+    def commit(self):
+        self.producer.commit_transaction()
+
+    def abort(self):
+        self.producer.abort_transaction()
+
+    def subscribe(self, group, topic, session_ms, heartbeat_ms):
+        if self.consumer:
+            self.consumer.close()
+        self.consumer = KafkaConsumer(
+            topic,
+            **self.settings,
+            group_id=group,
+            auto_offset_reset="earliest",
+            enable_auto_commit=False,
+            isolation_level="read_committed",
+            session_timeout_ms=session_ms,
+            heartbeat_interval_ms=heartbeat_ms,
+        )
+
+    def take(self):
+        found = self.consumer.poll(timeout_ms=POLL_MS).values()
+        return [(record.partition, record.offset, decode(record.value)) for records in found for record in records]
+
+    def stage(self, topic, positions):
+        offsets = {TopicPartition(topic, partition): OffsetAndMetadata(offset, "", -1) for partition, offset in positions}
+        self.producer.send_offsets_to_transaction(offsets, self.consumer.group_metadata())
 
     @property
     def admin(self):

@@ -1,13 +1,20 @@
 """Driver for kcat. `serve` describes the commands. kcat has no command for administration."""
 
+import itertools
 import json
 import re
 import subprocess
 import sys
 import threading
 import time
+import zlib
 
 from serve import CHECK_SECONDS, POLL_MS, SECONDS_MAX, login, serve
+
+# The number of partitions of the topics of transactions.
+PARTITIONS = 4
+# kcat reads its input in blocks, and skips empty lines. These fill the last block.
+PADDING = "\n" * 4_096
 
 
 class Client:
@@ -75,8 +82,51 @@ class Client:
     def leave(self):
         self.member.leave()
 
+    def transactional(self, id, timeout_ms, send_ms):
+        """Each transaction is a run of kcat, which fences other producers only when it starts."""
+        settings = {"transactional.id": id, "transaction.timeout.ms": timeout_ms, "message.timeout.ms": send_ms}
+        self.options = [option for name, value in settings.items() for option in ("-X", f"{name}={value}")]
+
+    def begin(self):
+        self.producer = None
+
+    def write(self, topic, records):
+        line = ["kcat", "-P", "-m", str(SECONDS_MAX), "-b", self.servers, "-t", topic, "-K", "\t", *self.options]
+        self.producer = self.producer or subprocess.Popen(line, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
+        self.producer.stdin.write("".join(f"{key_for(partition)}\t{value}\n" for partition, value in records) + PADDING)
+        self.producer.stdin.flush()
+        # kcat does not report an acknowledgement, so a second one looks for the records.
+        look = ["-C", "-t", topic, "-o", "beginning", "-e", "-X", "isolation.level=read_uncommitted"]
+        end = time.monotonic() + CHECK_SECONDS
+        while not {value for _, value in records} <= set(self.run(*look).splitlines()):
+            assert self.producer.poll() is None and time.monotonic() < end, "the records have not arrived"
+
+    def commit(self):
+        self.end("Transaction successfully committed")
+
+    def abort(self):
+        self.producer.terminate()
+        self.end("Aborting transaction")
+
+    def end(self, expected):
+        _, messages = self.producer.communicate(timeout=SECONDS_MAX)
+        assert expected in messages and "ERROR" not in messages, messages
+
+    def subscribe(self, topic, **_group):
+        self.topic = topic
+
+    def take(self):
+        """Without a group, each call returns all records again."""
+        records = map(json.loads, self.run("-C", "-t", self.topic, "-o", "beginning", "-e", "-J").splitlines())
+        return [(record["partition"], record["offset"], record["payload"]) for record in records]
+
     def check(self):
         self.run("-L", "-m", str(CHECK_SECONDS))
+
+
+def key_for(partition):
+    """A key for which librdkafka chooses this partition."""
+    return next(key for key in itertools.count() if zlib.crc32(str(key).encode()) % PARTITIONS == partition)
 
 
 class Member:

@@ -17,6 +17,17 @@ A driver for another language implements the same commands:
 | `delete` | topic | |
 | `check` | | after the client has connected, or after a few seconds with an error |
 
+The drivers of clients with transactions have these commands, for `history.py`:
+
+| command | arguments | result |
+|---|---|---|
+| `transactional` | id, timeout_ms, send_ms | a new producer has fenced all others of this id. Its sends fail after about `send_ms` |
+| `begin`, `commit`, `abort` | | |
+| `write` | topic, records | after all are acknowledged. A record is a partition and a value here, and gets the key `ZERO_KEY` |
+| `subscribe` | group, topic, session_ms, heartbeat_ms | replaces the consumer of committed records. It commits no offsets itself |
+| `take` | | its next records as partition, offset and value, after waiting a moment for the first one |
+| `stage` | topic, positions | adds its offsets to the transaction. A position is a partition and its next offset |
+
 The drivers for confluent-kafka and Java have three more commands, for `leader_changes.py`:
 
 | command | arguments | result |
@@ -52,6 +63,10 @@ POLL_MS = 300
 SECONDS_MAX = 60
 # Time limit of `check`.
 CHECK_SECONDS = 15
+# Equals the key of a control record that aborts: findings/kafkajs-aborted-records.sh.
+ZERO_KEY = bytes(4)
+# Longest pause before a transactional producer connects again. The proxy closes many of its connections.
+RECONNECT_MS = 500
 
 
 def login():

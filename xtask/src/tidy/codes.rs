@@ -17,12 +17,12 @@ const SECTIONS: [&str; 3] = ["## Cause", "## Risk to data", "## What to do"];
 /// The first two digits of each crate's codes.
 const RANGES: [(&str, &[&str]); 9] = [
     ("engine", &["E01", "E02"]),
-    // E21: errors of proposals. The front-ends return them to clients unchanged.
-    ("consensus", &["E11", "E12", "E13", "E21"]),
+    // E21: errors of proposals; E24: of transactions. The front-ends return them to clients unchanged.
+    ("consensus", &["E11", "E12", "E13", "E21", "E24"]),
     ("tls", &["E14"]),
     ("wire", &["E15"]),
     ("archive", &["E16"]),
-    ("broker", &["E21", "E22"]),
+    ("broker", &["E21", "E22", "E24"]),
     ("frontends", &["E21", "E22"]),
     ("client", &["E31"]),
     ("tools", &["E32", "E33"]),

@@ -25,8 +25,8 @@ use super::{Report, numbered};
 use crate::tree::Tree;
 
 const PAGES: &str = "docs/formats/";
-/// The folder of the golden files in each crate.
-const GOLDEN: &str = "/testdata/format-1/";
+/// The folders of the golden files in each crate, one for each version.
+const GOLDEN: &str = "/testdata/format-";
 
 /// The page of the data directory.
 const DIRECTORY: &str = "docs/formats/directory.md";

@@ -107,7 +107,8 @@ impl DataMachine {
         if crate::defects::plays(crate::defects::Defect::LoseOutcome) {
             outcomes.pop();
         }
-        if !self.expiring.contains(&log) && opened.expiry.is_due(&opened.producers, opened.append_time) {
+        if !self.expiring.contains(&log) && opened.expiry.is_due(&opened.producers.read(), opened.append_time)
+        {
             self.expiring.insert(log);
         }
         Ok(())
@@ -142,7 +143,7 @@ impl DataMachine {
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(not_open) };
         let mut outcomes = Vec::with_capacity(1);
         opened.write((group, log), &mut vec![next], &mut self.to_sync, &mut outcomes)?;
-        if opened.expiry.is_due(&opened.producers, opened.append_time) {
+        if opened.expiry.is_due(&opened.producers.read(), opened.append_time) {
             self.expiring.insert(log);
         }
         Ok(outcomes.pop().unwrap_or(not_open))
@@ -258,12 +259,12 @@ impl OpenedLog {
                     && self.inside_transaction(&producer).is_none()
             }
         };
-        let removes_none = self.producers.len().saturating_add(together.len()) < PRODUCERS_MAX;
+        let removes_none = self.producers.read().len().saturating_add(together.len()) < PRODUCERS_MAX;
         is_new && removes_none && together.len() < TOGETHER_MAX
     }
 
     fn verdict(&self, producer: &ProducerStamp) -> ProducerVerdict {
-        let verdict = self.producers.check(producer);
+        let verdict = self.producers.read().check(producer);
         #[cfg(feature = "defects")]
         if verdict == ProducerVerdict::Unknown
             && crate::defects::plays(crate::defects::Defect::AcceptAnyFirstSequence)
@@ -298,7 +299,7 @@ impl OpenedLog {
         let Outcome::Refused(Refusal::UnknownProducer { producer, found }) = known else {
             return Some(known);
         };
-        let is_new = !inherited && !self.producers.may_have_forgotten(producer);
+        let is_new = !inherited && !self.producers.read().may_have_forgotten(producer);
         is_new.then_some(Outcome::Refused(Refusal::OutOfOrderSequence { producer, expected: 0, found }))
     }
 
@@ -368,7 +369,7 @@ impl OpenedLog {
             self.unsynced.wrote(next.batch.bytes().len(), log, to_sync);
             if let Some(producer) = next.producer {
                 let is_open = |id| self.writer.transactions(|known| known.open().contains_key(&id));
-                self.producers.record_keeping(&producer, (base_offset, chain, append_time), is_open);
+                self.producers.write().record_keeping(&producer, (base_offset, chain, append_time), is_open);
             }
             outcomes.push(Outcome::Appended {
                 base_offset,

@@ -1,6 +1,6 @@
 //! The encoding of a data group's state in a checkpoint. The checkpoint stores the logs itself.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::fields::{FieldReader, FieldWriter, ITEMS_MAX, MalformedField, TEXT_BYTES_MAX};
@@ -9,6 +9,7 @@ use tidelog_wire::ids::{Generation, LogId, Offset};
 use super::closed::ClosedGenerations;
 use super::consumers::{ConsumerState, offsets_max};
 use super::marks::Marks;
+use super::participant::Participant;
 use super::transaction_state::TransactionState;
 use crate::apply::catalogue::encoding::STATE_VERSION;
 use crate::apply::recent_ends::RecentEnds;
@@ -31,6 +32,12 @@ pub struct Positions {
     pub consumers: ConsumerState,
     /// The ends of the logs of recently deleted channels.
     pub closed_ends: BTreeMap<LogId, Offset>,
+    /// The transactions of each log that has an open one, or has had an abort.
+    pub in_logs: BTreeMap<LogId, LogTransactions>,
+    /// The tokens of the backups that hold commits back.
+    pub holds: BTreeSet<u64>,
+    /// Whether the group is the home of a transactional id, or has taken part in a transaction.
+    pub has_transactions: bool,
 }
 
 impl Positions {
@@ -40,11 +47,14 @@ impl Positions {
     /// The invalid field.
     pub fn decode(state: &[u8]) -> Result<Self, MalformedField> {
         DataState::decode(state).map(|state| {
-            let DataState { marks, consumers, ends, .. } = state;
+            let DataState { marks, consumers, ends, transactions, in_logs, .. } = state;
+            let TransactionState { home, participant } = transactions;
+            let has_transactions = !home.ids().is_empty() || participant != Participant::default();
             let closed_ends = ends.iter().flat_map(|(&generation, ends)| {
                 ends.iter().map(move |(&partition, end)| (LogId { generation, partition }, end.offset))
             });
-            Self { marks, consumers, closed_ends: closed_ends.collect() }
+            let (closed_ends, holds) = (closed_ends.collect(), home.holds().clone());
+            Self { marks, consumers, closed_ends, in_logs, holds, has_transactions }
         })
     }
 }
@@ -90,8 +100,7 @@ impl DataState {
     /// staged offsets of each consumer group that has any.
     pub(in crate::apply) fn encode(&self) -> Vec<u8> {
         let staged: Vec<_> = self.consumers.groups().filter(|(_, group)| !group.staged.is_empty()).collect();
-        let is_plain =
-            self.transactions == TransactionState::default() && self.in_logs.is_empty() && staged.is_empty();
+        let is_plain = self.is_plain();
         let (mut out, logs_max) = (FieldWriter::new(), items(LOGS_PER_GROUP_MAX));
         out.put(if is_plain { &STATE_VERSION } else { &WITH_TRANSACTIONS }).put(&[KIND_DATA, 0]);
         out.put(&self.closed).put(&self.ends).put(&self.consumers).map(&self.marks, logs_max);
@@ -102,6 +111,13 @@ impl DataState {
             });
         }
         out.into_bytes()
+    }
+
+    /// Whether version 1 has all of this state.
+    fn is_plain(&self) -> bool {
+        self.transactions == TransactionState::default()
+            && self.in_logs.is_empty()
+            && self.consumers.groups().all(|(_, group)| group.staged.is_empty())
     }
 
     /// Decodes the bytes of [`DataState::encode`].
@@ -117,14 +133,23 @@ impl DataState {
             Self { closed, ends, consumers, marks: from.map("marks", logs_max)?, ..Self::default() };
         if version == WITH_TRANSACTIONS {
             (state.transactions, state.in_logs) = (from.get("transactions")?, from.map("in_logs", logs_max)?);
+            let mut before = None;
             for _ in 0..from.get::<u32>("staged")? {
-                let name: String = from.get("staged")?;
-                if !state.consumers.restore_staged(&name, from.map("staged", offsets_max())?) {
-                    return Err(MalformedField {
-                        field: "staged",
-                        problem: "of a consumer group that is not stored",
-                    });
+                let (name, staged): (String, _) = (from.get("staged")?, from.map("staged", offsets_max())?);
+                if before.as_ref() >= Some(&name)
+                    || staged.is_empty()
+                    || !state.consumers.restore_staged(&name, staged)
+                {
+                    let problem = "empty, out of order, or of a consumer group that is not stored";
+                    return Err(MalformedField { field: "staged", problem });
                 }
+                before = Some(name);
+            }
+            if state.is_plain() {
+                return Err(MalformedField {
+                    field: "version",
+                    problem: "2, but the state has no transactions",
+                });
             }
         }
         from.end()?;

@@ -139,6 +139,14 @@ impl Transactional {
             return Err(TransactionRefusal::Ending);
         }
         self.decide(TransactionEnd::Aborted, time);
+        #[cfg(feature = "defects")]
+        if crate::defects::plays(crate::defects::Defect::TellZombieEpoch) {
+            return Ok(Self {
+                timeout_ms,
+                last: Some(TransactionEnd::Aborted),
+                ..self.with_next_epoch(spare)?
+            });
+        }
         Ok(Self { previous: named, timeout_ms, last: None, ..self.with_next_epoch(spare)? })
     }
 
@@ -170,6 +178,18 @@ impl Transactional {
         let repeated =
             |known: Self| if known.last == Some(end) { Ok(known) } else { Err(TransactionRefusal::OtherEnd) };
         let open = self.phase.open();
+        #[cfg(feature = "defects")]
+        if crate::defects::plays(crate::defects::Defect::RepeatAnyEnd)
+            && open.is_none()
+            && self.previous == Some(producer)
+        {
+            return Ok(self);
+        }
+        #[cfg(feature = "defects")]
+        let rule = match crate::defects::plays(crate::defects::Defect::EndAnyNumber) {
+            true if rule != EndRule::ByEpoch => EndRule::ByNumber(open),
+            true | false => rule,
+        };
         if rule == EndRule::ByEpoch
             && self.previous == Some(producer)
             && open.is_none()
@@ -298,6 +318,12 @@ impl Home {
         self.idle_bytes + self.busy_bytes
     }
 
+    /// The size of the ids whose transaction is open or ending. The home cannot evict those.
+    #[must_use]
+    pub const fn busy_bytes(&self) -> usize {
+        self.busy_bytes
+    }
+
     /// Checks that the home can store `next`, once it has evicted all idle ids.
     pub(super) fn admit(&self, id: &str, next: Transactional) -> Next {
         let known = self.ids.get(id);
@@ -331,6 +357,13 @@ impl Home {
         let kept = self.idle.split_off(&(self.hour.saturating_sub(hours_kept.into()), RaftIndex::ZERO));
         for id in std::mem::replace(&mut self.idle, kept).into_values() {
             self.remove(&id);
+        }
+    }
+
+    /// Uses up the epochs of every id, so that its next run gets a new producer id.
+    pub(in crate::apply) fn fence_all(&mut self) {
+        for known in self.ids.values_mut() {
+            (known.producer.epoch, known.previous) = (i16::MAX, None);
         }
     }
 

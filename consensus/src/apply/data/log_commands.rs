@@ -56,8 +56,12 @@ impl DataMachine {
             }
             LogCommand::ExpireProducers { before } => {
                 let is_open = |id| opened.writer.transactions(|known| known.open().contains_key(&id));
-                opened.producers.expire_keeping(before, is_open);
-                opened.expiry = Expiry::of(&opened.producers);
+                #[cfg(feature = "defects")]
+                if crate::defects::plays(crate::defects::Defect::ExpireOpenProducer) {
+                    opened.producers.write().expire(before);
+                }
+                opened.producers.write().expire_keeping(before, is_open);
+                opened.expiry = Expiry::of(&opened.producers.read());
                 self.expiring.remove(&log);
                 Outcome::ProducersExpired
             }

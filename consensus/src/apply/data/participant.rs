@@ -75,6 +75,12 @@ impl Participant {
         self.part(transaction).is_none() && Some(&transaction.number) <= self.dropped.get(&transaction.home)
     }
 
+    /// The number of the last transaction of `producer` that this group has finished, if it remembers one.
+    #[must_use]
+    pub fn last_finished(&self, producer: ProducerId) -> Option<u64> {
+        self.finished.get(&producer).map(|finished| finished.number)
+    }
+
     /// The part of a transaction, if it is open here.
     #[must_use]
     pub fn part(&self, transaction: &Transaction) -> Option<&Part> {
@@ -90,6 +96,8 @@ impl Participant {
         }
         let other = self.parts.get(&transaction.producer.id).map(|part| &part.transaction);
         let finished = self.finished.get(&transaction.producer.id).map(|finished| finished.number);
+        #[cfg(feature = "defects")]
+        let finished = finished.filter(|_| !crate::defects::plays(crate::defects::Defect::AppendAfterFinish));
         let is_unconfirmed = self.may_have_forgotten(transaction) && permit.confirmed_at < self.dropped_at;
         if finished.max(other.map(|other| other.number)) >= Some(transaction.number) || is_unconfirmed {
             return Err(TransactionRefusal::Finished);
@@ -105,6 +113,17 @@ impl Participant {
         let new =
             || Part { transaction: transaction.clone(), logs: BTreeMap::new(), consumers: BTreeSet::new() };
         self.parts.entry(transaction.producer.id).or_insert_with(new)
+    }
+
+    /// Gives the records in `logs`, and the staged offsets of its producer, to `transaction`. Beyond the limits, the
+    /// records have no part, like those that a restore has copied.
+    pub(in crate::apply) fn replace(&mut self, transaction: Transaction, logs: BTreeSet<LogId>) {
+        let producer = transaction.producer.id;
+        let consumers = self.parts.remove(&producer).map(|part| part.consumers).unwrap_or_default();
+        if self.parts.len() < PARTS_MAX {
+            let logs = logs.into_iter().take(TRANSACTION_LOGS_MAX).map(|log| (log, None)).collect();
+            self.parts.insert(producer, Part { transaction, logs, consumers });
+        }
     }
 
     /// Notes that the entry `at` has finished a transaction. Removes its part, and that of an older one.

@@ -48,6 +48,10 @@ impl DataMachine {
             }
             TransactionCommand::Done { id, number } => (known(&id).map(|known| known.done(number)), id),
             TransactionCommand::Finish(decision) => {
+                #[cfg(feature = "defects")]
+                if self.refuses_finish(decision.producer) {
+                    return Ok(TransactionRefusal::Full.into());
+                }
                 return self.finish(at, decision).map(|()| Outcome::TransactionsChanged);
             }
             TransactionCommand::EndCopied { log, producer, end, time } => {
@@ -92,6 +96,13 @@ impl DataMachine {
     fn finish(&mut self, at: EntryId, decision: Decision) -> Result<(), ApplyError> {
         let Decision { number, producer, time, .. } = decision;
         let part = self.transactions.read(|state| state.participant.parts().get(&producer).cloned());
+        #[cfg(feature = "defects")]
+        let number = match &part {
+            Some(part) if crate::defects::plays(crate::defects::Defect::FinishAnyNumber) => {
+                part.transaction.number
+            }
+            Some(_) | None => number,
+        };
         if let Some(part) = part.filter(|part| part.transaction.number <= number) {
             let end = if part.transaction.number == number { decision.end } else { TransactionEnd::Aborted };
             for log in part.logs.into_keys() {
@@ -101,6 +112,13 @@ impl DataMachine {
         }
         self.transactions.change(|state| state.participant.finish(at.index, decision));
         Ok(())
+    }
+
+    #[cfg(feature = "defects")]
+    fn refuses_finish(&self, producer: ProducerId) -> bool {
+        let part = || self.transactions.read(|state| state.participant.parts().get(&producer).cloned());
+        crate::defects::plays(crate::defects::Defect::RefuseFinish)
+            && part().is_some_and(|part| part.logs.keys().any(|log| !self.is_open(*log)))
     }
 
     fn end_copied(
@@ -235,6 +253,10 @@ impl OpenedLog {
             None => self.known(&producer),
         }?;
         let Outcome::Appended { base_offset, .. } = known else { return Some(known) };
+        #[cfg(feature = "defects")]
+        if crate::defects::plays(crate::defects::Defect::AckAbortedDuplicate) {
+            return Some(known);
+        }
         let first = self.writer.transactions(|known| known.open().get(&producer.id).map(|open| open.first));
         let is_same = first_checksum.is_none_or(|checksum| checksum == next.batch.header().crc);
         if first.is_some_and(|first| first < base_offset || first == base_offset && is_same) {

@@ -30,6 +30,8 @@ impl Done {
                 | Command::Resume { .. }
                 | Command::Copy { .. }
                 | Command::Log { .. }
+                | Command::AppendInTransaction { .. }
+                | Command::Transactions(_)
                 | Command::Checkpoint
                 | Command::Consumers { .. }
                 | Command::RaiseApplyVersion { .. } => {

@@ -13,7 +13,7 @@ pub(super) fn commit(name: &str, claim: u64, offsets: &[(u64, u64)]) -> Consumer
     ConsumerCommand::Commit { name, claim, set, remove: Vec::new() }
 }
 
-fn offset(at: u64, metadata: &str) -> ConsumerOffset {
+pub(super) fn offset(at: u64, metadata: &str) -> ConsumerOffset {
     let metadata = metadata.to_owned();
     ConsumerOffset { offset: Offset(at).into(), leader_epoch: LeaderEpoch(-1), metadata }
 }
@@ -38,7 +38,7 @@ fn age(hour: u64, active: &[&str]) -> ConsumerCommand {
 }
 
 /// The committed offsets of a consumer group, by generation.
-fn offsets(world: &World, name: &str) -> Option<Vec<(u64, u64)>> {
+pub(super) fn offsets(world: &World, name: &str) -> Option<Vec<(u64, u64)>> {
     let groups = world.machines.readers().consumer_groups(DATA_GROUP).unwrap();
     let of = |group: &ConsumerGroup| {
         group

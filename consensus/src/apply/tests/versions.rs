@@ -19,7 +19,7 @@ fn new_command() -> Command {
 fn a_group_of_old_rules_takes_no_new_command_until_all_nodes_support_it() {
     let mut world = World::of_version(1, 1);
     world.apply(open(1));
-    let refused = Refusal::ApplyVersionTooLow { group: DATA_GROUP, current: 1, needed: 2 };
+    let refused = Refusal::ApplyVersionTooLow { group: DATA_GROUP, current: 1, needed: TEST_APPLY_VERSION };
     assert_eq!(world.apply(new_command()), Outcome::Refused(refused));
     let raise = |world: &World| -> Vec<Command> {
         let proposals = world.machines.reconcile(&[DATA_GROUP].into());
@@ -29,7 +29,10 @@ fn a_group_of_old_rules_takes_no_new_command_until_all_nodes_support_it() {
     world.register(1);
     assert_eq!(raise(&world), [], "the node supports only the old version");
     let too_new = |world: &World| refuse_new(&new_command(), || world.machines.catalogue());
-    assert_eq!(too_new(&world), Some(Refusal::UpgradeIncomplete { supported: 1, needed: 2 }));
+    assert_eq!(
+        too_new(&world),
+        Some(Refusal::UpgradeIncomplete { supported: 1, needed: TEST_APPLY_VERSION })
+    );
     world.register(TEST_APPLY_VERSION);
     assert_eq!(too_new(&world), None);
     assert_eq!(raise(&world), [], "the meta group is first, so that no older node can join afterwards");
@@ -75,10 +78,11 @@ fn a_node_that_holds_to_older_rules_goes_no_further_than_an_older_release() {
     world.machines.reopen(GroupId::META).unwrap();
     world.machines.reopen(DATA_GROUP).unwrap();
     world.apply(open(1));
-    for command in [new_command(), Command::RaiseApplyVersion { version: 2 }] {
+    for command in [new_command(), Command::RaiseApplyVersion { version: TEST_APPLY_VERSION }] {
         let task = world.next_task(command);
         let stopped = world.machines.apply(task).stopped;
-        let expected = Some(ApplyError::UnknownApplyVersion { group: DATA_GROUP, found: 2, known: 1 });
+        let expected =
+            Some(ApplyError::UnknownApplyVersion { group: DATA_GROUP, found: TEST_APPLY_VERSION, known: 1 });
         assert_eq!(format!("{stopped:?}"), format!("{expected:?}"));
         world.machines.reopen(DATA_GROUP).unwrap();
         world.apply(open(1));
@@ -93,4 +97,28 @@ fn unknown_rules_stop_apply() {
     let task = world.next_task(Command::RaiseApplyVersion { version: TEST_APPLY_VERSION + 1 });
     let stopped = world.machines.apply(task).stopped;
     assert!(matches!(stopped, Some(ApplyError::UnknownApplyVersion { .. })), "{stopped:?}");
+}
+
+/// A node of release 0.1 cannot decode such a rule, so its replica of the meta group would halt.
+#[test]
+fn a_rule_for_transactional_ids_waits_until_all_nodes_support_it() {
+    let mut world = World::of_version(1, 1);
+    let refusal = |world: &World, resource: &str| {
+        let (principal, resource) = ("user:alice".parse().unwrap(), resource.parse().unwrap());
+        let rule = tidelog_wire::access::Acl {
+            principal,
+            resource,
+            operations: tidelog_wire::access::Operations::new(),
+        };
+        let allow = MetaCommand::ChangeAccess(entry::AccessChange::Allow(rule));
+        refuse_new(&Command::Meta(allow), || world.machines.catalogue())
+    };
+    world.register(1);
+    assert_eq!(refusal(&world, "channel:orders"), None);
+    assert_eq!(
+        refusal(&world, "transaction:billing"),
+        Some(Refusal::UpgradeIncomplete { supported: 1, needed: 2 })
+    );
+    world.register(2);
+    assert_eq!(refusal(&world, "transaction:billing"), None);
 }

@@ -75,6 +75,12 @@ impl World {
         outcome
     }
 
+    /// Adds entries to the raft log and applies them. That may stop.
+    pub(super) fn try_task(&mut self, task: ApplyTask) -> Applied {
+        self.raft_log.extend(task.entries.iter().cloned());
+        self.machines.apply(task)
+    }
+
     /// Applies the empty entry of a new leader.
     pub(super) fn apply_nothing(&mut self) {
         let mut task = self.next_task(Command::Checkpoint);

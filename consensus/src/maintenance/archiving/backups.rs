@@ -54,6 +54,7 @@ impl Backups {
             let request = executor.timeout(self.uploader.config.pause, requests.recv()).await;
             let now = clock.now();
             self.end_abandoned(now);
+            self.uploader.node.noted(|noted| noted.expire(now));
             match request {
                 Ok(Some(BackupRequest { step, actor, reply })) => {
                     // The caller may have stopped waiting. It asks again.

@@ -1,7 +1,8 @@
 //! One step of a backup, on the leader of a group.
 //!
 //! A data group:
-//! 1. takes a checkpoint with every entry that was committed before the step began,
+//! 1. takes the state that the cut of the backup has copied, or else a checkpoint with every entry that was committed
+//!    before the step began,
 //! 2. ends the segments that are active in it,
 //! 3. checks each segment from the log start to the end in the checkpoint against the store, and uploads those
 //!    that are missing or damaged,
@@ -136,6 +137,9 @@ impl Saving {
     async fn save(&self) -> Result<BackupProgress, Setback> {
         let (node, group) = (&self.uploader.node, self.step.group);
         self.retry(|| own_backup(&self.uploader.archive, &self.name, self.step.token)).await?;
+        if let Some(noted) = node.noted(|noted| noted.take(self.step.token, group)).flatten() {
+            return self.save_group(&noted).await;
+        }
         let index = self
             .retry(|| async { node.read_index(group, ANSWER_MAX).await.map_err(Setback::waiting) })
             .await?;

@@ -6,13 +6,15 @@ use std::sync::PoisonError;
 use std::time::Duration;
 
 use tidelog_archive::{ArchiveId, ArchiveReader};
-use tidelog_wire::ids::LogId;
-use tidelog_wire::protocol::{ArchiveReport, BackupProgress, BackupStep, Drill};
+use tidelog_engine::replica::EntryId;
+use tidelog_wire::ids::{GroupId, LogId};
+use tidelog_wire::protocol::{ArchiveReport, BackupProgress, BackupStep, Drill, HOLD_MAX};
 use tokio::sync::oneshot;
 
 use super::NodeHandle;
 use crate::apply::catalogue::FailedDrill;
-use crate::runtime::archive_link::{ArchiveState, BackupRequest};
+use crate::runtime::archive_link::{ArchiveState, BackupRequest, Noted};
+use crate::runtime::threads::apply_queue::ApplyInput;
 
 /// How long a request waits for the end of its step.
 const ANSWER_AFTER: Duration = Duration::from_millis(500);
@@ -75,6 +77,20 @@ impl NodeHandle {
     pub(crate) fn set_archive_reader(&self, reader: ArchiveReader) {
         let is_first = self.shared.archive.as_ref().is_some_and(|archive| archive.reader.set(reader).is_ok());
         debug_assert!(is_first, "a node with an archive opens one reader");
+    }
+
+    /// Copies the state of `group`, as this node has applied it, and returns its last entry. The step of the backup
+    /// `token` saves this copy. `None` without an archive or a running replica, and if apply takes too long.
+    pub async fn note_for_backup(&self, token: u64, group: GroupId) -> Option<EntryId> {
+        let (done, copied) = oneshot::channel();
+        self.shared.apply.push(ApplyInput::Note(group, done));
+        let state = self.shared.executor.timeout(HOLD_MAX, copied).await.ok()?.ok()??;
+        self.noted(|noted| noted.keep(token, self.clock().now(), state))
+    }
+
+    /// Reads or changes the copies for backups. `None` without an archive.
+    pub(crate) fn noted<T>(&self, visit: impl FnOnce(&mut Noted) -> T) -> Option<T> {
+        Some(visit(&mut self.shared.archive.as_ref()?.noted.lock().unwrap_or_else(PoisonError::into_inner)))
     }
 
     /// Begins or continues the part of one group in a backup, and returns how far it is. This node must lead

@@ -18,6 +18,7 @@
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use tidelog_engine::replica::Checkpoint;
 use tidelog_wire::ids::{GroupId, LogId};
 use tokio::sync::oneshot;
 
@@ -47,6 +48,8 @@ pub(in crate::runtime) enum ApplyInput {
     CheckpointSoon(Vec<GroupId>),
     /// A kept checkpoint of the group is damaged: write a new one.
     RenewCheckpoint(GroupId),
+    /// Copy the state of the group for a backup.
+    Note(GroupId, oneshot::Sender<Option<Checkpoint>>),
     /// Stop (`true`) or allow (`false`) checkpoints of the group.
     HoldCheckpoints(GroupId, bool, oneshot::Sender<()>),
     /// Install a staged snapshot.

@@ -216,6 +216,7 @@ impl ApplyThread {
                 self.machines.distrust_checkpoints(group);
                 self.state.pacer.soon(group);
             }
+            ApplyInput::Note(group, done) => answer(done, self.machines.unsynced_checkpoint(group)),
             ApplyInput::HoldCheckpoints(group, held, done) => {
                 self.state.pacer.hold(group, held, self.clock.now());
                 answer(done, ());

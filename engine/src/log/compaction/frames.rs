@@ -1,6 +1,6 @@
 //! Reads the frames of one sealed segment, a part at a time, and verifies each.
 
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 
 use bytes::Bytes;
 use tidelog_wire::ids::Offset;
@@ -54,12 +54,12 @@ impl Frames {
     }
 
     /// Passes the next frames to `take`, with their batches: about `bytes_max` bytes. Returns their size, and 0
-    /// after the last one.
+    /// after the last one. If `take` breaks, it gets the same frame in the next call.
     pub(super) fn read(
         &mut self,
         shared: &LogShared,
         bytes_max: u64,
-        mut take: impl FnMut(&Walked, Bytes) -> Result<(), CompactionError>,
+        mut take: impl FnMut(&Walked, Bytes) -> Result<ControlFlow<()>, CompactionError>,
     ) -> Result<u64, CompactionError> {
         let (source, from, limit) = (Arc::clone(&self.source), self.left.start, self.left.end.get());
         let mut walk =
@@ -71,10 +71,12 @@ impl Frames {
             let Step::Frame(walked) = walk.step().map_err(failed)? else {
                 return Err(damaged(self.expected.offset).into());
             };
-            take(&walked, walk.batch_bytes(&walked).map_err(failed)?)?;
+            bytes = walked.end().get() - from.get();
+            if take(&walked, walk.batch_bytes(&walked).map_err(failed)?)?.is_break() {
+                break;
+            }
             self.left.start = walked.end();
             self.expected = Expected { offset: walked.ends(), chain: walked.header.chain };
-            bytes = walked.end().get() - from.get();
         }
         if bytes == 0 && self.expected.offset != self.end {
             return Err(damaged(self.expected.offset).into());

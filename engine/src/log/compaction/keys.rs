@@ -5,10 +5,11 @@ use std::hash::{BuildHasherDefault, DefaultHasher};
 use tidelog_wire::batch::AnyBatch;
 use tidelog_wire::ids::Offset;
 use tidelog_wire::lengths::narrow;
-use tidelog_wire::records::{Record, Records, RetainError};
+use tidelog_wire::records::{Record, Records, RetainError, TransactionEnd};
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::KEYS_MAX;
+use super::outcomes::Role;
 
 /// Hashes of keys, and the last offset of each. With a B-tree, most of the time of a compaction went into its
 /// lookups.
@@ -20,6 +21,8 @@ type Offsets = std::collections::HashMap<[u64; 2], Offset, BuildHasherDefault<De
 pub(super) struct Keys {
     last: Offsets,
     max: usize,
+    /// Whether one of the batches has records of a transaction.
+    has_transactions: bool,
 }
 
 impl Keys {
@@ -30,15 +33,19 @@ impl Keys {
             max.min(narrow(records)).min(KEYS_MAX),
             BuildHasherDefault::default(),
         );
-        Self { last, max }
+        Self { last, max, has_transactions: false }
     }
 
-    /// Adds the keys of a batch, also if there are already too many. Does nothing if one of its records is
-    /// malformed.
+    /// Adds the keys of a batch, also if there are already too many. Adds none if the batch was aborted, or if
+    /// one of its records is malformed.
     ///
     /// # Errors
     /// Its codec is not compiled in. Other replicas can read its keys.
-    pub(super) fn note(&mut self, batch: &AnyBatch) -> Result<(), RetainError> {
+    pub(super) fn note(&mut self, batch: &AnyBatch, role: Role) -> Result<(), RetainError> {
+        self.has_transactions |= role != Role::Outside;
+        if role == Role::Ended(TransactionEnd::Aborted) {
+            return Ok(());
+        }
         let records = match Records::of(batch).and_then(Iterator::collect::<Result<Vec<_>, _>>) {
             Ok(records) => records,
             Err(error) if error.is_codec_missing() => return Err(error.into()),
@@ -57,8 +64,9 @@ impl Keys {
         self.last.len() >= self.max
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.last.is_empty()
+    /// Whether the batches so far leave every segment as it is.
+    pub(super) fn change_nothing(&self) -> bool {
+        self.last.is_empty() && !self.has_transactions
     }
 
     /// Whether a later record has the key.

@@ -2,14 +2,16 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::{Offset, ProducerId};
-use tidelog_wire::records::{Record, RetainError, retain};
+use tidelog_wire::records::{ControlRecord, Record, RetainError, TransactionEnd, retain};
 
 use super::frames::Frames;
 use super::keys::{Keys, let_others_run};
+use super::outcomes::{Lookup, Role};
 use super::output::Output;
 use super::replacing::Replaced;
 use super::{CompactionError, CompactionStep};
@@ -44,13 +46,24 @@ impl Rules<'_> {
     }
 
     /// A batch that `has_sequence` keeps its header for as long as tombstones are kept.
-    fn left_of(&self, bytes: Bytes, has_sequence: bool) -> Result<Left, RetainError> {
-        let Ok(batch) = AnyBatch::parse(bytes, BatchLimits::CAP) else { return Ok(Left::All) };
-        let Some(last) = batch.last_offset().filter(|_| !batch.is_control()) else { return Ok(Left::All) };
-        let changed = match retain(&batch, |record| self.keeps(record)) {
+    fn left_of(&self, bytes: Bytes, role: Role, has_sequence: bool) -> Result<Left, RetainError> {
+        let Ok(stored) = AnyBatch::parse(bytes, BatchLimits::CAP) else { return Ok(Left::All) };
+        let Some(last) = stored.last_offset() else { return Ok(Left::All) };
+        if stored.is_control() {
+            let end = ControlRecord::of(stored.bytes()).map(|record| record.end);
+            let is_old_commit = end == Some(TransactionEnd::Committed) && last < self.tombstones;
+            return Ok(if is_old_commit { Left::Nothing } else { Left::All });
+        }
+        let settled = match role {
+            Role::Outside => None,
+            Role::Ended(TransactionEnd::Committed) => Some(stored.without_transaction()),
+            Role::Ended(TransactionEnd::Aborted) => Some(stored.without_records().without_transaction()),
+        };
+        let batch = settled.as_ref().unwrap_or(&stored);
+        let changed = match retain(batch, |record| self.keeps(record)) {
             Ok(changed) => changed,
             // Without a codec, this replica cannot know what the others keep.
-            Err(RetainError::Read(error)) if !error.is_codec_missing() => return Ok(Left::All),
+            Err(RetainError::Read(error)) if !error.is_codec_missing() => None,
             Err(error) => return Err(error),
         };
         let count = changed.as_ref().map_or(batch.count(), AnyBatch::count);
@@ -59,7 +72,7 @@ impl Rules<'_> {
         }
         // Another producer may have compressed it better. A batch above the limit could never be read again.
         let fits = |changed: &AnyBatch| changed.bytes().len() <= BatchLimits::CAP.batch_bytes_max;
-        Ok(changed.filter(fits).map_or(Left::All, |changed| Left::Some(changed.bytes().clone())))
+        Ok(changed.filter(fits).or(settled).map_or(Left::All, |changed| Left::Some(changed.bytes().clone())))
     }
 }
 
@@ -117,7 +130,7 @@ impl Rewriting {
     pub(super) fn step(
         &mut self,
         shared: &LogShared,
-        rules: &Rules<'_>,
+        (rules, lookup): (&Rules<'_>, &mut Lookup),
         bytes_max: u64,
     ) -> Result<CompactionStep, CompactionError> {
         let (frames, producers, output) = (&mut self.frames, &mut self.producers, &mut self.output);
@@ -137,9 +150,10 @@ impl Rewriting {
             if walked.batch.is_none() {
                 // Replicas have no markers.
                 output.gap(offsets, walked.header);
-                return Ok(());
+                return Ok(ControlFlow::Continue(()));
             }
-            match rules.left_of(batch.clone(), producers.ends_with(walked))? {
+            let Some(role) = lookup.role(offsets.start, &batch) else { return Ok(ControlFlow::Break(())) };
+            match rules.left_of(batch.clone(), role, producers.ends_with(walked))? {
                 Left::All => output.frame(walked.header, &batch)?,
                 Left::Some(changed) => {
                     output.change()?;
@@ -150,7 +164,7 @@ impl Rewriting {
                     output.gap(offsets, walked.header);
                 }
             }
-            Ok(())
+            Ok(ControlFlow::Continue(()))
         })?;
         if read > 0 {
             let written = output.written() - before;

@@ -12,7 +12,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Serialize;
 use serde_json::{Value, json};
-use tidelog_broker::{Broker, BrokerError};
+use tidelog_broker::{Broker, BrokerError, Isolation};
 use tidelog_wire::access::{Acl, Operation, ResourceKind};
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 use tidelog_wire::lengths::{narrow, wide};
@@ -233,6 +233,11 @@ pub(super) async fn browse(call: Call) -> Answered {
         from,
         count: call.get::<Option<u32>>("count")?.unwrap_or(RECORDS_DEFAULT),
         search: call.get::<Option<String>>("search")?.map(String::into_bytes),
+        isolation: if call.text("isolation") == "committed" {
+            Isolation::Committed
+        } else {
+            Isolation::Uncommitted
+        },
     };
     let (log, page) = operations::browse(&call.visitor, call.text("channel"), query).await?;
     let Browsed { records, from, next, log_start, high_watermark } = page;

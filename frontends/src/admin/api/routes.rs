@@ -112,6 +112,11 @@ const RECORDS_QUERY: &[Field] = &[
     ),
     optional("count", Integer(1, 500), "Default: 50. The values of a page share 1 MiB equally."),
     optional("search", Text, "Only records whose key or value contains this text of at most 1024 bytes."),
+    optional(
+        "isolation",
+        Word(&["uncommitted", "committed"]),
+        "With committed: no open or aborted transactions, and high_watermark is the last stable offset. Default: uncommitted.",
+    ),
 ];
 
 const RESET_QUERY: &[Field] = &[

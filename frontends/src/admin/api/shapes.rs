@@ -419,7 +419,11 @@ pub(super) const RULE: Schema = Named(
     &Object(&[
         field("principal", Text, "user:NAME, client:NAME or anonymous. * at the end stands for any rest."),
         field("operations", List(&OPERATION), ""),
-        field("resource", Text, "channel:NAME, group:NAME or cluster. * at the end stands for any rest."),
+        field(
+            "resource",
+            Text,
+            "channel:NAME, group:NAME, transaction:NAME or cluster. * at the end stands for any rest.",
+        ),
     ]),
 );
 

@@ -10,6 +10,7 @@ mod login;
 mod maintenance;
 mod positions;
 mod records;
+mod transactions;
 
 use futures_util::future::BoxFuture;
 use maud::html;
@@ -25,10 +26,11 @@ const LIVE_SECONDS_MAX: u64 = 5;
 const STILL_SECONDS_MAX: u64 = 20;
 
 /// The pages in the navigation, with their titles.
-pub(super) const SECTIONS: [(&str, &str); 7] = [
+pub(super) const SECTIONS: [(&str, &str); 8] = [
     ("overview", "Overview"),
     ("channels", "Channels"),
     ("groups", "Consumer groups"),
+    ("transactions", "Transactions"),
     ("access", "Access"),
     ("repairs", "Repairs"),
     ("backups", "Backups"),
@@ -89,6 +91,8 @@ pub(super) static ROUTES: &[Route] = routes! {
     "group" in "groups": groups::one, Live;
     "reset-group" in "groups": group_forms::reset_form, Form(group_forms::reset);
     "delete-group" in "groups": group_forms::delete_form, Form(group_forms::delete);
+    "transactions" in "transactions": transactions::list, Live;
+    "transaction" in "transactions": transactions::one, Live;
     "access" in "access": access::list, Live;
     "set-user" in "access": access::set_user_form, Form(access::set_user);
     "remove-user" in "access": access::remove_user_form, Form(access::remove_user);

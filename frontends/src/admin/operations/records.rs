@@ -1,7 +1,7 @@
 //! Records: produce one, and read a page.
 
 use serde::Serialize;
-use tidelog_broker::{BrokerError, Random as _, SystemRandom};
+use tidelog_broker::{BrokerError, Isolation, Random as _, SystemRandom};
 use tidelog_engine::directory::{Clock as _, SystemClock};
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
@@ -48,6 +48,8 @@ pub(crate) struct RecordQuery {
     pub(crate) count: u32,
     /// Only records whose key or value contains these bytes; at most 1024.
     pub(crate) search: Option<Vec<u8>>,
+    /// A page of committed records has the last stable offset as its high watermark.
+    pub(crate) isolation: Isolation,
 }
 
 /// Appends one record with the current time. On return a majority has persisted it.
@@ -84,9 +86,13 @@ pub(crate) async fn browse(
     channel: &str,
     query: RecordQuery,
 ) -> Result<(LogId, Browsed), Problem> {
-    let (broker, RecordQuery { generation, partition, from, count, search }) = (visitor.acting()?, query);
+    let (broker, RecordQuery { generation, partition, from, count, search, isolation }) =
+        (visitor.acting()?, query);
     let log = log_of(&find_channel(&broker, channel, generation).await?, partition)?;
-    let answer = call(&broker, Request::Browse(BrowseRequest { log, from, count, search })).await?;
+    // During an upgrade, the leader may know only the request for all records.
+    let hides = isolation == Isolation::Committed && broker.transactions().are_supported();
+    let kind = if hides { Request::BrowseCommitted } else { Request::Browse };
+    let answer = call(&broker, kind(BrowseRequest { log, from, count, search })).await?;
     let Answer::Browsed(page) = answer else { return Err(Problem::unexpected(&answer)) };
     Ok((log, page))
 }

@@ -1,6 +1,6 @@
 //! The console over HTTP, as a browser without JavaScript uses it. `cargo xtask console` tests it in Chromium.
 
-use tidelog_broker::test_node::batch_of;
+use tidelog_broker::test_node::{batch_of, begin_transaction};
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::ConsumerRequest;
 
@@ -74,11 +74,18 @@ async fn events_until(stream: &mut Box<dyn Socket>, wanted: &str) -> String {
 async fn every_page_has_the_verdict_and_escapes_what_clients_chose() {
     let node = TestNode::start().await;
     let served = Served::anonymous(&node);
-    served.set_user("ops", "secret", &[("all", "cluster"), ("all", "channel:*"), ("all", "group:*")]).await;
+    served
+        .set_user(
+            "ops",
+            "secret",
+            &[("all", "cluster"), ("all", "channel:*"), ("all", "group:*"), ("all", "transaction:*")],
+        )
+        .await;
     served.set_user("<img>", "secret", &[("read", &format!("group:{HOSTILE}"))]).await;
     let log = create(&served, "orders", 2).await[0];
     served.broker.produce(log, batch_of(&[HOSTILE])).await.unwrap();
     commit(&served, HOSTILE, log, 0).await;
+    begin_transaction(&served.broker, HOSTILE, "orders", "open").await;
     let (client, hostile) = (served.client().logged_in("ops", "secret").await, encoded(HOSTILE));
     let plain = "overview events channels create-channel set-user allow repairs backups login logout";
     let of_channel = ["channel", "configure-channel", "delete-channel", "produce"];
@@ -89,6 +96,8 @@ async fn every_page_has_the_verdict_and_escapes_what_clients_chose() {
         "record?name=orders&partition=0&offset=0".to_owned(),
         "groups".to_owned(),
         "access".to_owned(),
+        "transactions".to_owned(),
+        format!("transaction?name={hostile}"),
         format!("group?name={hostile}"),
         format!("reset-group?name={hostile}&to=latest"),
         format!("delete-group?name={hostile}"),
@@ -281,4 +290,21 @@ async fn a_tail_continues_at_its_cursor_and_says_what_it_skips() {
     assert!(!events.contains("early") && !events.contains("\ndata: forged"), "{events}");
     served.broker.produce(log, batch_of(&["flood"; 1000])).await.unwrap();
     events_until(&mut tail, "Skipped 950 offsets").await;
+}
+
+#[tokio::test]
+async fn the_records_of_an_open_transaction_appear_only_on_request() {
+    let node = TestNode::start().await;
+    let served = Served::anonymous(&node);
+    create(&served, "orders", 1).await;
+    begin_transaction(&served.broker, "billing", "orders", "undecided").await;
+    let client = served.client();
+    assert!(!client.get("/console/records?name=orders").await.body.contains("undecided"));
+    let held = client.get("/console/transactions").await.body;
+    let records =
+        format!("/console/records{}", between(&held, "href=\"/console/records", "\"").replace("&amp;", "&"));
+    assert!(client.get(&records).await.body.contains("undecided"), "{records}");
+    let api = "/v1/channels/orders/partitions/0/records?offset=0";
+    assert!(client.get(api).await.body.contains("\"high_watermark\":1"));
+    assert!(client.get(&format!("{api}&isolation=committed")).await.body.contains("\"high_watermark\":0"));
 }

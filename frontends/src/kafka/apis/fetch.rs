@@ -1,5 +1,7 @@
 //! `Fetch`: committed batches of several partitions, with or without a [session](crate::kafka::sessions).
 //!
+//! For `read_committed`, the broker has replaced the aborted batches. So the list of aborted transactions is empty.
+//!
 //! A consumer with `client.rack` reads from a replica in that zone. [`tidelog_broker::ZoneReads`] chooses it. A follower
 //! answers every problem with `NOT_LEADER_OR_FOLLOWER`, after which clients ask the leader and keep their offset.
 
@@ -19,9 +21,11 @@ use crate::budget::ResponseBudget;
 use crate::kafka::brokers::{address_of, endpoints, leader_hint};
 use crate::kafka::connection::Client;
 use crate::kafka::errors;
-use crate::kafka::partitions::{check_epoch, offset, topic_ref};
-use crate::kafka::sessions::{self, FAILED_MAX, Key, Session, Topic};
-use tidelog_broker::{Broker, BrokerError, FetchLimits, Fetched, FoundChannel, LogFetch, ReadFrom, Source};
+use crate::kafka::partitions::{check_epoch, isolation, offset, topic_ref};
+use crate::kafka::sessions::{self, Ends, FAILED_MAX, Key, Session, Topic};
+use tidelog_broker::{
+    Broker, BrokerError, FetchLimits, Fetched, FoundChannel, Isolation, LogFetch, ReadFrom, Source,
+};
 
 /// First version that names topics by id.
 const TOPIC_IDS_FROM: i16 = 13;
@@ -39,6 +43,7 @@ struct Fetcher<'a> {
     version: i16,
     /// The zone of the consumer. Empty if it names none.
     rack: &'a str,
+    isolation: Isolation,
 }
 
 /// What the node knows of a partition before it reads.
@@ -69,7 +74,8 @@ pub(super) async fn answer(
         Ok(session) => session,
         Err(error_code) => return (FetchResponse { error_code, ..FetchResponse::default() }, None),
     };
-    let fetcher = Fetcher { client, version, rack: &request.rack_id };
+    let fetcher =
+        Fetcher { client, version, rack: &request.rack_id, isolation: isolation(request.isolation_level) };
     let (mut session, found) = match session {
         Some(mut session) if request.session_epoch != NEW_SESSION => {
             let found = read_changes(fetcher, &mut session, limits, &mut budget).await;
@@ -87,10 +93,14 @@ pub(super) async fn answer(
     };
     let failures = found.iter().filter(|(_, read, _)| read.is_none()).count();
     let node_endpoints = endpoints(client, found.iter().map(|(_, _, data)| &data.current_leader));
-    let responses = match &session {
+    let mut responses = match &session {
         Some(session) if session.is_implicit() => with_idle(&request, session, found),
         _ => by_topic(found),
     };
+    if fetcher.isolation == Isolation::Committed {
+        let partitions = responses.iter_mut().flat_map(|topic| &mut topic.partitions);
+        partitions.for_each(|data| data.aborted_transactions = Some(Vec::new()));
+    }
     session.take_if(|_| failures > FAILED_MAX);
     let session_id = session.as_ref().map_or(0, Session::id);
     if session.is_some() {
@@ -203,9 +213,7 @@ async fn read(
     let mut sources = sources(fetcher, &starts).await.into_iter();
     for (place, ((key, partition), start)) in partitions.into_iter().zip(starts).enumerate() {
         let asked = match start {
-            Ok(start) => {
-                resolve(&client.broker, start, sources.next().unwrap_or(Source::Leader), &partition).await
-            }
+            Ok(start) => resolve(fetcher, start, sources.next().unwrap_or(Source::Leader), &partition).await,
             Err(error_code) => Err(error_code),
         };
         match asked.unwrap_or_else(|error_code| Asked::Known(failed(error_code))) {
@@ -303,32 +311,26 @@ async fn sources(
 }
 
 async fn resolve(
-    broker: &Broker,
+    Fetcher { client, isolation, .. }: Fetcher<'_>,
     start: ReadFrom,
     source: Source,
     partition: &FetchPartition,
 ) -> Result<Asked, ErrorCode> {
     let any_replica = source == Source::ThisFollower;
     if !any_replica {
-        let diverged = diverging(broker, start).await;
+        let diverged = diverging(&client.broker, start).await;
         if let Some(diverging_epoch) = diverged.map_err(|error| errors::of_read(&error, true))? {
             return Ok(Asked::Known(PartitionData { diverging_epoch, ..PartitionData::default() }));
         }
     }
-    if let Source::OtherFollower { node, log_start, high_watermark } = source
+    if let Source::OtherFollower { node, log_start, last_stable_offset, high_watermark } = source
         && let Ok(preferred_read_replica) = i32::try_from(node.get())
     {
-        let ends = (offset(high_watermark.get()), offset(log_start.get()));
+        let ends = Ends::of(log_start, last_stable_offset, high_watermark);
         return Ok(Asked::Known(PartitionData { preferred_read_replica, ..without_records(ends) }));
     }
     let bytes_max = usize::try_from(partition.partition_max_bytes).unwrap_or(0);
-    Ok(Asked::Read(LogFetch {
-        log: start.log,
-        offset: start.offset,
-        bytes_max,
-        any_replica,
-        isolation: Default::default(),
-    }))
+    Ok(Asked::Read(LogFetch { log: start.log, offset: start.offset, bytes_max, any_replica, isolation }))
 }
 
 /// Where the client's log and this one part, if the client has read records that this log does not
@@ -347,19 +349,13 @@ async fn diverging(broker: &Broker, start: ReadFrom) -> Result<Option<EpochEndOf
 }
 
 fn found(fetched: Fetched) -> PartitionData {
-    let Fetched { high_watermark, log_start, batches, .. } = fetched;
-    let ends = (offset(high_watermark.get()), offset(log_start.get()));
+    let Fetched { log_start, last_stable_offset, high_watermark, batches, .. } = fetched;
+    let ends = Ends::of(log_start, last_stable_offset, high_watermark);
     PartitionData { records: Batches(batches), ..without_records(ends) }
 }
 
-fn without_records((high_watermark, log_start_offset): (i64, i64)) -> PartitionData {
-    // Without transactions every committed record is stable.
-    PartitionData {
-        high_watermark,
-        last_stable_offset: high_watermark,
-        log_start_offset,
-        ..PartitionData::default()
-    }
+fn without_records(Ends { log_start_offset, last_stable_offset, high_watermark }: Ends) -> PartitionData {
+    PartitionData { high_watermark, last_stable_offset, log_start_offset, ..PartitionData::default() }
 }
 
 fn failed(error_code: ErrorCode) -> PartitionData {

@@ -13,7 +13,7 @@ mod offset_fetch;
 #[cfg(test)]
 mod tests;
 
-use tidelog_broker::{ClientInfo, ConsumerGroups};
+use tidelog_broker::{Broker, ClientInfo};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::kafka::{ApiKey, OffsetDeleteResponse, Request, Response};
 
@@ -37,16 +37,17 @@ pub(super) const APIS: &[ApiKey] = &[
 /// node.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other requests are not about groups")]
 pub(super) async fn answer(
-    groups: ConsumerGroups<'_>,
+    broker: &Broker,
     version: i16,
     request: Request,
     client: ClientInfo<'_>,
     address_of: impl Fn(NodeId) -> Option<(String, i32)>,
 ) -> Option<Response> {
     use {Request as Q, Response as R};
+    let groups = broker.consumer_groups();
     Some(match request {
         Q::FindCoordinator(asked) => {
-            R::FindCoordinator(find_coordinator::answer(groups, version, &asked, address_of))
+            R::FindCoordinator(find_coordinator::answer(broker, version, &asked, address_of))
         }
         Q::JoinGroup(asked) => R::JoinGroup(join_group::answer(groups, version, asked, client).await),
         Q::SyncGroup(asked) => R::SyncGroup(groups.sync(asked).await),

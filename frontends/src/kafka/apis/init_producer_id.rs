@@ -1,17 +1,43 @@
-//! `InitProducerId`: ids for idempotent producers.
+//! `InitProducerId`: ids for idempotent and transactional producers.
 
 use tidelog_broker::{Broker, BrokerError};
 use tidelog_wire::kafka::{ErrorCode, InitProducerIdRequest, InitProducerIdResponse};
 
-use crate::kafka::errors;
+use super::transactions::run;
+use crate::kafka::errors::{self, Knows};
+
+/// First version with [`ErrorCode::PRODUCER_FENCED`].
+const FENCED_FROM: i16 = 4;
+
+pub(super) async fn answer(
+    broker: &Broker,
+    version: i16,
+    request: &InitProducerIdRequest,
+) -> InitProducerIdResponse {
+    let Some(id) = &request.transactional_id else { return idempotent(broker).await };
+    // A new producer of @platformatic/kafka names the id 0, which no producer has.
+    let named = (request.producer_id > 0).then(|| run(request.producer_id, request.producer_epoch));
+    let knows = Knows { fenced: version >= FENCED_FROM, abortable: false };
+    let begun = broker.transactions().init(id, request.transaction_timeout_ms, named).await;
+    match begun.map_err(|error| errors::of_coordinator(&error, knows)) {
+        Ok(producer) => InitProducerIdResponse {
+            producer_id: producer.id.get(),
+            producer_epoch: producer.epoch,
+            ..InitProducerIdResponse::default()
+        },
+        // sarama does not retry after this code.
+        Err(ErrorCode::CONCURRENT_TRANSACTIONS) => failed(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS),
+        Err(error_code) => failed(error_code),
+    }
+}
+
+fn failed(error_code: ErrorCode) -> InitProducerIdResponse {
+    InitProducerIdResponse { error_code, ..InitProducerIdResponse::default() }
+}
 
 /// Returns an id that no other producer has, always with epoch 0. A producer that asks again gets a
 /// new id, which fences nothing and needs no fencing: its sequence starts anew.
-pub(super) async fn answer(broker: &Broker, request: &InitProducerIdRequest) -> InitProducerIdResponse {
-    let failed = |error_code| InitProducerIdResponse { error_code, ..InitProducerIdResponse::default() };
-    if request.transactional_id.is_some() {
-        return failed(ErrorCode::UNSUPPORTED_VERSION);
-    }
+async fn idempotent(broker: &Broker) -> InitProducerIdResponse {
     match broker.init_producer().await {
         Ok(producer) => InitProducerIdResponse {
             producer_id: producer.get(),
@@ -42,7 +68,7 @@ mod tests {
     async fn a_producer_without_an_id_is_not_sent_to_a_coordinator() {
         let starting =
             Broker::new(NodeId(0), LIMITS, [].into(), Arc::default(), tidelog_broker::Effects::system());
-        let answer = answer(&starting, &InitProducerIdRequest::default()).await;
+        let answer = answer(&starting, 4, &InitProducerIdRequest::default()).await;
         assert_eq!(answer.error_code, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
     }
 }

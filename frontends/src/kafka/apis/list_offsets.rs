@@ -1,4 +1,4 @@
-//! `ListOffsets`: offsets by time, and at the ends of a log.
+//! `ListOffsets`: offsets by time, and at the ends of a log. For `read_committed`, a log ends at its last stable offset.
 //!
 //! Every replica answers. Kafka refers clients to the leader instead, but aiokafka then
 //! asks the same node again for 5 minutes, and librdkafka reports an error to its user.
@@ -12,7 +12,7 @@ use tidelog_wire::kafka::{
 };
 
 use crate::kafka::errors;
-use crate::kafka::partitions::{check_epoch, offset};
+use crate::kafka::partitions::{check_epoch, isolation, offset};
 
 /// Times with a special meaning.
 const LATEST: i64 = -1;
@@ -42,7 +42,7 @@ pub(super) async fn answer(
         queries.extend(topic.partitions.iter().map(|asked| query(&topic.name, asked)));
     }
     let valid: Vec<_> = queries.iter().flatten().flatten().copied().collect();
-    let mut found = broker.list_offsets(&valid).await.into_iter();
+    let mut found = broker.list_offsets_with(&valid, isolation(request.isolation_level)).await.into_iter();
     let mut responses = queries.into_iter().map(|query| match query? {
         Some(query) => Ok(response(broker, query, found.next().unwrap_or(Ok(None)).map_err(code)?)),
         None => Ok(ListOffsetsPartitionResponse::default()),

@@ -79,5 +79,6 @@ pub(super) fn fixed(client: &Client) -> Result<Vec<Fixed>, BrokerError> {
         one("num.partitions", Int, &settings.default_partitions),
         one("offsets.retention.minutes", Int, &hours.saturating_mul(60)),
         one("socket.request.max.bytes", Int, &settings.limits.bytes),
+        one("transaction.max.timeout.ms", Int, &limits.transaction_timeout.as_millis()),
     ])
 }

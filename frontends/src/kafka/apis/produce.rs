@@ -4,21 +4,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_broker::{Broker, BrokerError, Later, PartitionBatch, Produced};
-use tidelog_wire::batch::{Codec, HEADER_BYTES, MAGIC};
+use tidelog_wire::batch::{BatchHeader, Codec, HEADER_BYTES, MAGIC};
 use tidelog_wire::kafka::{
     BatchIndexAndErrorMessage, ErrorCode, PartitionProduceData, PartitionProduceResponse, ProduceRequest,
     ProduceResponse, TopicProduceData, TopicProduceResponse,
 };
 
+use super::transactions::protocol;
 use crate::kafka::brokers::{endpoints, leader_hint};
 use crate::kafka::connection::Client;
-use crate::kafka::errors;
+use crate::kafka::errors::{self, Knows};
 use crate::kafka::partitions::{offset, topic_ref};
 
 /// `acks` of a client that wants no answer.
 pub(super) const ACKS_NONE: i16 = 0;
 /// First version that may contain batches compressed with zstd.
 const ZSTD_FROM: i16 = 7;
+/// First version with [`ErrorCode::TRANSACTION_ABORTABLE`].
+const ABORTABLE_FROM: i16 = 11;
+/// First version whose batches add their partitions to the transaction.
+const NEW_TRANSACTIONS_FROM: i16 = 12;
 /// First version that names topics by id.
 const TOPIC_IDS_FROM: i16 = 13;
 /// Byte of a batch with its magic, and the second byte of its attributes.
@@ -26,13 +31,20 @@ const MAGIC_AT: usize = 16;
 const ATTRIBUTES_AT: usize = 22;
 const CODEC_MASK: u8 = 0b0111;
 
+/// What the error codes of a request depend on.
+#[derive(Clone, Copy)]
+struct Asked {
+    version: i16,
+    has_transactional_id: bool,
+}
+
 /// Verifies and proposes all batches. The returned future waits until they are persisted.
 pub(super) async fn begin(
     client: &Arc<Client>,
     version: i16,
     request: ProduceRequest,
 ) -> Later<ProduceResponse> {
-    let ProduceRequest { acks, timeout_ms, topic_data, .. } = request;
+    let ProduceRequest { transactional_id, acks, timeout_ms, topic_data } = request;
     if !(-1..=1).contains(&acks) {
         return Box::pin(async move { refused(topic_data, ErrorCode::INVALID_REQUIRED_ACKS) });
     }
@@ -49,15 +61,16 @@ pub(super) async fn begin(
         })
     });
     let batches = batches.collect();
-    let produced = client.pipeline.produce(batches, within.unwrap_or(Duration::MAX)).await;
-    let client = Arc::clone(client);
+    let transaction = transactional_id.as_deref().map(|id| (id, protocol(version, NEW_TRANSACTIONS_FROM)));
+    let produced = client.pipeline.produce_in(transaction, batches, within.unwrap_or(Duration::MAX)).await;
+    let (client, asked) =
+        (Arc::clone(client), Asked { version, has_transactional_id: transaction.is_some() });
     Box::pin(async move {
         let mut produced = produced.await.into_iter();
         let responses = topic_data.into_iter().map(|TopicProduceData { name, topic_id, partition_data }| {
             // `zip` takes a result only after it has got a partition.
             let partitions = partition_data.into_iter().zip(&mut produced);
-            let partitions =
-                partitions.map(|(data, produced)| answer(&client.broker, version, data, produced));
+            let partitions = partitions.map(|(data, produced)| answer(&client.broker, asked, data, produced));
             TopicProduceResponse { name, topic_id, partition_responses: partitions.collect() }
         });
         let responses: Vec<_> = responses.collect();
@@ -69,7 +82,7 @@ pub(super) async fn begin(
 
 fn answer(
     broker: &Broker,
-    version: i16,
+    asked: Asked,
     data: PartitionProduceData,
     produced: Produced,
 ) -> PartitionProduceResponse {
@@ -91,7 +104,7 @@ fn answer(
         },
         Err(error) => PartitionProduceResponse {
             index,
-            error_code: code(&error, version, &records, is_behind),
+            error_code: code(&error, asked, &records, is_behind),
             current_leader: leader_hint(broker, log, &error),
             record_errors: record_errors(&error),
             error_message: Some(error.to_string()),
@@ -114,8 +127,19 @@ fn record_errors(error: &BrokerError) -> Vec<BatchIndexAndErrorMessage> {
 /// The code for a batch that was refused. Clients handle old formats and unknown codecs differently
 /// from other invalid batches.
 #[expect(clippy::wildcard_enum_match_arm, reason = "other errors do not depend on the batch")]
-fn code(error: &BrokerError, version: i16, records: &[u8], is_behind: bool) -> ErrorCode {
+fn code(error: &BrokerError, asked: Asked, records: &[u8], is_behind: bool) -> ErrorCode {
+    let Asked { version, has_transactional_id } = asked;
+    let is_transactional = |header: BatchHeader| header.is_transactional() && !header.is_control();
     match error {
+        BrokerError::Transaction(refusal) => {
+            let knows = Knows { fenced: false, abortable: version >= ABORTABLE_FROM };
+            errors::of_transaction(*refusal, knows, ErrorCode::NOT_ENOUGH_REPLICAS)
+        }
+        BrokerError::InvalidBatch { .. }
+            if !has_transactional_id && BatchHeader::parse(records).is_ok_and(is_transactional) =>
+        {
+            ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+        }
         // After `OUT_OF_ORDER_SEQUENCE_NUMBER`, librdkafka numbers the batches of all partitions anew. A
         // log then takes the retry of a stored batch for a new one.
         BrokerError::OutOfOrderSequence { .. } if is_behind => ErrorCode::NOT_ENOUGH_REPLICAS,

@@ -1,4 +1,4 @@
-//! A small Kafka client: idempotent producers, commits with metadata, and logins.
+//! A small Kafka client: idempotent and transactional producers, commits with metadata, and logins.
 //!
 //! It asks one node after the other until one accepts the request, so it needs no metadata. Every
 //! request can be repeated.
@@ -9,7 +9,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_wire::batch::{Codec, ProducerStamp};
+use tidelog_wire::batch::{Batch, Codec, ProducerStamp};
 use tidelog_wire::ids::{Partition, ProducerId, TimestampMs};
 use tidelog_wire::kafka::{self as wire, ErrorCode, Request, Response};
 use tidelog_wire::records::{BatchBuilder, BuildError, BuilderLimits};
@@ -26,6 +26,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(100);
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 const ANSWER_BYTES_MAX: usize = 1 << 20;
+/// No transaction of the test times out.
+const TRANSACTION_TIMEOUT_MS: i32 = 900_000;
 /// After these errors the batch is not in the log, and the producer needs a new id.
 const PRODUCER_REFUSED: [ErrorCode; 4] = [
     ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
@@ -63,15 +65,82 @@ impl Producer {
         let next = self.sequences.entry((channel.to_owned(), partition)).or_default();
         let stamp = ProducerStamp { id: ProducerId(self.id.0), epoch: self.id.1, first_sequence: *next };
         *next += i32::try_from(records.len()).unwrap_or_default();
-        let build = || -> Result<Bytes, BuildError> {
-            let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-            for Content { timestamp, key, value } in records {
-                // The batches of the test are far below the limits.
-                let _fits = builder.push(TimestampMs(*timestamp), key.as_deref(), value.as_deref(), &[])?;
-            }
-            Ok(builder.build(Some(stamp))?.into_bytes())
+        build(stamp, records).map(Batch::into_bytes)
+    }
+}
+
+fn build(stamp: ProducerStamp, records: &[Content]) -> Result<Batch> {
+    let build = || -> Result<Batch, BuildError> {
+        let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+        for Content { timestamp, key, value } in records {
+            // The batches of the test are far below the limits.
+            let _fits = builder.push(TimestampMs(*timestamp), key.as_deref(), value.as_deref(), &[])?;
+        }
+        builder.build(Some(stamp))
+    };
+    build().map_err(|error| ChaosError::broken(format!("cannot build a batch: {error}")))
+}
+
+/// A producer with transactions, in the protocol of KIP-890. That needs no lasting connection.
+#[derive(Debug)]
+pub(super) struct Transactional<'a> {
+    kafka: &'a Kafka,
+    id: String,
+    /// Its producer id and epoch.
+    run: (i64, i16),
+}
+
+impl<'a> Transactional<'a> {
+    pub(super) async fn new(kafka: &'a Kafka, id: String) -> Result<Self> {
+        Ok(Self { kafka, run: kafka.init(Some(id.clone())).await?, id })
+    }
+
+    /// Writes the only batch of this transaction in a partition.
+    pub(super) async fn write(&self, channel: &str, partition: Partition, record: Content) -> Result<()> {
+        let stamp = ProducerStamp { id: ProducerId(self.run.0), epoch: self.run.1, first_sequence: 0 };
+        let batch = build(stamp, &[record])?.in_transaction().into_bytes();
+        let acknowledged = self.kafka.produce_as(Some(self.id.clone()), (channel, partition), batch).await?;
+        acknowledged.map(drop).ok_or_else(|| ChaosError::broken(format!("{} is fenced", self.id)))
+    }
+
+    /// Adds an offset of the consumer group that has the name of the transactional id.
+    pub(super) async fn stage(
+        &self,
+        (channel, partition): (&str, Partition),
+        (offset, metadata): (u64, String),
+    ) -> Result<()> {
+        let partitions = vec![wire::TxnOffsetCommitRequestPartition {
+            partition_index: index(partition),
+            committed_offset: offset.cast_signed(),
+            committed_metadata: Some(metadata),
+            ..Default::default()
+        }];
+        let request = wire::TxnOffsetCommitRequest {
+            transactional_id: self.id.clone(),
+            group_id: self.id.clone(),
+            producer_id: self.run.0,
+            producer_epoch: self.run.1,
+            topics: vec![wire::TxnOffsetCommitRequestTopic { name: channel.to_owned(), partitions }],
+            ..Default::default()
         };
-        build().map_err(|error| ChaosError::broken(format!("cannot build a batch: {error}")))
+        let read = |response: &Response| {
+            let Response::TxnOffsetCommit(answer) = response else { return None };
+            (answer.topics.first()?.partitions.first()?.error_code == ErrorCode::NONE).then_some(())
+        };
+        self.kafka
+            .ask("accepts an offset in a transaction", 5, &Request::TxnOffsetCommit(request), read)
+            .await
+    }
+
+    pub(super) async fn end(&mut self, committed: bool) -> Result<()> {
+        let (transactional_id, (producer_id, producer_epoch)) = (self.id.clone(), self.run);
+        let request = wire::EndTxnRequest { transactional_id, producer_id, producer_epoch, committed };
+        let read = |response: &Response| {
+            let Response::EndTxn(answer) = response else { return None };
+            (answer.error_code == ErrorCode::NONE).then_some((answer.producer_id, answer.producer_epoch))
+        };
+        self.run = self.kafka.ask("ends a transaction", 5, &Request::EndTxn(request), read).await?;
+        Ok(())
     }
 }
 
@@ -79,7 +148,7 @@ impl Producer {
 pub(super) type Commits = BTreeMap<(String, Partition), (u64, String)>;
 
 /// The addresses of all nodes.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Kafka {
     pub(super) open: Vec<SocketAddr>,
     pub(super) login: Vec<SocketAddr>,
@@ -87,15 +156,18 @@ pub(super) struct Kafka {
 
 impl Kafka {
     pub(super) async fn new_producer(&self) -> Result<Producer> {
-        let request = Request::InitProducerId(wire::InitProducerIdRequest::default());
+        Ok(Producer { id: self.init(None).await?, sequences: BTreeMap::new() })
+    }
+
+    async fn init(&self, transactional_id: Option<String>) -> Result<(i64, i16)> {
+        let transaction_timeout_ms = TRANSACTION_TIMEOUT_MS;
+        let request =
+            wire::InitProducerIdRequest { transactional_id, transaction_timeout_ms, ..Default::default() };
         let read = |response: &Response| {
             let Response::InitProducerId(answer) = response else { return None };
             (answer.error_code == ErrorCode::NONE).then_some((answer.producer_id, answer.producer_epoch))
         };
-        Ok(Producer {
-            id: self.ask("gives a producer id", 4, &request, read).await?,
-            sequences: BTreeMap::new(),
-        })
+        self.ask("gives a producer id", 4, &Request::InitProducerId(request), read).await
     }
 
     /// Returns the acknowledged offset of the batch, or `None` if its producer needs a new id.
@@ -105,12 +177,21 @@ impl Kafka {
         partition: Partition,
         batch: Bytes,
     ) -> Result<Option<i64>> {
+        self.produce_as(None, (channel, partition), batch).await
+    }
+
+    async fn produce_as(
+        &self,
+        transactional_id: Option<String>,
+        (channel, partition): (&str, Partition),
+        batch: Bytes,
+    ) -> Result<Option<i64>> {
+        let version = if transactional_id.is_some() { 12 } else { 8 };
         let partition_data =
             vec![wire::PartitionProduceData { index: index(partition), records: Some(batch) }];
         let topic_data =
             vec![wire::TopicProduceData { name: channel.to_owned(), partition_data, ..Default::default() }];
-        let request =
-            wire::ProduceRequest { transactional_id: None, acks: -1, timeout_ms: 10_000, topic_data };
+        let request = wire::ProduceRequest { transactional_id, acks: -1, timeout_ms: 10_000, topic_data };
         let read = |response: &Response| {
             let Response::Produce(answer) = response else { return None };
             let answer = answer.responses.first()?.partition_responses.first()?;
@@ -119,7 +200,7 @@ impl Kafka {
                 code => PRODUCER_REFUSED.contains(&code).then_some(None),
             }
         };
-        self.ask("acknowledges a batch", 8, &Request::Produce(request), read).await
+        self.ask("acknowledges a batch", version, &Request::Produce(request), read).await
     }
 
     pub(super) async fn commit(

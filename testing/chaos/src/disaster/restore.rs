@@ -89,7 +89,7 @@ impl World<'_> {
         Err(ChaosError::broken(format!("a restore has chosen one of several clusters: {}", ran.text())))
     }
 
-    async fn interrupt_restore(&mut self, arguments: &[&str]) -> Result<()> {
+    pub(super) async fn interrupt_restore(&mut self, arguments: &[&str]) -> Result<()> {
         self.history.note("begin a restore, and interrupt it");
         let within = Duration::from_millis(self.rng.u64(50..800));
         match tokio::time::timeout(within, self.site.run(arguments)).await {

@@ -121,7 +121,9 @@ impl<'a> World<'a> {
             }
             self.back_up(&[]).await?;
         }
-        Ok(())
+        let ledger = Box::pin(self.keep_ledger()).await?;
+        let lost = self.replace(ground, LOSSES + 1).await?;
+        Box::pin(self.restore_ledger(&ledger, &lost)).await
     }
 
     async fn take_steps(&mut self) -> Result<()> {

@@ -8,6 +8,7 @@ mod raft;
 mod records;
 #[cfg(test)]
 mod tests;
+mod transactions;
 
 use tidelog_consensus::raft_log::EngineLogOptions;
 
@@ -21,11 +22,21 @@ use node::Node;
 use raft::{Raft, Step as R};
 
 /// Names of all workloads, in the order of execution.
-pub(crate) const NAMES: [&str; 9] =
-    ["first", "sizes", "rolls", "generations", "raft", "recycled", "node", "install", "archive"];
+pub(crate) const NAMES: [&str; 10] = [
+    "first",
+    "sizes",
+    "rolls",
+    "generations",
+    "raft",
+    "recycled",
+    "node",
+    "install",
+    "archive",
+    transactions::NAME,
+];
 
 /// Workloads whose states take much longer to check.
-const COSTLY: [&str; 3] = ["sizes", "node", "install"];
+const COSTLY: [&str; 4] = ["sizes", "node", "install", transactions::NAME];
 /// For all other workloads, check this many times as many states.
 const CHEAPER: u32 = 4;
 
@@ -198,6 +209,9 @@ fn named<T: Task>(name: &str, task: &T, defect: bool) -> Option<T::Output> {
     }
     if name == ARCHIVE.name {
         return Some(task.with(&ARCHIVE));
+    }
+    if name == transactions::NAME {
+        return Some(task.with(&transactions::Transactions));
     }
     [NODE, INSTALL].into_iter().find(|known| known.name == name).map(|node| task.with(&node))
 }

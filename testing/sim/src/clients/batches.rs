@@ -9,6 +9,8 @@ use crate::chance::Chance;
 
 /// Number of keys in a compacted channel.
 const KEYS: u64 = 12;
+/// The earliest timestamp of a record.
+const TIME_MS: i64 = 1_700_000_000_000;
 
 /// Creates a batch of `producer` with up to six records, starting with `sequence`.
 ///
@@ -20,18 +22,38 @@ pub(super) fn batch(
     has_keys: bool,
     chance: &mut Chance,
 ) -> Option<Batch> {
+    build(
+        ProducerStamp { id: producer, epoch: 0, first_sequence: sequence },
+        (6, has_keys),
+        TimestampMs(TIME_MS),
+        chance,
+    )
+}
+
+/// As [`batch`], for a transaction. It has one or two records, so two batches often have the same sequence numbers.
+#[must_use]
+pub(super) fn transactional(producer: ProducerStamp, has_keys: bool, chance: &mut Chance) -> Option<Batch> {
+    // Sequence numbers repeat, and batches with nothing but tombstones must differ too.
+    let time = TimestampMs(TIME_MS + chance.below(1 << 30).cast_signed());
+    Some(build(producer, (2, has_keys), time, chance)?.in_transaction())
+}
+
+fn build(
+    producer: ProducerStamp,
+    (records_max, has_keys): (u64, bool),
+    time: TimestampMs,
+    chance: &mut Chance,
+) -> Option<Batch> {
     let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
     let words_max = if !has_keys && chance.one_in(20) { 40 } else { 6 };
-    for _ in 0..chance.between(1, 6) {
+    for _ in 0..chance.between(1, records_max) {
         let key = has_keys.then(|| format!("key {}", chance.below(KEYS)));
         let value = chance.draw().to_le_bytes().repeat(usize::try_from(chance.between(1, words_max)).ok()?);
         let value = (!has_keys || !chance.one_in(5)).then_some(value.as_slice());
         // A batch of six small records is never full.
-        let _taken = builder
-            .push(TimestampMs(1_700_000_000_000), key.as_deref().map(str::as_bytes), value, &[])
-            .ok()?;
+        let _taken = builder.push(time, key.as_deref().map(str::as_bytes), value, &[]).ok()?;
     }
-    builder.build(Some(ProducerStamp { id: producer, epoch: 0, first_sequence: sequence })).ok()
+    builder.build(Some(producer)).ok()
 }
 
 /// The batch with a changed bit in its last record.

@@ -8,6 +8,8 @@
 //! |---|---|
 //! | `producer` | an idempotent producer with up to five requests in flight |
 //! | `reader` | reads logs from any replica |
+//! | `transactor` | a transactional producer, with either protocol; may commit offsets, too |
+//! | `auditor` | reads committed records and offsets |
 //! | `member` | a member of a consumer group, with either protocol |
 //! | `group_tool` | reads and resets the offsets of these groups |
 //! | `admin` | creates, deletes and trims channels; changes users |
@@ -15,6 +17,7 @@
 //! | `guest` | a user whose permission comes and goes |
 
 mod admin;
+mod auditor;
 mod batches;
 mod bookmarks;
 pub(crate) mod connections;
@@ -25,6 +28,8 @@ mod producer;
 pub mod protocol;
 mod reader;
 mod serve;
+mod serve_transactions;
+mod transactor;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
@@ -33,7 +38,7 @@ use tidelog_wire::ids::{LogId, NodeId};
 use tidelog_wire::protocol::{ChannelInfo, ChannelState};
 
 use self::connections::Connections;
-use self::protocol::{Call, ClientId, Request, Response};
+use self::protocol::{Call, ClientId, Request, Response, channel_name};
 use crate::chance::Chance;
 use crate::coverage::Coverage;
 use crate::oracle::{Oracles, Violation};
@@ -41,12 +46,14 @@ use crate::schedule::Micros;
 use crate::settings::Settings;
 use crate::world::{Event, World};
 use admin::Admin;
+use auditor::Auditor;
 use bookmarks::Bookmarks;
 use group_tool::GroupTool;
 use guest::Guest;
 use member::{Member, Protocol};
 use producer::Producer;
 use reader::Reader;
+use transactor::{Role, Transactor};
 
 /// While a run lingers, clients wake this many times less often, so that the groups hibernate.
 const RESTING: u64 = 1_000;
@@ -146,6 +153,18 @@ impl Clients {
         if settings.has_guest {
             all.push(Box::<Guest>::default());
         }
+        for number in 0..settings.transactions.clients {
+            // The offset of a deleted channel changes without a commit.
+            let role = match (number, settings.admin_micros) {
+                (1, 0) => Role::Pipeline,
+                (3, 0) => Role::Rival,
+                (_, _) => Role::Writer,
+            };
+            all.push(Box::new(Transactor::new(role, chance)));
+        }
+        if settings.transactions.clients > 0 {
+            all.push(Box::<Auditor>::default());
+        }
         let numbered = all.into_iter().zip(0..).map(|(client, id)| (ClientId(id), (client, chance.fork(id))));
         Self { all: numbered.collect() }
     }
@@ -158,11 +177,6 @@ impl Clients {
     pub(crate) fn waiting(&self) -> Option<String> {
         self.all.values().find_map(|(client, _)| client.waiting())
     }
-}
-
-/// The name of a channel.
-fn channel_name(number: u64) -> String {
-    format!("channel-{number}")
 }
 
 impl World {

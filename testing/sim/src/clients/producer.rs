@@ -352,7 +352,7 @@ fn record(
     oracles: &mut Oracles,
 ) -> Result<(), Violation> {
     let (first, last) = (acknowledged.base_offset, acknowledged.last_offset);
-    let read = Read { first, last, name: Some(name), content, hash: content, is_whole: true };
+    let read = Read { first, last, name: Some(name), step: None, content, hash: content, is_whole: true };
     oracles.exactly_once.stands(log, &read)?;
     oracles.chain_agreement.is(log, last.plus(1), acknowledged.chain, || "an acknowledgement".to_owned())?;
     oracles.high_watermark.told(log, last.plus(1));

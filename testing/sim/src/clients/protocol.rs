@@ -3,16 +3,23 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use tidelog_broker::{BrokerError, Fetched, Produced, Setting};
-use tidelog_wire::ids::{ChannelUuid, Generation, LogId, NodeId, Offset, ProducerId};
+use tidelog_broker::{BrokerError, Fetched, Produced, Protocol, Setting};
+use tidelog_wire::batch::Batch;
+use tidelog_wire::ids::{ChannelUuid, Generation, LogId, NodeId, Offset, ProducerEpoch, ProducerId};
 use tidelog_wire::kafka::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, ErrorCode, JoinGroupRequest,
     JoinGroupResponse, SyncGroupRequest,
 };
 use tidelog_wire::protocol::{AccessRequest, ChannelInfo, NewChannel};
+use tidelog_wire::records::TransactionEnd;
 
 /// The user whose permission comes and goes. All other clients are administrators.
 pub(crate) const GUEST: &str = "guest";
+
+/// The name of a channel.
+pub(super) fn channel_name(number: u64) -> String {
+    format!("channel-{number}")
+}
 
 /// Identifies a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -75,6 +82,49 @@ pub(crate) enum Request {
     },
     /// A request about the consumer group of this name.
     Group(String, GroupRequest),
+    Transaction(TransactionRequest),
+}
+
+/// A request of a transactional producer, or of a consumer of its results.
+///
+/// Offsets are those of the read-process-write client, for the first partition of the first channel.
+#[derive(Debug)]
+pub(crate) enum TransactionRequest {
+    Init {
+        id: String,
+        timeout_ms: i32,
+        named: Option<ProducerEpoch>,
+    },
+    AddLogs(Writer, Vec<LogId>),
+    Produce(Writer, Vec<Write>),
+    AddGroup(Writer),
+    Stage(Writer, Position),
+    End(Writer, TransactionEnd),
+    /// Reads committed records from any replica. Without an offset, from the log start.
+    Read {
+        log: LogId,
+        from: Option<Offset>,
+    },
+    /// `is_stable`: waits for staged offsets.
+    ReadOffset {
+        is_stable: bool,
+    },
+}
+
+/// A transactional producer.
+#[derive(Debug)]
+pub(crate) struct Writer {
+    pub(crate) id: String,
+    pub(crate) producer: ProducerEpoch,
+    pub(crate) protocol: Protocol,
+}
+
+/// A batch of a transaction.
+#[derive(Clone, Debug)]
+pub(crate) struct Write {
+    pub(crate) channel: ChannelUuid,
+    pub(crate) log: LogId,
+    pub(crate) batch: Batch,
 }
 
 /// How a produce request names its channel.
@@ -156,6 +206,8 @@ pub enum Response {
     Channel(Option<ChannelInfo>),
     /// A new producer id.
     Producer(ProducerId),
+    /// The id and the epoch with which a transactional producer continues.
+    Run(ProducerEpoch),
     /// A result for each batch.
     Produced(Vec<Produced>),
     /// The batches from this offset on.

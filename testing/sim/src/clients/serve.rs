@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_broker::{
-    Broker, BrokerError, ChannelRef, ClientInfo, ConsumerGroups, JoinOptions, Later, OffsetQuery,
-    PartitionBatch, Principal, ProducePipeline, ResponseBudget,
+    Broker, BrokerError, ChannelRef, ClientInfo, ConsumerGroups, Isolation, JoinOptions, Later, OffsetQuery,
+    PartitionBatch, Principal, ProducePipeline, ResponseBudget, TransactionSession,
 };
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LogId, Offset};
@@ -23,7 +23,10 @@ use tidelog_wire::kafka::{
 use tidelog_wire::protocol::{ChannelStart, FetchRequest, OffsetSpec};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-use super::protocol::{Call, GUEST, GroupRequest, Position, Request, Response, Sender, Share, Topic};
+use super::protocol::{
+    Call, GUEST, GroupRequest, Position, Request, Response, Sender, Share, Topic, TransactionRequest,
+};
+use super::serve_transactions;
 use crate::environment::processes::Process;
 use crate::node::Report;
 
@@ -38,6 +41,7 @@ pub(super) async fn serve(
     mut calls: UnboundedReceiver<Arc<Call>>,
 ) {
     let pipeline = ProducePipeline::new(Arc::clone(&broker));
+    let session = Arc::<TransactionSession>::default();
     let guest = broker.serve_as(Principal::User(GUEST.to_owned()));
     let (to_respond, mut begun) = unbounded_channel();
     let receiving = async {
@@ -45,12 +49,15 @@ pub(super) async fn serve(
             process.report(Report::Serves(Arc::clone(&call)));
             let response = if let Request::Produce { topic, batches } = &call.request {
                 produce(&pipeline, topic, batches).await
+            } else if let Request::Transaction(TransactionRequest::Produce(writer, writes)) = &call.request {
+                serve_transactions::produce(&pipeline, writer, writes).await
             } else {
                 let is_guest = matches!(call.request, Request::GuestFetch { .. });
                 let (broker, call) = (Arc::clone(if is_guest { &guest } else { &broker }), Arc::clone(&call));
-                Box::pin(
-                    async move { execute(&broker, &call.request).await.unwrap_or_else(Response::Failed) },
-                )
+                let session = Arc::clone(&session);
+                Box::pin(async move {
+                    execute(&broker, &session, &call.request).await.unwrap_or_else(Response::Failed)
+                })
             };
             drop(to_respond.send((call, response)));
         }
@@ -87,7 +94,11 @@ async fn produce(
     Box::pin(async move { Response::Produced(produced.await) })
 }
 
-async fn execute(broker: &Broker, request: &Request) -> Result<Response, BrokerError> {
+async fn execute(
+    broker: &Broker,
+    session: &TransactionSession,
+    request: &Request,
+) -> Result<Response, BrokerError> {
     match request {
         Request::Metadata { name } => {
             let mut found = broker.metadata(Some(std::slice::from_ref(name)))?;
@@ -99,11 +110,11 @@ async fn execute(broker: &Broker, request: &Request) -> Result<Response, BrokerE
             if *is_linearizable {
                 broker.list_offsets(&[(*log, OffsetQuery::Latest)]).await.pop().transpose()?;
             }
-            return fetch(broker, (*log, *from), *any_replica).await;
+            return fetch(broker, (*log, *from), *any_replica, Isolation::Uncommitted).await;
         }
         Request::GuestFetch { name } => {
             let log = broker.find_log(ChannelRef::Name(name), 0, Operation::Read)?;
-            fetch(broker, (log, None), true).await?;
+            fetch(broker, (log, None), true, Isolation::Uncommitted).await?;
         }
         Request::Create { channel, settings } => {
             let settings = settings.iter().map(|(setting, value)| (setting.name(), value.as_str()));
@@ -119,6 +130,10 @@ async fn execute(broker: &Broker, request: &Request) -> Result<Response, BrokerE
             let response = of_group(broker.consumer_groups(), name.clone(), request).await;
             return Ok(response.unwrap_or_else(Response::Refused));
         }
+        Request::Transaction(TransactionRequest::Read { log, from }) => {
+            return fetch(broker, (*log, *from), true, Isolation::Committed).await;
+        }
+        Request::Transaction(request) => return serve_transactions::execute(broker, session, request).await,
         Request::Produce { .. } => unreachable!("the pipeline of the connection takes them"),
     }
     Ok(Response::Done)
@@ -137,6 +152,7 @@ async fn fetch(
     broker: &Broker,
     (log, from): (LogId, Option<Offset>),
     any_replica: bool,
+    isolation: Isolation,
 ) -> Result<Response, BrokerError> {
     let offset = match from {
         Some(offset) => offset,
@@ -144,7 +160,7 @@ async fn fetch(
     };
     let request =
         FetchRequest { log, offset, max_bytes: READ_BYTES, min_bytes: 1, max_wait_ms: 10, any_replica };
-    Ok(Response::Fetched(offset, broker.fetch(&request, &mut Unlimited).await?))
+    Ok(Response::Fetched(offset, broker.fetch_with(&request, isolation, &mut Unlimited).await?))
 }
 
 async fn of_group(

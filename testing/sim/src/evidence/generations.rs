@@ -32,8 +32,11 @@ impl World {
     /// An entry was applied: records which log it extended or trimmed, and which channels have limits.
     pub(super) fn record_logs(&mut self, group: GroupId, committed: &Committed, outcome: &Outcome) {
         if let Outcome::Appended { last_offset, append_time, duplicate, .. } = outcome
-            && let Ok(Some(Command::Append { log, .. } | Command::Resume { log, .. })) =
-                decode(group, &committed.entry)
+            && let Ok(Some(
+                Command::Append { log, .. }
+                | Command::Resume { log, .. }
+                | Command::AppendInTransaction { log, .. },
+            )) = decode(group, &committed.entry)
         {
             self.oracles.continuation.appended(log, last_offset.plus(1));
             if !duplicate {
@@ -65,7 +68,11 @@ impl World {
     pub(super) fn record_compaction(&mut self, command: Option<&Command>, outcome: &Outcome) -> Result<()> {
         match (command, outcome) {
             (
-                Some(Command::Append { log, batch, .. } | Command::Resume { log, batch, .. }),
+                Some(
+                    Command::Append { log, batch, .. }
+                    | Command::Resume { log, batch, .. }
+                    | Command::AppendInTransaction { log, batch, .. },
+                ),
                 Outcome::Appended { base_offset, duplicate, .. },
             ) => {
                 if !duplicate {

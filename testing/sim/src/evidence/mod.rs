@@ -8,6 +8,7 @@ mod coverage;
 mod generations;
 mod requests;
 mod segments;
+mod transactions;
 
 pub(crate) use requests::Served;
 pub(crate) use segments::FILE_BYTES_MAX;
@@ -402,13 +403,17 @@ impl World {
             let outcome_hash = xxh3_64(format!("{outcome:?}").as_bytes());
             let hash = lies(&committed.entry).hash ^ committed.term.get();
             let safety = &mut self.oracles.state_machine_safety;
-            if safety.applied(node, group, committed.index, hash, outcome_hash)? {
+            let is_first = safety.applied(node, group, committed.index, hash, outcome_hash)?;
+            if is_first {
                 self.record_committed(group, committed, command.as_ref())?;
             }
             if let Some(outcome) = outcome {
                 self.coverage.add(Seen::ProducersExpired, u64::from(*outcome == Outcome::ProducersExpired));
                 self.record_logs(group, committed, outcome);
                 self.record_compaction(command.as_ref(), outcome)?;
+                if let Some(command) = command.as_ref().filter(|_| is_first) {
+                    self.record_transactions(group, command, outcome)?;
+                }
             }
         }
         let last = entries.last().map_or(0, |committed| committed.index.get());
@@ -460,6 +465,7 @@ impl World {
     pub(crate) fn sample(&mut self) -> Result<(), Violation> {
         for node in self.node_ids() {
             self.check_known_damage(node)?;
+            self.record_open_transactions(node)?;
             let statuses = self.nodes.get(&node).map(SimNode::statuses).unwrap_or_default();
             let asleep = statuses.iter().filter(|status| status.hibernated);
             let asleep: BTreeSet<GroupId> = asleep.map(|status| status.group).collect();

@@ -16,7 +16,9 @@ use tidelog_wire::kafka::{ConsumerGroupHeartbeatRequest, ErrorCode};
 use tidelog_wire::protocol::AccessRequest;
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::clients::protocol::{Call, GUEST, GroupRequest, Request, Response, Share, Topic};
+use crate::clients::protocol::{
+    Call, GUEST, GroupRequest, Request, Response, Share, Topic, TransactionRequest,
+};
 use crate::coverage::Seen;
 use crate::oracle::broker::register::Ending;
 use crate::oracle::{Result, Violation};
@@ -119,12 +121,28 @@ impl World {
     pub(crate) fn record_response(&mut self, call: &Call, response: &Response) -> Result<()> {
         let Some(served) = self.served.remove(&call.number) else { return Ok(()) };
         self.record_ending(call, ending_of(response));
+        if let Request::Transaction(request) = &call.request
+            && !matches!(response, Response::Fetched(..))
+        {
+            self.trace.explain(self.schedule.now(), || {
+                format!(
+                    "node {}, {:?} at {}: {request:?}: {response:?}",
+                    call.node, call.client, served.began
+                )
+            });
+        }
         match (&call.request, response) {
             (Request::Metadata { name }, _) => drop(self.record_generation(call.node, name)),
             (Request::Group(group, request), _) => self.record_group(&served, (group, request), response)?,
             (Request::Fetch { log, is_linearizable, .. }, Response::Fetched(from, fetched)) => {
                 self.coverage.add(Seen::ReadIndexServed, u64::from(*is_linearizable));
                 self.record_fetched(call.node, *log, *from, fetched)?;
+            }
+            (
+                Request::Transaction(TransactionRequest::Read { log, .. }),
+                Response::Fetched(from, fetched),
+            ) => {
+                self.record_committed_read(call.node, (*log, *from), fetched)?;
             }
             (Request::GuestFetch { .. }, Response::Done | Response::Failed(BrokerError::Denied { .. })) => {
                 let is_allowed = matches!(response, Response::Done);

@@ -63,7 +63,7 @@ impl World {
             next = frame.read.last.plus(1);
             ChainAgreement::computes(log, next, frame.said, frame.computed, &place())?;
             self.oracles.chain_agreement.is(log, next, frame.computed, place)?;
-            self.oracles.generation_isolation.read(node, log, &frame.read)?;
+            self.oracles.origin(node, log, &frame.read)?;
             self.oracles.exactly_once.stands(log, &frame.read)?;
         }
         if segment.sealed {

@@ -5,9 +5,10 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::sync::atomic::Ordering;
 
-use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::apply::catalogue::group_placement::GroupPlacement;
+use tidelog_consensus::apply::{Catalogue, EXPIRY_MS};
 use tidelog_consensus::entry::Want;
 use tidelog_consensus::placement::refuse_removal;
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation};
@@ -75,7 +76,12 @@ impl World {
                 self.interrupt_installations()?;
                 100_000
             }
+            Focus::Transactions if self.settings.transactions.clocks_race => {
+                self.advance_clocks();
+                300_000
+            }
             Focus::RefusedOperations
+            | Focus::Transactions
             | Focus::NewGroups
             | Focus::OnlyReplicas
             | Focus::LostRaftLogs
@@ -89,6 +95,14 @@ impl World {
         };
         self.schedule.after(pause, Event::Trouble);
         Ok(())
+    }
+
+    /// All clocks jump ahead by more than a producer may be idle.
+    fn advance_clocks(&mut self) {
+        for (node, state) in &self.nodes {
+            let before = state.ahead_ms.fetch_add(2 * EXPIRY_MS, Ordering::Relaxed);
+            self.oracles.log_start.clock(*node, before + 2 * EXPIRY_MS);
+        }
     }
 
     /// Makes the disk of a random node refuse one write to a log. This halts one replica for a moment.

@@ -1,11 +1,13 @@
 //! **Compaction keeps the last record of each key**: a record disappears only if its key has a later one, or if
-//! it says that the key was deleted and readers had time to read that.
+//! it says that the key was deleted and readers had time to read that. A record of an aborted transaction disappears, and
+//! replaces none.
 //!
 //! The checker knows every record from the entries that were applied, and the goals up to which the replicas
 //! compact. At the end of a run, each replica must have exactly the records that follow from both. Until then,
 //! a read may return any of them, but no other one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::RangeInclusive;
 
 use bytes::Bytes;
 use tidelog_engine::log::compaction::CompactionGoal;
@@ -26,6 +28,8 @@ pub(crate) struct Compaction {
     /// How long tombstones stay. `None`: the channels of this run are not compacted.
     tombstones_ms: Option<i64>,
     written: BTreeMap<LogId, ByOffset>,
+    /// The records of aborted transactions.
+    aborted: BTreeSet<(LogId, Offset)>,
     /// The goals of each log, and when they were set.
     goals: BTreeMap<LogId, Vec<(CompactionGoal, TimestampMs)>>,
     /// The start of each trimmed log. Nobody reads the tombstones below it.
@@ -48,6 +52,13 @@ impl Compaction {
             let offset = base.plus(record.offset.get());
             written.insert(offset, Record { offset, ..record });
         }
+    }
+
+    /// Records that the transaction of these batches was aborted.
+    pub(crate) fn aborted(&mut self, log: LogId, batches: &[RangeInclusive<Offset>]) {
+        let Some(written) = self.written.get(&log) else { return };
+        let records = batches.iter().flat_map(|batch| written.range(batch.clone()));
+        self.aborted.extend(records.map(|(offset, _)| (log, *offset)));
     }
 
     /// Records that a log was trimmed.
@@ -111,12 +122,14 @@ impl Compaction {
         let goal =
             self.goals.get(&log).and_then(|goals| goals.last()).map(|(goal, _)| *goal).unwrap_or_default();
         let Some(written) = self.written.get(&log) else { return Ok(()) };
-        let below = written.range(..goal.keys);
+        let is_aborted = |offset: Offset| self.aborted.contains(&(log, offset));
+        let below = written.range(..goal.keys).filter(|(offset, _)| !is_aborted(**offset));
         let last: BTreeMap<&Option<Bytes>, Offset> =
             below.map(|(offset, record)| (&record.key, *offset)).collect();
         let stays = |record: &&Record| {
             let is_old_tombstone = record.value.is_none() && record.offset < goal.tombstones;
-            !is_old_tombstone && last.get(&record.key).is_none_or(|last| *last <= record.offset)
+            let is_hidden = is_aborted(record.offset) && record.offset < goal.keys;
+            !is_old_tombstone && !is_hidden && last.get(&record.key).is_none_or(|last| *last <= record.offset)
         };
         let expected: Vec<Offset> = written
             .range(start..)

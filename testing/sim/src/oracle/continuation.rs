@@ -26,6 +26,11 @@ impl Continuation {
         *known = end.max(*known);
     }
 
+    /// The offset after the last batch that a log has got, or 0.
+    pub(crate) fn end(&self, log: LogId) -> Offset {
+        self.ends.get(&log).copied().unwrap_or_default()
+    }
+
     /// Records a generation of a channel. If it is new to the checker, returns the known generation
     /// before it.
     pub(crate) fn seen(&mut self, name: &str, generation: Generation) -> Option<Generation> {

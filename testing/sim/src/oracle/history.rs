@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use tidelog_engine::transactions::TransactionStep;
 use tidelog_wire::batch::{AnyBatch, BatchLimits, CHAIN_FROM};
 use tidelog_wire::ids::{LogId, NodeId, Offset, ProducerId};
 use xxhash_rust::xxh3::xxh3_64;
@@ -22,8 +23,10 @@ pub(crate) struct BatchName {
 pub(crate) struct Read {
     pub(crate) first: Offset,
     pub(crate) last: Offset,
-    /// Its producer and sequence number.
+    /// Its producer and sequence number. `None` in a transaction, because each epoch begins at sequence 0.
     pub(crate) name: Option<BatchName>,
+    /// What it does to a transaction.
+    pub(crate) step: Option<TransactionStep>,
     /// Hash of the bytes that no node may change.
     pub(crate) content: u64,
     /// Hash of all its bytes on disk.
@@ -75,7 +78,8 @@ pub(crate) fn read_of(batch: &AnyBatch) -> Option<Read> {
     Some(Read {
         first: batch.base_offset()?,
         last: batch.last_offset()?,
-        name: Some(name).filter(|_| header.producer_id >= 0),
+        name: Some(name).filter(|_| header.producer_id >= 0 && !header.is_transactional()),
+        step: TransactionStep::of(header, batch.bytes()),
         content: xxh3_64(batch.bytes().get(CHAIN_FROM..).unwrap_or_default()),
         hash: xxh3_64(batch.bytes()),
         is_whole: i64::from(batch.count()) == i64::from(header.last_offset_delta) + 1,
@@ -91,6 +95,7 @@ pub(super) fn example(producer: u64, sequence: i32, first: u64, last: u64) -> Re
         first: Offset(first),
         last: Offset(last),
         name: Some(name),
+        step: None,
         content,
         hash: content ^ first,
         is_whole: true,

@@ -31,6 +31,7 @@
 //! | [`cursors`] | a cursor keeps its position, and belongs to one generation of its channel |
 //! | [`log_start`] | records are deleted only on request |
 //! | [`compaction`] | a compacted log has the last record of each key |
+//! | [`transactions`] | a transaction is visible completely and once, or not at all |
 //! | [`broker::delivery`] | a batch that its producer reports as delivered is stored |
 //! | [`broker::committed_offsets`] | an acknowledged commit is never lost or undone |
 //! | [`broker::membership`] | a member keeps its place and its partitions during its session |
@@ -55,11 +56,13 @@ pub(crate) mod offset_density;
 pub(crate) mod raft;
 pub(crate) mod sealed_segments;
 pub(crate) mod segments;
+pub(crate) mod transactions;
 pub(crate) mod zone_spread;
 
 use std::fmt;
 
 use bytes::Bytes;
+use tidelog_engine::transactions::TransactionStep;
 use tidelog_wire::ids::{LogId, NodeId, Offset};
 
 /// The result of a check.
@@ -119,6 +122,7 @@ pub(crate) struct Oracles {
     pub(crate) committed_offsets: broker::committed_offsets::CommittedOffsets,
     pub(crate) membership: broker::membership::Membership,
     pub(crate) permissions: broker::permissions::Permissions,
+    pub(crate) transactions: transactions::Transactions,
 }
 
 impl Oracles {
@@ -135,6 +139,11 @@ impl Oracles {
                 let may_lack = self.compaction.may_lack(log);
                 offset_density::follows(node, log, (from, next, may_lack), &read)?;
                 next = Some(read.last.plus(1));
+                // Compaction turns a committed batch into a plain one.
+                if read.step.is_none() && self.transactions.logs.batch_at(log, read.first).is_some() {
+                    self.compaction.changed(node, log, read.first, batch)?;
+                    continue;
+                }
                 if !read.is_whole {
                     self.compaction.changed(node, log, read.first, batch)?;
                     self.exactly_once.stands(log, &read)?;
@@ -142,11 +151,26 @@ impl Oracles {
                 }
                 self.monotonic_reads.read(node, log, &read, &self.history)?;
                 self.exactly_once.stands(log, &read)?;
-                self.generation_isolation.read(node, log, &read)?;
+                self.origin(node, log, &read)?;
                 self.acknowledged_durability.read(log, &read)?;
                 self.history.note(log, read);
             }
         }
         Ok(next.unwrap_or(from))
+    }
+
+    /// Checks that a client has sent a batch to `log`, or that the end of a transaction has put it there.
+    ///
+    /// # Errors
+    /// Neither is true.
+    pub(crate) fn origin(&self, node: NodeId, log: LogId, read: &history::Read) -> Result<()> {
+        match read.step {
+            // A disk may have interrupted a `Finish` that no replica has applied yet.
+            Some(TransactionStep::End(_)) if read.first >= self.continuation.end(log) => Ok(()),
+            Some(TransactionStep::End(record)) => {
+                self.transactions.logs.control(node, (log, read.first), record)
+            }
+            Some(TransactionStep::Records(_)) | None => self.generation_isolation.read(node, log, read),
+        }
     }
 }

@@ -8,7 +8,7 @@ use tidelog_engine::segment::footer::{FOOTER_BYTES, Footer};
 use tidelog_engine::segment::frame::{FRAME_HEADER_BYTES, FrameHeader, PREFIX_BYTES, chain_after};
 use tidelog_engine::segment::header::{SEGMENT_HEADER_BYTES, SegmentHeader};
 use tidelog_engine::storage::Position;
-use tidelog_wire::batch::{Batch, BatchLimits};
+use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits};
 use tidelog_wire::ids::{Chain, ClusterId};
 
 use super::history::{Read, read_of};
@@ -61,7 +61,14 @@ pub(crate) fn walk(cluster: ClusterId, bytes: &Bytes) -> Result<Segment, String>
         let prefix = batch_bytes.get(..PREFIX_BYTES).unwrap_or_default();
         let position = Position(u64::try_from(at).unwrap_or(u64::MAX));
         frame.verify(position, prefix, tag).map_err(|fault| wrong(&fault))?;
-        let batch = Batch::parse(batch_bytes, BatchLimits::CAP).map_err(|fault| wrong(&fault))?;
+        let batch = match AnyBatch::parse(batch_bytes.clone(), BatchLimits::CAP) {
+            Ok(batch) if batch.is_control() => Ok(Batch::copied(batch)),
+            Ok(batch) if batch.is_transactional() => {
+                Batch::parse_transactional(batch_bytes, BatchLimits::CAP)
+            }
+            Ok(_) | Err(_) => Batch::parse(batch_bytes, BatchLimits::CAP),
+        };
+        let batch = batch.map_err(|fault| wrong(&fault))?;
         let read = read_of(batch.as_ref()).ok_or_else(|| wrong(&"the batch has no offset"))?;
         chain = chain_after(chain, read.first, &[batch.chain_input()]);
         frames.push(Frame { read, said: frame.chain, computed: chain });

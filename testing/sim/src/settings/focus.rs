@@ -6,7 +6,7 @@
 //!
 //! Not here: the trouble itself (`crate::faults`).
 
-use super::{FaultKind, OperatorKind, Settings};
+use super::{FaultKind, Kept, OperatorKind, Settings, TransactionSettings};
 use crate::chance::Chance;
 
 /// The one kind of trouble that a run is about.
@@ -50,11 +50,13 @@ pub enum Focus {
     Recreation,
     /// Whole zones lose their power, one after the other. The groups must go on without each of them.
     Zones,
+    /// Producers commit and abort many transactions, while leaders change and requests are late.
+    Transactions,
 }
 
 impl Focus {
     /// All kinds.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 20] = [
         Self::RefusedOperations,
         Self::NewGroups,
         Self::OnlyReplicas,
@@ -74,6 +76,7 @@ impl Focus {
         Self::FullDisks,
         Self::Recreation,
         Self::Zones,
+        Self::Transactions,
     ];
 }
 
@@ -81,13 +84,14 @@ impl Settings {
     /// Gives about half of the runs a focus.
     pub(super) fn focused(self, mut chance: Chance) -> Self {
         // Those about the broker are for one of five of the other runs.
-        let [of_nodes @ .., _, _, _, _, _] = Focus::ALL;
+        let [of_nodes @ .., _, _, _, _, _, _] = Focus::ALL;
         let of_broker = [Focus::Groups, Focus::Groups, Focus::CutOff, Focus::FullDisks, Focus::Recreation];
         let focus = match chance.one_in(3) {
             true => chance.pick(&of_nodes),
             false => chance.pick(&of_broker).filter(|_| chance.one_in(5)),
         };
         let focus = focus.or_else(|| chance.one_in(12).then_some(Focus::Zones));
+        let focus = focus.or_else(|| chance.one_in(6).then_some(Focus::Transactions));
         let Some(focus) = focus else { return self };
         let few = Self {
             focus: Some(focus),
@@ -172,6 +176,7 @@ impl Settings {
                 self.calm_micros = 90_000_000;
             }
             Focus::Zones => self.spread_over_zones(chance),
+            Focus::Transactions => self.run_transactions(chance),
             Focus::Groups | Focus::CutOff | Focus::FullDisks | Focus::Recreation => {
                 self.trouble_broker(focus, chance);
             }
@@ -200,6 +205,46 @@ impl Settings {
         }
         if focus == Focus::CutOff {
             (self.has_guest, self.faults) = (true, vec![(Transfer, 1)]);
+        }
+    }
+
+    /// Many transactions in a few logs, so that these have more aborts than they list. Other clients do little.
+    fn run_transactions(&mut self, chance: &mut Chance) {
+        use FaultKind::{CutAllPower, CutLink, CutPower, Isolate, KillProcess, Pause, SlowDisk, Transfer};
+        (self.producers, self.readers, self.members, self.has_guest) = (1, 1, 0, false);
+        (self.pause_micros, self.expiry_micros, self.request_micros) = (60_000, 3_600_000_000, 400_000);
+        (self.data_groups, self.channels) = (chance.between(2, 3), chance.between(1, 2));
+        self.admin_micros = if chance.one_in(4) { chance.between(500_000, 2_000_000) } else { 0 };
+        self.late_request_one_in = chance.between(30, 300);
+        self.network.loss_permille /= 2;
+        self.network.answer_loss_permille = if chance.one_in(2) { chance.between(5, 30) } else { 0 };
+        self.network.delay_micros = chance.between(100, 1_000);
+        self.disk_micros = chance.between(50, 1_000);
+        self.fault_micros = chance.between(600_000, 2_500_000);
+        self.faults = vec![(Transfer, 2), (Pause, 2), (Isolate, 2), (CutLink, 1), (SlowDisk, 1)];
+        self.faults.extend([(KillProcess, 1), (CutPower, 1), (CutAllPower, 1)]);
+        let (abort_one_in, stall_one_in) = (chance.between(2, 3), chance.between(20, 100));
+        self.transactions = TransactionSettings {
+            clients: 4,
+            pause_micros: 20_000,
+            abort_one_in,
+            stall_one_in,
+            clocks_race: false,
+        };
+        match chance.below(5) {
+            0 => (self.kept, self.archived_beyond, self.tombstones_ms) = (Kept::default(), None, Some(1_000)),
+            1 => {
+                (self.kept, self.archived_beyond, self.tombstones_ms) = (Kept::default(), Some(4096), None);
+                (self.channels, self.partitions, self.segment_bytes) = (1, 2, 4096);
+                (self.late_request_one_in, self.faults) = (2_000, vec![(Transfer, 1)]);
+                (self.transactions.abort_one_in, self.transactions.stall_one_in) = (2, 200);
+            }
+            2 if chance.one_in(2) => {
+                (self.kept, self.archived_beyond, self.tombstones_ms) = (Kept::default(), None, None);
+                (self.expiry_micros, self.faults) = (1_500_000, Vec::new());
+                (self.transactions.clocks_race, self.transactions.stall_one_in) = (true, 15);
+            }
+            _ => {}
         }
     }
 

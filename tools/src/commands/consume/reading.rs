@@ -1,6 +1,6 @@
 //! Reads the partitions of `tidelog consume`, and passes their records on in chunks.
 //!
-//! Without `--follow` it reads one partition after the other, each up to the high watermark of its first
+//! Without `--follow` it reads one partition after the other, each up to the end in its first
 //! answer. With `--follow` it reads all of them in parallel.
 //!
 //! A partition that is unavailable does not hide the others. The command names it, goes on, and fails at the
@@ -90,17 +90,25 @@ impl Reading {
 
     async fn one_by_one(self: Arc<Self>, chunks: &mpsc::Sender<Chunk>) -> Result<()> {
         self.probe().await?;
+        let mut held = Vec::new();
         for source in &self.sources {
             if self.unread().contains_key(&source.log.partition) {
                 continue;
             }
-            let read = async { to_end(self.open(*source).await?, chunks).await };
+            let read = async { read_available(self.open(*source).await?, chunks).await };
             match Box::pin(read).await {
                 Err(CliError::Client(error)) => {
                     self.note_outage(source.group, source.log.partition, error)?;
                 }
-                read => read?,
+                read => held.extend(read?.then_some(source.log.partition)),
             }
+        }
+        if !held.is_empty() {
+            let (channel, held) = (&self.channel, named(&held));
+            warn(&format!(
+                "channel `{channel}`: an open transaction holds the newest records of {held} back: see `tidelog channel \
+                 describe`, or add --uncommitted"
+            ));
         }
         self.check_all_read()
     }
@@ -217,19 +225,29 @@ fn named(partitions: &[Partition]) -> String {
     }
 }
 
-/// Sends the records of `consumer` to `chunks`, up to the high watermark of the first answer, or until the
+/// Sends the records of `consumer` to `chunks`, up to the end in the first answer, or until the
 /// receiver is dropped.
-pub(crate) async fn to_end(mut consumer: Consumer, chunks: &mpsc::Sender<Chunk>) -> Result<()> {
+pub(crate) async fn to_end(consumer: Consumer, chunks: &mpsc::Sender<Chunk>) -> Result<()> {
+    read_available(consumer, chunks).await.map(drop)
+}
+
+/// As [`to_end`]. Returns whether an open transaction has held further records back.
+async fn read_available(mut consumer: Consumer, chunks: &mpsc::Sender<Chunk>) -> Result<bool> {
     let (log, mut end, mut empty) = (consumer.log(), None, 0);
     loop {
         let before = consumer.position();
         let mut fetched = consumer.poll().await?;
-        let end = *end.get_or_insert(fetched.high_watermark);
+        // A start behind an open transaction must not move the commit of a consumer group back.
+        let readable = fetched.end.max(before.min(fetched.high_watermark));
+        let (end, is_held) = *end.get_or_insert((readable, readable < fetched.high_watermark));
         fetched.records.retain(|record| record.offset < end);
         empty = if consumer.position() == before { empty + 1 } else { 0 };
         let chunk = Chunk { log, records: fetched.records, next: consumer.position().min(end) };
-        if chunks.send(chunk).await.is_err() || consumer.position() >= end {
-            return Ok(());
+        if chunks.send(chunk).await.is_err() {
+            return Ok(false);
+        }
+        if consumer.position() >= end {
+            return Ok(is_held);
         }
         if empty > EMPTY_MAX {
             return Err(CliError::Stalled { log, offset: consumer.position(), end });

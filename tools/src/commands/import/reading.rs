@@ -1,9 +1,7 @@
 //! Reads the batches of a log in a data directory.
 //!
-//! **Batches from Kafka** may be of a kind that consumers would misunderstand here. Records of committed
-//! transactions lose the mark of their transaction. Control batches and the records of aborted transactions
-//! become offsets without records: a Kafka consumer can recognise them, but a reader of the channel could not.
-//! See `transactions`.
+//! **Transactions** are not copied as such. Records of committed ones lose the mark of their transaction. Control
+//! batches and the records of all other transactions become offsets without records. See `transactions`.
 
 use std::ops::ControlFlow;
 use std::path::PathBuf;

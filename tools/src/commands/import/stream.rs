@@ -152,7 +152,7 @@ impl<'a> Comparing<'a> {
                 &receiver.target.channel,
                 partition,
                 start,
-                ConsumerOptions::default(),
+                ConsumerOptions { uncommitted: true, ..ConsumerOptions::default() },
             );
             Some(consumer.await?)
         };

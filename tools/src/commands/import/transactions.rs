@@ -1,35 +1,47 @@
-//! Finds the aborted transactions of a log that came from Kafka.
+//! Finds the aborted transactions of a log in files, of Kafka or of tidelog.
 //!
 //! A producer has at most one open transaction. It contains the producer's transactional batches up
 //! to its next control batch, which commits or aborts it. So the records come before the outcome,
 //! and an import must know the outcome first. It reads the log once more, from the first
 //! transaction on.
 //!
-//! A transaction without an end counts as aborted: Kafka aborts it when its time limit is over. If
-//! the end is in a damaged range, the next end of the same producer decides.
+//! A transaction without an end counts as aborted, as after its timeout. Its end may also be in a
+//! damaged range. A control batch of tidelog names the first offset of its transaction, so it never
+//! decides about earlier records. In a Kafka log, the next end of the same producer decides.
 
 use std::collections::BTreeMap;
 use std::ops::{ControlFlow, Range};
 
+use serde::Serialize;
 use tidelog_engine::offline::{self, Dumped, LogFiles};
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::ids::Offset;
-use tidelog_wire::records::{TransactionEnd, transaction_end};
+use tidelog_wire::records::{ControlRecord, TransactionEnd, transaction_end};
 
 use crate::error::Result;
 
-/// The aborted transactions by producer id, each as a range of offsets.
+/// What the files say about a transaction.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Fate {
+    Committed,
+    Aborted,
+    /// It is open, or its end is damaged or in other files.
+    Unknown,
+}
+
+/// The transactions without a commit by producer id, each as a range of offsets.
 #[derive(Debug, Default)]
-pub(super) struct Aborted {
-    ranges: BTreeMap<i64, Vec<Range<Offset>>>,
+pub(crate) struct Aborted {
+    ranges: BTreeMap<i64, Vec<(Range<Offset>, Fate)>>,
     /// First offset of each transaction whose end was not read yet.
     open: BTreeMap<i64, Offset>,
 }
 
 impl Aborted {
-    /// Reads the log from offset `from` on. Ignores damage, which the import itself reports.
-    pub(super) fn find(files: &LogFiles, from: Offset) -> Result<Self> {
+    /// Reads the log from offset `from` on. Ignores damage, which the caller reports.
+    pub(crate) fn find(files: &LogFiles, from: Offset) -> Result<Self> {
         let mut found = Self::default();
         let mut take = |dumped: Dumped<'_>| {
             if let Dumped::Batch { bytes, .. } = dumped
@@ -41,7 +53,7 @@ impl Aborted {
         };
         offline::dump(&OsStorage, files, &(from..Offset(u64::MAX)), &mut |_| {}, &mut take)?;
         for (producer, start) in std::mem::take(&mut found.open) {
-            found.ranges.entry(producer).or_default().push(start..Offset(u64::MAX));
+            found.ranges.entry(producer).or_default().push((start..Offset(u64::MAX), Fate::Unknown));
         }
         Ok(found)
     }
@@ -50,9 +62,12 @@ impl Aborted {
         let (Some(base), producer) = (batch.base_offset(), batch.header().producer_id) else { return };
         match transaction_end(batch) {
             Ok(Some(end)) => {
-                let start = self.open.remove(&producer);
-                if let Some(start) = start.filter(|_| end == TransactionEnd::Aborted) {
-                    self.ranges.entry(producer).or_default().push(start..base);
+                let Some(start) = self.open.remove(&producer) else { return };
+                let first = ControlRecord::of(batch.bytes()).map_or(start, |record| record.first.max(start));
+                let aborted = (end == TransactionEnd::Aborted).then_some((first..base, Fate::Aborted));
+                let unknown = (start < first).then_some((start..first, Fate::Unknown));
+                for range in unknown.into_iter().chain(aborted) {
+                    self.ranges.entry(producer).or_default().push(range);
                 }
             }
             Ok(None) if batch.is_transactional() && !batch.is_control() => {
@@ -62,18 +77,27 @@ impl Aborted {
         }
     }
 
-    /// Whether the records of a transactional batch were aborted.
+    /// Whether the records of a transactional batch count as aborted.
     pub(super) fn contains(&self, batch: &AnyBatch) -> bool {
+        self.fate(batch) != Fate::Committed
+    }
+
+    /// The fate of a transactional batch.
+    pub(crate) fn fate(&self, batch: &AnyBatch) -> Fate {
         let ranges = self.ranges.get(&batch.header().producer_id);
-        let Some((ranges, base)) = ranges.zip(batch.base_offset()) else { return false };
-        let behind = ranges.partition_point(|range| range.end <= base);
-        ranges.get(behind).is_some_and(|range| range.contains(&base))
+        let Some((ranges, base)) = ranges.zip(batch.base_offset()) else { return Fate::Committed };
+        let behind = ranges.partition_point(|(range, _)| range.end <= base);
+        ranges
+            .get(behind)
+            .filter(|(range, _)| range.contains(&base))
+            .map_or(Fate::Committed, |(_, fate)| *fate)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use tidelog_wire::batch::BatchError;
+    use tidelog_wire::ids::{ProducerEpoch, ProducerId, TimestampMs};
 
     use super::*;
 
@@ -106,5 +130,20 @@ mod tests {
         let aborted: Vec<_> = log.iter().map(|batch| found.contains(batch)).collect();
         assert_eq!(aborted, [false, true, false, true, false, false, false]);
         assert_eq!(found.open, BTreeMap::from([(1, Offset(6))]), "the last transaction has no end yet");
+    }
+
+    /// The control batch at offset 1 is damaged. It may have been an abort.
+    #[test]
+    fn a_commit_does_not_count_for_the_transaction_before_it() {
+        let (producer, end) = (ProducerEpoch { id: ProducerId(1), epoch: 0 }, TransactionEnd::Committed);
+        let commit =
+            ControlRecord { producer, end, first: Offset(2), stable: Offset(4) }.to_batch(TimestampMs(1));
+        let log = [batch(RECORD, 0, 1), batch(RECORD, 2, 1), batch(commit.bytes(), 3, 1)];
+        let mut found = Aborted::default();
+        for batch in &log {
+            found.add(batch);
+        }
+        assert_eq!([found.fate(&log[0]), found.fate(&log[1])], [Fate::Unknown, Fate::Committed]);
+        assert!(found.contains(&log[0]));
     }
 }

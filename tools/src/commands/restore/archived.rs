@@ -29,6 +29,8 @@ use crate::values::Until;
 pub(super) struct Copier {
     pub(super) client: Client,
     pub(super) archive: Archive,
+    /// Whether it is the archive of the client's cluster.
+    pub(super) is_own: bool,
     pub(super) until: Option<Until>,
     pub(super) scratch: PathBuf,
     pub(super) bar: ProgressBar,
@@ -51,6 +53,28 @@ struct Pass {
     losses: Vec<String>,
     /// Records of the segments have given way to those below this offset.
     compacted_to: Offset,
+    /// The end of the copy before the ends of its open transactions.
+    copied_end: Offset,
+}
+
+impl Pass {
+    /// What the copy of `saved` lacks besides lost offsets.
+    fn shortcomings(&self, saved: &SavedLog) -> Vec<String> {
+        let (Self { reading, compacted_to, copied_end, .. }, mut missing) = (self, Vec::new());
+        if let Some(Range { start, end }) = &reading.split {
+            missing.push(format!("the records {start}..{end}: their batch reaches beyond --until, and is copied only as a whole"));
+        }
+        let open = saved.recorded.transactions.oldest().filter(|_| saved.ends_at_known);
+        if compacted_to > copied_end {
+            missing.push(format!("values that newer ones have replaced: the archive has segments that are compacted up to {compacted_to}"));
+        } else if let Some(first) = open.filter(|first| first < compacted_to) {
+            missing.push(format!("the abort of the transaction that was open from {first} on: the archive has segments that are compacted up to {compacted_to}"));
+        }
+        if reading.is_other_history {
+            missing.push("the records after an unsafe recovery: the archived segments have another history than the checkpoint".to_owned());
+        }
+        missing
+    }
 }
 
 impl Partition {
@@ -91,9 +115,10 @@ impl Copier {
         let pass = match Box::pin(self.pass(partition, true)).await {
             // Behind a lost object, the partition has other chains than the archive.
             Err(CliError::SourceMismatch { .. }) => Box::pin(self.pass(partition, false)).await?,
+            Ok(pass) if pass.reading.needs_skipped() => Box::pin(self.pass(partition, false)).await?,
             pass => pass?,
         };
-        let Pass { reading, losses: mut missing, compacted_to } = pass;
+        let (reading, mut missing) = (&pass.reading, pass.losses.clone());
         let (History { end, chain }, channel, number) =
             (reading.history, target.channel.clone(), target.log.partition.get());
         if *resumed_at > end && (self.until.is_some() || saved.ends_at_known) {
@@ -112,6 +137,11 @@ impl Copier {
             .absent(saved.start..reading.wanted_end(saved), reading.present.clone());
         if lost.is_empty() {
             missing.clear();
+        } else if reading.aborted_at_gaps > 0 {
+            let count = reading.aborted_at_gaps;
+            missing.push(format!(
+                "the outcomes of {count} transactions that were open before lost records: they are aborted"
+            ));
         }
         if start > first && *found_start > first {
             missing.push(format!(
@@ -120,31 +150,25 @@ impl Copier {
         } else if start > first {
             removed.push(first..start);
         }
-        if let Some(Range { start, end }) = &reading.split {
-            missing.push(format!("the records {start}..{end}: their batch reaches beyond --until, and is copied only as a whole"));
-        }
-        if compacted_to > end {
-            missing.push(format!("values that newer ones have replaced: the archive has segments that are compacted up to {compacted_to}"));
-        }
-        if reading.is_other_history {
-            missing.push("the records after an unsafe recovery: the archived segments have another history than the checkpoint".to_owned());
-        }
+        missing.extend(pass.shortcomings(saved));
         let (from, log, offsets, chain) = (saved.log, target.log, [start, end], shown(chain));
         let (lost, removed) = (Ranges::of(lost), Ranges::of(removed));
-        Ok((
-            RestoredLog { channel, partition: number, from, log, offsets, chain, compared, lost, removed },
-            missing,
-        ))
+        let (partition, ended) =
+            (number, reading.transactions.has_any().then_some(reading.transactions.ended));
+        let log =
+            RestoredLog { channel, partition, from, log, offsets, chain, compared, lost, removed, ended };
+        Ok((log, missing))
     }
 
-    /// Copies all segments. With `skips`, it does not download those that the partition has already.
+    /// Copies all segments, and ends the open transactions. With `skips`, it does not download the segments that the
+    /// partition has already. Then it is unfinished if [`Reading::needs_skipped`].
     async fn pass(&self, partition: &Partition, skips: bool) -> Result<Pass> {
         let Partition { target, saved, resumed_at, .. } = partition;
-        let mut pass =
-            Pass { reading: Reading::new(saved, self.until), losses: Vec::new(), compacted_to: Offset::ZERO };
+        let (reading, zero) = (Reading::new(saved, self.until), Offset::ZERO);
+        let mut pass = Pass { reading, losses: Vec::new(), compacted_to: zero, copied_end: zero };
         for segment in &saved.segments {
             self.bar.inc(u64::from(skips));
-            if pass.reading.stopped_at.is_some() {
+            if !pass.reading.wants_more() {
                 continue;
             }
             let manifest = match self.archive.manifest(segment).await {
@@ -154,11 +178,22 @@ impl Copier {
                 }
                 manifest => manifest?,
             };
-            if manifest.frames.is_some() {
+            if manifest.frames.is_some() && pass.reading.stopped_at.is_none() {
                 pass.compacted_to = pass.compacted_to.max(manifest.compacted_to);
             }
             if !(skips && segment.end < *resumed_at && pass.reading.skip(&manifest)) {
                 pass = self.copy_segment(partition, manifest, pass).await?;
+            }
+        }
+        if pass.reading.needs_skipped() {
+            return Ok(pass);
+        }
+        pass.copied_end = pass.reading.history.end;
+        // The transactions of the original log have their coordinators.
+        if !(self.is_own && saved.log == target.log) {
+            let ends = pass.reading.end_transactions(Offset(u64::MAX));
+            for window in ends.chunks(WINDOW) {
+                target.copy_window(window, *resumed_at).await?;
             }
         }
         if *resumed_at > pass.reading.history.end {

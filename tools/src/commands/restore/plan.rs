@@ -12,6 +12,7 @@ use tidelog_wire::ids::{Chain, Generation, LogId, Offset, Partition};
 
 use super::report::Restored;
 use super::source::Source;
+use super::transactions::Recorded;
 use crate::commands::copying::Template;
 use crate::error::{CliError, Result};
 use crate::values::Until;
@@ -44,6 +45,7 @@ pub(super) struct SavedLog {
     /// Where the log ended when its channel was deleted.
     pub(super) closed_at: Option<Offset>,
     pub(super) stored: StoredLog,
+    pub(super) recorded: Recorded,
 }
 
 /// A channel that the archive has a trace of.
@@ -194,6 +196,7 @@ impl Source {
             ends_at_known: true,
             closed_at: None,
             stored,
+            recorded: self.recorded(log),
         })
     }
 
@@ -208,7 +211,17 @@ impl Source {
         stored.starts.retain(|start| end.is_none_or(|end| *start <= end));
         let start = extent.map_or(stored.start(), |extent| extent.start);
         segments.retain(|segment| segment.end > start);
-        Ok(SavedLog { log, segments, start, known, ends_at_known: false, closed_at, stored })
+        let recorded = self.recorded(log);
+        Ok(SavedLog { log, segments, start, known, ends_at_known: false, closed_at, stored, recorded })
+    }
+
+    fn recorded(&self, log: LogId) -> Recorded {
+        let transactions = self.state.positions.iter().find_map(|group| group.in_logs.get(&log));
+        Recorded {
+            end: self.state.logs.get(&log).map_or(Offset::ZERO, |extent| extent.end),
+            transactions: transactions.cloned().unwrap_or_default(),
+            is_used: self.has_transactions(),
+        }
     }
 }
 

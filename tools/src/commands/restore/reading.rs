@@ -3,6 +3,9 @@
 //! Lost records become offsets without records, as after a compaction, so all later ones keep their offsets.
 //! Behind such a gap, the copy has other chains than the source. So nobody takes it for a whole copy, not even a
 //! repeated restore. A loss at the end leaves no gap: the log just ends earlier.
+//!
+//! The first offsets of a gap get the ends of all open transactions ([`super::transactions`]). If it has too few, the next
+//! batches count as lost, too.
 
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
@@ -15,6 +18,7 @@ use tidelog_wire::ids::{Chain, ClusterId, Offset};
 use tokio::sync::mpsc;
 
 use super::plan::SavedLog;
+use super::transactions::Tracker;
 use crate::commands::copying::{History, Step};
 use crate::error::{CliError, Result};
 use crate::values::Until;
@@ -35,6 +39,11 @@ pub(super) struct Reading {
     pub(super) split: Option<Range<Offset>>,
     /// Whether the segments contradict the backup or the newest checkpoint.
     pub(super) is_other_history: bool,
+    pub(super) transactions: Tracker,
+    /// Number of transactions that are aborted because of a gap.
+    pub(super) aborted_at_gaps: usize,
+    /// The offset of the next batch behind the copy, once that has stopped.
+    ahead: Offset,
     /// Whether records before the next batch are lost.
     is_broken: bool,
     known: Option<(Offset, Chain)>,
@@ -55,6 +64,9 @@ impl Reading {
             stopped_at: None,
             split: None,
             is_other_history,
+            transactions: Tracker::new(saved.recorded.clone(), until),
+            aborted_at_gaps: 0,
+            ahead: end,
             is_broken: false,
             known,
             ends_at_known,
@@ -69,9 +81,34 @@ impl Reading {
         if self.is_broken || self.until.is_some() || has_known || segment.base != self.history.end {
             return false;
         }
+        if !self.transactions.skip_to(segment.end) {
+            return false;
+        }
         self.history = History { end: segment.end, chain: segment.chain_end };
         self.note_present(segment.base..segment.end);
         true
+    }
+
+    /// Whether the next segment may change the copy.
+    pub(super) fn wants_more(&self) -> bool {
+        let is_stuck = self.is_broken && self.needs_skipped();
+        !is_stuck && (self.stopped_at.is_none() || self.transactions.looks_ahead())
+    }
+
+    /// Whether the copy cannot end here, because the skipped segments may have begun a transaction that is open.
+    pub(super) fn needs_skipped(&self) -> bool {
+        !self.transactions.knows_all(self.history.end)
+    }
+
+    /// The steps that end the open transactions, as far as they fit below `limit`.
+    pub(super) fn end_transactions(&mut self, limit: Offset) -> Vec<Step> {
+        let mut steps = Vec::new();
+        while self.history.end < limit
+            && let Some(control) = self.transactions.end_oldest(self.history.end)
+        {
+            steps.push(self.history.batch(control.as_ref(), None));
+        }
+        steps
     }
 
     /// Sends the valid batches of the next segment, which is in the file `path`. Blocks its thread.
@@ -116,6 +153,9 @@ impl Reading {
                 let offsets =
                     batch.base_offset().zip(batch.last_offset()).map(|(base, last)| base..last.plus(1));
                 let offsets = offsets.ok_or("a batch has a negative offset")?;
+                if self.stopped_at.is_some() {
+                    return Ok(self.look_ahead(offsets, Some(&batch)));
+                }
                 self.is_other_history |=
                     self.known.is_some_and(|(end, _)| offsets.start < end && end < offsets.end);
                 let is_late = matches!(self.until, Some(Until::Time(time)) if appended >= time);
@@ -124,9 +164,12 @@ impl Reading {
                         .limit()
                         .map(|limit| offsets.start..limit)
                         .filter(|split| !is_late && !split.is_empty());
-                    return Ok(self.stop(offsets.start));
+                    return Ok(self.stop(offsets, Some(&batch)));
                 }
-                self.send(offsets, chain, steps, |history, chain| Ok(history.batch(&batch, chain)))
+                self.send((offsets, Some(&batch)), chain, steps)
+            }
+            Dumped::Removed { offsets, .. } if self.stopped_at.is_some() => {
+                Ok(self.look_ahead(offsets, None))
             }
             Dumped::Removed { offsets, chain } => {
                 // Compaction joins its gaps, also across the end of a backup.
@@ -135,9 +178,9 @@ impl Reading {
                     .filter(|(end, _)| self.ends_at_known && offsets.start < *end && *end < offsets.end);
                 let (end, chain) = end.unwrap_or((offsets.end, chain));
                 if self.limit().is_some_and(|limit| end > limit) {
-                    return Ok(self.stop(offsets.start));
+                    return Ok(self.stop(offsets, None));
                 }
-                self.send(offsets.start..end, chain, steps, |history, chain| history.gap(end, chain))
+                self.send((offsets.start..end, None), chain, steps)
             }
             // The next batch shows which offsets are lost.
             Dumped::Damage(_) => Ok(ControlFlow::Continue(())),
@@ -150,18 +193,33 @@ impl Reading {
         until.into_iter().chain(self.known.filter(|_| self.ends_at_known).map(|(end, _)| end)).min()
     }
 
-    fn stop(&mut self, before: Offset) -> ControlFlow<()> {
-        self.stopped_at = Some(self.limit().map_or(before, |limit| limit.min(before)));
-        ControlFlow::Break(())
+    /// Ends the copy before `offsets`.
+    fn stop(&mut self, offsets: Range<Offset>, batch: Option<&AnyBatch>) -> ControlFlow<()> {
+        self.stopped_at = Some(self.limit().map_or(offsets.start, |limit| limit.min(offsets.start)));
+        self.ahead = self.history.end;
+        self.transactions.stop();
+        self.look_ahead(offsets, batch)
     }
 
-    /// Sends the step for `offsets`, behind which the source has `chain`. Fills the gap before them first.
+    /// Shows the open transactions what follows the copy.
+    fn look_ahead(&mut self, offsets: Range<Offset>, batch: Option<&AnyBatch>) -> ControlFlow<()> {
+        let is_newer = self.ends_at_known && self.known.is_some_and(|(end, _)| offsets.end > end);
+        if is_newer || offsets.start != self.ahead {
+            self.transactions.stop_looking();
+        } else if let Some(batch) = batch {
+            self.transactions.look_at(batch);
+        }
+        self.ahead = offsets.end;
+        if self.transactions.looks_ahead() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    }
+
+    /// Sends the step for `offsets`, behind which the source has `chain`. Without a `batch`, compaction has removed
+    /// their records. Fills the gap before them first.
     fn send(
         &mut self,
-        offsets: Range<Offset>,
+        (offsets, batch): (Range<Offset>, Option<&AnyBatch>),
         chain: Chain,
         steps: &mpsc::Sender<Step>,
-        step: impl FnOnce(&mut History, Option<Chain>) -> Result<Step, String>,
     ) -> Flow {
         if offsets.start < self.history.end {
             return Err(format!(
@@ -169,14 +227,30 @@ impl Reading {
                 offsets.start, self.history.end
             ));
         }
-        let mut due = Vec::new();
-        while self.history.end < offsets.start {
+        let (mut due, has_gap) = (Vec::new(), self.history.end < offsets.start);
+        if has_gap {
             self.is_broken = true;
+            if self.needs_skipped() {
+                return Ok(ControlFlow::Break(()));
+            }
+            due = self.end_transactions(offsets.start);
+            self.aborted_at_gaps = self.transactions.ended.aborted;
+        }
+        while self.history.end < offsets.start {
             due.push(self.history.gap(offsets.start.min(self.history.end.plus(GAP_MAX)), None)?);
         }
         self.is_other_history |= self.known.is_some_and(|known| known.0 == offsets.end && known.1 != chain);
-        due.push(step(&mut self.history, Some(chain).filter(|_| !self.is_broken))?);
-        self.note_present(offsets);
+        if !(has_gap && self.transactions.has_open()) {
+            let chain = Some(chain).filter(|_| !self.is_broken);
+            due.push(match batch {
+                Some(batch) => {
+                    self.transactions.note(offsets.start, batch);
+                    self.history.batch(batch, chain)
+                }
+                None => self.history.gap(offsets.end, chain)?,
+            });
+            self.note_present(offsets);
+        }
         // The receiver ends after a failure, which it reports.
         let is_sent = due.into_iter().all(|step| steps.blocking_send(step).is_ok());
         Ok(if is_sent { ControlFlow::Continue(()) } else { ControlFlow::Break(()) })

@@ -4,6 +4,7 @@ use serde::Serialize;
 use tidelog_archive::{ArchiveId, BackupName};
 use tidelog_wire::ids::{LogId, NodeId, Offset};
 
+use super::transactions::Ended;
 use crate::commands::copying::{Positioned, RestoredAccess};
 use crate::error::{CliError, Result};
 use crate::output::{Answer, Ranges, row, table};
@@ -18,10 +19,20 @@ pub(super) struct Restored {
     pub(super) missing: Vec<String>,
     /// Archived records that do not belong to the restored state.
     pub(super) left_out: Vec<String>,
+    /// `None` if the archive shows no transaction.
+    transactions: Option<Transactions>,
     #[serde(flatten)]
     positions: Positioned,
     #[serde(flatten)]
     access: RestoredAccess,
+}
+
+/// The open transactions that the restore has ended, and why others may be restored only in part.
+#[derive(Debug, Serialize)]
+struct Transactions {
+    #[serde(flatten)]
+    ended: Ended,
+    may_be_torn: Option<&'static str>,
 }
 
 /// A restored partition.
@@ -44,6 +55,9 @@ pub(super) struct RestoredLog {
     pub(super) lost: Ranges,
     /// Offsets that retention or a trim has removed since.
     pub(super) removed: Ranges,
+    /// `None` if the command has read no batch of a transaction.
+    #[serde(skip)]
+    pub(super) ended: Option<Ended>,
 }
 
 fn as_text<S: serde::Serializer>(log: &LogId, out: S) -> Result<S::Ok, S::Error> {
@@ -79,11 +93,18 @@ impl Restored {
         self.access = access;
     }
 
-    /// Decides whether the restore is complete.
-    pub(super) fn finish(&mut self) -> Result<()> {
+    /// Decides whether the restore is complete. `why_torn` is why even a complete one may have torn a transaction.
+    pub(super) fn finish(&mut self, has_transactions: bool, why_torn: Option<&'static str>) -> Result<()> {
         self.partitions.sort_by_key(|log| log.from);
         let (gaps, others) = (self.partitions.iter().map(|log| log.lost.len()).sum(), self.missing.len());
         self.complete = gaps == 0 && others == 0;
+        let ended = self.partitions.iter().filter_map(|log| log.ended).reduce(|sum, more| Ended {
+            committed: sum.committed + more.committed,
+            aborted: sum.aborted + more.aborted,
+        });
+        let may_be_torn = why_torn.or((!self.complete).then_some("the restore is not complete"));
+        let ended = ended.or(has_transactions.then(Ended::default));
+        self.transactions = ended.map(|ended| Transactions { ended, may_be_torn });
         if self.complete { Ok(()) } else { Err(CliError::PartlyRestored { gaps, others }) }
     }
 }
@@ -101,6 +122,15 @@ impl Answer for Restored {
         let mut lines = vec![format!("{point} of cluster {}", self.cluster), table(&head, rows)];
         lines.extend(self.left_out.iter().map(|what| format!("left out: {what}")));
         lines.extend(self.missing.iter().map(|what| format!("missing: {what}")));
+        if let Some(Transactions { ended: Ended { committed, aborted }, may_be_torn }) = &self.transactions {
+            lines.push(format!("open transactions, by partition: {committed} committed, {aborted} aborted"));
+            lines.push(
+                may_be_torn
+                    .map_or("each transaction is restored completely or not at all".to_owned(), |why| {
+                        format!("TRANSACTIONS MAY BE TORN: {why}")
+                    }),
+            );
+        }
         let (Positioned { cursors, consumer_groups, .. }, RestoredAccess { users, rules, .. }) =
             (&self.positions, &self.access);
         let verdict =

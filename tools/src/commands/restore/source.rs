@@ -43,6 +43,23 @@ impl Source {
         Ok(source)
     }
 
+    /// Whether a checkpoint shows a transaction.
+    pub(super) fn has_transactions(&self) -> bool {
+        self.state.positions.iter().any(|group| group.has_transactions || !group.in_logs.is_empty())
+    }
+
+    /// Why this state may have only a part of a transaction. `None` for a backup whose checkpoints were all taken while it
+    /// held commits back.
+    pub(super) fn why_torn(&self) -> Option<&'static str> {
+        let Some(backup) = &self.backup else {
+            return Some("without --backup, each partition and the committed offsets end at another time");
+        };
+        if !self.state.positions.iter().all(|group| group.holds.contains(&backup.token)) {
+            return Some("nothing proves that this backup has held commits back");
+        }
+        backup.is_partial.then_some("the backup has only some channels")
+    }
+
     async fn read_newest(&mut self, checkpoints: &[StoredCheckpoint], restored: &mut Restored) -> Result<()> {
         let mut points = points_of(checkpoints);
         // The manifest of a backup also proves that a checkpoint has existed.

@@ -1,7 +1,7 @@
 //! `segment dump`: prints records as JSON lines.
 //!
-//! A log that came from Kafka may have gaps between offsets. It may also have control batches, whose
-//! records are not for applications; they are not printed.
+//! It prints every stored record, also an aborted one. The line of a record in a transaction says how that has ended.
+//! The records of control batches are not for applications, and are not printed.
 
 use std::io::{self, BufWriter, IsTerminal as _, Write as _};
 use std::ops::{ControlFlow, Range};
@@ -19,6 +19,7 @@ use super::arguments::Dump;
 use super::view::{finding_json, finding_line, log_name};
 use super::{find, progress};
 use crate::commands::consume::format::RecordLine;
+use crate::commands::import::transactions::{Aborted, Fate};
 use crate::error::{CliError, Result};
 use crate::output::Output;
 
@@ -28,11 +29,16 @@ struct Line<'a> {
     log: &'a str,
     #[serde(flatten)]
     record: RecordLine<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    transaction: Option<Fate>,
 }
 
 /// The state of printing one log.
 struct Dumping<'a> {
     out: BufWriter<io::StdoutLock<'a>>,
+    files: &'a LogFiles,
+    /// Read when the first transaction is found.
+    aborted: Option<Result<Aborted>>,
     log: String,
     partition: Partition,
     wanted: Range<Offset>,
@@ -53,13 +59,9 @@ impl Dumping<'_> {
                 ControlFlow::Continue(())
             }
             Dumped::Batch { path, position, bytes, .. } => {
-                let records = AnyBatch::parse(bytes.clone(), BatchLimits::CAP)
+                let printed = AnyBatch::parse(bytes.clone(), BatchLimits::CAP)
                     .map_err(|error| error.to_string())
-                    .and_then(|batch| Records::of(&batch).map_err(|error| error.to_string()));
-                let printed = match records {
-                    Ok(records) => self.batch(records),
-                    Err(error) => Err(error),
-                };
+                    .and_then(|batch| self.batch(&batch));
                 match printed {
                     Ok(flow) => flow,
                     // The frame is intact, so the producer sent the batch like this.
@@ -79,8 +81,16 @@ impl Dumping<'_> {
         }
     }
 
-    fn batch(&mut self, records: Records) -> Result<ControlFlow<()>, String> {
-        for record in records {
+    fn batch(&mut self, batch: &AnyBatch) -> Result<ControlFlow<()>, String> {
+        let mut transaction = None;
+        if batch.is_transactional() && !batch.is_control() {
+            let (files, from) = (self.files, batch.base_offset().unwrap_or_default());
+            let Ok(aborted) = self.aborted.get_or_insert_with(|| Aborted::find(files, from)) else {
+                return Ok(ControlFlow::Break(()));
+            };
+            transaction = Some(aborted.fate(batch));
+        }
+        for record in Records::of(batch).map_err(|error| error.to_string())? {
             let record = record.map_err(|error| error.to_string())?;
             if !self.wanted.contains(&record.offset) {
                 continue;
@@ -89,7 +99,7 @@ impl Dumping<'_> {
                 return Ok(ControlFlow::Break(()));
             }
             self.left -= 1;
-            self.failed = self.record(&record).err();
+            self.failed = self.record(&record, transaction).err();
             if self.left == 0 {
                 // Stop before anything after the last requested record is read.
                 return Ok(ControlFlow::Break(()));
@@ -98,8 +108,9 @@ impl Dumping<'_> {
         Ok(ControlFlow::Continue(()))
     }
 
-    fn record(&mut self, record: &Record) -> io::Result<()> {
-        let line = Line { log: &self.log, record: RecordLine { partition: self.partition, record } };
+    fn record(&mut self, record: &Record, transaction: Option<Fate>) -> io::Result<()> {
+        let line =
+            Line { log: &self.log, record: RecordLine { partition: self.partition, record }, transaction };
         serde_json::to_writer(&mut self.out, &line)?;
         self.out.write_all(b"\n")
     }
@@ -138,6 +149,8 @@ fn of_log(dump: &Dump, files: &LogFiles, as_json: bool, bar: &ProgressBar) -> Re
     let wanted = Offset(dump.from)..Offset(u64::MAX);
     let mut dumping = Dumping {
         out: BufWriter::new(io::stdout().lock()),
+        files,
+        aborted: None,
         log: log_name(files.log, &files.dir),
         partition: files.log.map(|log| log.partition).unwrap_or_default(),
         wanted: wanted.clone(),
@@ -151,6 +164,7 @@ fn of_log(dump: &Dump, files: &LogFiles, as_json: bool, bar: &ProgressBar) -> Re
         let out = &mut |dumped: Dumped<'_>| dumping.take(&dumped);
         offline::dump(&OsStorage, files, &wanted, &mut |bytes| bar.inc(bytes), out)?;
     }
+    dumping.aborted.take().transpose()?;
     let written = dumping.failed.map_or(Ok(()), Err).and_then(|()| dumping.out.flush());
     match written {
         Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {

@@ -35,6 +35,25 @@ messages! {
         api_keys: Vec<ApiVersion>,
         throttle_time_ms: i32 [1..],
     }
+    tagged {
+        0 => supported_features: Vec<SupportedFeature> [3..],
+        1 => finalized_features_epoch: i64 [3..] = -1,
+        2 => finalized_features: Vec<FinalizedFeature> [3..],
+    }
+
+    /// The versions of a feature that this node supports.
+    pub struct SupportedFeature {
+        name: String,
+        min_version: i16,
+        max_version: i16,
+    }
+
+    /// The version of a feature that all nodes use.
+    pub struct FinalizedFeature {
+        name: String,
+        max_version_level: i16,
+        min_version_level: i16,
+    }
 
     /// The supported versions of one API.
     pub struct ApiVersion {

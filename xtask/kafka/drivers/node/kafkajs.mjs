@@ -1,6 +1,6 @@
 // Driver for kafkajs. `drivers/serve.py` describes the commands.
 
-import { Received, decode, login, serve } from './serve.mjs'
+import { Received, ZERO_KEY, decode, login, serve } from './serve.mjs'
 import { lz4Compress, lz4Decompress, snappyCompress, snappyDecompress } from '@platformatic/wasm-utils'
 import kafkajs from 'kafkajs'
 import { zstdCompressSync, zstdDecompressSync } from 'node:zlib'
@@ -71,7 +71,12 @@ class Client {
     return records
   }
 
-  async join ({ group, topic, reset, session_ms: sessionTimeout, heartbeat_ms: heartbeatInterval }) {
+  join (request) {
+    return this.consume(request, true, ({ message }) => decode(message.value))
+  }
+
+  /** Starts a member. `describe` gives what it keeps of a record. */
+  async consume ({ group, topic, reset, session_ms: sessionTimeout, heartbeat_ms: heartbeatInterval }, autoCommit, describe) {
     const received = new Received()
     const consumer = this.kafka.consumer({
       groupId: group,
@@ -79,14 +84,14 @@ class Client {
       heartbeatInterval,
       maxWaitTimeInMs: FETCH_MS
     })
-    this.member = { consumer, received, partitions: [] }
+    this.member = { consumer, group, received, partitions: [] }
     consumer.on(consumer.events.GROUP_JOIN, ({ payload }) => {
       this.member.partitions = payload.memberAssignment[topic] ?? []
     })
     consumer.on(consumer.events.CRASH, ({ payload }) => payload.restart || received.fail(payload.error))
     await consumer.connect()
     await consumer.subscribe({ topic, fromBeginning: reset === 'earliest' })
-    await consumer.run({ eachMessage: async ({ message }) => received.add(decode(message.value)) })
+    await consumer.run({ autoCommit, eachMessage: async record => received.add(describe(record)) })
   }
 
   poll () {
@@ -99,6 +104,55 @@ class Client {
 
   async leave () {
     await this.member.consumer.disconnect()
+  }
+
+  async transactional ({ id, timeout_ms: transactionTimeout, send_ms: sendMs }) {
+    await this.transactions?.disconnect()
+    this.transactions = this.kafka.producer({
+      transactionalId: id,
+      transactionTimeout,
+      idempotent: true,
+      maxInFlightRequests: 1,
+      retry: { retries: Math.ceil(sendMs / retry.maxRetryTime) + 1, maxRetryTime: retry.maxRetryTime }
+    })
+    await this.transactions.connect()
+    // The client fences other producers when it begins its first transaction.
+    await this.begin()
+    await this.abort()
+  }
+
+  async begin () {
+    this.transaction = await this.transactions.transaction()
+  }
+
+  /** If one broker refuses a send, the client may repeat the batches of the others with new sequence numbers. */
+  async write ({ topic, records }) {
+    for (const [partition, value] of records) {
+      await this.transaction.send({ topic, messages: [{ partition, key: ZERO_KEY, value }] })
+    }
+  }
+
+  async commit () {
+    await this.transaction.commit()
+  }
+
+  async abort () {
+    await this.transaction.abort()
+  }
+
+  async subscribe (request) {
+    await this.member?.consumer.disconnect()
+    const describe = ({ partition, message }) => [partition, Number(message.offset), decode(message.value)]
+    await this.consume({ ...request, reset: 'earliest' }, false, describe)
+  }
+
+  take () {
+    return this.poll()
+  }
+
+  async stage ({ topic, positions }) {
+    const partitions = positions.map(([partition, offset]) => ({ partition, offset: String(offset) }))
+    await this.transaction.sendOffsets({ consumerGroupId: this.member.group, topics: [{ topic, partitions }] })
   }
 
   async administration () {

@@ -3,7 +3,7 @@
 // Keys, values and headers are buffers. With texts, the client would keep one header of each name.
 
 import { setTimeout } from 'node:timers/promises'
-import { Received, decode, encode, login, serve } from './serve.mjs'
+import { Received, ZERO_KEY, decode, encode, login, serve } from './serve.mjs'
 import { Admin, ConfigResourceTypes, Consumer, Producer } from '@platformatic/kafka'
 
 // How long a fetch waits for records.
@@ -104,6 +104,58 @@ class Client {
     }
     await this.member.stream.close()
     await this.member.consumer.close()
+  }
+
+  async transactional ({ id, timeout_ms: timeout, send_ms: sendMs }) {
+    await this.transactions?.close()
+    const retries = Math.ceil(sendMs / connection.retryDelay)
+    this.transactions = new Producer({ ...connection, idempotent: true, transactionalId: id, timeout, retries })
+    // The client fences other producers when it begins its first transaction.
+    await this.begin()
+    await this.transaction.cancel()
+  }
+
+  async begin () {
+    this.transaction = await this.transactions.beginTransaction()
+  }
+
+  async write ({ topic, records }) {
+    const messages = records.map(([partition, value]) => ({ topic, partition, key: ZERO_KEY, value: encode(value) }))
+    await this.transaction.send({ messages })
+  }
+
+  async commit () {
+    await this.transaction.commit()
+  }
+
+  async abort () {
+    await this.transaction.abort()
+  }
+
+  async subscribe ({ group: groupId, topic, session_ms: sessionTimeout, heartbeat_ms: heartbeatInterval }) {
+    await this.member?.consumer.close(true)
+    const consumer = new Consumer({ ...connection, groupId, sessionTimeout, heartbeatInterval, maxWaitTime: FETCH_MS })
+    // The client takes the offset of a transaction from a message.
+    const [received, messages] = [new Received(), new Map()]
+    this.member = { consumer, received, messages }
+    consumer.on('error', error => received.fail(error))
+    const stream = await consumer.consume({ topics: [topic], mode: 'committed', fallbackMode: 'earliest', autocommit: false })
+    stream.on('error', error => received.fail(error))
+    stream.on('data', message => {
+      messages.set(`${message.partition} ${message.offset + 1n}`, message)
+      received.add([message.partition, Number(message.offset), decode(message.value)])
+    })
+  }
+
+  take () {
+    return this.poll()
+  }
+
+  async stage ({ positions }) {
+    await this.transaction.addConsumer(this.member.consumer)
+    for (const position of positions) {
+      await this.transaction.addOffset(this.member.messages.get(position.join(' ')))
+    }
   }
 
   async create ({ topic, partitions }) {

@@ -8,6 +8,8 @@ import { inspect } from 'node:util'
 
 // How long `poll` waits for the first record.
 const POLL_MS = 300
+// The key of all records of transactions.
+export const ZERO_KEY = Buffer.alloc(4)
 
 // The clients print messages, but only answers go to the standard output.
 globalThis.console = new Console(process.stderr, process.stderr)

@@ -11,7 +11,7 @@ use tidelog_engine::storage::{OpenMode, Position, Storage};
 use super::super::directory::engine_options;
 use super::*;
 use crate::Node;
-use crate::apply::genesis_checkpoint;
+use crate::apply::{GENESIS_VERSION, genesis_checkpoint};
 use crate::core::Role;
 use crate::entry::{Command, MetaCommand};
 use crate::runtime::NodeHandle;
@@ -22,7 +22,10 @@ const GROUP: GroupId = GroupId(1);
 /// The directory of a node that has served, and was killed.
 async fn served() -> (TempDir, NodeConfig) {
     let dir = tempfile::tempdir().unwrap();
-    let node = Node::start(config(&dir)).await.unwrap();
+    // A higher version causes a checkpoint, and a start could begin at its summary, behind the damage.
+    let mut first = config(&dir);
+    first.tuning.apply_version_max = GENESIS_VERSION;
+    let node = Node::start(first).await.unwrap();
     serves(&node).await;
     // Each is written and synced before the next. With fewer batches behind it, damage looks like a
     // torn tail.

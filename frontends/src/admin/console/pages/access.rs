@@ -168,7 +168,7 @@ pub(super) async fn allow_form(visit: &Visit) -> Result<Page, Problem> {
     let resource = Field::new(
         "resource",
         "Resource",
-        "`channel:NAME`, `group:NAME` or `cluster`. A `*` at the end stands for any rest.",
+        "`channel:NAME`, `group:NAME`, `transaction:NAME` or `cluster`. A `*` at the end stands for any rest.",
     );
     let is_ticked = |operation: Operation| (operation, visit.fields.is_ticked("operation", operation.name()));
     let fields = html! {

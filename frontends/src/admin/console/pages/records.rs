@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 
 use futures_util::future::join_all;
 use maud::{Markup, html};
+use tidelog_broker::Isolation;
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{Generation, Offset, Partition};
 use tidelog_wire::lengths::{narrow, wide};
@@ -34,6 +35,7 @@ const PARTITION_SECONDS_MAX: u64 = 4;
 /// A tail that is further behind in a partition skips to its end.
 const BEHIND_MAX: u64 = 200;
 const FORMATS: [(&str, &str); 3] = [("", "text"), ("json", "JSON"), ("bytes", "bytes")];
+const ISOLATIONS: [(&str, &str); 2] = [("", "committed only"), ("uncommitted", "also open and aborted")];
 
 /// How much of a record a page shows.
 #[derive(Clone, Copy)]
@@ -102,7 +104,8 @@ impl<'a> Reading<'a> {
             let from =
                 self.cursor.offsets.get(&partition).map_or(self.start, |offset| BrowseFrom::Offset(*offset));
             let (generation, search) = (Some(self.cursor.generation), search.map(Vec::from));
-            let query = RecordQuery { generation, partition, from, count, search };
+            let query =
+                RecordQuery { generation, partition, from, count, search, isolation: isolation(self.visit) };
             asked.push(within(
                 PARTITION_SECONDS_MAX,
                 operations::browse(&self.visit.visitor, self.channel, query),
@@ -133,6 +136,14 @@ impl<'a> Reading<'a> {
 
     fn rows<'b>(&self, records: impl Iterator<Item = &'b (Partition, &'b BrowsedRecord)>) -> Markup {
         html! { @for (partition, record) in records { (row(self.visit, self.cursor.generation, *partition, record, IN_LIST)) } }
+    }
+}
+
+fn isolation(visit: &Visit) -> Isolation {
+    if visit.fields.text("isolation") == "uncommitted" {
+        Isolation::Uncommitted
+    } else {
+        Isolation::Committed
     }
 }
 
@@ -205,6 +216,7 @@ fn choices(reading: &Reading<'_>, is_tail: bool) -> Markup {
             @if is_tail { (hidden("follow", "on")) } @else { (field("from", "From").placeholder("offset, age or time").text(visit)) }
             (field("search", "Key or value contains").text(visit))
             (field("format", "Format").choice(visit, &FORMATS))
+            (field("isolation", "Transactions").choice(visit, &ISOLATIONS))
             button.primary { "Show" }
             @if !is_tail { small.faint { "From: " (prose(POSITIONS)) "." } }
         }
@@ -259,8 +271,11 @@ fn row(
     let numbers =
         [generation.get(), partition.get().into(), record.offset.get()].map(|number| number.to_string());
     let place = ["generation", "partition", "offset"].into_iter().zip(numbers.iter().map(String::as_str));
-    let fields: Vec<_> =
-        ["name", "format"].map(|name| (name, visit.fields.text(name))).into_iter().chain(place).collect();
+    let fields: Vec<_> = ["name", "format", "isolation"]
+        .map(|name| (name, visit.fields.text(name)))
+        .into_iter()
+        .chain(place)
+        .collect();
     let unshown = record.header_count.saturating_sub(wide(record.headers.len().min(detail.headers)));
     html! {
         li {
@@ -288,14 +303,22 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
     let (fields, name) = (&visit.fields, visit.fields.text("name"));
     let (partition, offset) = (Partition(fields.number("partition")?), Offset(fields.number("offset")?));
     let generation = fields.optional("generation")?.map(Generation);
-    let query =
-        RecordQuery { generation, partition, from: BrowseFrom::Offset(offset), count: 1, search: None };
+    let query = RecordQuery {
+        generation,
+        partition,
+        from: BrowseFrom::Offset(offset),
+        count: 1,
+        search: None,
+        isolation: isolation(visit),
+    };
     let (log, page) = operations::browse(&visit.visitor, name, query).await?;
     let record = page.records.first().filter(|record| record.offset == offset);
     let record = record
         .ok_or_else(|| Problem::missing(format!("record at offset {offset} of partition {partition}")))?;
     let [channels, channel] = above(name);
-    let around = [("name", name), ("partition", fields.text("partition")), ("from", fields.text("offset"))];
+    let [partition_text, from, isolation] =
+        ["partition", "offset", "isolation"].map(|name| fields.text(name));
+    let around = [("name", name), ("partition", partition_text), ("from", from), ("isolation", isolation)];
     let actions = html! {
         @for (value, label) in FORMATS {
             a.button href=(visit.link_with(&[("format", value)])) aria-current=[(value == fields.text("format")).then_some("true")] { "As " (label) }

@@ -1,8 +1,8 @@
-//! `FindCoordinator`: the nodes that coordinate groups.
+//! `FindCoordinator`: the nodes that coordinate groups and transactional ids.
 
 use std::collections::BTreeSet;
 
-use tidelog_broker::ConsumerGroups;
+use tidelog_broker::{Broker, BrokerError};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::kafka::{Coordinator, ErrorCode, FindCoordinatorRequest, FindCoordinatorResponse};
 
@@ -16,26 +16,30 @@ const KEY_TRANSACTION: i8 = 1;
 
 /// `address_of` returns the host and port that the client uses for a node.
 pub(super) fn answer(
-    groups: ConsumerGroups<'_>,
+    broker: &Broker,
     version: i16,
     request: &FindCoordinatorRequest,
     address_of: impl Fn(NodeId) -> Option<(String, i32)>,
 ) -> FindCoordinatorResponse {
     let failed =
         |key: &String, error_code| Coordinator { key: key.clone(), error_code, ..Coordinator::default() };
+    let found = |key: &String, node: NodeId| match address_of(node) {
+        Some((host, port)) => {
+            let node_id = i32::try_from(node.get()).unwrap_or(-1);
+            Coordinator { key: key.clone(), node_id, host, port, ..Coordinator::default() }
+        }
+        None => failed(key, ErrorCode::COORDINATOR_NOT_AVAILABLE),
+    };
     let find = |key: &String| match request.key_type {
-        KEY_GROUP => match groups.coordinator_of(key).map(|node| (node, address_of(node))) {
-            Ok((node, Some((host, port)))) => {
-                let node_id = i32::try_from(node.get()).unwrap_or(-1);
-                Coordinator { key: key.clone(), node_id, host, port, ..Coordinator::default() }
-            }
-            Ok((_, None)) => failed(key, ErrorCode::COORDINATOR_NOT_AVAILABLE),
+        KEY_GROUP => match broker.consumer_groups().coordinator_of(key) {
+            Ok(node) => found(key, node),
             Err(error_code) => failed(key, error_code),
         },
-        // librdkafka gives up at this code. After any other, it asks again for ever.
-        KEY_TRANSACTION => Coordinator {
-            error_message: Some("tidelog does not support transactions".to_owned()),
-            ..failed(key, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED)
+        KEY_TRANSACTION => match broker.transactions().coordinator_of(key) {
+            Ok(node) => found(key, node),
+            Err(error) => {
+                Coordinator { error_message: Some(error.to_string()), ..failed(key, code_of(&error)) }
+            }
         },
         _ => failed(key, ErrorCode::INVALID_REQUEST),
     };
@@ -55,5 +59,14 @@ pub(super) fn answer(
         host,
         port,
         ..FindCoordinatorResponse::default()
+    }
+}
+
+/// librdkafka gives up only at a denial. After any other code, it asks again for ever. So an invalid id is denied, too.
+const fn code_of(error: &BrokerError) -> ErrorCode {
+    if matches!(error, BrokerError::Denied { .. } | BrokerError::InvalidRequest { .. }) {
+        ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED
+    } else {
+        ErrorCode::COORDINATOR_NOT_AVAILABLE
     }
 }

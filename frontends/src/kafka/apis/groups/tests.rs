@@ -101,7 +101,7 @@ fn requests() -> Vec<(i16, Request, Operation, Option<Operation>)> {
 async fn answer(client: &Broker, version: i16, request: &Request) -> String {
     let info = ClientInfo { id: "", host: "/127.0.0.1" };
     let address = |_| Some(("127.0.0.1".to_owned(), 9092));
-    let answer = super::answer(client.consumer_groups(), version, request.clone(), info, address).await;
+    let answer = super::answer(client, version, request.clone(), info, address).await;
     format!("{:?}", answer.unwrap())
 }
 
@@ -170,9 +170,9 @@ async fn a_coordinator_is_named_with_its_address() {
     let (_node, broker) = start().await;
     let request = FindCoordinatorRequest { key: "billing".to_owned(), ..FindCoordinatorRequest::default() };
     let address = |node| (node == NodeId(0)).then(|| ("127.0.0.1".to_owned(), 9092));
-    let found = find_coordinator::answer(broker.consumer_groups(), 2, &request, address);
+    let found = find_coordinator::answer(&broker, 2, &request, address);
     assert_eq!((found.error_code, found.node_id, found.port), (ErrorCode::NONE, 0, 9092));
-    let found = find_coordinator::answer(broker.consumer_groups(), 2, &request, |_| None);
+    let found = find_coordinator::answer(&broker, 2, &request, |_| None);
     assert_eq!(found.error_code, ErrorCode::COORDINATOR_NOT_AVAILABLE);
 }
 
@@ -188,7 +188,7 @@ async fn one_request_finds_a_limited_number_of_coordinators() {
     };
     let find = |coordinator_keys| {
         let request = FindCoordinatorRequest { coordinator_keys, ..FindCoordinatorRequest::default() };
-        find_coordinator::answer(broker.consumer_groups(), 4, &request, address).coordinators
+        find_coordinator::answer(&broker, 4, &request, address).coordinators
     };
     assert_eq!((find(vec!["billing".to_owned(); 5_000]).len(), looks.take()), (1, 1));
     let found = find((0..1_500).map(|number| format!("group-{number}")).collect());
@@ -198,17 +198,13 @@ async fn one_request_finds_a_limited_number_of_coordinators() {
 
 /// Story: librdkafka took the answer for a passing failure. `init_transactions` waited for ever.
 #[tokio::test]
-async fn a_producer_learns_at_once_that_there_are_no_transactions() {
+async fn a_producer_learns_at_once_that_its_transactional_id_is_too_long() {
     let (_node, broker) = start().await;
-    let request = FindCoordinatorRequest {
-        key: "billing".to_owned(),
-        key_type: 1,
-        coordinator_keys: vec!["billing".to_owned()],
-    };
-    let found = find_coordinator::answer(broker.consumer_groups(), 2, &request, |_| None);
+    let request =
+        FindCoordinatorRequest { key: "x".repeat(256), key_type: 1, coordinator_keys: vec!["x".repeat(256)] };
+    let found = find_coordinator::answer(&broker, 2, &request, |_| None);
     assert_eq!(found.error_code, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
-    assert!(found.error_message.unwrap().contains("transactions"));
-    let found =
-        find_coordinator::answer(broker.consumer_groups(), 4, &request, |_| None).coordinators.remove(0);
+    assert!(found.error_message.unwrap().contains("256 bytes"));
+    let found = find_coordinator::answer(&broker, 4, &request, |_| None).coordinators.remove(0);
     assert_eq!(found.error_code, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
 }

@@ -16,6 +16,7 @@ pub(super) const ANY: i8 = 1;
 pub(super) const TOPIC: i8 = 2;
 pub(super) const GROUP: i8 = 3;
 pub(super) const CLUSTER: i8 = 4;
+pub(super) const TRANSACTIONAL_ID: i8 = 5;
 /// Types of patterns. A filter with `MATCH` selects all patterns that cover its name.
 pub(super) const MATCH: i8 = 2;
 pub(super) const LITERAL: i8 = 3;
@@ -56,6 +57,7 @@ impl Shown {
         let (resource_type, name) = match kind {
             ResourceKind::Channel => (TOPIC, name.as_str()),
             ResourceKind::ConsumerGroup => (GROUP, name.as_str()),
+            ResourceKind::Transaction => (TRANSACTIONAL_ID, name.as_str()),
             ResourceKind::Cluster => (CLUSTER, CLUSTER_NAME),
         };
         let prefix = name.strip_suffix('*').filter(|prefix| !prefix.is_empty());
@@ -155,11 +157,12 @@ fn resource(binding: &AclCreation) -> Result<Resource, &'static str> {
     let kind = match binding.resource_type {
         TOPIC => ResourceKind::Channel,
         GROUP => ResourceKind::ConsumerGroup,
+        TRANSACTIONAL_ID => ResourceKind::Transaction,
         CLUSTER if (name, pattern_type) == (CLUSTER_NAME, LITERAL) => return Ok(Resource::CLUSTER),
         CLUSTER => return Err("the cluster has another name: use the literal name `kafka-cluster`"),
         _ => {
             return Err(
-                "its resource is not a topic, a group or the cluster, and tidelog has no others: leave it out",
+                "its resource is not a topic, a group, a transactional id or the cluster: leave it out",
             );
         }
     };

@@ -9,7 +9,7 @@ use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 use tidelog_wire::kafka::*;
 use tidelog_wire::protocol::{AccessRequest, MemberGroup, Want, WantedReplica};
 
-use super::bindings::{ALL, ALLOW, ANY, CLUSTER, GROUP, LITERAL, MATCH, PREFIXED, TOPIC};
+use super::bindings::{ALL, ALLOW, ANY, CLUSTER, GROUP, LITERAL, MATCH, PREFIXED, TOPIC, TRANSACTIONAL_ID};
 use super::{
     acls, credentials, describe_client_quotas, describe_quorum, elect_leaders, list_partition_reassignments,
 };
@@ -77,7 +77,7 @@ async fn a_binding_becomes_the_same_rule_or_is_refused() {
         (binding(READ, TOPIC, PREFIXED, ""), "empty"),
         (binding(READ, TOPIC, MATCH, "orders"), "filters"),
         (binding(ALL, CLUSTER, LITERAL, "other"), "kafka-cluster"),
-        (binding(WRITE, 5, LITERAL, "a transactional id"), "resource"),
+        (binding(WRITE, 6, LITERAL, "a token"), "resource"),
         (binding(12, CLUSTER, LITERAL, "kafka-cluster"), "idempotent"),
         (binding(ANY, TOPIC, LITERAL, "orders"), "operation"),
     ];
@@ -87,6 +87,10 @@ async fn a_binding_becomes_the_same_rule_or_is_refused() {
         (binding(ALL, TOPIC, PREFIXED, "orders-"), acl("user:alice", "all", "channel:orders-*")),
         (binding(READ, GROUP, LITERAL, "*"), acl("user:alice", "read", "group:*")),
         (binding(READ, GROUP, PREFIXED, "*"), acl("user:alice", "read", "group:**")),
+        (
+            binding(WRITE, TRANSACTIONAL_ID, PREFIXED, "shop-"),
+            acl("user:alice", "write", "transaction:shop-*"),
+        ),
     ];
     // Waits until the new cluster takes changes.
     change_access(&broker, AccessRequest::Allow(kept[0].1.clone())).await;

@@ -33,8 +33,8 @@ pub(crate) struct Rule {
     /// alter-configs, describe-configs. The first two include `describe`.
     #[arg(value_parser = Operation::parse_list)]
     operations: Operations,
-    /// `channel:NAME`, `group:NAME` (a consumer group) or `cluster`. A `*` at the end of a name stands
-    /// for any rest.
+    /// `channel:NAME`, `group:NAME` (a consumer group), `transaction:NAME` (a transactional id) or
+    /// `cluster`. A `*` at the end of a name stands for any rest.
     resource: Resource,
 }
 

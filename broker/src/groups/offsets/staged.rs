@@ -1,0 +1,154 @@
+//! Offsets in transactions: they are *staged* until their transaction ends.
+//!
+//! 1. The coordinator of the group gets a permit from the home of the transaction.
+//! 2. It checks the member and proposes the offsets under one lock, as for a plain commit. So the entry comes before that
+//!    of any rebalance which removes the member, and the next owner of a partition finds the staged offset.
+//! 3. That owner asks for stable offsets, and waits until the transaction has ended.
+//!
+//! Not here: the end of the transaction, which commits or drops the offsets (`crate::transactions`).
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tidelog_consensus::apply::ConsumerGroup;
+use tidelog_consensus::entry::{ConsumerCommand, LOGS_PER_ENTRY_MAX};
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{LogId, ProducerEpoch, ProducerId};
+use tidelog_wire::kafka::{
+    ErrorCode, OffsetCommitRequestPartition, OffsetCommitRequestTopic, OffsetFetchRequestGroup,
+    OffsetFetchResponseGroup, TxnOffsetCommitRequest, TxnOffsetCommitRequestTopic, TxnOffsetCommitResponse,
+};
+
+use super::{Offsets, fail_accepted};
+use crate::groups::coordinator::{Located, Missing};
+use crate::groups::group::Group;
+use crate::groups::messages::Sender;
+use crate::groups::positions;
+use crate::groups::requests::ConsumerGroups;
+use crate::transactions::coordinator::Writer;
+use crate::{BrokerError, Protocol, TransactionRefusal, TransactionSession};
+
+/// Longest wait for staged offsets. A longer one would delay the heartbeats on the same connection too much.
+const STABLE_WAIT: Duration = Duration::from_secs(2);
+
+impl ConsumerGroups<'_> {
+    /// Stages offsets in the transaction of a producer. They are durable on a majority when the answer comes, and count
+    /// once the transaction commits.
+    pub async fn stage_offsets(
+        self,
+        session: &TransactionSession,
+        request: TxnOffsetCommitRequest,
+        protocol: Protocol,
+    ) -> TxnOffsetCommitResponse {
+        let (id, epoch) = (request.transactional_id.as_str(), request.generation_id);
+        let producer = ProducerEpoch { id: ProducerId(request.producer_id), epoch: request.producer_epoch };
+        let sender = Sender { member_id: request.member_id, instance_id: request.group_instance_id };
+        let located = async {
+            self.client.check_transaction(Operation::Write, id).map_err(code_of)?;
+            let missing = if epoch < 0 { Missing::Create } else { Missing::Leave };
+            self.locate(Operation::Read, &request.group_id, missing).await?.with_current_topics().await
+        };
+        let located = located.await;
+        let (set, mut topics) = self.check_offsets(located, request.topics.into_iter().map(plain).collect());
+        if !set.is_empty()
+            && let Ok(located) = located
+            && let Err(error_code) =
+                self.stage(located, (session, Writer { id, producer, protocol }), (&sender, epoch), set).await
+        {
+            self.client.log_group_limit("commit", located.name, error_code);
+            fail_accepted(&mut topics, error_code);
+        }
+        TxnOffsetCommitResponse { topics, ..TxnOffsetCommitResponse::default() }
+    }
+
+    /// As [`ConsumerGroups::fetch_offsets`] for each request, but returns no offset that an open transaction may still
+    /// change. Waits up to 2 s in all for those. Then their partitions get [`ErrorCode::UNSTABLE_OFFSET_COMMIT`].
+    pub async fn fetch_stable_offsets(
+        self,
+        requests: Vec<OffsetFetchRequestGroup>,
+    ) -> Vec<OffsetFetchResponseGroup> {
+        let (deadline, mut responses) = (self.client.shared.effects.after(STABLE_WAIT), Vec::new());
+        for request in requests {
+            responses.push(self.offsets(request, Some(deadline)).await);
+        }
+        responses
+    }
+
+    async fn stage(
+        self,
+        located: Located<'_>,
+        (session, writer): (&TransactionSession, Writer<'_>),
+        (sender, epoch): (&Sender, i32),
+        set: Offsets,
+    ) -> Result<(), ErrorCode> {
+        let coordinator = self.client.check_transaction(Operation::Write, writer.id).map_err(code_of)?;
+        let permit =
+            coordinator.permit_for_offsets(writer, (located.name, located.group), self.client.deadline());
+        let permit = Box::new(permit.await.map_err(code_of)?);
+        let finished = coordinator.last_finished(located.group, writer.producer.id);
+        if writer.protocol == Protocol::Old
+            && !session.offsets.admits(located.group, &permit.transaction, finished)
+        {
+            return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+        }
+        remove_outdated(located).await?;
+        for part in set.chunks(LOGS_PER_ENTRY_MAX) {
+            let logs: BTreeSet<LogId> = part.iter().map(|(log, _)| *log).collect();
+            let check = |group: &mut Group, now| group.check_staging(now, sender, epoch, &logs);
+            let stage = |_: Option<&ConsumerGroup>, _, claim| {
+                let (name, permit) = (located.name.to_owned(), permit.clone());
+                Some(ConsumerCommand::Stage { name, claim, permit, set: part.to_vec() })
+            };
+            located.commit(check, stage).await?;
+        }
+        session.offsets.staged(located.group, &permit.transaction);
+        Ok(())
+    }
+}
+
+/// Removes the offsets of deleted topics that are not needed any more. A plain commit does that, but a group may never
+/// send one.
+async fn remove_outdated(located: Located<'_>) -> Result<(), ErrorCode> {
+    let outdated = |stored: Option<&ConsumerGroup>| {
+        let stored = stored?;
+        let replaced = stored.offsets.keys().copied().collect();
+        Some(positions::outdated(&located.catalogue(), stored, &replaced)).filter(|logs| !logs.is_empty())
+    };
+    if located.coordinator.read_applied(located.group, |state| outdated(state.group(located.name)))?.is_none()
+    {
+        return Ok(());
+    }
+    let remove = |stored: Option<&ConsumerGroup>, _, claim| {
+        let (name, remove) = (located.name.to_owned(), outdated(stored)?);
+        Some(ConsumerCommand::Commit { name, claim, set: Vec::new(), remove })
+    };
+    located.commit(|_, _| Ok(()), remove).await
+}
+
+fn plain(topic: TxnOffsetCommitRequestTopic) -> OffsetCommitRequestTopic {
+    let partitions = topic.partitions.into_iter().map(|partition| OffsetCommitRequestPartition {
+        partition_index: partition.partition_index,
+        committed_offset: partition.committed_offset,
+        committed_leader_epoch: partition.committed_leader_epoch,
+        committed_metadata: partition.committed_metadata,
+    });
+    OffsetCommitRequestTopic { name: topic.name, partitions: partitions.collect() }
+}
+
+/// The code for a transaction that takes no offsets now.
+#[expect(clippy::wildcard_enum_match_arm, reason = "all other errors pass, and clients retry")]
+#[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
+fn code_of(error: BrokerError) -> ErrorCode {
+    match error {
+        BrokerError::Denied { .. } => ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
+        BrokerError::InvalidRequest { .. } => ErrorCode::INVALID_REQUEST,
+        BrokerError::Transaction(TransactionRefusal::UnknownProducer) => {
+            ErrorCode::INVALID_PRODUCER_ID_MAPPING
+        }
+        BrokerError::Transaction(TransactionRefusal::Fenced) => ErrorCode::INVALID_PRODUCER_EPOCH,
+        BrokerError::Transaction(TransactionRefusal::NotJoined | TransactionRefusal::TooLarge) => {
+            ErrorCode::INVALID_TXN_STATE
+        }
+        _ => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
+    }
+}

@@ -1,0 +1,88 @@
+//! Findings about open transactions that hold readers of committed records back.
+//!
+//! No finding has a command that aborts. An application may still commit an old transaction, and may have promised its
+//! records to others. So only a person can decide to give them up.
+
+use std::collections::BTreeMap;
+
+use tidelog_consensus::entry::events::quoted;
+use tidelog_wire::protocol::{Finding, FindingKind, Level, OpenRecords, Owner};
+
+use super::draft::{LISTED_MAX, counted, duration, finding, person, wait};
+use crate::health::survey::Survey;
+
+/// A transaction may be open for this time. It is the longest timeout that Kafka allows by default.
+const OPEN_MS_MAX: u64 = 15 * 60_000;
+/// After its timeout, or after its copy, the end of a transaction may take this time.
+const LATE_MS_MAX: u64 = 60_000;
+
+/// Why a transaction is a finding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Trouble {
+    Overdue,
+    Long,
+    Copied,
+}
+
+pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
+    let mut troubled: BTreeMap<Trouble, Vec<&OpenRecords>> = BTreeMap::new();
+    for open in survey.held.iter().filter(|open| survey.group_of(open.log).is_some()) {
+        let age_ms = open.age_ms(survey.time);
+        let trouble = match open.owner {
+            Owner::Producer { timeout_ms, .. } if age_ms > u64::from(timeout_ms) + LATE_MS_MAX => {
+                Trouble::Overdue
+            }
+            Owner::Producer { .. } if age_ms > OPEN_MS_MAX => Trouble::Long,
+            Owner::Copied if age_ms > LATE_MS_MAX => Trouble::Copied,
+            Owner::Producer { .. } | Owner::Copied => continue,
+        };
+        troubled.entry(trouble).or_default().push(open);
+    }
+    troubled.into_iter().map(|(trouble, open)| describe(survey, trouble, open)).collect()
+}
+
+fn describe(survey: &Survey<'_>, trouble: Trouble, mut open: Vec<&OpenRecords>) -> Finding {
+    open.sort_by_key(|open| open.since);
+    let (what, next) = match trouble {
+        Trouble::Overdue => (
+            "transactions beyond their timeout".to_owned(),
+            wait(
+                "the raft group that decides them has a leader. A restart of the nodes begins their timeout again",
+            ),
+        ),
+        Trouble::Long => (
+            format!("transactions older than {}", duration(OPEN_MS_MAX / 1000)),
+            person(
+                "Start their application again, or wait for their timeout. If it is gone for good, `tidelog transaction \
+                 abort ID` discards the records of its transaction.",
+            ),
+        ),
+        Trouble::Copied => (
+            "transactions that a restore has left open".to_owned(),
+            person(
+                "Let the restore complete, or repeat it. Otherwise `tidelog transaction list` shows how to abort them, \
+                 which discards their records.",
+            ),
+        ),
+    };
+    let affected = survey.affected(&open.iter().map(|open| open.log).collect::<Vec<_>>());
+    let summary = format!("{what} hold {} back", counted(affected.partition_count, "partition"));
+    let risk = "No record is lost. Readers of committed records get nothing behind the first record of an open \
+                transaction, and retention and compaction stop there.";
+    Finding {
+        since: open.first().map(|open| open.since),
+        affected,
+        evidence: open.iter().take(LISTED_MAX).map(|open| evidence(survey, open)).collect(),
+        ..finding(FindingKind::TransactionOpen, Level::Degraded, summary, risk, next)
+    }
+}
+
+fn evidence(survey: &Survey<'_>, open: &OpenRecords) -> String {
+    let OpenRecords { log, last_stable_offset, high_watermark, .. } = open;
+    let holder = open.id().map_or_else(|| format!("producer {}", open.producer.id), quoted);
+    let (channel, partition) = (survey.catalogue.name_of(log.generation).unwrap_or_default(), log.partition);
+    let age = duration(open.age_ms(survey.time) / 1000);
+    format!(
+        "{holder} has held the offsets {last_stable_offset}..{high_watermark} of {channel}/{partition} back for {age}"
+    )
+}

@@ -1,0 +1,158 @@
+//! What operators see of transactions, and their aborts.
+
+use tidelog_wire::ids::ProducerEpoch;
+use tidelog_wire::protocol::{
+    AccessRequest, Answer, BrowseFrom, BrowseRequest, ConsumerRequest, OpenRecords, OpenSelection, Owner,
+    Request, TransactionAnswer, TransactionRequest, TransactionStatus, UsageAnswer, UsageRequest,
+};
+use tidelog_wire::records::TransactionEnd;
+
+use super::*;
+use crate::test_node::{acl, begin_transaction, change_access, transactional_batch_of};
+
+async fn end(
+    broker: &Broker,
+    id: &str,
+    producer: ProducerEpoch,
+    end: TransactionEnd,
+) -> Result<(), BrokerError> {
+    let session = TransactionSession::default();
+    broker.transactions().end(&session, (id, producer), (end, Protocol::New)).await.map(drop)
+}
+
+async fn number(broker: &Broker, id: &str) -> u64 {
+    broker.transactions().describe(id).await.unwrap().unwrap().summary.number.unwrap()
+}
+
+async fn open(broker: &Broker, selection: OpenSelection) -> Vec<OpenRecords> {
+    let request = TransactionRequest::Open { group: GROUP, selection, after: None };
+    match broker.answer(Request::Transactions(request)).await {
+        Ok(Answer::Transactions(TransactionAnswer::Open(open))) => open,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The offsets of the committed records, and the last stable offset.
+async fn committed(broker: &Broker, log: LogId) -> (Vec<u64>, u64) {
+    let request = BrowseRequest { log, from: BrowseFrom::Offset(Offset(0)), count: 10, search: None };
+    let page = broker.browse_with(request, Isolation::Committed).await.unwrap();
+    (page.records.iter().map(|record| record.offset.get()).collect(), page.high_watermark.get())
+}
+
+#[tokio::test]
+async fn an_operator_finds_the_transaction_that_holds_a_partition_back_and_aborts_it() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "orders").await;
+    broker.produce(log, batch_of(&["before"])).await.unwrap();
+    let producer = begin_transaction(&broker, "stuck", "orders", "open").await;
+    let later = begin_transaction(&broker, "later", "orders", "committed").await;
+    assert_eq!(committed(&broker, log).await, (vec![0], 1));
+
+    let [held] = &open(&broker, OpenSelection::OldestOf(log.generation)).await[..] else { panic!() };
+    assert_eq!(
+        (held.id(), held.last_stable_offset, held.high_watermark),
+        (Some("stuck"), Offset(1), Offset(3))
+    );
+    let producers = broker.transactions().producers(log).await.unwrap();
+    let producers: Vec<_> =
+        producers.iter().map(|one| (one.producer, one.last_sequence, one.open_from)).collect();
+    assert_eq!(producers, [(producer, 0, Some(Offset(1))), (later, 0, Some(Offset(2)))]);
+    end(&broker, "later", later, TransactionEnd::Committed).await.unwrap();
+    assert!(broker.metrics_page(0).await.contains("tidelog_transaction_held_partitions 1\n"));
+
+    broker.transactions().abort("stuck", number(&broker, "stuck").await).await.unwrap();
+    assert_eq!(committed(&broker, log).await, (vec![0, 2], 5));
+    assert!(end(&broker, "stuck", producer, TransactionEnd::Committed).await.is_err());
+    let listed = broker.transactions().list().await.unwrap();
+    let listed: Vec<_> = listed.iter().map(|one| (one.id.as_str(), one.status)).collect();
+    assert_eq!(listed, [("later", TransactionStatus::Committed), ("stuck", TransactionStatus::Aborted)]);
+    let page = broker.metrics_page(0).await;
+    for (cause, count) in [("commit", 1), ("operator", 1), ("abort", 0), ("fenced", 0)] {
+        assert!(
+            page.contains(&format!("tidelog_transactions_ended_total{{cause=\"{cause}\"}} {count}\n")),
+            "{page}"
+        );
+    }
+}
+
+#[tokio::test]
+async fn a_late_abort_neither_claims_success_nor_hits_the_next_transaction() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    channel(&broker, "orders").await;
+    let producer = begin_transaction(&broker, "billing", "orders", "first").await;
+    let first = number(&broker, "billing").await;
+    end(&broker, "billing", producer, TransactionEnd::Committed).await.unwrap();
+    let late = async || broker.transactions().abort("billing", first).await;
+    assert!(matches!(late().await, Err(BrokerError::NotAborted { .. })));
+    let producer = begin_transaction(&broker, "billing", "orders", "second").await;
+    assert!(matches!(late().await, Err(BrokerError::NotAborted { .. })));
+    assert_eq!(end(&broker, "billing", producer, TransactionEnd::Committed).await, Ok(()));
+}
+
+#[tokio::test]
+async fn only_a_copied_transaction_can_be_aborted_in_one_log() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let (orders, restored) = (channel(&broker, "orders").await, channel(&broker, "restored").await);
+    let producer = begin_transaction(&broker, "billing", "orders", "open").await;
+    let batch = broker.check_copy(transactional_batch_of(producer, "copied"), false).await;
+    let chain = broker.chain_at(restored, Offset(0)).await.unwrap();
+    broker.copy(restored, (Offset(0), chain), (batch, None)).await.unwrap();
+    let [copied] = &open(&broker, OpenSelection::Copied).await[..] else { panic!() };
+    assert_eq!((copied.log, &copied.owner), (restored, &Owner::Copied));
+
+    let abort = |log| Request::Transactions(TransactionRequest::AbortCopied { log, producer: producer.id });
+    assert!(matches!(broker.answer(abort(orders)).await, Err(BrokerError::HasHome { .. })));
+    for _ in 0..2 {
+        assert_eq!(broker.answer(abort(restored)).await, Ok(Answer::Done));
+    }
+    assert_eq!(
+        (committed(&broker, restored).await, committed(&broker, orders).await),
+        ((vec![], 2), (vec![], 0))
+    );
+}
+
+#[tokio::test]
+async fn a_client_sees_only_its_transactional_ids_and_channels() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let (orders, salaries) = (channel(&own, "orders").await, channel(&own, "salaries").await);
+    begin_transaction(&own, "billing", "salaries", "x").await;
+    begin_transaction(&own, "payroll", "orders", "x").await;
+    for resource in ["channel:orders", "transaction:bill*"] {
+        change_access(&own, AccessRequest::Allow(acl("user:alice", "describe", resource))).await;
+    }
+    let alice = own.serve_as(Principal::User("alice".to_owned()));
+    let listed = alice.transactions().list().await.unwrap();
+    assert_eq!(listed.iter().map(|one| &one.id).collect::<Vec<_>>(), ["billing"]);
+    assert_eq!(alice.transactions().describe("billing").await.unwrap().unwrap().logs, []);
+    assert_eq!(open(&alice, OpenSelection::OldestOf(salaries.generation)).await, []);
+    assert_eq!(open(&alice, OpenSelection::OldestOf(orders.generation)).await[0].id(), None);
+}
+
+/// Consumers commit the offset behind their last record, which is before the control batch.
+#[tokio::test]
+async fn control_batches_and_aborted_records_at_the_end_of_a_log_are_no_lag() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "orders").await;
+    for outcome in [TransactionEnd::Committed, TransactionEnd::Aborted] {
+        let producer = begin_transaction(&broker, "shop", "orders", "x").await;
+        end(&broker, "shop", producer, outcome).await.unwrap();
+    }
+    for (name, offset, expected) in [("behind", 0, 4), ("current", 1, 0)] {
+        let (name, offsets) = (name.to_owned(), vec![(log, Offset(offset))]);
+        broker.consumers(ConsumerRequest::SetOffsets { name: name.clone(), offsets }).await.unwrap();
+        // On a busy machine the answer may come before the read of the log.
+        let lag = loop {
+            let answer = broker.usage(UsageRequest::Group { name: name.clone() }).await;
+            let Ok(UsageAnswer::Group(Some(found))) = answer else { panic!("{answer:?}") };
+            if found.lag.seconds.is_some() {
+                break found.lag.records;
+            }
+        };
+        assert_eq!(lag, Some(expected), "{name}");
+    }
+}

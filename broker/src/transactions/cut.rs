@@ -1,0 +1,92 @@
+//! The cut of a backup: a state of each data group, such that each transaction is committed in all of them or in none.
+//!
+//! 1. Every home stops deciding commits, and waits until the participants have finished those that it has decided.
+//! 2. The leader of every group copies its state in memory: offsets, log ends and open transactions.
+//! 3. Every home continues.
+//!
+//! So each commit is either finished everywhere before the first copy, or decided after the last one. Appends and aborts
+//! continue meanwhile. That is safe, because a restore aborts each transaction that is open in a copy.
+//!
+//! A hold is replicated, so it survives a failover. A timer ends it if the tool does not.
+//!
+//! Not here: the order of the steps (`tidelog backup`), and saving the copies (`tidelog_consensus::maintenance`).
+
+use futures_util::future::try_join_all;
+use tidelog_consensus::apply::Phase;
+use tidelog_consensus::core::ProposeError;
+use tidelog_consensus::entry::TransactionCommand;
+use tidelog_consensus::outcome::Outcome;
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{GroupId, RaftIndex, Term};
+use tidelog_wire::protocol::CutStep;
+use tidelog_wire::records::TransactionEnd;
+
+use super::coordinator::TransactionCoordinator;
+use crate::effects::Deadline;
+use crate::{Broker, BrokerError, read_barrier};
+
+impl Broker {
+    /// Takes a step of the cut of the backup `token`, in a data group that this node leads. For [`CutStep::Note`],
+    /// returns the last entry in the copy.
+    pub async fn cut(
+        &self,
+        (token, group): (u64, GroupId),
+        step: CutStep,
+    ) -> Result<Option<(Term, RaftIndex)>, BrokerError> {
+        self.check_cluster(Operation::Alter)?;
+        let (handle, deadline) = (self.open()?, self.deadline());
+        handle.archive_url().ok_or_else(BrokerError::no_archive)?;
+        self.check_leads(handle, group)?;
+        let not_ready = || BrokerError::NotReady { what: format!("the state of group {group}") };
+        let coordinator = self.shared.transactions.get().ok_or_else(not_ready)?;
+        match step {
+            CutStep::Probe => read_barrier(handle, group, self.shared.limits.request).await?,
+            CutStep::Hold => {
+                coordinator.change_hold(group, TransactionCommand::Hold { token }, deadline).await?;
+                coordinator.settle_commits(group, deadline).await?;
+            }
+            CutStep::Note => {
+                // A `Finish` may have been applied by an earlier leader.
+                read_barrier(handle, group, self.shared.limits.request).await?;
+                let at = handle.note_for_backup(token, group).await.ok_or_else(not_ready)?;
+                return Ok(Some((at.term, at.index)));
+            }
+            CutStep::Release => {
+                coordinator.change_hold(group, TransactionCommand::Release { token }, deadline).await?;
+            }
+        }
+        Ok(None)
+    }
+}
+
+impl TransactionCoordinator {
+    async fn change_hold(
+        &self,
+        home: GroupId,
+        command: TransactionCommand,
+        deadline: Deadline,
+    ) -> Result<(), BrokerError> {
+        let outcome = self.propose(home, command, deadline).await?;
+        if let Outcome::Refused(refusal) = &outcome {
+            return Err(refusal.into());
+        }
+        (outcome == Outcome::TransactionsChanged)
+            .then_some(())
+            .ok_or_else(|| BrokerError::unexpected(&outcome))
+    }
+
+    /// Completes once all participants have finished the commits that this node has applied in `home`.
+    async fn settle_commits(&self, home: GroupId, deadline: Deadline) -> Result<(), BrokerError> {
+        let ids = self.read(home, |state| {
+            let committing = state.home.busy().filter_map(|known| match &known.phase {
+                Phase::Ending { transaction, decision, .. } if decision.end == TransactionEnd::Committed => {
+                    Some(transaction.id.clone())
+                }
+                Phase::Idle | Phase::Open { .. } | Phase::Ending { .. } => None,
+            });
+            committing.collect::<Vec<_>>()
+        });
+        let ids = ids.ok_or(ProposeError::NoLeader { group: home })?;
+        try_join_all(ids.iter().map(|id| self.settle(home, id, deadline))).await.map(drop)
+    }
+}

@@ -1,0 +1,151 @@
+//! The open transactions of each log, as operators see them. The oldest one holds readers of committed records back.
+//!
+//! The log knows where a transaction begins, and its raft group knows the transactional id. A transaction without an id
+//! was copied by a restore. Apply changes both one after the other, so a new transaction may look copied for a moment.
+//! That is harmless: apply refuses to end such a transaction as a copied one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::entry::{Command, TransactionCommand};
+use tidelog_consensus::outcome::{Outcome, Refusal, TransactionRefusal};
+use tidelog_consensus::runtime::NodeHandle;
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::ids::{GroupId, LogId, Offset, ProducerEpoch, ProducerId, TimestampMs};
+use tidelog_wire::protocol::{EventKind, OpenRecords, OpenSelection, Owner, TRANSACTIONS_PER_ANSWER_MAX};
+use tidelog_wire::records::TransactionEnd;
+
+use super::requests::Transactions;
+use crate::{BrokerError, place, read_barrier};
+
+/// When this node first saw a copied transaction hold a log back. No replicated state has the time of its copy.
+#[derive(Debug, Default)]
+pub(crate) struct FirstSeen(Mutex<BTreeMap<(LogId, Offset), TimestampMs>>);
+
+impl FirstSeen {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(LogId, Offset), TimestampMs>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Transactions<'_> {
+    /// The oldest open transaction of each log that this node leads, the oldest first. Reads only memory.
+    pub(crate) fn held(self) -> Result<Vec<OpenRecords>, BrokerError> {
+        self.client.check_cluster(Operation::Describe)?;
+        let node = self.client.open()?;
+        let (catalogue, statuses) = (node.catalogue(), node.group_status());
+        let led: BTreeSet<GroupId> = statuses.iter().filter(|one| one.serves).map(|one| one.group).collect();
+        let oldest = |log| {
+            let group = place::group_of(&catalogue, log).ok().filter(|group| led.contains(group))?;
+            self.open_records(node, (group, log), 1).pop()
+        };
+        let mut held: Vec<OpenRecords> =
+            node.readers().logs_in_transactions().into_iter().filter_map(oldest).collect();
+        let copied = held.iter().filter(|open| open.owner == Owner::Copied);
+        *self.client.shared.copied_since.lock() =
+            copied.map(|open| ((open.log, open.first), open.since)).collect();
+        held.sort_by_key(|open| open.since);
+        Ok(held)
+    }
+
+    /// A page of the open transactions in the logs of `group` that the client may see.
+    pub(super) async fn open_in(
+        self,
+        group: GroupId,
+        selection: OpenSelection,
+        after: Option<(LogId, Offset)>,
+    ) -> Result<Vec<OpenRecords>, BrokerError> {
+        self.client.check_lists()?;
+        let node = self.client.open()?;
+        let has_logs =
+            |known: &Catalogue| known.channels().any(|one| one.is_live() && one.groups.contains(&group));
+        // A group without logs may have no leader for good.
+        if !has_logs(&node.catalogue())
+            && self.client.catch_up_catalogue().await
+            && !has_logs(&node.catalogue())
+        {
+            return Ok(Vec::new());
+        }
+        self.client.check_leads(node, group)?;
+        read_barrier(node, group, self.client.limits().request).await?;
+        let catalogue = node.catalogue();
+        let (count, generation) = match selection {
+            OpenSelection::OldestOf(generation) => (1, Some(generation)),
+            OpenSelection::Copied => (usize::MAX, None),
+        };
+        let logs = node.readers().logs_in_transactions().into_iter().filter(|log| {
+            generation.is_none_or(|wanted| wanted == log.generation)
+                && after.is_none_or(|(last, _)| last < *log || last == *log && generation.is_none())
+                && place::group_of(&catalogue, *log) == Ok(group)
+                && self.may_see(&catalogue, *log)
+        });
+        let open = logs.flat_map(|log| self.open_records(node, (group, log), count));
+        let wanted = open.filter(|open| {
+            Some((open.log, open.first)) > after && (generation.is_some() || open.owner == Owner::Copied)
+        });
+        Ok(wanted.take(TRANSACTIONS_PER_ANSWER_MAX).collect())
+    }
+
+    /// Aborts the copied transaction of `producer` in `log`. Needs `alter` on the cluster, as its copy did.
+    pub(super) async fn abort_copied(self, log: LogId, producer: ProducerId) -> Result<(), BrokerError> {
+        self.client.check_cluster(Operation::Alter)?;
+        let (node, within) = (self.client.open()?, self.client.limits().request);
+        let group = self.client.led_group(node, log)?;
+        read_barrier(node, group, within).await?;
+        let (reader, _) = self.client.reader(log, false).await?;
+        if !reader.transactions(|known| known.open().contains_key(&producer)) {
+            return Ok(());
+        }
+        let (end, time) = (TransactionEnd::Aborted, node.append_time());
+        let command = TransactionCommand::EndCopied { log, producer, end, time };
+        match node.submit(group, Command::Transactions(command), within).await? {
+            Outcome::TransactionsChanged => {}
+            Outcome::Refused(Refusal::Transaction { reason: TransactionRefusal::NotCopied }) => {
+                return Err(BrokerError::HasHome { log, producer });
+            }
+            Outcome::Refused(refusal) => return Err((&refusal).into()),
+            outcome => return Err(BrokerError::unexpected(&outcome)),
+        }
+        let of = node.catalogue().affected([log]);
+        let text = format!("aborted the copied transaction of producer {producer} in {of}");
+        self.client.note_event(EventKind::Trim, text);
+        Ok(())
+    }
+
+    /// The oldest `count` open transactions of a log, by first offset.
+    fn open_records(
+        self,
+        node: &NodeHandle,
+        (group, log): (GroupId, LogId),
+        count: usize,
+    ) -> Vec<OpenRecords> {
+        let Some((reader, state)) = node.reader(log).zip(node.readers().transactions(group)) else {
+            return Vec::new();
+        };
+        let mut open: Vec<_> =
+            reader.transactions(|known| known.open().iter().map(|(id, open)| (*id, *open)).collect());
+        open.sort_by_key(|(_, open)| open.first);
+        let (last_stable_offset, high_watermark) = (reader.stable_end(), reader.end());
+        let described = open.into_iter().take(count).filter_map(|(id, open)| {
+            let transaction = state.read(|state| {
+                let part = state.participant.parts().get(&id).filter(|part| part.logs.contains_key(&log));
+                part.map(|part| part.transaction.clone())
+            });
+            // It may have ended meanwhile.
+            reader.transactions(|known| known.open().get(&id) == Some(&open)).then_some(())?;
+            let (owner, since) = if let Some(transaction) = transaction {
+                let is_shown = transaction.home != GroupId::META
+                    && self.client.may(Operation::Describe, ResourceKind::Transaction, &transaction.id);
+                let id = is_shown.then_some(transaction.id);
+                (Owner::Producer { id, timeout_ms: transaction.timeout_ms }, transaction.opened)
+            } else {
+                let seen = self.client.shared.copied_since.lock().get(&(log, open.first)).copied();
+                (Owner::Copied, seen.unwrap_or_else(|| self.client.shared.effects.clock.wall()))
+            };
+            let (first, producer) = (open.first, ProducerEpoch { id, epoch: open.epoch });
+            Some(OpenRecords { log, first, last_stable_offset, high_watermark, producer, owner, since })
+        });
+        described.collect()
+    }
+}

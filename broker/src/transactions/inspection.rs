@@ -1,0 +1,233 @@
+//! What operators see of transactions, and how they abort one.
+//!
+//! A list leaves out what its client may not see. It fails if it could be incomplete for any other reason.
+//!
+//! An abort goes through the home, as a timeout does, so it cannot tear a transaction. It names the number of the
+//! transaction, so a repetition never hits the next one.
+//!
+//! Not here: the open transactions of each log ([`super::held`]).
+
+use std::ops::Bound;
+
+use futures_util::future::try_join_all;
+use tidelog_consensus::apply::catalogue::home_name;
+use tidelog_consensus::apply::{Catalogue, Phase, Transactional};
+use tidelog_consensus::core::{ProposeError, Role};
+use tidelog_consensus::entry::TransactionCommand;
+use tidelog_consensus::entry::events::quoted;
+use tidelog_consensus::outcome::TransactionRefusal;
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::ids::{GroupId, LogId, Offset, ProducerEpoch, TimestampMs};
+use tidelog_wire::protocol::{
+    Answer, EventKind, TRANSACTIONS_PER_ANSWER_MAX, TransactionAnswer, TransactionInfo, TransactionRequest,
+    TransactionStatus, TransactionSummary,
+};
+use tidelog_wire::records::TransactionEnd;
+
+use super::coordinator::TransactionCoordinator;
+use super::ends::Cause;
+use super::requests::Transactions;
+use crate::{BrokerError, place, read_barrier};
+
+/// A producer that a log knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ProducerInfo {
+    /// Its run.
+    pub producer: ProducerEpoch,
+    /// Sequence of its last record. -1 if the log has only a copied transaction of it.
+    pub last_sequence: i32,
+    /// Append time of its last batch. -1 if the log has only a copied transaction of it.
+    pub last_time: TimestampMs,
+    /// First offset of its open transaction.
+    pub open_from: Option<Offset>,
+}
+
+impl<'a> Transactions<'a> {
+    /// The transactional ids whose home this node leads, and that the client may see. Tools ask every node.
+    pub async fn list(self) -> Result<Vec<TransactionSummary>, BrokerError> {
+        self.client.check_lists()?;
+        let statuses = self.client.open()?.group_status();
+        let led = statuses.iter().filter(|one| one.role == Role::Leader && one.group != GroupId::META);
+        let lists = try_join_all(led.map(|one| self.list_home(one.group, (true, None), usize::MAX))).await?;
+        Ok(lists.into_iter().flatten().collect())
+    }
+
+    /// Describes a transactional id whose home this node leads. `None` if there is no such id.
+    pub async fn describe(self, id: &str) -> Result<Option<TransactionInfo>, BrokerError> {
+        let Some((coordinator, home, known)) = self.current(Operation::Describe, id).await? else {
+            return Ok(None);
+        };
+        let joined = known.phase.transaction().map(|(_, joined)| joined.clone()).unwrap_or_default();
+        let catalogue = coordinator.node.catalogue();
+        let logs = joined.logs.into_keys().filter(|log| self.may_see(&catalogue, *log)).collect();
+        let may_see = |name: &String| self.client.may(Operation::Describe, ResourceKind::ConsumerGroup, name);
+        let consumer_groups = joined.consumers.into_keys().filter(may_see).collect();
+        Ok(Some(TransactionInfo { summary: summary(home, id, &known), logs, consumer_groups }))
+    }
+
+    /// The idempotent and transactional producers of a log that this node leads, by id. Needs `read` on its channel.
+    pub async fn producers(self, log: LogId) -> Result<Vec<ProducerInfo>, BrokerError> {
+        self.client.check_log(Operation::Read, log)?;
+        let (reader, _) = self.client.reader(log, false).await?;
+        let table = self.client.open()?.readers().producers(log);
+        let table = table.ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?;
+        let mut open = reader.transactions(|known| known.open().clone());
+        let known = table.last_batches().map(|(id, epoch, last)| ProducerInfo {
+            producer: ProducerEpoch { id, epoch },
+            last_sequence: last.last_sequence,
+            last_time: last.append_time,
+            open_from: open.remove(&id).map(|open| open.first),
+        });
+        let mut all: Vec<ProducerInfo> = known.collect();
+        all.extend(open.into_iter().map(|(id, open)| ProducerInfo {
+            producer: ProducerEpoch { id, epoch: open.epoch },
+            last_sequence: -1,
+            last_time: TimestampMs(-1),
+            open_from: Some(open.first),
+        }));
+        all.sort_by_key(|one| one.producer);
+        Ok(all)
+    }
+
+    /// Aborts the transaction `number` of `id`, and fences its producer. On return, all its logs and consumer groups have
+    /// the outcome.
+    ///
+    /// Fails with [`BrokerError::NotAborted`] if the transaction was committed, or if the home no longer knows its
+    /// outcome.
+    pub async fn abort(self, id: &str, number: u64) -> Result<(), BrokerError> {
+        let deadline = self.client.deadline();
+        let not_aborted = || BrokerError::NotAborted { id: quoted(id), number };
+        let (coordinator, home, known) = self.current(Operation::Write, id).await?.ok_or_else(not_aborted)?;
+        if known.phase.open() != Some(number) {
+            return match known.phase {
+                Phase::Ending { decision, .. }
+                    if (decision.number, decision.end) == (number, TransactionEnd::Aborted) =>
+                {
+                    coordinator.settle(home, id, deadline).await
+                }
+                _ => Err(not_aborted()),
+            };
+        }
+        let time = coordinator.node.append_time();
+        let abort = TransactionCommand::Abort { id: id.to_owned(), number, spare: None, time };
+        let (run, open) = coordinator.decide((home, id), (abort, Cause::Operator), deadline).await?;
+        // The producer may have ended it first. An abort leaves the next run, with nothing open.
+        let is_aborted = coordinator.read(home, |state| {
+            let now = state.home.get(id);
+            now.is_some_and(|now| {
+                now.previous == Some(known.producer) && now.last == Some(TransactionEnd::Aborted)
+            })
+        });
+        if run == known.producer || open.is_some() || is_aborted != Some(true) {
+            return Err(not_aborted());
+        }
+        self.client.note_event(EventKind::Trim, format!("aborted transaction {number} of {}", quoted(id)));
+        coordinator.settle(home, id, deadline).await
+    }
+
+    /// Answers a request of the native protocol.
+    pub(crate) async fn answer(self, request: TransactionRequest) -> Result<Answer, BrokerError> {
+        Ok(Answer::Transactions(match request {
+            TransactionRequest::List { home, with_idle, after } => {
+                self.client.check_lists()?;
+                let page = self.list_home(home, (with_idle, after.as_deref()), TRANSACTIONS_PER_ANSWER_MAX);
+                TransactionAnswer::Listed(page.await?)
+            }
+            TransactionRequest::Describe { id } => {
+                TransactionAnswer::Described(self.describe(&id).await?.map(Box::new))
+            }
+            TransactionRequest::Open { group, selection, after } => {
+                TransactionAnswer::Open(self.open_in(group, selection, after).await?)
+            }
+            TransactionRequest::Held => {
+                TransactionAnswer::Open(self.held()?.into_iter().take(TRANSACTIONS_PER_ANSWER_MAX).collect())
+            }
+            TransactionRequest::Abort { id, number } => {
+                return self.abort(&id, number).await.map(|()| Answer::Done);
+            }
+            TransactionRequest::AbortCopied { log, producer } => {
+                return self.abort_copied(log, producer).await.map(|()| Answer::Done);
+            }
+        }))
+    }
+
+    /// Whether `log` exists, and the client may see it.
+    pub(super) fn may_see(self, catalogue: &Catalogue, log: LogId) -> bool {
+        let may = |name| self.client.may(Operation::Describe, ResourceKind::Channel, name);
+        place::group_of(catalogue, log).is_ok() && catalogue.name_of(log.generation).is_some_and(may)
+    }
+
+    /// The first `count` ids of `home` behind the id `after`.
+    async fn list_home(
+        self,
+        home: GroupId,
+        (with_idle, after): (bool, Option<&str>),
+        count: usize,
+    ) -> Result<Vec<TransactionSummary>, BrokerError> {
+        let node = self.client.open()?;
+        if home == GroupId::META || !node.catalogue().may_coordinate(home) {
+            return Ok(Vec::new());
+        }
+        self.client.check_leads(node, home)?;
+        read_barrier(node, home, self.client.limits().request).await?;
+        let state = node.readers().transactions(home).ok_or(ProposeError::NoLeader { group: home })?;
+        let (catalogue, mut after, mut found) = (node.catalogue(), after.map(str::to_owned), Vec::new());
+        // In steps, because apply waits for each.
+        while found.len() < count {
+            let step: Vec<TransactionSummary> = state.read(|state| {
+                let from = after.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+                let ids = state.home.ids().range::<str, _>((from, Bound::Unbounded));
+                let wanted = ids.filter(|(_, known)| with_idle || known.phase != Phase::Idle);
+                wanted.take(TRANSACTIONS_PER_ANSWER_MAX).map(|(id, known)| summary(home, id, known)).collect()
+            });
+            let Some(last) = step.last() else { break };
+            after = Some(last.id.clone());
+            // A raft group that was lost for a while may have ids that have moved since.
+            found.extend(step.into_iter().filter(|one| {
+                self.client.may(Operation::Describe, ResourceKind::Transaction, &one.id)
+                    && catalogue.claim(&home_name(&one.id)).is_none_or(|claim| claim.group == home)
+            }));
+        }
+        found.truncate(count);
+        Ok(found)
+    }
+
+    /// The home of `id`, which this node leads, and the state of `id` after a read barrier. `None` without such an id.
+    async fn current(
+        self,
+        operation: Operation,
+        id: &str,
+    ) -> Result<Option<(&'a TransactionCoordinator, GroupId, Transactional)>, BrokerError> {
+        let deadline = self.client.deadline();
+        let (coordinator, home) = match self.locate(operation, id, deadline).await {
+            Err(BrokerError::Transaction(TransactionRefusal::UnknownProducer)) => return Ok(None),
+            located => located?,
+        };
+        read_barrier(&coordinator.node, home, coordinator.left(deadline)).await?;
+        let known = coordinator.read(home, |state| state.home.get(id).cloned());
+        Ok(known.ok_or(ProposeError::NoLeader { group: home })?.map(|known| (coordinator, home, known)))
+    }
+}
+
+fn summary(home: GroupId, id: &str, known: &Transactional) -> TransactionSummary {
+    let status = match (&known.phase, known.last) {
+        (Phase::Open { .. }, _) => TransactionStatus::Open,
+        (Phase::Ending { decision, .. }, _) => match decision.end {
+            TransactionEnd::Committed => TransactionStatus::Committing,
+            TransactionEnd::Aborted => TransactionStatus::Aborting,
+        },
+        (Phase::Idle, Some(TransactionEnd::Committed)) => TransactionStatus::Committed,
+        (Phase::Idle, Some(TransactionEnd::Aborted)) => TransactionStatus::Aborted,
+        (Phase::Idle, None) => TransactionStatus::Empty,
+    };
+    let transaction = known.phase.transaction().map(|(transaction, _)| transaction);
+    TransactionSummary {
+        id: id.to_owned(),
+        producer: known.producer,
+        home,
+        timeout_ms: known.timeout_ms,
+        status,
+        number: transaction.map(|transaction| transaction.number),
+        opened: transaction.map(|transaction| transaction.opened),
+    }
+}

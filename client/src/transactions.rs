@@ -1,0 +1,136 @@
+//! Requests that show and abort the transactions of Kafka clients. This client cannot begin one.
+
+use tidelog_wire::ids::{GroupId, LogId, ProducerId};
+use tidelog_wire::protocol::{
+    Answer, ChannelInfo, OpenRecords, OpenSelection, Request, TRANSACTIONS_PER_ANSWER_MAX, TransactionAnswer,
+    TransactionInfo, TransactionRequest, TransactionSummary,
+};
+use tokio::task::JoinSet;
+
+use crate::admin::{ask, leader_of, unexpected};
+use crate::client::{Client, Target};
+use crate::error::ClientError;
+
+/// Number of raft groups that are asked at the same time.
+const ASKED_AT_ONCE: usize = 32;
+
+impl Client {
+    /// Returns the transactional ids that the client may see, by name. Without `with_idle`, only those whose
+    /// transaction is open or ending. Needs the permission to describe the cluster.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`]; [`ClientError::Timeout`] if a raft group does not answer.
+    pub async fn transactions(&self, with_idle: bool) -> Result<Vec<TransactionSummary>, ClientError> {
+        let mut all: Vec<TransactionSummary> = Vec::new();
+        for home in self.data_groups().await? {
+            let mut after = None;
+            loop {
+                let request = Request::Transactions(TransactionRequest::List { home, with_idle, after });
+                let page = ask!(self, Target::Any, request, Answer::Transactions(TransactionAnswer::Listed(page)) => page)?;
+                after = page.get(TRANSACTIONS_PER_ANSWER_MAX - 1).map(|last| last.id.clone());
+                all.extend(page);
+                if after.is_none() {
+                    break;
+                }
+            }
+        }
+        all.sort_by(|one, other| one.id.cmp(&other.id));
+        Ok(all)
+    }
+
+    /// Returns one transactional id. `None` if it does not exist, or has expired.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn transaction(&self, id: &str) -> Result<Option<TransactionInfo>, ClientError> {
+        let request = Request::Transactions(TransactionRequest::Describe { id: id.to_owned() });
+        ask!(self, Target::Any, request, Answer::Transactions(TransactionAnswer::Described(one)) => one.map(|one| *one))
+    }
+
+    /// Aborts the transaction of `id` with this [number](TransactionSummary::number), and fences its producer. On
+    /// return, all its partitions have the outcome.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] if it is no longer open; [`ClientError::MayHaveCommitted`]; [`ClientError::Timeout`].
+    pub async fn abort_transaction(&self, id: &str, number: u64) -> Result<(), ClientError> {
+        let request = Request::Transactions(TransactionRequest::Abort { id: id.to_owned(), number });
+        ask!(self, Target::Any, request, Answer::Done => ())
+    }
+
+    /// Returns the oldest open transaction of each partition that has one, by partition.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`]; [`ClientError::Timeout`] if a partition has no leader.
+    pub async fn held_partitions(&self, channel: &ChannelInfo) -> Result<Vec<OpenRecords>, ClientError> {
+        let mut groups: Vec<GroupId> = channel.partitions.iter().map(|partition| partition.group).collect();
+        groups.sort_unstable();
+        groups.dedup();
+        self.open_records(&groups, OpenSelection::OldestOf(channel.generation)).await
+    }
+
+    /// Returns the transactions that a restore has copied and not ended yet, by log. Needs the permission to describe
+    /// the cluster.
+    ///
+    /// # Errors
+    /// As [`Client::held_partitions`].
+    pub async fn copied_transactions(&self) -> Result<Vec<OpenRecords>, ClientError> {
+        self.open_records(&self.data_groups().await?, OpenSelection::Copied).await
+    }
+
+    /// Aborts a copied transaction in one log. A missing one is not an error.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] if the transaction has a transactional id; [`ClientError::MayHaveCommitted`]: repeat
+    /// the call; [`ClientError::Timeout`].
+    pub async fn abort_copied_transaction(
+        &self,
+        channel: &str,
+        log: LogId,
+        producer: ProducerId,
+    ) -> Result<(), ClientError> {
+        let request = Request::Transactions(TransactionRequest::AbortCopied { log, producer });
+        ask!(self, leader_of(channel, log), request, Answer::Done => ())
+    }
+
+    async fn data_groups(&self) -> Result<Vec<GroupId>, ClientError> {
+        let groups = self.cluster().await?.groups.into_iter().map(|group| group.group);
+        Ok(groups.filter(|group| *group != GroupId::META).collect())
+    }
+
+    async fn open_records(
+        &self,
+        groups: &[GroupId],
+        selection: OpenSelection,
+    ) -> Result<Vec<OpenRecords>, ClientError> {
+        let mut all = Vec::new();
+        for groups in groups.chunks(ASKED_AT_ONCE) {
+            let mut asked = JoinSet::new();
+            for &group in groups {
+                let client = self.clone();
+                asked.spawn(Box::pin(async move { client.open_in(group, selection).await }));
+            }
+            for found in asked.join_all().await {
+                all.extend(found?);
+            }
+        }
+        all.sort_by_key(|open| (open.log, open.first));
+        Ok(all)
+    }
+
+    async fn open_in(
+        &self,
+        group: GroupId,
+        selection: OpenSelection,
+    ) -> Result<Vec<OpenRecords>, ClientError> {
+        let (mut all, mut after) = (Vec::new(), None);
+        loop {
+            let request = Request::Transactions(TransactionRequest::Open { group, selection, after });
+            let page = ask!(self, Target::Any, request, Answer::Transactions(TransactionAnswer::Open(page)) => page)?;
+            after = page.get(TRANSACTIONS_PER_ANSWER_MAX - 1).map(|last| (last.log, last.first));
+            all.extend(page);
+            if after.is_none() {
+                return Ok(all);
+            }
+        }
+    }
+}

@@ -1,0 +1,77 @@
+//! The transactions in a checkpoint that an unsafe recovery writes.
+//!
+//! **Frames** name the producer of a transaction, but neither its id nor its home. So nobody can decide a transaction
+//! that only they show. It gets a part whose home is the meta group and whose timeout is 0, and the group's next leader
+//! aborts it. A transaction that the checkpoint knows keeps its part, and its home decides.
+//!
+//! **A home** may have lost epochs that logs of other groups have seen. So each of its ids is fenced, and continues with
+//! a new producer id. Its open transactions can then only be aborted. Decisions stay.
+//!
+//! Not here: which records a recovery keeps ([`crate::recover`]).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_engine::log::LogError;
+use tidelog_engine::replica::{Checkpoint, Engine};
+use tidelog_engine::transactions::LogTransactions;
+use tidelog_wire::ids::{GroupId, LogId, Offset, ProducerEpoch, ProducerId};
+
+use super::ApplyError;
+use super::data::encoding::DataState;
+use crate::entry::Transaction;
+
+/// Adds the transactions in the frames of each log, from its offset in `from` to its end in the checkpoint.
+///
+/// # Errors
+/// A file cannot be read, or the state is not valid. The checkpoint is unchanged.
+pub(crate) fn follow_transactions<E: From<ApplyError> + From<LogError>>(
+    engine: &Engine,
+    checkpoint: &mut Checkpoint,
+    from: &BTreeMap<LogId, Offset>,
+) -> Result<(), E> {
+    let Some(mut state) = data_state(checkpoint)? else { return Ok(()) };
+    let mut unknown = BTreeMap::new();
+    for log in checkpoint.logs.iter().filter(|log| !log.closed) {
+        let Some(&from) = from.get(&log.log).filter(|from| **from < log.state.end) else { continue };
+        let known = state.in_logs.entry(log.log).or_default();
+        engine.follow_transactions(log.log, from..log.state.end, known)?;
+        for (&id, open) in known.open().iter().filter(|(_, open)| open.first >= from) {
+            let (producer, opened) = (ProducerEpoch { id, epoch: open.epoch }, log.state.append_time);
+            let home = GroupId::META;
+            unknown.insert(
+                id,
+                Transaction { id: String::new(), producer, home, number: 0, timeout_ms: 0, opened },
+            );
+        }
+    }
+    state.in_logs.retain(|_, known| *known != LogTransactions::default());
+    let mut logs_of: BTreeMap<ProducerId, BTreeSet<LogId>> = BTreeMap::new();
+    for (log, known) in &state.in_logs {
+        for producer in known.open().keys() {
+            logs_of.entry(*producer).or_default().insert(*log);
+        }
+    }
+    for (producer, transaction) in unknown {
+        state.transactions.participant.replace(transaction, logs_of.remove(&producer).unwrap_or_default());
+    }
+    checkpoint.state = state.encode().into();
+    Ok(())
+}
+
+/// Fences all transactional ids whose home is the group of the checkpoint.
+///
+/// # Errors
+/// [`ApplyError::BadState`]. The checkpoint is unchanged.
+pub(crate) fn fence_transactional_ids(checkpoint: &mut Checkpoint) -> Result<(), ApplyError> {
+    let Some(mut state) = data_state(checkpoint)? else { return Ok(()) };
+    state.transactions.home.fence_all();
+    checkpoint.state = state.encode().into();
+    Ok(())
+}
+
+/// `None` for the meta group.
+fn data_state(checkpoint: &Checkpoint) -> Result<Option<DataState>, ApplyError> {
+    let (group, applied) = (checkpoint.group, checkpoint.applied);
+    let state = (group != GroupId::META).then(|| DataState::decode(&checkpoint.state));
+    state.transpose().map_err(|what| ApplyError::BadState { group, applied, what })
+}

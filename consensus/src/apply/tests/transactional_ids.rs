@@ -1,0 +1,174 @@
+//! A group as the home of transactional ids: epochs, decisions, limits, and their bytes in a checkpoint.
+
+use tidelog_wire::ids::{ProducerEpoch, Term};
+use tidelog_wire::records::TransactionEnd::{self, Aborted, Committed as Commit};
+
+use super::consumers::offset;
+use super::*;
+use crate::entry::{ConsumerCommand, EndRule, Joined, Permit, TransactionCommand};
+use crate::outcome::TransactionRefusal::{self, Ending, Fenced, Held, OtherEnd, OtherOpen};
+use crate::test_transactions::{ELSEWHERE, TIME, append, finish, permit, run};
+
+const ID: &str = "billing-1";
+
+fn init(id: &str, named: Option<ProducerEpoch>, spare: i64) -> Command {
+    let (id, spare) = (id.to_owned(), Some(ProducerId(spare)));
+    Command::Transactions(TransactionCommand::Init { id, named, timeout_ms: 60_000, spare, time: TIME })
+}
+
+fn end(producer: ProducerEpoch, end: TransactionEnd, rule: EndRule) -> Command {
+    let (id, spare) = (ID.to_owned(), Some(ProducerId(99)));
+    Command::Transactions(TransactionCommand::End { id, producer, end, rule, spare, time: TIME })
+}
+
+fn join(producer: ProducerEpoch, group: GroupId) -> Command {
+    let joined = Joined { logs: [(log(1), group)].into(), ..Joined::default() };
+    Command::Transactions(TransactionCommand::Join { id: ID.to_owned(), producer, joined, time: TIME })
+}
+
+const fn idle(producer: ProducerEpoch) -> Outcome {
+    Outcome::Transactional { producer, open: None }
+}
+
+impl World {
+    /// Producer 7 has opened a transaction with log 1, which is in `group`.
+    fn with_open(group: GroupId) -> (Self, Permit) {
+        let mut world = Self::with_logs(1);
+        assert_eq!(world.apply(init(ID, None, 7)), idle(run(7, 0)));
+        world.apply(join(run(7, 0), group));
+        let transaction = world.phase().transaction().unwrap().0.clone();
+        (world, Permit { transaction, ..permit(7, 0) })
+    }
+
+    fn phase(&self) -> Phase {
+        self.transactions().home.get(ID).unwrap().phase.clone()
+    }
+
+    fn transact(&mut self, command: TransactionCommand) -> Outcome {
+        self.apply(Command::Transactions(command))
+    }
+}
+
+#[test]
+fn a_decision_never_changes_and_the_next_transaction_waits_for_all_participants() {
+    let (mut world, open) = World::with_open(ELSEWHERE);
+    let number = open.transaction.number;
+    let by_number = |outcome| end(run(7, 0), outcome, EndRule::ByNumber(Some(number)));
+    assert_eq!(world.apply(by_number(Commit)), idle(run(7, 0)));
+    assert_eq!(world.apply(by_number(Commit)), idle(run(7, 0)));
+    assert_eq!(world.apply(by_number(Aborted)), OtherEnd.into());
+    world.transact(TransactionCommand::Abort { id: ID.to_owned(), number, spare: None, time: TIME });
+    assert!(matches!(world.phase(), Phase::Ending { decision, .. } if decision.end == Commit));
+    assert_eq!(world.apply(join(run(7, 0), ELSEWHERE)), Ending.into());
+
+    world.transact(TransactionCommand::Done { id: ID.to_owned(), number });
+    world.apply(join(run(7, 0), ELSEWHERE));
+    let open = world.phase().open().unwrap();
+    assert_eq!(world.apply(by_number(Commit)), OtherOpen { open }.into(), "a late request ends no other");
+}
+
+#[test]
+fn a_new_run_aborts_the_open_transaction_and_no_zombie_learns_its_epoch() {
+    let (mut world, open) = World::with_open(DATA_GROUP);
+    world.apply(append(log(1), &open, 0));
+    assert_eq!(world.apply(init(ID, None, 99)), idle(run(7, 1)));
+    assert_eq!((world.ends(1), world.phase()), (vec![(0, Aborted)], Phase::Idle));
+    let zombie = run(7, 0);
+    for command in
+        [end(zombie, Aborted, EndRule::ByEpoch), join(zombie, DATA_GROUP), init(ID, Some(zombie), 99)]
+    {
+        assert_eq!(world.apply(command), Fenced.into());
+    }
+}
+
+#[test]
+fn a_commit_after_the_timeout_is_no_repetition() {
+    let (mut world, open) = World::with_open(DATA_GROUP);
+    let (id, number) = (ID.to_owned(), open.transaction.number);
+    world.transact(TransactionCommand::Abort { id, number, spare: None, time: TIME });
+    assert_eq!(world.apply(end(run(7, 0), Commit, EndRule::ByNumber(Some(number)))), Fenced.into());
+    assert_eq!(world.apply(end(run(7, 0), Commit, EndRule::ByEpoch)), OtherEnd.into());
+    assert_eq!(
+        world.apply(end(run(7, 0), Aborted, EndRule::ByEpoch)),
+        idle(run(7, 1)),
+        "the producer continues"
+    );
+}
+
+#[test]
+fn a_hold_delays_commits_and_no_aborts() {
+    let (mut world, _) = World::with_open(DATA_GROUP);
+    world.transact(TransactionCommand::Hold { token: 1 });
+    assert_eq!(world.apply(end(run(7, 0), Commit, EndRule::ByEpoch)), Held.into());
+    assert_eq!(world.apply(end(run(7, 0), Aborted, EndRule::ByEpoch)), idle(run(7, 1)));
+    world.apply(join(run(7, 1), DATA_GROUP));
+    assert_eq!(world.transact(TransactionCommand::Release { token: 1 }), Outcome::TransactionsChanged);
+    assert_eq!(world.apply(end(run(7, 1), Commit, EndRule::ByEpoch)), idle(run(7, 2)));
+    assert_eq!(world.transact(TransactionCommand::Release { token: 1 }), TransactionRefusal::NotHeld.into());
+}
+
+#[test]
+fn idle_ids_are_evicted_and_expire_and_an_open_one_stays() {
+    let (mut world, _) = World::with_open(ELSEWHERE);
+    let name = |number: i64| format!("{number:0255}");
+    let inits = (100..22_100).map(|number| init(&name(number), None, number)).collect();
+    assert!(world.try_task(world.task_of(DATA_GROUP, inits)).stopped.is_none());
+    let home = world.transactions().home;
+    assert!(home.bytes() <= HOME_BYTES_MAX);
+    assert_eq!(
+        [ID.to_owned(), name(100), name(22_099)].map(|id| home.get(&id).is_some()),
+        [true, false, true]
+    );
+
+    world.transact(TransactionCommand::Age { hour: 168, hours_kept: 168 });
+    assert_eq!(world.transactions().home.ids().len(), home.ids().len());
+    world.transact(TransactionCommand::Age { hour: 169, hours_kept: 168 });
+    assert_eq!(world.transactions().home.ids().keys().collect::<Vec<_>>(), [ID]);
+}
+
+/// Logs of other groups may have seen epochs that the recovered home has lost.
+#[test]
+fn after_an_unsafe_recovery_an_id_continues_with_a_new_producer_id() {
+    let (mut world, _) = World::with_open(DATA_GROUP);
+    let applied = world.machines.applied(DATA_GROUP).unwrap();
+    let job = world.machines.checkpoint_job(DATA_GROUP, applied).unwrap();
+    let mut recovered = job.checkpoint().clone();
+    drop(job);
+    fence_transactional_ids(&mut recovered).unwrap();
+    world.machines.engine.write_checkpoint(&recovered).unwrap();
+    world.machines.reopen(DATA_GROUP).unwrap();
+    assert_eq!(world.apply(end(run(7, 0), Commit, EndRule::ByEpoch)), Fenced.into());
+    assert_eq!(world.apply(init(ID, None, 99)), idle(run(99, 0)));
+}
+
+/// The state has ids in each phase, a hold, a part with records and offsets, a finished transaction and an abort.
+#[test]
+fn format_2_data_machine_bytes_never_change() {
+    let (mut world, _) = World::with_open(ELSEWHERE);
+    world.apply(end(run(7, 0), Aborted, EndRule::ByEpoch));
+    world.apply(init("idle", None, 3));
+    world.apply(init("open", None, 4));
+    let joined =
+        Joined { logs: [(log(2), ELSEWHERE)].into(), consumers: [("audit".to_owned(), ELSEWHERE)].into() };
+    world.transact(TransactionCommand::Join {
+        id: "open".to_owned(),
+        producer: run(4, 0),
+        joined,
+        time: TIME,
+    });
+    world.transact(TransactionCommand::Hold { token: 77 });
+    let (aborted, open) = (permit(8, 10), Permit { follows_abort: true, ..permit(8, 11) });
+    for command in [append(log(1), &aborted, 0), finish(&aborted, Aborted), append(log(1), &open, 1)] {
+        world.apply(command);
+    }
+    let (name, permit, set) = ("billing".to_owned(), Box::new(open), vec![(log(1), offset(5, "note"))]);
+    world.apply(Command::Consumers {
+        term: Term(1),
+        command: ConsumerCommand::Stage { name, claim: 1, permit, set },
+    });
+
+    let state = world.machines.logs_of(DATA_GROUP).unwrap().state();
+    let golden = include_bytes!("../../../testdata/format-2/data-machine-transactions.bin");
+    assert_eq!(state.encode(), golden);
+    assert_eq!(data::encoding::DataState::decode(golden), Ok(state));
+}

@@ -1,0 +1,77 @@
+//! The commands of apply version 2.
+
+use tidelog_wire::ids::ProducerId;
+use tidelog_wire::records::TransactionEnd::{Aborted, Committed};
+
+use super::*;
+use crate::test_transactions::{TIME, permit, run};
+
+pub(super) fn golden() -> Vec<Golden> {
+    let permit = Box::new(Permit { follows_abort: true, confirmed_at: RaftIndex(40), ..permit(7, 10) });
+    let offset = ConsumerOffset {
+        offset: Offset(12).into(),
+        leader_epoch: LeaderEpoch(-1),
+        metadata: "note".to_owned(),
+    };
+    let (name, set) = ("billing".to_owned(), vec![(log(), offset)]);
+    let command = ConsumerCommand::Stage { name, claim: 7, permit: permit.clone(), set };
+    let finish = TransactionCommand::Finish(permit.transaction.decision(Committed, TIME));
+    let copied =
+        TransactionCommand::EndCopied { log: log(), producer: ProducerId(7), end: Aborted, time: TIME };
+    let batch = Bytes::from_static(b"a batch as it came");
+    let append =
+        Command::AppendInTransaction { log: log(), append_time: TIME, permit, resumes: Some(true), batch };
+    let acl = Acl {
+        principal: "user:alice".parse().unwrap(),
+        resource: "transaction:billing-*".parse().unwrap(),
+        operations: Operation::parse_list("write,describe").unwrap(),
+    };
+    let of_participants = vec![
+        case!("format-2", "append-in-transaction", append),
+        case!("format-2", "stage-offsets", Command::Consumers { term: Term(3), command }),
+        case!("format-2", "finish-transaction", Command::Transactions(finish)),
+        case!("format-2", "end-copied", Command::Transactions(copied)),
+        case!(
+            "format-2",
+            "allow-transaction",
+            Command::Meta(MetaCommand::ChangeAccess(AccessChange::Allow(acl)))
+        ),
+    ];
+    [of_participants, golden_of_homes()].concat()
+}
+
+fn golden_of_homes() -> Vec<Golden> {
+    let (id, producer, spare, time) = (|| "billing-1".to_owned(), run(7, 3), Some(ProducerId(99)), TIME);
+    let joined =
+        Joined { logs: [(log(), GroupId(2))].into(), consumers: [("billing".to_owned(), GroupId(3))].into() };
+    let init = TransactionCommand::Init { id: id(), named: Some(producer), timeout_ms: 60_000, spare, time };
+    let end = |end, rule, spare| TransactionCommand::End { id: id(), producer, end, rule, spare, time };
+    let entry = Command::Transactions;
+    vec![
+        case!("format-2", "init-transactions", entry(init)),
+        case!(
+            "format-2",
+            "join-transaction",
+            entry(TransactionCommand::Join { id: id(), producer, joined, time })
+        ),
+        case!("format-2", "end-by-number", entry(end(Committed, EndRule::ByNumber(Some(10)), None))),
+        case!("format-2", "end-by-epoch", entry(end(Aborted, EndRule::ByEpoch, spare))),
+        case!(
+            "format-2",
+            "abort-transaction",
+            entry(TransactionCommand::Abort { id: id(), number: 10, spare, time })
+        ),
+        case!("format-2", "transaction-done", entry(TransactionCommand::Done { id: id(), number: 10 })),
+        case!("format-2", "age-transactions", entry(TransactionCommand::Age { hour: 5, hours_kept: 168 })),
+        case!("format-2", "hold-commits", entry(TransactionCommand::Hold { token: 77 })),
+        case!("format-2", "release-commits", entry(TransactionCommand::Release { token: 77 })),
+    ]
+}
+
+/// Release 0.1 halts a replica at an entry that it cannot decode.
+#[test]
+fn each_new_command_waits_for_apply_version_2() {
+    for (name, _, command) in golden() {
+        assert_eq!(crate::apply::versions::since(&command), 2, "{name}");
+    }
+}

@@ -1,0 +1,115 @@
+//! Recovery of a single node with transactions.
+
+use raft::eraftpb::{Entry, HardState};
+use tidelog_engine::replica::Checkpoint;
+use tidelog_engine::storage::Position;
+use tidelog_wire::ids::ProducerId;
+use tidelog_wire::records::TransactionEnd::{self, Aborted, Committed as Commit};
+
+use super::*;
+use crate::apply::APPLY_VERSION;
+use crate::entry::Permit;
+use crate::raft_log::{GroupWrite, RaftLog as _};
+use crate::test_transactions::{append, finish, permit};
+
+const LOG: LogId = LogId { generation: Generation(1), partition: Partition(0) };
+
+/// Applies commands, and returns their entries.
+fn apply(machines: &mut Machines, commands: Vec<Command>) -> Vec<Entry> {
+    let EntryId { index, term } = machines.applied(GROUP).unwrap();
+    let entry = |(index, command)| {
+        let (context, data) = entry::encode(command);
+        Entry { index, term: term.get(), context: context.into(), data, ..Entry::default() }
+    };
+    let entries: Vec<_> = (index.get() + 1..).zip(commands).map(entry).collect();
+    let committed = |entry: &Entry| Committed {
+        index: RaftIndex(entry.index),
+        term,
+        token: None,
+        members: None,
+        entry: entry.clone(),
+    };
+    let task = ApplyTask { group: GROUP, entries: entries.iter().map(committed).collect() };
+    assert!(machines.apply(task).stopped.is_none());
+    entries
+}
+
+/// Writes a channel with one log, and returns the entries after its checkpoint.
+///
+/// | offset | producer | |
+/// |---|---|---|
+/// | 0, 1, 2 | 1, 2, 3 | open at the checkpoint |
+/// | 3, 4 | 1, 2 | a commit and an abort |
+/// | 5, 6 | 1, 4 | still open |
+fn write_history(engine: &Arc<Engine>) -> Vec<Entry> {
+    let mut catalogue = Catalogue::genesis(&[GROUP], &[NODE]);
+    let (name, uuid) = ("orders".to_owned(), ChannelUuid(1));
+    catalogue.apply(MetaCommand::create(vec![NewChannel {
+        name,
+        uuid,
+        partitions: 1,
+        replicas: None,
+        segment_bytes: 1 << 20,
+    }]));
+    let applied = EntryId { index: RaftIndex(2), term: Term(1) };
+    let (state, genesis) = (catalogue.encode().into(), genesis_checkpoint(GroupId::META, &[NODE], &[GROUP]));
+    let meta = Checkpoint { applied, last_durable: applied, apply_version: APPLY_VERSION, state, ..genesis };
+    engine.write_checkpoint(&meta).unwrap();
+    let mut machines = Machines::open(Arc::clone(engine), &[GROUP]).unwrap();
+    let open = Command::OpenLogs { logs: vec![OpenLog::first(LOG, 1 << 20)] };
+    apply(&mut machines, vec![Command::RaiseApplyVersion { version: APPLY_VERSION }, open]);
+    apply(&mut machines, (1..=3).map(|producer| append(LOG, &permit(producer, 10), 0)).collect());
+    machines.checkpoint_job(GROUP, machines.applied(GROUP).unwrap()).unwrap().run().unwrap();
+    let ends = [finish(&permit(1, 10), Commit), finish(&permit(2, 10), Aborted)];
+    apply(&mut machines, [ends, [append(LOG, &permit(1, 11), 1), append(LOG, &permit(4, 10), 0)]].concat())
+}
+
+/// Aborts the parts without a home, as the timer does, and lets a home commit the transaction of producer 3. Returns the
+/// outcomes of the five records.
+fn outcomes_after_start(storage: &Arc<dyn Storage>, data: &Path) -> Vec<Option<TransactionEnd>> {
+    let engine = Engine::open(Arc::clone(storage), data, Options::new(NOW)).unwrap();
+    let mut machines = Machines::open(engine, &[GROUP]).unwrap();
+    let reader = machines.reader(LOG).unwrap();
+    assert_eq!((reader.stable_end(), reader.end()), (Offset(2), Offset(7)));
+    let parts =
+        machines.readers().transactions(GROUP).unwrap().read(|state| state.participant.parts().clone());
+    let homeless = parts.into_values().map(|part| part.transaction).filter(|of| of.home == GroupId::META);
+    let abort = |transaction| finish(&Permit { transaction, ..permit(0, 0) }, Aborted);
+    // A home repeats its decision, which must not count for the next transaction of the producer.
+    let repeated = finish(&permit(1, 10), Commit);
+    apply(&mut machines, [repeated].into_iter().chain(homeless.map(abort)).collect());
+    apply(&mut machines, vec![finish(&permit(3, 10), Commit)]);
+    assert_eq!(reader.stable_end(), reader.end());
+    let records = [(1, 0), (2, 1), (3, 2), (1, 5), (4, 6)];
+    records.map(|(producer, base)| reader.outcomes().of(ProducerId(producer), Offset(base))).into()
+}
+
+#[test]
+fn without_the_raft_log_the_frames_keep_their_outcomes_and_unknown_transactions_are_aborted() {
+    let (_dir, data, storage) = formatted(&[GROUP]);
+    write_history(&Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap());
+    accept_loss(&storage, &data, NOW).unwrap();
+    assert_eq!(outcomes_after_start(&storage, &data), [Commit, Aborted, Commit, Aborted, Aborted].map(Some));
+}
+
+/// Applied to the rebuilt state, the first `Finish` would find no transaction to commit.
+#[test]
+fn without_checkpoints_the_entries_of_transactions_are_not_applied_again() {
+    let (_dir, data, storage) = formatted(&[GROUP]);
+    let engine = Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
+    let entries = write_history(&engine);
+    let last = entries.last().unwrap().index;
+    let hard_state = Some(HardState { term: 1, commit: last, ..HardState::default() });
+    let write = GroupWrite { entries, hard_state, replica: Some(ReplicaId(1)), ..GroupWrite::new(GROUP) };
+    open_raft_log(&storage, &engine).unwrap().write(&[write], true).unwrap();
+    drop(engine);
+    let checkpoints = data.join("checkpoints").join(GROUP.to_string());
+    for file in storage.list(&checkpoints).unwrap() {
+        let file = storage.open(&checkpoints.join(file.name), OpenMode::ReadWrite).unwrap();
+        file.write_at(Position(30), &[b"damage"]).unwrap();
+    }
+
+    let loss = accept_loss(&storage, &data, NOW).unwrap();
+    assert_eq!((loss.by_files, loss.kept[&GROUP].index), (vec![GROUP], RaftIndex(last)));
+    assert_eq!(outcomes_after_start(&storage, &data), [Commit, Aborted, Aborted, Aborted, Aborted].map(Some));
+}

@@ -1,0 +1,72 @@
+//! Transactions: the partitions that they hold back, and one transactional id.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use tidelog_broker::Broker;
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::ids::Generation;
+use tidelog_wire::protocol::{
+    Answer, OpenRecords, Request, TRANSACTIONS_PER_ANSWER_MAX, TransactionAnswer, TransactionInfo,
+    TransactionRequest,
+};
+
+use super::call;
+use crate::admin::problem::Problem;
+use crate::admin::visitor::Visitor;
+
+/// Longest wait for another node.
+const ANSWER_WITHIN: Duration = Duration::from_secs(1);
+
+/// The names of the channels that a visitor may see.
+pub(crate) type ChannelNames = BTreeMap<Generation, String>;
+
+/// The oldest open transaction of each partition.
+pub(crate) struct HeldPartitions {
+    /// The oldest first.
+    pub(crate) held: Vec<OpenRecords>,
+    pub(crate) channels: ChannelNames,
+    /// Whether every node has answered with all that it has.
+    pub(crate) complete: bool,
+}
+
+/// Asks all nodes which of their partitions an open transaction holds back.
+pub(crate) async fn held_partitions(visitor: &Visitor) -> Result<HeldPartitions, Problem> {
+    let broker = visitor.viewing()?;
+    broker.check(Operation::Describe, ResourceKind::Cluster, "")?;
+    let (nodes, mut held, mut whole) = (broker.metadata(Some(&[]))?.nodes.len(), Vec::new(), 0);
+    for (_, answer) in broker.call_all(Request::Transactions(TransactionRequest::Held), ANSWER_WITHIN).await {
+        let Answer::Transactions(TransactionAnswer::Open(of_node)) = answer else {
+            return Err(Problem::unexpected(&answer));
+        };
+        whole += usize::from(of_node.len() < TRANSACTIONS_PER_ANSWER_MAX);
+        held.extend(of_node);
+    }
+    let channels = if held.is_empty() { ChannelNames::new() } else { channel_names(&broker)? };
+    held.retain(|open| channels.contains_key(&open.log.generation));
+    held.sort_by_key(|open| (open.since, open.log));
+    Ok(HeldPartitions { held, channels, complete: whole >= nodes })
+}
+
+/// One transactional id.
+pub(crate) async fn transaction(
+    visitor: &Visitor,
+    id: &str,
+) -> Result<(TransactionInfo, ChannelNames), Problem> {
+    let broker = visitor.viewing()?;
+    let answer =
+        call(&broker, Request::Transactions(TransactionRequest::Describe { id: id.to_owned() })).await?;
+    let Answer::Transactions(TransactionAnswer::Described(info)) = answer else {
+        return Err(Problem::unexpected(&answer));
+    };
+    Ok((*info.ok_or_else(|| Problem::missing("transactional id with this name"))?, channel_names(&broker)?))
+}
+
+fn channel_names(broker: &Broker) -> Result<ChannelNames, Problem> {
+    Ok(broker
+        .metadata(None)?
+        .channels
+        .into_iter()
+        .map(|channel| (channel.generation, channel.name))
+        .collect())
+}

@@ -1,0 +1,82 @@
+//! `AddPartitionsToTxn`: adds all partitions of a request to a transaction, or none.
+
+use tidelog_broker::{Broker, ChannelRef, TransactionSession};
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::ids::LogId;
+use tidelog_wire::kafka::{
+    AddPartitionsToTxnPartitionResult, AddPartitionsToTxnRequest, AddPartitionsToTxnResponse,
+    AddPartitionsToTxnTopic, AddPartitionsToTxnTopicResult, ErrorCode,
+};
+
+use crate::kafka::errors::{self, Knows};
+
+pub(super) async fn answer(
+    broker: &Broker,
+    session: &TransactionSession,
+    knows: Knows,
+    request: AddPartitionsToTxnRequest,
+) -> AddPartitionsToTxnResponse {
+    let mut codes = Vec::new().into_iter();
+    let rest = match add(broker, session, knows, &request).await {
+        Ok(()) => ErrorCode::NONE,
+        Err(Failed::All(error_code)) => error_code,
+        Err(Failed::Each(each)) => {
+            codes = each.into_iter();
+            ErrorCode::OPERATION_NOT_ATTEMPTED
+        }
+    };
+    let topics =
+        request.v3_and_below_topics.into_iter().map(|AddPartitionsToTxnTopic { name, partitions }| {
+            let result = |partition_index| AddPartitionsToTxnPartitionResult {
+                partition_index,
+                partition_error_code: codes.next().flatten().unwrap_or(rest),
+            };
+            AddPartitionsToTxnTopicResult {
+                name,
+                results_by_partition: partitions.into_iter().map(result).collect(),
+            }
+        });
+    AddPartitionsToTxnResponse { results_by_topic_v3_and_below: topics.collect(), throttle_time_ms: 0 }
+}
+
+enum Failed {
+    All(ErrorCode),
+    /// The error of each partition that has one.
+    Each(Vec<Option<ErrorCode>>),
+}
+
+async fn add(
+    broker: &Broker,
+    session: &TransactionSession,
+    knows: Knows,
+    request: &AddPartitionsToTxnRequest,
+) -> Result<(), Failed> {
+    let (id, all) =
+        (&request.v3_and_below_transactional_id, |error| Failed::All(errors::of_coordinator(&error, knows)));
+    broker.check(Operation::Write, ResourceKind::Transaction, id).map_err(all)?;
+    let mut logs = find(broker, knows, &request.v3_and_below_topics);
+    if logs.iter().any(Result::is_err) {
+        // The client may have created the topic a moment ago, and librdkafka aborts after such an error.
+        if !broker.catch_up_catalogue().await {
+            return Err(Failed::All(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
+        }
+        logs = find(broker, knows, &request.v3_and_below_topics);
+    }
+    let Ok(found) = logs.iter().copied().collect::<Result<Vec<LogId>, _>>() else {
+        return Err(Failed::Each(logs.into_iter().map(Result::err).collect()));
+    };
+    let producer = super::run(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch);
+    broker.transactions().add_logs(session, (id.as_str(), producer), &found).await.map_err(all)
+}
+
+fn find(broker: &Broker, knows: Knows, topics: &[AddPartitionsToTxnTopic]) -> Vec<Result<LogId, ErrorCode>> {
+    let mut logs = Vec::new();
+    for topic in topics {
+        let channel = broker.find_channel(ChannelRef::Name(&topic.name), Operation::Write);
+        logs.extend(topic.partitions.iter().map(|partition| {
+            let channel = channel.as_ref().map_err(|error| errors::of_coordinator(error, knows))?;
+            channel.log(*partition).map_err(|error| errors::of_coordinator(&error, knows))
+        }));
+    }
+    logs
+}

@@ -1,0 +1,91 @@
+//! Offsets of consumer groups in transactions.
+
+use super::*;
+
+const NO_MEMBER: (&str, i32) = ("", -1);
+
+fn fetch_request(require_stable: bool) -> OffsetFetchRequest {
+    let topics = vec![OffsetFetchRequestTopic { name: TOPIC.to_owned(), partition_indexes: vec![0, 1] }];
+    OffsetFetchRequest {
+        group_id: GROUP.to_owned(),
+        topics: Some(topics),
+        require_stable,
+        ..Default::default()
+    }
+}
+
+/// The result for partition 0. Partition 1 and the request never have an error.
+fn result(response: &OffsetFetchResponse) -> (ErrorCode, i64) {
+    let partitions = &response.topics[0].partitions;
+    assert_eq!((response.error_code, partitions[1].error_code), (GOOD, GOOD));
+    (partitions[0].error_code, partitions[0].committed_offset)
+}
+
+async fn committed(client: &mut Client, require_stable: bool) -> (ErrorCode, i64) {
+    result(&ask!(client, 7, OffsetFetch, fetch_request(require_stable)))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn staged_offsets_count_once_their_transaction_commits() {
+    let (_node, address) = one_node().await;
+    let (mut producer, mut consumer) =
+        (Producer::start(address, "shop", OLD).await, Client::connect(address).await);
+    assert_eq!(producer.stage(5, NO_MEMBER).await, ErrorCode::INVALID_TXN_STATE, "the group was not added");
+    assert_eq!([producer.add_group().await, producer.stage(5, NO_MEMBER).await], [GOOD; 2]);
+    assert_eq!(committed(&mut consumer, false).await, (GOOD, -1));
+
+    consumer.send(7, &Request::OffsetFetch(fetch_request(true))).await;
+    assert_eq!(producer.end(COMMIT).await, GOOD);
+    let (_, Response::OffsetFetch(waited)) = consumer.receive(ApiKey::OffsetFetch, 7).await.unwrap() else {
+        panic!()
+    };
+    assert_eq!(result(&waited), (GOOD, 5));
+
+    producer.versions = NEW;
+    assert_eq!(producer.stage(9, NO_MEMBER).await, GOOD, "the request adds the group");
+    assert_eq!(committed(&mut consumer, true).await, (ErrorCode::UNSTABLE_OFFSET_COMMIT, -1));
+    assert_eq!(producer.end(ABORT).await, GOOD);
+    assert_eq!(committed(&mut consumer, true).await, (GOOD, 5));
+}
+
+/// The coordinator replicates no commit that repeats the stored offset, unless that changes the outcome.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_later_plain_commit_replaces_a_staged_offset_also_if_it_changes_nothing() {
+    let (_node, address) = one_node().await;
+    let (mut producer, mut consumer) =
+        (Producer::start(address, "shop", NEW).await, Client::connect(address).await);
+    let partitions = vec![OffsetCommitRequestPartition { committed_offset: 5, ..Default::default() }];
+    let topics = vec![OffsetCommitRequestTopic { name: TOPIC.to_owned(), partitions }];
+    let plain = OffsetCommitRequest { group_id: GROUP.to_owned(), topics, ..Default::default() };
+    assert_eq!([producer.stage(5, NO_MEMBER).await, producer.end(COMMIT).await], [GOOD; 2]);
+
+    assert_eq!(producer.stage(9, NO_MEMBER).await, GOOD);
+    assert_eq!(ask!(consumer, 8, OffsetCommit, plain).topics[0].partitions[0].error_code, GOOD);
+    assert_eq!(producer.end(COMMIT).await, GOOD);
+    assert_eq!(committed(&mut consumer, true).await, (GOOD, 5));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_current_member_stages_offsets_unless_the_producer_names_none() {
+    let (_node, address) = one_node().await;
+    let mut producer = Producer::start(address, "shop", NEW).await;
+    let join = ConsumerGroupHeartbeatRequest {
+        group_id: GROUP.to_owned(),
+        member_id: "member".to_owned(),
+        rebalance_timeout_ms: 60_000,
+        subscribed_topic_names: Some(vec![TOPIC.to_owned()]),
+        topic_partitions: Some(Vec::new()),
+        ..Default::default()
+    };
+    let epoch = until("a member", || async {
+        let joined = ask!(Client::connect(address).await, 1, ConsumerGroupHeartbeat, join.clone());
+        (joined.error_code == GOOD).then_some(joined.member_epoch)
+    })
+    .await;
+
+    assert_eq!([producer.stage(1, NO_MEMBER).await, producer.stage(2, ("member", epoch)).await], [GOOD; 2]);
+    assert_eq!(producer.stage(3, ("removed", epoch)).await, ErrorCode::UNKNOWN_MEMBER_ID);
+    assert_eq!(producer.stage(4, ("member", epoch + 1)).await, ErrorCode::ILLEGAL_GENERATION);
+    assert_eq!(producer.end(COMMIT).await, GOOD);
+    assert_eq!(committed(&mut producer.client, true).await, (GOOD, 2));
+}

@@ -1,0 +1,166 @@
+//! Bad and late requests. Each gets Kafka's error code, and changes no log.
+
+use tidelog_wire::ids::{Offset, ProducerEpoch};
+use tidelog_wire::records::{ControlRecord, TransactionEnd};
+
+use super::*;
+
+/// The high watermarks of the first two partitions.
+async fn ends(address: SocketAddr) -> [i64; 2] {
+    [fetch_from(address, 0, 0, ALL).await.high_watermark, fetch_from(address, 1, 0, ALL).await.high_watermark]
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_outside_of_its_transaction_changes_no_log() {
+    let (_node, address) = one_node().await;
+    let (mut producer, other) =
+        (Producer::start(address, "shop", OLD).await, Producer::start(address, "other", OLD).await);
+    assert_eq!(producer.send(0, 0, 0).await, ErrorCode::INVALID_TXN_STATE, "none is open");
+    producer.write(0, 0, 0).await;
+
+    let unknown = [ErrorCode::OPERATION_NOT_ATTEMPTED, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION];
+    assert_eq!(producer.add(&[1, 9]).await, unknown);
+    assert_eq!(producer.send(1, 0, 1).await, ErrorCode::INVALID_TXN_STATE, "the partition was not added");
+    producer.versions.produce = 11;
+    assert_eq!(producer.send(1, 0, 1).await, ErrorCode::TRANSACTION_ABORTABLE);
+    assert_eq!(
+        producer.send_batch(0, producer.batch(1, 1)).await,
+        ErrorCode::INVALID_TXN_STATE,
+        "a plain batch"
+    );
+
+    let without_id = produce(0, producer.batch(1, 1).in_transaction().into_bytes(), -1);
+    let refused = produced(producer.client.ask(9, Request::Produce(without_id)).await);
+    assert_eq!(refused.error_code, ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED);
+
+    for versions in [OLD, NEW] {
+        let mut thief = Producer { run: producer.run, versions, ..other.at(address).await };
+        let foreign = ErrorCode::INVALID_PRODUCER_ID_MAPPING;
+        assert_eq!(
+            [thief.send(0, 1, 1).await, thief.add(&[0]).await[0], thief.end(COMMIT).await],
+            [foreign; 3]
+        );
+        assert_eq!([thief.add_group().await, thief.stage(1, ("", -1)).await], [foreign; 2]);
+    }
+
+    let run = ProducerEpoch { id: ProducerId(producer.run.0), epoch: producer.run.1 };
+    let commit =
+        ControlRecord { producer: run, end: TransactionEnd::Committed, first: Offset(0), stable: Offset(2) };
+    assert_eq!(producer.send_batch(0, commit.to_batch(TimestampMs(0))).await, ErrorCode::INVALID_RECORD);
+
+    assert_eq!(ends(address).await, [1, 0]);
+    assert!(read(address, 0, COMMITTED).await.is_empty());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_run_aborts_the_transaction_of_a_zombie_and_fences_it() {
+    let (_node, address) = one_node().await;
+    let mut zombie = Producer::start(address, "shop", OLD).await;
+    zombie.write(0, 0, 0).await;
+    let mut next = Producer::start(address, "shop", OLD).await;
+    assert_eq!(fetch_from(address, 0, 0, COMMITTED).await.last_stable_offset, 2, "the abort is in the log");
+
+    let (stale, fenced) = (ErrorCode::INVALID_PRODUCER_EPOCH, ErrorCode::PRODUCER_FENCED);
+    for (versions, ended) in [(Versions { produce: 3, end: 1 }, stale), (OLD, fenced), (NEW, fenced)] {
+        zombie.versions = versions;
+        assert_eq!([zombie.send(0, 1, 1).await, zombie.stage(1, ("", -1)).await], [stale; 2], "{versions:?}");
+        assert_eq!([zombie.end(COMMIT).await, zombie.end(ABORT).await], [ended; 2], "{versions:?}");
+    }
+    assert_eq!([zombie.add(&[0]).await[0], zombie.add_group().await], [fenced; 2]);
+    let (producer_id, producer_epoch) = zombie.run;
+    let again = InitProducerIdRequest { producer_id, producer_epoch, ..init_request("shop", 1_000) };
+    for (version, error_code) in [(3, stale), (4, fenced)] {
+        assert_eq!(ask!(zombie.client, version, InitProducerId, again.clone()).error_code, error_code);
+    }
+    assert_eq!(ends(address).await, [2, 0]);
+
+    next.write(0, 0, 2).await;
+    assert_eq!(next.end(COMMIT).await, GOOD);
+    assert_eq!(read(address, 0, COMMITTED).await, [2]);
+    // @platformatic/kafka names this pair when it starts.
+    let first = InitProducerIdRequest { producer_id: 0, producer_epoch: 0, ..init_request("shop", 1_000) };
+    assert_eq!(ask!(next.client, 4, InitProducerId, first).error_code, GOOD);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_end_can_be_repeated_but_not_changed() {
+    let (_node, address) = one_node().await;
+    for (versions, id, partition, first_abort) in
+        [(OLD, "old", 0, ErrorCode::INVALID_TXN_STATE), (NEW, "new", 1, GOOD)]
+    {
+        let mut producer = Producer::start(address, id, versions).await;
+        assert_eq!(
+            [producer.end(COMMIT).await, producer.end(ABORT).await],
+            [ErrorCode::INVALID_TXN_STATE, first_abort]
+        );
+        producer.write(partition, 0, 0).await;
+        let mut unanswered = producer.at(address).await;
+        assert_eq!(producer.end(COMMIT).await, GOOD);
+        assert_eq!(
+            [unanswered.end(ABORT).await, unanswered.end(COMMIT).await],
+            [ErrorCode::INVALID_TXN_STATE, GOOD]
+        );
+        assert_eq!(unanswered.run, producer.run, "{id}");
+    }
+    assert_eq!(ends(address).await, [2, 2]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_commit_after_the_timeout_fails() {
+    let (_node, address) = one_node().await;
+    let mut old = Producer::start_with_timeout(address, "old", OLD, 1).await;
+    let mut new = Producer::start_with_timeout(address, "new", NEW, 1).await;
+    for ms in [0, 600_001] {
+        let refused = ask!(old.client, 4, InitProducerId, init_request("old", ms));
+        assert_eq!(refused.error_code, ErrorCode::INVALID_TRANSACTION_TIMEOUT);
+    }
+    for (producer, partition) in [(&mut old, 0), (&mut new, 1)] {
+        assert_eq!(producer.add(&[partition]).await, [GOOD]);
+        // The timeout may come first.
+        producer.send(partition, 0, 0).await;
+    }
+    for id in ["old", "new"] {
+        until("the timeout", || async {
+            (describe(address, id).await.transaction_state == "CompleteAbort").then_some(())
+        })
+        .await;
+    }
+    let before = ends(address).await;
+    assert_eq!(
+        [old.end(COMMIT).await, new.end(COMMIT).await],
+        [ErrorCode::PRODUCER_FENCED, ErrorCode::INVALID_TXN_STATE]
+    );
+    assert_eq!(new.send(1, 1, 1).await, ErrorCode::INVALID_PRODUCER_EPOCH);
+    assert_eq!((new.end(ABORT).await, new.run.1), (GOOD, 1), "the producer continues");
+    assert_eq!(ends(address).await, before);
+    assert!(read(address, 0, COMMITTED).await.is_empty() && read(address, 1, COMMITTED).await.is_empty());
+}
+
+/// Kafka has each of these anomalies: an aborted read, a lost write, and a torn transaction.
+#[tokio::test(flavor = "multi_thread")]
+async fn late_requests_of_the_old_protocol_do_not_reach_the_next_transaction() {
+    let (_node, address) = one_node().await;
+    let mut abandoned = Producer::start(address, "shop", OLD).await;
+    abandoned.write(0, 0, 0).await;
+    let mut producer = abandoned.at(address).await;
+    let retry = ErrorCode::COORDINATOR_LOAD_IN_PROGRESS;
+    assert_eq!(
+        [producer.end(ABORT).await, producer.end(ABORT).await],
+        [retry, GOOD],
+        "the price of a new connection"
+    );
+    assert_eq!(producer.add(&[0]).await, [GOOD]);
+
+    assert_eq!(abandoned.send(0, 1, 1).await, ErrorCode::NOT_ENOUGH_REPLICAS, "a late batch");
+    let reused = [producer.send(0, 0, 2).await, producer.send(0, 0, 2).await];
+    assert_eq!(
+        reused,
+        [ErrorCode::NOT_ENOUGH_REPLICAS, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER],
+        "no duplicate"
+    );
+    producer.write(0, 1, 3).await;
+    assert_eq!(abandoned.end(ABORT).await, retry, "a late abort");
+
+    assert_eq!(producer.end(COMMIT).await, GOOD);
+    assert_eq!(read(address, 0, COMMITTED).await, [3]);
+}

@@ -1,0 +1,152 @@
+//! Workload: the state machine of a data group applies transactions, and takes checkpoints while some are open.
+//!
+//! One entry writes control batches to several logs, and a crash may keep any of them. After the replay, the logs and
+//! the state of the transactions must be those of a run without a crash. The raft log is a function of the index here;
+//! the workload `node` has a real one.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raft::eraftpb::Entry;
+use tidelog_consensus::apply::{APPLY_VERSION, Machines, TransactionState, genesis_checkpoint};
+use tidelog_consensus::core::{ApplyTask, Committed};
+use tidelog_consensus::entry::{self, Command, OpenLog, Permit, Transaction, TransactionCommand};
+use tidelog_engine::directory::Options;
+use tidelog_engine::replica::Engine;
+use tidelog_engine::storage::Storage;
+use tidelog_engine::transactions::LogTransactions;
+use tidelog_wire::batch::{Codec, ProducerStamp};
+use tidelog_wire::ids::{
+    GroupId, LogId, NodeId, Offset, ProducerEpoch, ProducerId, RaftIndex, Term, TimestampMs,
+};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, TransactionEnd};
+
+use super::embedded::{is_steady, log};
+use crate::scenario::{Broken, Result, Scenario, data, formatted, holds};
+
+const GROUP: GroupId = GroupId(1);
+const LOGS: [LogId; 2] = [log(7, 0), log(7, 1)];
+const TIME: TimestampMs = TimestampMs(1);
+/// The index of the first entry of a transaction.
+const FIRST: u64 = 4;
+/// The entries of one round: two producers write to both logs, then one commits and the other aborts.
+const ROUND: u64 = 6;
+
+/// The name of the workload.
+pub(super) const NAME: &str = "transactions";
+
+/// The workload. Its guarantee is the last committed entry.
+pub(super) struct Transactions;
+
+/// The batches and the transactions of each log, and the transactions of the group.
+type Contents = (Vec<(Vec<Bytes>, LogTransactions)>, Option<TransactionState>);
+
+fn command(index: u64) -> Result<Command> {
+    let Some(step) = index.checked_sub(FIRST) else {
+        let open = Command::OpenLogs { logs: LOGS.map(|log| OpenLog::first(log, 4096)).into() };
+        return Ok(if index == 2 { Command::RaiseApplyVersion { version: APPLY_VERSION } } else { open });
+    };
+    let (round, step) = (step / ROUND, step % ROUND);
+    let (id, end) =
+        if step.is_multiple_of(2) { (1, TransactionEnd::Committed) } else { (2, TransactionEnd::Aborted) };
+    let (producer, home) = (ProducerEpoch { id: ProducerId(id), epoch: 0 }, GroupId(2));
+    let transaction =
+        Transaction { id: id.to_string(), producer, home, number: round + 1, timeout_ms: 1, opened: TIME };
+    let Some(&log) = usize::try_from(step / 2).ok().and_then(|place| LOGS.get(place)) else {
+        return Ok(Command::Transactions(TransactionCommand::Finish(transaction.decision(end, TIME))));
+    };
+    // A segment has space for about two rounds.
+    let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+    let pushed = builder.push(TIME, None, Some(&[7; 750]), &[]).map_err(Broken::by("add a record"))?;
+    holds(pushed == Pushed::Taken, || "the batch is full".to_owned())?;
+    let first_sequence = i32::try_from(round).map_err(Broken::by("number a batch"))?;
+    let batch = builder.build(Some(ProducerStamp { id: producer.id, epoch: 0, first_sequence }));
+    let batch = batch.map_err(Broken::by("build a batch"))?.in_transaction().into_bytes();
+    let permit = Box::new(Permit { transaction, follows_abort: false, confirmed_at: RaftIndex::ZERO });
+    Ok(Command::AppendInTransaction { log, append_time: TIME, permit, resumes: None, batch })
+}
+
+/// Opens the machine, and applies the entries from its checkpoint up to `last`.
+fn start(storage: &Arc<dyn Storage>, last: u64) -> Result<Machines> {
+    let options = Options { reserve_bytes: 0, ..Options::new(TIME) };
+    let engine = Engine::open(Arc::clone(storage), data(), options).map_err(Broken::by("open the engine"))?;
+    if engine.load_checkpoint(GROUP).map_err(Broken::by("load the checkpoint"))?.is_none() {
+        let genesis = genesis_checkpoint(GROUP, &[NodeId(0)], &[GROUP]);
+        engine.write_checkpoint(&genesis).map_err(Broken::by("write the first checkpoint"))?;
+    }
+    let mut machines = Machines::open(engine, &[GROUP]).map_err(Broken::by("open the machine"))?;
+    apply(&mut machines, last)?;
+    Ok(machines)
+}
+
+fn apply(machines: &mut Machines, last: u64) -> Result<()> {
+    let committed = |index| {
+        let (context, data) = entry::encode(command(index)?);
+        let entry = Entry { index, term: 1, context: context.into(), data, ..Entry::default() };
+        Ok(Committed { index: RaftIndex(index), term: Term(1), token: None, members: None, entry })
+    };
+    let next = machines.applied(GROUP).unwrap_or_default().index.get() + 1;
+    let entries = (next..=last).map(committed).collect::<Result<_>>()?;
+    let stopped = machines.apply(ApplyTask { group: GROUP, entries }).stopped;
+    stopped.map_or(Ok(()), Err).map_err(Broken::by("apply"))
+}
+
+/// Commits and applies the entries up to `last`. Takes a checkpoint after each fourth one.
+fn advance(machines: &mut Machines, last: u64, tell: &dyn Fn(u64)) -> Result<()> {
+    for index in machines.applied(GROUP).unwrap_or_default().index.get() + 1..=last {
+        tell(index);
+        apply(machines, index)?;
+        let applied = machines.applied(GROUP).filter(|_| index.is_multiple_of(4));
+        if let Some(job) = applied.and_then(|applied| machines.checkpoint_job(GROUP, applied)) {
+            job.run()
+                .and_then(|done| machines.checkpoint_done(&done))
+                .map_err(Broken::by("take a checkpoint"))?;
+        }
+    }
+    Ok(())
+}
+
+fn contents(machines: &Machines) -> Result<Contents> {
+    let mut logs = Vec::new();
+    for reader in LOGS.into_iter().filter_map(|log| machines.reader(log)) {
+        let (mut at, mut batches) = (Offset::ZERO, Vec::new());
+        while at < reader.end() {
+            let read = reader.read(at, 1 << 20).map_err(Broken::by("read a log"))?;
+            holds(read.next > at, || format!("a read at {at} returns nothing"))?;
+            batches.extend(read.batches);
+            at = read.next;
+        }
+        logs.push((batches, reader.transactions(LogTransactions::clone)));
+    }
+    Ok((logs, machines.readers().transactions(GROUP).map(|shared| shared.read(TransactionState::clone))))
+}
+
+impl Scenario for Transactions {
+    type Guarantee = u64;
+    type Held = Machines;
+
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn work(&self, storage: &Arc<dyn Storage>, tell: &dyn Fn(u64)) -> Result<()> {
+        advance(&mut start(storage, 0)?, FIRST + 3 * ROUND, tell)
+    }
+
+    fn open(&self, storage: &Arc<dyn Storage>, last: &u64) -> Result<(Machines, u64)> {
+        let (machines, undisturbed) = (start(storage, *last)?, start(&formatted()?.storage(), *last)?);
+        holds(contents(&machines)? == contents(&undisturbed)?, || {
+            format!("after entry {last}, logs or transactions differ from those of a run without a crash")
+        })?;
+        Ok((machines, *last))
+    }
+
+    fn continue_work(&self, held: &mut Machines, last: &u64, tell: &dyn Fn(u64)) -> Result<u64> {
+        advance(held, last + 4, tell).map(|()| last + 4)
+    }
+
+    fn is_steady(&self, path: &Path) -> bool {
+        is_steady(path)
+    }
+}

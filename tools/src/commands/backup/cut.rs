@@ -1,0 +1,83 @@
+//! Makes the cut of a backup: a state of each data group, such that each transaction is committed in all or in none.
+//!
+//! All groups take one [`CutStep`] after the other. The cut counts only if every hold has lasted from before the first
+//! copy until after the last one, and if no group was created meanwhile: that could have decided a commit.
+//!
+//! Not here: why that is enough (`tidelog_broker`), and saving the copies.
+
+use tidelog_client::{Client, ClientError, CutStep};
+use tidelog_consensus::apply::TRANSACTIONS_VERSION;
+use tidelog_wire::ids::{GroupId, RaftIndex, Term};
+use tidelog_wire::protocol::{HOLD_MAX, NodeState};
+use tokio::time::{Duration, Instant, timeout};
+
+use super::{GROUPS_AT_ONCE, PAUSE, stalled};
+use crate::concurrently::each;
+use crate::error::{CliError, Result};
+
+/// The last entry in the state of each data group.
+pub(super) type Entries = Vec<(GroupId, Term, RaftIndex)>;
+
+/// Whether every node supports transactions. Until then there are none, and a node may not know cuts.
+pub(super) async fn is_needed(client: &Client) -> Result<bool> {
+    let nodes = client.cluster().await?.nodes;
+    Ok(nodes
+        .iter()
+        .all(|node| node.state == NodeState::Removed || node.apply_version >= TRANSACTIONS_VERSION))
+}
+
+/// Waits at most `limit` until all `groups` answer.
+pub(super) async fn probe(client: &Client, groups: &[GroupId], limit: Duration) -> Result<()> {
+    let deadline = Instant::now() + limit;
+    let probe = |group| {
+        let client = client.clone();
+        async move {
+            let mut cause = "no leader has answered".to_owned();
+            while Instant::now() < deadline {
+                match tokio::time::timeout_at(deadline, client.cut((0, group), CutStep::Probe)).await {
+                    Ok(Err(error @ (ClientError::Timeout { .. } | ClientError::Unreachable { .. }))) => {
+                        cause = error.to_string();
+                        tokio::time::sleep(PAUSE).await;
+                    }
+                    Ok(answer) => return answer.map(drop).map_err(CliError::from),
+                    Err(_) => {}
+                }
+            }
+            Err(stalled(group, limit, &cause))
+        }
+    };
+    each(groups.iter().copied(), GROUPS_AT_ONCE, probe).await.map(drop)
+}
+
+/// Makes the cut of the backup `token`. After an error, another attempt with a new token may succeed.
+pub(super) async fn make(client: &Client, token: u64, groups: &[GroupId]) -> Result<Entries, String> {
+    let late = |_| format!("the groups have not answered within {} s", HOLD_MAX.as_secs());
+    let noted = async {
+        in_all(client, token, groups, CutStep::Hold).await?;
+        in_all(client, token, groups, CutStep::Note).await
+    };
+    // This time begins before every hold. So it also excludes a hold that ended, and that a late request began again.
+    let noted = timeout(HOLD_MAX, noted).await.map_err(late).and_then(|noted| noted);
+    let released = timeout(HOLD_MAX, in_all(client, token, groups, CutStep::Release)).await;
+    let noted = noted?;
+    released.map_err(late)??;
+    if client.archive().await.map_err(|error| error.to_string())?.groups != groups {
+        return Err("the cluster has created a group".to_owned());
+    }
+    Ok(noted)
+}
+
+/// Takes a step in all groups, also if some fail.
+async fn in_all(client: &Client, token: u64, groups: &[GroupId], step: CutStep) -> Result<Entries, String> {
+    let take = |group| {
+        let client = client.clone();
+        async move { Ok((group, client.cut((token, group), step).await)) }
+    };
+    let answers = each(groups.iter().copied(), GROUPS_AT_ONCE, take).await;
+    let mut entries = Entries::new();
+    for (group, answer) in answers.map_err(|error| error.to_string())? {
+        let noted = answer.map_err(|error| format!("group {group}: {error}"))?;
+        entries.extend(noted.map(|(term, index)| (group, term, index)));
+    }
+    Ok(entries)
+}

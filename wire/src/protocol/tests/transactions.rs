@@ -1,0 +1,77 @@
+//! One message of each kind about transactions.
+
+use super::{LOG, frames};
+use crate::ids::{GroupId, Offset, ProducerEpoch, ProducerId, TimestampMs};
+use crate::protocol::*;
+
+const PRODUCER: ProducerEpoch = ProducerEpoch { id: ProducerId(9), epoch: 2 };
+const TIME: TimestampMs = TimestampMs(1_800_000_000_000);
+
+pub(super) fn requests() -> Vec<Request> {
+    let (id, group) = (|| "billing-0".to_owned(), GroupId(2));
+    let selection = OpenSelection::OldestOf(LOG.generation);
+    let about = [
+        TransactionRequest::List { home: group, with_idle: true, after: Some(id()) },
+        TransactionRequest::Describe { id: id() },
+        TransactionRequest::Abort { id: id(), number: 41 },
+        TransactionRequest::Open { group, selection, after: Some((LOG, Offset(7))) },
+        TransactionRequest::Open { group, selection: OpenSelection::Copied, after: None },
+        TransactionRequest::AbortCopied { log: LOG, producer: PRODUCER.id },
+        TransactionRequest::Held,
+    ];
+    let (log, offset, any_replica) = (LOG, Offset(7), true);
+    let reads = [
+        Request::FetchCommitted(FetchRequest {
+            log,
+            offset,
+            max_bytes: 9,
+            min_bytes: 1,
+            max_wait_ms: 5,
+            any_replica,
+        }),
+        Request::BrowseCommitted(BrowseRequest { log, from: BrowseFrom::Newest, count: 50, search: None }),
+        Request::OffsetAt { log, at: OffsetSpec::Stable, any_replica },
+        Request::Health(HealthRequest::FullVerdict),
+    ];
+    about.map(Request::Transactions).into_iter().chain(reads).collect()
+}
+
+pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
+    let summary = |status| TransactionSummary {
+        id: "billing-0".to_owned(),
+        producer: PRODUCER,
+        home: GroupId(2),
+        timeout_ms: 60_000,
+        status,
+        number: Some(41),
+        opened: Some(TIME),
+    };
+    let (logs, consumer_groups) = (vec![LOG], vec!["billing".to_owned()]);
+    let info = TransactionInfo { summary: summary(TransactionStatus::Open), logs, consumer_groups };
+    let (last_stable_offset, high_watermark) = (Offset(7), Offset(12));
+    let open = |owner| OpenRecords {
+        log: LOG,
+        first: Offset(5),
+        last_stable_offset,
+        high_watermark,
+        producer: PRODUCER,
+        owner,
+        since: TIME,
+    };
+    let owners = [Owner::Producer { id: Some("billing-0".to_owned()), timeout_ms: 60_000 }, Owner::Copied];
+    let about = [
+        TransactionAnswer::Listed(TransactionStatus::ALL.map(summary).into()),
+        TransactionAnswer::Described(Some(Box::new(info))),
+        TransactionAnswer::Open(owners.map(open).into()),
+    ];
+    let (log_start, next_offset, compacted_to) = (Offset(1), Offset(6), Offset(3));
+    let fetched =
+        Answer::FetchedCommitted { last_stable_offset, high_watermark, log_start, next_offset, compacted_to };
+    about.map(Answer::Transactions).into_iter().chain([fetched]).map(Ok).collect()
+}
+
+#[test]
+fn bytes_about_transactions_never_change() {
+    let found = frames(&requests(), &answers());
+    assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-transactions.bin").as_slice());
+}
