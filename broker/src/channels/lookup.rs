@@ -6,6 +6,8 @@ use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::apply::catalogue::channel;
 use tidelog_consensus::apply::catalogue::channel::ChannelState;
 use tidelog_consensus::core::GroupStatus;
+#[cfg(feature = "defects")]
+use tidelog_consensus::defects::{Defect, plays};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LeaderEpoch, LogId, NodeId, Offset, Partition};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
@@ -106,6 +108,9 @@ impl Broker {
             ChannelRef::Name(name) => catalogue.channel(name),
             ChannelRef::Uuid(uuid) => {
                 let found = catalogue.channel_with(uuid);
+                #[cfg(feature = "defects")]
+                let found =
+                    found.or_else(|| catalogue.channels().last().filter(|_| plays(Defect::IgnoreGeneration)));
                 found.filter(|found| self.may(Operation::Describe, ResourceKind::Channel, &found.name))
             }
         };
