@@ -63,6 +63,11 @@ pub enum VotesError {
          then restart the node"
     )]
     Io { path: PathBuf, action: &'static str, source: io::Error },
+    /// The disk has no space for the pair of a new group. The same votes may be recorded again.
+    #[error(
+        "E1135 {path}: the disk is full: {source}; the vote of a new group waits: free space on the disk"
+    )]
+    DiskFull { path: PathBuf, source: io::Error },
     /// The file is full.
     #[error("E1111 {path}: cannot add group {group}: a node can have at most {GROUPS_MAX} groups")]
     TooManyGroups { path: PathBuf, group: GroupId },
@@ -265,7 +270,7 @@ impl Votes {
     ///
     /// # Errors
     /// [`VotesError`]: do not act on any of these votes. After [`VotesError::Io`] the file takes no
-    /// more votes: stop the node.
+    /// more votes: stop the node. After [`VotesError::DiskFull`], record the same votes again before any others.
     pub fn record(&mut self, votes: &[Vote]) -> Result<(), VotesError> {
         if self.fenced {
             return Err(self.io("write to a fenced votes file")(ErrorKind::Other.into()));
@@ -312,7 +317,12 @@ impl Votes {
         let end = position_of(number + 1);
         if self.file.len().map_err(self.io("read the length of the votes file"))? < end.get() {
             let grow = GROW_PAIRS * PAIR;
-            self.file.prefill(position_of(number), grow).map_err(self.io("grow the votes file"))?;
+            self.file.prefill(position_of(number), grow).map_err(|source| {
+                if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) {
+                    return VotesError::DiskFull { path: self.path.clone(), source };
+                }
+                self.io("grow the votes file")(source)
+            })?;
         }
         self.next_pair = number + 1;
         Ok(number)

@@ -39,6 +39,8 @@ const LINGER_MICROS: u64 = 11 * 60 * 1_000_000;
 const EXPORT_MICROS: u64 = 200_000_000;
 /// Additional time for the repair of damaged segments.
 const REPAIR_MICROS: u64 = 200_000_000;
+/// For this time before its limit, a run checks more often whether the cluster has converged.
+const LAST_MICROS: u64 = 15_000_000;
 /// Bytes per read.
 const READ_BYTES: usize = 256 << 10;
 /// Maximum duration of a sync after the faults.
@@ -120,12 +122,15 @@ impl World {
         let is_compacted = self.settings.tombstones_ms.is_some();
         let more = if is_damaged { REPAIR_MICROS } else { 0 };
         let more = if is_compacted { EXPORT_MICROS.max(more) } else { more };
-        if self.schedule.now() > self.calm_since.after(self.settings.calm_micros).after(more) {
+        let limit = self.calm_since.after(self.settings.calm_micros).after(more);
+        if self.schedule.now() > limit {
             let steps = self.next_steps();
             let property = crowded.map_or("eventual full redundancy", |crowded| crowded.property);
             return Err(Violation::of(property, format!("{waiting}; {}", steps.join("; "))));
         }
         let pause = if is_damaged || is_compacted { LOOK_MICROS.saturating_mul(10) } else { LOOK_MICROS };
+        // Each drill adds an event to the meta group. If the nodes take turns, no whole second is quiet.
+        let pause = if self.schedule.now().after(LAST_MICROS) > limit { LOOK_MICROS / 10 } else { pause };
         self.schedule.after(pause, Event::CheckConvergence);
         Ok(())
     }

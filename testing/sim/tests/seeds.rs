@@ -5,7 +5,7 @@ use tidelog_sim::run::{play, play_all};
 
 /// Seeds that once found a bug, oldest first. A change of the simulator gives each seed another run, so these do not
 /// repeat their stories any more.
-const REGRESSIONS: [u64; 9] = [
+const REGRESSIONS: [u64; 10] = [
     // A learner restarted within a running node while its group was hibernated. Nothing woke the group, so
     // the learner knew no leader until the next record.
     1377,
@@ -28,7 +28,8 @@ const REGRESSIONS: [u64; 9] = [
     2124, 3322,
     // A follower fetched a damaged file of an old export again and again, and stayed behind for an hour.
     // A trim had removed the file from the log, so nobody repaired it.
-    834,
+    834, // The votes file of a node with a full disk had to grow, and the node ended.
+    778,
 ];
 
 #[test]

@@ -24,7 +24,7 @@ use crate::metrics::NodeMetrics;
 use crate::raft_log::{GroupWrite, RaftLog, RaftLogError};
 use crate::runtime::executor::{Ending, NextStep, NodeThread};
 use crate::runtime::fatal::Fatal;
-use crate::votes::{Vote, Votes};
+use crate::votes::{Vote, Votes, VotesError};
 
 /// Pause before a write to a full disk is retried.
 const FULL_PAUSE: Duration = Duration::from_millis(200);
@@ -100,7 +100,7 @@ impl NodeThread for Writer {
             return NextStep::Within(Duration::MAX);
         }
         match self.raft_log.write(&batch.writes, batch.sync) {
-            Ok(()) => self.finish(batch),
+            Ok(()) => self.finish(batch, is_retry),
             Err(error @ RaftLogError::Full { .. }) => {
                 if !is_retry {
                     tracing::error!("{error}");
@@ -125,10 +125,18 @@ impl NodeThread for Writer {
 
 impl Writer {
     /// Writes the votes of a batch whose entries are durable, and reports the batch.
-    fn finish(&mut self, batch: Batch) -> NextStep {
+    fn finish(&mut self, batch: Batch, is_retry: bool) -> NextStep {
         self.metrics.raft_log_writes.inc();
-        if let Err(error) = self.votes.record(&batch.votes) {
-            return self.fail(&error.to_string());
+        match self.votes.record(&batch.votes) {
+            Ok(()) => {}
+            Err(error @ VotesError::DiskFull { .. }) => {
+                if !is_retry {
+                    tracing::error!("{error}");
+                }
+                self.refused = Some(Batch { writes: Vec::new(), sync: false, ..batch });
+                return NextStep::Within(FULL_PAUSE);
+            }
+            Err(error) => return self.fail(&error.to_string()),
         }
         if let Some(number) = batch.number {
             self.raft.push_input(Input::Persisted { number });
@@ -154,7 +162,7 @@ mod tests {
     use crossbeam_channel::{Sender, bounded};
     use raft::eraftpb::Entry;
     use tidelog_engine::storage::sim_disk::SimDisk;
-    use tidelog_wire::ids::{GroupId, RaftIndex};
+    use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
 
     use super::super::writer_queue::ToWriter;
     use super::*;
@@ -237,6 +245,27 @@ mod tests {
         run(&mut writer);
         assert_eq!(metrics.raft_log_writes.get(), 1);
         assert!(matches!(raft.taken().as_slice(), [Input::Persisted { number: 64 }]));
+    }
+
+    /// Regression: a node with a full disk got the replica of a new group. The votes file could not grow, and the node
+    /// ended as if the disk had failed. Seed 778 found it.
+    #[test]
+    fn the_vote_of_a_new_group_waits_for_disk_space() {
+        let (disk, other_disk) = (SimDisk::new(1), SimDisk::new(2));
+        let log = SimLog::open(other_disk.storage(), Path::new("/raft"), SimLogOptions::default()).unwrap();
+        let (mut writer, to_writer, _end) = writer(&disk, Arc::new(log));
+        let vote = Vote { group: GroupId(1), replica: ReplicaId(1), term: Term(2), vote: None };
+        let persist = Persist { number: 1, writes: Vec::new(), votes: vec![vote], sync: true };
+        to_writer.put(WriterInput::Persist(persist));
+        disk.set_free_bytes(0);
+        assert!(matches!(writer.step(), NextStep::Within(FULL_PAUSE)));
+        assert!(writer.raft.taken().is_empty(), "the vote is not durable");
+
+        disk.set_free_bytes(1 << 20);
+        assert!(matches!(writer.step(), NextStep::Now));
+        assert!(matches!(writer.raft.taken().as_slice(), [Input::Persisted { number: 1 }]));
+        let (_, found) = Votes::open(disk.storage().as_ref(), Path::new("/data")).unwrap();
+        assert_eq!(found.votes.get(&vote.group), Some(&vote));
     }
 
     /// Regression: a node that was told to stop while its disk was full ended as if the disk had
