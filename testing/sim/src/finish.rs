@@ -129,7 +129,7 @@ impl World {
             return Err(Violation::of(property, format!("{waiting}; {}", steps.join("; "))));
         }
         let pause = if is_damaged || is_compacted { LOOK_MICROS.saturating_mul(10) } else { LOOK_MICROS };
-        // Each drill adds an event to the meta group. If the nodes take turns, no whole second is quiet.
+        // Each drill adds an event to the meta group. If the nodes take turns, every second has one.
         let pause = if self.schedule.now().after(LAST_MICROS) > limit { LOOK_MICROS / 10 } else { pause };
         self.schedule.after(pause, Event::CheckConvergence);
         Ok(())
