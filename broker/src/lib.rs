@@ -24,7 +24,7 @@
 //! | `requests` | requests of the native protocol, on this node or on the one that must answer |
 //! | `events` | the list of events; acknowledging losses |
 //! | `usage`, `metrics_page` | sizes, rates and lags; the page for Prometheus |
-//! | `place` | which group carries a log |
+//! | `place` | which group carries a log; the read barrier of a group |
 //! | `effects` | time, threads and random numbers |
 //! | `error` | [`BrokerError`] |
 //!
@@ -89,6 +89,7 @@ pub use effects::{Effects, Random, SystemRandom};
 pub use error::BrokerError;
 use groups::coordinator::Coordinator;
 pub use groups::{ClientInfo, ConsumerGroups, GroupSettings, JoinOptions, compile_pattern};
+use place::read_barrier;
 pub use records::batches::Checked;
 pub use records::committed::Isolation;
 pub use records::fetch::{FetchLimits, Fetched, LogFetch, ResponseBudget};
@@ -354,17 +355,4 @@ impl Broker {
         self.check_leads(handle, group)?;
         Ok(group)
     }
-}
-
-/// Completes once everything that `group` had acknowledged before the call is applied on this node.
-async fn read_barrier(handle: &NodeHandle, group: GroupId, within: Duration) -> Result<(), BrokerError> {
-    let applied = async {
-        let index = handle.read_index(group, within).await?;
-        handle.wait_applied(group, index, within).await
-    };
-    applied.await.map_err(|error| {
-        // A read changes nothing. If its answer got lost, the client may simply repeat it.
-        let lost = matches!(error, ProposeError::MayHaveCommitted { .. });
-        if lost { ProposeError::NoLeader { group }.into() } else { error.into() }
-    })
 }

@@ -5,14 +5,16 @@
 //! open.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::apply::catalogue::channel::ChannelState;
+use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::placement;
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_wire::ids::{GroupId, LogId, NodeId};
 
-use super::BrokerError;
+use crate::error::BrokerError;
 
 /// The group that carries `log`.
 ///
@@ -53,6 +55,23 @@ pub(crate) fn unknown(catalogue: &Catalogue, log: LogId) -> BrokerError {
             BrokerError::UnknownLog { log, reason }
         }
     }
+}
+
+/// Completes once everything that `group` had acknowledged before the call is applied on this node.
+pub(crate) async fn read_barrier(
+    handle: &NodeHandle,
+    group: GroupId,
+    within: Duration,
+) -> Result<(), BrokerError> {
+    let applied = async {
+        let index = handle.read_index(group, within).await?;
+        handle.wait_applied(group, index, within).await
+    };
+    applied.await.map_err(|error| {
+        // A read changes nothing. If its answer got lost, the client may simply repeat it.
+        let lost = matches!(error, ProposeError::MayHaveCommitted { .. });
+        if lost { ProposeError::NoLeader { group }.into() } else { error.into() }
+    })
 }
 
 #[cfg(test)]

@@ -15,6 +15,7 @@
 //! | `sizes` | sizes of logs on disk |
 
 mod archive;
+mod archive_questions;
 pub(crate) mod batches;
 pub(crate) mod browse;
 pub(crate) mod committed;

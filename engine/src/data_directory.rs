@@ -28,7 +28,6 @@ use crate::directory::retention::FileRetention;
 use crate::directory::start_check::take_identity;
 use crate::locks::{Arc, Mutex};
 use crate::log::sessions::LogSessions;
-use crate::parallel::OPEN_THREADS_DEFAULT;
 use crate::report::file::ReportFile;
 use crate::report::progress::{OpenProgress, Progress, Tally};
 use crate::report::reporter::Reporter;
@@ -36,6 +35,7 @@ use crate::report::{Laps, RecoveryCounts, RecoveryReport};
 use crate::storage::handle_retry::HandleRetry;
 use crate::storage::moving::tree;
 use crate::storage::open_files::OpenFiles;
+use crate::storage::parallel::OPEN_THREADS_DEFAULT;
 use crate::storage::writer_files::WriterFiles;
 use crate::storage::{EntryKind, Storage, is_gone};
 

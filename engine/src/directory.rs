@@ -14,8 +14,8 @@ pub use crate::clock::{Clock, SystemClock};
 pub use crate::data_directory::{
     DataDirectory, NewIdentity, OPEN_FILES_DEFAULT, Options, RESERVE_BYTES_DEFAULT,
 };
-pub use crate::parallel::{OPEN_THREADS_DEFAULT, OPEN_THREADS_MAX};
 pub use crate::report::progress::{OpenProgress, Progress};
 pub use crate::report::{DirectoryFinding, RecoveryCounts, file as report_file};
+pub use crate::storage::parallel::{OPEN_THREADS_DEFAULT, OPEN_THREADS_MAX};
 pub use disk_reserve::DiskSpace;
 pub use error::OpenError;

@@ -47,7 +47,6 @@ mod invariants;
 mod locks;
 pub mod log;
 pub mod offline;
-mod parallel;
 mod producers;
 mod record_log;
 pub mod replica;

@@ -17,6 +17,7 @@ pub(crate) mod io_errors;
 pub mod moving;
 pub(crate) mod open_files;
 pub mod os;
+pub(crate) mod parallel;
 pub(crate) mod salvage;
 pub mod sim_disk;
 pub mod sync_baseline;

@@ -6,14 +6,15 @@
 
 use std::ops::Range;
 
-use tidelog_archive::{ArchiveError, ArchiveId, ArchiveReader};
-use tidelog_engine::log::{LogReader, ReadError};
+use tidelog_archive::{ArchiveId, ArchiveReader};
+use tidelog_engine::log::LogReader;
 use tidelog_wire::access::Operation;
-use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
+use tidelog_wire::ids::{GroupId, Offset, TimestampMs};
 use tidelog_wire::protocol::{ArchiveInfo, BackupProgress, BackupStep};
 
+use super::archive_questions::ask;
 use super::fetch::Gathering;
-use crate::effects::{Deadline, Effects};
+use crate::effects::Deadline;
 use crate::{Broker, BrokerError, read_barrier};
 
 impl BrokerError {
@@ -114,45 +115,5 @@ impl Broker {
             }
         }
         gathering
-    }
-}
-
-/// Asks the archive for records before those of `reader`, on a thread that may block.
-pub(super) async fn ask<T, F>(
-    effects: &Effects,
-    archive: Option<ArchiveReader>,
-    reader: LogReader,
-    until: Deadline,
-    question: impl FnOnce(ArchiveReader) -> F + Send + 'static,
-) -> Result<T, BrokerError>
-where
-    T: Send + 'static,
-    F: Future<Output = Result<T, ArchiveError>> + Send,
-{
-    let log = reader.log();
-    let archive =
-        archive.ok_or_else(|| BrokerError::NotReady { what: format!("the archive of log {log}") })?;
-    let asked = effects.blocking(async move {
-        let archive = archive.before(&reader).map_err(|error| moved(log, &error))?;
-        question(archive).await.map_err(|error| unread(log, &error))
-    });
-    match effects.timeout_at(until, asked).await {
-        Ok(answer) => answer.map_err(|error| BrokerError::ReadFailed { log, reason: error.to_string() })?,
-        Err(_) => Err(BrokerError::NotReady { what: format!("the archive of log {log}, which is slow,") }),
-    }
-}
-
-/// The start of the records on this node has moved, or is damaged until it is repaired.
-fn moved(log: LogId, error: &ReadError) -> BrokerError {
-    BrokerError::NotReady { what: format!("the start of log {log} on this node ({error})") }
-}
-
-fn unread(log: LogId, error: &ArchiveError) -> BrokerError {
-    if error.is_worth_a_retry() {
-        BrokerError::NotReady { what: format!("the archive of log {log} ({error})") }
-    } else if matches!(error, ArchiveError::Lost { .. } | ArchiveError::NotArchived { .. }) {
-        BrokerError::NotArchived { reason: error.to_string() }
-    } else {
-        BrokerError::ReadFailed { log, reason: error.to_string() }
     }
 }

@@ -18,7 +18,7 @@ use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{LogId, Offset, ProducerId};
 use tidelog_wire::records::{TransactionEnd, instead_of_aborted};
 
-use super::archive::ask;
+use super::archive_questions::ask;
 use crate::effects::Deadline;
 use crate::{Broker, BrokerError};
 
@@ -158,7 +158,10 @@ impl Broker {
                 }
             }
         }
-        searches.keep(reader.log(), search.clone());
+        // Searches that got no turn would displace the one that has used the time.
+        if search.next() > base {
+            searches.keep(reader.log(), search.clone());
+        }
         result.map(|()| search)
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use tidelog_consensus::entry::{Decision, Joined, Transaction};
 use tidelog_consensus::outcome::TransactionRefusal;
 use tidelog_wire::encode_enum;
-use tidelog_wire::ids::{LogId, NodeId, ProducerEpoch};
+use tidelog_wire::ids::{LogId, NodeId, ProducerEpoch, ProducerId};
 
 encode_enum! {
     /// The transaction protocol of a request. Its version selects it.
@@ -29,6 +29,8 @@ encode_enum! {
         2 = Finish(decision: Decision),
         /// To the home: the timeout of this transaction has passed.
         3 = Overdue { id: String, number: u64 },
+        /// To every group: as `Overdue`, for the transaction of this producer. A recovery has lost its number.
+        4 = Abandon(producer: ProducerId),
     }
 }
 

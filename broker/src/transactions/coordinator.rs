@@ -26,8 +26,9 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId, ProducerEpoch, ProducerId, RaftI
 use super::calls::{Call, Protocol, Reply};
 use super::ends::{Cause, Ends};
 use super::peers::{self, Peers};
-use crate::effects::Deadline;
-use crate::{BrokerError, Effects, place, read_barrier};
+use crate::effects::{Deadline, Effects};
+use crate::error::BrokerError;
+use crate::place::{self, read_barrier};
 
 /// Longest time for one call. A slow one delays the others in its RPC.
 const CALL_MAX: Duration = Duration::from_secs(1);
@@ -265,6 +266,7 @@ impl TransactionCoordinator {
                 (outcome == Ok(Outcome::TransactionsChanged)).then_some(Reply::Finished)
             }
             Call::Overdue { id, number } => self.overdue(group, id, number, deadline).await,
+            Call::Abandon(producer) => self.abandon(group, producer, deadline).await,
         };
         reply.unwrap_or(Reply::Retry(None))
     }
@@ -298,6 +300,17 @@ impl TransactionCoordinator {
             }
             _ => None,
         }
+    }
+
+    async fn abandon(&self, home: GroupId, producer: ProducerId, deadline: Deadline) -> Option<Reply> {
+        read_barrier(&self.node, home, self.left(deadline)).await.ok()?;
+        let found = self.read(home, |state| {
+            let mut busy = state.home.busy().filter_map(|known| known.phase.transaction());
+            busy.find(|(busy, _)| busy.producer.id == producer)
+                .map(|(busy, _)| (busy.id.clone(), busy.number))
+        })?;
+        let Some((id, number)) = found else { return Some(Reply::Past) };
+        self.overdue(home, id, number, deadline).await
     }
 
     async fn overdue(&self, home: GroupId, id: String, number: u64, deadline: Deadline) -> Option<Reply> {

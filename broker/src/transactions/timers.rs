@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::Weak;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tidelog_consensus::apply::{Phase, TransactionState};
 #[cfg(feature = "defects")]
 use tidelog_consensus::defects::{Defect, plays};
@@ -78,16 +79,18 @@ fn advance(
         let leads = node.leader(group) == Some(node.identity().node);
         coordinator.read(group, |state| {
             for (timed, limit, transaction) in timed(state) {
-                let mut due = before.get(&(group, timed)).copied().unwrap_or(now.saturating_add(limit));
-                if leads && due <= now && actions.len() < ACTIONS_MAX {
-                    actions.push((group, timed, transaction.cloned()));
-                    due = now.saturating_add(ATTEMPT_MAX);
+                let due = before.get(&(group, timed)).copied().unwrap_or(now.saturating_add(limit));
+                if leads && due <= now {
+                    actions.push((due, group, timed, transaction.cloned()));
                 }
                 after.insert((group, timed), due);
             }
         });
     }
-    for (group, timed, transaction) in actions {
+    // Those that have waited longest, so that actions which fail again and again starve no others.
+    actions.sort_by_key(|(due, ..)| *due);
+    for (_, group, timed, transaction) in actions.into_iter().take(ACTIONS_MAX) {
+        after.insert((group, timed), now.saturating_add(ATTEMPT_MAX));
         coordinator.effects.executor.spawn(Box::pin(act(coordinator.clone(), group, timed, transaction)));
     }
     after
@@ -145,10 +148,18 @@ async fn act(
             return drop(coordinator.settle(group, &id, deadline).await);
         }
         (Timed::Part(home, number), Some(transaction)) => {
-            let overdue = Call::Overdue { id: transaction.id.clone(), number };
-            // A recovery gives the meta group as the home of transactions whose home it does not know.
-            if home != GroupId::META && coordinator.call(home, &overdue, deadline).await != Some(Reply::Past)
-            {
+            // A recovery gives the meta group as the home of transactions whose home it does not know. Their real home
+            // must abort them too, or it would acknowledge a later commit.
+            let (homes, call) = match home {
+                GroupId::META => (
+                    coordinator.node.catalogue().data_groups().collect(),
+                    Call::Abandon(transaction.producer.id),
+                ),
+                home => (vec![home], Call::Overdue { id: transaction.id.clone(), number }),
+            };
+            let replies =
+                join_all(homes.into_iter().map(|home| coordinator.call(home, &call, deadline))).await;
+            if replies.iter().any(|reply| *reply != Some(Reply::Past)) {
                 return;
             }
             TransactionCommand::Finish(transaction.decision(TransactionEnd::Aborted, time))

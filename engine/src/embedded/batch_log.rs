@@ -19,8 +19,8 @@ use crate::log::{
     AppendError, AppendManyError, AppendStamp, Appended, LogError, LogReader, LogRecovery, LogWriter,
     SyncError,
 };
-use crate::parallel::in_parallel;
 use crate::producers::ProducerTable;
+use crate::storage::parallel::in_parallel;
 
 /// Bytes appended between two checks of the free disk space.
 const CHECK_SPACE_EVERY_BYTES: usize = 1 << 20;

@@ -26,13 +26,13 @@ use crate::log::opening::OpenedLog;
 use crate::log::recovery::consensus::recover_under_consensus;
 use crate::log::recovery::report::QuarantinedPiece;
 use crate::log::writing::sync::SyncJob;
-use crate::parallel::in_parallel;
 use crate::producers::ProducerTable;
 use crate::segment;
 use crate::segment::header::{FIRST_FRAME, SegmentHeader};
 use crate::segment::walk::{Depth, Walk, Walked};
 use crate::segment::{LogTag, read_header};
 use crate::storage::moving::{Unreadable, copy_to, kind_of, remove_tree};
+use crate::storage::parallel::in_parallel;
 use crate::storage::{File, OpenMode, Position, Storage, is_gone};
 use crate::transactions::{LogTransactions, TransactionStep};
 

@@ -27,8 +27,8 @@ use super::io_errors::not_opened;
 use super::{File, OpenMode, Position, Storage};
 use crate::locks::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::locks::{Arc, Mutex, MutexGuard, PoisonError, RwLock, TryLockError, Weak};
-use crate::parallel::in_parallel;
 use crate::segment;
+use crate::storage::parallel::in_parallel;
 
 /// Most files closed in one pass. They are synced in parallel, which costs little more than a
 /// single sync.

@@ -123,6 +123,11 @@ impl Transactional {
         Ok(Self { producer, previous: None, timeout_ms, phase: Phase::Idle, last: None, aborted_in, active })
     }
 
+    /// A new id whose producer has named its run from before the id expired. It may repeat that request.
+    pub(super) fn after(self, named: Option<ProducerEpoch>) -> Self {
+        Self { previous: named, ..self }
+    }
+
     pub(super) fn init(
         mut self,
         named: Option<ProducerEpoch>,

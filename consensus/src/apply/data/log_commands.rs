@@ -57,7 +57,7 @@ impl DataMachine {
             LogCommand::ExpireProducers { before } => {
                 let is_open = |id| opened.writer.transactions(|known| known.open().contains_key(&id));
                 #[cfg(feature = "defects")]
-                if crate::defects::plays(crate::defects::Defect::ExpireOpenProducer) {
+                if crate::defects::plays(Defect::ExpireOpenProducer) {
                     opened.producers.write().expire(before);
                 }
                 opened.producers.write().expire_keeping(before, is_open);

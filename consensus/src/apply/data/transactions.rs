@@ -34,7 +34,7 @@ impl DataMachine {
         let (next, id) = match command {
             TransactionCommand::Init { id, named, timeout_ms, spare, time } => match known(&id) {
                 Ok(known) => (known.init(named, timeout_ms, (spare, time)), id),
-                Err(_) => (Transactional::new(spare, timeout_ms), id),
+                Err(_) => (Transactional::new(spare, timeout_ms).map(|new| new.after(named)), id),
             },
             TransactionCommand::Join { id, producer, joined, time } => {
                 let opening = opening((self.group, at.index), &id, producer, time);
@@ -209,7 +209,7 @@ impl DataMachine {
         if let Some(known) = opened.known_in_transaction(&next, resumes, first_checksum.flatten()) {
             return Ok(known);
         }
-        let checksum = permit.follows_abort.then_some(next.batch.header().crc);
+        let checksum = permit.follows_abort.then(|| records_checksum(&next));
         let outcome = self.append_one(log, next)?;
         self.transactions.change(|state| {
             state.participant.open(transaction).logs.entry(log).or_insert(checksum);
@@ -236,6 +236,11 @@ impl DataMachine {
     }
 }
 
+/// Leaves out the header, in which a leader may have set the time.
+fn records_checksum(next: &Candidate) -> u32 {
+    u32::try_from(xxhash_rust::xxh3::xxh3_64(&next.batch.body()) >> 32).unwrap_or(0)
+}
+
 impl OpenedLog {
     /// The outcome for a batch of a transaction that must not be appended.
     ///
@@ -258,7 +263,7 @@ impl OpenedLog {
             return Some(known);
         }
         let first = self.writer.transactions(|known| known.open().get(&producer.id).map(|open| open.first));
-        let is_same = first_checksum.is_none_or(|checksum| checksum == next.batch.header().crc);
+        let is_same = first_checksum.is_none_or(|checksum| checksum == records_checksum(next));
         if first.is_some_and(|first| first < base_offset || first == base_offset && is_same) {
             return Some(known);
         }

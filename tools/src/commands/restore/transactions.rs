@@ -141,14 +141,20 @@ impl Tracker {
     /// Ends the oldest open transaction at offset `at`. Returns its control batch, or `None` if none is open.
     pub(super) fn end_oldest(&mut self, at: Offset) -> Option<Batch> {
         let (&producer, open) = self.copy.open().iter().min_by_key(|(_, open)| open.first)?;
-        let is_committed = self.to_commit.contains(&producer)
-            || self.until.is_none() && self.recorded.is_committed(producer, open.first);
+        let (copied_first, recorded) = (open.first, self.recorded.transactions.open().get(&producer));
+        let was_committed = self.until.is_none() && self.recorded.is_committed(producer, copied_first);
+        // Compaction may have removed the commit between that transaction and the next one, which is open.
+        let next_first = recorded.map(|next| next.first).filter(|first| was_committed && *first < at);
+        let is_committed = self.to_commit.contains(&producer) || was_committed && next_first.is_none();
         let (end, count) = match is_committed {
             true => (TransactionEnd::Committed, &mut self.ended.committed),
             false => (TransactionEnd::Aborted, &mut self.ended.aborted),
         };
         *count += 1;
-        let record = self.copy.ending(producer, end, at)?;
+        let record = ControlRecord {
+            first: next_first.unwrap_or(copied_first),
+            ..self.copy.ending(producer, end, at)?
+        };
         self.copy.note(at, TransactionStep::End(record));
         Some(record.to_batch(self.time?))
     }
