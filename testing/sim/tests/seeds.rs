@@ -28,7 +28,9 @@ const REGRESSIONS: [u64; 10] = [
     2124, 3322,
     // A follower fetched a damaged file of an old export again and again, and stayed behind for an hour.
     // A trim had removed the file from the log, so nobody repaired it.
-    834, // The votes file of a node with a full disk had to grow, and the node ended.
+    834,
+    // A node with a full disk got the replica of a new group. Its votes file could not grow, and the node
+    // ended as if the disk had failed.
     778,
 ];
 
