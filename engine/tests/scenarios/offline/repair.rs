@@ -9,7 +9,7 @@ use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_wire::ids::{Offset, TimestampMs};
 
-use crate::offline::harm::{harm, inflict};
+use crate::offline::harm::{Harm, harm, inflict};
 use crate::world::{
     CONFIG, Content, GROUP, LOG, append, batch, data, embedded_engine, engine, entry, formatted, log_files,
     make_checkpoint, open, read_all, read_file, segment_path, shared,
@@ -412,20 +412,37 @@ fn an_embedded_log_is_mended_from_a_backup() {
     assert_eq!(read_all(&log.reader(), Offset(0)).unwrap().len(), 30);
 }
 
+/// Harms the segments with these numbers, repairs them from the copy, and expects the bytes of
+/// before. Only the active segment may be longer, by zeros: they are preallocated space.
+fn assert_undone(harms: &[(usize, Harm)]) {
+    let disk = stopped();
+    let (bases, healthy) = (bases(&disk), content(&disk));
+    for (which, harm) in harms {
+        change(&disk, &segment_path(bases[which % bases.len()]), |bytes| inflict(bytes, harm));
+    }
+    let done = mend(&disk, true).unwrap();
+    let mut found = content(&disk);
+    let (active, len) = (&mut found.last_mut().unwrap().1.0, healthy.last().unwrap().1.0.len());
+    if active.iter().skip(len).all(|byte| *byte == 0) {
+        active.truncate(len);
+    }
+    assert_eq!(found, healthy, "{harms:?}: {:#?}", done.plan);
+    assert_eq!(damage(&disk), 0);
+}
+
+/// The test below failed once in about 60 runs. One harm made the active segment longer, and the
+/// next zeroed the new bytes. The repair rightly left them, and the test demanded the old length.
+#[test]
+fn zeros_after_the_last_frame_stay_when_the_frames_are_mended() {
+    assert_undone(&[(4, Harm::Grow(vec![1])), (4, Harm::Zero(298, 437))]);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 128, ..ProptestConfig::default() })]
 
     /// Whatever the damage to the files, a healthy copy restores the same bytes.
     #[test]
     fn any_harm_is_undone_by_a_healthy_copy(harms in proptest::collection::vec((0..16_usize, harm()), 1..6)) {
-        let disk = stopped();
-        let bases = bases(&disk);
-        for (which, harm) in &harms {
-            let path = segment_path(bases[which % bases.len()]);
-            change(&disk, &path, |bytes| inflict(bytes, harm));
-        }
-        let done = mend(&disk, true).unwrap();
-        prop_assert_eq!(content(&disk), content(&stopped()), "{:?}: {:#?}", harms, done.plan);
-        prop_assert_eq!(damage(&disk), 0);
+        assert_undone(&harms);
     }
 }
