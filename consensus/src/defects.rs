@@ -70,7 +70,7 @@ defects! {
     SkipVoteWrite: Quick,
     /// After a restart, the last entry of the checkpoint is applied a second time.
     ApplyTwice: Quick,
-    /// A batch for a deleted generation is appended to the current generation of the same name.
+    /// A batch for a deleted generation is appended to the newest log of its partition.
     IgnoreGeneration: Quick,
     /// A follower applies entries that are not committed yet.
     ServeUncommitted: Quick,

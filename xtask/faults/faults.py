@@ -23,7 +23,7 @@ import time
 from cluster import Cluster, system, wait
 from scenarios import FAULTS
 
-PROGRAMS = {"prometheus": "prometheus", "faketime": "faketime", "nft": "nftables", "ip": "iproute2"}
+PROGRAMS = {"prometheus": "prometheus", "faketime": "faketime", "nft": "nftables", "ip": "iproute2", "kcat": "kcat"}
 NAMESPACES = ["unshare", "--map-root-user", "--net", "--pid", "--mount-proc", "--kill-child"]
 EXIT_CODES = {"healthy": 0, "unknown": 3, "degraded": 4, "unavailable": 5, "data_lost": 6}
 COMMANDS_MAX = 8

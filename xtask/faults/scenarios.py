@@ -11,7 +11,7 @@ import socket
 import struct
 import subprocess
 
-from cluster import port, system
+from cluster import port, system, wait
 
 # `kind` is what the verdict must find. `asks` is the kind of the doctor's finding that needs a person. `loses` names
 # the channel that may lose records, and the doctor must say so. It is empty if only the nodes cannot know that all
@@ -233,6 +233,25 @@ def clock_wrong(cluster):
     clock.write_text("-300")
     yield
     clock.write_text("+0")
+
+
+@fault("transaction_open", asks="transaction_open")
+def transaction_abandoned(cluster):
+    cluster.start(nodes=1)
+    clock = cluster.node(0) / "clock"
+    clock.write_text("+0")
+    cluster.run("restart-node", "--dir", cluster.dir, "--node", 0)
+    yield
+    settings = ["-X", "transactional.id=billing", "-X", "transaction.timeout.ms=3600000"]
+    line = ["kcat", "-P", "-b", f"127.0.0.1:{port(0, 2)}", "-t", "orders", *settings]
+    with subprocess.Popen(line, stdin=subprocess.PIPE) as producer:
+        producer.stdin.write(b"never committed\n" * 1_000)
+        producer.stdin.flush()
+        wait("records of the transaction", lambda: "never" in cluster.run("consume", "orders", "--uncommitted").stdout)
+        producer.kill()
+    clock.write_text("+1200")
+    yield
+    cluster.run("transaction", "abort", "billing")
 
 
 @fault("limit_near", asks="limit_near")

@@ -1,6 +1,8 @@
 //! What operators see of transactions, and their aborts.
 
-use tidelog_wire::ids::ProducerEpoch;
+use tidelog_consensus::entry::{Command, Permit, Transaction};
+use tidelog_consensus::outcome::Outcome;
+use tidelog_wire::ids::{GroupId, ProducerEpoch, RaftIndex, TimestampMs};
 use tidelog_wire::protocol::{
     AccessRequest, Answer, BrowseFrom, BrowseRequest, ConsumerRequest, OpenRecords, OpenSelection, Owner,
     Request, TransactionAnswer, TransactionRequest, TransactionStatus, UsageAnswer, UsageRequest,
@@ -8,7 +10,7 @@ use tidelog_wire::protocol::{
 use tidelog_wire::records::TransactionEnd;
 
 use super::*;
-use crate::test_node::{acl, begin_transaction, change_access, transactional_batch_of};
+use crate::test_node::{TIMEOUT, acl, begin_transaction, change_access, transactional_batch_of};
 
 async fn end(
     broker: &Broker,
@@ -89,6 +91,33 @@ async fn a_late_abort_neither_claims_success_nor_hits_the_next_transaction() {
     let producer = begin_transaction(&broker, "billing", "orders", "second").await;
     assert!(matches!(late().await, Err(BrokerError::NotAborted { .. })));
     assert_eq!(end(&broker, "billing", producer, TransactionEnd::Committed).await, Ok(()));
+}
+
+/// An unsafe recovery leaves records whose home it does not know, and a timer aborts them. Their real home knew nothing of
+/// that, and acknowledged the commit.
+#[tokio::test]
+async fn a_transaction_that_a_recovery_has_cut_off_from_its_home_cannot_be_committed() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = channel(&broker, "orders").await;
+    let first = begin_transaction(&broker, "billing", "orders", "first").await;
+    let session = TransactionSession::default();
+    let ended = (TransactionEnd::Committed, Protocol::New);
+    let producer = broker.transactions().end(&session, ("billing", first), ended).await.unwrap();
+    broker.transactions().add_logs(&session, ("billing", producer), &[log]).await.unwrap();
+
+    let (number, opened) = (number(&broker, "billing").await, TimestampMs(0));
+    let transaction =
+        Transaction { id: String::new(), producer, home: GroupId::META, number, timeout_ms: 0, opened };
+    let permit = Box::new(Permit { transaction, follows_abort: false, confirmed_at: RaftIndex::ZERO });
+    let batch = transactional_batch_of(producer, "salvaged");
+    let salvaged = Command::AppendInTransaction { log, append_time: opened, permit, resumes: None, batch };
+    let outcome = node.handle().submit(GROUP, salvaged, TIMEOUT).await;
+    assert!(matches!(outcome, Ok(Outcome::Appended { .. })), "{outcome:?}");
+    while committed(&broker, log).await != (vec![0], 4) {
+        tokio::task::yield_now().await;
+    }
+    assert!(end(&broker, "billing", producer, TransactionEnd::Committed).await.is_err());
 }
 
 #[tokio::test]

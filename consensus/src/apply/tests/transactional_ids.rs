@@ -95,6 +95,15 @@ fn a_commit_after_the_timeout_is_no_repetition() {
     );
 }
 
+/// The producer of an expired id asked for its next epoch, got no answer, and asked again. It was fenced by itself.
+#[test]
+fn the_producer_of_an_expired_id_may_repeat_its_request() {
+    let mut world = World::with_logs(1);
+    for spare in [7, 8] {
+        assert_eq!(world.apply(init(ID, Some(run(5, 3)), spare)), idle(run(7, 0)));
+    }
+}
+
 #[test]
 fn a_hold_delays_commits_and_no_aborts() {
     let (mut world, _) = World::with_open(DATA_GROUP);

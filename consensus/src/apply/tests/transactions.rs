@@ -1,5 +1,6 @@
 //! A group as a participant of transactions: permits, control batches, staged offsets, crashes and full disks.
 
+use tidelog_wire::batch::{Batch, BatchLimits};
 use tidelog_wire::ids::Term;
 use tidelog_wire::records::ControlRecord;
 use tidelog_wire::records::TransactionEnd::{self, Aborted, Committed as Commit};
@@ -110,6 +111,20 @@ fn a_batch_is_a_duplicate_only_of_one_in_its_own_transaction() {
     world.apply(append_value(log(1), &next, 1, b"late"));
     assert_eq!(offsets(&world.apply(append_value(log(1), &next, 1, b"late"))), (2, 2, true));
     assert!(is_out_of_order(world.apply(append_value(log(1), &next, 1, b"new"))));
+}
+
+/// In a channel with the time of the append, each retry of a batch has another header. The retry counted as another batch.
+#[test]
+fn a_retry_after_an_abort_is_a_duplicate_whatever_time_the_leader_has_given_it() {
+    let (mut world, open) = (World::with_logs(1), Permit { follows_abort: true, ..permit(7, 11) });
+    for (time, is_duplicate) in [(2_000, false), (3_000, true)] {
+        let mut command = append(log(1), &open, 0);
+        if let Command::AppendInTransaction { batch, .. } = &mut command {
+            let sent = Batch::parse_transactional(batch.clone(), BatchLimits::CAP).unwrap();
+            *batch = sent.with_append_time(TimestampMs(time)).into_bytes();
+        }
+        assert_eq!(offsets(&world.apply(command)), (0, 0, is_duplicate));
+    }
 }
 
 #[test]

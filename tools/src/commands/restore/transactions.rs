@@ -201,6 +201,19 @@ mod tests {
         }
     }
 
+    /// Compaction had removed the commit between two transactions of a producer. The restore took both for the first one,
+    /// and so committed the records of the open one.
+    #[test]
+    fn an_open_transaction_is_aborted_although_the_commit_before_it_is_gone() {
+        let mut transactions = LogTransactions::default();
+        transactions.note(Offset(2), TransactionStep::Records(ProducerEpoch { id: ProducerId(7), epoch: 0 }));
+        let mut tracker = Tracker::new(Recorded { end: Offset(3), transactions, is_used: true }, None);
+        tracker.note(Offset(0), records(7).as_ref());
+        tracker.note(Offset(2), records(7).as_ref());
+        let control = ControlRecord::of(tracker.end_oldest(Offset(3)).unwrap().bytes()).unwrap();
+        assert_eq!((control.end, control.first), (TransactionEnd::Aborted, Offset(2)));
+    }
+
     #[test]
     fn skipped_segments_hide_open_transactions_until_a_control_batch_or_the_checkpoint_has_passed_them() {
         let mut tracker =
