@@ -160,7 +160,8 @@ def select(names):
     if names and set(names) <= set(APPLICATIONS):
         return [], [], applications
     clients = [name for name in CLIENTS if name in names] or (QUICK if is_quick else list(CLIENTS))
-    chosen = [scenario for scenario in scenarios.ALL if scenario.__name__ in names] or scenarios.ALL
+    chosen = [scenario for scenario in scenarios.ALL if scenario.__name__ in names]
+    chosen = chosen or (scenarios.QUICK if is_quick else scenarios.ALL)
     return clients, chosen, applications
 
 

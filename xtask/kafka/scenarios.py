@@ -56,6 +56,27 @@ def large(run):
     compare(run.client.read(topic=run.topic, partition=0), records)
 
 
+def compacted(run):
+    """Compaction leaves the last batch of each producer without records. These batches were compressed."""
+    run.needs(Feature.IDEMPOTENCE)
+    settings = ["--set", "segment.ms=1000", "--set", "min.cleanable.dirty.ratio=0"]
+    run.cluster.administer("channel", "create", run.topic, "--partitions", 1, "--compact", *settings)
+    kept = []
+    for codec in reversed(CODECS):
+        kept = [["key", codec * 100, []]]
+        run.client.send(topic=run.topic, partition=0, codec=codec, records=kept)
+
+    def is_compacted():
+        # Only a record ends a segment.
+        kept.append([f"mark-{len(kept)}", "mark", []])
+        run.client.send(topic=run.topic, partition=0, codec="none", records=kept[-1:])
+        time.sleep(1)
+        return len(run.cluster.administer("consume", run.topic).splitlines()) == len(kept)
+
+    until("the old records are gone", is_compacted)
+    compare(run.client.read(topic=run.topic, partition=0), kept)
+
+
 def group(run):
     """Members join, leave and crash. The others take over the partitions, and miss no record."""
     run.needs(Feature.GROUPS)
@@ -243,4 +264,6 @@ def compare(found, expected):
 
 # Every node is killed while these run.
 DISTURBED = [failover, flights]
-ALL = [codecs, headers, large, group, pattern, administration, recreated, access, *DISTURBED]
+ALL = [codecs, headers, large, compacted, group, pattern, administration, recreated, access, *DISTURBED]
+# The gate has no time to wait for a compaction.
+QUICK = [scenario for scenario in ALL if scenario is not compacted]

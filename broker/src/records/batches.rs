@@ -58,6 +58,11 @@ impl Checked {
                 let reason = format!("record {record} has a header key that is not UTF-8");
                 Err(BrokerError::InvalidBatch { reason })
             }
+            // A later release has transactions, and would apply such a copy in another way.
+            Ok(_) if batch.as_ref().is_transactional() || batch.as_ref().is_control() => {
+                let reason = "a batch of a transaction cannot be copied".to_owned();
+                Err(BrokerError::InvalidBatch { reason })
+            }
             Ok(summary) => Ok(Box::new((batch, summary))),
             Err(error) => Err(BrokerError::InvalidBatch { reason: error.to_string() }),
         }))
