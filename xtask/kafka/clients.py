@@ -59,7 +59,7 @@ APPLICATIONS = {
     "quix-streams": (install.quix, quix.test),
 }
 SCENARIOS = [*scenarios.ALL, *transactions.ALL]
-QUICK_SCENARIOS = [*scenarios.ALL, *transactions.QUICK]
+QUICK_SCENARIOS = [*scenarios.QUICK, *transactions.QUICK]
 LACKS = {
     "kcat": {Feature.ADMINISTRATION, Feature.REPEATED_TRANSACTIONS, Feature.STABLE_OFFSETS, Feature.TRANSACTION_OFFSETS},
     "aiokafka": {Feature.STABLE_OFFSETS},

@@ -124,6 +124,11 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
             &broker.fetch_with(&fetch(log, 0), Isolation::Committed, &mut Counted::default()).await,
         ),
         denied("list_offsets", SEE, &broker.list_offsets(&[(log, OffsetQuery::Latest)]).await.remove(0)),
+        denied(
+            "list_offsets_with",
+            SEE,
+            &broker.list_offsets_with(&[(log, OffsetQuery::Latest)], Isolation::Committed).await.remove(0),
+        ),
         denied("offset_at", SEE, &earliest),
         denied("keeps_every_key", SEE, &broker.keeps_every_key(log)),
         denied("catch_up", SEE, &broker.catch_up(log).await),

@@ -29,7 +29,7 @@ encode_enum! {
         2 = Finish(decision: Decision),
         /// To the home: the timeout of this transaction has passed.
         3 = Overdue { id: String, number: u64 },
-        /// To every group: as `Overdue`, for the transaction of this producer. A recovery has lost its number.
+        /// To every home: as `Overdue`, for the transaction of this producer. A recovery has lost its number.
         4 = Abandon(producer: ProducerId),
     }
 }

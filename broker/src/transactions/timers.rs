@@ -151,11 +151,11 @@ async fn act(
             // A recovery gives the meta group as the home of transactions whose home it does not know. Their real home
             // must abort them too, or it would acknowledge a later commit.
             let (homes, call) = match home {
-                GroupId::META => (
-                    coordinator.node.catalogue().data_groups().collect(),
-                    Call::Abandon(transaction.producer.id),
-                ),
-                home => (vec![home], Call::Overdue { id: transaction.id.clone(), number }),
+                GroupId::META if !coordinator.node.confirm_catalogue(ATTEMPT_MAX).await => return,
+                GroupId::META => {
+                    (coordinator.node.catalogue().homes(), Call::Abandon(transaction.producer.id))
+                }
+                home => ([home].into(), Call::Overdue { id: transaction.id.clone(), number }),
             };
             let replies =
                 join_all(homes.into_iter().map(|home| coordinator.call(home, &call, deadline))).await;

@@ -4,6 +4,8 @@
 //! that are added later get new consumer groups, and take none away. If all replicas of a raft group are lost, only its
 //! own consumer groups get another one.
 
+use std::collections::BTreeSet;
+
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, LogId};
 
@@ -64,6 +66,13 @@ pub enum CommittedLog {
 }
 
 impl Catalogue {
+    /// The raft groups that are the home of transactional ids.
+    #[must_use]
+    pub fn homes(&self) -> BTreeSet<GroupId> {
+        let claims = (0..HOME_NAMES).filter_map(|number| self.claim(&format!("{HOME_NAME_PREFIX}{number}")));
+        claims.map(|claim| claim.group).collect()
+    }
+
     /// The raft group that stores the consumer group `name`, or that would store a new one. Its leader is the
     /// coordinator. `None` only while all raft groups that could do that are lost.
     #[must_use]

@@ -99,7 +99,10 @@ impl Participant {
         #[cfg(feature = "defects")]
         let finished = finished.filter(|_| !crate::defects::plays(crate::defects::Defect::AppendAfterFinish));
         let is_unconfirmed = self.may_have_forgotten(transaction) && permit.confirmed_at < self.dropped_at;
-        if finished.max(other.map(|other| other.number)) >= Some(transaction.number) || is_unconfirmed {
+        // What a recovery has salvaged may belong to this very transaction. Its timer has the home abort that.
+        let is_salvaged = other.is_some_and(|other| other.home == GroupId::META);
+        let newest = finished.max(other.map(|other| other.number));
+        if newest >= Some(transaction.number) || is_unconfirmed || is_salvaged {
             return Err(TransactionRefusal::Finished);
         }
         if other.is_none() && self.parts.len() >= PARTS_MAX {

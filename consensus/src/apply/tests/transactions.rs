@@ -98,6 +98,17 @@ fn a_newer_transaction_aborts_what_is_left_of_an_older_one() {
     assert_eq!([world.ends(1), world.ends(2)], [vec![(0, Aborted), (2, Commit)], vec![(0, Aborted)]]);
 }
 
+/// After an unsafe recovery, the next batch of a transaction aborted its own earlier records, and the commit succeeded.
+#[test]
+fn no_batch_follows_the_salvaged_records_of_its_producer_until_they_are_aborted() {
+    let (mut world, mut salvaged) = (World::with_logs(1), permit(7, 0));
+    salvaged.transaction.home = GroupId::META;
+    world.apply(append(log(1), &salvaged, 0));
+    assert_eq!(world.apply(append(log(1), &permit(7, 10), 1)), TransactionRefusal::Finished.into());
+    world.apply(finish(&salvaged, Aborted));
+    assert_eq!(offsets(&world.apply(append(log(1), &permit(7, 11), 1))), (2, 2, false));
+}
+
 #[test]
 fn a_batch_is_a_duplicate_only_of_one_in_its_own_transaction() {
     let (mut world, aborted) = (World::with_logs(1), permit(7, 10));
