@@ -16,9 +16,9 @@ use crate::tidy;
 use crate::tree::Tree;
 
 /// Seeds that the gate simulates. The range includes both ends.
-pub(crate) const GATE_SEEDS: &str = "1..100";
+pub(crate) const GATE_SEEDS: &str = "1..25";
 /// Further seeds of the long gate.
-const LONG_GATE_SEEDS: &str = "101..500";
+const LONG_GATE_SEEDS: &str = "26..500";
 /// Seconds for which the long gate runs each fuzz target.
 pub(crate) const GATE_FUZZ_SECONDS: u32 = 4;
 /// The dependency checker. The version is pinned, so that the gate has the same result everywhere.
@@ -86,7 +86,7 @@ pub(crate) fn long_gate() -> Vec<Step> {
         Step::new(
             "seeds",
             "more simulated clusters",
-            "cargo xtask simulation --seeds 101..500",
+            "cargo xtask simulation --seeds 26..500",
             |workspace| simulation(workspace, LONG_GATE_SEEDS),
         ),
         Step::new("faults", "the doctor heals faults of real nodes", "cargo xtask faults", |workspace| {
@@ -157,19 +157,20 @@ pub(crate) fn docs(workspace: &Workspace) -> Result<()> {
     )
 }
 
-/// Builds the programs, because some tests start them. Then runs all tests but the slow ones.
+/// Builds the programs, because some tests start them. Then runs all tests but the slow ones. The property tests get a
+/// fixed seed, so that a commit has the same result everywhere.
 pub(crate) fn test(workspace: &Workspace) -> Result<()> {
     build(workspace)?;
     // The tests of clusters mostly wait for elections and disks, so twice as many run at a time.
     let threads = 2 * std::thread::available_parallelism().map_or(1, usize::from);
-    let tests = tested(workspace, ["test", "--no-fail-fast"]);
+    let tests = tested(workspace, ["test", "--no-fail-fast"]).variable("PROPTEST_RNG_SEED", "1");
     workspace.run(&tests.variable("RUST_TEST_THREADS", threads.to_string()))
 }
 
-/// Runs the tests that are marked as ignored, and the engine's threads in a few different orders.
+/// Runs all tests, with new cases for the property tests. Then the engine's threads in a few different orders.
 pub(crate) fn slow_tests(workspace: &Workspace) -> Result<()> {
     let tests = tested(workspace, ["test", "--no-fail-fast", "--bins", "--tests"]);
-    workspace.run(&tests.arguments(["--", "--ignored"]))?;
+    workspace.run(&tests.arguments(["--", "--include-ignored"]))?;
     workspace.run(&strict_clippy(workspace, &INTERLEAVED))?;
     interleavings(workspace, &[])
 }

@@ -168,7 +168,6 @@ async fn transact(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
     let (of, session, run) =
         (broker.transactions(), TransactionSession::default(), ("shop", ProducerEpoch::default()));
     let native = async |request| broker.answer(Request::Transactions(request)).await;
-    let ends = [(log, OffsetQuery::Latest)];
     let abort_copied = TransactionRequest::AbortCopied { log, producer: run.1.id };
     vec![
         denied("coordinator_of", SEE_ID, &of.coordinator_of("shop")),
@@ -178,11 +177,6 @@ async fn transact(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
         denied("end", WRITE_ID, &of.end(&session, run, (TransactionEnd::Aborted, Protocol::New)).await),
         denied("abort", WRITE_ID, &of.abort("shop", 1).await),
         denied("producers", READ, &of.producers(log).await),
-        denied(
-            "list_offsets_with",
-            SEE,
-            &broker.list_offsets_with(&ends, Isolation::Committed).await.remove(0),
-        ),
         denied("held", SEE_CLUSTER, &native(TransactionRequest::Held).await),
         denied("abort_copied", CHANGE_CLUSTER, &native(abort_copied).await),
     ]

@@ -124,6 +124,7 @@ fn no_fault_at_any_call_breaks_a_promise_of_an_embedded_log() {
 }
 
 #[test]
+#[ignore = "slow: cargo xtask slow-tests"]
 fn no_fault_at_any_call_breaks_a_promise_under_consensus() {
     holds_at_every_call("consensus", consensus::run);
 }

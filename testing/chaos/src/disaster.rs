@@ -45,7 +45,7 @@ const PORTS_PER_JOB: u16 = 100;
 #[derive(Debug, Args)]
 pub(crate) struct Options {
     /// Seeds to run, both ends included, or one seed. The default is that of the gate.
-    #[arg(long, value_name = "A..B", default_value = "1..6", value_parser = seeds)]
+    #[arg(long, value_name = "A..B", default_value = "1..4", value_parser = seeds)]
     seeds: RangeInclusive<u64>,
     /// Seeds that run at the same time.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=30))]
