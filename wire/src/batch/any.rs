@@ -3,9 +3,7 @@
 use bytes::{Buf as _, Bytes, BytesMut};
 
 use super::rules::{self, CONTROL, TRANSACTIONAL};
-use super::{
-    Batch, BatchError, BatchHeader, BatchLimits, CODEC_MASK, Codec, HEADER_BYTES, LENGTH_FROM, MAGIC,
-};
+use super::{Batch, BatchError, BatchHeader, BatchLimits, Codec, HEADER_BYTES, LENGTH_FROM, MAGIC};
 use crate::ids::{Offset, TimestampMs};
 
 /// A complete batch from a log, with a correct checksum. Readers use this type.
@@ -141,13 +139,6 @@ impl AnyBatch {
     #[must_use]
     pub fn without_transaction(&self) -> Self {
         self.with_header(BatchHeader { attributes: self.header.attributes & !TRANSACTIONAL, ..self.header })
-    }
-
-    /// The same header without any record, and so without a codec. Computes the checksum.
-    #[must_use]
-    pub fn without_records(&self) -> Self {
-        let header = BatchHeader { attributes: self.header.attributes & !CODEC_MASK, ..self.header };
-        Self { header, codec: Codec::None, ..self.clone() }.with_body(0, &[])
     }
 
     /// The same header before other records, of which there are `count`. Computes the checksum.
