@@ -10,9 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::Bytes;
 use tidelog_wire::access::Operation;
-use tidelog_wire::batch::{AnyBatch, BatchLimits, HEADER_BYTES};
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
 use tidelog_wire::kafka::{
     Batches, EpochEndOffset, ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchTopic,
@@ -353,14 +351,7 @@ async fn diverging(broker: &Broker, start: ReadFrom) -> Result<Option<EpochEndOf
 fn found(fetched: Fetched) -> PartitionData {
     let Fetched { log_start, last_stable_offset, high_watermark, batches, .. } = fetched;
     let ends = Ends::of(log_start, last_stable_offset, high_watermark);
-    let batches = batches.into_iter().map(without_idle_codec).collect();
     PartitionData { records: Batches(batches), ..without_records(ends) }
-}
-
-/// A batch that compaction has emptied still names its codec. Kafka's never do, and its Java consumer fails on one.
-fn without_idle_codec(batch: Bytes) -> Bytes {
-    let emptied = (batch.len() == HEADER_BYTES).then(|| AnyBatch::parse(batch.clone(), BatchLimits::CAP));
-    emptied.and_then(Result::ok).map_or(batch, |emptied| emptied.without_records().bytes().clone())
 }
 
 fn without_records(Ends { log_start_offset, last_stable_offset, high_watermark }: Ends) -> PartitionData {
@@ -369,27 +360,4 @@ fn without_records(Ends { log_start_offset, last_stable_offset, high_watermark }
 
 fn failed(error_code: ErrorCode) -> PartitionData {
     PartitionData { error_code, ..PartitionData::default() }
-}
-
-#[cfg(test)]
-mod tests {
-    use tidelog_wire::batch::Codec;
-    use tidelog_wire::ids::TimestampMs;
-    use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, retain};
-
-    use super::*;
-
-    /// Compaction had emptied a compressed batch. The Java consumer 4.3 tried to decompress no bytes, at every poll.
-    #[test]
-    fn an_emptied_batch_reaches_kafka_clients_without_its_codec() {
-        let mut builder = BatchBuilder::new(Codec::Lz4, BuilderLimits::default());
-        assert_eq!(builder.push(TimestampMs(1), None, Some(&[0; 1_000]), &[]), Ok(Pushed::Taken));
-        let whole = builder.build(None).unwrap();
-        assert_eq!(without_idle_codec(whole.bytes().clone()), whole.bytes());
-
-        let stored = retain(whole.as_ref(), |_| false).unwrap().unwrap();
-        let sent = AnyBatch::parse(without_idle_codec(stored.bytes().clone()), BatchLimits::CAP).unwrap();
-        assert_eq!((stored.codec(), sent.codec()), (Codec::Lz4, Codec::None));
-        assert_eq!((sent.count(), sent.last_offset()), (0, stored.last_offset()));
-    }
 }
