@@ -89,3 +89,15 @@ async fn only_a_current_member_stages_offsets_unless_the_producer_names_none() {
     assert_eq!(producer.end(COMMIT).await, GOOD);
     assert_eq!(committed(&mut producer.client, true).await, (GOOD, 2));
 }
+
+/// The node asked for the repetition with error 14, and kafkajs 2.2.4 could never commit offsets again on a new connection:
+/// `findings/kafkajs-offsets-retries.sh`.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_connection_must_repeat_its_offsets_and_gets_the_error_after_which_kafkajs_does() {
+    let (_node, address) = one_node().await;
+    for first_answer in [GOOD, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION] {
+        let mut producer = Producer::start(address, "shop", OLD).await;
+        assert_eq!([producer.add_group().await, producer.stage(5, NO_MEMBER).await], [GOOD, first_answer]);
+        assert_eq!([producer.stage(5, NO_MEMBER).await, producer.end(COMMIT).await], [GOOD; 2]);
+    }
+}

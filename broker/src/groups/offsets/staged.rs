@@ -89,7 +89,8 @@ impl ConsumerGroups<'_> {
         if writer.protocol == Protocol::Old
             && !session.offsets.admits(located.group, &permit.transaction, finished)
         {
-            return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+            // The only error after which every client repeats this request: `findings/kafkajs-offsets-retries.sh`.
+            return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
         }
         remove_outdated(located).await?;
         for part in set.chunks(LOGS_PER_ENTRY_MAX) {
