@@ -31,6 +31,16 @@ class Cluster:
     def administer(self, *arguments, check=True):
         return self.run(*arguments, "--profile", self.dir / "client.toml", check=check)
 
+    def create(self, topic, repeats=0):
+        """Creates a topic. Repeats that while the outcome is unknown (E3106), as after an election."""
+        try:
+            self.administer("channel", "create", topic, "--partitions", PARTITIONS)
+        except AssertionError as error:
+            if "E3106" in str(error) and repeats < REPEATS_MAX:
+                return self.create(topic, repeats + 1)
+            if repeats == 0 or "exists already" not in str(error):
+                raise
+
     def delete(self, topic, repeats=0):
         """Deletes a topic. Repeats the deletion while its outcome is unknown (E3106), as after an election."""
         try:

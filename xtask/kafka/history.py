@@ -50,7 +50,7 @@ class History:
         self.run = run
         self.transactions = []
         self.records = None
-        run.cluster.administer("channel", "create", run.topic, "--partitions", PARTITIONS)
+        run.cluster.create(run.topic)
 
     def add(self, inputs):
         self.transactions.append(Transaction(f"transaction-{len(self.transactions)}", inputs))

@@ -4,7 +4,6 @@ import itertools
 import time
 
 from access import error_of
-from cluster import PARTITIONS
 from features import Feature
 from history import History, Processor, Writer, subscribe
 from proxy import Api, Fate, Proxy
@@ -169,7 +168,7 @@ def inputs(run, count=10):
     """Fills another topic with `count` records in each partition."""
     sent = Sent(run)
     sent.topic = f"{run.topic}-in"
-    run.cluster.administer("channel", "create", sent.topic, "--partitions", PARTITIONS)
+    run.cluster.create(sent.topic)
     sent.more(count)
     return sent
 
