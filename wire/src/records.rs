@@ -34,7 +34,9 @@ mod verify;
 pub use builder::{BatchBuilder, BuilderLimits, Pushed};
 pub use error::{BuildError, CodecMissing, RecordsError, RetainError};
 pub use retain::retain;
-pub use transaction::{ControlRecord, TransactionEnd, instead_of_aborted, transaction_end};
+pub use transaction::{
+    ControlRecord, TransactionEnd, instead_of_aborted, instead_of_removed, transaction_end,
+};
 pub use verify::{Summary, verify};
 
 /// Attribute bit: all records have the batch's largest timestamp.

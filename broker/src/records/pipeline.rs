@@ -13,6 +13,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -40,6 +41,7 @@ pub struct ProducePipeline {
     broker: Arc<Broker>,
     retries: Retries,
     late_batches: LateBatches,
+    reuses_sequences: AtomicBool,
 }
 
 /// The transactional id of a request, and its protocol.
@@ -84,7 +86,14 @@ impl ProducePipeline {
     /// Begins a connection whose client has the permissions of `broker`.
     #[must_use]
     pub fn new(broker: Arc<Broker>) -> Arc<Self> {
-        Arc::new(Self { broker, retries: Retries::default(), late_batches: LateBatches::default() })
+        let (retries, late_batches, reuses_sequences) = Default::default();
+        Arc::new(Self { broker, retries, late_batches, reuses_sequences })
+    }
+
+    /// Notes that the client never skips a sequence number within an epoch, and never commits after a failed send. It then
+    /// need not repeat its first batch after an abort.
+    pub fn client_reuses_sequences(&self) {
+        self.reuses_sequences.store(true, Ordering::Relaxed);
     }
 
     /// Verifies and proposes the batches of a request. The returned future gives a result for each, in order, after
@@ -170,8 +179,12 @@ impl ProducePipeline {
         permits.extend(groups.into_iter().filter_map(|(log, group)| Some((log, Err(group.err()?)))));
         for (log, stamp) in stamps {
             let Some(Ok(permit)) = permits.get(&log) else { continue };
+            let is_exempt = || {
+                self.reuses_sequences.load(Ordering::Relaxed)
+                    && coordinator.exemptions.claim(&coordinator.node, (log, permit), &stamp)
+            };
             let checked = match run(&stamp) == producer {
-                true => self.late_batches.check(log, permit, stamp.first_sequence),
+                true => self.late_batches.check((log, permit), stamp.first_sequence, is_exempt),
                 // A retry of an older epoch may share the request with a new batch. Alone, it gets its own answer.
                 false => Err(TransactionRefusal::Finished),
             };

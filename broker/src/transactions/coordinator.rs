@@ -25,6 +25,7 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId, ProducerEpoch, ProducerId, RaftI
 
 use super::calls::{Call, Protocol, Reply};
 use super::ends::{Cause, Ends};
+use super::late_batches::Exemptions;
 use super::peers::{self, Peers};
 use crate::effects::{Deadline, Effects};
 use crate::error::BrokerError;
@@ -38,9 +39,10 @@ const PAUSE: (Duration, Duration) = (Duration::from_millis(1), Duration::from_mi
 /// Carries out the steps of transactions on one node. Clones are the same one.
 #[derive(Clone, Debug)]
 pub(crate) struct TransactionCoordinator {
-    pub(super) node: NodeHandle,
+    pub(crate) node: NodeHandle,
     pub(super) effects: Effects,
     pub(crate) ends: Arc<Ends>,
+    pub(crate) exemptions: Arc<Exemptions>,
     peers: Peers,
 }
 
@@ -71,7 +73,7 @@ impl Backoff {
 
 impl TransactionCoordinator {
     pub(crate) fn new(node: NodeHandle, effects: Effects) -> Self {
-        Self { node, effects, ends: Arc::default(), peers: Peers::default() }
+        Self { node, effects, ends: Arc::default(), exemptions: Arc::default(), peers: Peers::default() }
     }
 
     /// Reads the transactions of `group` as this node has applied them.

@@ -161,7 +161,10 @@ fn reply(header: &RequestHeader, response: &Response, budget: Option<ResponseBud
 async fn answer(client: &Client, header: &RequestHeader, request: Request) -> Option<Response> {
     let (broker, version) = (&client.broker, header.version);
     Some(match request {
-        Request::ApiVersions(_) => Response::ApiVersions(api_versions(broker, version)),
+        Request::ApiVersions(request) => {
+            client.introduce(&request.client_software_name);
+            Response::ApiVersions(api_versions(broker, version))
+        }
         Request::Metadata(request) => Response::Metadata(metadata::answer(client, version, request).await),
         Request::DescribeCluster(request) => {
             Response::DescribeCluster(describe_cluster::answer(client, &request))

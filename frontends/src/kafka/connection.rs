@@ -73,6 +73,18 @@ pub(super) struct Client {
     pub(super) transactions: TransactionSession,
 }
 
+impl Client {
+    /// Takes the name of the client's software.
+    ///
+    /// librdkafka repeats no batch once its application aborts, and yet waits for it. So a demand to repeat one would stall
+    /// the abort. Its bindings use names of their own.
+    pub(super) fn introduce(&self, software: &str) {
+        if software == "librdkafka" || software.starts_with("confluent-kafka-") {
+            self.pipeline.client_reuses_sequences();
+        }
+    }
+}
+
 /// What the node does after a request.
 #[derive(Debug)]
 pub(super) enum Reply {
@@ -266,8 +278,10 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     let certificate = user.as_ref().map(|user| user.certificate.id);
     let limits = arrival.shared.settings.limits;
     let (mut read, mut out) = (FrameReader::new(read, limits.stall), Outbox::new(write, limits));
+    let mut software = String::new();
     let (principal, login_ended): (Principal, Later<()>) = if arrival.listener.security.has_passwords() {
-        let User { name, keys } = enter(&arrival, login(&arrival, &mut read, &mut out)).await?;
+        let User { name, keys } =
+            enter(&arrival, login(&arrival, &mut read, &mut out, &mut software)).await?;
         (Principal::User(name.clone()), arrival.shared.broker.login_ended(name, keys))
     } else {
         // The cluster does not know the users who have certificates.
@@ -289,6 +303,7 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         transactions: TransactionSession::default(),
         shared,
     });
+    client.introduce(&software);
     let (queue, unanswered) = mpsc::channel(limits.requests);
     let reading = read_requests(&client, &memory, read, queue);
     let mut writing = std::pin::pin!(write_answers(&client.broker, out, unanswered));

@@ -151,6 +151,7 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     arrival: &Arrival,
     read: &mut FrameReader<R>,
     out: &mut Outbox<W>,
+    software: &mut String,
 ) -> Result<User, End> {
     let shared = &arrival.shared;
     let offered = Mechanism::offered(arrival.listener.security, arrival.listener.is_local);
@@ -167,7 +168,8 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         shared.broker.counts().kafka_requests.inc();
         let header = decode_header(&frame).map_err(Broken::from)?;
         match allowed(&header, frame)? {
-            Allowed::Versions => {
+            Allowed::Versions(named) => {
+                *software = named;
                 let versions = apis::api_versions(&shared.broker, header.version);
                 send(out, &header, &Response::ApiVersions(versions)).await?;
             }
@@ -211,7 +213,8 @@ pub(super) async fn login<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
 
 /// A request that a client may send before it has logged in.
 enum Allowed {
-    Versions,
+    /// With the name of the client's software.
+    Versions(String),
     Handshake(SaslHandshakeRequest),
     Message(Bytes),
 }
@@ -223,7 +226,7 @@ fn allowed(header: &RequestHeader, frame: Bytes) -> Result<Allowed, Broken> {
         return Err(Broken::BeforeLogin);
     }
     match decode_request(frame)? {
-        Request::ApiVersions(_) => Ok(Allowed::Versions),
+        Request::ApiVersions(request) => Ok(Allowed::Versions(request.client_software_name)),
         Request::SaslHandshake(request) => Ok(Allowed::Handshake(request)),
         Request::SaslAuthenticate(request) => Ok(Allowed::Message(request.auth_bytes.0)),
         _ => Err(Broken::BeforeLogin),

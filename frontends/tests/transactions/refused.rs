@@ -164,3 +164,26 @@ async fn late_requests_of_the_old_protocol_do_not_reach_the_next_transaction() {
     assert_eq!(producer.end(COMMIT).await, GOOD);
     assert_eq!(read(address, 0, COMMITTED).await, [3]);
 }
+
+/// librdkafka 2.16 had to repeat its first batch after an abort. If its application aborted meanwhile, that call waited
+/// until its timeout: test 0103 of librdkafka.
+#[tokio::test(flavor = "multi_thread")]
+async fn one_connection_of_librdkafka_need_not_repeat_its_first_batch_and_a_late_one_is_still_not_committed()
+{
+    let (_node, address) = one_node().await;
+    let mut producer = Producer::start(address, "shop", OLD).await;
+    let mut abandoned = producer.at(address).await;
+    let hello = ApiVersionsRequest { client_software_name: "librdkafka".to_owned(), ..Default::default() };
+    for connection in [&mut producer, &mut abandoned] {
+        assert_eq!(ask!(connection.client, 3, ApiVersions, hello.clone()).error_code, GOOD);
+    }
+    producer.write(0, 0, 0).await;
+    assert_eq!((producer.end(ABORT).await, producer.add(&[0]).await), (GOOD, vec![GOOD]));
+    assert_eq!(producer.send(0, 1, 1).await, GOOD);
+    assert_eq!(abandoned.send(0, 2, 2).await, ErrorCode::NOT_ENOUGH_REPLICAS, "a late batch behind it");
+
+    assert_eq!((producer.end(ABORT).await, producer.add(&[0]).await), (GOOD, vec![GOOD]));
+    assert_eq!(abandoned.send(0, 2, 2).await, GOOD, "a late batch before it");
+    let own = [producer.send(0, 2, 3).await, producer.send(0, 2, 3).await];
+    assert_eq!(own, [ErrorCode::NOT_ENOUGH_REPLICAS, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER]);
+}

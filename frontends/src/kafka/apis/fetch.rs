@@ -16,6 +16,7 @@ use tidelog_wire::kafka::{
     Batches, EpochEndOffset, ErrorCode, FetchPartition, FetchRequest, FetchResponse, FetchTopic,
     FetchableTopicResponse, PartitionData,
 };
+use tidelog_wire::records::instead_of_removed;
 
 use crate::budget::ResponseBudget;
 use crate::kafka::brokers::{address_of, endpoints, leader_hint};
@@ -233,7 +234,9 @@ async fn read(
     places.rotate_left(first);
     let requests: Vec<LogFetch> = places.iter().map(|(_, fetch, _)| *fetch).collect();
     let fetched = client.broker.fetch_many(&requests, limits, budget).await;
-    for ((place, LogFetch { log, any_replica, .. }, epoch), fetched) in places.into_iter().zip(fetched) {
+    for ((place, LogFetch { log, offset: from, any_replica, .. }, epoch), fetched) in
+        places.into_iter().zip(fetched)
+    {
         let Some((_, read, slot)) = data.get_mut(place) else { continue };
         // A fetch from a follower waits across a change of the leader. If it brought records of the new epoch
         // while librdkafka validates its position in the old one, librdkafka could report a truncation.
@@ -253,7 +256,7 @@ async fn read(
                     false => errors::of_read(&error, version >= NOT_AVAILABLE_FROM),
                 })
             },
-            found,
+            |fetched| found(fetched, from, fetcher.isolation),
         );
     }
     data
@@ -348,8 +351,12 @@ async fn diverging(broker: &Broker, start: ReadFrom) -> Result<Option<EpochEndOf
     Ok(parts.then(|| EpochEndOffset { epoch: epoch.get(), end_offset: offset(end.get()) }))
 }
 
-fn found(fetched: Fetched) -> PartitionData {
-    let Fetched { log_start, last_stable_offset, high_watermark, batches, .. } = fetched;
+fn found(fetched: Fetched, from: Offset, isolation: Isolation) -> PartitionData {
+    let Fetched { log_start, last_stable_offset, high_watermark, next_offset, mut batches, .. } = fetched;
+    // Compaction removes old commits, also the one before an open transaction.
+    if isolation == Isolation::Committed && batches.is_empty() && next_offset > from {
+        batches.push(instead_of_removed(offset(next_offset.get()) - 1));
+    }
     let ends = Ends::of(log_start, last_stable_offset, high_watermark);
     PartitionData { records: Batches(batches), ..without_records(ends) }
 }
@@ -360,4 +367,30 @@ fn without_records(Ends { log_start_offset, last_stable_offset, high_watermark }
 
 fn failed(error_code: ErrorCode) -> PartitionData {
     PartitionData { error_code, ..PartitionData::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_wire::batch::{AnyBatch, BatchLimits};
+
+    use super::*;
+
+    /// Compaction had removed the commit before an open transaction. `kcat -e` never reached the end.
+    #[test]
+    fn a_reader_of_committed_records_passes_removed_offsets_before_the_last_stable_one() {
+        let sent = |from| {
+            let fetched = Fetched {
+                log_start: Offset(0),
+                last_stable_offset: Offset(3),
+                high_watermark: Offset(4),
+                next_offset: Offset(3),
+                compacted_to: Offset(3),
+                batches: Vec::new(),
+            };
+            found(fetched, Offset(from), Isolation::Committed).records.0
+        };
+        let control = AnyBatch::parse(sent(2).remove(0), BatchLimits::CAP).unwrap();
+        assert_eq!((control.is_control(), control.last_offset()), (true, Some(Offset(2))));
+        assert!(sent(3).is_empty());
+    }
 }

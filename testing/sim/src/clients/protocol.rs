@@ -117,6 +117,8 @@ pub(crate) struct Writer {
     pub(crate) id: String,
     pub(crate) producer: ProducerEpoch,
     pub(crate) protocol: Protocol,
+    /// It tells the nodes that it never skips a sequence number.
+    pub(crate) reuses_sequences: bool,
 }
 
 /// A batch of a transaction.

@@ -27,6 +27,9 @@ pub(super) async fn produce(
         records: write.batch.bytes().clone(),
         refusal: None,
     };
+    if writer.reuses_sequences {
+        pipeline.client_reuses_sequences();
+    }
     let (transaction, batches) = ((writer.id.as_str(), writer.protocol), writes.iter().map(batch).collect());
     let produced = pipeline.produce_in(Some(transaction), batches, Duration::MAX).await;
     Box::pin(async move { Response::Produced(produced.await) })
@@ -48,7 +51,7 @@ pub(super) async fn execute(
         TransactionRequest::AddGroup(Writer { id, producer, .. }) => {
             transactions.add_consumer_group(session, (id, *producer), GROUP).await.map(|()| Response::Done)
         }
-        TransactionRequest::End(Writer { id, producer, protocol }, end) => {
+        TransactionRequest::End(Writer { id, producer, protocol, .. }, end) => {
             transactions.end(session, (id, *producer), (*end, *protocol)).await.map(Response::Run)
         }
         TransactionRequest::Stage(writer, position) => Ok(stage(broker, session, writer, position).await),

@@ -282,7 +282,9 @@ impl Transactor {
 
     fn send(&mut self, step: &Step, context: &mut Context<'_>) {
         let protocol = if self.style == Style::NewProtocol { Protocol::New } else { Protocol::Old };
-        let writer = Writer { id: self.id.clone(), producer: self.producer.unwrap_or_default(), protocol };
+        let reuses_sequences = matches!(self.style, Style::NewEpoch | Style::SameSequence);
+        let (id, producer) = (self.id.clone(), self.producer.unwrap_or_default());
+        let writer = Writer { id, producer, protocol, reuses_sequences };
         let node =
             target(step).map(|target| *self.leaders.entry(target).or_insert_with(|| context.any_node()));
         let request = match step {

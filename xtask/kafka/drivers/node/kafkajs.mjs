@@ -107,7 +107,8 @@ class Client {
   }
 
   async transactional ({ id, timeout_ms: transactionTimeout, send_ms: sendMs }) {
-    await this.transactions?.disconnect()
+    // This may wait for ever for a request that the proxy has kept.
+    this.transactions?.disconnect().catch(() => {})
     this.transactions = this.kafka.producer({
       transactionalId: id,
       transactionTimeout,
