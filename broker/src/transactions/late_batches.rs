@@ -16,7 +16,7 @@ use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::Permit;
 use tidelog_consensus::outcome::TransactionRefusal;
 use tidelog_consensus::runtime::NodeHandle;
-use tidelog_engine::replica::ProducerVerdict;
+use tidelog_engine::replica::{self, ProducerVerdict};
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{LogId, ProducerId};
@@ -81,17 +81,17 @@ impl Exemptions {
         (log, permit): (LogId, &Permit),
         stamp: &ProducerStamp,
     ) -> bool {
-        let has_none = |known: &LogTransactions| !known.open().contains_key(&stamp.id);
+        let ProducerStamp { id, epoch, first_sequence } = *stamp;
+        let batch = replica::ProducerStamp { id, epoch, first_sequence, count: 1 };
+        let has_none = |known: &LogTransactions| !known.open().contains_key(&id);
+        let is_next = |table: replica::ProducerTable| table.check(&batch) == ProducerVerdict::Append;
         let begins = node.reader(log).is_some_and(|reader| reader.transactions(has_none))
-            && node
-                .readers()
-                .producers(log)
-                .is_some_and(|table| table.check(stamp) == ProducerVerdict::Append);
+            && node.readers().producers(log).is_some_and(is_next);
         let (mut known, number) =
             (self.0.lock().unwrap_or_else(PoisonError::into_inner), permit.transaction.number);
         if known.len() >= KNOWN_MAX {
             known.pop_first();
         }
-        begins && known.insert((stamp.id, log), number) != Some(number)
+        begins && known.insert((id, log), number) != Some(number)
     }
 }

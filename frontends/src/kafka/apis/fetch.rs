@@ -354,7 +354,7 @@ async fn diverging(broker: &Broker, start: ReadFrom) -> Result<Option<EpochEndOf
 fn found(fetched: Fetched, from: Offset, isolation: Isolation) -> PartitionData {
     let Fetched { log_start, last_stable_offset, high_watermark, next_offset, mut batches, .. } = fetched;
     // Compaction removes old commits, also the one before an open transaction.
-    if isolation == Isolation::Committed && batches.is_empty() && next_offset > from {
+    if isolation == Isolation::Committed && batches.is_empty() && (log_start..next_offset).contains(&from) {
         batches.push(instead_of_removed(offset(next_offset.get()) - 1));
     }
     let ends = Ends::of(log_start, last_stable_offset, high_watermark);
