@@ -107,7 +107,7 @@ class Client {
   }
 
   async transactional ({ id, timeout_ms: transactionTimeout, send_ms: sendMs }) {
-    // This may wait for ever for a request that the proxy has kept.
+    // The new producer fences the old one, and so need not wait for it.
     this.transactions?.disconnect().catch(() => {})
     this.transactions = this.kafka.producer({
       transactionalId: id,
