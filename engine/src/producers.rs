@@ -21,7 +21,7 @@
 //!
 //! Not here: a retry of a batch that is still in flight. See the proposer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use tidelog_wire::batch::Batch;
@@ -141,6 +141,8 @@ impl Producer {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProducerTable {
     producers: Arc<BTreeMap<ProducerId, Producer>>,
+    /// The same producers in the order of eviction: by the append time of their last batch, then by id.
+    by_silence: Arc<BTreeSet<(TimestampMs, ProducerId)>>,
     /// The highest id of a producer that was removed.
     forgotten_to: Option<ProducerId>,
 }
@@ -248,6 +250,11 @@ impl ProducerTable {
         let producer = Arc::make_mut(&mut self.producers)
             .entry(stamp.id)
             .or_insert_with(|| Producer { epoch: stamp.epoch, batches: Vec::new() });
+        if producer.batches.is_empty() || producer.last_time() != append_time {
+            let by_silence = Arc::make_mut(&mut self.by_silence);
+            by_silence.remove(&(producer.last_time(), stamp.id));
+            by_silence.insert((append_time, stamp.id));
+        }
         if producer.epoch != stamp.epoch {
             producer.epoch = stamp.epoch;
             producer.batches.clear();
@@ -266,27 +273,28 @@ impl ProducerTable {
 
     /// As [`ProducerTable::expire`], but removes no producer that `stays`.
     pub fn expire_keeping(&mut self, before: TimestampMs, stays: impl Fn(ProducerId) -> bool) -> usize {
-        let known = self.producers.len();
-        let expires = |id: ProducerId, producer: &Producer| producer.last_time() < before && !stays(id);
-        let highest = self.producers.iter().rev().find(|(id, producer)| expires(**id, producer));
-        self.forgotten_to = self.forgotten_to.max(highest.map(|(id, _)| *id));
-        Arc::make_mut(&mut self.producers).retain(|id, producer| !expires(*id, producer));
-        known - self.producers.len()
+        let silent = self.by_silence.iter().take_while(|(time, _)| *time < before);
+        let expired: Vec<_> = silent.filter(|(_, id)| !stays(*id)).copied().collect();
+        expired.iter().for_each(|producer| self.forget(*producer));
+        expired.len()
     }
 
     /// Append time of the last batch of the producer that has been silent longest.
     #[must_use]
     pub fn oldest(&self) -> Option<TimestampMs> {
-        self.producers.values().map(Producer::last_time).min()
+        self.by_silence.first().map(|(time, _)| *time)
     }
 
     fn forget_most_silent(&mut self, stays: impl Fn(ProducerId) -> bool) {
-        let others = self.producers.iter().filter(|(id, _)| !stays(**id));
-        let silent = others.map(|(id, producer)| (producer.last_time(), *id)).min();
-        if let Some((_, id)) = silent {
-            Arc::make_mut(&mut self.producers).remove(&id);
-            self.forgotten_to = self.forgotten_to.max(Some(id));
+        if let Some(silent) = self.by_silence.iter().find(|(_, id)| !stays(*id)) {
+            self.forget(*silent);
         }
+    }
+
+    fn forget(&mut self, (time, id): (TimestampMs, ProducerId)) {
+        Arc::make_mut(&mut self.producers).remove(&id);
+        Arc::make_mut(&mut self.by_silence).remove(&(time, id));
+        self.forgotten_to = self.forgotten_to.max(Some(id));
     }
 }
 
@@ -297,8 +305,10 @@ impl Field for ProducerTable {
     }
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
-        let producers = Arc::new(from.map(field, PRODUCERS_MAX)?);
-        Ok(Self { producers, forgotten_to: from.get("forgotten_to")? })
+        let producers: Arc<BTreeMap<ProducerId, Producer>> = Arc::new(from.map(field, PRODUCERS_MAX)?);
+        let by_silence =
+            Arc::new(producers.iter().map(|(id, producer)| (producer.last_time(), *id)).collect());
+        Ok(Self { producers, by_silence, forgotten_to: from.get("forgotten_to")? })
     }
 }
 

@@ -12,7 +12,6 @@ use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, Offset, TimestampMs};
 use tidelog_wire::protocol::{ArchiveInfo, BackupProgress, BackupStep};
 
-use super::archive_questions::ask;
 use super::fetch::Gathering;
 use crate::effects::Deadline;
 use crate::{Broker, BrokerError, read_barrier};
@@ -69,21 +68,19 @@ impl Broker {
         if offsets.is_empty() {
             return Ok(None);
         }
-        let archive = self.open()?.archive_reader().cloned();
         let question = move |archive: ArchiveReader| async move {
             match time {
                 Some(time) => archive.offset_at_time(log, offsets, time).await,
                 None => archive.newest_record(log, offsets).await,
             }
         };
-        ask(&self.shared.effects, archive, reader.clone(), self.deadline(), question).await
+        self.ask_archive(reader, self.deadline(), question).await
     }
 
     /// Reads records that only the archive has, after those on this node. A slow store delays nothing else:
     /// if the response has other records, it waits only until `deadline`. The store is read on, and a later
     /// fetch finds the records in the cache.
     pub(super) async fn read_archived(&self, mut gathering: Gathering, deadline: Deadline) -> Gathering {
-        let archive = self.attached().ok().and_then(|handle| handle.archive_reader().cloned());
         for slot in &mut gathering.parts {
             let left = gathering.bytes_max.saturating_sub(gathering.bytes);
             let Ok(part) = slot else { continue };
@@ -96,7 +93,7 @@ impl Broker {
             let (log, from) = (part.log, part.next);
             let read =
                 move |archive: ArchiveReader| async move { archive.read(log, from, left.max(1)).await };
-            match ask(&self.shared.effects, archive.clone(), part.reader.clone(), until, read).await {
+            match self.ask_archive(&part.reader, until, read).await {
                 Ok(read) => {
                     let (bytes, _) = part.take(read.batches, read.next, left, gathering.bytes == 0);
                     gathering.bytes += bytes;

@@ -4,31 +4,43 @@ use tidelog_archive::{ArchiveError, ArchiveReader};
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_wire::ids::LogId;
 
-use crate::BrokerError;
-use crate::effects::{Deadline, Effects};
+use crate::effects::Deadline;
+use crate::{Broker, BrokerError};
 
-/// Asks the archive for records before those of `reader`, on a thread that may block.
-pub(super) async fn ask<T, F>(
-    effects: &Effects,
-    archive: Option<ArchiveReader>,
-    reader: LogReader,
-    until: Deadline,
-    question: impl FnOnce(ArchiveReader) -> F + Send + 'static,
-) -> Result<T, BrokerError>
-where
-    T: Send + 'static,
-    F: Future<Output = Result<T, ArchiveError>> + Send,
-{
-    let log = reader.log();
-    let archive =
-        archive.ok_or_else(|| BrokerError::NotReady { what: format!("the archive of log {log}") })?;
-    let asked = effects.blocking(async move {
-        let archive = archive.before(&reader).map_err(|error| moved(log, &error))?;
-        question(archive).await.map_err(|error| unread(log, &error))
-    });
-    match effects.timeout_at(until, asked).await {
-        Ok(answer) => answer.map_err(|error| BrokerError::ReadFailed { log, reason: error.to_string() })?,
-        Err(_) => Err(BrokerError::NotReady { what: format!("the archive of log {log}, which is slow,") }),
+impl Broker {
+    /// Asks the archive for records before those of `reader`, on a thread that may block.
+    ///
+    /// Reports records as lost only after a quorum has confirmed that the log still has them. A replica that lags may not
+    /// know yet that retention has removed them.
+    pub(super) async fn ask_archive<T, F>(
+        &self,
+        reader: &LogReader,
+        until: Deadline,
+        question: impl FnOnce(ArchiveReader) -> F + Send + 'static,
+    ) -> Result<T, BrokerError>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, ArchiveError>> + Send,
+    {
+        let (log, start, effects) = (reader.log(), self.start_of(reader), &self.shared.effects);
+        let not_ready =
+            |what: &str| BrokerError::NotReady { what: format!("the archive of log {log}{what}") };
+        let archive = self.attached()?.archive_reader().cloned().ok_or_else(|| not_ready(""))?;
+        let local = reader.clone();
+        let asked = effects.blocking(async move {
+            let archive = archive.before(&local).map_err(|error| moved(log, &error))?;
+            question(archive).await.map_err(|error| unread(log, &error))
+        });
+        let answer = effects.timeout_at(until, asked).await.map_err(|_| not_ready(", which is slow,"))?;
+        let answer = answer.map_err(|error| BrokerError::ReadFailed { log, reason: error.to_string() })?;
+        if matches!(answer, Err(BrokerError::NotArchived { .. })) {
+            let confirmed = effects.timeout_at(until, self.catch_up(log)).await;
+            confirmed.map_err(|_| not_ready(", whose start no quorum has confirmed,"))??;
+            if self.start_of(reader) > start {
+                return Err(not_ready(", whose start has moved,"));
+            }
+        }
+        answer
     }
 }
 

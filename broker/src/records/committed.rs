@@ -18,7 +18,6 @@ use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{LogId, Offset, ProducerId};
 use tidelog_wire::records::{TransactionEnd, instead_of_aborted};
 
-use super::archive_questions::ask;
 use crate::effects::Deadline;
 use crate::{Broker, BrokerError};
 
@@ -169,9 +168,8 @@ impl Broker {
     async fn search_on(&self, reader: &LogReader, mut search: Outcomes) -> Result<Outcomes, BrokerError> {
         let (log, from, effects) = (reader.log(), search.next(), &self.shared.effects);
         if from < reader.first_kept() {
-            let archive = self.attached()?.archive_reader().cloned();
             let read = move |archive: ArchiveReader| async move { archive.read(log, from, STEP_BYTES).await };
-            let read = ask(effects, archive, reader.clone(), self.deadline(), read).await?;
+            let read = self.ask_archive(reader, self.deadline(), read).await?;
             search.read(&read.batches, read.next);
             return Ok(search);
         }

@@ -114,6 +114,18 @@ fn the_producer_silent_longest_is_evicted() {
     assert!(table.may_have_forgotten(ProducerId(6)) && !table.may_have_forgotten(ProducerId(7)));
 }
 
+#[test]
+fn a_producer_that_writes_again_is_no_longer_the_most_silent_one() {
+    let mut table = ProducerTable::new();
+    for (id, epoch, time) in [(1, 0, 10), (2, 0, 20), (3, 0, 30), (1, 0, 40), (2, 1, 50)] {
+        let stamp = ProducerStamp { id: ProducerId(id), epoch, first_sequence: 0, count: 1 };
+        table.record(&stamp, Offset(0), Chain(0), TimestampMs(time));
+    }
+    assert_eq!(table.oldest(), Some(TimestampMs(30)));
+    assert_eq!(table.expire_keeping(TimestampMs(45), |id| id == ProducerId(3)), 1);
+    assert_eq!(table.last_batches().map(|(id, ..)| id.get()).collect::<Vec<_>>(), [2, 3]);
+}
+
 proptest! {
     /// Whatever the client retries, each batch gets offsets only once, and every retry returns the
     /// same ones.

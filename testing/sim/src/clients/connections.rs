@@ -12,7 +12,7 @@ use tidelog_consensus::runtime::Executor;
 use tidelog_wire::ids::NodeId;
 use tokio::sync::mpsc::unbounded_channel;
 
-use super::protocol::{Call, ClientId, GroupRequest, Request, Response};
+use super::protocol::{Call, ClientId, GroupRequest, Request, Response, TransactionRequest};
 use super::serve::serve;
 use crate::coverage::Seen;
 use crate::node::{Report, SESSION_MICROS};
@@ -103,9 +103,12 @@ impl World {
         let is_long = matches!(request, Request::Group(_, GroupRequest::Join(_) | GroupRequest::Sync(_)));
         let deadline =
             now.after(self.settings.request_micros).after(if is_long { SESSION_MICROS } else { 0 });
+        // Offsets of transactions are rare among the requests, and a rule exists only for late ones.
+        let is_offsets = matches!(request, Request::Transaction(TransactionRequest::Stage(..)));
+        let late_one_in = self.settings.late_request_one_in / if is_offsets { 10 } else { 1 };
         let call = Arc::new(Call { number, client, node, connection: connection.number, request });
         connection.waiting.push_back((Arc::clone(&call), deadline));
-        let is_late = !self.calm && self.chance.one_in(self.settings.late_request_one_in);
+        let is_late = !self.calm && self.chance.one_in(late_one_in);
         // A log must still know the producer of a late batch.
         let late = self.chance.below((self.settings.expiry_micros / 6).min(LATE_MICROS_MAX));
         let delay = if is_late { late } else { self.client_delay() };

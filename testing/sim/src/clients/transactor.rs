@@ -104,6 +104,8 @@ pub(super) struct Transactor {
     sequences: BTreeMap<LogId, i32>,
     /// The logs of the writes that it has given up in this epoch. Their sequence numbers may not fit.
     doubtful: BTreeSet<LogId>,
+    /// It has sent offsets without getting an answer. They may still arrive.
+    has_unanswered_offsets: bool,
     /// The id and the logs of each channel, by its number.
     channels: BTreeMap<u64, (ChannelUuid, Vec<LogId>)>,
     leaders: BTreeMap<Target, NodeId>,
@@ -179,6 +181,7 @@ impl Transactor {
             producer: None,
             sequences: BTreeMap::new(),
             doubtful: BTreeSet::new(),
+            has_unanswered_offsets: false,
             channels: BTreeMap::new(),
             leaders: BTreeMap::new(),
             steps: VecDeque::new(),
@@ -254,6 +257,9 @@ impl Transactor {
             attempts.processes(self.attempt, self.input.0, position.clone());
             self.steps.extend(is_old.then_some(Step::AddGroup));
             self.steps.push_back(Step::Stage(position));
+            // So the transaction is likely to be open when those offsets arrive.
+            let waits = std::mem::take(&mut self.has_unanswered_offsets) && is_old && !context.calm;
+            self.steps.extend(waits.then_some(Step::Pause(self.timeout_ms * 600)));
         }
         self.steps.extend(stall(chance, stalls_one_in));
         let aborts = !context.calm && chance.one_in(context.settings.transactions.abort_one_in);
@@ -451,6 +457,7 @@ impl Transactor {
     /// The request of `step` may have taken effect, or may still do so.
     fn unanswered(&mut self, step: Step, context: &mut Context<'_>) {
         self.move_to(&step, None);
+        self.has_unanswered_offsets |= matches!(step, Step::Stage(_));
         let gives_up = !context.calm && context.chance.one_in(2);
         match (step, self.style) {
             (Step::End(_), Style::NextSequence | Style::SameSequence) if gives_up => self.restart(context),
