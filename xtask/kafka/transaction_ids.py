@@ -1,6 +1,6 @@
 """Uses a million transactional ids once each, as Flink does, and checks that the state of the nodes stays bounded.
 
-Usage: transaction_ids.py PROGRAMS [--ids N]
+Usage: transaction_ids.py PROGRAMS [--ids N] [--nodes N]
 
 Each id gets a producer, and commits one record with the old protocol. The script sends the requests itself, because a
 real client needs new connections and threads for each id. After each tenth of the ids, it prints the largest checkpoint
@@ -24,7 +24,7 @@ import struct
 import tempfile
 import time
 
-from cluster import PARTITIONS, Cluster
+from cluster import NODES, PARTITIONS, Cluster
 
 TOPIC = "checkpoints"
 CLIENTS = 64
@@ -154,9 +154,10 @@ def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("programs", type=pathlib.Path)
     parser.add_argument("--ids", type=int, default=1_000_000)
+    parser.add_argument("--nodes", type=int, default=NODES)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as folder:
-        cluster = Cluster(str(options.programs.resolve() / "tidelog"), folder)
+        cluster = Cluster(str(options.programs.resolve() / "tidelog"), folder, nodes=options.nodes)
         try:
             measure(cluster, options.ids)
         finally:

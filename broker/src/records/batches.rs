@@ -82,10 +82,10 @@ impl Checked {
         Self(Err(BrokerError::NotReady { what: "the verification of batches".to_owned() }))
     }
 
-    /// The producer of a valid batch that belongs to a transaction.
-    pub(super) fn transactional(&self) -> Option<ProducerStamp> {
+    /// The producer and the number of records of a valid batch that belongs to a transaction.
+    pub(super) fn transactional(&self) -> Option<(ProducerStamp, u32)> {
         let (batch, _) = &**self.0.as_ref().ok()?;
-        batch.producer().filter(|_| batch.header().is_transactional())
+        Some((batch.producer().filter(|_| batch.header().is_transactional())?, batch.count()))
     }
 
     /// Whether it is a valid batch that has records of a transaction, or ends one. Refuses a control batch that tidelog

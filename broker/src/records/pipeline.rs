@@ -32,7 +32,7 @@ use super::retries::{Attempt, Order, Retries};
 use crate::effects::Deadline;
 use crate::transactions::Protocol;
 use crate::transactions::coordinator::Writer;
-use crate::transactions::late_batches::LateBatches;
+use crate::transactions::late_batches::{Fit, LateBatches};
 use crate::{Broker, BrokerError, ChannelRef, Later};
 
 /// The produce requests of one connection.
@@ -163,28 +163,38 @@ impl ProducePipeline {
     async fn permits(
         &self,
         (id, protocol): InTransaction<'_>,
-        stamps: Vec<(LogId, ProducerStamp)>,
+        stamps: Vec<(LogId, (ProducerStamp, u32))>,
         deadline: Deadline,
     ) -> BTreeMap<LogId, Result<Permit, BrokerError>> {
         let run = |stamp: &ProducerStamp| ProducerEpoch { id: stamp.id, epoch: stamp.epoch };
-        let Some(producer) = stamps.first().map(|(_, stamp)| run(stamp)) else { return BTreeMap::new() };
+        let Some(producer) = stamps.first().map(|(_, (stamp, _))| run(stamp)) else { return BTreeMap::new() };
         let coordinator = match self.broker.check_transaction(Operation::Write, id) {
             Ok(coordinator) => coordinator,
             Err(error) => return stamps.into_iter().map(|(log, _)| (log, Err(error.clone()))).collect(),
         };
         let group_of = |log| self.broker.attached().and_then(|handle| self.broker.led_group(handle, log));
-        let groups: BTreeMap<_, _> = stamps.iter().map(|(log, _)| (*log, group_of(*log))).collect();
+        let mut groups: BTreeMap<_, _> = stamps.iter().map(|(log, _)| (*log, group_of(*log))).collect();
         let led = groups.iter().filter_map(|(log, group)| Some((*log, *group.as_ref().ok()?))).collect();
         let mut permits = coordinator.permits(Writer { id, producer, protocol }, led, deadline).await;
-        permits.extend(groups.into_iter().filter_map(|(log, group)| Some((log, Err(group.err()?)))));
-        for (log, stamp) in stamps {
+        for (log, (stamp, count)) in stamps {
+            let group = match groups.remove(&log) {
+                Some(Ok(group)) => group,
+                Some(Err(error)) => {
+                    permits.insert(log, Err(error));
+                    continue;
+                }
+                None => continue,
+            };
             let Some(Ok(permit)) = permits.get(&log) else { continue };
+            // The check refuses the batch if the time has passed.
+            self.broker.shared.effects.by(deadline, self.late_batches.settled((stamp.id, log))).await;
+            let fit = || Fit::of(&coordinator.node, log, &stamp, count);
             let is_exempt = || {
                 self.reuses_sequences.load(Ordering::Relaxed)
-                    && coordinator.exemptions.claim(&coordinator.node, (log, permit), &stamp)
+                    && coordinator.exemptions.claim(&coordinator.node, (group, log), permit)
             };
             let checked = match run(&stamp) == producer {
-                true => self.late_batches.check((log, permit), stamp.first_sequence, is_exempt),
+                true => self.late_batches.check((log, permit), stamp.first_sequence, fit, is_exempt),
                 // A retry of an older epoch may share the request with a new batch. Alone, it gets its own answer.
                 false => Err(TransactionRefusal::Finished),
             };
@@ -260,6 +270,10 @@ impl ProducePipeline {
     ) {
         let Some(attempt) = batch.attempt else { return };
         let result = batch.result.as_mut().await;
+        if let Some(log) = batch.log.filter(|_| batch.permit.is_some()) {
+            let is_new = matches!(result, Some(Ok(Acknowledged { duplicate: false, .. })));
+            self.late_batches.settle((attempt.producer, log), attempt.sequence, is_new);
+        }
         let is_refused = !matches!(result, Some(Ok(_)));
         let order = is_refused.then(|| self.retries.refused(attempt, self.broker.may_write()));
         #[cfg(feature = "defects")]

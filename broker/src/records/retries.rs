@@ -29,7 +29,7 @@ pub(super) struct Attempt {
     /// Hash of the producer and of the partition as the request names it, which may not exist.
     key: u64,
     epoch: i16,
-    sequence: i32,
+    pub(super) sequence: i32,
 }
 
 impl Attempt {

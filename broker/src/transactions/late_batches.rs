@@ -1,15 +1,18 @@
-//! Keeps the late batches of an aborted transaction out of the next one.
+//! Keeps the late batches of an aborted transaction out of later ones.
 //!
-//! With the old protocol, both transactions may have the same epoch, and no batch says to which one it belongs. But a
+//! With the old protocol, these transactions may have the same epoch, and no batch says to which one it belongs. But a
 //! client that waits for an answer retries, and a request on an abandoned connection does not. So in a log with an abort, a
 //! connection is refused until it has gone back to its first sequence number.
 //!
 //! **Some clients never skip a sequence number**, and use those of unanswered batches again. One connection of such a
 //! client needs no repetition: the one with the batch that begins the transaction in the log. If that batch is a late one,
-//! the client's own first batch has the same number and other records. Apply refuses that, so the client cannot commit.
+//! the client's own first batch has the same number and other bytes. Apply refuses that, so the client cannot commit.
+//!
+//! **Late batches arrive in order.** If the first one does not fit, the next one may, because the client has used the
+//! numbers before it again. So a connection must also repeat a batch after a first one that was not appended.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[cfg(feature = "defects")]
 use tidelog_consensus::defects::{Defect, plays};
@@ -19,53 +22,122 @@ use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::replica::{self, ProducerVerdict};
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::batch::ProducerStamp;
-use tidelog_wire::ids::{LogId, ProducerId};
+use tidelog_wire::ids::{GroupId, LogId, ProducerId};
+use tokio::sync::Notify;
 
 /// Most logs that a connection remembers. Forgetting one costs another retry.
 const KNOWN_MAX: usize = 16_384;
 /// Half of all sequence numbers. They wrap around at twice this value.
 const HALF: i32 = 1 << 30;
 
-/// What one connection has proven, for the number of a transaction.
+/// What one connection has proven.
 #[derive(Debug, Default)]
-pub(crate) struct LateBatches(Mutex<BTreeMap<(ProducerId, LogId), (u64, Proof)>>);
+pub(crate) struct LateBatches {
+    known: Mutex<BTreeMap<(ProducerId, LogId), Known>>,
+    settled: Notify,
+}
 
+/// The proof for the last transaction in which a connection had a batch of a producer for a log.
 #[derive(Clone, Copy, Debug)]
+struct Known {
+    epoch: i16,
+    number: u64,
+    proof: Proof,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Proof {
-    /// The first batch had this sequence number, and was refused.
+    /// The first batch had this sequence number, and needed no repetition. Its outcome is not known yet.
+    Exempt(i32),
+    /// The first batch was passed on, but is no new batch of the transaction.
+    Doubtful,
+    /// A batch had this sequence number, and was refused.
     Refused(i32),
     Trusted,
 }
 
+/// How a batch relates to the batches of its producer that a node has applied.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fit {
+    /// It is the next one, and the producer has no open transaction in the log.
+    Begins,
+    /// It is the next one in the open transaction, or repeats a batch of that.
+    Continues,
+    /// Neither, or the node does not know.
+    Misfit,
+}
+
+impl Fit {
+    pub(crate) fn of(node: &NodeHandle, log: LogId, stamp: &ProducerStamp, count: u32) -> Self {
+        let ProducerStamp { id, epoch, first_sequence } = *stamp;
+        let batch = replica::ProducerStamp { id, epoch, first_sequence, count };
+        let first = |known: &LogTransactions| known.open().get(&id).map(|open| open.first);
+        let open = node.reader(log).map(|reader| reader.transactions(first));
+        match (node.readers().producers(log).map(|table| table.check(&batch)), open) {
+            (Some(ProducerVerdict::Append), Some(None)) => Self::Begins,
+            (Some(ProducerVerdict::Append), Some(Some(_))) => Self::Continues,
+            (Some(ProducerVerdict::Duplicate(stored)), Some(Some(first))) if stored.base_offset >= first => {
+                Self::Continues
+            }
+            _ => Self::Misfit,
+        }
+    }
+}
+
 impl LateBatches {
-    /// Checks the batch with this `sequence`. Must be called in the order of the requests. `is_exempt` is asked for the
-    /// first batch of the connection.
+    /// Checks the batch with this `sequence`. Must be called in the order of the requests. `fit` is asked for the first
+    /// batch of the connection in a transaction, and `is_exempt` if that begins the transaction after an abort.
     pub(crate) fn check(
         &self,
         (log, permit): (LogId, &Permit),
         sequence: i32,
+        fit: impl FnOnce() -> Fit,
         is_exempt: impl FnOnce() -> bool,
     ) -> Result<(), TransactionRefusal> {
-        if !permit.follows_abort {
-            return Ok(());
-        }
         #[cfg(feature = "defects")]
         if plays(Defect::AcceptLateBatch) {
             return Ok(());
         }
-        let (key, number) = ((permit.transaction.producer.id, log), permit.transaction.number);
-        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let proof = match known.remove(&key).filter(|(of, _)| *of == number) {
-            Some((_, Proof::Refused(first))) if first.wrapping_sub(sequence) & HALF == 0 => Proof::Trusted,
-            Some((_, proof)) => proof,
-            None if is_exempt() => Proof::Trusted,
-            None => Proof::Refused(sequence),
+        let (producer, number) = (permit.transaction.producer, permit.transaction.number);
+        let mut known = self.lock();
+        let last = known.remove(&(producer.id, log)).filter(|last| last.epoch == producer.epoch);
+        let proof = match last.map(|last| (last.proof, last.number == number)) {
+            Some((Proof::Refused(first), true)) if first.wrapping_sub(sequence) & HALF == 0 => Proof::Trusted,
+            Some((proof @ (Proof::Refused(_) | Proof::Trusted), true)) => proof,
+            Some((_, true)) => Proof::Refused(sequence),
+            _ if permit.follows_abort => match fit() == Fit::Begins && is_exempt() {
+                true => Proof::Exempt(sequence),
+                false => Proof::Refused(sequence),
+            },
+            Some((proof, false)) if proof != Proof::Trusted => Proof::Refused(sequence),
+            _ if fit() == Fit::Misfit => Proof::Doubtful,
+            _ => Proof::Trusted,
         };
         if known.len() >= KNOWN_MAX {
             known.pop_first();
         }
-        known.insert(key, (number, proof));
-        if matches!(proof, Proof::Trusted) { Ok(()) } else { Err(TransactionRefusal::FollowsAbort) }
+        known.insert((producer.id, log), Known { epoch: producer.epoch, number, proof });
+        if matches!(proof, Proof::Refused(_)) { Err(TransactionRefusal::FollowsAbort) } else { Ok(()) }
+    }
+
+    /// Notes the outcome of a batch that has passed the check. `is_new`: it was appended.
+    pub(crate) fn settle(&self, key: (ProducerId, LogId), sequence: i32, is_new: bool) {
+        if let Some(known) = self.lock().get_mut(&key).filter(|known| known.proof == Proof::Exempt(sequence))
+        {
+            known.proof = if is_new { Proof::Trusted } else { Proof::Doubtful };
+            self.settled.notify_one();
+        }
+    }
+
+    /// Completes once the connection knows the outcome of its exempt batch, if it has one.
+    pub(crate) async fn settled(&self, key: (ProducerId, LogId)) {
+        while self.lock().get(&key).is_some_and(|known| matches!(known.proof, Proof::Exempt(_))) {
+            self.settled.notified().await;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<(ProducerId, LogId), Known>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -74,24 +146,15 @@ impl LateBatches {
 pub(crate) struct Exemptions(Mutex<BTreeMap<(ProducerId, LogId), u64>>);
 
 impl Exemptions {
-    /// Whether the batch would begin its transaction in `log`, and no other connection has had such a batch.
-    pub(crate) fn claim(
-        &self,
-        node: &NodeHandle,
-        (log, permit): (LogId, &Permit),
-        stamp: &ProducerStamp,
-    ) -> bool {
-        let ProducerStamp { id, epoch, first_sequence } = *stamp;
-        let batch = replica::ProducerStamp { id, epoch, first_sequence, count: 1 };
-        let has_none = |known: &LogTransactions| !known.open().contains_key(&id);
-        let is_next = |table: replica::ProducerTable| table.check(&batch) == ProducerVerdict::Append;
-        let begins = node.reader(log).is_some_and(|reader| reader.transactions(has_none))
-            && node.readers().producers(log).is_some_and(is_next);
-        let (mut known, number) =
-            (self.0.lock().unwrap_or_else(PoisonError::into_inner), permit.transaction.number);
+    /// Whether no other connection has had a batch that begins this transaction in `log`. A new leader of its `group`
+    /// knows that only once it has applied the entries of the last one.
+    pub(crate) fn claim(&self, node: &NodeHandle, (group, log): (GroupId, LogId), permit: &Permit) -> bool {
+        let (id, number) = (permit.transaction.producer.id, permit.transaction.number);
+        let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if known.len() >= KNOWN_MAX {
             known.pop_first();
         }
-        begins && known.insert((id, log), number) != Some(number)
+        node.status(group).is_some_and(|status| status.serves)
+            && known.insert((id, log), number) != Some(number)
     }
 }

@@ -187,3 +187,44 @@ async fn one_connection_of_librdkafka_need_not_repeat_its_first_batch_and_a_late
     let own = [producer.send(0, 2, 3).await, producer.send(0, 2, 3).await];
     assert_eq!(own, [ErrorCode::NOT_ENOUGH_REPLICAS, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER]);
 }
+
+/// Regression: a commit ended the rule for late batches. Of two late ones, the first was then out of order, but the second
+/// had the next sequence number. It was committed, and the client's own batch was dropped as its duplicate.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_batch_behind_one_that_does_not_fit_is_refused_after_a_commit() {
+    let (_node, address) = one_node().await;
+    let mut producer = Producer::start(address, "shop", OLD).await;
+    let mut abandoned = producer.at(address).await;
+    assert_eq!((producer.add(&[0]).await, producer.end(ABORT).await), (vec![GOOD], GOOD));
+    producer.write(0, 0, 2).await;
+    assert_eq!((producer.end(COMMIT).await, producer.add(&[0]).await), (GOOD, vec![GOOD]));
+
+    let late = [abandoned.send(0, 0, 0).await, abandoned.send(0, 1, 1).await];
+    assert_eq!(late, [ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode::NOT_ENOUGH_REPLICAS]);
+    assert_eq!([producer.send(0, 1, 3).await, producer.end(COMMIT).await], [GOOD; 2]);
+    assert_eq!(read(address, 0, COMMITTED).await, [2, 3]);
+}
+
+/// Regression: a connection of librdkafka was trusted although its first batch was not appended. So nothing collided with
+/// the client's own first batch, and the next late one was committed.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_of_librdkafka_is_trusted_only_once_its_first_batch_is_appended() {
+    let (_node, address) = one_node().await;
+    let mut producer = Producer::start(address, "shop", OLD).await;
+    let mut abandoned = producer.at(address).await;
+    let hello = ApiVersionsRequest { client_software_name: "librdkafka".to_owned(), ..Default::default() };
+    assert_eq!(ask!(abandoned.client, 3, ApiVersions, hello).error_code, GOOD);
+    assert_eq!((producer.add(&[0]).await, producer.end(ABORT).await), (vec![GOOD], GOOD));
+    assert_eq!(producer.add(&[0]).await, [GOOD]);
+
+    let stamp = ProducerStamp { id: ProducerId(producer.run.0), epoch: producer.run.1, first_sequence: 0 };
+    let limits = BuilderLimits { batch_bytes_max: 4 << 20, ..BuilderLimits::default() };
+    let mut large = BatchBuilder::new(Codec::None, limits);
+    assert_eq!(large.push(TimestampMs(0), None, Some(&vec![0; 2 << 20]), &[]).unwrap(), Pushed::Taken);
+    let large = large.build(Some(stamp)).unwrap().in_transaction();
+    assert_eq!(abandoned.send_batch(0, large).await, ErrorCode::MESSAGE_TOO_LARGE);
+    producer.write(0, 0, 2).await;
+    assert_eq!(abandoned.send(0, 1, 1).await, ErrorCode::NOT_ENOUGH_REPLICAS);
+    assert_eq!(producer.end(COMMIT).await, GOOD);
+    assert_eq!(read(address, 0, COMMITTED).await, [2]);
+}

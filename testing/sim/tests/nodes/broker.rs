@@ -275,3 +275,41 @@ fn a_fetch_that_a_trim_overtakes_is_out_of_range() {
         );
     });
 }
+
+/// Regression: a replica that was cut off had missed a trim. It looked for the removed records in the archive, and told
+/// its client that they are lost.
+#[test]
+fn a_replica_that_has_missed_a_trim_reports_no_records_as_lost() {
+    let mut cluster = Cluster::new(1);
+    (cluster.settings.checkpoint_bytes, cluster.settings.archived_beyond) = (500, Some(0));
+    cluster.store = Some(Arc::new(Store::new(Chance::new(1))));
+    cluster.play(async |cluster| {
+        let (group, broker) = (cluster.begin_settled().await, cluster.broker(2));
+        let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
+        let set = [(Setting::LocalRetentionMs, 1)].into();
+        let change = ChannelChange::Settings { set, reset: Vec::new() };
+        let change = Command::Meta(MetaCommand::ChangeChannel { generation: log.generation, change });
+        cluster.done(GroupId::META, change, |outcome| *outcome == Outcome::Noted).await;
+        let start = |cluster: &Cluster| cluster.node(2).reader(log).map(|reader| reader.start());
+        cluster.wait("only the archive has the records", |cluster| start(cluster) == Some(Offset(3))).await;
+        cluster.cut(0, 2);
+        cluster.cut(1, 2);
+        let trim = Command::Log { log, command: LogCommand::SetLogStart { start: Offset(3) } };
+        cluster.done(group, trim, |outcome| matches!(outcome, Outcome::LogStartSet { .. })).await;
+        cluster.pause(Duration::from_secs(60)).await;
+
+        let request = FetchRequest {
+            log,
+            offset: Offset(0),
+            max_bytes: 1_000,
+            min_bytes: 1,
+            max_wait_ms: 0,
+            any_replica: true,
+        };
+        // Some operations of the simulated store fail, and their fetches with them.
+        for _ in 0..8 {
+            let error = broker.fetch(&request, &mut Unlimited).await.unwrap_err();
+            assert!(matches!(error, BrokerError::NotReady { .. } | BrokerError::Propose(_)), "{error}");
+        }
+    });
+}
