@@ -228,3 +228,23 @@ async fn a_connection_of_librdkafka_is_trusted_only_once_its_first_batch_is_appe
     assert_eq!(producer.end(COMMIT).await, GOOD);
     assert_eq!(read(address, 0, COMMITTED).await, [2]);
 }
+
+/// Regression: the application did its aborted work again. Its batch had the same record as the late one, and passed as a
+/// duplicate of that. So the client could commit, also the late batches behind it.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_same_record_at_another_time_is_no_duplicate_of_a_late_one() {
+    let (_node, address) = one_node().await;
+    let mut producer = Producer::start(address, "shop", OLD).await;
+    let mut abandoned = producer.at(address).await;
+    let hello = ApiVersionsRequest { client_software_name: "librdkafka".to_owned(), ..Default::default() };
+    assert_eq!(ask!(abandoned.client, 3, ApiVersions, hello).error_code, GOOD);
+    assert_eq!((producer.add(&[0]).await, producer.end(ABORT).await), (vec![GOOD], GOOD));
+    assert_eq!((producer.add(&[0]).await, abandoned.send(0, 0, 7).await), (vec![GOOD], GOOD));
+
+    let stamp = ProducerStamp { id: ProducerId(producer.run.0), epoch: producer.run.1, first_sequence: 0 };
+    let mut again = BatchBuilder::new(Codec::None, BuilderLimits::default());
+    assert_eq!(again.push(TimestampMs(8), None, Some(b"7"), &[]).unwrap(), Pushed::Taken);
+    let again = again.build(Some(stamp)).unwrap().in_transaction();
+    let own = [producer.send_batch(0, again.clone()).await, producer.send_batch(0, again).await];
+    assert_eq!(own, [ErrorCode::NOT_ENOUGH_REPLICAS, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER]);
+}

@@ -236,9 +236,11 @@ impl DataMachine {
     }
 }
 
-/// Leaves out the header, in which a leader may have set the time.
+/// Covers the records and the base of their times, so the same work done again differs. Leaves out the rest of the header,
+/// in which a leader may have set the time.
 fn records_checksum(next: &Candidate) -> u32 {
-    u32::try_from(xxhash_rust::xxh3::xxh3_64(&next.batch.body()) >> 32).unwrap_or(0)
+    let time = next.batch.header().base_timestamp.cast_unsigned();
+    u32::try_from(xxhash_rust::xxh3::xxh3_64_with_seed(&next.batch.body(), time) >> 32).unwrap_or(0)
 }
 
 impl OpenedLog {
