@@ -231,6 +231,7 @@ def main():
     if clients:
         cluster = Cluster(tidelog, folder)
         try:
+            cluster.settle()
             runs = run_all(cluster, folder, lines, chosen)
         finally:
             cluster.down()

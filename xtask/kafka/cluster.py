@@ -1,13 +1,16 @@
 """Nodes that `tidelog up` starts: three, unless a test needs more."""
 
+import json
 import pathlib
 import shutil
 import subprocess
+import time
 
 NODES = 3
 # A topic that a client creates by using it has as many.
 PARTITIONS = 4
 REPEATS_MAX = 3
+SETTLE_SECONDS_MAX = 60
 
 
 class Cluster:
@@ -57,6 +60,15 @@ class Cluster:
         self.delete(topic)
         # A consumer that still asks for the topic may create it first.
         self.administer("channel", "create", topic, "--partitions", PARTITIONS, check=False)
+
+    def settle(self):
+        """Waits until a new cluster has spread its leaders. Two clients fail a transaction if its leader moves."""
+        end = time.monotonic() + SETTLE_SECONDS_MAX
+        while time.monotonic() < end:
+            plan = json.loads(self.administer("cluster", "rebalance", "--dry-run", "--json", check=False))
+            if plan.get("leaders") == []:
+                return
+            time.sleep(0.2)
 
     def kill_each(self):
         """Kills each node in turn, and starts it again. So every leader and coordinator is lost once."""

@@ -1,5 +1,6 @@
 """A client as a process that obeys commands. `drivers/serve.py` describes them."""
 
+import contextlib
 import json
 import os
 import signal
@@ -66,7 +67,9 @@ class Driver:
     def close(self):
         self.kill()
         self.process.wait()
-        self.process.stdin.close()
+        # It may have a command that the client has not read.
+        with contextlib.suppress(BrokenPipeError):
+            self.process.stdin.close()
         self.process.stdout.close()
 
 

@@ -185,7 +185,10 @@ impl ProducePipeline {
                 }
                 None => continue,
             };
-            let Some(Ok(permit)) = permits.get(&log) else { continue };
+            let Some(Ok(permit)) = permits.get(&log) else {
+                self.late_batches.unpermitted(log, &stamp);
+                continue;
+            };
             // The check refuses the batch if the time has passed.
             self.broker.shared.effects.by(deadline, self.late_batches.settled((stamp.id, log))).await;
             let fit = || Fit::of(&coordinator.node, log, &stamp, count);

@@ -49,8 +49,8 @@ struct Known {
 enum Proof {
     /// The first batch had this sequence number, and needed no repetition. Its outcome is not known yet.
     Exempt(i32),
-    /// The first batch was passed on, but is no new batch of the transaction.
-    Doubtful,
+    /// The batch with this sequence number was not appended. The same one again is judged anew.
+    Doubtful(i32),
     /// A batch had this sequence number, and was refused.
     Refused(i32),
     Trusted,
@@ -101,30 +101,38 @@ impl LateBatches {
         let (producer, number) = (permit.transaction.producer, permit.transaction.number);
         let mut known = self.lock();
         let last = known.remove(&(producer.id, log)).filter(|last| last.epoch == producer.epoch);
+        let goes_back = |before: i32| before.wrapping_sub(sequence) & HALF == 0;
+        let last = last.filter(|last| !matches!(last.proof, Proof::Doubtful(before) if goes_back(before)));
         let proof = match last.map(|last| (last.proof, last.number == number)) {
-            Some((Proof::Refused(first), true)) if first.wrapping_sub(sequence) & HALF == 0 => Proof::Trusted,
-            Some((proof @ (Proof::Refused(_) | Proof::Trusted), true)) => proof,
+            Some((Proof::Refused(before), true)) if goes_back(before) => Proof::Trusted,
+            Some((Proof::Trusted, true)) => Proof::Trusted,
+            // Late batches only go forward. The client may have stored the refused batch on another node.
             Some((_, true)) => Proof::Refused(sequence),
             _ if permit.follows_abort => match fit() == Fit::Begins && is_exempt() {
                 true => Proof::Exempt(sequence),
                 false => Proof::Refused(sequence),
             },
             Some((proof, false)) if proof != Proof::Trusted => Proof::Refused(sequence),
-            _ if fit() == Fit::Misfit => Proof::Doubtful,
+            _ if fit() == Fit::Misfit => Proof::Doubtful(sequence),
             _ => Proof::Trusted,
         };
-        if known.len() >= KNOWN_MAX {
-            known.pop_first();
-        }
-        known.insert((producer.id, log), Known { epoch: producer.epoch, number, proof });
+        remember(&mut known, (producer.id, log), Known { epoch: producer.epoch, number, proof });
         if matches!(proof, Proof::Refused(_)) { Err(TransactionRefusal::FollowsAbort) } else { Ok(()) }
+    }
+
+    /// Notes a batch that has got no permit.
+    pub(crate) fn unpermitted(&self, log: LogId, stamp: &ProducerStamp) {
+        // Without a number, so that the next transaction is a new one for this connection.
+        let known =
+            Known { epoch: stamp.epoch, number: u64::MAX, proof: Proof::Doubtful(stamp.first_sequence) };
+        remember(&mut self.lock(), (stamp.id, log), known);
     }
 
     /// Notes the outcome of a batch that has passed the check. `is_new`: it was appended.
     pub(crate) fn settle(&self, key: (ProducerId, LogId), sequence: i32, is_new: bool) {
         if let Some(known) = self.lock().get_mut(&key).filter(|known| known.proof == Proof::Exempt(sequence))
         {
-            known.proof = if is_new { Proof::Trusted } else { Proof::Doubtful };
+            known.proof = if is_new { Proof::Trusted } else { Proof::Doubtful(sequence) };
             self.settled.notify_one();
         }
     }
@@ -139,6 +147,13 @@ impl LateBatches {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(ProducerId, LogId), Known>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn remember(all: &mut BTreeMap<(ProducerId, LogId), Known>, key: (ProducerId, LogId), known: Known) {
+    if all.len() >= KNOWN_MAX {
+        all.pop_first();
+    }
+    all.insert(key, known);
 }
 
 /// The last transaction of each producer and log for which a connection of this node has needed no repetition.

@@ -248,3 +248,16 @@ async fn the_same_record_at_another_time_is_no_duplicate_of_a_late_one() {
     let own = [producer.send_batch(0, again.clone()).await, producer.send_batch(0, again).await];
     assert_eq!(own, [ErrorCode::NOT_ENOUGH_REPLICAS, ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER]);
 }
+
+/// Regression: the first late batch arrived between two transactions, and the connection forgot its refusal.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_batch_behind_one_without_a_transaction_is_refused() {
+    let (_node, address) = one_node().await;
+    let mut producer = Producer::start(address, "shop", OLD).await;
+    let mut abandoned = producer.at(address).await;
+    assert_eq!((producer.add(&[0]).await, producer.end(ABORT).await), (vec![GOOD], GOOD));
+    assert_eq!(abandoned.send(0, 0, 0).await, ErrorCode::INVALID_TXN_STATE);
+    producer.write(0, 0, 2).await;
+    assert_eq!((producer.end(COMMIT).await, producer.add(&[0]).await), (GOOD, vec![GOOD]));
+    assert_eq!(abandoned.send(0, 1, 1).await, ErrorCode::NOT_ENOUGH_REPLICAS);
+}
