@@ -6,7 +6,7 @@ use tidelog_sim::settings::{Focus, Settings};
 
 /// Seeds that once found a bug, oldest first. A change of the simulator gives each seed another run, so these do not
 /// repeat their stories any more.
-const REGRESSIONS: [u64; 10] = [
+const REGRESSIONS: [u64; 11] = [
     // A learner restarted within a running node while its group was hibernated. Nothing woke the group, so
     // the learner knew no leader until the next record.
     1377,
@@ -33,6 +33,8 @@ const REGRESSIONS: [u64; 10] = [
     // A node with a full disk got the replica of a new group. Its votes file could not grow, and the node
     // ended as if the disk had failed.
     778,
+    // The simulated network answered a request on a connection whose earlier request it had refused.
+    809,
 ];
 
 #[test]

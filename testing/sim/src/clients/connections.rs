@@ -185,6 +185,8 @@ impl World {
         let state = self.nodes.get_mut(&call.node).filter(|state| session == Some(&state.sessions));
         let running = state.and_then(|state| state.running.as_mut());
         let Some(running) = running.filter(|running| running.handle.is_some()) else {
+            // Its later requests must not be answered, although the process may have started by then.
+            self.connections.sessions.remove(&call.connection);
             return self.reset(call);
         };
         let number = call.connection;
