@@ -21,12 +21,14 @@
 //! | `delete` | the channel | delete the channel or its records |
 //! | `alter` | the channel | add partitions |
 //! | `describe` | the channel | metadata, offsets, cursors |
-//! | `alter-configs`, `describe-configs` | the channel; for defaults, the cluster | settings |
+//! | `alter-configs`, `describe-configs` | the channel; for defaults and quotas, the cluster | settings, quotas |
 //! | `read`, `describe`, `delete` | the consumer group | join and commit, see, delete |
 //! | `describe` | the cluster | see nodes, users, rules and certificates |
 //! | `alter` | the cluster | change them, and everything inside of consumer groups |
 
+pub(crate) mod buckets;
 pub(crate) mod certificates;
+pub(crate) mod quotas;
 mod refusals;
 pub(crate) mod rules;
 pub(crate) mod throttle;

@@ -6,6 +6,7 @@
 
 pub(crate) mod lookup;
 pub(crate) mod settings;
+pub(crate) mod shares;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use tidelog_consensus::entry::{
 use tidelog_consensus::outcome::{Outcome, Refusal};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
+use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{
     CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChannel, CursorInfo, EventKind, NewChannel,
 };
@@ -78,6 +80,12 @@ impl Broker {
     ) -> Result<Vec<Result<CreatedChannel, BrokerError>>, BrokerError> {
         let new = channels.into_iter().map(|channel| self.new_channel(channel));
         let new = new.collect::<Result<Vec<_>, _>>()?;
+        let known = self.open()?.catalogue();
+        let missing = new.iter().filter(|new| known.channel(&new.name).is_none());
+        let _shares = self.admit_partitions(
+            wide(missing.clone().count()),
+            missing.map(|new| u64::from(new.partitions)).sum(),
+        )?;
         let named: Vec<_> = new.iter().map(|new| (new.name.clone(), new.uuid)).collect();
         let start = match start {
             ChannelStart::Continue => entry::ChannelStart::Continue,
@@ -183,7 +191,10 @@ impl Broker {
         let deadline = self.deadline();
         // Another node may have created the channel a moment ago.
         self.catch_up_catalogue().await;
-        let generation = settings::current_generation(&self.open()?.catalogue(), name, asked)?;
+        let known = self.open()?.catalogue();
+        let generation = settings::current_generation(&known, name, asked)?;
+        let more = partitions.saturating_sub(known.channel_of(generation).map_or(0, Channel::partitions));
+        let _shares = self.admit_partitions(0, more.into())?;
         let change = ChannelChange::Partitions { count: partitions };
         self.change_catalogue(MetaCommand::ChangeChannel { generation, change }).await?;
         let partitions = usize::try_from(partitions).unwrap_or(usize::MAX);

@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use tidelog_consensus::metrics::{Counter, Histogram, Histograms};
+use tidelog_wire::quotas::Direction;
 
 tidelog_consensus::metrics! {
     /// Counters of the front-ends.
@@ -41,6 +42,8 @@ tidelog_consensus::metrics! {
         request_errors: Counter = "tidelog_native_request_errors_total",
         /// Refusals because a client has no permission.
         denied: Counter = "tidelog_denied_requests_total",
+        /// Pauses because of a quota, by `direction` and `kind`: `enforced` by the node before a request, or `announced` to a Kafka client in an answer.
+        throttle_time: Histograms = "tidelog_throttle_seconds",
         /// Requests to admin HTTP.
         admin_requests: Counter = "tidelog_admin_requests_total",
         /// New certificates that the running node has loaded.
@@ -66,5 +69,14 @@ impl FrontEndCounts {
     /// Counts an answered request. The names of protocol and API are constants, which bounds the number of series.
     pub fn observe_request(&self, protocol: &'static str, api: &'static str, took: Duration) {
         self.request_latency.get_or_create(&[("protocol", protocol), ("api", api)]).observe(took);
+    }
+
+    /// Counts a pause because of a quota.
+    pub(crate) fn observe_throttle(&self, direction: Direction, kind: &'static str, time: Duration) {
+        let direction = match direction {
+            Direction::Produce => "produce",
+            Direction::Consume => "consume",
+        };
+        self.throttle_time.get_or_create(&[("direction", direction), ("kind", kind)]).observe(time);
     }
 }

@@ -24,7 +24,7 @@
 //! |---|---|
 //! | `requests` | the entry for clients: permissions, and where a group is |
 //! | `members`, `heartbeats`, `offsets`, `administration`, `tools` | the requests |
-//! | `coordinator` | time, raft, and requests that wait |
+//! | `coordinator` | time, raft, requests that wait, and the share of each principal |
 //! | `shard` | the groups of one raft group, and when their changes are replicated |
 //! | `group` | one group: a state machine without clock, sockets and tasks |
 //! | `classic`, `state`, `member` | a group whose members assign the partitions |

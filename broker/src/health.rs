@@ -25,7 +25,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tidelog_consensus::runtime::Confirmation;
+use tidelog_consensus::runtime::{Clock, Confirmation};
 use tidelog_tls::HostCredentials;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
@@ -34,6 +34,7 @@ use tidelog_wire::protocol::{
     TransactionRequest,
 };
 
+use crate::shares::{Budget, InUse};
 use crate::{Broker, BrokerError, Effects};
 use report::Limit;
 use survey::Survey;
@@ -51,13 +52,32 @@ pub(crate) struct Monitor {
     /// The newest verdict, and when its survey began. The lock lets concurrent callers share one survey.
     newest: tokio::sync::Mutex<Option<(Duration, Arc<Health>)>>,
     limits: Mutex<Vec<Limit>>,
+    clock: Arc<dyn Clock>,
     pub(crate) admin_certificate: OnceLock<HostCredentials>,
 }
 
 impl Monitor {
     pub(crate) fn new(effects: &Effects) -> Self {
         let (newest, limits, admin_certificate) = Default::default();
-        Self { started: effects.clock.wall(), newest, limits, admin_certificate }
+        Self {
+            started: effects.clock.wall(),
+            newest,
+            limits,
+            clock: Arc::clone(&effects.clock),
+            admin_certificate,
+        }
+    }
+
+    /// As [`Broker::budget`].
+    pub(crate) fn budget(&self, what: &'static str, total: u64, task: &'static str) -> Arc<Budget> {
+        let budget = Budget::new(total, Arc::clone(&self.clock));
+        let watched = Arc::clone(&budget);
+        self.watch(Limit { what, read: Box::new(move || watched.recently_refused()), task });
+        budget
+    }
+
+    fn watch(&self, limit: Limit) {
+        self.limits.lock().unwrap_or_else(PoisonError::into_inner).push(limit);
     }
 }
 
@@ -70,15 +90,20 @@ impl Broker {
     }
 
     /// Lets the verdict warn before a limit of a front-end is reached. `what` is counted, in the plural. `read`
-    /// returns the count and the limit. `task` says how a person frees some of it.
+    /// returns how much is in use, if anything is. `task` says how a person frees some of it.
     pub fn report_limit(
         &self,
         what: &'static str,
-        read: impl Fn() -> (u64, u64) + Send + Sync + 'static,
+        read: impl Fn() -> Option<InUse> + Send + Sync + 'static,
         task: &'static str,
     ) {
-        let limit = Limit { what, read: Box::new(read), task };
-        self.shared.health.limits.lock().unwrap_or_else(PoisonError::into_inner).push(limit);
+        self.shared.health.watch(Limit { what, read: Box::new(read), task });
+    }
+
+    /// Creates a budget of `total` with a share for each principal. The verdict names a principal whose share is too small.
+    /// The texts are as for [`Broker::report_limit`].
+    pub fn budget(&self, what: &'static str, total: u64, task: &'static str) -> Arc<Budget> {
+        self.shared.health.budget(what, total, task)
     }
 
     /// Lets the verdict warn before the certificate of the admin API expires. A second call changes nothing.

@@ -14,7 +14,8 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `access` | permissions of clients; users, rules and revoked certificates |
+//! | `access` | permissions of clients; users, rules, quotas and revoked certificates |
+//! | `shares` | the part of a common budget that one principal may use |
 //! | `records` | appends, reads, lookups of offsets |
 //! | `channels` | create, change, delete and trim channels; settings, cursors, producer ids |
 //! | `groups` | consumer groups: members, assignments and offsets |
@@ -51,6 +52,7 @@ mod metrics_page;
 mod place;
 mod records;
 mod requests;
+mod shares;
 #[cfg(any(test, feature = "test-node"))]
 pub mod test_node;
 #[cfg(test)]
@@ -75,6 +77,7 @@ pub use tidelog_wire::access::Principal;
 use tidelog_wire::ids::{CertificateId, GroupId, Incarnation, LogId, NodeId, TimestampMs};
 use tokio::sync::{Semaphore, watch};
 
+pub use access::quotas::{Admitted, Meter};
 use access::rules::Caller;
 use access::throttle::Throttle;
 pub use channels::lookup::{ChannelRef, FoundChannel};
@@ -87,12 +90,11 @@ pub use counts::FrontEndCounts;
 use effects::Deadline;
 pub use effects::{Effects, Random, SystemRandom};
 pub use error::BrokerError;
-use groups::coordinator::Coordinator;
 pub use groups::{ClientInfo, ConsumerGroups, GroupSettings, JoinOptions, compile_pattern};
 use place::read_barrier;
 pub use records::batches::Checked;
 pub use records::committed::Isolation;
-pub use records::fetch::{FetchLimits, Fetched, LogFetch, ResponseBudget};
+pub use records::fetch::{FetchLimits, Fetched, LogFetch, RESPONSE_BYTES_OWN, ResponseBudget};
 pub use records::offsets::{FoundOffset, OffsetQuery};
 pub use records::pipeline::{InTransaction, PartitionBatch, ProducePipeline, Produced};
 pub use records::produce::Acknowledged;
@@ -101,6 +103,8 @@ pub use records::sizes::LogSize;
 pub use records::traces::AppendTrace;
 pub use records::watch::LogWatch;
 pub use records::zone_reads::{ReadFrom, Source, ZoneReads};
+use shares::Turns;
+pub use shares::{Budget, InUse, Share};
 pub use tidelog_consensus::apply::catalogue::{AUTO_COPIES, CHANNELS_MAX, PARTITIONS_MAX};
 pub use tidelog_consensus::entry::settings::{Setting, ValueType};
 pub use tidelog_consensus::outcome::TransactionRefusal;
@@ -110,6 +114,10 @@ pub use transactions::{ProducerInfo, Protocol, TransactionSession, Transactions}
 /// Lookups by time that run at once. Each may decompress a batch, which takes up to
 /// [`tidelog_wire::limits::DECOMPRESSED_BYTES_MAX`] of memory.
 const TIME_LOOKUPS_MAX: usize = 4;
+
+/// Questions to the archive that run at once. Each keeps a thread and its answer, also while the store is silent.
+/// So one principal gets only a quarter of them.
+const ARCHIVE_READS_MAX: usize = 64;
 
 /// A result that comes later.
 pub type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -159,14 +167,18 @@ struct Shared {
     handle: OnceLock<NodeHandle>,
     credentials: OnceLock<(Credentials, Option<HostCredentials>)>,
     certificates: access::certificates::Certificates,
-    coordinator: OnceLock<Arc<Coordinator>>,
+    buckets: access::buckets::Buckets,
+    coordinator: OnceLock<Arc<groups::coordinator::Coordinator>>,
     transactions: OnceLock<TransactionCoordinator>,
     searches: records::committed::Searches,
     copied_since: transactions::held::FirstSeen,
-    time_lookups: Arc<Semaphore>,
-    browsing: Arc<Semaphore>,
-    batch_checks: Arc<Semaphore>,
-    verifying: Arc<Semaphore>,
+    time_lookups: Turns,
+    browsing: Turns,
+    batch_checks: Turns,
+    verifying: Turns,
+    archive_reads: Turns,
+    channel_shares: channels::shares::ChannelShares,
+    group_shares: groups::coordinator::shares::GroupShares,
     /// Turns for requests to other nodes.
     forwarding: Semaphore,
     health: health::Monitor,
@@ -200,6 +212,7 @@ impl Broker {
         metrics: Arc<NodeMetrics>,
         effects: Effects,
     ) -> Self {
+        let health = health::Monitor::new(&effects);
         let shared = Shared {
             node,
             limits,
@@ -209,16 +222,20 @@ impl Broker {
             handle: OnceLock::new(),
             credentials: OnceLock::new(),
             certificates: access::certificates::Certificates::default(),
+            buckets: access::buckets::Buckets::default(),
             coordinator: OnceLock::new(),
             transactions: OnceLock::new(),
             searches: records::committed::Searches::default(),
             copied_since: transactions::held::FirstSeen::default(),
-            time_lookups: Arc::new(Semaphore::new(TIME_LOOKUPS_MAX)),
-            browsing: Arc::new(Semaphore::new(records::browse::BROWSING_MAX)),
-            batch_checks: Arc::new(Semaphore::new(records::batches::threads(effects.processors))),
-            verifying: Arc::new(Semaphore::new(1)),
+            time_lookups: Turns::new(TIME_LOOKUPS_MAX),
+            browsing: Turns::new(records::browse::BROWSING_MAX),
+            batch_checks: Turns::new(records::batches::threads(effects.processors)),
+            verifying: Turns::new(1),
+            archive_reads: Turns::with_share(ARCHIVE_READS_MAX, ARCHIVE_READS_MAX / 4),
+            channel_shares: channels::shares::ChannelShares::new(&health),
+            group_shares: groups::coordinator::shares::GroupShares::new(&health),
             forwarding: Semaphore::new(requests::forwarding::OPEN_MAX),
-            health: health::Monitor::new(&effects),
+            health,
             refusals: Throttle::default(),
             rewinds: Throttle::default(),
             usage: usage::Usage::new(&effects),
@@ -240,7 +257,12 @@ impl Broker {
         let Shared { effects, limits, stopping, coordinator, .. } = &*self.shared;
         let settings = (limits.groups, limits.request);
         coordinator.get_or_init(|| {
-            Coordinator::start(handle.clone(), effects.clone(), settings, stopping.subscribe())
+            groups::coordinator::Coordinator::start(
+                handle.clone(),
+                effects.clone(),
+                settings,
+                stopping.subscribe(),
+            )
         });
         self.shared.transactions.get_or_init(|| {
             effects
@@ -325,6 +347,11 @@ impl Broker {
     /// The end of the time for a request that begins now.
     fn deadline(&self) -> Deadline {
         self.shared.effects.after(self.shared.limits.request)
+    }
+
+    /// Waits for one of the `turns` of this client. `None` after the deadline.
+    async fn turn(&self, turns: &Turns, deadline: Deadline) -> Option<shares::Turn> {
+        self.shared.effects.by(deadline, turns.take(&self.principal)).await.flatten()
     }
 
     /// The running node, for new work.

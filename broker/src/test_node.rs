@@ -21,6 +21,7 @@ use tidelog_tls::{Authority, Credentials, PemFile};
 use tidelog_wire::access::{Acl, Operation};
 use tidelog_wire::ids::{ClusterId, GroupId, Incarnation, NodeId, ProducerEpoch, RaftIndex, ReplicaId, Term};
 use tidelog_wire::protocol::{AccessRequest, Answer};
+use tidelog_wire::quotas::{Entity, QuotaChange, Rates};
 
 use crate::{Broker, BrokerError, Effects, GroupSettings, Limits, Principal};
 
@@ -147,6 +148,15 @@ pub async fn change_access(broker: &Broker, request: AccessRequest) {
     }
 }
 
+/// Replaces the quota of a user, and waits until the node enforces it.
+pub async fn set_quota(broker: &Broker, user: &str, rates: Rates) {
+    let entity = Entity::of_texts(Some(user), None);
+    let change = Box::new(QuotaChange::replace(entity.clone(), rates));
+    change_access(broker, AccessRequest::ChangeQuota { change, dry_run: false }).await;
+    let is_set = |now: &Arc<Catalogue>| now.quotas().get(&entity).copied().unwrap_or_default() == rates;
+    broker.attached().unwrap().watch_catalogue().wait_for(is_set).await.unwrap();
+}
+
 impl Drop for TestNode {
     fn drop(&mut self) {
         let Some((handle, dir)) = self.running.take() else { return };
@@ -171,6 +181,7 @@ fn config(dir: &Path, voters: Vec<NodeId>) -> NodeConfig {
     tuning.tick = Duration::from_millis(5);
     NodeConfig {
         data_dir: PathBuf::from(dir).join("data"),
+        raft_dir: None,
         storage: Arc::new(OsStorage),
         cluster: CLUSTER,
         node: NodeId(0),

@@ -7,7 +7,9 @@ mod cluster;
 mod continued;
 mod events;
 mod inspection;
+mod quotas;
 mod settings;
+mod shares;
 mod usage;
 
 use std::path::{Path, PathBuf};
@@ -295,8 +297,7 @@ async fn lookups_by_time_take_turns() {
     let node = TestNode::start().await;
     let log = channel(&node.broker(LIMITS), "orders").await;
     let broker = node.broker(Limits { request: Duration::from_millis(20), ..LIMITS });
-    let turns = u32::try_from(TIME_LOOKUPS_MAX).unwrap();
-    let others = broker.shared.time_lookups.acquire_many(turns).await.unwrap();
+    let others = broker.shared.time_lookups.block().await;
     let look_up = || broker.offset_at(log, OffsetSpec::Time(TimestampMs(0)), false);
     let error = look_up().await.unwrap_err();
     assert!(matches!(error, BrokerError::NotReady { .. }), "{error}");

@@ -53,6 +53,7 @@ mod monitoring;
 mod options;
 mod producer;
 mod profile;
+mod quotas;
 #[cfg(test)]
 mod tests;
 mod transactions;

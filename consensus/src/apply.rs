@@ -55,7 +55,7 @@ pub(crate) use checkpoints::keep_logs;
 pub use checkpoints::{CheckpointDone, CheckpointJob};
 pub use data::consumers::{
     ALL_MEMBERSHIP_BYTES_MAX, CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, ConsumerGroup, ConsumerGroups,
-    ConsumerState, MEMBERSHIP_BYTES_MAX, Membership, Staged,
+    ConsumerState, MEMBERSHIP_BYTES_MAX, Membership, Staged, offset_bytes,
 };
 pub use data::encoding::LOGS_PER_GROUP_MAX;
 pub use data::encoding::Positions;

@@ -19,6 +19,7 @@
 //! |---|---|
 //! | `node` | entry point: passes inputs to replicas, collects effects |
 //! | `replica` | one replica: raft and the state around it |
+//! | `memory` | the memory for entries, which the replicas share |
 //! | `members` | members of a group, and the format of the entries that change them |
 //! | `membership` | the replicas that a replica knows |
 //! | `configurations` | members after such an entry, computed without a running replica |
@@ -41,6 +42,7 @@ mod io;
 mod logging;
 mod members;
 mod membership;
+mod memory;
 mod node;
 mod propose_error;
 mod replica;

@@ -77,6 +77,8 @@ metrics! {
         proposals_failed: Counter = "tidelog_proposals_failed_total",
         /// Writes to the raft log. One write may have entries of many groups.
         raft_log_writes: Counter = "tidelog_raft_log_writes_total",
+        /// Bytes written to the disk, by `kind`: `raft_log`, its `rewrites`, appends to `segments`, and `checkpoints`.
+        written_bytes: Counters = "tidelog_disk_written_bytes_total",
         /// Rejected messages from other nodes.
         messages_refused: Counter = "tidelog_peer_messages_refused_total",
         /// Messages and proposals dropped because the node's queue was full.
@@ -135,6 +137,8 @@ metrics! {
         segment_bytes: Gauge = "tidelog_segment_bytes",
         /// Free bytes on the file system of the data directory.
         free_bytes: Gauge = "tidelog_disk_free_bytes",
+        /// Free bytes on the file system of the raft log. Without `raft.dir`, that of the data directory.
+        raft_log_free_bytes: Gauge = "tidelog_raft_log_free_bytes",
         /// Seconds until the disk is full, if usage grows as during the last day. 0 if it does not grow.
         disk_full_s: Gauge = "tidelog_disk_full_seconds",
 

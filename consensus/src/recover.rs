@@ -53,7 +53,7 @@ use tidelog_engine::directory::{OpenError, Options, quarantine};
 use tidelog_engine::log::LogError;
 use tidelog_engine::replica::{CheckpointError, Engine, EntryId};
 use tidelog_engine::storage::moving::move_to;
-use tidelog_engine::storage::{Storage, create_dir_durably, parent};
+use tidelog_engine::storage::{Storage, create_dir_durably, is_gone, parent};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
 
 use crate::apply::ApplyError;
@@ -254,11 +254,10 @@ fn recover_groups(
         action: "list",
         source,
     })?;
-    let quarantine = |name: &str| match listed.iter().any(|found| found.name == name) {
-        true => engine.quarantine(&dir.join(name), WHY).map(drop),
-        false => Ok(()),
-    };
-    quarantine("raft")?;
+    let old_log = engine.raft_log_dir();
+    if !storage.facts(&old_log).is_err_and(|error| is_gone(&error)) {
+        engine.quarantine(&old_log, WHY)?;
+    }
     // If they stayed, they would name replicas of this node that the raft log does not have.
     let unknown = state.checkpoints.keys().filter(|group| !state.knows(**group));
     for group in unknown.chain(&state.unusable) {
@@ -271,7 +270,9 @@ fn recover_groups(
     let raft_log = open_raft_log(storage, &engine)?;
     state.write(&engine, &raft_log, newest)?;
     // Until now, the votes file showed which groups were here, in case the recovery is repeated.
-    quarantine("votes")?;
+    if listed.iter().any(|found| found.name == "votes") {
+        engine.quarantine(&dir.join("votes"), WHY)?;
+    }
     Ok(loss)
 }
 
@@ -307,10 +308,10 @@ fn open_engine(
 
 /// Opens the raft log as a start does: it may use the disk reserve, and may begin after damage.
 fn open_raft_log(storage: &Arc<dyn Storage>, engine: &Engine) -> Result<EngineLog, RaftLogError> {
-    let dir = engine.dir().join("raft");
+    let dir = engine.raft_log_dir();
     let attempt =
         || EngineLog::open(Arc::clone(storage), &dir, EngineLogOptions::SERVER, Arc::new(AbortOnSyncFailure));
-    let open = || engine.with_reserve(attempt, |error| matches!(error, RaftLogError::Full { .. }));
+    let open = || engine.with_raft_reserve(attempt, |error| matches!(error, RaftLogError::Full { .. }));
     open().or_else(|error| {
         let is_shorter = matches!(error, RaftLogError::Damaged { .. })
             && begin_after_damage(engine, &dir, &error.to_string()).is_ok_and(|pieces| !pieces.is_empty());

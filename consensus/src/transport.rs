@@ -35,6 +35,7 @@ mod link;
 mod network;
 mod pairing;
 mod peer;
+mod pieces;
 mod quic;
 mod resolve;
 mod session;
@@ -54,6 +55,7 @@ pub use network::{
     ANSWER_BYTES_MAX, AskSource, Asker, BulkObject, BulkSource, Connector, Dropped, Later, LaterAnswer,
     Network, Receivers, Transfer,
 };
+pub use pieces::Pieces;
 pub use quic::Transport;
 pub use resolve::{Lookup, Resolver, SystemResolver};
 pub use settings::{PeerEvents, TransportConfig, TransportTuning};

@@ -13,8 +13,10 @@ use crate::clock::Clock;
 use crate::directory::disk_reserve::DiskReserve;
 use crate::directory::identity::Identity;
 use crate::directory::quarantine::{Quarantine, QuarantineError, Quarantined};
+use crate::directory::raft_volume::RaftVolume;
 use crate::directory::retention::FileRetention;
 use crate::locks::Arc;
+use crate::locks::atomic::{AtomicU64, Ordering};
 use crate::log::recovery::report::QuarantinedPiece;
 use crate::log::sessions::LogSessions;
 use crate::report::progress::Tally;
@@ -46,6 +48,8 @@ pub(crate) struct Core {
     pub(crate) mode: Mode,
     pub(crate) open_files: Arc<OpenFiles>,
     pub(crate) writer_files: Arc<WriterFiles>,
+    /// Bytes of all checkpoints that were written.
+    pub(crate) checkpoint_bytes: AtomicU64,
     pub(crate) quarantine: Quarantine,
     /// Time of opening, given by the caller.
     pub(crate) opened_at: TimestampMs,
@@ -60,6 +64,8 @@ pub(crate) struct Core {
     pub(crate) tally: Tally,
     #[cfg(feature = "defects")]
     pub(crate) defects: Defects,
+    /// Dropped before `lock`, so that the next owner of the directory can lock the volume.
+    pub(crate) raft_volume: Option<RaftVolume>,
     pub(crate) lock: Box<dyn DirectoryLock>,
 }
 
@@ -111,8 +117,8 @@ impl Core {
         why: &str,
     ) -> Result<QuarantinedPiece, QuarantineError> {
         let storage = self.storage.as_ref();
-        self.quarantined(path, why, || {
-            self.quarantine.quarantine_range(storage, path, from, to, why, self.now())
+        self.quarantined(path, why, |quarantine| {
+            quarantine.quarantine_range(storage, path, from, to, why, self.now())
         })
     }
 
@@ -123,17 +129,22 @@ impl Core {
         why: &str,
     ) -> Result<QuarantinedPiece, QuarantineError> {
         let storage = self.storage.as_ref();
-        self.quarantined(path, why, || self.quarantine.quarantine_file(storage, path, why, self.now()))
+        self.quarantined(path, why, |quarantine| quarantine.quarantine_file(storage, path, why, self.now()))
     }
 
+    /// Runs `attempt` with the quarantine for `path`: files of a raft volume stay on that volume.
     fn quarantined(
         &self,
         path: &Path,
         why: &str,
-        attempt: impl Fn() -> Result<Quarantined, QuarantineError>,
+        attempt: impl Fn(&Quarantine) -> Result<Quarantined, QuarantineError>,
     ) -> Result<QuarantinedPiece, QuarantineError> {
+        let (quarantine, reserve) = match &self.raft_volume {
+            Some(volume) if path.starts_with(volume.dir()) => (&volume.quarantine, &volume.reserve),
+            Some(_) | None => (&self.quarantine, &self.reserve),
+        };
         let Quarantined { path: piece, bytes, evicted } =
-            self.reserve.with_reserve(attempt, |error| is_full(&error.source))?;
+            reserve.with_reserve(|| attempt(quarantine), |error| is_full(&error.source))?;
         tracing::warn!(path = %path.display(), piece = %piece.display(), bytes, "moved to quarantine: {why}");
         for evicted in &evicted {
             tracing::warn!(path = %evicted.path.display(), bytes = evicted.bytes, cause = ?evicted.cause, "removed from quarantine");
@@ -159,7 +170,11 @@ impl Core {
                 open.map_or_else(|| Err(found.of(known.log)), |open| open.holds(Err(found)))?;
             }
         }
-        let write = || store::write(self.storage.as_ref(), &self.data_dir, checkpoint);
+        let write = || {
+            let bytes = store::write(self.storage.as_ref(), &self.data_dir, checkpoint)?;
+            self.checkpoint_bytes.fetch_add(bytes, Ordering::Relaxed);
+            Ok(())
+        };
         if let Err(error) = self.reserve.with_reserve(write, CheckpointError::is_full) {
             // The file may have got its name all the same. Then the next start needs what it names.
             if store::may_be_there(self.storage.as_ref(), &self.data_dir, checkpoint) {

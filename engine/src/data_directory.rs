@@ -24,8 +24,10 @@ use crate::directory::error::OpenError;
 use crate::directory::identity::Identity;
 use crate::directory::lock;
 use crate::directory::quarantine::{self, Quarantine};
+use crate::directory::raft_volume::{self, RaftVolume};
 use crate::directory::retention::FileRetention;
 use crate::directory::start_check::take_identity;
+use crate::locks::atomic::{AtomicU64, Ordering};
 use crate::locks::{Arc, Mutex};
 use crate::log::sessions::LogSessions;
 use crate::report::file::ReportFile;
@@ -194,9 +196,13 @@ impl DataDirectory {
         let storage: Arc<dyn Storage> = Arc::new(HandleRetry { storage, readers, writers });
         let lock = lock::take(storage.as_ref(), dir)?;
         sync_name(storage.as_ref(), dir)?;
+        let raft_volume = RaftVolume::open(&storage, dir, &options)?;
         let mut laps = Laps::new(options.clock.clone());
         let quarantine = Quarantine::new(dir, options.quarantine);
         let (opened, findings) = take_identity(storage.as_ref(), dir, &quarantine, options.now)?;
+        if let Some(volume) = &raft_volume {
+            volume.advance(storage.as_ref(), dir, opened.identity.boot_epoch)?;
+        }
         laps.lap("identity");
         let report_file = ReportFile {
             storage: Arc::clone(&storage),
@@ -207,6 +213,7 @@ impl DataDirectory {
             state: Mutex::default(),
         };
         let core = Core {
+            checkpoint_bytes: AtomicU64::new(0),
             data_dir: dir.to_path_buf(),
             identity: opened.identity,
             mode,
@@ -223,6 +230,7 @@ impl DataDirectory {
             tally: Tally::new(options.progress),
             #[cfg(feature = "defects")]
             defects: options.defects,
+            raft_volume,
             lock,
             storage,
         };
@@ -240,6 +248,9 @@ impl DataDirectory {
     pub(crate) fn opened(&self, laps: Laps) {
         self.core.reporter.opened(laps.finish());
         self.core.reserve.look();
+        if let Some(volume) = self.raft_volume() {
+            volume.reserve.look();
+        }
     }
 
     /// The identity of the directory, with the boot epoch of this opening.
@@ -252,6 +263,18 @@ impl DataDirectory {
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.core.data_dir
+    }
+
+    /// The volume of the raft log, if it has one of its own.
+    #[must_use]
+    pub fn raft_volume(&self) -> Option<&RaftVolume> {
+        self.core.raft_volume.as_ref()
+    }
+
+    /// The directory of the raft log. It need not exist.
+    #[must_use]
+    pub fn raft_log_dir(&self) -> PathBuf {
+        self.raft_volume().map_or(self.dir(), RaftVolume::dir).join(raft_volume::LOG)
     }
 
     /// The storage through which the engine uses its files. When the process has no free file
@@ -308,6 +331,18 @@ impl DataDirectory {
         self.core.writer_files.len()
     }
 
+    /// Bytes that appends have written to segments since the opening.
+    #[must_use]
+    pub fn segment_bytes_written(&self) -> u64 {
+        self.core.writer_files.written_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Bytes of the checkpoints since the opening.
+    #[must_use]
+    pub fn checkpoint_bytes_written(&self) -> u64 {
+        self.core.checkpoint_bytes.load(Ordering::Relaxed)
+    }
+
     /// Whether the path of the directory still leads to the directory that was opened. If not, it
     /// was deleted or moved, or a file system was mounted over it, and new files may be
     /// unreachable. Asks the operating system each time.
@@ -341,7 +376,7 @@ fn holds_a_file(storage: &dyn Storage, path: &Path, kind: EntryKind) -> bool {
 }
 
 /// Makes the name of the data directory durable. An interrupted formatting may not have done so.
-fn sync_name(storage: &dyn Storage, dir: &Path) -> Result<(), OpenError> {
+pub(crate) fn sync_name(storage: &dyn Storage, dir: &Path) -> Result<(), OpenError> {
     let parent = crate::storage::parent(dir);
     match storage.sync_dir(parent) {
         // A process that may not read the parent cannot sync it, and did not create the name

@@ -1,11 +1,12 @@
-//! The data directory of an engine: its identity, lock, quarantine and disk reserve, and which files
-//! must be kept.
+//! The data directory of an engine: its identity, lock, quarantine and disk reserve, which files
+//! must be kept, and where its raft log is.
 
 pub(crate) mod disk_reserve;
 pub(crate) mod error;
 pub mod identity;
 pub mod lock;
 pub mod quarantine;
+pub mod raft_volume;
 pub(crate) mod retention;
 pub(crate) mod start_check;
 pub(crate) mod unlinking;

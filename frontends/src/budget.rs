@@ -1,30 +1,34 @@
-//! The memory for responses: bytes of batches that are read and sent, bounded for each connection
-//! and for all connections together. A fetch above either limit waits for other fetches to finish.
+//! The memory for responses: bytes of batches that are read and sent.
 //!
-//! Half of the total is reserved for the *first* response of each connection, which needs nothing
-//! else. The other half is for further responses of the same connection. So a client that reads
-//! many responses slowly does not stop other clients.
+//! Each connection has [`RESPONSE_BYTES_OWN`] for itself. What it needs beyond that is part of its principal's share of
+//! one budget. A fetch takes that only if it is free, so clients that do not read their responses stop nobody. Only a batch
+//! above the connection's own memory waits for the budget.
 //!
 //! The memory for requests is in `requests`.
 
 mod requests;
 
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tidelog_broker::{Broker, Budget, Principal, RESPONSE_BYTES_OWN, Share};
+use tidelog_wire::lengths::wide;
+use tokio::sync::Notify;
 
 pub(crate) use requests::{ConnectionRequests, RequestBudget, RequestShare, Stalled};
 
-/// The budget of all connections together.
+/// The budget of all connections of a front-end.
 #[derive(Debug)]
 pub(crate) struct TotalBudget {
-    first: Semaphore,
-    further: Semaphore,
+    bytes: Arc<Budget>,
+    released: Notify,
 }
 
 impl TotalBudget {
-    pub(crate) fn new(bytes: usize) -> Arc<Self> {
-        Arc::new(Self { first: Semaphore::new(bytes / 2), further: Semaphore::new(bytes / 2) })
+    /// `what` names the bytes for the health verdict.
+    pub(crate) fn new(broker: &Broker, what: &'static str, bytes: usize) -> Arc<Self> {
+        let task = "Find the consumers of this principal that do not read their responses. Its other consumers get smaller \
+                    responses meanwhile.";
+        Arc::new(Self { bytes: broker.budget(what, wide(bytes), task), released: Notify::new() })
     }
 }
 
@@ -32,15 +36,29 @@ impl TotalBudget {
 #[derive(Debug)]
 pub(crate) struct ConnectionBudget {
     total: Arc<TotalBudget>,
-    bytes: Semaphore,
-    /// One permit, for the first response.
-    first: Arc<Semaphore>,
+    /// Limit of several responses together.
+    bytes_max: usize,
+    /// The bytes of its responses, and the part of them that is not its own memory.
+    held: Mutex<(usize, Share)>,
 }
 
 impl ConnectionBudget {
-    pub(crate) fn new(bytes: usize, total: &Arc<TotalBudget>) -> Arc<Self> {
-        let (total, bytes) = (Arc::clone(total), Semaphore::new(bytes));
-        Arc::new(Self { total, bytes, first: Arc::new(Semaphore::new(1)) })
+    /// `client` is `None` for an administrator.
+    pub(crate) fn new(bytes_max: usize, total: &Arc<TotalBudget>, client: Option<&Principal>) -> Arc<Self> {
+        let held = Mutex::new((0, total.bytes.share(client)));
+        Arc::new(Self { total: Arc::clone(total), bytes_max, held })
+    }
+
+    /// Changes the size of one response, if the limits allow that.
+    fn resize(&self, from: usize, to: usize) -> bool {
+        let (bytes, share) = &mut *self.held.lock().unwrap_or_else(PoisonError::into_inner);
+        let after = *bytes - from + to;
+        let is_allowed = to <= from || after == to || after <= self.bytes_max;
+        let is_done = is_allowed && share.resize(wide(after.saturating_sub(RESPONSE_BYTES_OWN))).is_ok();
+        if is_done {
+            *bytes = after;
+        }
+        is_done
     }
 }
 
@@ -48,64 +66,32 @@ impl ConnectionBudget {
 #[derive(Debug)]
 pub(crate) struct ResponseBudget {
     connection: Arc<ConnectionBudget>,
-    first: Option<OwnedSemaphorePermit>,
     bytes: usize,
 }
 
 impl ResponseBudget {
     pub(crate) const fn new(connection: Arc<ConnectionBudget>) -> Self {
-        Self { connection, first: None, bytes: 0 }
-    }
-
-    /// Reserves bytes for a response that is not the first one: in both budgets, or in neither if
-    /// the caller stops waiting.
-    async fn further(connection: &ConnectionBudget, permits: u32) -> Option<()> {
-        let own = connection.bytes.acquire_many(permits).await.ok()?;
-        connection.total.further.acquire_many(permits).await.ok()?.forget();
-        own.forget();
-        Some(())
-    }
-
-    /// Reserves bytes for the first response, as soon as the connection has no other.
-    async fn first(connection: &ConnectionBudget, permits: u32) -> Option<OwnedSemaphorePermit> {
-        let first = Arc::clone(&connection.first).acquire_owned().await.ok()?;
-        connection.total.first.acquire_many(permits).await.ok()?.forget();
-        Some(first)
+        Self { connection, bytes: 0 }
     }
 }
 
 impl tidelog_broker::ResponseBudget for ResponseBudget {
     async fn grow(&mut self, bytes: usize) {
-        let missing = bytes.saturating_sub(self.bytes);
-        let permits = u32::try_from(missing).unwrap_or(u32::MAX);
-        // The semaphores are never closed, so every wait for them succeeds.
-        if self.first.is_some() {
-            if let Ok(more) = self.connection.total.first.acquire_many(permits).await {
-                more.forget();
-            }
-        } else if self.bytes > 0 {
-            Self::further(&self.connection, permits).await;
-        } else {
-            tokio::select! {
-                biased;
-                first = Self::first(&self.connection, permits) => self.first = first,
-                _ = Self::further(&self.connection, permits) => {}
+        while self.bytes < bytes {
+            // Created first, so that it misses no release.
+            let released = self.connection.total.released.notified();
+            if self.connection.resize(self.bytes, bytes) {
+                self.bytes = bytes;
+            } else {
+                released.await;
             }
         }
-        self.bytes += missing;
     }
 
     fn shrink(&mut self, bytes: usize) {
-        let surplus = self.bytes.saturating_sub(bytes);
-        if self.first.is_some() {
-            self.connection.total.first.add_permits(surplus);
-        } else {
-            self.connection.bytes.add_permits(surplus);
-            self.connection.total.further.add_permits(surplus);
-        }
-        self.bytes -= surplus;
-        if self.bytes == 0 {
-            self.first = None;
+        if bytes < self.bytes && self.connection.resize(self.bytes, bytes) {
+            self.bytes = bytes;
+            self.connection.total.released.notify_waiters();
         }
     }
 }
@@ -118,41 +104,37 @@ impl Drop for ResponseBudget {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::collections::BTreeSet;
 
-    use tokio::time::timeout;
+    use futures_util::FutureExt as _;
+    use tidelog_broker::test_node::LIMITS;
+    use tidelog_broker::{Effects, ResponseBudget as _};
+    use tidelog_wire::ids::NodeId;
+    use tidelog_wire::limits::MIB;
 
     use super::*;
-    use tidelog_broker::ResponseBudget as _;
 
-    /// Story: a few clients that did not read their responses held the whole budget of a node, and
-    /// every other reader waited for them.
-    #[tokio::test(start_paused = true)]
-    async fn a_connection_with_many_responses_leaves_budget_for_the_first_of_others() {
-        let total = TotalBudget::new(8);
-        let (slow, other) = (ConnectionBudget::new(8, &total), ConnectionBudget::new(8, &total));
-        let mut held = Vec::new();
-        loop {
-            let mut response = ResponseBudget::new(Arc::clone(&slow));
-            if timeout(Duration::from_secs(1), response.grow(1)).await.is_err() {
-                break;
-            }
-            held.push(response);
-        }
-        assert_eq!(held.len(), 5, "one of the first half, and all of the other half");
-        let mut first = ResponseBudget::new(Arc::clone(&other));
-        first.grow(3).await;
-        // Other responses can use at once what this one releases.
-        first.shrink(1);
-        // The next response becomes the first one as soon as this one is done.
-        let mut next = ResponseBudget::new(Arc::clone(&other));
-        let waited = timeout(Duration::from_secs(1), next.grow(2));
-        tokio::join!(async { waited.await.unwrap() }, async { drop(first) });
-        drop(held);
-        let mut further = ResponseBudget::new(other);
-        further.grow(4).await;
-        drop((next, further));
-        assert_eq!((total.first.available_permits(), total.further.available_permits()), (4, 4));
-        assert_eq!(slow.bytes.available_permits(), 8);
+    /// A response of `bytes` on a new connection of `user`, unless that has to wait.
+    fn response(total: &Arc<TotalBudget>, user: &str, bytes: usize) -> Option<ResponseBudget> {
+        let client = Principal::User(user.to_owned());
+        let mut response = ResponseBudget::new(ConnectionBudget::new(32 * MIB, total, Some(&client)));
+        response.grow(bytes).now_or_never().map(|()| response)
+    }
+
+    /// Story: 64 connections that did not read their responses held the whole budget of a node. Every other consumer waited
+    /// for 30 s.
+    #[tokio::test]
+    async fn clients_that_do_not_read_leave_each_connection_its_own_memory_and_other_users_a_share() {
+        let broker = Broker::new(NodeId(0), LIMITS, BTreeSet::new(), Arc::default(), Effects::system());
+        let total = TotalBudget::new(&broker, "bytes", 64 * MIB);
+        let unread: Vec<_> = (0..100).map_while(|_| response(&total, "eve", 8 * MIB)).collect();
+        assert_eq!(unread.len(), 6);
+        let mut small = response(&total, "eve", RESPONSE_BYTES_OWN).unwrap();
+        assert!(response(&total, "bob", 16 * MIB).is_some());
+
+        let mut large = Box::pin(small.grow(8 * MIB));
+        assert!(large.as_mut().now_or_never().is_none());
+        drop(unread);
+        assert!(large.now_or_never().is_some());
     }
 }

@@ -3,10 +3,15 @@
 //! Everyone who reaches the port can connect, and then say nothing until the deadline. So such clients
 //! have only a part of all places, and those of one address only a part of these. Otherwise a single
 //! machine could keep all others from logging in.
+//!
+//! Many honest clients may start behind one address. So a client without a place can wait for one. It then costs only its
+//! socket, and delays no client of another address.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, PoisonError};
+
+use tokio::sync::Notify;
 
 /// One address gets this part of the places.
 const SHARE: usize = 8;
@@ -16,7 +21,10 @@ const NETWORK_BITS: u32 = 64;
 #[derive(Debug)]
 pub(crate) struct Entrance {
     places: usize,
+    /// The places of one address.
+    own_max: usize,
     taken: Mutex<BTreeMap<IpAddr, usize>>,
+    freed: Notify,
 }
 
 /// A place. It is free again when this value is dropped.
@@ -28,15 +36,36 @@ pub(crate) struct Place {
 
 impl Entrance {
     pub(crate) fn new(places: usize) -> Arc<Self> {
-        Arc::new(Self { places, taken: Mutex::default() })
+        Self::with(places, places.div_ceil(SHARE))
+    }
+
+    /// Places for clients that wait for a place of another entrance. One address gets half of them.
+    pub(crate) fn queue(places: usize) -> Arc<Self> {
+        Self::with(places, places.div_ceil(2))
+    }
+
+    fn with(places: usize, own_max: usize) -> Arc<Self> {
+        Arc::new(Self { places, own_max, taken: Mutex::default(), freed: Notify::new() })
+    }
+
+    /// Waits for a place for a client.
+    pub(crate) async fn wait(self: &Arc<Self>, from: IpAddr) -> Place {
+        loop {
+            // Created first, so that it misses no free place.
+            let freed = self.freed.notified();
+            match self.enter(from) {
+                Some(place) => return place,
+                None => freed.await,
+            }
+        }
     }
 
     /// Takes a place for a client. `None` if there is none for it.
     pub(crate) fn enter(self: &Arc<Self>, from: IpAddr) -> Option<Place> {
         let network = network_of(from);
         let mut taken = self.taken.lock().unwrap_or_else(PoisonError::into_inner);
-        let (all, own) = (taken.values().sum::<usize>(), taken.get(&network).copied().unwrap_or(0));
-        if all >= self.places || own >= self.places.div_ceil(SHARE) {
+        let own = taken.get(&network).copied().unwrap_or(0);
+        if own >= self.own_max || taken.values().sum::<usize>() >= self.places {
             return None;
         }
         taken.insert(network, own + 1);
@@ -53,6 +82,8 @@ impl Drop for Place {
                 taken.insert(self.network, more - 1);
             }
         }
+        drop(taken);
+        self.entrance.freed.notify_waiters();
     }
 }
 

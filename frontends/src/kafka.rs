@@ -16,6 +16,7 @@
 //! | `apis` | one file for each API |
 //! | `brokers`, `partitions` | what several APIs share |
 //! | `sessions` | fetch sessions |
+//! | `throttling` | quotas |
 //! | `errors` | error codes |
 //!
 //! The limits of connections, requests and memory are those of native clients. `docs/kafka.md` lists
@@ -31,6 +32,7 @@ mod frames;
 mod login;
 mod partitions;
 mod sessions;
+mod throttling;
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -41,15 +43,16 @@ use connection::Arrival;
 use login::Hashing;
 use sessions::Sessions;
 use tidelog_tls::HostCredentials;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::budget::{RequestBudget, TotalBudget};
+use crate::connections::Connections;
 use crate::entrance::{Entrance, Place};
 use crate::listeners::{ListenerName, Security};
 use crate::log_lines::Lines;
-use crate::native::{NativeLimits, report_connections};
+use crate::native::NativeLimits;
 use crate::{FrontEnd, StartError};
 use tidelog_broker::{AUTO_COPIES, Broker};
 
@@ -57,6 +60,9 @@ use tidelog_broker::{AUTO_COPIES, Broker};
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// How long clients wait in the backlog of a node that has started and is not confirmed yet.
 const FIRST_CONFIRMATION_MAX: Duration = Duration::from_secs(5);
+
+/// Longest wait for the beginning of a login. Clients give up after about that time.
+const QUEUE_MAX: Duration = Duration::from_secs(30);
 
 /// How the node treats Kafka clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -110,11 +116,12 @@ struct Shared {
     budget: Arc<TotalBudget>,
     /// Memory for requests.
     request_budget: Arc<RequestBudget>,
-    /// Places for connections.
-    slots: Arc<Semaphore>,
+    connections: Connections,
     /// Places for clients that have to log in first. Half of all places, so that they cannot keep clients
     /// of other listeners out.
     entrance: Arc<Entrance>,
+    /// Places for clients that wait for one of those. They have no place among the connections yet.
+    queue: Arc<Entrance>,
     hashing: Hashing,
     sessions: Sessions,
     /// Lines about broken connections.
@@ -159,19 +166,19 @@ impl KafkaFrontEnd {
         let opened = opened.map_err(|source| StartError { front_end: "kafka", source })?;
         let connections = settings.limits.connections;
         let shared = Arc::new(Shared {
+            connections: Connections::new(&broker, "Kafka connections", connections),
+            budget: TotalBudget::new(&broker, "bytes of Kafka responses", settings.limits.all_answer_bytes),
             broker,
             settings,
             finishing: watch::Sender::new(false),
-            budget: TotalBudget::new(settings.limits.all_answer_bytes),
             request_budget,
-            slots: Arc::new(Semaphore::new(connections)),
             entrance: Entrance::new(connections.div_ceil(2)),
+            queue: Entrance::queue(connections),
             hashing: Hashing::default(),
             sessions: Sessions::default(),
             lines: Lines::default(),
             denials: Lines::default(),
         });
-        report_connections(&shared.broker, "Kafka connections", &shared.slots);
         let mut accepting = JoinSet::new();
         for (listener, socket) in opened {
             accepting.spawn(accept(socket, listener, Arc::clone(&shared)));
@@ -208,28 +215,10 @@ async fn accept(socket: tokio::net::TcpListener, listener: Arc<Listener>, shared
             Some(_ended) = connections.join_next() => continue,
             accepted = socket.accept() => accepted,
         };
-        let counts = shared.broker.counts();
         match accepted {
-            Ok((stream, from)) => match take_places(&listener, from, &shared) {
-                Some((slot, entering)) => {
-                    counts.kafka_connections_opened.inc();
-                    let login_until = Instant::now() + shared.settings.limits.hello;
-                    let (listener, shared) = (Arc::clone(&listener), Arc::clone(&shared));
-                    let broker = Arc::clone(&shared.broker);
-                    let arrival = Arrival { from, listener, shared, entering, login_until };
-                    connections.spawn(async move {
-                        connection::serve(stream, arrival).await;
-                        broker.counts().kafka_connections_closed.inc();
-                        drop(slot);
-                    });
-                }
-                None => {
-                    counts.kafka_connections_refused.inc();
-                    if let Some(hidden) = shared.lines.next() {
-                        tracing::warn!(%from, hidden, "a Kafka client is refused: the limit of connections is reached");
-                    }
-                }
-            },
+            Ok((stream, from)) => {
+                drop(connections.spawn(admit(stream, from, Arc::clone(&listener), Arc::clone(&shared))));
+            }
             Err(error) => {
                 if let Some(hidden) = shared.lines.next() {
                     tracing::warn!(%error, hidden, "the Kafka front-end cannot accept a connection; retrying");
@@ -242,18 +231,46 @@ async fn accept(socket: tokio::net::TcpListener, listener: Arc<Listener>, shared
     while connections.join_next().await.is_some() {}
 }
 
-/// Takes a place for a connection, and one among the clients that have not logged in if the listener
-/// demands a login. `None` if there is no more.
-fn take_places(
+/// Serves a connection if it gets its places.
+async fn admit(
+    stream: tokio::net::TcpStream,
+    from: SocketAddr,
+    listener: Arc<Listener>,
+    shared: Arc<Shared>,
+) {
+    let broker = Arc::clone(&shared.broker);
+    let Some((_place, entering)) = take_places(&listener, from, &shared).await else {
+        broker.counts().kafka_connections_refused.inc();
+        if let Some(hidden) = shared.lines.next() {
+            tracing::warn!(%from, hidden, "a Kafka client is refused: the limit of connections or of waiting logins is reached");
+        }
+        return;
+    };
+    broker.counts().kafka_connections_opened.inc();
+    let login_until = Instant::now() + shared.settings.limits.hello;
+    Box::pin(connection::serve(stream, Arrival { from, listener, shared, entering, login_until })).await;
+    broker.counts().kafka_connections_closed.inc();
+}
+
+/// Takes a place for a connection. If the listener demands a login, first waits for a place among the clients that have not
+/// logged in. `None` if there is no more.
+async fn take_places(
     listener: &Listener,
     from: SocketAddr,
     shared: &Shared,
 ) -> Option<(OwnedSemaphorePermit, Option<Place>)> {
-    let entering = match listener.security {
-        Security::Plaintext => None,
-        Security::SaslPlaintext | Security::Tls | Security::SaslTls => {
-            Some(shared.entrance.enter(from.ip())?)
+    if listener.security == Security::Plaintext {
+        return Some((shared.connections.accept()?, None));
+    }
+    let entering = match shared.entrance.enter(from.ip()) {
+        Some(place) => place,
+        None => {
+            let (_waiting, mut finishing) = (shared.queue.enter(from.ip())?, shared.finishing.subscribe());
+            tokio::select! {
+                place = tokio::time::timeout(QUEUE_MAX, shared.entrance.wait(from.ip())) => place.ok()?,
+                _ = finishing.wait_for(|finishing| *finishing) => return None,
+            }
         }
     };
-    Some((Arc::clone(&shared.slots).try_acquire_owned().ok()?, entering))
+    Some((shared.connections.accept()?, Some(entering)))
 }

@@ -77,6 +77,7 @@
 mod admin;
 mod budget;
 mod config;
+mod connections;
 mod entrance;
 mod kafka;
 mod listeners;

@@ -27,6 +27,7 @@ mod requests;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod throttling;
 
 use std::io;
 use std::net::UdpSocket;
@@ -35,12 +36,12 @@ use std::time::Duration;
 
 use quinn::{Endpoint, IdleTimeout, TransportConfig, VarInt};
 use tidelog_tls::{Credentials, Protocol};
-use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{CLOSE_CODE_CERTIFICATE, FrameLimits};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::budget::{RequestBudget, TotalBudget};
+use crate::connections::Connections;
 use crate::{FrontEnd, StartError};
 use tidelog_broker::Broker;
 
@@ -70,7 +71,7 @@ pub(crate) enum CloseCode {
     Protocol,
     /// The node is stopping. The client should use another node.
     Stopping,
-    /// No hello arrived in time, or the node is not ready yet.
+    /// No hello arrived in time, the node is not ready yet, or the principal has its share of the connections.
     NotGreeted,
     /// The client did not read its responses, or held memory for a request without progress.
     Stalled,
@@ -101,7 +102,7 @@ pub(crate) struct NativeLimits {
     /// Most bytes of unanswered requests of one connection. The same limit applies to its
     /// responses.
     pub(crate) bytes: usize,
-    /// Most bytes of responses of all connections together.
+    /// Most bytes of responses of all connections together, beyond the memory that each has for itself.
     pub(crate) all_answer_bytes: usize,
     /// Longest time in which a client reads no byte of a response. The response stays in memory
     /// meanwhile.
@@ -133,6 +134,7 @@ struct Shared {
     streams: watch::Sender<usize>,
     /// True once the streams accept no more requests.
     finishing: watch::Sender<bool>,
+    connections: Connections,
     /// Memory for responses.
     budget: Arc<TotalBudget>,
     /// Memory for requests.
@@ -158,13 +160,14 @@ impl NativeFrontEnd {
         let endpoint =
             open(socket, credentials).map_err(|source| StartError { front_end: "native", source })?;
         let shared = Arc::new(Shared {
+            connections: Connections::new(&broker, "native connections", limits.connections),
+            budget: TotalBudget::new(&broker, "bytes of native responses", limits.all_answer_bytes),
             broker,
             credentials: credentials.clone(),
             limits,
             under_way: watch::Sender::new(0),
             streams: watch::Sender::new(0),
             finishing: watch::Sender::new(false),
-            budget: TotalBudget::new(limits.all_answer_bytes),
             request_budget,
         });
         let accepting = tokio::spawn(accept(endpoint.clone(), Arc::clone(&shared)));
@@ -219,25 +222,16 @@ impl FrontEnd for NativeFrontEnd {
     }
 }
 
-/// Lets the health verdict warn before all `slots` are taken. They must all be free now.
-pub(crate) fn report_connections(broker: &Broker, what: &'static str, slots: &Arc<Semaphore>) {
-    let (max, slots) = (slots.available_permits(), Arc::clone(slots));
-    let read = move || (wide(max.saturating_sub(slots.available_permits())), wide(max));
-    broker.report_limit(what, read, "close idle clients, or raise `limits.connections` and restart the node");
-}
-
 /// Accepts connections until the endpoint is closed.
 async fn accept(endpoint: Endpoint, shared: Arc<Shared>) {
-    let slots = Arc::new(Semaphore::new(shared.limits.connections));
-    report_connections(&shared.broker, "native connections", &slots);
     while let Some(incoming) = endpoint.accept().await {
-        let scarce = slots.available_permits() < shared.limits.connections / 2;
+        let scarce = shared.connections.free() < shared.limits.connections / 2;
         if scarce && incoming.may_retry() {
             // A client with a forged address never receives the retry packet, and takes no slot.
             incoming.retry().unwrap_or_else(|error| error.into_incoming().refuse());
             continue;
         }
-        let Ok(slot) = Arc::clone(&slots).try_acquire_owned() else {
+        let Some(slot) = shared.connections.accept() else {
             shared.broker.counts().connections_refused.inc();
             incoming.refuse();
             continue;

@@ -11,6 +11,7 @@ mod isolation;
 mod kafka_client;
 mod management;
 mod producers;
+mod quotas;
 mod refusals;
 mod sessions;
 mod transactions;

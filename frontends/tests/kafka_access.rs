@@ -46,6 +46,10 @@ struct Scene {
 
 impl Scene {
     async fn start() -> Self {
+        Self::start_with(&[]).await
+    }
+
+    async fn start_with(more: &[&str]) -> Self {
         let folder = tempfile::tempdir().unwrap();
         let authority = HostAuthority::create().unwrap();
         std::fs::write(folder.path().join("ca.pem"), authority.cert_pem()).unwrap();
@@ -62,7 +66,8 @@ impl Scene {
             ("--kafka-tls-key", path("kafka.key")),
             ("--kafka-tls-client-ca", path("ca.pem")),
         ];
-        let flags: Vec<&str> = flags.iter().flat_map(|(flag, value)| [*flag, value]).collect();
+        let flags: Vec<&str> =
+            flags.iter().flat_map(|(flag, value)| [*flag, value]).chain(more.iter().copied()).collect();
         let node = Node::start(&folder.path().join("data"), &flags).await;
         let node = node.unwrap_or_else(|log| panic!("{log}"));
         node.ready().await;
@@ -331,4 +336,26 @@ async fn a_user_needs_the_password_and_permissions() {
     for secret in ["sesame", "Sesame", "mallory"] {
         assert!(!logged.contains(secret), "{secret}");
     }
+}
+
+/// Story: a user without any right took all connections of a node. And of many clients that started behind one address,
+/// only a sixteenth of `limits.connections` could log in. The others were disconnected.
+#[tokio::test(flavor = "multi_thread")]
+async fn logins_from_one_address_queue_and_one_user_leaves_connections_for_another() {
+    let scene = Scene::start_with(&["--limits-connections", "32"]).await;
+    let connect = async |user: &PemPair| {
+        let mut client = Client::over(scene.dial(scene.certificate(), HOST, Some(user)).await.ok()?);
+        let versions = encode_request(0, 1, None, &Request::ApiVersions(ApiVersionsRequest::default()));
+        client.stream.write_all(&versions).await.ok()?;
+        client.stream.flush().await.ok()?;
+        client.receive(ApiKey::ApiVersions, 0).await.map(|_| client)
+    };
+    let [eve, bob] = ["eve", "bob"].map(|name| scene.authority.issue_user(name).unwrap());
+    let mut held = futures_util::future::join_all((0..16).map(|_| connect(&eve))).await;
+    assert_eq!(held.iter().flatten().count(), 16, "two log in at a time");
+    for _ in 0..16 {
+        held.push(connect(&eve).await);
+    }
+    assert_eq!(held.iter().flatten().count(), 24);
+    assert!(connect(&bob).await.is_some());
 }

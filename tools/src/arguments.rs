@@ -7,6 +7,7 @@ use clap::{Args, Parser, Subcommand, ValueHint};
 use tidelog_client::Start;
 
 use crate::commands::access::acl::Permission;
+use crate::commands::access::quota::Quota;
 use crate::commands::access::user::User;
 use crate::commands::backup::Backup;
 use crate::commands::bench::Bench;
@@ -76,7 +77,7 @@ pub(crate) enum Command {
     /// compares them with the input byte for byte, and stops the cluster. All printed figures are
     /// measured in this run. Exits with 1 if a record is lost, duplicated or changed.
     Demo(Demo),
-    /// Measures failover time, append latency and the cost of many channels.
+    /// Measures failover time, latency, throughput and the cost of many channels.
     #[command(subcommand)]
     Bench(Bench),
     /// Issues, shows and revokes certificates, and replaces their authority.
@@ -141,6 +142,9 @@ pub(crate) enum Command {
     /// certificate of the cluster, and all clients that do not log in.
     #[command(subcommand)]
     Acl(Permission),
+    /// Sets, lists and removes limits for the bytes per second that clients write and read.
+    #[command(subcommand)]
+    Quota(Quota),
     /// Imports a log into a channel, from a data directory or from lines of text.
     ///
     /// You can interrupt the import and repeat the command: it compares the records that are
@@ -201,7 +205,7 @@ impl Command {
                 | Self::Segment(_)
                 | Self::Version
                 | Self::Completions { .. }
-                | Self::Cluster(Cluster::Install(_) | Cluster::Recover(_))
+                | Self::Cluster(Cluster::Install(_) | Cluster::Recover(_) | Cluster::MoveRaftLog(_))
         )
     }
 }
@@ -526,6 +530,13 @@ mod tests {
             let parsed = Arguments::try_parse_from(std::iter::once("tidelog").chain(line.split(' ')));
             assert!(parsed.is_err(), "{line}");
         }
+    }
+
+    #[test]
+    fn a_new_quota_needs_an_entity_and_a_rate() {
+        let parses = |line: &str| Arguments::try_parse_from(line.split(' ')).is_ok();
+        assert!(parses("tidelog quota set --user * --client-id shop --produce 1MiB --consume 4096"));
+        assert!(!parses("tidelog quota set --user alice") && !parses("tidelog quota set --produce 1MiB"));
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! The commands: one module each, named as on the command line.
 //!
 //! Exceptions: `local` has `up`, `down` and `restart-node`, which change a cluster on this machine.
-//! `access` has `user` and `acl`. `profile` is beside its list, in `crate::profiles`.
+//! `access` has `user`, `acl` and `quota`. `profile` is beside its list, in `crate::profiles`.
 //!
 //! Not here: how the command line is read (`crate::arguments`), and how results are printed
 //! (`crate::output`).

@@ -69,6 +69,11 @@ pub enum CliError {
     )]
     InMemory { dir: PathBuf },
     #[error(
+        "E3245 of {due} records, {unacknowledged} were never acknowledged and {unreceived} never received: lower --rate, or \
+         check the cluster; cause: {cause}"
+    )]
+    RecordsMissing { due: u64, unacknowledged: u64, unreceived: u64, cause: String },
+    #[error(
         "E3209 nodes still run after {seconds} s: {nodes}; wait and repeat `tidelog down`, or kill them with --force, which \
          loses no acknowledged record"
     )]
@@ -228,6 +233,10 @@ pub enum CliError {
         "E3272 {principal} has no permission of its own for {resource}; nothing was changed: `tidelog acl list` shows all rules"
     )]
     NoRule { principal: Principal, resource: Resource },
+    #[error(
+        "E3287 there is no quota for {entity}; nothing was changed: `tidelog quota list` shows all quotas"
+    )]
+    NoQuota { entity: String },
     #[error("E3237 not confirmed; nothing was changed: type `{sentence}` when asked, or give --yes")]
     NotConfirmed { sentence: &'static str },
     #[error(

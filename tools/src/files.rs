@@ -81,6 +81,11 @@ pub(crate) enum Access {
     Group(u32),
 }
 
+/// Writes a result to a file that the user has named. Unlike [`replace`], it touches no other file.
+pub(crate) fn write(path: &Path, text: &str) -> Result<()> {
+    fs::write(path, text).map_err(failed(path, "write it"))
+}
+
 /// Replaces the file at `path` atomically: readers see the old or the new text, also after a crash.
 pub(crate) fn replace(path: &Path, text: &str, access: Access) -> Result<()> {
     replace_bytes(path, text.as_bytes(), access)

@@ -31,7 +31,7 @@ use clap::{CommandFactory as _, Parser as _};
 use serde_json::json;
 
 use arguments::{Arguments, Command};
-use commands::access::{acl, user};
+use commands::access::{acl, quota, user};
 use commands::{
     backup, bench, certs, channel, cluster, consume, cursor, demo, events, group, health, import, produce,
     restore, segment, status, transaction,
@@ -92,6 +92,7 @@ async fn run(arguments: Arguments, output: &Output) -> Result<(), CliError> {
         }
         Command::User(user) => user::run(user, &online(Patience::Work).await?, output).await,
         Command::Acl(acl) => acl::run(acl, &online(Patience::Work).await?, output).await,
+        Command::Quota(quota) => quota::run(quota, &online(Patience::Work).await?, output).await,
         Command::Import(import) => {
             Box::pin(import::run(import, &online(Patience::Work).await?, output)).await
         }

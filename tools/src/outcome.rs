@@ -6,6 +6,7 @@ use tidelog_client::Outcome;
 
 use crate::arguments::{Channel, Command};
 use crate::commands::access::acl::Permission;
+use crate::commands::access::quota::Quota;
 use crate::commands::access::user::User;
 use crate::commands::cluster::arguments::Cluster;
 use crate::commands::cursor::Cursor;
@@ -29,7 +30,8 @@ impl Command {
             Self::Consume(consume) => consume.group.is_some(),
             Self::User(user) => !matches!(user, User::List),
             Self::Acl(acl) => !matches!(acl, Permission::List),
-            Self::Cluster(Cluster::Init(_) | Cluster::Install(_)) => false,
+            Self::Quota(quota) => !matches!(quota, Quota::List),
+            Self::Cluster(Cluster::Init(_) | Cluster::Install(_) | Cluster::MoveRaftLog(_)) => false,
             Self::Cluster(Cluster::Rebalance { dry_run }) => !dry_run,
             Self::Cluster(Cluster::Recover(recover)) => recover.accept_loss,
             Self::Cluster(cluster) => !matches!(cluster, Cluster::Status | Cluster::Compare(_)),
@@ -76,6 +78,7 @@ impl CliError {
             | Self::NotBackedUp { .. }
             | Self::NoCut { .. }
             | Self::PartlyRestored { .. }
+            | Self::RecordsMissing { .. }
             | Self::Recover(_)
             | Self::Offline(_)
             | Self::Repair(_)
@@ -146,6 +149,7 @@ impl CliError {
             | Self::Password { .. }
             | Self::NoUser { .. }
             | Self::NoRule { .. }
+            | Self::NoQuota { .. }
             | Self::BadArchive { .. }
             | Self::Checkpoint(_)
             | Self::WhichCluster { .. }

@@ -15,6 +15,7 @@ pub mod lengths;
 pub mod limits;
 pub mod murmur2;
 pub mod protocol;
+pub mod quotas;
 pub mod records;
 pub mod suggest;
 pub mod zones;

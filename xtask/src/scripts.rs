@@ -65,6 +65,11 @@ pub(crate) const SCRIPTS: &[Script] = &[
         about: "uses a million transactional ids once each, and checks memory and checkpoints: --ids N",
     },
     Script {
+        name: "quotas",
+        path: "xtask/kafka/quotas.py",
+        about: "checks that quotas hold within 10 % for librdkafka and the Java client: --seconds N",
+    },
+    Script {
         name: "release-sample",
         path: "xtask/release/sample.py",
         about: "records a release: a data directory, an archive, and checksums of the golden files",

@@ -1,4 +1,4 @@
-//! Users and permissions: lists and changes for administrators.
+//! Users, permissions and quotas: lists and changes for administrators.
 //!
 //! Each change is one entry in the meta group. Other nodes apply it within moments, or stop to serve within
 //! 10 s. Open connections have the new permissions from then on. Those of a removed user, or with an old
@@ -13,11 +13,12 @@ use tidelog_consensus::outcome::Outcome;
 use tidelog_tls::scram::{self, ScramHash, ScramKeys};
 use tidelog_wire::access::{Acl, InvalidAccess, Operation, Principal, UserKeys};
 use tidelog_wire::protocol::{AccessRequest, Answer};
+use tidelog_wire::quotas::{Entity, QuotaChange, Rates};
 
 use crate::{Broker, BrokerError};
 
 impl Broker {
-    /// Lists or changes users and permissions. Changes are durable on a quorum on return. Only the
+    /// Lists or changes users, permissions and quotas. Changes are durable on a quorum on return. Only the
     /// leader of the meta group makes them, and any node lists.
     ///
     /// # Errors
@@ -71,6 +72,10 @@ impl Broker {
             AccessRequest::Certificates => {
                 return Ok(Answer::Certificates(Box::new(self.certificate_status()?)));
             }
+            AccessRequest::Quotas => return self.quotas().await.map(Answer::Quotas),
+            AccessRequest::ChangeQuota { change, dry_run } => {
+                return self.change_quota(*change, dry_run).await;
+            }
             AccessRequest::Allow(acl) => AccessChange::Allow(checked(acl)?),
             AccessRequest::Withdraw(acl) => AccessChange::Withdraw(checked(acl)?),
         };
@@ -89,6 +94,19 @@ impl Broker {
     /// All rules. Fails if this node cannot confirm that it has the newest ones.
     pub async fn rules(&self) -> Result<Vec<Acl>, BrokerError> {
         Ok(self.confirmed_catalogue(Operation::Describe).await?.rules().collect())
+    }
+
+    /// All quotas, ascending by entity. Fails if this node cannot confirm that it has the newest ones.
+    pub async fn quotas(&self) -> Result<Vec<(Entity, Rates)>, BrokerError> {
+        let catalogue = self.confirmed_catalogue(Operation::DescribeConfigs).await?;
+        Ok(catalogue.quotas().iter().map(|(entity, rates)| (entity.clone(), *rates)).collect())
+    }
+
+    /// Each node checks the change itself: a leader of an older release could not even decode it.
+    async fn change_quota(&self, change: QuotaChange, dry_run: bool) -> Result<Answer, BrokerError> {
+        let catalogue = self.confirmed_catalogue(Operation::AlterConfigs).await?;
+        catalogue.check_quota(&change).map_err(|refusal| BrokerError::from(&refusal))?;
+        if dry_run { Ok(Answer::Done) } else { self.propose_access(AccessChange::ChangeQuota(change)).await }
     }
 
     /// The hash functions for which each user has a password, with its iterations. Fails if this node cannot confirm

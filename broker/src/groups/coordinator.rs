@@ -7,6 +7,8 @@
 //! Before a raft group stores a new consumer group, the coordinator claims the name in the catalogue. It gives up
 //! the claims of groups that are gone once an hour. [`Claim`](tidelog_consensus::apply::Claim) says why that is safe.
 
+pub(crate) mod shares;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
@@ -28,7 +30,9 @@ use super::group::Group;
 use super::messages::{Answers, Reply, Ticket};
 use super::patterns::Patterns;
 use super::shard::{HOUR, Output, Shard};
+use crate::Broker;
 use crate::effects::{Deadline, Effects};
+use shares::NODE_MEMBER_BYTES_MAX;
 
 /// The coordinator checks this often which raft groups the node leads.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
@@ -36,8 +40,6 @@ const CHECK_EVERY: Duration = Duration::from_secs(1);
 const CLAIMS_EVERY: Duration = Duration::from_secs(10);
 /// Longest wait for the meta group. Clients ask again.
 const CATALOGUE_MAX: Duration = Duration::from_secs(3);
-/// Most bytes of subscriptions and assignments on one node.
-const BYTES_MAX: usize = 64 << 20;
 
 /// Coordinates the consumer groups of all raft groups that this node leads.
 #[derive(Debug)]
@@ -80,6 +82,8 @@ pub(super) struct Located<'a> {
     pub(super) coordinator: &'a Arc<Coordinator>,
     pub(super) group: GroupId,
     pub(super) name: &'a str,
+    /// The client that asks.
+    client: &'a Broker,
 }
 
 impl Coordinator {
@@ -105,14 +109,16 @@ impl Coordinator {
     /// too old to know where it is. So the meta group decides.
     pub(super) async fn locate<'a>(
         self: &'a Arc<Self>,
+        client: &'a Broker,
         name: &'a str,
         missing: Missing,
     ) -> Result<Located<'a>, ErrorCode> {
         let (group, is_certain) = self.find(name)?;
         if is_certain {
-            return Ok(Located { coordinator: self, group, name });
+            return Ok(Located { coordinator: self, group, name, client });
         }
         if missing == Missing::Create {
+            let _share = client.admit_name(&self.node.catalogue(), name)?;
             self.claim(group, vec![name.to_owned()]).await?;
         }
         if !self.node.confirm_catalogue(CATALOGUE_MAX).await {
@@ -120,7 +126,7 @@ impl Coordinator {
         }
         match self.find(name)? {
             (_, false) if missing == Missing::Create => Err(ErrorCode::COORDINATOR_NOT_AVAILABLE),
-            (group, _) => Ok(Located { coordinator: self, group, name }),
+            (group, _) => Ok(Located { coordinator: self, group, name, client }),
         }
     }
 
@@ -416,12 +422,21 @@ impl Located<'_> {
         bytes: usize,
         request: impl FnOnce(&mut Group, Duration, Ticket, &mut Answers),
     ) -> Result<Reply, ErrorCode> {
-        let Self { coordinator, group, name } = self;
-        let held: usize = coordinator.lock().values().map(|led| led.shard.bytes()).sum();
+        let Self { coordinator, group, name, client } = self;
+        let (held, share) = {
+            let all = coordinator.lock();
+            let shards = all.values().map(|led| &led.shard);
+            (shards.clone().map(Shard::bytes).sum::<usize>(), client.admit_members_of_node(shards, bytes)?)
+        };
         let answer = coordinator.change(group, |led, now, out| {
-            if bytes > 0 && (held.saturating_add(bytes) > BYTES_MAX || !led.shard.has_space(name, bytes)) {
+            let has_space =
+                held.saturating_add(bytes) <= NODE_MEMBER_BYTES_MAX && led.shard.has_space(name, bytes);
+            if bytes > 0 && !has_space {
                 return Err(ErrorCode::GROUP_MAX_SIZE_REACHED);
             }
+            let of_group =
+                coordinator.read_applied(group, |state| client.admit_group((state, &led.shard), name))??;
+            let _shares = [share, of_group, client.admit_members(&led.shard, bytes)?];
             let epoch = coordinator.read_applied(group, |state| match state.group(name) {
                 Some(stored) => Ok(stored.membership.epoch),
                 None if state.takes_another_group() => Ok(0),
@@ -449,23 +464,23 @@ impl Located<'_> {
         check: impl FnOnce(&mut Group, Duration) -> Result<(), ErrorCode>,
         command: impl FnOnce(Option<&ConsumerGroup>, bool, u64) -> Option<ConsumerCommand>,
     ) -> Result<(), ErrorCode> {
-        let Self { coordinator, group, name } = self;
-        let (term, proposed) = coordinator.change(group, |Led { term, shard, .. }, now, _| {
+        let Self { coordinator, group, name, client } = self;
+        let (term, proposed, _shares) = coordinator.change(group, |Led { term, shard, .. }, now, _| {
             shard.check(name, |group| check(group, now))?;
             if shard.is_emptying(name) {
                 return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
             }
             let (is_settled, claim) = (shard.is_settled(name), claim_of(&self.catalogue(), group, name));
-            let (is_stored, command) = coordinator.read_applied(group, |state| {
-                (state.group(name).is_some(), command(state.group(name), is_settled, claim))
-            })?;
+            let (is_stored, command, shares) = coordinator.read_applied(group, |state| {
+                let command = command(state.group(name), is_settled, claim);
+                let shares = command.as_ref().map(|command| client.admit_offsets((state, shard), command));
+                shares.transpose().map(|shares| (state.group(name).is_some(), command, shares))
+            })??;
             if command.is_none() && is_stored {
                 shard.note_repeated(name);
             }
-            Ok((
-                *term,
-                command.map(|command| (shard.begin_commit(name), coordinator.propose(group, *term, command))),
-            ))
+            let propose = |command| (shard.begin_commit(name), coordinator.propose(group, *term, command));
+            Ok((*term, command.map(propose), shares))
         })?;
         let Some((number, proposed)) = proposed else {
             // A deposed leader may have offsets that the new one has changed.
@@ -492,7 +507,7 @@ struct Settle<'a> {
 
 impl Drop for Settle<'_> {
     fn drop(&mut self) {
-        let Located { coordinator, group, name } = self.located;
+        let Located { coordinator, group, name, .. } = self.located;
         coordinator.resume(group, self.term, |shard, _, _| shard.settle(name, self.number, self.is_decided));
     }
 }

@@ -18,6 +18,7 @@ use super::consumer::ConsumerProtocolGroup;
 use super::consumer::assignors::Assignor;
 use super::coordinator::{Located, Missing};
 use super::group::Group;
+use super::member::MEMBER_BYTES;
 use super::members::millis;
 use super::messages::{ClientInfo, Heard, Heartbeat, Reply, Sender};
 use super::patterns::Pattern;
@@ -61,7 +62,13 @@ impl ConsumerGroups<'_> {
         }
         let mut heartbeat = heartbeat(&located.catalogue(), self.client.limited_client(), request)?;
         (heartbeat.client_id, heartbeat.client_host) = (client.id.to_owned(), client.host.to_owned());
-        let mut bytes = heartbeat.names.iter().flatten().map(String::len).sum();
+        let mut bytes: usize = heartbeat.names.iter().flatten().map(String::len).sum();
+        if heartbeat.is_joining() {
+            let Sender { member_id, instance_id } = &heartbeat.sender;
+            let texts =
+                [member_id, &heartbeat.client_id, &heartbeat.client_host].into_iter().chain(instance_id);
+            bytes += MEMBER_BYTES + texts.map(String::len).sum::<usize>();
+        }
         for pattern in patterns_for(located, &heartbeat)? {
             let names = located.coordinator.patterns.matching(&pattern, &located.catalogue()).await?;
             if heartbeat.pattern.as_ref() == Some(&pattern) {

@@ -12,6 +12,7 @@ use tidelog_wire::kafka::{
 
 use super::coordinator::Missing;
 use super::group::Group;
+use super::member::MEMBER_BYTES;
 use super::messages::{ClientInfo, Join, Reply, Sender, Sync, not_joined, not_synced};
 use super::requests::ConsumerGroups;
 
@@ -63,7 +64,10 @@ impl ConsumerGroups<'_> {
                 may_skip: options.may_skip,
             };
             let bytes = join.protocols.iter().map(|(name, subscription)| name.len() + subscription.len());
-            let asked = located.ask(bytes.sum(), |group, now, ticket, out| match group.classic() {
+            let texts = [&join.client_id, &join.client_host, &join.protocol_type, &join.new_id];
+            let texts = texts.into_iter().chain(&join.sender.instance_id).map(String::len);
+            let bytes = MEMBER_BYTES + bytes.chain(texts).sum::<usize>();
+            let asked = located.ask(bytes, |group, now, ticket, out| match group.classic() {
                 Some(group) => group.join(now, ticket, join, out),
                 None => out.push((
                     ticket,

@@ -59,7 +59,7 @@ impl<'a> ConsumerGroups<'a> {
         'a: 'b,
     {
         self.check_group(operation, name)?;
-        let located = self.coordinator()?.locate(name, missing).await;
+        let located = self.coordinator()?.locate(self.client, name, missing).await;
         located.inspect_err(|code| self.client.log_group_limit("request", name, *code))
     }
 

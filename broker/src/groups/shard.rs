@@ -17,6 +17,7 @@ use tidelog_consensus::apply::{ALL_MEMBERSHIP_BYTES_MAX, MEMBERSHIP_BYTES_MAX, M
 use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::MembershipChange;
 use tidelog_wire::kafka::ErrorCode;
+use tidelog_wire::lengths::wide;
 
 use super::GroupSettings;
 use super::group::Group;
@@ -154,6 +155,11 @@ impl Shard {
     /// About as many bytes as members make this node hold.
     pub(super) const fn bytes(&self) -> usize {
         self.bytes
+    }
+
+    /// The bytes of each group.
+    pub(super) fn sizes(&self) -> impl ExactSizeIterator<Item = (&str, u64)> {
+        self.hosted.iter().map(|(name, hosted)| (name.as_str(), wide(hosted.bytes)))
     }
 
     /// Whether the members of a group may send so many more bytes of subscriptions or assignments.

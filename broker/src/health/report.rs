@@ -10,6 +10,7 @@ use tidelog_consensus::apply::{
     PARTS_MAX,
 };
 use tidelog_consensus::core::{GroupStatus, HaltReason, PeerStatus};
+use tidelog_consensus::entry::events::quoted;
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_tls::HostCredentials;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
@@ -21,19 +22,22 @@ use tidelog_wire::protocol::{
 
 use crate::Broker;
 use crate::cluster::views::group_info;
+use crate::shares::InUse;
 
 /// Most damaged logs in a report.
 const DAMAGED_LOGS_MAX: usize = 256;
 /// Most ranges of one of them.
 const RANGES_MAX: usize = 16;
 
-/// A limit of a front-end.
+/// A limit of this node.
 pub(super) struct Limit {
     pub(super) what: &'static str,
-    /// Returns the count and the limit.
-    pub(super) read: Box<dyn Fn() -> (u64, u64) + Send + Sync>,
+    pub(super) read: Box<dyn Fn() -> Option<InUse> + Send + Sync>,
     pub(super) task: &'static str,
 }
+
+/// A raft volume with less free space is reported in place of the data disk, as a disk that fills.
+const RAFT_VOLUME_FREE_BYTES_MIN: u64 = 256 << 20;
 
 impl Broker {
     pub(super) fn report(&self, handle: &NodeHandle) -> NodeReport {
@@ -64,9 +68,11 @@ impl Broker {
 
     fn disk(&self, handle: &NodeHandle) -> DiskReport {
         let (metrics, is_full) = (self.metrics(), handle.is_disk_full(self.node()));
+        let (free, for_raft_log) = (metrics.free_bytes.get(), metrics.raft_log_free_bytes.get());
+        let free = if for_raft_log < RAFT_VOLUME_FREE_BYTES_MIN { free.min(for_raft_log) } else { free };
         DiskReport {
             used_bytes: metrics.raft_log_bytes.get().saturating_add(metrics.segment_bytes.get()),
-            free_bytes: Some(metrics.free_bytes.get()).filter(|free| *free > 0 || is_full),
+            free_bytes: Some(free).filter(|free| *free > 0 || is_full),
             full_in_seconds: metrics.disk_full_in().map(|time| time.as_secs()),
             is_full,
         }
@@ -87,8 +93,13 @@ impl Broker {
     /// The limits of the front-ends, and of the groups that this node has `led`.
     fn limits_in_use(&self, handle: &NodeHandle, led: &[GroupId]) -> Vec<LimitUse> {
         let own = self.shared.health.limits.lock().unwrap_or_else(PoisonError::into_inner);
-        let what = |limit: &Limit| format!("{} on node {}", limit.what, self.node());
-        let mut all: Vec<_> = own.iter().map(|one| in_use(what(one), (one.read)(), one.task)).collect();
+        let of_node = |Limit { what, read, task }: &Limit| {
+            let InUse { owner, used, max } = read()?;
+            let owner = owner.map(|owner| format!(" that {} asks for", quoted(&owner.to_string())));
+            let what = format!("{what}{} on node {}", owner.unwrap_or_default(), self.node());
+            Some(in_use(what, (used, max), task))
+        };
+        let mut all: Vec<_> = own.iter().filter_map(of_node).collect();
         if led.contains(&GroupId::META) {
             all.extend(of_catalogue(&handle.catalogue()));
         }

@@ -5,16 +5,21 @@
 //! records take longer.
 
 use std::ops::Range;
+use std::time::Duration;
 
+use bytes::Bytes;
 use tidelog_archive::{ArchiveId, ArchiveReader};
 use tidelog_engine::log::LogReader;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, Offset, TimestampMs};
 use tidelog_wire::protocol::{ArchiveInfo, BackupProgress, BackupStep};
 
-use super::fetch::Gathering;
+use super::fetch::{Gathering, Part};
 use crate::effects::Deadline;
 use crate::{Broker, BrokerError, read_barrier};
+
+/// Time in which the cache of the archive answers.
+const CACHE_WAIT: Duration = Duration::from_millis(100);
 
 impl BrokerError {
     /// The refusal of a backup on a node without an archive.
@@ -77,24 +82,48 @@ impl Broker {
         self.ask_archive(reader, self.deadline(), question).await
     }
 
-    /// Reads records that only the archive has, after those on this node. A slow store delays nothing else:
-    /// if the response has other records, it waits only until `deadline`. The store is read on, and a later
-    /// fetch finds the records in the cache.
-    pub(super) async fn read_archived(&self, mut gathering: Gathering, deadline: Deadline) -> Gathering {
+    /// Reads records that only the archive has, after those on this node. `reserve` gets the bytes that the response could
+    /// have in total, and returns those that it may have.
+    ///
+    /// A slow store delays nothing else. The wait ends when another log of the response has new records. If the response has
+    /// other records, it waits only for [`CACHE_WAIT`], and not beyond `deadline`. The store is read on, and a later fetch
+    /// finds the records in the cache.
+    pub(super) async fn read_archived(
+        &self,
+        mut gathering: Gathering,
+        deadline: Deadline,
+        mut reserve: impl FnMut(usize) -> usize,
+    ) -> Gathering {
+        if !gathering.parts.iter().flatten().any(Part::is_archived) {
+            return gathering;
+        }
+        let (mut advanced_here, mut cached_by) = (gathering.advanced_here(), None);
         for slot in &mut gathering.parts {
             let left = gathering.bytes_max.saturating_sub(gathering.bytes);
             let Ok(part) = slot else { continue };
             let left = left.min(part.bytes_left);
-            if part.next >= part.reader.start() || gathering.bytes > 0 && left == 0 {
+            if !part.is_archived() || gathering.bytes > 0 && left == 0 {
                 continue;
             }
-            let give_up_at = self.deadline();
-            let until = if gathering.bytes > 0 { deadline.min(give_up_at) } else { give_up_at };
+            let until = match gathering.bytes {
+                0 => self.deadline(),
+                _ => *cached_by.get_or_insert_with(|| deadline.min(self.shared.effects.after(CACHE_WAIT))),
+            };
             let (log, from) = (part.log, part.next);
             let read =
                 move |archive: ArchiveReader| async move { archive.read(log, from, left.max(1)).await };
-            match self.ask_archive(&part.reader, until, read).await {
+            let answer = tokio::select! {
+                biased;
+                answer = self.ask_archive(&part.reader, until, read) => answer,
+                () = &mut advanced_here, if gathering.bytes == 0 => {
+                    gathering.full = false;
+                    break;
+                }
+            };
+            match answer {
                 Ok(read) => {
+                    let found = left.min(read.batches.iter().map(Bytes::len).sum());
+                    let left = reserve(gathering.bytes + found).saturating_sub(gathering.bytes).min(left);
                     let (bytes, _) = part.take(read.batches, read.next, left, gathering.bytes == 0);
                     gathering.bytes += bytes;
                     // These offsets have no records any more. The next ones may be on this node.

@@ -26,8 +26,11 @@ impl Broker {
         let not_ready =
             |what: &str| BrokerError::NotReady { what: format!("the archive of log {log}{what}") };
         let archive = self.attached()?.archive_reader().cloned().ok_or_else(|| not_ready(""))?;
-        let local = reader.clone();
+        let turn = self.turn(&self.shared.archive_reads, until).await;
+        let (turn, local) = (turn.ok_or_else(|| not_ready(", which is busy,"))?, reader.clone());
         let asked = effects.blocking(async move {
+            // The question goes on if the client has gone, so that a later one finds the answer in the cache.
+            let _turn = turn;
             let archive = archive.before(&local).map_err(|error| moved(log, &error))?;
             question(archive).await.map_err(|error| unread(log, &error))
         });

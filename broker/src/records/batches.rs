@@ -8,10 +8,8 @@
 //! A batch that passes is stored byte for byte. Only its largest time may be corrected.
 //!
 //! Only a few threads verify at a time, each one batch after the other. That bounds the memory.
-//! Requests take turns, so a large one does not keep a thread for itself. What a request has not
+//! Principals and their requests take turns, so nobody keeps a thread for itself. What a request has not
 //! verified within the request limit is refused, and its client sends it again.
-
-use std::sync::Arc;
 
 use bytes::Bytes;
 use tidelog_consensus::entry::{Setting, Settings};
@@ -140,8 +138,7 @@ impl Broker {
         let deadline = self.deadline();
         // A client without permission gets no thread. The append tells it the reason.
         while checked.len() < count && self.may_write() && !self.shared.effects.has_passed(deadline) {
-            let thread = Arc::clone(&self.shared.batch_checks).acquire_owned();
-            let Ok(Ok(thread)) = self.shared.effects.timeout_at(deadline, thread).await else { break };
+            let Some(thread) = self.turn(&self.shared.batch_checks, deadline).await else { break };
             let turn = self.shared.effects.blocking(async move {
                 let done = take_turn(&mut rest, rules);
                 drop(thread);
@@ -276,12 +273,7 @@ mod tests {
     async fn only_compressed_batches_of_writers_wait_for_a_thread() {
         let node = TestNode::start().await;
         let broker = node.broker(LIMITS);
-        let all = broker
-            .shared
-            .batch_checks
-            .acquire_many(threads(broker.shared.effects.processors).try_into().unwrap())
-            .await
-            .unwrap();
+        let all = broker.shared.batch_checks.block().await;
         let (large, small) = (inflating(), batch_of(&["x"]));
         let sizes = |checked: Vec<Checked>| checked.iter().map(Checked::len).collect::<Vec<_>>();
         let request = vec![large.clone(), large.clone(), small.clone(), large.clone()];
@@ -308,9 +300,9 @@ mod tests {
     async fn batches_beyond_the_request_limit_may_be_sent_again() {
         let node = TestNode::start().await;
         // The time ends before a turn, or during the wait for a thread.
-        for (millis, busy) in [(0, 0), (50, threads(crate::Effects::system().processors))] {
+        for (millis, is_busy) in [(0, false), (50, true)] {
             let broker = node.broker(Limits { request: Duration::from_millis(millis), ..LIMITS });
-            let _busy = broker.shared.batch_checks.acquire_many(busy.try_into().unwrap()).await.unwrap();
+            let _busy = if is_busy { Some(broker.shared.batch_checks.block().await) } else { None };
             let checked = broker.check_batches(vec![inflating()]).await;
             assert!(matches!(checked[..], [Checked(Err(BrokerError::NotReady { .. }))]), "{millis} ms");
         }

@@ -8,7 +8,6 @@
 //! and the requests that run at once. The records of a page share [`VALUE_BYTES_MAX`] equally, and keys and headers
 //! get a quarter of that each. So large records never shorten a page, and the answer stays below 2 MiB.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -22,10 +21,10 @@ use tidelog_wire::protocol::{
     BROWSED_RECORDS_MAX, BrowseFrom, BrowseRequest, Browsed, BrowsedRecord, Excerpt, FetchRequest, OffsetSpec,
 };
 use tidelog_wire::records::{Record, Records};
-use tokio::sync::OwnedSemaphorePermit;
 
 use super::committed::Isolation;
 use super::fetch::{Fetched, ResponseBudget};
+use crate::shares::Turn;
 use crate::{Broker, BrokerError};
 
 /// Requests that run at once. Each holds one fetch, and one decompressed batch.
@@ -72,8 +71,7 @@ impl Broker {
         if found.next >= found.high_watermark {
             return Ok(found);
         }
-        let turn = Arc::clone(&self.shared.browsing).acquire_owned();
-        let Ok(Ok(turn)) = self.shared.effects.timeout(self.shared.limits.request, turn).await else {
+        let Some(turn) = self.turn(&self.shared.browsing, self.deadline()).await else {
             return Err(BrokerError::NotReady { what: "a thread for browsing".to_owned() });
         };
         let search = search.map(|bytes| Box::new(Finder::new(&bytes).into_owned()));
@@ -160,7 +158,7 @@ struct Page {
     search: Option<Box<Finder<'static>>>,
     decoded_bytes: usize,
     /// The page has it, because its thread goes on if the client has gone.
-    _turn: OwnedSemaphorePermit,
+    _turn: Turn,
 }
 
 impl Page {

@@ -52,17 +52,23 @@ pub(crate) struct Searches(Mutex<VecDeque<(LogId, Outcomes)>>);
 
 impl Searches {
     /// The kept search that has come furthest and can prove the outcome at `base`, or a new one.
-    fn take(&self, log: LogId, base: Offset) -> Outcomes {
-        let mut kept = self.lock();
-        let useful = kept.iter().enumerate().filter(|(_, (of, search))| *of == log && search.reaches(base));
-        let place = useful.max_by_key(|(_, (_, search))| search.next()).map(|(place, _)| place);
-        place.and_then(|place| kept.remove(place)).map_or(Outcomes::search(base), |(_, search)| search)
+    fn find(&self, log: LogId, base: Offset) -> Outcomes {
+        let kept = self.lock();
+        let useful = kept.iter().filter(|(of, search)| *of == log && search.reaches(base));
+        useful
+            .map(|(_, search)| search)
+            .max_by_key(|search| search.next())
+            .cloned()
+            .unwrap_or(Outcomes::search(base))
     }
 
-    fn keep(&self, log: LogId, search: Outcomes) {
+    /// Keeps a search instead of the one that it continues, which had come up to `from`.
+    fn keep(&self, log: LogId, (base, from): (Offset, Offset), search: Outcomes) {
         let mut kept = self.lock();
-        if kept.len() >= SEARCHES_KEPT {
-            kept.pop_front();
+        let continued =
+            kept.iter().position(|(of, old)| *of == log && old.next() == from && old.reaches(base));
+        if let Some(place) = continued.or((kept.len() >= SEARCHES_KEPT).then_some(0)) {
+            kept.remove(place);
         }
         kept.push_back((log, search));
     }
@@ -141,38 +147,40 @@ impl Broker {
         deadline: Deadline,
     ) -> Result<Outcomes, BrokerError> {
         let (searches, effects) = (&self.shared.searches, &self.shared.effects);
-        let (mut search, mut result) = (searches.take(reader.log(), base), Ok(()));
-        while search.of(producer, base).is_none() && !search.join(&reader.outcomes()) {
-            // The steps share the memory of the lookups by time.
-            let turn = effects.by(deadline, self.shared.time_lookups.acquire()).await;
-            if turn.is_none() || effects.has_passed(deadline) {
-                break;
-            }
-            match self.search_on(reader, search.clone()).await {
-                Ok(further) if further.next() > search.next() => search = further,
-                Ok(_) => break,
-                Err(error) => {
-                    result = Err(error);
-                    break;
+        let mut search = searches.find(reader.log(), base);
+        while search.of(producer, base).is_none()
+            && !search.join(&reader.outcomes())
+            && !effects.has_passed(deadline)
+        {
+            match self.search_on(reader, search.clone(), deadline).await {
+                Ok(further) if further.next() > search.next() => {
+                    // After each step, because the fetch may be dropped.
+                    searches.keep(reader.log(), (base, search.next()), further.clone());
+                    search = further;
                 }
+                Err(error) if !effects.has_passed(deadline) => return Err(error),
+                Ok(_) | Err(_) => break,
             }
         }
-        // Searches that got no turn would displace the one that has used the time.
-        if search.next() > base {
-            searches.keep(reader.log(), search.clone());
-        }
-        result.map(|()| search)
+        Ok(search)
     }
 
-    /// Reads the next batches of a search.
-    async fn search_on(&self, reader: &LogReader, mut search: Outcomes) -> Result<Outcomes, BrokerError> {
+    /// Reads the next batches of a search, unless that cannot begin by the deadline.
+    async fn search_on(
+        &self,
+        reader: &LogReader,
+        mut search: Outcomes,
+        deadline: Deadline,
+    ) -> Result<Outcomes, BrokerError> {
         let (log, from, effects) = (reader.log(), search.next(), &self.shared.effects);
         if from < reader.first_kept() {
             let read = move |archive: ArchiveReader| async move { archive.read(log, from, STEP_BYTES).await };
-            let read = self.ask_archive(reader, self.deadline(), read).await?;
+            let read = self.ask_archive(reader, deadline, read).await?;
             search.read(&read.batches, read.next);
             return Ok(search);
         }
+        // The steps share the memory of the lookups by time.
+        let Some(_turn) = self.turn(&self.shared.time_lookups, deadline).await else { return Ok(search) };
         let reader = reader.clone();
         let searched =
             effects.blocking(async move { reader.search_outcomes(&mut search, STEP_BYTES).map(|()| search) });

@@ -10,9 +10,12 @@
 //!   channel, and the leader once for each group.
 //!
 //! The front-end bounds the memory of all responses with a [`ResponseBudget`]. A fetch reserves
-//! budget before each read, and keeps what it has read. A channel may have batches above the limit
-//! of the node. A fetch keeps such a batch only if the budget has the difference at once. Otherwise it
-//! drops the batch, and waits until the budget covers the largest one.
+//! budget before each read, and keeps what it has read. Each connection has [`RESPONSE_BYTES_OWN`] for itself.
+//! A fetch takes more only if that is free at once, and holds no more while it waits for records or for the archive. So
+//! clients that stall make the responses of others smaller, and never stop them.
+//!
+//! A channel may have larger batches. A fetch keeps such a batch only if the budget has the difference at once.
+//! Otherwise it drops the batch, and waits until the budget covers the largest one.
 
 use std::collections::BTreeSet;
 use std::future::Future;
@@ -20,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 use tidelog_consensus::apply::{Catalogue, SharedMarks};
 use tidelog_consensus::core::ProposeError;
 #[cfg(feature = "defects")]
@@ -38,6 +42,8 @@ use super::committed::{Hidden, Isolation};
 use crate::effects::Deadline;
 use crate::{Broker, BrokerError, Later, place};
 
+/// Memory for responses that each connection has for itself: one batch of Kafka's largest default size.
+pub const RESPONSE_BYTES_OWN: usize = (1 << 20) + (4 << 10);
 /// Longest search for the outcomes of old transactions in one fetch. The next fetch continues it.
 const SEARCH_MAX: Duration = Duration::from_secs(2);
 
@@ -85,7 +91,7 @@ pub struct LogFetch {
 /// The common limits of a fetch from several logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchLimits {
-    /// The fetch waits for so many bytes.
+    /// The fetch waits for so many bytes, or for [`RESPONSE_BYTES_OWN`].
     pub bytes_min: usize,
     /// Most bytes of batches.
     pub bytes_max: usize,
@@ -222,7 +228,7 @@ impl Broker {
     ) -> Vec<Result<Fetched, BrokerError>> {
         let deadline = self.shared.effects.after(limits.wait.min(self.shared.limits.fetch_wait));
         let bytes_max = limits.bytes_max.min(self.shared.limits.fetch_bytes);
-        let bytes_min = limits.bytes_min.min(bytes_max);
+        let bytes_min = limits.bytes_min.min(bytes_max).min(RESPONSE_BYTES_OWN);
         let mut deleted = self.deleted(parts.iter().flatten().map(|part| part.log).collect());
         let mut stopped = self.stopped();
         let mut gathering = Gathering { parts, bytes: 0, bytes_max, full: false };
@@ -345,14 +351,9 @@ impl Broker {
         budget: &mut impl ResponseBudget,
     ) -> Gathering {
         // A read returns at least one batch, even a larger one.
-        let reserved = gathering.bytes_max.max(self.shared.limits.batch_bytes);
-        let mut read = self.read_reserved(gathering, reserved, deadline, budget).await;
-        let is_covered = read.bytes <= reserved
-            || tokio::select! {
-                biased;
-                () = budget.grow(read.bytes) => true,
-                () = std::future::ready(()) => false,
-            };
+        let least = gathering.bytes_max.max(self.shared.limits.batch_bytes).min(RESPONSE_BYTES_OWN);
+        let mut read = self.read_reserved(gathering, least, deadline, budget).await;
+        let is_covered = read.bytes <= least || has_at_once(budget, read.bytes);
         if !is_covered {
             budget.shrink(0);
             read = self.read_reserved(read.unread(), BATCH_BYTES_CAP, deadline, budget).await;
@@ -361,13 +362,13 @@ impl Broker {
         read
     }
 
-    /// Reserves `bytes`, and then reads.
+    /// Reserves `bytes`, and what else the response may have if that is free. Then reads.
     ///
     /// A fetch without batches waits for the budget up to the request limit, and then fails: an
     /// empty response would say that there are no records.
     async fn read_reserved(
         &self,
-        gathering: Gathering,
+        mut gathering: Gathering,
         bytes: usize,
         deadline: Deadline,
         budget: &mut impl ResponseBudget,
@@ -388,6 +389,9 @@ impl Broker {
             let parts = if has_some { parts.collect() } else { parts.map(fail).collect() };
             return Gathering { parts, full: true, ..gathering };
         }
+        if gathering.bytes_max > bytes && !has_at_once(budget, gathering.bytes_max) {
+            gathering.bytes_max = bytes;
+        }
         let (count, bytes_max) = (gathering.parts.len(), gathering.bytes_max);
         // One task reads all logs, because a change of the thread costs more than a small read.
         let read =
@@ -396,8 +400,15 @@ impl Broker {
                 let parts = std::iter::repeat_with(lost).take(count).collect();
                 Gathering { parts, bytes: 0, bytes_max, full: true }
             });
-        self.read_archived(read, deadline).await
+        budget.shrink(read.bytes.max(bytes));
+        self.read_archived(read, deadline, |wanted| if has_at_once(budget, wanted) { wanted } else { bytes })
+            .await
     }
+}
+
+/// Reserves `bytes` in total, unless the response would have to wait for them.
+fn has_at_once(budget: &mut impl ResponseBudget, bytes: usize) -> bool {
+    budget.grow(bytes).now_or_never().is_some()
 }
 
 /// What the checks of the earlier logs of a request have shown.
@@ -460,18 +471,12 @@ impl Gathering {
     /// Completes once one of the logs has more records. Does not miss records that arrived since
     /// the last read.
     async fn advanced(&self) {
-        let notify = Arc::new(Notify::new());
-        let subscriptions: Vec<_> = self
-            .parts
-            .iter()
-            .flatten()
-            .map(|part| {
-                let notify = Arc::clone(&notify);
-                part.visible.on_advance(part.next, Box::new(move || notify.notify_one()))
-            })
-            .collect();
-        notify.notified().await;
-        drop(subscriptions);
+        advanced(self.parts.iter().flatten()).await;
+    }
+
+    /// Completes once one of the logs that need no archive has more records.
+    pub(super) fn advanced_here(&self) -> Later<()> {
+        advanced(self.parts.iter().flatten().filter(|part| !part.is_archived()))
     }
 
     fn read(mut self) -> Self {
@@ -496,7 +501,25 @@ impl Gathering {
     }
 }
 
+fn advanced<'a>(parts: impl Iterator<Item = &'a Part>) -> Later<()> {
+    let notify = Arc::new(Notify::new());
+    let subscribe = |part: &Part| {
+        let notify = Arc::clone(&notify);
+        part.visible.on_advance(part.next, Box::new(move || notify.notify_one()))
+    };
+    let subscriptions: Vec<_> = parts.map(subscribe).collect();
+    Box::pin(async move {
+        notify.notified().await;
+        drop(subscriptions);
+    })
+}
+
 impl Part {
+    /// Whether only the archive has its next record.
+    pub(super) fn is_archived(&self) -> bool {
+        self.next < self.reader.start()
+    }
+
     fn is_behind(&self) -> bool {
         self.next < self.visible.end()
     }

@@ -1,7 +1,5 @@
 //! Lookups in the history of a log: records by time, and ends of leader epochs.
 
-use std::sync::Arc;
-
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, TimestampMs};
@@ -88,8 +86,7 @@ impl Broker {
     ) -> Result<T, BrokerError> {
         self.check_log(Operation::Describe, log)?;
         let (reader, _) = self.reader(log, any_replica).await?;
-        let turn = Arc::clone(&self.shared.time_lookups).acquire_owned();
-        let Ok(Ok(turn)) = self.shared.effects.timeout(self.shared.limits.request, turn).await else {
+        let Some(turn) = self.turn(&self.shared.time_lookups, self.deadline()).await else {
             return Err(BrokerError::NotReady { what: "a lookup in the log".to_owned() });
         };
         self.read_log(log, move || {

@@ -1,7 +1,5 @@
 //! The sizes of logs on disk.
 
-use std::sync::Arc;
-
 use tidelog_engine::log::LogReader;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LogId, Partition};
@@ -37,8 +35,7 @@ impl Broker {
         }
         readers.sort_unstable_by(|left, right| (&left.0, left.1).cmp(&(&right.0, right.1)));
         let busy = || BrokerError::NotReady { what: "the sizes of logs".to_owned() };
-        let turn = Arc::clone(&self.shared.verifying).acquire_owned();
-        let Ok(Ok(turn)) = self.shared.effects.timeout(self.shared.limits.request, turn).await else {
+        let Some(turn) = self.turn(&self.shared.verifying, self.deadline()).await else {
             return Err(busy());
         };
         let measure = move || {

@@ -3,8 +3,6 @@
 //! A request verifies one piece, which is small enough for a prompt response. One piece is read at
 //! a time, however many clients ask, so that normal reads keep most of the disk's throughput.
 
-use std::sync::Arc;
-
 use tidelog_engine::log::Verified;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LogId, Offset};
@@ -19,8 +17,7 @@ impl Broker {
     /// Reads and verifies one piece of this node's replica, starting at `from`.
     pub async fn verify(&self, log: LogId, from: Offset) -> Result<VerifiedPart, BrokerError> {
         self.check_log(Operation::Read, log)?;
-        let turn = Arc::clone(&self.shared.verifying).acquire_owned();
-        let Ok(Ok(turn)) = self.shared.effects.timeout(self.shared.limits.request, turn).await else {
+        let Some(turn) = self.turn(&self.shared.verifying, self.deadline()).await else {
             return Err(BrokerError::NotReady { what: "a verification of a log".to_owned() });
         };
         let (reader, may_lag) = self.reader(log, true).await?;

@@ -25,6 +25,9 @@ use crate::effects::Deadline;
 /// Longest time for which a log is not read.
 const IDLE_MAX: Duration = Duration::from_secs(5);
 
+/// Time for which a read may keep new records of idle logs waiting.
+const READ_PATIENCE: Duration = Duration::from_millis(100);
+
 /// Logs without new records. The client names each with a key `K`.
 pub struct LogWatch<K> {
     broker: Arc<Broker>,
@@ -131,6 +134,15 @@ impl<K: Clone + Ord + Send + Sync + 'static> LogWatch<K> {
     #[must_use]
     pub fn wait_left(&self) -> Duration {
         self.wait_until.0.saturating_sub(self.broker.shared.effects.now())
+    }
+
+    /// Completes once a log has new records, but not within 100 ms. A read of the other logs that takes longer
+    /// probably waits for the archive, and should begin again with this log.
+    pub async fn overtaken(&self) {
+        self.broker.shared.effects.sleep(READ_PATIENCE).await;
+        while !self.ready.keys().iter().any(|key| self.idle.contains_key(key)) {
+            self.ready.added.notified().await;
+        }
     }
 
     /// Waits until a log may be due. Returns `false` if the wait is over, or if the node stops.

@@ -208,6 +208,7 @@ async fn the_operators_page_lists_all_metrics_with_the_texts_of_the_code() {
     let broker = node.broker(LIMITS);
     attach_expiring_certificates(&broker);
     broker.counts().observe_request("native", "Produce", PROMPT);
+    broker.counts().observe_throttle(tidelog_wire::quotas::Direction::Produce, "enforced", PROMPT);
     let row =
         |line: &String| line.split_once(' ').map(|(name, help)| format!("| `{name}` | {help} |")).unwrap();
     let expected: BTreeSet<String> = samples(&broker, "# HELP ").await.iter().map(row).collect();

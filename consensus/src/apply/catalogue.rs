@@ -13,7 +13,7 @@
 //! | file | content |
 //! |---|---|
 //! | `channel`, `node_state`, `group_placement` | the state of one channel, node or group |
-//! | `access` | users, permissions and revoked certificates |
+//! | `access` | users, permissions, quotas and revoked certificates |
 //! | `channels` | generations of channels, and reports about their logs |
 //! | `changes` | settings and more partitions for a channel |
 //! | `defaults` | settings of all channels whose names begin alike |
@@ -58,6 +58,7 @@ use tidelog_wire::certificates::Revocations;
 use tidelog_wire::ids::{
     ChannelUuid, Generation, GroupId, Incarnation, LeaderEpoch, LogId, NodeId, ProducerId, ReplicaId,
 };
+use tidelog_wire::quotas::Quotas;
 
 use super::recent_ends::RecentEnds;
 use crate::entry::{Audited, MetaCommand, NodeRecord, Replication, Settings, Want};
@@ -119,6 +120,7 @@ pub struct Catalogue {
     pub(super) users: Arc<BTreeMap<String, UserKeys>>,
     pub(super) acls: Arc<Acls>,
     pub(super) revoked: Arc<Revocations>,
+    quotas: Arc<Quotas>,
     /// Default settings, by name prefix.
     pub(super) defaults: Arc<BTreeMap<String, Settings>>,
     /// The coordinator group of each consumer group.
@@ -192,6 +194,7 @@ impl Catalogue {
             users: Arc::default(),
             acls: Arc::default(),
             revoked: Arc::default(),
+            quotas: Arc::default(),
             defaults: Arc::default(),
             claims: PersistentMap::default(),
             last_claim: 0,

@@ -20,7 +20,7 @@ use tidelog_wire::access::ResourceKind;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::GroupId;
 
-use super::catalogue::group_placement::TRANSACTIONS_VERSION;
+use super::catalogue::group_placement::{QUOTAS_VERSION, TRANSACTIONS_VERSION};
 use super::{Catalogue, GENESIS_VERSION};
 use crate::entry::{AccessChange, Command, ConsumerCommand, LogCommand, MetaCommand};
 use crate::outcome::Refusal;
@@ -47,6 +47,8 @@ pub(crate) fn since(command: &Command) -> u16 {
         TEST_APPLY_VERSION
     } else if is_of_transactions(command) || names_transactional_ids(command) {
         TRANSACTIONS_VERSION
+    } else if changes_quota(command) {
+        QUOTAS_VERSION
     } else {
         GENESIS_VERSION
     }
@@ -73,6 +75,11 @@ fn names_transactional_ids(command: &Command) -> bool {
         MetaCommand::ChangeAccess(AccessChange::Allow(acl) | AccessChange::Withdraw(acl))
             if acl.resource.kind == ResourceKind::Transaction
     )
+}
+
+fn changes_quota(command: &Command) -> bool {
+    let Command::Meta(command) = command else { return false };
+    matches!(command.plain(), MetaCommand::ChangeAccess(AccessChange::ChangeQuota(_)))
 }
 
 /// The newest version that all nodes with a replica of the group support; 0 while one of them has

@@ -33,6 +33,7 @@ use super::config::CoreLimits;
 use super::error::{HaltReason, MessageRefusal};
 use super::members::{check_members, decode_entry, members_of};
 use super::membership::Membership;
+use super::memory::Memory;
 use super::snapshot_metadata::SnapshotData;
 use super::store::ReplicaStore;
 use super::store::tail::entry_bytes;
@@ -79,6 +80,8 @@ pub(super) struct MessageCheck<'a> {
     pub(super) asleep: bool,
     pub(super) raft: &'a Raft<ReplicaStore>,
     pub(super) limits: &'a CoreLimits,
+    /// What the other replicas of the node hold.
+    pub(super) others: Memory,
     /// Term and vote on disk.
     pub(super) durable_vote: (u64, u64),
     /// Whether a snapshot is being installed.
@@ -238,7 +241,12 @@ impl MessageCheck<'_> {
         self.check_agreement(message)?;
         let waiting = self.raft.store().tail.bytes();
         let reserve = if bytes <= SMALL_APPEND_BYTES { TAIL_RESERVE_BYTES } else { 0 };
-        let max = self.limits.tail_bytes_max.saturating_add(reserve);
+        // Durable entries that are not committed may need further ones for their commit. So the other replicas hold a
+        // replica back only while its memory gets free by itself.
+        let log = &self.raft.raft_log;
+        let is_draining = log.persisted < log.last_index() || log.applied < log.committed;
+        let taken = if is_draining { self.others.tail } else { 0 };
+        let max = self.limits.left(self.limits.tail_bytes_max, taken).saturating_add(reserve);
         if !message.entries.is_empty() && waiting >= max {
             let group = self.group;
             return Err(MessageRefusal::TailFull { group, bytes: waiting, max }.into());

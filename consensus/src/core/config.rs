@@ -120,6 +120,8 @@ impl Default for Ticks {
 }
 
 /// Limits that the core enforces. Anything beyond them is refused or dropped, never queued.
+///
+/// The groups share the limits of the node. Each group gets what the others leave, and at least one message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CoreLimits {
     /// Size of one entry: context and data.
@@ -128,15 +130,15 @@ pub struct CoreLimits {
     pub message_bytes_max: u64,
     /// Unacknowledged append messages per follower.
     pub inflight_max: usize,
-    /// Bytes that are proposed and not committed, per group.
+    /// Bytes that are proposed and not committed, on the node.
     pub uncommitted_bytes_max: u64,
     /// Bytes of committed entries in one ready.
     pub committed_bytes_per_ready_max: u64,
-    /// Bytes that apply has not finished, per group. Beyond it apply gets one entry at a time.
+    /// Bytes that apply has not finished, on the node. Beyond it apply gets one entry of a group at a time.
     pub applying_bytes_max: u64,
-    /// Bytes of entries that must stay in memory, per group.
+    /// Bytes of entries that must stay in memory, on the node.
     pub tail_bytes_max: u64,
-    /// Bytes of entries kept in memory for followers that lag but respond, per group.
+    /// Bytes of entries kept in memory for followers that lag but respond, on the node.
     pub tail_bytes_kept: u64,
     /// Bytes per tick read from the raft log for lagging followers, per group. One message is
     /// always allowed.
@@ -158,7 +160,7 @@ impl Default for CoreLimits {
             committed_bytes_per_ready_max: 8 * MIB,
             applying_bytes_max: 32 * MIB,
             tail_bytes_max: 160 * MIB,
-            tail_bytes_kept: 16 * MIB,
+            tail_bytes_kept: 32 * MIB,
             read_bytes_per_tick_max: 4 * MIB,
             tokens_max: 65_536,
             reads_max: 1_024,

@@ -9,6 +9,7 @@ use super::check::Denied;
 use super::config::{CoreConfig, CoreLimits, ReplicaStart, Ticks};
 use super::error::{CoreError, HaltReason, MessageRefusal};
 use super::io::{Effects, Halt, Input, LogRead, Persist, Refusal, Reply, Token};
+use super::memory::Memory;
 use super::propose_error::ProposeError;
 use super::replica::Replica;
 use super::replica::reads::Reads;
@@ -32,6 +33,9 @@ pub struct NodeCore {
     awake: BTreeSet<GroupId>,
     /// Groups with writes that are not durable yet.
     unsettled: BTreeSet<GroupId>,
+    /// The memory of each replica at its last collection, and the sum.
+    held: BTreeMap<GroupId, Memory>,
+    held_by_all: Memory,
     last_persist: u64,
     /// Number of replicas started since the node started.
     begun: u32,
@@ -80,6 +84,8 @@ impl NodeCore {
             dirty: BTreeSet::new(),
             awake: BTreeSet::new(),
             unsettled: BTreeSet::new(),
+            held: BTreeMap::new(),
+            held_by_all: Memory::default(),
             last_persist: 0,
             begun: 0,
             unreported: Vec::new(),
@@ -129,6 +135,7 @@ impl NodeCore {
     fn stop(&mut self, group: GroupId, effects: &mut Effects) {
         effects.touched.insert(group);
         self.awake.remove(&group);
+        self.note_memory(group, Memory::default());
         if let Some(Slot::Active(mut replica)) = self.slots.remove(&group) {
             replica.end(effects);
         }
@@ -206,12 +213,14 @@ impl NodeCore {
         let mut draft = Draft { number, writes: Vec::new(), votes: Vec::new() };
         for group in std::mem::take(&mut self.dirty) {
             effects.touched.insert(group);
-            let Some(Slot::Active(replica)) = self.slots.get_mut(&group) else { continue };
+            let Some(replica) = self.running(group) else { continue };
             if let Err(reason) = replica.collect(&mut draft, effects) {
                 self.halt(group, reason, effects);
                 continue;
             }
             let (asleep, unsettled) = (replica.is_asleep(), !replica.is_settled());
+            let held = replica.memory();
+            self.note_memory(group, held);
             let _ = if asleep { self.awake.remove(&group) } else { self.awake.insert(group) };
             let _ = if unsettled { self.unsettled.insert(group) } else { self.unsettled.remove(&group) };
         }
@@ -235,21 +244,27 @@ impl NodeCore {
 
     fn for_each(&mut self, groups: impl IntoIterator<Item = GroupId>, mut act: impl FnMut(&mut Replica)) {
         for group in groups {
-            if let Some(Slot::Active(replica)) = self.slots.get_mut(&group) {
-                act(replica);
-                self.dirty.insert(group);
-            }
+            self.active(group).into_iter().for_each(&mut act);
         }
     }
 
+    /// A replica that takes an input. The next collection visits it.
     fn active(&mut self, group: GroupId) -> Option<&mut Replica> {
-        match self.slots.get_mut(&group)? {
-            Slot::Active(replica) => {
-                self.dirty.insert(group);
-                Some(replica)
-            }
-            Slot::Halted { .. } => None,
+        if matches!(self.slots.get(&group), Some(Slot::Active(_))) {
+            self.dirty.insert(group);
         }
+        self.running(group)
+    }
+
+    fn running(&mut self, group: GroupId) -> Option<&mut Replica> {
+        let Slot::Active(replica) = self.slots.get_mut(&group)? else { return None };
+        replica.share_memory_with(self.held_by_all.minus(self.held.get(&group).copied().unwrap_or_default()));
+        Some(replica)
+    }
+
+    fn note_memory(&mut self, group: GroupId, held: Memory) {
+        self.held_by_all =
+            self.held_by_all.minus(self.held.insert(group, held).unwrap_or_default()).plus(held);
     }
 
     fn or_fail(
@@ -267,6 +282,7 @@ impl NodeCore {
 
     fn halt(&mut self, group: GroupId, reason: HaltReason, effects: &mut Effects) {
         effects.touched.insert(group);
+        self.note_memory(group, Memory::default());
         let Some(slot) = self.slots.get_mut(&group) else { return };
         if let Slot::Active(replica) = slot {
             self.awake.remove(&group);

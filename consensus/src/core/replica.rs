@@ -35,11 +35,13 @@ use std::collections::VecDeque;
 use raft::eraftpb::{Entry, HardState, Message, MessageType};
 use raft::{ProgressState, StateRole};
 use tidelog_wire::ids::{NodeId, RaftIndex, ReplicaId, Term};
+use tidelog_wire::lengths::wide;
 
 use super::check::{Denied, MessageCheck};
 use super::config::{CoreLimits, ReplicaStart, Ticks};
 use super::io::{Effects, Input, LeaderChange, Proposal, Reply, Token};
 use super::members::{ChangeRefusal, MemberChange};
+use super::memory::Memory;
 use super::propose_error::ProposeError;
 use super::start::{Started, entry_id};
 use super::status::{GroupStatus, PeerStatus};
@@ -226,6 +228,17 @@ impl Replica {
         };
     }
 
+    /// The bytes of entries that it holds.
+    pub(super) fn memory(&self) -> Memory {
+        let uncommitted = if self.raft.is_leader() { wide(self.raft.state().uncommitted_size()) } else { 0 };
+        Memory { tail: self.raft.raw.store().tail.bytes(), uncommitted, applying: self.applying_bytes }
+    }
+
+    /// Tells it what the other replicas of the node hold.
+    pub(super) const fn share_memory_with(&mut self, others: Memory) {
+        self.raft.others = others;
+    }
+
     /// Checks a peer's message, then steps it.
     pub(super) fn message(
         &mut self,
@@ -239,6 +252,7 @@ impl Replica {
             asleep: self.is_asleep(),
             raft: self.raft.state(),
             limits: &self.raft.limits,
+            others: self.raft.others,
             durable_vote: self.durable_vote,
             installing: self.is_switching(),
         };
@@ -380,7 +394,8 @@ impl Replica {
     fn evict(&mut self) {
         let log = &self.raft.state().raft_log;
         let settled = log.persisted.min(log.applied);
-        let (had, keep) = (self.matched_by_all(), self.raft.limits.tail_bytes_kept);
+        let keep = self.raft.limits.tail_bytes_kept.saturating_sub(self.raft.others.tail);
+        let had = self.matched_by_all();
         let tail = &mut self.raft.raw.mut_store().tail;
         tail.evict(settled.min(had), 0);
         tail.evict(settled, keep);

@@ -13,6 +13,7 @@ use tidelog_wire::ids::{
     BootEpoch, CertificateId, ChannelUuid, Generation, GroupId, Incarnation, NodeId, Offset, RaftIndex,
     ReplicaId,
 };
+use tidelog_wire::quotas::QuotaChange;
 use tidelog_wire::zones::ZONES_MAX;
 use tidelog_wire::{encode_enum, encode_struct};
 
@@ -88,7 +89,7 @@ encode_enum! {
         14 = DeleteChannels(generations: Vec<Generation> as list LOGS_PER_ENTRY_MAX) => Member,
         /// Assigns a producer id.
         15 = MintProducer => Member,
-        /// Changes users, permissions or revoked certificates.
+        /// Changes users, permissions, quotas or revoked certificates.
         16 = ChangeAccess(change: AccessChange) => Leader,
         /// Changes the default settings of all channels whose names have this prefix. Those in `reset`
         /// are removed, unless `set` has them.
@@ -282,6 +283,8 @@ encode_enum! {
         6 = Revoke { id: CertificateId, revocation: Revocation },
         /// Undoes a revocation. A missing one is not an error.
         7 = Reinstate { id: CertificateId },
+        /// Sets or removes rates of a quota. A quota without rates no longer exists.
+        8 = ChangeQuota(change: QuotaChange),
     }
 }
 

@@ -40,6 +40,9 @@ pub trait SyncPolicy: fmt::Debug + Send + Sync + 'static {
     /// # Errors
     /// The error of `sync`.
     fn run(&self, path: &Path, sync: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()>;
+
+    /// Learns of each write. `is_rewrite`: the entries were in the log before, and a purge moves them.
+    fn wrote(&self, _bytes: usize, _is_rewrite: bool) {}
 }
 
 /// Logs a failed sync, then ends the process.
@@ -278,6 +281,7 @@ pub(super) struct PieceWriter<W, H> {
     /// The file, if each write to it must be synced.
     synced: Option<Arc<H>>,
     early_syncs: EarlySyncs,
+    policy: Arc<dyn SyncPolicy>,
 }
 
 impl<W: Write, H: Handle> Write for PieceWriter<W, H> {
@@ -287,6 +291,7 @@ impl<W: Write, H: Handle> Write for PieceWriter<W, H> {
 
     /// raft-engine writes each batch with one call of this function.
     fn write_all(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.policy.wrote(bytes.len(), self.synced.is_some());
         for part in bytes.chunks(early_syncs::PIECE_BYTES) {
             part.chunks(PIECE_BYTES_MAX).try_for_each(|piece| self.inner.write_all(piece))?;
             if part.len() == early_syncs::PIECE_BYTES {
@@ -364,7 +369,12 @@ impl<F: FileSystem> FileSystem for WatchedFiles<F> {
             file: None,
         };
         let is_rewritten = FileNumber::of(name_of(&handle.path), Queue::Rewrite).is_some();
-        Ok(PieceWriter { inner, synced: is_rewritten.then_some(handle), early_syncs })
+        Ok(PieceWriter {
+            inner,
+            synced: is_rewritten.then_some(handle),
+            early_syncs,
+            policy: Arc::clone(&self.policy),
+        })
     }
 }
 
@@ -401,7 +411,15 @@ mod tests {
         let file = disk.storage().open(&path, OpenMode::CreateNew).unwrap();
         let (requests, due) = crossbeam_channel::bounded(1);
         let early_syncs = EarlySyncs { storage: disk.storage(), path, requests, file: Some(file) };
-        (PieceWriter { inner: Calls::default(), synced: None, early_syncs }, due)
+        (
+            PieceWriter {
+                inner: Calls::default(),
+                synced: None,
+                early_syncs,
+                policy: Arc::new(AbortOnSyncFailure),
+            },
+            due,
+        )
     }
 
     /// Paths of all synced files.

@@ -162,7 +162,7 @@ pub fn accept(
     }
     if forgotten.is_empty() && raft_log.is_some() && continuing.iter().any(|group| !group.is_whole) {
         // Entries after a damaged one may be the only copy of their records.
-        left.old_raft_log = Some(engine.quarantine_copy(&engine.dir().join("raft"), WHY_COPIED)?.piece);
+        left.old_raft_log = Some(engine.quarantine_copy(&engine.raft_log_dir(), WHY_COPIED)?.piece);
     }
     let all: Vec<IntactGroup> = intact
         .into_iter()
@@ -200,7 +200,7 @@ pub fn accept(
     let raft_log = if let Some(raft_log) = raft_log.filter(|_| forgotten.is_empty()) {
         raft_log
     } else {
-        left.old_raft_log = Some(engine.quarantine(&engine.dir().join("raft"), super::WHY)?.piece);
+        left.old_raft_log = Some(engine.quarantine(&engine.raft_log_dir(), super::WHY)?.piece);
         renew_raft_log(storage, &engine, &forgotten)?
     };
     state.write(&engine, &raft_log, newest)?;

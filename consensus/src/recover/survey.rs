@@ -20,7 +20,8 @@ use crate::apply::Catalogue;
 use crate::raft_log::RaftLogError;
 use crate::votes::Votes;
 
-/// The files and folders of a data directory that a survey reads.
+/// The files and folders of a data directory that a survey reads. If the raft log has a volume,
+/// the copy needs the directory `raft` of that volume: with the binding, the survey would change the original.
 pub const SURVEYED: [&str; 4] = ["identity", "checkpoints", "raft", "votes"];
 
 /// What the next start would find.

@@ -114,8 +114,8 @@ fn a_log_without_a_channel_in_the_recovered_catalogue_is_quarantined_even_if_its
 #[test]
 fn an_unreadable_raft_log_does_not_count_as_lost() {
     let (_dir, data, storage) = formatted(&[GROUP]);
-    let raft = data.join("raft");
-    drop(storage.open(&raft, OpenMode::CreateNew).unwrap());
+    // A directory in place of a file.
+    storage.create_dir(&data.join("raft").join("summary-mark")).unwrap();
     for tried in [examine, accept_loss] {
         let refused = tried(&storage, &data, NOW).unwrap_err().to_string();
         assert!(refused.starts_with("E1101"), "{refused}");

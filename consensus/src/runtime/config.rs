@@ -36,6 +36,9 @@ use crate::votes::VotesError;
 pub struct NodeConfig {
     /// The data directory.
     pub data_dir: PathBuf,
+    /// The volume of the raft log, if it has one of its own. It must be the one that the data
+    /// directory has recorded.
+    pub raft_dir: Option<PathBuf>,
     /// Access to the files of the operating system. raft-engine opens its files without it.
     pub storage: Arc<dyn Storage>,
     /// The cluster that the node belongs to.

@@ -82,6 +82,14 @@ impl SyncPolicy for TimedSyncs {
         }
         result
     }
+
+    fn wrote(&self, bytes: usize, is_rewrite: bool) {
+        let kind = if is_rewrite { "rewrites" } else { "raft_log" };
+        self.metrics
+            .written_bytes
+            .get_or_create(&[("kind", kind)])
+            .inc_by(tidelog_wire::lengths::wide(bytes));
+    }
 }
 
 #[cfg(test)]

@@ -26,6 +26,7 @@ pub(super) fn config(dir: &TempDir) -> NodeConfig {
     tuning.raft_log.prefill_bytes = 0;
     NodeConfig {
         data_dir: dir.path().join("data"),
+        raft_dir: None,
         storage: Arc::new(OsStorage),
         cluster: ClusterId(1),
         node: NodeId(0),

@@ -144,8 +144,8 @@ struct Wire {
 }
 
 impl Peers for Wire {
-    fn send(&self, to: NodeId, _lane: Lane, group: GroupId, message: Bytes) {
-        let message = Message::parse_from_carllerche_bytes(&message).unwrap();
+    fn send(&self, to: NodeId, _lane: Lane, group: GroupId, message: crate::transport::Pieces) {
+        let message = Message::parse_from_carllerche_bytes(&message.joined()).unwrap();
         if message.msg_type == MessageType::MsgHeartbeat {
             self.wires.heartbeats.fetch_add(1, Ordering::Relaxed);
         }

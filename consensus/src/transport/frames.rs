@@ -29,6 +29,7 @@ use tidelog_wire::limits::{KIB, MESSAGE_BYTES_MAX, PEER_FRAME_BYTES_MAX};
 use tokio::sync::mpsc;
 
 use super::error::{Remote, TransportError};
+use super::pieces::Pieces;
 use crate::core::Lane;
 use crate::metrics::TransportMetrics;
 
@@ -89,12 +90,12 @@ impl Kind {
     }
 }
 
-pub(super) fn encode_head(kind: Kind, message: &Bytes) -> Option<Bytes> {
-    if message.len() > MESSAGE_BYTES_MAX {
+pub(super) fn encode_head(kind: Kind, length: usize) -> Option<Bytes> {
+    if length > MESSAGE_BYTES_MAX {
         return None;
     }
     let mut head = BytesMut::with_capacity(FRAME_HEAD);
-    head.put_u32_le(u32::try_from(message.len()).ok()?);
+    head.put_u32_le(u32::try_from(length).ok()?);
     let (kind, group) = kind.encode();
     head.put_u8(kind);
     head.put_u64_le(group.get());
@@ -123,7 +124,7 @@ pub(super) fn decode_head(head: [u8; FRAME_HEAD], node: NodeId) -> Result<(usize
 #[derive(Debug)]
 struct Waiting {
     head: Bytes,
-    message: Bytes,
+    message: Pieces,
 }
 
 /// The sending half of a lane's queue. Never blocks.
@@ -149,8 +150,8 @@ pub(super) fn queue(frames_max: usize, bytes_max: usize) -> (Queue, Drain) {
 
 impl Queue {
     /// Queues a frame. False if the queue is full or its connection has ended.
-    pub(super) fn push(&self, head: Bytes, message: Bytes) -> bool {
-        let len = message.len();
+    pub(super) fn push(&self, head: Bytes, message: Pieces) -> bool {
+        let len = message.bytes();
         let before = self.bytes.fetch_add(len, Ordering::Relaxed);
         // An empty queue accepts any message, so that a large one can always be sent.
         let fits = before == 0 || before.saturating_add(len) <= self.bytes_max;
@@ -180,9 +181,10 @@ pub(super) async fn send_lane(
     if stream.set_priority(priority(lane)).is_err() || stream.write_all(&lane_head(lane)).await.is_err() {
         return connection.close_reason().map_or(refused, lost);
     }
-    while let Some(Waiting { head, message }) = drain.receiver.recv().await {
-        let len = message.len();
-        let sent = stream.write_all_chunks(&mut [head, message]).await;
+    while let Some(Waiting { head, mut message }) = drain.receiver.recv().await {
+        let len = message.bytes();
+        message.0.insert(0, head);
+        let sent = stream.write_all_chunks(&mut message.0).await;
         drain.bytes.fetch_sub(len, Ordering::Relaxed);
         if sent.is_err() {
             return connection.close_reason().map_or(refused, lost);

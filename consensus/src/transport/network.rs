@@ -16,6 +16,7 @@ use tidelog_wire::limits::KIB;
 
 use super::directory::Directory;
 use super::error::{ServeError, TransportError};
+use super::pieces::Pieces;
 use super::settings::PeerEvents;
 use crate::core::Lane;
 use crate::metrics::TransportMetrics;
@@ -52,7 +53,7 @@ pub trait Network: fmt::Debug + Send + Sync + 'static {
     ///
     /// # Errors
     /// [`Dropped`]: the message was not queued. This is also counted.
-    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Bytes) -> Result<(), Dropped>;
+    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Pieces) -> Result<(), Dropped>;
 
     /// Tells all members that the disk of this node is full. Some may not receive it, so the caller
     /// repeats it.

@@ -16,6 +16,7 @@ use super::error::TransportError;
 use super::frames::Queue;
 use super::link::{LinkFacts, admit, judge};
 use super::network::Dropped;
+use super::pieces::Pieces;
 use crate::core::Lane;
 
 /// Limit of open RPCs to one peer.
@@ -125,7 +126,7 @@ impl Peer {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn push(&self, lane: Lane, head: Bytes, message: Bytes) -> Result<(), Dropped> {
+    pub(super) fn push(&self, lane: Lane, head: Bytes, message: Pieces) -> Result<(), Dropped> {
         let state = self.state();
         let link = state.link.as_ref().ok_or(Dropped::NotConnected)?;
         if !link.is_member() {

@@ -16,6 +16,7 @@ use super::error::TransportError;
 use super::frames::Kind;
 use super::network::{AskSource, BulkSource, Dropped, Later, Network, Transfer};
 use super::pairing;
+use super::pieces::Pieces;
 use super::settings::{PeerEvents, TransportConfig};
 use super::shared::{Echoes, HANDSHAKES_MAX, Pace, Shared};
 use crate::core::Lane;
@@ -112,7 +113,7 @@ impl Transport {
 }
 
 impl Network for Transport {
-    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Bytes) -> Result<(), Dropped> {
+    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Pieces) -> Result<(), Dropped> {
         self.shared.push(to, lane, Kind::Raft(group), message)
     }
 

@@ -6,7 +6,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 
-use bytes::Bytes;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_tls::{Credentials, TlsError};
 use tidelog_wire::address::Address;
@@ -21,6 +20,7 @@ use super::frames::{Kind, encode_head};
 use super::hello::HelloFrame;
 use super::network::{AskSource, BulkSource, Dropped};
 use super::peer::{Peer, Route};
+use super::pieces::Pieces;
 use super::resolve::Resolver;
 use super::settings::{PeerEvents, TransportTuning};
 use crate::core::Lane;
@@ -156,8 +156,15 @@ impl Shared {
     }
 
     /// Queues a message for a peer. Counts dropped messages.
-    pub(super) fn push(&self, to: NodeId, lane: Lane, kind: Kind, message: Bytes) -> Result<(), Dropped> {
-        let head = encode_head(kind, &message).ok_or(Dropped::TooLarge)?;
+    pub(super) fn push(
+        &self,
+        to: NodeId,
+        lane: Lane,
+        kind: Kind,
+        message: impl Into<Pieces>,
+    ) -> Result<(), Dropped> {
+        let message = message.into();
+        let head = encode_head(kind, message.bytes()).ok_or(Dropped::TooLarge)?;
         let pushed = self.peers().get(&to).ok_or(Dropped::Unknown)?.push(lane, head, message);
         match pushed {
             Ok(()) => {}

@@ -217,7 +217,7 @@ fn numbered(number: u32) -> Bytes {
 /// Sends until a message arrives. The pair may still be choosing one of two connections.
 async fn reach(from: &TestNode, to: u64, other: &mut TestNode, text: &'static [u8]) {
     loop {
-        let sent = from.transport.send(NodeId(to), Lane::Control, GROUP, Bytes::from_static(text));
+        let sent = from.transport.send(NodeId(to), Lane::Control, GROUP, Bytes::from_static(text).into());
         assert!(matches!(sent, Ok(()) | Err(Dropped::NotConnected)), "{sent:?}");
         let arrived = timeout(Duration::from_millis(100), other.message()).await;
         if arrived.is_ok_and(|(_, _, bytes)| bytes == text) {
@@ -232,7 +232,7 @@ async fn messages_arrive_in_order_on_each_lane() {
     let (zero, mut one) = pair(&authority).await;
     for number in 0..500 {
         for lane in [Lane::Control, Lane::Append] {
-            zero.transport.send(NodeId(1), lane, GROUP, numbered(number)).unwrap();
+            zero.transport.send(NodeId(1), lane, GROUP, numbered(number).into()).unwrap();
         }
     }
     let (mut control, mut append) = (0, 0);
@@ -257,7 +257,7 @@ async fn an_echo_comes_back_and_raft_never_sees_it() {
     assert!(matches!(refused, Err(TransportError::TooLarge { .. })), "{refused:?}");
     let refused = zero.transport.echo(NodeId(5), &[7], TIMEOUT).await;
     assert!(matches!(refused, Err(TransportError::NotConnected { .. })), "{refused:?}");
-    zero.transport.send(NodeId(1), Lane::Append, GROUP, numbered(1)).unwrap();
+    zero.transport.send(NodeId(1), Lane::Append, GROUP, numbered(1).into()).unwrap();
     assert!(matches!(one.next().await, Event::Message(_, _, GROUP, bytes) if bytes == numbered(1)));
 }
 
@@ -266,11 +266,11 @@ async fn the_largest_message_arrives_and_a_larger_one_is_not_sent() {
     let authority = Authority::create(CLUSTER).unwrap();
     let (zero, mut one) = pair(&authority).await;
     let largest = Bytes::from(vec![7; MESSAGE_BYTES_MAX]);
-    zero.transport.send(NodeId(1), Lane::Append, GROUP, largest.clone()).unwrap();
+    zero.transport.send(NodeId(1), Lane::Append, GROUP, largest.clone().into()).unwrap();
     let (_, _, bytes) = one.message().await;
     assert!(bytes == largest, "{} bytes arrived", bytes.len());
     let larger = Bytes::from(vec![7; MESSAGE_BYTES_MAX + 1]);
-    assert_eq!(zero.transport.send(NodeId(1), Lane::Append, GROUP, larger), Err(Dropped::TooLarge));
+    assert_eq!(zero.transport.send(NodeId(1), Lane::Append, GROUP, larger.into()), Err(Dropped::TooLarge));
 }
 
 /// Both nodes dial at the same moment, repeatedly. Each time they must choose the same connection.
@@ -304,7 +304,7 @@ async fn a_restarted_peer_is_connected_again_with_its_new_boot_epoch() {
     drop(one);
     while !matches!(zero.next().await, Event::Down(NodeId(1), _)) {}
     // If the nodes had two connections, the second one may end later.
-    let send = || zero.transport.send(NodeId(1), Lane::Append, GROUP, Bytes::new());
+    let send = || zero.transport.send(NodeId(1), Lane::Append, GROUP, Bytes::new().into());
     until("the peer is gone", || send() == Err(Dropped::NotConnected)).await;
     let mut one = loop {
         // The old socket may take a moment to close.

@@ -311,6 +311,7 @@ fn config(
     };
     NodeConfig {
         data_dir: dir.join("data"),
+        raft_dir: None,
         storage: Arc::new(OsStorage),
         cluster: CLUSTER,
         node,

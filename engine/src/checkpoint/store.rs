@@ -154,12 +154,12 @@ pub(crate) fn list(storage: &dyn Storage, dir: &Path) -> Result<Vec<EntryId>, Ch
 }
 
 /// Writes `checkpoint` durably and keeps the other files. Refuses one that [`read`] would not
-/// accept.
+/// accept. Returns its size in bytes.
 pub(crate) fn write(
     storage: &dyn Storage,
     data: &Path,
     checkpoint: &Checkpoint,
-) -> Result<(), CheckpointError> {
+) -> Result<u64, CheckpointError> {
     write_within(storage, data, checkpoint, CHECKPOINT_BYTES_MAX)
 }
 
@@ -169,7 +169,7 @@ pub(super) fn write_within(
     data: &Path,
     checkpoint: &Checkpoint,
     bytes_max: u64,
-) -> Result<(), CheckpointError> {
+) -> Result<u64, CheckpointError> {
     let encoded = checkpoint.encode();
     let bytes = wide(encoded.len());
     if bytes > bytes_max {
@@ -178,7 +178,8 @@ pub(super) fn write_within(
     let dir = group_dir(data, checkpoint.group);
     create_dir_durably(storage, data, &dir).map_err(|source| failed(&dir, "make the directory", source))?;
     let path = dir.join(file_name(checkpoint.applied));
-    replace_file(storage, &path, &encoded).map_err(|source| failed(&path, "write the checkpoint", source))
+    replace_file(storage, &path, &encoded).map_err(|source| failed(&path, "write the checkpoint", source))?;
+    Ok(bytes)
 }
 
 /// Whether a checkpoint whose write failed may nevertheless exist under its final name.

@@ -99,6 +99,11 @@ impl DiskReserve {
         }
     }
 
+    /// Releases the reserve before an operation finds the disk full. Returns whether it is released.
+    pub(crate) fn release(&self) -> bool {
+        self.give_reserve(self.given.load(Ordering::Acquire))
+    }
+
     /// Allocates the reserve again if it was released and there is enough free space.
     pub(crate) fn take_back(&self) {
         if !self.holds() {

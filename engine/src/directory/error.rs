@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 use super::identity::IdentityError;
 use super::lock::LockError;
+use super::raft_volume::VolumeError;
 use crate::checkpoint::CheckpointError;
 
 /// Why a data directory could not be opened or formatted.
@@ -18,6 +19,9 @@ pub enum OpenError {
     /// The identity is missing, damaged, or that of another node.
     #[error(transparent)]
     Identity(#[from] IdentityError),
+    /// The raft log is not where it must be.
+    #[error(transparent)]
+    RaftVolume(#[from] VolumeError),
     /// The checkpoints cannot be listed.
     #[error(transparent)]
     Checkpoints(#[from] CheckpointError),

@@ -17,6 +17,7 @@ use crate::directory::error::OpenError;
 use crate::directory::identity::Identity;
 use crate::directory::lock;
 use crate::directory::quarantine::QuarantineError;
+use crate::directory::raft_volume;
 use crate::directory::retention::Pinned;
 use crate::directory::unlinking::Pin;
 use crate::locks::Arc;
@@ -78,9 +79,10 @@ impl Engine {
     /// Gives a new incarnation to a directory that is not open: see [`Identity::renew`].
     ///
     /// # Errors
-    /// [`OpenError::Lock`], [`OpenError::Identity`].
+    /// [`OpenError::Lock`], [`OpenError::Identity`], [`OpenError::RaftVolume`], [`OpenError::Io`].
     pub fn renew(storage: &dyn Storage, dir: &Path, incarnation: Incarnation) -> Result<(), OpenError> {
         let lock = lock::take(storage, dir)?;
+        raft_volume::renew(storage, dir, incarnation)?;
         Identity::renew(storage, dir, incarnation)?;
         drop(lock);
         Ok(())
@@ -107,8 +109,8 @@ impl Engine {
     }
 
     /// Moves a damaged file or directory that the engine does not use itself, such as a raft log,
-    /// to quarantine, durably. One quarantine serves the whole data directory. Its owner must not
-    /// delete what one start moved there before the next start.
+    /// to quarantine, durably. One quarantine serves the data directory, and one a raft volume. Neither
+    /// deletes what one start moved there before the next start.
     ///
     /// # Errors
     /// [`QuarantineError`]: the file is in its old place, or whole in quarantine.
@@ -130,7 +132,7 @@ impl Engine {
         self.quarantine(&copy, why)
     }
 
-    /// Runs `attempt`, which must succeed on a full disk too, such as opening a raft log. If the
+    /// Runs `attempt`, which must succeed on a full disk too. If the
     /// disk is full, the engine frees the disk reserve and runs it once more.
     ///
     /// # Errors
@@ -141,6 +143,18 @@ impl Engine {
         is_full: impl Fn(&E) -> bool,
     ) -> Result<T, E> {
         self.core.reserve.with_reserve(attempt, is_full)
+    }
+
+    /// As [`Engine::with_reserve`], with the reserve of the disk that has the raft log.
+    ///
+    /// # Errors
+    /// Those of the last attempt.
+    pub fn with_raft_reserve<T, E>(
+        &self,
+        attempt: impl Fn() -> Result<T, E>,
+        is_full: impl Fn(&E) -> bool,
+    ) -> Result<T, E> {
+        self.raft_volume().map_or(&self.core.reserve, |volume| &volume.reserve).with_reserve(attempt, is_full)
     }
 
     /// Keeps the files of all logs that are not open, whatever the checkpoints say, until it is

@@ -192,7 +192,7 @@ pub(crate) fn remove_tree(storage: &dyn Storage, root: &Path, kind: EntryKind) -
     Ok(())
 }
 
-fn remove_if_there(storage: &dyn Storage, path: &Path) -> io::Result<()> {
+pub(crate) fn remove_if_there(storage: &dyn Storage, path: &Path) -> io::Result<()> {
     match kind_of(storage, path) {
         Ok(kind) => remove_tree(storage, path, kind),
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),

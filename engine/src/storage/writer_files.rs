@@ -22,6 +22,7 @@ use std::io;
 use std::path::PathBuf;
 
 use tidelog_wire::ids::Offset;
+use tidelog_wire::lengths::wide;
 
 use super::io_errors::not_opened;
 use super::{File, OpenMode, Position, Storage};
@@ -43,6 +44,8 @@ pub(crate) struct WriterFiles {
     ring: Mutex<Ring>,
     /// The sync of an idle file has failed.
     sync_failed: AtomicBool,
+    /// Bytes that all writers have written.
+    pub(crate) written_bytes: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -60,7 +63,8 @@ struct Listed {
 
 impl WriterFiles {
     pub(crate) fn new(budget: usize, threads: usize) -> Self {
-        Self { budget: budget.max(1), threads, ring: Mutex::default(), sync_failed: AtomicBool::new(false) }
+        let (sync_failed, written_bytes) = (AtomicBool::new(false), AtomicU64::new(0));
+        Self { budget: budget.max(1), threads, ring: Mutex::default(), sync_failed, written_bytes }
     }
 
     fn ring(&self) -> MutexGuard<'_, Ring> {
@@ -272,6 +276,9 @@ impl File for WriterFile {
     }
 
     fn write_at(&self, position: Position, parts: &[&[u8]]) -> io::Result<()> {
+        self.files
+            .written_bytes
+            .fetch_add(wide(parts.iter().map(|part| part.len()).sum()), Ordering::Relaxed);
         self.change(|file| file.write_at(position, parts))
     }
 

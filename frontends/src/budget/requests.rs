@@ -6,8 +6,8 @@
 //! 2. Each connection has a reserve for small requests. A small request waits only if its own
 //!    connection has used up that reserve. So heartbeats, commits and most fetches go on while the budget
 //!    is full. A fetch of some thousand partitions is large, and holds its part while it waits for records.
-//! 3. One principal gets at most half of the budget, however many connections it opens. All clients that
-//!    may not write share one eighth, so they cannot keep a writer waiting.
+//! 3. One principal gets at most half of the budget, however many connections it opens. One that may
+//!    not write gets one eighth, and all of those together a quarter. So they cannot keep a writer waiting.
 //! 4. Waiting requests are served by fair queuing: a smaller one may overtake, but none starves.
 //! 5. A connection that holds a part of the budget without progress must be closed
 //!    ([`ConnectionRequests::stalled`]).
@@ -31,7 +31,7 @@ use std::time::Duration;
 use tidelog_wire::lengths::wide;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
-use tidelog_broker::Principal;
+use tidelog_broker::{InUse, Principal};
 
 /// Largest request that counts as small.
 const SMALL_BYTES_MAX: usize = 64 << 10;
@@ -48,8 +48,8 @@ const WAIT_STALLS: u32 = 3;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Owner {
     Writer(Arc<Principal>),
-    /// All clients that may not write to any channel.
-    Readers,
+    /// A client that may not write to any channel.
+    Reader(Arc<Principal>),
 }
 
 impl Owner {
@@ -57,8 +57,12 @@ impl Owner {
     const fn bytes_max(&self, total: usize) -> usize {
         match self {
             Self::Writer(_) => total / 2,
-            Self::Readers => total / 8,
+            Self::Reader(_) => total / 8,
         }
+    }
+
+    const fn is_reader(&self) -> bool {
+        matches!(self, Self::Reader(_))
     }
 }
 
@@ -80,6 +84,8 @@ struct State {
     arrivals: u64,
     /// Whether a request waits because the node has no memory for it.
     is_full: bool,
+    /// Whether a request waits because the readers have their part.
+    are_readers_full: bool,
     /// The owners with a request that waits because they have their part.
     at_limit: BTreeSet<Owner>,
 }
@@ -125,14 +131,24 @@ impl RequestBudget {
     /// Whether a request waits for memory that `owner` could release.
     fn is_wanted_from(&self, owner: &Owner) -> bool {
         let state = self.state();
-        state.is_full || state.at_limit.contains(owner)
+        state.is_full || state.at_limit.contains(owner) || owner.is_reader() && state.are_readers_full
+    }
+
+    /// A principal whose requests wait because it has its part.
+    pub(crate) fn at_limit(&self) -> Option<InUse> {
+        let state = self.state();
+        let owner @ (Owner::Writer(client) | Owner::Reader(client)) = state.at_limit.first()?;
+        let waiting =
+            state.waiting.values().filter(|waiter| waiter.owner == *owner).map(|waiter| waiter.bytes);
+        let used = wide(waiting.chain(state.used_by.get(owner).copied()).sum());
+        Some(InUse { owner: Some(Principal::clone(client)), used, max: wide(owner.bytes_max(self.bytes)) })
     }
 }
 
 impl State {
     /// Serves waiting requests in order, as far as a budget of `total` bytes allows.
     fn grant(&mut self, total: usize) {
-        self.is_full = false;
+        (self.is_full, self.are_readers_full) = (false, false);
         self.at_limit.clear();
         let mut granted = Vec::new();
         for (place, Waiter { owner, bytes, .. }) in &self.waiting {
@@ -140,6 +156,14 @@ impl State {
             if own > owner.bytes_max(total) || self.at_limit.contains(owner) {
                 self.at_limit.insert(owner.clone());
                 continue;
+            }
+            if owner.is_reader() {
+                let readers =
+                    self.used_by.iter().filter(|(owner, _)| owner.is_reader()).map(|(_, used)| used);
+                self.are_readers_full |= readers.sum::<usize>() + bytes > total / 4;
+                if self.are_readers_full {
+                    continue;
+                }
             }
             if self.used + bytes > total {
                 self.is_full = true;
@@ -247,7 +271,11 @@ impl ConnectionRequests {
         // The semaphores are never closed.
         let of_connection = Arc::clone(&self.bytes).acquire_many_owned(permits).await.ok();
         let is_small = bytes <= SMALL_BYTES_MAX;
-        let owner = if may_write { Owner::Writer(Arc::clone(&self.client)) } else { Owner::Readers };
+        let owner = if may_write {
+            Owner::Writer(Arc::clone(&self.client))
+        } else {
+            Owner::Reader(Arc::clone(&self.client))
+        };
         let source = tokio::select! {
             biased;
             Ok(permit) = Arc::clone(&self.reserve).acquire_many_owned(permits), if is_small => {

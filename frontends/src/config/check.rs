@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 
+use tidelog_consensus::runtime::WhenDiskFull;
 use tidelog_wire::address::{Address, Host};
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::zones::{ZONES_MAX, instead_of};
@@ -71,7 +72,21 @@ impl Configuration {
         self.check_peers()?;
         self.check_zone()?;
         self.check_traces()?;
+        self.check_raft_dir()?;
         self.check_raft()
+    }
+
+    /// Nodes only tell each other that a disk is full, not which one.
+    fn check_raft_dir(&self) -> Result<(), ConfigError> {
+        let settings = &self.settings;
+        if settings.raft_dir.is_none() || settings.archive_when_disk_full == WhenDiskFull::Refuse {
+            return Ok(());
+        }
+        Err(self.contradiction(
+            "archive.when_disk_full",
+            "`raft.dir` is given, and removing records frees no space on that volume".to_owned(),
+            "refuse".to_owned(),
+        ))
     }
 
     /// The value of a key as text.

@@ -182,6 +182,8 @@ settings! {
     tls_cert: Option<PathBuf> = "tls.cert", "", Optional(FilePath);
     #[doc = "Private key of that certificate (PEM)."]
     tls_key: Option<PathBuf> = "tls.key", "", Optional(FilePath);
+    #[doc = "Directory for the raft log, on a volume of its own. It must exist, and be empty at the first start. To change it later, use `tidelog cluster move-raft-log`. Empty: the raft log is in `data_dir`."]
+    raft_dir: Option<PathBuf> = "raft.dir", "", Optional(FilePath);
     #[doc = "Number of data groups in a new cluster. The partition logs are distributed among them. A cluster with more nodes than groups creates further groups automatically."]
     data_groups: u64 = "raft.data_groups", "4", Number { min: 1, max: 1000 };
     #[doc = "Newest apply version that this node supports, as if it were an older release. Set it on all nodes during an upgrade to keep a downgrade possible. Empty: the newest version of the release."]

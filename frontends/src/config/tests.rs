@@ -338,6 +338,12 @@ fn peers_without_certificates_and_incomplete_certificates_are_rejected() {
 }
 
 #[test]
+fn a_full_raft_volume_cannot_remove_records() {
+    let text = message(run(&["--raft-dir", "fast", "--archive-when-disk-full", "remove"], &[], ""));
+    assert!(text.contains("key `archive.when_disk_full` cannot be `remove`"), "{text}");
+}
+
+#[test]
 fn ports_above_65535_and_impossible_timings_are_rejected() {
     let text = message(run(&["--base-port", "65000", "--node", "60"], &[], ""));
     assert!(text.contains("key `base_port` cannot be `65000`") && text.contains("0 to 64932"), "{text}");

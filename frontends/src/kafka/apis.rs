@@ -32,6 +32,7 @@ use tidelog_wire::kafka::{
 
 use super::brokers;
 use super::connection::{Broken, Client, Reply};
+use super::throttling::{self, Admission};
 use crate::budget::ResponseBudget;
 
 /// The APIs that the node serves and advertises, besides those of `groups`, `management` and `transactions`. A
@@ -69,7 +70,11 @@ pub(super) const BEFORE_LOGIN: [ApiKey; 3] =
 /// # Errors
 /// The bytes are no request of a served API, or the request names too much. The connection must be
 /// closed.
-pub(super) async fn begin(client: &Arc<Client>, frame: Bytes) -> Result<(ApiKey, Later<Reply>), Broken> {
+pub(super) async fn begin(
+    client: &Arc<Client>,
+    frame: Bytes,
+    mut admission: Admission,
+) -> Result<(ApiKey, Later<Reply>), Broken> {
     let header = decode_header(&frame)?;
     let (api, version) = (header.api, header.version);
     if !is_served(api) {
@@ -80,12 +85,17 @@ pub(super) async fn begin(client: &Arc<Client>, frame: Bytes) -> Result<(ApiKey,
     if !u32::try_from(named).is_ok_and(|named| named <= PARTITIONS_MAX) {
         return Err(Broken::NamesTooMuch(named));
     }
+    let client = Arc::clone(client);
     if let Request::Produce(request) = request {
+        if let Admission::Admitted(admitted) = &mut admission {
+            admitted.settle_produce();
+        }
         let is_silent = request.acks == produce::ACKS_NONE;
-        let answer = produce::begin(client, version, request).await;
+        let answer = produce::begin(&client, version, request).await;
         let later = Box::pin(async move {
-            let response = answer.await;
+            let mut response = answer.await;
             if !is_silent {
+                response.throttle_time_ms = throttling::time_ms(&client.meter, &admission);
                 return reply(&header, &Response::Produce(response), None);
             }
             // A closed connection is the only way to report a failed batch.
@@ -94,10 +104,15 @@ pub(super) async fn begin(client: &Arc<Client>, frame: Bytes) -> Result<(ApiKey,
         });
         return Ok((api, later));
     }
-    let client = Arc::clone(client);
     let later = Box::pin(async move {
-        if let Request::Fetch(request) = request {
-            let (response, budget) = fetch::answer(&client, version, request).await;
+        if let Request::Fetch(mut request) = request {
+            throttling::limit(&client.meter, &admission, &mut request);
+            let (mut response, budget) = if matches!(admission, Admission::Postponed) {
+                (fetch::postponed(&client, version, &request).await, None)
+            } else {
+                fetch::answer(&client, version, request).await
+            };
+            throttling::settle(&client.meter, &mut admission, &mut response);
             return reply(&header, &Response::Fetch(response), budget);
         }
         match answer(&client, &header, request).await {
@@ -141,6 +156,7 @@ fn named(request: &Request) -> usize {
         Request::DeleteAcls(request) => request.filters.len(),
         Request::DescribeUserScramCredentials(request) => request.users.as_ref().map_or(0, Vec::len),
         Request::AlterUserScramCredentials(request) => request.deletions.len() + request.upsertions.len(),
+        Request::AlterClientQuotas(request) => request.entries.len(),
         Request::ElectLeaders(request) => {
             most(request.topic_partitions.as_deref().unwrap_or_default(), |topic| topic.partitions.len())
         }

@@ -12,12 +12,15 @@
 //! | has no valid certificate, or a wrong password | closes the connection, and counts a failed login |
 //! | has a user that is removed or gets another password | closes the connection |
 //! | has a certificate that is revoked, or whose authority is dropped | closes the connection, and counts a failed login |
+//! | has a principal that has its share of the connections | closes the connection, and counts it as broken |
 //! | is connected to a node that is cut off | closes the connection, so that the client asks another node |
 //! | sends no request for [`IDLE_MAX`] | closes the connection |
 //! | sends other bytes than requests, or a frame above the limit | closes the connection, and counts it as broken |
 //! | stops within a request, or reads its answers too slowly | closes the connection, and counts it as broken |
 //! | has as many unanswered requests or bytes as allowed | reads no further request until one is answered |
 //! | sends a large request while the node's memory for requests is full | reads it when there is space, or closes the connection after three stall times |
+//! | is over its quota | reads the body of its next produce request or fetch later (`throttling`) |
+//! | has a produce request that waits too long for its quota | closes the connection, and counts it as broken |
 //! | holds a part of that memory without progress | closes the connection, and counts it as broken |
 
 use std::future::{pending, ready};
@@ -38,11 +41,12 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::frames::{FrameReader, Outbox};
 use super::login::{Denied, User, login};
 use super::sessions::Session;
-use super::{Listener, Shared, apis};
+use super::{Listener, Shared, apis, throttling};
 use crate::budget::{ConnectionBudget, ConnectionRequests, RequestShare, ResponseBudget, Stalled};
+use crate::connections::ShareInUse;
 use crate::entrance::Place;
 use crate::listeners::Security;
-use tidelog_broker::{Broker, Later, Principal, ProducePipeline, TransactionSession, ZoneReads};
+use tidelog_broker::{Broker, Later, Meter, Principal, ProducePipeline, TransactionSession, ZoneReads};
 
 /// Longest time between two requests. Kafka's limit is the same.
 const IDLE_MAX: Duration = Duration::from_secs(600);
@@ -67,6 +71,8 @@ pub(super) struct Client {
     pub(super) session: Mutex<Option<Session>>,
     /// Which replicas serve its fetches, if it names its zone.
     pub(super) zone_reads: Mutex<ZoneReads>,
+    /// Its quotas.
+    pub(super) meter: Meter,
     /// Its produce requests.
     pub(super) pipeline: Arc<ProducePipeline>,
     /// The transactions that it has seen open.
@@ -109,6 +115,12 @@ pub(super) enum Broken {
     Stalled,
     #[error(transparent)]
     Holding(Stalled),
+    #[error(transparent)]
+    Share(#[from] ShareInUse),
+    #[error(
+        "a produce request has waited {0:?} for its quota, and was not written; raise the quota, or send smaller batches"
+    )]
+    OverQuota(Duration),
     #[error("a batch without acknowledgement failed: {0}")]
     Unacknowledged(String),
     #[error("{0}; check that the client uses TLS and trusts the authority of the certificate")]
@@ -291,12 +303,15 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     drop(entering);
     let memory = ConnectionRequests::new(&shared.request_budget, principal.clone(), limits.bytes);
     let broker = shared.broker.serve_from(principal, Some(from)).with_certificate(certificate);
+    let _share = shared.connections.count_for(&broker).map_err(Broken::from)?;
+    let response_budget = ConnectionBudget::new(limits.bytes, &shared.budget, broker.limited_client());
     let client = Arc::new(Client {
+        meter: Meter::new(Arc::clone(&broker)),
         pipeline: ProducePipeline::new(Arc::clone(&broker)),
         broker,
         listener,
         from,
-        budget: ConnectionBudget::new(limits.bytes, &shared.budget),
+        budget: response_budget,
         fetches: AtomicUsize::new(0),
         session: Mutex::default(),
         zone_reads: Mutex::default(),
@@ -344,6 +359,7 @@ async fn read_requests<R: AsyncRead + Unpin>(
             Ok(Err(_)) | Err(_) => return Err(End::Gone),
         }
         let bytes = read.size(limits.bytes).await?;
+        let admission = throttling::admit(&client.meter, &mut read, bytes).await?;
         let share = tokio::select! {
             biased;
             share = memory.take_in_time(bytes, client.broker.may_write(), limits.stall) => share.map_err(Broken::Holding)?,
@@ -352,7 +368,7 @@ async fn read_requests<R: AsyncRead + Unpin>(
         let frame = read.body(bytes, Some(&share)).await?;
         client.broker.counts().kafka_requests.inc();
         let received = Instant::now();
-        let (api, reply) = apis::begin(client, frame).await?;
+        let (api, reply) = apis::begin(client, frame, admission).await?;
         slot.send(Pending { reply, api, received, _share: share });
     }
 }

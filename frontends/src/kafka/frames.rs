@@ -26,12 +26,14 @@ const COLLECTED_BYTES_MAX: usize = 64 << 10;
 pub(super) struct FrameReader<R> {
     read: BufReader<R>,
     stall: Duration,
+    /// The first bytes of the current frame, after [`FrameReader::peek`].
+    peeked: Vec<u8>,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
     /// The reader gives up if no byte arrives within a frame for `stall`.
     pub(super) fn new(read: R, stall: Duration) -> Self {
-        Self { read: BufReader::with_capacity(READ_BYTES, read), stall }
+        Self { read: BufReader::with_capacity(READ_BYTES, read), stall, peeked: Vec::new() }
     }
 
     /// Waits for the next frame. Returns `false` if the client has closed its side.
@@ -47,11 +49,24 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(frame_bytes(prefix, bytes_max).map_err(Broken::from)?)
     }
 
+    /// Returns the first `bytes` of the frame whose size was just read. [`FrameReader::body`] returns them again.
+    pub(super) async fn peek(&mut self, bytes: usize) -> Result<&[u8], End> {
+        self.peeked.resize(bytes, 0);
+        let read = timeout(self.stall, self.read.read_exact(&mut self.peeked)).await;
+        read.map_err(|_| Broken::StoppedWithin(self.stall))??;
+        Ok(&self.peeked)
+    }
+
     /// Reads a frame of this size, without the size itself. Reports the progress to its `share` of the
     /// memory for requests.
     pub(super) async fn body(&mut self, bytes: usize, share: Option<&RequestShare>) -> Result<Bytes, End> {
         // The system provides the memory as bytes arrive, so an announced size alone costs nothing.
         let mut frame = BytesMut::with_capacity(bytes);
+        frame.extend_from_slice(&self.peeked);
+        self.peeked.clear();
+        if let Some(share) = share.filter(|_| !frame.is_empty()) {
+            share.note_missing(bytes - frame.len());
+        }
         while frame.len() < bytes {
             let rest = u64::try_from(bytes - frame.len()).unwrap_or(u64::MAX);
             let mut rest = (&mut self.read).take(rest);

@@ -5,6 +5,7 @@
 //! | no certificate, one of another authority, or another ALPN | fails the TLS handshake, and counts the connection as refused |
 //! | a certificate that is revoked, or whose authority is dropped, at any time | closes with [`CloseCode::Certificate`] and the error as text |
 //! | no hello within [`NativeLimits::hello`](super::NativeLimits::hello) | closes the connection with [`CloseCode::NotGreeted`] |
+//! | a certificate whose holder has its share of the connections | closes with [`CloseCode::NotGreeted`] and the reason as text |
 //! | other bytes than a hello | closes with [`CloseCode::Protocol`] and the error as text |
 //! | a hello without a common version | answers with its own versions, then closes with [`CloseCode::Protocol`] |
 //! | a frame with impossible lengths | closes with [`CloseCode::Protocol`] and the error as text |
@@ -28,7 +29,7 @@ use tokio::time::timeout;
 use super::stream::{self, FrameReader, StreamEnd};
 use super::{CloseCode, FRAME_BYTES_MAX, Shared, WRITER_WINDOW_BYTES};
 use crate::budget::{ConnectionBudget, ConnectionRequests};
-use tidelog_broker::{Broker, Principal};
+use tidelog_broker::{Broker, Meter, Principal};
 
 /// Longest TLS handshake.
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
@@ -44,6 +45,8 @@ pub(super) struct Peer {
     pub(super) shared: Arc<Shared>,
     /// Allows what the holder of the client's certificate may do.
     pub(super) broker: Arc<Broker>,
+    /// Its quotas.
+    pub(super) meter: Meter,
     /// Unanswered requests.
     pub(super) requests: Arc<Semaphore>,
     /// Memory for unanswered requests.
@@ -60,7 +63,6 @@ impl Peer {
     fn new(connection: Connection, holder: &Holder, certificate: CertificateId, shared: Arc<Shared>) -> Self {
         let bytes = shared.limits.bytes.max(FRAME_BYTES_MAX);
         let requests = Arc::new(Semaphore::new(shared.limits.requests));
-        let budget = ConnectionBudget::new(bytes, &shared.budget);
         let (broker, client) = match holder {
             Holder::Client(name) => (
                 shared.broker.serve_from(Principal::Client(name.clone()), Some(connection.remote_address())),
@@ -70,9 +72,11 @@ impl Peer {
             Holder::Node(_) | Holder::Authority => (Arc::clone(&shared.broker), holder.to_string()),
         };
         let broker = broker.with_certificate(Some(certificate));
+        let budget = ConnectionBudget::new(bytes, &shared.budget, broker.limited_client());
         let memory = ConnectionRequests::new(&shared.request_budget, Principal::Client(client), bytes);
         let (origin, is_writer) = (broker.origin(), AtomicBool::new(false));
-        Self { connection, shared, broker, requests, memory, is_writer, budget, origin }
+        let meter = Meter::new(Arc::clone(&broker));
+        Self { connection, shared, broker, meter, requests, memory, is_writer, budget, origin }
     }
 
     /// Widens the receive window once the client may write.
@@ -112,9 +116,16 @@ pub(super) async fn serve(incoming: Incoming, shared: Arc<Shared>) {
                 return close(&connection, CloseCode::Protocol, &error.to_string());
             }
         };
+    let peer = Arc::new(Peer::new(connection.clone(), &holder, certificate.id, Arc::clone(&shared)));
+    let _share = match shared.connections.count_for(&peer.broker) {
+        Ok(share) => share,
+        Err(error) => {
+            counts.connections_refused.inc();
+            return close(&connection, CloseCode::NotGreeted, &error.to_string());
+        }
+    };
     counts.connections_opened.inc();
     tracing::debug!(%from, %holder, "a native connection is open");
-    let peer = Arc::new(Peer::new(connection.clone(), &holder, certificate.id, Arc::clone(&shared)));
     let certificate_ended = async {
         tokio::select! {
             error = shared.broker.certificate_revoked(&certificate) => error,

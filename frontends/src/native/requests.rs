@@ -103,7 +103,7 @@ async fn fetch(
     isolation: Isolation,
 ) -> (Reply, Option<ResponseBudget>) {
     let mut budget = ResponseBudget::new(Arc::clone(&peer.budget));
-    match peer.broker.fetch_with(request, isolation, &mut budget).await {
+    match super::throttling::fetch(peer, request, isolation, &mut budget).await {
         Ok(Fetched { last_stable_offset, high_watermark, log_start, next_offset, compacted_to, batches }) => {
             let answer = match isolation {
                 Isolation::Uncommitted => {

@@ -86,6 +86,16 @@ impl<S: Source> FrameReader<S> {
         self.limits = limits;
     }
 
+    /// Waits for the next frame, and returns the size of its payload. `None` at the end of the stream.
+    async fn payload_bytes(&mut self) -> Result<Option<usize>, StreamEnd> {
+        loop {
+            let bytes = Frame::payload_bytes(&self.received, self.limits)?;
+            if bytes.is_some() || !self.read(READ_BYTES).await? {
+                return Ok(bytes);
+            }
+        }
+    }
+
     /// Returns the next frame with its share of the memory for requests, or `None` at the end of the
     /// stream. Waits for `admit` with the size of the frame before it reads more than [`READ_BYTES`]
     /// of the body.
@@ -384,9 +394,18 @@ async fn take(
             _ = peer.connection.closed() => Err(StreamEnd::Gone),
         }
     };
+    let within_quota = async {
+        let Some(bytes) = reader.payload_bytes().await? else { return Ok(None) };
+        let admitted = super::throttling::admit_payload(peer, bytes).await?;
+        let next = reader.next(admit).await;
+        if let Some(mut admitted) = admitted.filter(|_| next.is_ok()) {
+            admitted.settle_produce();
+        }
+        next
+    };
     let next = tokio::select! {
         biased;
-        next = reader.next(admit) => next?,
+        next = within_quota => next?,
         _ = finishing.wait_for(|finishing| *finishing) => None,
     };
     let Some((frame, share)) = next else { return Ok(false) };

@@ -1,6 +1,7 @@
 mod echoes;
 mod limits;
 mod packets;
+mod quotas;
 mod stops;
 
 use std::net::SocketAddr;

@@ -11,10 +11,10 @@ use tidelog_wire::lengths::narrow;
 use crate::budget::RequestBudget;
 use crate::config::Settings;
 use crate::native::NativeLimits;
-use tidelog_broker::{GroupSettings, Limits};
+use tidelog_broker::{Broker, GroupSettings, Limits};
 
-/// Most bytes of responses that are read and sent at a time, for all clients together.
-const ALL_ANSWER_BYTES_MAX: usize = 1 << 30;
+/// Most bytes of responses of all clients together, beyond the memory that each connection has for itself.
+const ALL_ANSWER_BYTES_MAX: usize = 512 << 20;
 /// The requests of all clients together may have as many bytes as those of this many connections.
 const FULL_CONNECTIONS_MAX: usize = 8;
 /// The node disconnects a client that sends no hello for this long. On a busy machine the hello may
@@ -54,8 +54,13 @@ pub(super) fn of_connections(settings: &Settings) -> NativeLimits {
 }
 
 /// The memory for the requests of all listeners.
-pub(super) fn request_budget(settings: &Settings) -> Arc<RequestBudget> {
-    RequestBudget::new(narrow(settings.in_flight_bytes).saturating_mul(FULL_CONNECTIONS_MAX))
+pub(super) fn request_budget(broker: &Broker, settings: &Settings) -> Arc<RequestBudget> {
+    let budget = RequestBudget::new(narrow(settings.in_flight_bytes).saturating_mul(FULL_CONNECTIONS_MAX));
+    let task = "Its large requests wait. Set a quota with `tidelog quota set`, or raise `limits.in_flight_bytes` and restart \
+                the node.";
+    let watched = Arc::clone(&budget);
+    broker.report_limit("bytes of requests", move || watched.at_limit(), task);
+    budget
 }
 
 /// The timing of consensus and of maintenance.

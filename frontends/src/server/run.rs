@@ -254,6 +254,7 @@ fn prepare(configuration: &Configuration, mode: StartMode) -> Result<Prepared, S
         limits::tuning(settings).apply_version_max,
     )?;
     let start = directory::decide(configuration, mode, owner)?;
+    tidelog_engine::directory::raft_volume::check(storage.as_ref(), data_dir, settings.raft_dir.as_deref())?;
     let (paths, client) = match credentials::given(settings) {
         Some(paths) => (paths, None),
         None => {
@@ -322,7 +323,7 @@ async fn start(
     let traces = super::traces::Traces::start(&broker, settings)?;
     let watching = Arc::clone(&broker);
     tokio::spawn(async move { watching.watch_health().await });
-    let (limits, requests) = (limits::of_connections(settings), limits::request_budget(settings));
+    let (limits, requests) = (limits::of_connections(settings), limits::request_budget(&broker, settings));
     let native = NativeFrontEnd::start(
         Arc::clone(&broker),
         native,
@@ -440,6 +441,7 @@ fn node_config(
     let advertised = |address| configuration.advertised(address).to_string();
     Ok(NodeConfig {
         data_dir: settings.data_dir.clone(),
+        raft_dir: settings.raft_dir.clone(),
         storage: Arc::clone(&prepared.storage),
         cluster: prepared.credentials.cluster(),
         node,

@@ -306,6 +306,7 @@ impl SimNode {
         let address = format!("127.0.0.1:{}", node.get().saturating_mul(10));
         NodeConfig {
             data_dir: PathBuf::from(DATA),
+            raft_dir: None,
             storage: self.disk.storage(),
             cluster: CLUSTER,
             node,

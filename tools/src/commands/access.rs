@@ -1,4 +1,5 @@
-//! `tidelog user` and `tidelog acl`: who clients are, and what they may do.
+//! `tidelog user`, `tidelog acl` and `tidelog quota`: who clients are, what they may do, and how fast.
 
 pub(crate) mod acl;
+pub(crate) mod quota;
 pub(crate) mod user;

@@ -1,7 +1,7 @@
 //! `tidelog bench`: measures clusters.
 //!
 //! Each benchmark starts a cluster in a folder of its own, stops it again, and prints what it
-//! measured in this run. It fails only if a record was lost or duplicated.
+//! measured in this run. It fails only if a record is missing or duplicated.
 //!
 //! Not here: the benchmarks in `benches/`. They link the engine and other stores into their own
 //! process, and need a checkout. These commands measure a release on the operator's machine.
@@ -9,6 +9,7 @@
 mod append;
 mod channels;
 mod failover;
+mod latency;
 
 use std::path::{Path, PathBuf};
 
@@ -42,6 +43,13 @@ pub(crate) enum Bench {
     /// times, and at the end it reads all acknowledged records. Exits with 1 if a record is lost,
     /// duplicated, changed or out of order.
     Failover(failover::Failover),
+    /// Measures the latency from a producer to a consumer, and to the acknowledgement, at a fixed rate.
+    ///
+    /// Uses a new cluster, or the one that --profile names. Each latency starts when its record was
+    /// due, so a stall shows in all records that were due during it. The report says whether the rate
+    /// was held, and has only percentiles with at least 10 records above them. Exits with 1 if a record
+    /// was never acknowledged or never received.
+    Latency(latency::Latency),
 }
 
 /// Where a benchmark writes its files.
@@ -75,6 +83,7 @@ pub(crate) async fn run(bench: Bench, profile: Option<&Path>, output: &Output) -
         Bench::Append(append) => Box::pin(append::run(append, profile, output)).await,
         Bench::Channels(channels) => Box::pin(channels::run(channels, output)).await,
         Bench::Failover(failover) => Box::pin(failover::run(failover, output)).await,
+        Bench::Latency(latency) => Box::pin(latency::run(latency, profile, output)).await,
     }
 }
 

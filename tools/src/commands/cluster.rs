@@ -13,6 +13,7 @@
 //! | `zones` | lists, adds and removes zones |
 //! | `compare` | verifies that replicas are equal |
 //! | `copies` | checks whether the cluster can do without a node |
+//! | `raft_log` | moves the raft log of a stopped node to a volume and back |
 //! | `recover` | recovers a single node whose raft log is lost |
 //! | `survivor` | recovers the remaining node after a majority was lost |
 //! | `settle` | waits until a change is complete |
@@ -25,6 +26,7 @@ pub(crate) mod copies;
 mod init;
 mod install;
 mod members;
+mod raft_log;
 mod recover;
 mod settle;
 mod status;
@@ -55,6 +57,7 @@ pub(crate) async fn run(cluster: Cluster, profile: Option<&Path>, output: &Outpu
         Cluster::Rebalance { dry_run } => {
             balance::rebalance(dry_run, &online(Patience::Work).await?, output).await
         }
+        Cluster::MoveRaftLog(asked) => raft_log::run(&asked, output),
         Cluster::Recover(recover) => Box::pin(recover::run(&recover, profile, output)).await,
         Cluster::Compare(compare) if !compare.data_dirs.is_empty() => {
             compare::offline(&compare.data_dirs, output)

@@ -28,7 +28,7 @@ use tidelog_wire::records::ControlRecord;
 use tokio::sync::mpsc;
 
 use crate::error::{CliError, Result};
-pub(super) use access::{RestoredAccess, check_revocations, restore_access};
+pub(super) use access::{RestoredAccess, check_revocations, restore_access, restore_quotas};
 pub(super) use channel::{Created, Positioned, Template, as_text, configure, create, set_positions};
 pub(super) use target::{Of, Target};
 

@@ -89,14 +89,16 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     };
     let saved = source.plan(&wanted, until, existing.as_ref(), &mut restored).await?;
     let is_partial = source.backup.as_ref().is_some_and(|backup| backup.is_partial);
+    let mut quotas = None;
     if let Some(catalogue) = source.state.catalogue.as_ref().filter(|_| wanted.is_all() && !is_partial) {
         if archive.id() == own {
             // Removed users and withdrawn permissions would return.
-            restored
-                .left_out
-                .push("default settings, users and permissions: this cluster keeps its own".to_owned());
+            restored.left_out.push(
+                "default settings, users, permissions and quotas: this cluster keeps its own".to_owned(),
+            );
         } else {
             set_cluster(client, catalogue, &mut restored).await?;
+            quotas = Some(catalogue.quotas());
         }
     }
     let segments = saved.iter().flat_map(|channel| &channel.logs).map(|log| log.segments.len()).sum();
@@ -113,6 +115,9 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     let logs: BTreeMap<_, _> = restored.partitions.iter().map(report::RestoredLog::position).collect();
     let (catalogue, positions) = (source.state.catalogue.as_ref(), &source.state.positions);
     restored.set_positions(copying::set_positions(client, catalogue, positions, &logs).await?);
+    if let Some(quotas) = quotas {
+        restored.set_quotas(copying::restore_quotas(client, quotas).await?);
+    }
     let why_torn = until
         .map(|_| "--until ends each partition by itself, and the committed offsets are those of the checkpoints")
         .or(source.why_torn())

@@ -13,6 +13,8 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde::Serialize;
 use tidelog_client::Client;
+use tidelog_engine::directory::raft_volume;
+use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::protocol::{EVENTS_PER_ANSWER_MAX, EventsRequest, Health, NodeHealth, Presence};
 
 use super::cluster::Seen;
@@ -116,7 +118,10 @@ impl Contents {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             self.add(&format!("{folder}/recovery/{name}"), files::tail(&path, TAIL_BYTES));
         }
-        let lines = machine::listing(&dir).into_iter().map(|(path, facts)| {
+        // The report has the error of a volume that cannot be found.
+        let volume = raft_volume::find(&OsStorage, &dir).unwrap_or_default();
+        let on_volume = volume.as_deref().map(machine::listing).unwrap_or_default();
+        let lines = machine::listing(&dir).into_iter().chain(on_volume).map(|(path, facts)| {
             let (mode, user, bytes, changed) = (facts.mode(), facts.uid(), facts.len(), facts.mtime());
             format!(
                 "{mode:o} {user} {bytes} {changed} {}\n",

@@ -13,14 +13,15 @@ use std::sync::Arc;
 
 use serde_json::Value;
 use tidelog_consensus::recover::survey::{self, SURVEYED, Survey};
+use tidelog_engine::directory::raft_volume;
 use tidelog_engine::offline::{self, Finding, Target};
 use tidelog_engine::storage::Storage;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_wire::ids::{GroupId, LogId};
 use tidelog_wire::protocol::Level;
 
-use super::configuration::{Start, restart};
-use super::machine::listing;
+use super::configuration::{Settings, Start, restart};
+use super::machine::{check_disk, listing};
 use super::report::{Diagnosis, Kind, Report};
 use super::shell;
 use crate::commands::segment::view::finding_line;
@@ -42,9 +43,38 @@ pub(super) fn failed(what: &str, error: String, task: &str) -> Diagnosis {
     .risking("Unknown.")
 }
 
-/// Checks the raft log, the votes and the checkpoints.
-pub(super) fn check_replicas(dir: &Path, start: &Start, report: &mut Report) -> Option<Survey> {
-    let survey = match survey_copy(dir) {
+/// Returns the directory that has the raft log: `dir` or its raft volume. `None` if a start would refuse it.
+pub(super) fn check_volume(dir: &Path, settings: Option<&Settings>, report: &mut Report) -> Option<PathBuf> {
+    let configured = settings.map(|settings| settings.path("raft.dir"));
+    let checked = configured.map_or(Ok(()), |volume| raft_volume::check(&OsStorage, dir, volume.as_deref()));
+    match checked.and_then(|()| raft_volume::find(&OsStorage, dir)) {
+        Ok(None) => Some(dir.to_owned()),
+        Ok(Some(volume)) => {
+            report.notes.push(format!("the raft log is on the volume {}", volume.display()));
+            check_disk(&volume, report);
+            note_quarantine(&volume, report);
+            Some(volume)
+        }
+        Err(error) => {
+            let next =
+                shell::person("Do what the error says. Delete nothing. See docs/operations/raft-volume.md.");
+            let summary = "the node cannot use its raft volume";
+            let found = Diagnosis::new(Kind::WrongDirectory, Level::Unavailable, summary, next);
+            report.add(found.because([error.to_string()]));
+            report.not_checked.push("raft log, votes and checkpoints, for lack of the volume".to_owned());
+            None
+        }
+    }
+}
+
+/// Checks the raft log in `volume`, and the votes and the checkpoints in `dir`.
+pub(super) fn check_replicas(
+    dir: &Path,
+    volume: &Path,
+    start: &Start,
+    report: &mut Report,
+) -> Option<Survey> {
+    let survey = match survey_copy(dir, volume) {
         Ok(survey) => survey,
         Err(error) => {
             let task =
@@ -92,11 +122,16 @@ pub(super) fn recovery_alone(dir: &Path, start: &Start, first: &str) -> tidelog_
     }
 }
 
-fn survey_copy(dir: &Path) -> Result<Survey, String> {
+fn survey_copy(dir: &Path, volume: &Path) -> Result<Survey, String> {
     let storage: Arc<dyn Storage> = Arc::new(OsStorage);
-    with_copy(dir, &SURVEYED, |copy| {
+    let parts = SURVEYED.map(|name| (if name == raft_volume::LOG { volume } else { dir }, name));
+    with_copy(&parts, |copy| {
         // Errors name the original files.
-        let original = |text: &str| text.replace(&*copy.to_string_lossy(), &dir.to_string_lossy());
+        let original = |text: &str| {
+            let [from, to] = [copy, volume].map(|holder| holder.join(raft_volume::LOG));
+            let text = text.replace(&*from.to_string_lossy(), &to.to_string_lossy());
+            text.replace(&*copy.to_string_lossy(), &dir.to_string_lossy())
+        };
         let found = survey::survey(&storage, copy, now()).map_err(|error| original(&error.to_string()))?;
         Ok(Survey { damage: found.damage.iter().map(|text| original(text)).collect(), ..found })
     })
@@ -107,7 +142,7 @@ fn find_logs(dir: &Path) -> Result<Target, String> {
     if files::exists(&dir.join("logs")) {
         return offline::find(&OsStorage, dir).map_err(|error| error.to_string());
     }
-    with_copy(dir, &["identity", "checkpoints"], |copy| {
+    with_copy(&[(dir, "identity"), (dir, "checkpoints")], |copy| {
         fs::create_dir(copy.join("logs")).map_err(|error| error.to_string())?;
         let mut target = offline::find(&OsStorage, copy).map_err(|error| error.to_string())?;
         let of_logs = target.logs.iter_mut().map(|log| &mut log.dir);
@@ -118,26 +153,25 @@ fn find_logs(dir: &Path) -> Result<Target, String> {
     })
 }
 
-/// Calls `work` with a temporary folder that has these parts of `dir`.
-fn with_copy<T>(
-    dir: &Path,
-    names: &[&str],
-    work: impl FnOnce(&Path) -> Result<T, String>,
-) -> Result<T, String> {
+/// Calls `work` with a temporary folder that has these parts. Each is a directory and a name in it.
+fn with_copy<T>(parts: &[(&Path, &str)], work: impl FnOnce(&Path) -> Result<T, String>) -> Result<T, String> {
     let copy = std::env::temp_dir().join(format!("tidelog-doctor-{:016x}", fastrand::u64(..)));
     fs::DirBuilder::new()
         .mode(0o700)
         .create(&copy)
         .map_err(|error| format!("{}: {error}", copy.display()))?;
-    let done = copy_parts(dir, names, &copy).and_then(|()| work(&copy));
+    let done = copy_parts(parts, &copy).and_then(|()| work(&copy));
     files::remove_folder(&copy).map_err(|error| error.to_string())?;
     done
 }
 
-fn copy_parts(dir: &Path, names: &[&str], copy: &Path) -> Result<(), String> {
-    let parts: Vec<_> = names.iter().flat_map(|name| listing(&dir.join(name))).collect();
-    let bar = progress::bytes(parts.iter().map(|(_, facts)| facts.len()).sum(), "copying the raft log");
-    let copied = parts.iter().try_for_each(|(path, facts)| {
+fn copy_parts(parts: &[(&Path, &str)], copy: &Path) -> Result<(), String> {
+    let mut found = Vec::new();
+    for (dir, name) in parts {
+        found.extend(listing(&dir.join(name)).into_iter().map(|(path, facts)| (*dir, path, facts)));
+    }
+    let bar = progress::bytes(found.iter().map(|(_, _, facts)| facts.len()).sum(), "copying the raft log");
+    let copied = found.iter().try_for_each(|(dir, path, facts)| {
         let to = copy.join(path.strip_prefix(dir).unwrap_or(Path::new("")));
         let done: io::Result<()> =
             if facts.is_dir() { fs::create_dir(&to) } else { fs::copy(path, &to).map(drop) };
@@ -234,9 +268,8 @@ pub(super) fn recovery_reports(dir: &Path) -> Vec<PathBuf> {
     all.filter(|path| path.extension().is_some_and(|end| end == "jsonl")).collect()
 }
 
-/// Reads what the last start has found, and what is in quarantine.
-pub(super) fn check_recovery(dir: &Path, report: &mut Report) {
-    report.checked.push("quarantine");
+/// Notes what is in the quarantine of a data directory or a raft volume.
+fn note_quarantine(dir: &Path, report: &mut Report) {
     let folder = dir.join("quarantine");
     let all = listing(&folder).into_iter().map(|(path, _)| path);
     let pieces: Vec<_> = all.filter(|path| path.extension().is_some_and(|end| end == "piece")).collect();
@@ -250,6 +283,12 @@ pub(super) fn check_recovery(dir: &Path, report: &mut Report) {
             pieces.iter().filter(is_kept).count()
         ));
     }
+}
+
+/// Reads what the last start has found, and what is in quarantine.
+pub(super) fn check_recovery(dir: &Path, report: &mut Report) {
+    report.checked.push("quarantine");
+    note_quarantine(dir, report);
     let summary = recovery_reports(dir).pop().and_then(|path| {
         let text = files::tail(&path, SUMMARY_BYTES).ok()?;
         let mut lines = text.lines().rev().filter_map(|line| serde_json::from_str::<Value>(line).ok());

@@ -60,7 +60,8 @@ pub(super) fn examine(start: &Start, depth: Depth) -> Examined {
         certificates::check_hosts(settings, &mut report);
         machine::check_ports(settings, &mut report);
     }
-    let survey = identity.and_then(|_| directory::check_replicas(&dir, start, &mut report));
+    let volume = identity.and_then(|_| directory::check_volume(&dir, settings.as_ref(), &mut report));
+    let survey = volume.and_then(|volume| directory::check_replicas(&dir, &volume, start, &mut report));
     if has_records && survey.as_ref().is_some_and(|survey| survey.replicas.is_empty()) {
         let why = format!("{} has segments, but no checkpoint of any group", dir.display());
         let task = "Keep the directory. Other voters replace these replicas; without them, see \

@@ -1,5 +1,6 @@
 //! Commands for records and channels. Most tests share one cluster, and each uses its own channel.
 
+mod bench;
 mod groups;
 mod health;
 mod init;

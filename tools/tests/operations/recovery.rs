@@ -294,3 +294,41 @@ fn the_records_of_a_minority_are_imported_into_a_new_cluster() {
     assert_eq!(number(&imported, "/partitions/0/offsets/1"), 2_000, "{imported}");
     assert!(cluster.consume_from(0) == input, "it returns the input, byte for byte");
 }
+
+/// docs/operations/raft-volume.md: records that only the raft log has survive a move to a volume and back.
+#[test]
+fn the_raft_log_of_a_killed_node_moves_to_a_volume_and_back() {
+    let (cluster, volume) = (Cluster::of(1), tempfile::tempdir().unwrap());
+    let input = flights();
+    let (all, _) = split_lines(&input, 200);
+    let (first, second) = split_lines(all, 100);
+    let (data, path) = (cluster.dir().join("node-0/data"), cluster.dir().join("node-0/config.toml"));
+    let (config, to) = (std::fs::read_to_string(&path).unwrap(), volume.path().to_str().unwrap());
+    let command = ["cluster", "move-raft-log", "--data-dir", data.to_str().unwrap()];
+    let doctor = || {
+        let printed = output(tidelog().args(["doctor", "--quick", "--data-dir"]).arg(&data)).stdout;
+        String::from_utf8(printed).unwrap()
+    };
+    cluster.create("flights", &[]);
+    cluster.send("flights", first);
+    cluster.kill(0);
+
+    cluster.json(&[&command[..], &["--to", to]].concat());
+    let report = doctor();
+    assert!(report.contains("E0230"), "{report}");
+    std::fs::write(&path, config.replace("[raft]\n", &format!("[raft]\ndir = {to:?}\n"))).unwrap();
+    let report = doctor();
+    assert!(report.contains(to) && !report.contains("E0230") && !report.contains("lost state"), "{report}");
+    cluster.up();
+    cluster.send("flights", second);
+    cluster.kill(0);
+
+    cluster.json(&[&command[..], &["--back"]].concat());
+    cluster.json(&[&command[..], &["--to", to]].concat());
+    let report = doctor();
+    assert!(report.contains(&format!("{to}/quarantine")), "the first original is there: {report}");
+    cluster.json(&[&command[..], &["--back"]].concat());
+    std::fs::write(&path, config).unwrap();
+    cluster.up();
+    assert!(cluster.consume_from(0) == all, "no record is lost");
+}

@@ -66,6 +66,9 @@ fn old_passwords_work_after_two_restores_and_no_challenge_changes() {
     let (first, _first_store, first_url) = archived_cluster();
     set_password(&first, "shop", "of the shop");
     first.json(&["acl", "add", "user:shop", "read", "channel:orders"]);
+    first.json(&["quota", "set", "--user", "shop", "--produce", "1MiB", "--consume", "2MiB"]);
+    let quota = first.json(&["quota", "remove", "--user", "shop", "--consume"]);
+    assert_eq!((&quota["producer_byte_rate"], &quota["consumer_byte_rate"]), (&json!(1 << 20), &Value::Null));
     require_logins(&first);
     first.json(&["backup"]);
     let (before, rules) = (challenges(&first), first.json(&["acl", "list"]));
@@ -98,6 +101,7 @@ fn old_passwords_work_after_two_restores_and_no_challenge_changes() {
         );
     }
     assert_eq!((challenges(&third), third.json(&["acl", "list"])), (before, rules));
+    assert_eq!(third.json(&["quota", "list"])["quotas"], json!([quota]));
     assert!(logs_in(&third, "shop", "of the shop") && logs_in(&third, "later", "of a later user"));
     assert!(!logs_in(&third, "shop", "of a later user"));
 

@@ -176,6 +176,7 @@ apis! {
     46 ListPartitionReassignments ListPartitionReassignmentsRequest ListPartitionReassignmentsResponse 0..=0 0;
     47 OffsetDelete OffsetDeleteRequest OffsetDeleteResponse 0..=0 NEVER;
     48 DescribeClientQuotas DescribeClientQuotasRequest DescribeClientQuotasResponse 0..=1 1;
+    49 AlterClientQuotas AlterClientQuotasRequest AlterClientQuotasResponse 0..=1 1;
     50 DescribeUserScramCredentials DescribeUserScramCredentialsRequest DescribeUserScramCredentialsResponse 0..=0 0;
     51 AlterUserScramCredentials AlterUserScramCredentialsRequest AlterUserScramCredentialsResponse 0..=0 0;
     55 DescribeQuorum DescribeQuorumRequest DescribeQuorumResponse 0..=2 0;

@@ -1,10 +1,11 @@
-//! Requests about users, certificates, and the rules for access.
+//! Requests about users, certificates, quotas, and the rules for access.
 
 use bincode::{Decode, Encode};
 
 use crate::access::{Acl, KeysChanges, UserKeys};
 use crate::certificates::Revocation;
 use crate::ids::CertificateId;
+use crate::quotas::QuotaChange;
 
 /// A request about users and rules. Add new variants at the end only, because their order is the
 /// encoding.
@@ -40,6 +41,10 @@ pub enum AccessRequest {
     /// Sets or removes the keys of a user for single hash functions, with any salt. A user without keys no longer
     /// exists, and the rules for the name stay.
     ChangeKeys { name: String, changes: Box<KeysChanges> },
+    /// Lists all quotas. Any node answers.
+    Quotas,
+    /// Sets or removes rates of a quota. A dry run only checks the change.
+    ChangeQuota { change: Box<QuotaChange>, dry_run: bool },
 }
 
 impl AccessRequest {
@@ -60,14 +65,22 @@ impl AccessRequest {
             Self::Revocations => "Revocations",
             Self::Certificates => "Certificates",
             Self::ChangeKeys { .. } => "ChangeKeys",
+            Self::Quotas => "Quotas",
+            Self::ChangeQuota { .. } => "ChangeQuota",
         }
     }
 
-    /// Whether the request changes users or rules.
+    /// Whether the request changes users, rules or quotas.
     #[must_use]
     pub const fn has_side_effects(&self) -> bool {
         match self {
-            Self::Users | Self::Acls | Self::SaltCluster | Self::Revocations | Self::Certificates => false,
+            Self::Users
+            | Self::Acls
+            | Self::SaltCluster
+            | Self::Revocations
+            | Self::Certificates
+            | Self::Quotas => false,
+            Self::ChangeQuota { dry_run, .. } => !*dry_run,
             Self::SetUser { .. }
             | Self::AddUser { .. }
             | Self::Revoke { .. }

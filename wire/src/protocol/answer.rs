@@ -18,6 +18,7 @@ use crate::ids::{
     BootEpoch, CertificateId, Chain, ChannelUuid, ClusterId, Generation, GroupId, Incarnation, LogId, NodeId,
     Offset, ProducerId, RaftIndex, ReplicaId, Term, TimestampMs,
 };
+use crate::quotas::{Entity, Rates};
 
 /// The answer to a request. Add new variants at the end only, because their order is the encoding.
 #[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
@@ -125,6 +126,8 @@ pub enum Answer {
     },
     /// To `Transactions`, unless it aborts one.
     Transactions(TransactionAnswer),
+    /// To `AccessRequest::Quotas`, ascending by entity.
+    Quotas(Vec<(Entity, Rates)>),
 }
 
 impl Answer {

@@ -81,6 +81,14 @@ impl Frame {
         })
     }
 
+    /// Size of the payload of the first frame in `received`. `None` until its lengths have arrived.
+    ///
+    /// # Errors
+    /// As [`Frame::take`].
+    pub fn payload_bytes(received: &[u8], limits: FrameLimits) -> Result<Option<usize>, ProtocolError> {
+        Ok(lengths(received, limits)?.map(|(header, total)| total.saturating_sub(LENGTHS_BYTES + header)))
+    }
+
     /// Checks that the stream did not end inside a frame. Call it at the end of the stream.
     ///
     /// # Errors

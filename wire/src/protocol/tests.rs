@@ -3,6 +3,7 @@
 mod certificates;
 mod cut;
 mod monitoring;
+mod quotas;
 mod samples;
 mod transactions;
 
@@ -34,6 +35,7 @@ fn requests() -> Vec<Request> {
         certificates::requests(),
         cut::requests(),
         monitoring::requests(),
+        quotas::requests(),
         transactions::requests(),
     ]
     .concat()
@@ -45,6 +47,7 @@ fn answers() -> Vec<Result<Answer, ErrorReply>> {
         certificates::answers(),
         cut::answers(),
         monitoring::answers(),
+        quotas::answers(),
         transactions::answers(),
     ]
     .concat()

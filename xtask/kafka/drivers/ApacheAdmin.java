@@ -33,6 +33,8 @@ import org.apache.kafka.common.acl.AclBindingFilter;
 import org.apache.kafka.common.acl.AclOperation;
 import org.apache.kafka.common.acl.AclPermissionType;
 import org.apache.kafka.common.config.ConfigResource;
+import org.apache.kafka.common.quota.ClientQuotaAlteration;
+import org.apache.kafka.common.quota.ClientQuotaEntity;
 import org.apache.kafka.common.quota.ClientQuotaFilter;
 import org.apache.kafka.common.resource.PatternType;
 import org.apache.kafka.common.resource.ResourcePattern;
@@ -55,6 +57,7 @@ public final class ApacheAdmin {
         try {
             ApacheAdmin test = new ApacheAdmin(arguments);
             test.users();
+            test.quotas();
             test.filters();
             test.quorumAndSettings();
             test.elections();
@@ -88,6 +91,24 @@ public final class ApacheAdmin {
         denied("SCRAM-SHA-512");
         admin.alterUserScramCredentials(List.of(new UserScramCredentialDeletion("shop", mechanism))).all().get();
         denied("SCRAM-SHA-256");
+    }
+
+    /** A byte rate is stored until it is removed. Kafka's other quotas are refused. */
+    private void quotas() throws Exception {
+        Map<String, String> parts = new HashMap<>(Map.of("user", "shop"));
+        parts.put("client-id", null);
+        ClientQuotaEntity entity = new ClientQuotaEntity(parts);
+        alterQuota(entity, "producer_byte_rate", 1e6).get();
+        fails(alterQuota(entity, "request_percentage", 50.0), "InvalidRequestException: E2234");
+        var found = admin.describeClientQuotas(ClientQuotaFilter.all()).entities().get();
+        same(found, Map.of(entity, Map.of("producer_byte_rate", 1e6)));
+        alterQuota(entity, "producer_byte_rate", null).get();
+        same(admin.describeClientQuotas(ClientQuotaFilter.all()).entities().get(), Map.of());
+    }
+
+    private Future<Void> alterQuota(ClientQuotaEntity entity, String key, Double value) {
+        var alteration = new ClientQuotaAlteration(entity, List.of(new ClientQuotaAlteration.Op(key, value)));
+        return admin.alterClientQuotas(List.of(alteration)).all();
     }
 
     private void denied(String mechanism) throws Exception {

@@ -29,7 +29,7 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
         let own = [disk(survey, report), archive(report), drill(survey, report)].into_iter().flatten();
         found.extend(own.chain(certificates).map(|one| Finding { nodes: vec![report.node], ..one }));
         for limit in
-            report.limits.iter().filter(|limit| limit.used >= limit.max - limit.max / 10 && limit.max > 0)
+            report.limits.iter().filter(|limit| limit.used >= limit.max - limit.max / 10 && limit.used > 0)
         {
             let fullest = limits.entry(&limit.what).or_insert((report.node, limit));
             if limit.used > fullest.1.used {
@@ -71,7 +71,7 @@ fn disk(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
     };
     let next = person(
         "Enlarge the disk, or free space: `tidelog channel list` shows the sizes, and `tidelog channel configure` sets \
-         `retention.bytes`. Delete no file in the data directory.",
+         `retention.bytes`. Delete no file in the data directory. With `raft.dir`, check that volume too.",
     );
     Some(Finding {
         affected: survey.affected(&refused),

@@ -1,4 +1,4 @@
-//! Users, their permissions, and revoked certificates. Each front-end's broker reads them here.
+//! Users, their permissions, quotas, and revoked certificates. Each front-end's broker reads them here.
 //!
 //! A rule belongs to a principal and a resource, and has all operations that the principal may do
 //! there. So rules for the same pair are merged, and a repeated change has no effect.
@@ -16,7 +16,9 @@ use tidelog_tls::scram;
 use tidelog_wire::access::{Acl, Operations, Principal, Resource, UserKeys};
 use tidelog_wire::certificates::{REVOCATIONS_MAX, Revocation, Revocations};
 use tidelog_wire::ids::{CertificateId, ClusterId};
+use tidelog_wire::quotas::{QUOTAS_MAX, QuotaChange, Quotas, Rates};
 
+use super::group_placement::QUOTAS_VERSION;
 use super::{Catalogue, count};
 use crate::entry::AccessChange;
 use crate::outcome::{Outcome, Refusal};
@@ -106,6 +108,45 @@ impl Catalogue {
         Ok(())
     }
 
+    /// All quotas.
+    #[must_use]
+    pub fn quotas(&self) -> &Quotas {
+        &self.quotas
+    }
+
+    /// Says whether the cluster would accept a change of a quota now.
+    ///
+    /// # Errors
+    /// The refusal that the change would get.
+    pub fn check_quota(&self, change: &QuotaChange) -> Result<(), Refusal> {
+        let supported = self.version_known();
+        if supported < QUOTAS_VERSION {
+            return Err(Refusal::UpgradeIncomplete { supported, needed: QUOTAS_VERSION });
+        }
+        self.rates_after(change).map(drop)
+    }
+
+    fn rates_after(&self, change: &QuotaChange) -> Result<Rates, Refusal> {
+        change.check().map_err(|error| Refusal::InvalidAccess { problem: error.to_string() })?;
+        let before = self.quotas.get(&change.entity).copied();
+        let after = change.applied_to(before.unwrap_or_default());
+        if before.is_none() && !after.is_empty() && count(self.quotas.len()) >= QUOTAS_MAX {
+            return Err(Refusal::TooMuchAccess { what: "quotas".to_owned(), max: QUOTAS_MAX });
+        }
+        Ok(after)
+    }
+
+    fn change_quota(&mut self, change: QuotaChange) -> Result<(), Refusal> {
+        let rates = self.rates_after(&change)?;
+        let quotas = Arc::make_mut(&mut self.quotas);
+        if rates.is_empty() {
+            quotas.remove(&change.entity);
+        } else {
+            quotas.insert(change.entity, rates);
+        }
+        Ok(())
+    }
+
     pub(super) fn change_access(&mut self, change: AccessChange) -> Result<Outcome, Refusal> {
         match change {
             AccessChange::SetUser { name, keys } => self.set_user(name, keys)?,
@@ -127,6 +168,7 @@ impl Catalogue {
                     Arc::make_mut(&mut self.acls).retain(|(principal, _), _| *principal != user);
                 }
             }
+            AccessChange::ChangeQuota(change) => self.change_quota(change)?,
             AccessChange::Revoke { id, revocation } => self.revoke(id, revocation)?,
             AccessChange::Reinstate { id } => {
                 if self.revoked.contains_key(&id) {

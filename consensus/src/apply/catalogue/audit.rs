@@ -1,4 +1,4 @@
-//! The event of a change that somebody asked for: who changed which channel, user, permission or member.
+//! The event of a change that somebody asked for: who changed which channel, user, permission, quota or member.
 //!
 //! The entry of the change has its cause, so there is never one without the other. The text comes from a comparison of
 //! the catalogue before and after. So a command that is refused or repeated makes no event.
@@ -10,6 +10,7 @@ use std::collections::BTreeSet;
 use tidelog_wire::access::Acl;
 use tidelog_wire::ids::{Generation, NodeId};
 use tidelog_wire::protocol::{Event, EventKind};
+use tidelog_wire::quotas::{Direction, Entity};
 
 use super::Catalogue;
 use super::channel::Channel;
@@ -130,7 +131,24 @@ impl Change<'_> {
             }
             AccessChange::Allow(rule) => self.rule(rule, ("granted", "to")),
             AccessChange::Withdraw(rule) => self.rule(rule, ("withdrew", "from")),
+            AccessChange::ChangeQuota(change) => self.quota(&change.entity),
         }
+    }
+
+    fn quota(&self, entity: &Entity) -> Option<String> {
+        let of = |catalogue: &Catalogue| catalogue.quotas.get(entity).copied().unwrap_or_default();
+        let (before, after) = (of(self.before), of(self.after));
+        let describe = |direction: Direction| match after.of(direction) {
+            rate if rate == before.of(direction) => None,
+            Some(rate) => Some(format!("{}={rate}", direction.key())),
+            None => Some(format!("{} removed", direction.key())),
+        };
+        let changed: Vec<String> = Direction::ALL.into_iter().filter_map(describe).collect();
+        let parts = ["user", "client id"].into_iter().zip(entity.texts());
+        let parts: Vec<String> =
+            parts.filter_map(|(part, name)| Some(format!("{part} {}", quoted(name?)))).collect();
+        (!changed.is_empty())
+            .then(|| format!("changed the quota of {}: {}", parts.join(" and "), changed.join(", ")))
     }
 
     fn rule(&self, Acl { principal, resource, .. }: &Acl, (verb, direction): (&str, &str)) -> Option<String> {

@@ -100,6 +100,17 @@ impl Catalogue {
         claims.map(|(name, claim)| (name.as_str(), claim.number))
     }
 
+    /// The names of all claims.
+    pub fn claimed_names(&self) -> impl Iterator<Item = &str> {
+        self.claims.keys().map(String::as_str)
+    }
+
+    /// The number of claims.
+    #[must_use]
+    pub fn claim_count(&self) -> usize {
+        self.claims.size()
+    }
+
     /// Whether `group` may be the coordinator group of any name.
     #[must_use]
     pub fn may_coordinate(&self, group: GroupId) -> bool {

@@ -11,6 +11,7 @@ use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
+use tidelog_wire::quotas::{Entity, QUOTAS_MAX, QuotaChange, Quotas, Rates};
 use tidelog_wire::zones::ZONES_MAX;
 
 use super::channel::{Channel, ChannelState};
@@ -25,6 +26,8 @@ use crate::entry::{MEMBERS_MAX, Settings, items};
 
 /// Format version of a machine's state in a checkpoint.
 pub(in crate::apply) const STATE_VERSION: u16 = 1;
+/// The version of a catalogue with quotas. Every other one has the first version, which release 0.1 reads.
+const WITH_QUOTAS: u16 = 2;
 /// Maximum number of replicas of one group in a checkpoint, including those that are to leave.
 const REPLICAS_MAX: usize = 4 * MEMBERS_MAX;
 
@@ -70,7 +73,7 @@ impl Catalogue {
     ///
     /// | field             | size | meaning                                                       |
     /// |-------------------|-----:|---------------------------------------------------------------|
-    /// | `version`         |    2 | 1; a reader refuses every value it does not know |
+    /// | `version`         |    2 | 1, or 2 if there are quotas; a reader refuses every value it does not know |
     /// | `kind`            |    1 | 1, a catalogue                                                |
     /// | reserved          |    1 | zero, enforced                                                |
     /// | `next_generation` |    8 | never decreases                                               |
@@ -97,13 +100,14 @@ impl Catalogue {
     /// | `losses`          | list | number (8), number of the first loss merged into it (8), text key, time (8), text, affected partitions as in entries, acknowledged (1); ascending by number |
     /// | `loss_keys`       | list | text key, number of its loss (8); ascending by key |
     /// | `failed_drills`   | list | generation (8), partition (4), time (8), first offset (8), end offset (8), text; ascending by log |
+    /// | `quotas`          | list | only in version 2, and not empty: entity as in entries, optional rates (8) for writing and for reading; ascending by entity |
     ///
     /// `ends` are a list of: partition (4), offset (8), list of: text cursor name. `settings` are a list of:
     /// setting (1), value (8). Both are ascending.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = FieldWriter::new();
-        out.put(&STATE_VERSION).put(&[KIND_CATALOGUE, 0]);
+        out.put(if self.quotas.is_empty() { &STATE_VERSION } else { &WITH_QUOTAS }).put(&[KIND_CATALOGUE, 0]);
         out.put(&self.next_generation).put(&self.next_producer).put(&self.next_group).put(&self.next_replica);
         out.put(&self.epoch_floor).put(&self.origin.unwrap_or(UNBOUND));
         out.set(&self.retired, items(INCARNATIONS_RETIRED_MAX)).map(&self.nodes, items(NODES_MAX));
@@ -120,6 +124,9 @@ impl Catalogue {
             FAILED_DRILLS_MAX,
             write_pair,
         );
+        if !self.quotas.is_empty() {
+            out.map(&self.quotas, items(QUOTAS_MAX));
+        }
         out.into_bytes()
     }
 
@@ -129,7 +136,10 @@ impl Catalogue {
     /// The invalid field. An unknown version is one.
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(bytes);
-        from.only("version", STATE_VERSION)?;
+        let version: u16 = from.get("version")?;
+        if version != STATE_VERSION && version != WITH_QUOTAS {
+            return Err(MalformedField { field: "version", problem: "not the value that it must have" });
+        }
         from.only("kind", [KIND_CATALOGUE, 0])?;
         let mut catalogue = Self::genesis(&[], &[]);
         catalogue.next_generation = from.get("next_generation")?;
@@ -164,6 +174,9 @@ impl Catalogue {
         catalogue.events = from.get("events")?;
         catalogue.losses = from.get("losses")?;
         catalogue.failed_drills = from.map("failed_drills", FAILED_DRILLS_MAX)?.into_iter().collect();
+        if version == WITH_QUOTAS {
+            catalogue.read_quotas(&mut from)?;
+        }
         from.end()?;
         Ok(catalogue)
     }
@@ -206,6 +219,18 @@ impl Catalogue {
         if !self.revoked.values().all(Revocation::is_valid) {
             return Err(MalformedField { field: "revoked", problem: "a note that is not one line" });
         }
+        Ok(())
+    }
+
+    fn read_quotas(&mut self, from: &mut FieldReader<'_>) -> Result<(), MalformedField> {
+        let quotas: Quotas = from.map("quotas", items(QUOTAS_MAX))?;
+        let is_valid = |(entity, rates): (&Entity, &Rates)| {
+            !rates.is_empty() && QuotaChange::set(entity.clone(), *rates).check().is_ok()
+        };
+        if quotas.is_empty() || !quotas.iter().all(is_valid) {
+            return Err(MalformedField { field: "quotas", problem: "none, or one that is not allowed" });
+        }
+        self.quotas = Arc::new(quotas);
         Ok(())
     }
 

@@ -17,6 +17,8 @@ use crate::entry::{Replication, Want};
 pub const GENESIS_VERSION: u16 = 1;
 /// The apply version that introduced transactions.
 pub const TRANSACTIONS_VERSION: u16 = 2;
+/// The apply version that introduced quotas.
+pub const QUOTAS_VERSION: u16 = 2;
 
 /// Incarnation of a genesis replica whose node has not registered yet.
 pub const UNBOUND: Incarnation = Incarnation(0);

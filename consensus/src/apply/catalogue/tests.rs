@@ -5,6 +5,7 @@ mod ends;
 mod events;
 mod lost;
 mod producers;
+mod quotas;
 mod random;
 
 use tidelog_wire::ids::{BootEpoch, Incarnation, Offset, Partition, RaftIndex};

@@ -232,7 +232,8 @@ impl ConsumerState {
     }
 
     /// All consumer groups, by name.
-    pub fn groups(&self) -> impl Iterator<Item = (&str, &ConsumerGroup)> {
+    #[must_use]
+    pub fn groups(&self) -> impl ExactSizeIterator<Item = (&str, &ConsumerGroup)> {
         self.groups.iter().map(|(name, group)| (name.as_str(), group))
     }
 
@@ -360,7 +361,7 @@ impl ConsumerState {
 
     fn take(&mut self, name: &str) {
         if let Some(group) = self.groups.remove(name) {
-            self.bytes -= offset_bytes(group.offsets.values()) + staged_bytes(&group.staged);
+            self.bytes -= group.offset_bytes();
             self.membership_bytes -= group.membership.bytes();
         }
     }
@@ -404,7 +405,15 @@ impl ConsumerGroup {
         staged_bytes(&self.staged.extract_if(of_log(log), |_, (staged_at, _)| *staged_at < at).collect())
     }
 
-    fn is_empty(&self) -> bool {
+    /// The size of its offsets, as counted for [`CONSUMER_BYTES_MAX`].
+    #[must_use]
+    pub fn offset_bytes(&self) -> u64 {
+        offset_bytes(self.offsets.values()) + staged_bytes(&self.staged)
+    }
+
+    /// Whether it has neither members nor offsets. It then makes way for a new group.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
         self.offsets.is_empty() && self.staged.is_empty() && self.membership.members.is_empty()
     }
 }
@@ -417,7 +426,8 @@ fn staged_bytes(staged: &Staged) -> u64 {
     offset_bytes(staged.values().map(|(_, offset)| offset))
 }
 
-fn offset_bytes<'a>(offsets: impl Iterator<Item = &'a ConsumerOffset>) -> u64 {
+/// The size of offsets, as counted for [`CONSUMER_BYTES_MAX`].
+pub fn offset_bytes<'a>(offsets: impl Iterator<Item = &'a ConsumerOffset>) -> u64 {
     offsets.map(|offset| wide(offset.metadata.len()) + OFFSET_BYTES).sum()
 }
 

@@ -46,13 +46,18 @@ impl Proposals {
         let uncommitted = u64::try_from(raft.state().uncommitted_size()).unwrap_or(u64::MAX);
         let waiting = uncommitted.saturating_add(self.bytes);
         let tail = raft.raw.store().tail.bytes().saturating_add(self.bytes);
-        let too_much = waiting > 0 && waiting.saturating_add(bytes) > limits.uncommitted_bytes_max;
+        let too_much = waiting > 0
+            && waiting.saturating_add(bytes)
+                > limits.left(limits.uncommitted_bytes_max, raft.others.uncommitted);
         let tokens = open.saturating_add(self.waiting.len());
         if raft.is_transferring() {
             // Another replica leads soon, and the proposal can go there.
             return Err(ProposeError::NoLeader { group });
         }
-        if too_much || tail >= limits.tail_bytes_max || tokens >= limits.tokens_max {
+        if too_much
+            || tail >= limits.left(limits.tail_bytes_max, raft.others.tail)
+            || tokens >= limits.tokens_max
+        {
             return Err(ProposeError::busy(group));
         }
         self.bytes += bytes;

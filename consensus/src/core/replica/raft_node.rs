@@ -18,6 +18,7 @@ use crate::core::error::HaltReason;
 use crate::core::io::{Lane, LogRead, Outgoing};
 use crate::core::members::{check_members, decode_entry, members_of};
 use crate::core::membership::Membership;
+use crate::core::memory::Memory;
 use crate::core::propose_error::ProposeError;
 use crate::core::status::Role;
 use crate::core::store::ReplicaStore;
@@ -31,6 +32,8 @@ pub(super) struct RaftNode {
     pub(super) id: ReplicaId,
     pub(super) membership: Membership,
     pub(super) limits: CoreLimits,
+    /// What the other replicas of the node hold.
+    pub(super) others: Memory,
     pub(super) ticks: Ticks,
     /// Ticks during which this replica was awake.
     pub(super) clock: u64,
@@ -57,6 +60,7 @@ impl RaftNode {
             id: start.replica,
             membership: Membership::new(members),
             limits,
+            others: Memory::default(),
             ticks,
             clock: 0,
             raw,

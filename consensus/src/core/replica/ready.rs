@@ -114,7 +114,8 @@ impl Replica {
             if let Some(reason) = self.raft.raw.store().take_failure() {
                 return Err(reason);
             }
-            let full = self.applying_bytes >= self.raft.limits.applying_bytes_max;
+            let (limits, others) = (&self.raft.limits, self.raft.others);
+            let full = self.applying_bytes >= limits.left(limits.applying_bytes_max, others.applying);
             if !self.raft.raw.has_ready() || (full && self.only_commits()) {
                 break;
             }

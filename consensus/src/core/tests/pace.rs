@@ -199,3 +199,29 @@ fn persists_reported_together_all_count() {
     alone.core.collect(&mut alone.effects);
     assert_eq!(alone.entries().len(), 2);
 }
+
+/// Regression: each group could hold the whole limit, so a node with many busy groups had no limit.
+#[test]
+fn groups_share_the_memory_of_the_node_and_each_gets_one_message() {
+    let limits = CoreLimits {
+        entry_bytes_max: 4_000,
+        message_bytes_max: 1_000,
+        tail_bytes_max: 10_000,
+        ..CoreLimits::default()
+    };
+    let mut alone = Alone::new(3, limits);
+    let fill = |alone: &mut Alone, group| {
+        let accepted = (0..20).take_while(|number| {
+            alone.feed(group, 100 * group + number, &"x".repeat(1_000));
+            alone.core.collect(&mut alone.effects);
+            alone.effects.replies.pop().is_none()
+        });
+        accepted.count()
+    };
+    let accepted = [0, 1, 2].map(|group| fill(&mut alone, group));
+    assert!(matches!(accepted, [9 | 10, 1, 1]), "{accepted:?}");
+
+    alone.core.step(Input::Stop { group: GroupId(0) }, &mut alone.effects);
+    alone.effects.replies.clear();
+    assert!(fill(&mut alone, 1) >= 7, "the memory of a stopped replica is free");
+}

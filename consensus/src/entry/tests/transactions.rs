@@ -1,6 +1,7 @@
 //! The commands of apply version 2.
 
 use tidelog_wire::ids::ProducerId;
+use tidelog_wire::quotas::{Entity, QuotaChange, Rates};
 use tidelog_wire::records::TransactionEnd::{Aborted, Committed};
 
 use super::*;
@@ -37,7 +38,14 @@ pub(super) fn golden() -> Vec<Golden> {
             Command::Meta(MetaCommand::ChangeAccess(AccessChange::Allow(acl)))
         ),
     ];
-    [of_participants, golden_of_homes()].concat()
+    [of_participants, golden_of_homes(), golden_of_quotas()].concat()
+}
+
+fn golden_of_quotas() -> Vec<Golden> {
+    let rates = Rates { produce: Some(1000), consume: None };
+    let change = QuotaChange::replace(Entity::of_texts(Some("alice"), Some("*")), rates);
+    let command = Command::Meta(MetaCommand::ChangeAccess(AccessChange::ChangeQuota(change)));
+    vec![case!("format-2", "change-quota", command)]
 }
 
 fn golden_of_homes() -> Vec<Golden> {

@@ -154,7 +154,7 @@ impl PartReader {
         let end = RaftIndex(status.durable.index.get().saturating_add(1));
         let (mut next, mut bytes) = (RaftIndex(1), 0_u64);
         let dropped = self.piece(|engine, _| {
-            drop_cached(engine.storage().as_ref(), &engine.dir().join("raft"));
+            drop_cached(engine.storage().as_ref(), &engine.raft_log_dir());
             ((), 0)
         });
         if dropped.await.is_err() {

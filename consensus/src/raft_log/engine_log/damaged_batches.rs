@@ -36,7 +36,7 @@ const NOTES_BYTES: usize = MIB;
 /// The disk refuses a read or a write. Each byte is still in the log or in quarantine. If the disk is too full
 /// even without its reserve, nothing has changed.
 pub(crate) fn begin_after_damage(engine: &Engine, dir: &Path, why: &str) -> io::Result<Vec<PathBuf>> {
-    engine.with_reserve(|| shorten(engine, dir, why), |error| error.kind() == io::ErrorKind::StorageFull)
+    engine.with_raft_reserve(|| shorten(engine, dir, why), |error| error.kind() == io::ErrorKind::StorageFull)
 }
 
 fn shorten(engine: &Engine, dir: &Path, why: &str) -> io::Result<Vec<PathBuf>> {

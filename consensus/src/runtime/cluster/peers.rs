@@ -21,7 +21,7 @@ use crate::runtime::full_disks::FullDisks;
 use crate::runtime::snapshots::SnapshotManager;
 use crate::runtime::threads::deferred::Peers;
 use crate::runtime::threads::inbox::Inbox;
-use crate::transport::{Identity, Network, PeerEvents, TransportError};
+use crate::transport::{Identity, Network, PeerEvents, Pieces, TransportError};
 
 /// Smaller messages are decoded without a check of their fields.
 const SMALL_BYTES: usize = 256 << 10;
@@ -79,7 +79,7 @@ pub(in crate::runtime) struct ToPeers {
 }
 
 impl Peers for ToPeers {
-    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Bytes) {
+    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Pieces) {
         if let Some(transport) = &self.transport
             && let Err(dropped) = transport.send(to, lane, group, message)
         {

@@ -1,5 +1,5 @@
 //! Prepares the data directory before its content is used. Checks that the directory belongs to
-//! this node, formats a new one, or gives it a new incarnation.
+//! this node and has the configured raft volume, formats a new one, or gives it a new incarnation.
 //!
 //! A directory needs a **new incarnation** if it is an old copy, was wiped, or is given up. Then
 //! its votes and entries cannot be trusted. A crash does no harm, because this is the order:
@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tidelog_engine::directory::identity::{Identity, IdentityError};
-use tidelog_engine::directory::{NewIdentity, OpenError, Options};
+use tidelog_engine::directory::{NewIdentity, OpenError, Options, raft_volume};
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::{Storage, parent};
 use tidelog_wire::ids::{GroupId, Incarnation};
@@ -66,6 +66,7 @@ pub(super) fn prepare(config: &NodeConfig, notes: &mut Vec<String>) -> Result<()
             found_cluster: found.cluster,
         });
     }
+    raft_volume::attach(config.storage.as_ref(), &config.data_dir, config.raft_dir.as_deref())?;
     match &config.start {
         Start::Rejoin { given_up } if found.incarnation != config.incarnation => {
             renew(config, found.incarnation, *given_up, notes)
@@ -78,8 +79,10 @@ pub(super) fn prepare(config: &NodeConfig, notes: &mut Vec<String>) -> Result<()
 
 fn format(config: &NodeConfig) -> Result<(), StartError> {
     let (cluster, node, incarnation) = (config.cluster, config.node, config.incarnation);
+    let (storage, raft_dir) = (config.storage.as_ref(), config.raft_dir.as_deref());
+    raft_volume::check(storage, &config.data_dir, raft_dir)?;
     Engine::format(&config.storage, &config.data_dir, NewIdentity { cluster, node, incarnation })?;
-    Ok(())
+    Ok(raft_volume::attach(storage, &config.data_dir, raft_dir)?)
 }
 
 fn renew(
@@ -90,15 +93,15 @@ fn renew(
 ) -> Result<(), StartError> {
     let meta = format!("checkpoints/{}", GroupId::META);
     let names: &[&str] = match given_up {
-        GivenUp::Promises => &["raft", "votes", &meta],
-        GivenUp::Everything => &["raft", "votes", "checkpoints", "logs"],
+        GivenUp::Promises => &[raft_volume::LOG, "votes", &meta],
+        GivenUp::Everything => &[raft_volume::LOG, "votes", "checkpoints", "logs"],
     };
     let incarnation = config.incarnation;
     let engine = Engine::open(config.storage.clone(), &config.data_dir, engine_options(config))?;
     let why =
         format!("incarnation {before} of this directory was retired; the node joins again as {incarnation}");
     for name in names {
-        let path = config.data_dir.join(name);
+        let path = if *name == raft_volume::LOG { engine.raft_log_dir() } else { config.data_dir.join(name) };
         if exists(config.storage.as_ref(), &path)? {
             let moved = engine.quarantine(&path, &why)?;
             notes.push(format!("moved {name} to quarantine: {}", moved.piece.display()));

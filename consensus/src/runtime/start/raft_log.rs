@@ -131,7 +131,7 @@ pub(super) fn open(
     engine: &Engine,
     notes: &mut Vec<String>,
 ) -> Result<Arc<dyn RaftLog>, StartError> {
-    let dir = config.data_dir.join("raft");
+    let dir = engine.raft_log_dir();
     let options = EngineLogOptions { secret: Some(config.seed), ..config.tuning.raft_log };
     let attempt = || {
         let policy = Arc::new(TimedSyncs {
@@ -142,7 +142,7 @@ pub(super) fn open(
         (config.open_raft_log)(Arc::clone(engine.storage()), &dir, options, policy)
     };
     let is_full = |error: &RaftLogError| matches!(error, RaftLogError::Full { .. });
-    let error = match engine.with_reserve(attempt, is_full) {
+    let error = match engine.with_raft_reserve(attempt, is_full) {
         Ok(log) => return Ok(log),
         Err(error) => error,
     };
@@ -158,14 +158,14 @@ pub(super) fn open(
     let pieces = pieces.inspect_err(|error| notes.push(format!("cannot shorten the raft log: {error}")));
     if let Some(piece) = pieces.unwrap_or_default().last() {
         notes.push(format!("the raft log begins after the damage; see quarantine: {}", piece.display()));
-        match engine.with_reserve(attempt, is_full) {
+        match engine.with_raft_reserve(attempt, is_full) {
             Err(error @ RaftLogError::Damaged { .. }) => notes.push(error.to_string()),
             opened => return Ok(opened?),
         }
     }
     let moved = engine.quarantine(&dir, &why)?;
     notes.push(format!("moved the raft log to quarantine: {}", moved.piece.display()));
-    Ok(engine.with_reserve(attempt, is_full)?)
+    Ok(engine.with_raft_reserve(attempt, is_full)?)
 }
 
 /// Reads the raft log of one group. After an error, the replica of the group does not start.

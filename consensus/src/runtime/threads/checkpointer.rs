@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use crossbeam_channel::{Receiver, TryRecvError};
 use tidelog_engine::directory::Clock;
+use tidelog_engine::directory::raft_volume::RaftVolume;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::bytes_below;
 use tidelog_wire::ids::LogId;
@@ -156,12 +157,13 @@ impl Checkpointer {
         if compacted { self.purge() } else { Ok(()) }
     }
 
-    /// Returns an error if the data directory is no longer where it was opened.
+    /// Returns an error if the data directory or the raft volume is no longer where it was opened.
     fn not_in_place(&self) -> Option<NotInPlace> {
+        let volume = self.engine.raft_volume().filter(|volume| matches!(volume.is_in_place(), Ok(false)));
         match self.engine.is_in_place() {
             Ok(false) => Some(NotInPlace { path: self.engine.dir().to_path_buf() }),
             // If the directory cannot be read now, that does not prove that it is gone.
-            Ok(true) | Err(_) => None,
+            Ok(true) | Err(_) => volume.map(|volume| NotInPlace { path: volume.dir().to_path_buf() }),
         }
     }
 
@@ -229,15 +231,27 @@ impl Checkpointer {
     /// Measures disk space and sizes.
     fn measure(&mut self) {
         let space = self.engine.disk_space();
+        let raft_space = self.engine.raft_volume().map_or(space, RaftVolume::space);
+        let refused = space.refuses_writes || raft_space.refuses_writes;
+        self.metrics.raft_log_free_bytes.set(raft_space.free_bytes);
         self.metrics.raft_log_bytes.set(self.raft_log.disk_bytes());
         self.metrics.free_bytes.set(space.free_bytes);
+        let written = [
+            ("segments", self.engine.segment_bytes_written()),
+            ("checkpoints", self.engine.checkpoint_bytes_written()),
+        ];
+        for (kind, bytes) in written {
+            let counter = self.metrics.written_bytes.get_or_create(&[("kind", kind)]);
+            counter.inc_by(bytes.saturating_sub(counter.get()));
+        }
         self.metrics.set_recovered(self.engine.recovery_counts());
         let open_files = self.engine.open_files().saturating_add(self.engine.writer_files());
         self.metrics.open_files.set(u64::try_from(open_files).unwrap_or(u64::MAX));
-        if self.full_disks.set_full(space.refuses_writes) {
+        if self.full_disks.set_full(refused) {
             tracing::warn!(
-                refused = space.refuses_writes,
+                refused,
                 free = space.free_bytes,
+                free_for_raft_log = raft_space.free_bytes,
                 "free disk space has crossed the limit for appends"
             );
         }

@@ -4,14 +4,13 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
-use protobuf::Message as _;
 use tidelog_wire::ids::{GroupId, NodeId};
 
 use super::apply_queue::ApplyBox;
 use super::writer_queue::ToWriter;
 use crate::core::{ExportRequest, FetchSnapshot, Lane, Outgoing};
 use crate::runtime::executor::Executor;
+use crate::transport::Pieces;
 
 /// The work that remains after the core's lock is released.
 pub(super) struct Rest {
@@ -38,7 +37,7 @@ impl Drop for Last {
         if let Some(writer) = &self.writer {
             writer.wake();
         }
-        self.notices.drain(..).for_each(|notice| send(self.peers.as_ref(), &notice));
+        self.notices.drain(..).for_each(|notice| send(self.peers.as_ref(), notice));
     }
 }
 
@@ -57,9 +56,9 @@ pub(super) fn after(executor: &dyn Executor, rest: Rest) {
     }
 }
 
-pub(super) fn send(peers: &dyn Peers, outgoing: &Outgoing) {
-    match outgoing.message.write_to_bytes() {
-        Ok(bytes) => peers.send(outgoing.to, outgoing.lane, outgoing.group, bytes.into()),
+pub(super) fn send(peers: &dyn Peers, Outgoing { to, lane, group, message }: Outgoing) {
+    match Pieces::of(message) {
+        Ok(message) => peers.send(to, lane, group, message),
         Err(error) => tracing::error!("a message could not be encoded: {error}; report this as a bug"),
     }
 }
@@ -67,7 +66,7 @@ pub(super) fn send(peers: &dyn Peers, outgoing: &Outgoing) {
 /// Sends messages to other nodes. Never blocks, and drops what cannot be sent.
 pub(in crate::runtime) trait Peers: Send + Sync + 'static {
     /// Sends an encoded message.
-    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Bytes);
+    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Pieces);
     /// Starts to fetch a snapshot into staging. The raft thread gets the result.
     fn fetch(&self, fetch: FetchSnapshot);
     /// Releases what the fetch of the group holds, because its snapshot will not be installed.

@@ -248,7 +248,7 @@ impl EffectExecutor {
             if answers && is_notice(&outgoing) {
                 notices.push(outgoing);
             } else {
-                send(thread.peers.as_ref(), &outgoing);
+                send(thread.peers.as_ref(), outgoing);
             }
         }
         let changed =

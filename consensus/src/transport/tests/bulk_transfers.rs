@@ -100,9 +100,9 @@ async fn control_messages_overtake_a_64_mib_transfer() {
     });
     // The transfer cannot end before all these messages were exchanged.
     for number in 0..100_u32 {
-        one.transport.send(NodeId(0), Lane::Control, GROUP, numbered(number)).unwrap();
+        one.transport.send(NodeId(0), Lane::Control, GROUP, numbered(number).into()).unwrap();
         while zero.message().await.2 != numbered(number) {}
-        zero.transport.send(NodeId(1), Lane::Control, GROUP, numbered(number)).unwrap();
+        zero.transport.send(NodeId(1), Lane::Control, GROUP, numbered(number).into()).unwrap();
         while one.message().await.2 != numbered(number) {}
     }
     assert!(!fetched.is_finished());
@@ -137,9 +137,9 @@ async fn transfers_that_nobody_reads_do_not_delay_messages() {
     for number in 0..20_u32 {
         for lane in [Lane::Append, Lane::Control] {
             let message = if lane == Lane::Append { large.clone() } else { numbered(number) };
-            zero.transport.send(NodeId(1), lane, GROUP, message.clone()).unwrap();
+            zero.transport.send(NodeId(1), lane, GROUP, message.clone().into()).unwrap();
             assert_eq!(one.message().await, (NodeId(0), lane, message.clone()));
-            one.transport.send(NodeId(0), lane, GROUP, message.clone()).unwrap();
+            one.transport.send(NodeId(0), lane, GROUP, message.clone().into()).unwrap();
             assert_eq!(zero.message().await, (NodeId(1), lane, message));
         }
     }

@@ -47,14 +47,17 @@ async fn a_guest_may_send_rpcs_and_becomes_a_member_once_registered() {
     let fetched =
         nine.transport.shared.fetch(NodeId(0), Bytes::from_static(b"1"), 0).await.unwrap_err().to_string();
     assert!(fetched.contains("E1323"), "{fetched}");
-    assert_eq!(zero.transport.send(NodeId(9), Lane::Control, GROUP, Bytes::new()), Err(Dropped::Guest));
-    nine.transport.send(NodeId(0), Lane::Control, GROUP, Bytes::from_static(b"vote for me")).unwrap();
+    assert_eq!(
+        zero.transport.send(NodeId(9), Lane::Control, GROUP, Bytes::new().into()),
+        Err(Dropped::Guest)
+    );
+    nine.transport.send(NodeId(0), Lane::Control, GROUP, Bytes::from_static(b"vote for me").into()).unwrap();
     until("both messages are dropped", || zero.transport.metrics().dropped_guest().get() >= 2).await;
     assert!(zero.events.try_recv().is_err(), "nothing of a guest is told");
 
     zero.transport.know(directory(11, &[(0, zero_at), (9, nine_at)], true));
     assert_eq!(zero.up().await, hello(9, 1));
-    nine.transport.send(NodeId(0), Lane::Control, GROUP, Bytes::from_static(b"now")).unwrap();
+    nine.transport.send(NodeId(0), Lane::Control, GROUP, Bytes::from_static(b"now").into()).unwrap();
     assert_eq!(zero.message().await.2, "now");
 }
 

@@ -233,13 +233,16 @@ async fn a_peer_that_does_not_read_costs_a_bounded_queue() {
     let deaf = connected(&authority, address, hello(1, 1)).await;
     node.up_with(1).await;
     let message = Bytes::from(vec![0; 1 << 20]);
-    let sent = (0..200).map(|_| node.transport.send(NodeId(1), Lane::Append, GROUP, message.clone()));
+    let sent = (0..200).map(|_| node.transport.send(NodeId(1), Lane::Append, GROUP, message.clone().into()));
     let full = sent.filter(|sent| *sent == Err(Dropped::Full)).count();
     assert!(full > 100, "{full} of 200 MiB were dropped");
     assert_eq!(node.transport.metrics().dropped_full().get(), u64::try_from(full).unwrap());
     // Control messages have their own queue.
-    node.transport.send(NodeId(1), Lane::Control, GROUP, Bytes::from_static(b"beat")).unwrap();
-    assert_eq!(node.transport.send(NodeId(7), Lane::Control, GROUP, Bytes::new()), Err(Dropped::Unknown));
+    node.transport.send(NodeId(1), Lane::Control, GROUP, Bytes::from_static(b"beat").into()).unwrap();
+    assert_eq!(
+        node.transport.send(NodeId(7), Lane::Control, GROUP, Bytes::new().into()),
+        Err(Dropped::Unknown)
+    );
     drop(deaf.endpoint);
 }
 

@@ -30,8 +30,7 @@ fn format_1_hello_bytes_never_change() {
 #[test]
 fn format_1_frame_bytes_never_change() {
     let bytes = include_bytes!("../../../testdata/format-1/peer-frame.bin");
-    let head =
-        encode_head(Kind::Raft(GroupId(0x0102_0304_0506_0708)), &Bytes::from_static(b"message")).unwrap();
+    let head = encode_head(Kind::Raft(GroupId(0x0102_0304_0506_0708)), b"message".len()).unwrap();
     let frame = [&lane_head(Lane::Append)[..], &head, b"message"].concat();
     assert_eq!(frame, bytes);
     let head = *bytes[4..].first_chunk().unwrap();
@@ -40,9 +39,8 @@ fn format_1_frame_bytes_never_change() {
 
 #[test]
 fn frames_of_an_unknown_kind_are_refused() {
-    let nothing = Bytes::new();
     for kind in [Kind::Raft(GroupId(7)), Kind::EchoRequest, Kind::EchoResponse, Kind::DiskFull] {
-        let mut head: [u8; FRAME_HEAD] = *encode_head(kind, &nothing).unwrap().first_chunk().unwrap();
+        let mut head: [u8; FRAME_HEAD] = *encode_head(kind, 0).unwrap().first_chunk().unwrap();
         assert_eq!(decode_head(head, NodeId(1)).unwrap(), (0, kind));
         head[4] += 4;
         assert!(decode_head(head, NodeId(1)).unwrap_err().to_string().contains("unknown kind"));

@@ -19,6 +19,7 @@ use tidelog_wire::lengths::{narrow, wide};
 use tidelog_wire::protocol::{
     BrowseFrom, Browsed, BrowsedRecord, ConsumerMemberInfo, ConsumerPartitionInfo, EventsRequest, Excerpt,
 };
+use tidelog_wire::quotas::{Entity, Rates};
 
 use super::routes::PROMETHEUS;
 use super::{Call, read};
@@ -359,4 +360,27 @@ fn rule(call: &Call) -> Result<Acl, Problem> {
     let names: Vec<String> = call.field("operations")?;
     let names = if names.iter().any(|name| name == "all") { "all".to_owned() } else { names.join(",") };
     operations::parse_rule(&principal, &names, &resource)
+}
+
+pub(super) async fn list_quotas(call: Call) -> Answered {
+    let quota = |(entity, Rates { produce, consume }): &(Entity, Rates)| {
+        let [user, client_id] = entity.texts();
+        json!({ "user": user, "client_id": client_id, "producer_byte_rate": produce, "consumer_byte_rate": consume })
+    };
+    let quotas: Vec<_> = operations::quotas(&call.visitor).await?.iter().map(quota).collect();
+    Ok(shown(json!({ "quotas": quotas })))
+}
+
+pub(super) async fn set_quota(call: Call) -> Answered {
+    let (user, client_id): (Option<String>, Option<String>) = (call.field("user")?, call.field("client_id")?);
+    let entity = Entity::of_texts(user.as_deref(), client_id.as_deref());
+    let rates =
+        Rates { produce: call.field("producer_byte_rate")?, consume: call.field("consumer_byte_rate")? };
+    operations::set_quota(&call.visitor, entity, rates).await.map(done)
+}
+
+pub(super) async fn remove_quota(call: Call) -> Answered {
+    let (user, client_id): (Option<String>, Option<String>) = (call.get("user")?, call.get("client_id")?);
+    let entity = Entity::of_texts(user.as_deref(), client_id.as_deref());
+    operations::remove_quota(&call.visitor, entity).await.map(done)
 }

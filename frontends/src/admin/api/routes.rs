@@ -127,6 +127,11 @@ const RESET_QUERY: &[Field] = &[
     optional("partition", U32, "Only this partition of the channel."),
 ];
 
+const QUOTA_QUERY: &[Field] = &[
+    optional("user", Text, "The user of the quota, if it has one."),
+    optional("client_id", Text, "The client id of the quota, if it has one."),
+];
+
 #[expect(clippy::needless_update, reason = "one route sets every field")]
 pub(crate) const ROUTES: &[Route] = routes! {
     /// Whether the process runs.
@@ -236,4 +241,10 @@ pub(crate) const ROUTES: &[Route] = routes! {
     POST "/v1/permissions/allow", Acting => Call(allow) { body: Some(shapes::RULE) }
     /// Takes operations away from a principal.
     POST "/v1/permissions/withdraw", Acting => Call(withdraw) { body: Some(shapes::RULE) }
+    /// All quotas.
+    GET "/v1/quotas", Acting => Call(list_quotas) { answers: &[(200, Some(shapes::QUOTAS))] }
+    /// Sets the quota of a user, a client id or both. A rate that is missing is removed.
+    PUT "/v1/quotas", Acting => Call(set_quota) { body: Some(shapes::QUOTA) }
+    /// Removes a quota.
+    DELETE "/v1/quotas", Acting => Call(remove_quota) { parameters: QUOTA_QUERY }
 };

@@ -429,6 +429,20 @@ pub(super) const RULE: Schema = Named(
 
 pub(super) const RULES: Schema = Object(&[field("permissions", List(&RULE), "")]);
 
+const RATE: Schema = Nullable(&Integer(1, tidelog_wire::quotas::RATE_MAX));
+
+pub(super) const QUOTA: Schema = Named(
+    "Quota",
+    &Object(&[
+        optional("user", MAYBE_TEXT, "The name of a user or a certificate, ANONYMOUS, or * for the default."),
+        optional("client_id", MAYBE_TEXT, "The id of a Kafka client, or * for the default."),
+        optional("producer_byte_rate", RATE, "Bytes per second that each node accepts."),
+        optional("consumer_byte_rate", RATE, "Bytes per second that each node serves."),
+    ]),
+);
+
+pub(super) const QUOTAS: Schema = Object(&[field("quotas", List(&QUOTA), "")]);
+
 const BACKUP_CONTENTS: Schema = Object(&[
     field("created", TIME, MS),
     field("partial", Boolean, "Whether it has only some channels."),

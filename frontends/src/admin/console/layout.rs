@@ -9,7 +9,7 @@ use super::widgets::{self, DOCUMENTATION};
 use super::{contents, text};
 
 /// The value of `done` after a change, and what the next page says. A link cannot choose the words.
-const DONE: [(&str, &str); 11] = [
+const DONE: [(&str, &str); 13] = [
     ("created", "The channel is created."),
     ("configured", "The channel is changed."),
     ("deleted", "The channel is deleted."),
@@ -20,6 +20,8 @@ const DONE: [(&str, &str); 11] = [
     ("user-removed", "The user is removed."),
     ("allowed", "The permission is added."),
     ("withdrawn", "The permission is withdrawn."),
+    ("quota-set", "The quota is set."),
+    ("quota-removed", "The quota is removed."),
     ("acknowledged", "The loss is acknowledged."),
 ];
 

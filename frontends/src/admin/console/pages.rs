@@ -9,6 +9,7 @@ mod groups;
 mod login;
 mod maintenance;
 mod positions;
+mod quotas;
 mod records;
 mod transactions;
 
@@ -98,6 +99,9 @@ pub(super) static ROUTES: &[Route] = routes! {
     "remove-user" in "access": access::remove_user_form, Form(access::remove_user);
     "allow" in "access": access::allow_form, Form(access::allow);
     "withdraw" in "access": access::withdraw_form, Form(access::withdraw);
+    "quotas" in "access": quotas::list, Live;
+    "set-quota" in "access": quotas::set_form, Form(quotas::set);
+    "remove-quota" in "access": quotas::remove_form, Form(quotas::remove);
     "repairs" in "repairs": maintenance::repairs, Urgent;
     "backups" in "backups": maintenance::backups, Live;
     "login" in "": login::login_form, Form(login::log_in);

@@ -87,7 +87,10 @@ async fn every_page_has_the_verdict_and_escapes_what_clients_chose() {
     commit(&served, HOSTILE, log, 0).await;
     begin_transaction(&served.broker, HOSTILE, "orders", "open").await;
     let (client, hostile) = (served.client().logged_in("ops", "secret").await, encoded(HOSTILE));
-    let plain = "overview events channels create-channel set-user allow repairs backups login logout";
+    let quota = [("new_client_id", HOSTILE), ("producer_byte_rate", "1000")];
+    assert_eq!(submit(&client, "/console/set-quota", &quota).await.status, 303);
+    let plain =
+        "overview events channels create-channel set-user allow set-quota repairs backups login logout";
     let of_channel = ["channel", "configure-channel", "delete-channel", "produce"];
     let harmless =
         plain.split(' ').map(str::to_owned).chain(of_channel.map(|page| format!("{page}?name=orders")));
@@ -102,6 +105,9 @@ async fn every_page_has_the_verdict_and_escapes_what_clients_chose() {
         format!("reset-group?name={hostile}&to=latest"),
         format!("delete-group?name={hostile}"),
         format!("remove-user?name={hostile}"),
+        "quotas".to_owned(),
+        format!("set-quota?client_id={hostile}"),
+        format!("remove-quota?client_id={hostile}"),
         format!("withdraw?principal=user:%3cimg%3e&resource=group:{hostile}"),
     ];
     for (page, has_hostile) in harmless.map(|page| (page, false)).chain(with_hostile.map(|page| (page, true)))

@@ -115,6 +115,18 @@ async fn users_and_permissions(client: &Client) {
     );
 }
 
+async fn quotas(client: &Client) {
+    let both = json!({ "user": "*", "producer_byte_rate": 1000, "consumer_byte_rate": 2000 });
+    client.ok("PUT", "/v1/quotas", both).await;
+    let one =
+        json!({ "user": "*", "client_id": null, "producer_byte_rate": null, "consumer_byte_rate": 3000 });
+    client.ok("PUT", "/v1/quotas", one.clone()).await;
+    assert_eq!(client.read("/v1/quotas").await["quotas"], json!([one]));
+    assert_eq!(client.json("PUT", "/v1/quotas", json!({ "producer_byte_rate": 1 })).await.status, 400);
+    client.ok("DELETE", "/v1/quotas?user=*", NONE).await;
+    assert_eq!(client.send("DELETE", "/v1/quotas?user=*", b"").await.refusal(), "404 E2258");
+}
+
 async fn losses(client: &Client, node: &TestNode) {
     node.handle().note_loss("test".to_owned(), "a disk burnt".to_owned(), Vec::new());
     let mut catalogue = node.handle().watch_catalogue();
@@ -135,6 +147,7 @@ async fn every_route_does_what_it_says_and_answers_as_the_document_says() {
     channels_and_records(&client).await;
     consumer_groups(&client).await;
     users_and_permissions(&client).await;
+    quotas(&client).await;
     for path in
         ["/healthz", "/readyz", "/metrics", "/openapi.json", "/v1/cluster", "/v1/history", "/v1/backups"]
     {

@@ -31,6 +31,8 @@ async fn one_user_gets_half_of_the_budget_and_all_users_get_no_more_than_all() {
     let [eve, eve_again, bob, carol] = ["eve", "eve", "bob", "carol"].map(|user| connection(&node, user));
     let first = eve.take(4 * MIB, true).await;
     let second = waiting(&eve_again, MIB).await;
+    let owner = Some(Principal::User("eve".to_owned()));
+    assert_eq!(node.at_limit(), Some(InUse { owner, used: 5 << 20, max: 4 << 20 }));
     let other = at_once(bob.take(4 * MIB, true)).await.expect("the queue of another user is not in the way");
     let third = waiting(&carol, MIB).await;
     drop(waiting(&carol, 2 * MIB).await);
@@ -126,14 +128,16 @@ async fn a_complete_request_is_given_up_only_if_its_memory_is_wanted() {
 
 /// Story: two users without any right took the whole budget, and all producers waited.
 #[tokio::test(start_paused = true)]
-async fn clients_that_may_not_write_share_one_small_part() {
+async fn clients_that_may_not_write_have_shares_of_one_small_part() {
     let node = RequestBudget::new(8 * MIB);
-    let [eve, reader, bob, carol] = ["eve", "reader", "bob", "carol"].map(|user| connection(&node, user));
+    let [eve, mallory, reader, bob, carol] =
+        ["eve", "mallory", "reader", "bob", "carol"].map(|user| connection(&node, user));
     let held = eve.take(4 * MIB, false).await;
+    let _other = at_once(mallory.take(4 * MIB, false)).await.expect("one reader does not stop another one");
     let mut fetch = Box::pin(reader.take(2 * SMALL_BYTES_MAX, false));
     assert!(at_once(&mut fetch).await.is_none());
     let _half = at_once(bob.take(4 * MIB, true)).await.unwrap();
-    let _rest = at_once(carol.take(3 * MIB, true)).await.unwrap();
+    let _rest = at_once(carol.take(2 * MIB, true)).await.unwrap();
     assert_eq!(closed(&eve, &held, 1).await, Some((Stalled::Incomplete, 4)));
     drop(held);
     assert!(at_once(fetch).await.is_some());

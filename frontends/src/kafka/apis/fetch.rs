@@ -110,6 +110,22 @@ pub(super) async fn answer(
     (FetchResponse { session_id, responses, node_endpoints, ..FetchResponse::default() }, Some(budget))
 }
 
+/// An answer without partitions, for a fetch that is over its quota. It opens no session, but continues an open one: the
+/// client does not repeat the changes in this request.
+pub(super) async fn postponed(client: &Client, version: i16, request: &FetchRequest) -> FetchResponse {
+    if matches!(request.session_epoch, NO_SESSION | NEW_SESSION) {
+        return FetchResponse::default();
+    }
+    let mut slot = client.session.lock().await;
+    match session_of(client, &mut slot, version, request) {
+        Ok(session) => {
+            *slot = session;
+            FetchResponse { session_id: request.session_id, ..FetchResponse::default() }
+        }
+        Err(error_code) => FetchResponse { error_code, ..FetchResponse::default() },
+    }
+}
+
 /// The session for a request. Takes that of the connection from `slot`, unless the request does not concern it.
 fn session_of(
     client: &Client,
@@ -142,7 +158,18 @@ async fn read_changes(
     loop {
         // This does not wait for new records, but it does wait for the archive.
         let present = FetchLimits { bytes_min: 0, ..limits };
-        let mut found = read(fetcher, session.due(), present, budget).await;
+        let due = session.due();
+        let read_first = tokio::select! {
+            biased;
+            found = read(fetcher, due, present, budget) => Some(found),
+            () = session.watch.overtaken() => None,
+        };
+        let Some(mut found) = read_first else {
+            tidelog_broker::ResponseBudget::shrink(budget, 0);
+            // With all partitions, nothing overtakes the next read.
+            session.watch.expire();
+            continue;
+        };
         let bytes: usize =
             found.iter().flat_map(|(_, _, data)| &data.records.0).map(|batch| batch.len()).sum();
         let wait = session.watch.wait_left();

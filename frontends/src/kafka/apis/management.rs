@@ -5,10 +5,10 @@ mod acls;
 mod bindings;
 mod changes;
 mod credentials;
-mod describe_client_quotas;
 mod describe_quorum;
 mod elect_leaders;
 mod list_partition_reassignments;
+mod quotas;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +22,7 @@ pub(super) const APIS: &[ApiKey] = &[
     ApiKey::ElectLeaders,
     ApiKey::ListPartitionReassignments,
     ApiKey::DescribeClientQuotas,
+    ApiKey::AlterClientQuotas,
     ApiKey::DescribeUserScramCredentials,
     ApiKey::AlterUserScramCredentials,
     ApiKey::DescribeQuorum,
@@ -39,7 +40,8 @@ pub(super) async fn answer(broker: &Broker, request: Request) -> Option<Response
         Q::ListPartitionReassignments(asked) => {
             R::ListPartitionReassignments(list_partition_reassignments::answer(broker, asked).await)
         }
-        Q::DescribeClientQuotas(_) => R::DescribeClientQuotas(describe_client_quotas::answer(broker)),
+        Q::DescribeClientQuotas(asked) => R::DescribeClientQuotas(quotas::describe(broker, &asked).await),
+        Q::AlterClientQuotas(asked) => R::AlterClientQuotas(quotas::alter(broker, asked).await),
         Q::DescribeUserScramCredentials(asked) => {
             R::DescribeUserScramCredentials(credentials::describe(broker, asked).await)
         }

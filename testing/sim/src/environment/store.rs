@@ -23,6 +23,7 @@ pub struct Store {
     objects: MemoryObjects,
     chance: Mutex<Chance>,
     calm: AtomicBool,
+    is_silent: AtomicBool,
 }
 
 /// Whether an operation fails, and when.
@@ -37,7 +38,13 @@ impl Store {
     /// An empty store.
     #[must_use]
     pub fn new(chance: Chance) -> Self {
-        Self { objects: MemoryObjects::new(), chance: Mutex::new(chance), calm: AtomicBool::new(false) }
+        let (calm, is_silent) = Default::default();
+        Self { objects: MemoryObjects::new(), chance: Mutex::new(chance), calm, is_silent }
+    }
+
+    /// From now on, no operation ends.
+    pub fn fall_silent(&self) {
+        self.is_silent.store(true, Ordering::Relaxed);
     }
 
     /// From now on, all operations work.
@@ -66,6 +73,7 @@ impl Store {
             Box::pin(ready(Err(ObjectError::Unavailable { object, said })))
         };
         match self.fate() {
+            _ if self.is_silent.load(Ordering::Relaxed) => Box::pin(std::future::pending()),
             Fate::Works => operation(),
             Fate::FailsBefore => failed(),
             Fate::FailsAfter => {

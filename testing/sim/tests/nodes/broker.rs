@@ -1,6 +1,8 @@
 //! Requests at a broker whose node is behind the others.
 
-use tidelog_broker::{Broker, BrokerError, ChannelRef, ResponseBudget, SettingChange};
+use tidelog_broker::{
+    Broker, BrokerError, ChannelRef, FetchLimits, Isolation, LogFetch, ResponseBudget, SettingChange,
+};
 use tidelog_consensus::entry::{ChannelChange, LogCommand, Setting};
 use tidelog_wire::access::Operation;
 use tidelog_wire::kafka::{
@@ -22,6 +24,26 @@ impl ResponseBudget for Unlimited {
 impl Cluster {
     pub(crate) fn broker(&self, number: usize) -> Arc<Broker> {
         Arc::clone(&self.nodes[number].running.as_ref().unwrap().broker)
+    }
+
+    fn with_archive() -> Self {
+        let mut cluster = Self::new(1);
+        (cluster.settings.checkpoint_bytes, cluster.settings.archived_beyond) = (500, Some(0));
+        cluster.store = Some(Arc::new(Store::new(Chance::new(1))));
+        cluster
+    }
+
+    /// Begins with a log whose three records only the archive has.
+    async fn begin_with_archived_records(&mut self) -> (GroupId, LogId) {
+        let group = self.begin_settled().await;
+        let log = self.broker(2).find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
+        let set = [(Setting::LocalRetentionMs, 1)].into();
+        let change = ChannelChange::Settings { set, reset: Vec::new() };
+        let change = Command::Meta(MetaCommand::ChangeChannel { generation: log.generation, change });
+        self.done(GroupId::META, change, |outcome| *outcome == Outcome::Noted).await;
+        let start = |cluster: &Self| cluster.node(2).reader(log).map(|reader| reader.start());
+        self.wait("only the archive has the records", |cluster| start(cluster) == Some(Offset(3))).await;
+        (group, log)
     }
 
     /// Creates the topic again and commits offset 3 for it. Then node 2, which knows only the old topic, becomes
@@ -131,22 +153,11 @@ fn a_deposed_leader_that_catches_up_with_a_snapshot_knows_the_new_end() {
 #[test]
 fn a_search_by_time_finds_a_record_that_a_snapshot_moves_to_the_archive() {
     const TIME: TimestampMs = TimestampMs(1_000);
-    // Some operations of the simulated store fail, and their searches with them.
-    const SEARCHES: usize = 32;
-    let mut cluster = Cluster::new(1);
-    (cluster.settings.checkpoint_bytes, cluster.settings.archived_beyond) = (500, Some(0));
-    cluster.store = Some(Arc::new(Store::new(Chance::new(1))));
-    cluster.play(async |cluster| {
-        let (group, broker) = (cluster.begin_settled().await, cluster.broker(2));
-        let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
-        let set = [(Setting::LocalRetentionMs, 1)].into();
-        let change = ChannelChange::Settings { set, reset: Vec::new() };
-        let change = Command::Meta(MetaCommand::ChangeChannel { generation: log.generation, change });
-        cluster.done(GroupId::META, change, |outcome| *outcome == Outcome::Noted).await;
+    // Some operations of the simulated store fail, and their searches with them. So many can ask the archive at once.
+    const SEARCHES: usize = 16;
+    Cluster::with_archive().play(async |cluster| {
+        let ((group, log), broker) = (cluster.begin_with_archived_records().await, cluster.broker(2));
         let start = |cluster: &Cluster, number| cluster.node(number).reader(log).map(|reader| reader.start());
-        cluster
-            .wait("only the archive has the old records", |cluster| start(cluster, 2) == Some(Offset(3)))
-            .await;
         let append = Command::Append { log, append_time: TimestampMs(1), batch: batch_at(TIME, 3) };
         cluster.done(group, append, |outcome| matches!(outcome, Outcome::Appended { .. })).await;
         cluster.wait_for_records(log, 4).await;
@@ -280,18 +291,8 @@ fn a_fetch_that_a_trim_overtakes_is_out_of_range() {
 /// its client that they are lost.
 #[test]
 fn a_replica_that_has_missed_a_trim_reports_no_records_as_lost() {
-    let mut cluster = Cluster::new(1);
-    (cluster.settings.checkpoint_bytes, cluster.settings.archived_beyond) = (500, Some(0));
-    cluster.store = Some(Arc::new(Store::new(Chance::new(1))));
-    cluster.play(async |cluster| {
-        let (group, broker) = (cluster.begin_settled().await, cluster.broker(2));
-        let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
-        let set = [(Setting::LocalRetentionMs, 1)].into();
-        let change = ChannelChange::Settings { set, reset: Vec::new() };
-        let change = Command::Meta(MetaCommand::ChangeChannel { generation: log.generation, change });
-        cluster.done(GroupId::META, change, |outcome| *outcome == Outcome::Noted).await;
-        let start = |cluster: &Cluster| cluster.node(2).reader(log).map(|reader| reader.start());
-        cluster.wait("only the archive has the records", |cluster| start(cluster) == Some(Offset(3))).await;
+    Cluster::with_archive().play(async |cluster| {
+        let ((group, log), broker) = (cluster.begin_with_archived_records().await, cluster.broker(2));
         cluster.cut(0, 2);
         cluster.cut(1, 2);
         let trim = Command::Log { log, command: LogCommand::SetLogStart { start: Offset(3) } };
@@ -311,5 +312,29 @@ fn a_replica_that_has_missed_a_trim_reports_no_records_as_lost() {
             let error = broker.fetch(&request, &mut Unlimited).await.unwrap_err();
             assert!(matches!(error, BrokerError::NotReady { .. } | BrokerError::Propose(_)), "{error}");
         }
+    });
+}
+
+/// Regression: a consumer read old records of one partition and new ones of another. While the object store was silent, the
+/// new records came only after the time limit of the request.
+#[test]
+fn a_silent_store_does_not_delay_the_new_records_of_a_fetch() {
+    Cluster::with_archive().play(async |cluster| {
+        let ((group, log), broker) = (cluster.begin_with_archived_records().await, cluster.broker(2));
+        cluster.store.as_ref().unwrap().fall_silent();
+        let isolation = Isolation::Uncommitted;
+        let from =
+            |offset| LogFetch { log, offset: Offset(offset), bytes_max: 1_000, any_replica: true, isolation };
+        let limits = FetchLimits { bytes_min: 1, bytes_max: 1_000, wait: Duration::from_millis(100) };
+        let (old_and_new, begun, mut budget) = ([from(0), from(3)], cluster.now(), Unlimited);
+        let later = async {
+            cluster.pause(Duration::from_millis(20)).await;
+            cluster.append(group, log, 3).await;
+        };
+        let (fetched, ()) = tokio::join!(broker.fetch_many(&old_and_new, limits, &mut budget), later);
+        let counts: Vec<_> =
+            fetched.into_iter().map(|found| found.map(|found| found.batches.len())).collect();
+        assert_eq!(counts, [Ok(0), Ok(1)]);
+        assert!(cluster.now() - begun < Duration::from_secs(1), "in virtual time");
     });
 }

@@ -7,6 +7,7 @@ use clap::{ArgGroup, Args, Subcommand, ValueHint};
 
 use super::init::Init;
 use super::install::Install;
+use super::raft_log::MoveRaftLog;
 use crate::error::{CliError, Result};
 use crate::values::{Server, channel_name, size};
 
@@ -87,6 +88,11 @@ pub(crate) enum Cluster {
     ///
     /// Stop the node first. See docs/operations/lost-quorum.md.
     Recover(Recover),
+    /// Moves the raft log of a stopped node to a volume of its own, or back.
+    ///
+    /// Run it as the user of the node, then change the key `raft.dir`. You can interrupt the command
+    /// and repeat it. See docs/operations/raft-volume.md.
+    MoveRaftLog(MoveRaftLog),
 }
 
 #[derive(Debug, Args)]

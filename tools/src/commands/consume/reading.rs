@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use tidelog_client::{Client, ClientError, Consumer, ConsumerOptions, Record, Start};
+use tidelog_client::{Client, ClientError, Consumer, ConsumerOptions, Fetched, Record, Start};
 use tidelog_wire::ids::{GroupId, LogId, Offset, Partition};
 use tidelog_wire::protocol::OffsetSpec;
 use tokio::sync::mpsc;
@@ -256,6 +256,19 @@ async fn read_available(mut consumer: Consumer, chunks: &mpsc::Sender<Chunk>) ->
             tokio::time::sleep(WAIT).await;
         }
     }
+}
+
+/// Polls, and repeats empty polls before the end of the partition, such as those over a quota. The result is empty at
+/// that end, or after [`EMPTY_MAX`] repetitions.
+pub(crate) async fn next_records(consumer: &mut Consumer) -> Result<Fetched> {
+    for _ in 0..EMPTY_MAX {
+        let fetched = consumer.poll().await?;
+        if !fetched.records.is_empty() || consumer.position() >= fetched.end {
+            return Ok(fetched);
+        }
+        tokio::time::sleep(WAIT).await;
+    }
+    Ok(consumer.poll().await?)
 }
 
 /// Returns the result of a task. A panic in the task continues here.

@@ -1,4 +1,4 @@
-//! Users, permissions and revoked certificates in a restore.
+//! Users, permissions, quotas and revoked certificates in a restore.
 //!
 //! Users get the keys that they had, so their passwords work. A user that exists keeps the password, because
 //! somebody may have changed it since the backup. Rules only allow, so they add to the existing ones.
@@ -6,14 +6,19 @@
 //! Revocations come first. The new cluster may trust the same authorities, and no revoked certificate may get its
 //! permissions back.
 //!
+//! A rate of a quota that exists stays, as a password does. Quotas come after the records, because they also hold for
+//! the client that copies those.
+//!
 //! Not here: why all salts of a cluster must belong together (`tidelog_tls::scram`).
 
 use serde::Serialize;
 use tidelog_client::{Client, ClientError};
 use tidelog_consensus::apply::Catalogue;
 use tidelog_wire::protocol::NodeState;
+use tidelog_wire::quotas::{QuotaChange, Quotas, Rates};
 
 use crate::error::{CliError, Result};
+use crate::output::printable;
 
 /// The result of [`restore_access`].
 #[derive(Debug, Default, Serialize)]
@@ -24,7 +29,9 @@ pub(in crate::commands) struct RestoredAccess {
     pub(in crate::commands) rules: usize,
     /// Archived revocations that are in effect now.
     pub(in crate::commands) revocations: usize,
-    /// Each revocation, user and rule that the cluster refused, with the reason.
+    /// Archived quotas that are in effect now.
+    pub(in crate::commands) quotas: usize,
+    /// Each revocation, user, rule and quota that the cluster refused, with the reason.
     pub(in crate::commands) failed_access: Vec<String>,
 }
 
@@ -77,6 +84,44 @@ pub(in crate::commands) async fn restore_access(
         }
     }
     Ok(restored)
+}
+
+/// Restores the rates of `quotas` that the cluster lacks. Returns the number of restored quotas, and why each of the
+/// others is not. A repeated call changes nothing, and returns the same.
+///
+/// # Errors
+/// The cluster does not answer.
+pub(in crate::commands) async fn restore_quotas(
+    client: &Client,
+    quotas: &Quotas,
+) -> Result<(usize, Vec<String>)> {
+    if quotas.is_empty() {
+        return Ok((0, Vec::new()));
+    }
+    let existing: Quotas = match client.quotas().await {
+        Ok(existing) => existing.into_iter().collect(),
+        Err(ClientError::Refused { reply, .. }) => {
+            return Ok((0, vec![format!("quotas: {}", reply.message)]));
+        }
+        Err(error) => return Err(error.into()),
+    };
+    let mut failed = Vec::new();
+    for (entity, archived) in quotas {
+        let known = existing.get(entity).copied().unwrap_or_default();
+        let rates = Rates {
+            produce: known.produce.or(archived.produce),
+            consume: known.consume.or(archived.consume),
+        };
+        let mut problem = None;
+        if rates != known {
+            problem = refusal(client.change_quota(QuotaChange::set(entity.clone(), rates)).await)?;
+        }
+        let is_other = QuotaChange::set(entity.clone(), *archived).applied_to(rates) != rates;
+        let problem = problem.or_else(|| is_other.then(|| "the cluster keeps its other rate".to_owned()));
+        failed
+            .extend(problem.map(|problem| format!("quota of {}: {problem}", printable(&entity.to_string()))));
+    }
+    Ok((quotas.len() - failed.len(), failed))
 }
 
 /// The reason of the node, if it refused a change.

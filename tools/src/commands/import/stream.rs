@@ -8,6 +8,7 @@ use tidelog_client::{Client, Consumer, ConsumerOptions, Start};
 use tidelog_wire::ids::{Chain, LogId, Offset};
 use tidelog_wire::protocol::OffsetSpec;
 
+use crate::commands::consume::reading::next_records;
 use crate::commands::copying::{Of, Target};
 use crate::commands::produce;
 use crate::commands::produce::Shape;
@@ -164,7 +165,7 @@ impl<'a> Comparing<'a> {
         if self.waiting.is_empty()
             && let Some(consumer) = &mut self.consumer
         {
-            self.waiting = consumer.poll().await?.records.into();
+            self.waiting = next_records(consumer).await?.records.into();
         }
         let Some(record) = self.waiting.pop_front() else {
             return Err(CliError::Stalled {

@@ -93,6 +93,12 @@ impl Restored {
         self.access = access;
     }
 
+    pub(super) fn set_quotas(&mut self, (restored, failed): (usize, Vec<String>)) {
+        self.missing.extend(failed.iter().cloned());
+        self.access.failed_access.extend(failed);
+        self.access.quotas = restored;
+    }
+
     /// Decides whether the restore is complete. `why_torn` is why even a complete one may have torn a transaction.
     pub(super) fn finish(&mut self, has_transactions: bool, why_torn: Option<&'static str>) -> Result<()> {
         self.partitions.sort_by_key(|log| log.from);
@@ -138,6 +144,9 @@ impl Answer for Restored {
         lines.push(format!(
             "{verdict}; also {cursors} cursors, {consumer_groups} consumer groups, {users} users and {rules} permissions"
         ));
+        if self.access.quotas > 0 {
+            lines.push(format!("{} quotas are in effect again", self.access.quotas));
+        }
         if self.access.revocations > 0 {
             lines.push(format!("{} certificates are revoked again", self.access.revocations));
         }

@@ -165,6 +165,38 @@ messages! {
         value: FloatBits,
     }
 
+    /// Sets or removes quotas.
+    pub struct AlterClientQuotasRequest {
+        entries: Vec<QuotaAlteration>,
+        validate_only: bool,
+    }
+
+    /// The changes of one entity.
+    pub struct QuotaAlteration {
+        entity: Vec<QuotaEntity>,
+        ops: Vec<QuotaOperation>,
+    }
+
+    /// Sets or removes one quota.
+    pub struct QuotaOperation {
+        key: String,
+        value: FloatBits,
+        remove: bool,
+    }
+
+    /// The result for each entity.
+    pub struct AlterClientQuotasResponse {
+        throttle_time_ms: i32,
+        entries: Vec<QuotaAlterationResult>,
+    }
+
+    /// The result for one entity.
+    pub struct QuotaAlterationResult {
+        error_code: ErrorCode,
+        error_message: Option<String>,
+        entity: Vec<QuotaEntity>,
+    }
+
     /// Asks for the mechanisms of users. Without names, for those of all users.
     pub struct DescribeUserScramCredentialsRequest {
         users: Option<Vec<ScramUserName>>,

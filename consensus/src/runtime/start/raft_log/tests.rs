@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use tempfile::TempDir;
+use tidelog_engine::directory::raft_volume::moves;
 use tidelog_engine::replica::Checkpoint;
 use tidelog_engine::storage::os::OsStorage;
 use tidelog_engine::storage::{OpenMode, Position, Storage};
+use tidelog_wire::ids::{Incarnation, TimestampMs};
 
 use super::super::directory::engine_options;
 use super::*;
@@ -15,6 +17,7 @@ use crate::apply::{GENESIS_VERSION, genesis_checkpoint};
 use crate::core::Role;
 use crate::entry::{Command, MetaCommand};
 use crate::runtime::NodeHandle;
+use crate::runtime::config::{GivenUp, Start};
 use crate::runtime::one_node::{TIMEOUT, config, serves};
 
 const GROUP: GroupId = GroupId(1);
@@ -45,7 +48,7 @@ fn halted(node: &NodeHandle) -> Vec<GroupId> {
 
 /// Writes over the beginning of a raft log file that is not the last.
 fn spoil(config: &NodeConfig) {
-    let raft = config.data_dir.join("raft");
+    let raft = config.raft_dir.as_ref().unwrap_or(&config.data_dir).join("raft");
     let names = OsStorage.list(&raft).unwrap();
     let last = names.iter().rfind(|found| found.name.ends_with(".raftlog")).unwrap();
     let number: u64 = last.name.trim_end_matches(".raftlog").parse().unwrap();
@@ -87,15 +90,15 @@ async fn raft_log_damaged() {
 #[tokio::test]
 async fn raft_log_refused() {
     let (_dir, config) = served().await;
-    let raft = config.data_dir.join("raft");
-    let away = config.data_dir.join("raft.away");
-    OsStorage.rename(&raft, &away).unwrap();
-    drop(OsStorage.open(&raft, OpenMode::CreateNew).unwrap());
+    let mark = config.data_dir.join("raft").join("summary-mark");
+    let away = config.data_dir.join("away");
+    OsStorage.rename(&mark, &away).unwrap();
+    OsStorage.create_dir(&mark).unwrap();
     let error = Node::start(config.clone()).await.unwrap_err();
     assert!(error.to_string().starts_with("E1101"), "{error}");
-    // Nothing was changed: with the directory back in its place the node is what it was.
-    OsStorage.remove(&raft).unwrap();
-    OsStorage.rename(&away, &raft).unwrap();
+    // Nothing was changed: with the file back in its place the node is what it was.
+    OsStorage.remove_dir(&mark).unwrap();
+    OsStorage.rename(&away, &mark).unwrap();
     let node = Node::start(config).await.unwrap();
     assert_eq!(halted(&node), []);
     node.abandon().await;
@@ -179,5 +182,60 @@ async fn a_large_raft_log_does_not_evict_other_quarantined_files_of_the_same_sta
     let node = Node::start(config.clone()).await.unwrap();
     assert_eq!(pieces(&config.data_dir, "raft"), 1);
     assert_eq!(pieces(&config.data_dir, "checkpoints-1-stray"), 1);
+    node.abandon().await;
+}
+
+/// As [`served`], with the raft log moved to a volume.
+async fn served_with_volume() -> (TempDir, NodeConfig) {
+    let (dir, config) = served().await;
+    let volume = dir.path().join("volume");
+    OsStorage.create_dir(&volume).unwrap();
+    moves::to_volume(&OsStorage, &config.data_dir, &volume, TimestampMs(0)).unwrap();
+    (dir, NodeConfig { raft_dir: Some(volume), ..config })
+}
+
+#[tokio::test]
+async fn a_missing_volume_is_no_lost_raft_log() {
+    let (dir, config) = served_with_volume().await;
+    let (volume, away) = (dir.path().join("volume"), dir.path().join("away"));
+    OsStorage.rename(&volume, &away).unwrap();
+    let error = Node::start(config.clone()).await.unwrap_err();
+    assert!(error.to_string().starts_with("E0231"), "{error}");
+    let error = crate::recover::accept_loss(&config.storage, &config.data_dir, TimestampMs(0)).unwrap_err();
+    assert!(error.to_string().starts_with("E0231"), "{error}");
+    OsStorage.rename(&away, &volume).unwrap();
+    let node = Node::start(config).await.unwrap();
+    assert_eq!(halted(&node), []);
+    node.abandon().await;
+}
+
+/// Release 0.1.0 knows no volumes, and opens `DATA/raft` like this.
+#[tokio::test]
+async fn a_release_without_volumes_does_not_begin_an_empty_raft_log() {
+    let (_dir, config) = served_with_volume().await;
+    let (dir, policy) = (config.data_dir.join("raft"), Arc::new(crate::raft_log::AbortOnSyncFailure));
+    let opened = (config.open_raft_log)(config.storage, &dir, config.tuning.raft_log, policy);
+    assert_eq!(opened.err().map(|error| Seen::of(&error)), Some(Seen::Refused));
+}
+
+#[tokio::test]
+async fn a_damaged_raft_log_on_a_volume_is_quarantined_there_and_recovered() {
+    let (dir, config) = served_with_volume().await;
+    spoil(&config);
+    crate::recover::accept_loss(&config.storage, &config.data_dir, TimestampMs(0)).unwrap();
+    assert_eq!(pieces(&dir.path().join("volume"), "raft"), 1);
+    let node = Node::start(config).await.unwrap();
+    assert_eq!(halted(&node), []);
+    node.abandon().await;
+}
+
+#[tokio::test]
+async fn a_node_that_joins_again_gives_up_its_raft_log_and_keeps_the_volume() {
+    let (dir, config) = served_with_volume().await;
+    let start = Start::Rejoin { given_up: GivenUp::Promises };
+    let config = NodeConfig { start, incarnation: Incarnation(2), ..config };
+    let node = Node::start(config).await.unwrap();
+    assert_eq!(node.identity().incarnation, Incarnation(2));
+    assert_eq!(pieces(&dir.path().join("volume"), "raft"), 1);
     node.abandon().await;
 }

@@ -1,6 +1,5 @@
 use std::sync::Mutex;
 
-use bytes::Bytes;
 use raft::eraftpb::Message;
 use tidelog_wire::ids::NodeId;
 
@@ -22,7 +21,7 @@ impl Order {
 }
 
 impl Peers for Order {
-    fn send(&self, _to: NodeId, _lane: Lane, _group: GroupId, _message: Bytes) {
+    fn send(&self, _to: NodeId, _lane: Lane, _group: GroupId, _message: crate::transport::Pieces) {
         self.note("notice");
     }
 

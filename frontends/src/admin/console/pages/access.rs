@@ -21,6 +21,7 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let actions = html! {
         a.button href=(link("set-user", &[])) { "Add a user" }
         a.button href=(link("allow", &[])) { "Add a permission" }
+        a.button href=(link("quotas", &[])) { "Quotas" }
     };
     Ok(Page::new("Access")
         .fixed(heading(&[], "Users and permissions", &actions))

@@ -1,4 +1,4 @@
-//! Makes the changes of users and rules in one request, one after the other.
+//! Makes the changes of users, rules or quotas in one request, one after the other.
 //!
 //! Each attempt takes seconds if the meta group has no leader. So the first such failure ends the attempts, and the
 //! later changes get an error that clients retry.
@@ -21,9 +21,12 @@ pub(super) struct Changes<'a> {
 impl<'a> Changes<'a> {
     /// Fails unless the client may change users and rules.
     pub(super) fn begin(broker: &'a Broker) -> Result<Self, Refused> {
-        broker
-            .check(Operation::Alter, ResourceKind::Cluster, "")
-            .map_err(|error| errors::of_cluster(&error))?;
+        Self::begin_with(broker, Operation::Alter)
+    }
+
+    /// Fails unless the client has this permission on the cluster.
+    pub(super) fn begin_with(broker: &'a Broker, operation: Operation) -> Result<Self, Refused> {
+        broker.check(operation, ResourceKind::Cluster, "").map_err(|error| errors::of_cluster(&error))?;
         Ok(Self { broker, ended: None })
     }
 

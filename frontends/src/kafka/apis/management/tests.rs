@@ -2,17 +2,16 @@
 
 use std::num::NonZeroU32;
 
-use tidelog_broker::test_node::{LIMITS, TestNode, acl, change_access};
+use tidelog_broker::test_node::{LIMITS, TestNode, acl, change_access, set_quota};
 use tidelog_broker::{Broker, Principal};
 use tidelog_tls::scram::{ScramHash, ScramKeys};
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 use tidelog_wire::kafka::*;
 use tidelog_wire::protocol::{AccessRequest, MemberGroup, Want, WantedReplica};
+use tidelog_wire::quotas::Rates;
 
 use super::bindings::{ALL, ALLOW, ANY, CLUSTER, GROUP, LITERAL, MATCH, PREFIXED, TOPIC, TRANSACTIONAL_ID};
-use super::{
-    acls, credentials, describe_client_quotas, describe_quorum, elect_leaders, list_partition_reassignments,
-};
+use super::{acls, credentials, describe_quorum, elect_leaders, list_partition_reassignments, quotas};
 
 const READ: i8 = 3;
 const WRITE: i8 = 4;
@@ -223,8 +222,79 @@ async fn each_mechanism_has_its_own_password_within_the_limits_of_kafka() {
     assert_eq!(described().await, (ErrorCode::RESOURCE_NOT_FOUND, vec![]));
 }
 
+const PRODUCE: &str = "producer_byte_rate";
+
+/// An operation without a value removes the rate.
+async fn alter_quota(
+    broker: &Broker,
+    entity: &[(&str, Option<&str>)],
+    ops: &[(&str, Option<f64>)],
+    validate_only: bool,
+) -> ErrorCode {
+    let entity = entity.iter().map(|(kind, name)| QuotaEntity {
+        entity_type: (*kind).to_owned(),
+        entity_name: name.map(str::to_owned),
+    });
+    let ops = ops.iter().map(|(key, value)| QuotaOperation {
+        key: (*key).to_owned(),
+        value: FloatBits(value.unwrap_or(0.0).to_bits()),
+        remove: value.is_none(),
+    });
+    let entries = vec![QuotaAlteration { entity: entity.collect(), ops: ops.collect() }];
+    quotas::alter(broker, AlterClientQuotasRequest { entries, validate_only }).await.entries[0].error_code
+}
+
+/// The first rate of each entity that the filter selects.
+async fn rates(broker: &Broker, filter: &[(&str, i8, Option<&str>)], strict: bool) -> Vec<f64> {
+    let components = filter.iter().map(|(kind, match_type, name)| QuotaComponent {
+        entity_type: (*kind).to_owned(),
+        match_type: *match_type,
+        _match: name.map(str::to_owned),
+    });
+    let request = DescribeClientQuotasRequest { components: components.collect(), strict };
+    let entries = quotas::describe(broker, &request).await.entries.unwrap();
+    entries.iter().map(|entry| f64::from_bits(entry.values[0].value.0)).collect()
+}
+
+#[tokio::test]
+async fn quotas_are_set_filtered_and_removed_and_a_refused_change_sets_nothing() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    set_quota(&broker, "ann", Rates { produce: Some(3), consume: None }).await;
+    let (ann, anybody, shop) = (("user", Some("ann")), ("user", None), ("client-id", Some("shop")));
+    for (entity, rate) in [(vec![shop], 1.0), (vec![anybody], 2.0), (vec![shop, ann], 4.0)] {
+        assert_eq!(alter_quota(&broker, &entity, &[(PRODUCE, Some(rate))], false).await, ErrorCode::NONE);
+    }
+    let set = (PRODUCE, Some(9.0));
+    assert_eq!(alter_quota(&broker, &[ann], &[set], true).await, ErrorCode::NONE);
+    for (entity, ops) in [
+        (vec![], vec![set]),
+        (vec![("ip", None)], vec![set]),
+        (vec![ann, anybody], vec![set]),
+        (vec![("client-id", Some("*"))], vec![set]),
+        (vec![ann], vec![set, set]),
+        (vec![ann], vec![set, ("request_percentage", Some(50.0))]),
+        (vec![ann], vec![(PRODUCE, Some(0.0))]),
+        (vec![ann], vec![(PRODUCE, Some(1.5))]),
+        (vec![ann], vec![(PRODUCE, Some(f64::NAN))]),
+    ] {
+        for validate_only in [true, false] {
+            let code = alter_quota(&broker, &entity, &ops, validate_only).await;
+            assert_eq!(code, ErrorCode::INVALID_REQUEST, "{entity:?} {ops:?}");
+        }
+    }
+
+    assert_eq!(rates(&broker, &[], false).await, [1.0, 2.0, 3.0, 4.0]);
+    assert_eq!(rates(&broker, &[("user", 0, Some("ann"))], false).await, [3.0, 4.0]);
+    assert_eq!(rates(&broker, &[("user", 1, None)], false).await, [2.0]);
+    assert_eq!(rates(&broker, &[("user", 2, None)], true).await, [2.0, 3.0]);
+    assert!(rates(&broker, &[("ip", 2, None)], false).await.is_empty());
+    assert_eq!(alter_quota(&broker, &[ann], &[(PRODUCE, None)], false).await, ErrorCode::NONE);
+    assert_eq!(rates(&broker, &[], false).await, [1.0, 2.0, 4.0]);
+}
+
 /// The error of each API, with the permission on the cluster that it needs.
-async fn errors(broker: &Broker) -> [(ErrorCode, &'static str); 9] {
+async fn errors(broker: &Broker) -> [(ErrorCode, &'static str); 10] {
     let reassignments = list_partition_reassignments::answer(broker, Default::default()).await;
     [
         (describe(broker, filter(ANY, None, ANY)).await.error_code, "describe"),
@@ -232,7 +302,8 @@ async fn errors(broker: &Broker) -> [(ErrorCode, &'static str); 9] {
         (delete(broker, vec![filter(ANY, Some("none"), ANY)]).await[0].error_code, "alter"),
         (credentials::describe(broker, Default::default()).await.error_code, "describe"),
         (alter(broker, &[1], vec![]).await, "alter"),
-        (describe_client_quotas::answer(broker).error_code, "describe-configs"),
+        (quotas::describe(broker, &Default::default()).await.error_code, "describe-configs"),
+        (alter_quota(broker, &[("user", None)], &[(PRODUCE, Some(1.0))], true).await, "alter-configs"),
         (describe_quorum::answer(broker, &Default::default()).await.error_code, "describe"),
         (elect_leaders::answer(broker, Default::default()).await.error_code, "alter"),
         (reassignments.error_code, "describe"),
@@ -243,11 +314,12 @@ async fn errors(broker: &Broker) -> [(ErrorCode, &'static str); 9] {
 async fn each_api_needs_its_permission_on_the_cluster() {
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
-    for granted in ["create", "describe", "alter", "describe-configs"] {
+    for granted in ["create", "describe", "alter", "describe-configs", "alter-configs"] {
         change_access(&own, AccessRequest::Allow(acl(&format!("user:{granted}"), granted, "cluster"))).await;
         let client = own.serve_as(Principal::User(granted.to_owned()));
         for (place, (code, needed)) in Box::pin(errors(&client)).await.into_iter().enumerate() {
-            let is_allowed = needed == granted || (needed, granted) == ("describe", "alter");
+            let implied = [("describe", "alter"), ("describe-configs", "alter-configs")];
+            let is_allowed = needed == granted || implied.contains(&(needed, granted));
             assert_eq!(
                 code != ErrorCode::CLUSTER_AUTHORIZATION_FAILED,
                 is_allowed,
@@ -257,14 +329,14 @@ async fn each_api_needs_its_permission_on_the_cluster() {
     }
 }
 
-/// An empty list would tell a tool that there are no rules, users or moves.
+/// An empty list would tell a tool that there are no rules, users, quotas or moves.
 #[tokio::test]
 async fn a_node_without_a_majority_answers_with_errors_instead_of_empty_lists() {
     let node = TestNode::start_without_quorum().await;
     let broker =
         node.broker(tidelog_broker::Limits { request: std::time::Duration::from_millis(20), ..LIMITS });
-    for (place, (code, needed)) in Box::pin(errors(&broker)).await.into_iter().enumerate() {
-        assert_eq!(code == ErrorCode::NONE, needed == "describe-configs", "{place}: {code}");
+    for (place, (code, _)) in Box::pin(errors(&broker)).await.into_iter().enumerate() {
+        assert_ne!(code, ErrorCode::NONE, "{place}");
     }
 }
 

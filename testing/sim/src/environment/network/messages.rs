@@ -6,7 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_consensus::core::Lane;
 use tidelog_consensus::transport::{
-    Directory, Dropped, Identity, Later, Network, Receivers, Transfer, TransportError, TransportMetrics,
+    Directory, Dropped, Identity, Later, Network, Pieces, Receivers, Transfer, TransportError,
+    TransportMetrics,
 };
 use tidelog_wire::ids::{GroupId, NodeId};
 
@@ -85,7 +86,8 @@ impl Link {
 }
 
 impl Network for Link {
-    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Bytes) -> Result<(), Dropped> {
+    fn send(&self, to: NodeId, lane: Lane, group: GroupId, message: Pieces) -> Result<(), Dropped> {
+        let message = message.joined();
         let (from, session, is_watched) = (self.node, self.session, self.links.state().is_watched);
         self.deliver(to, move |process, receivers| {
             if is_watched {

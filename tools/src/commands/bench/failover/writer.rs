@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use crate::checker::{Checker, Finding};
+use crate::commands::consume::reading::next_records;
 use crate::error::{CliError, Result};
 use crate::ledger::{Ledger, Sizes};
 
@@ -143,7 +144,7 @@ async fn check(client: &Client, channel: &str, partition: u32, ledger: &Ledger) 
     let mut checker = Checker::new(consumer.log(), ledger);
     let mut end = None;
     loop {
-        let fetched = consumer.poll().await?;
+        let fetched = next_records(&mut consumer).await?;
         let end = *end.get_or_insert(fetched.high_watermark);
         fetched.records.iter().for_each(|record| checker.record(record));
         if consumer.position() >= end {

@@ -1,0 +1,196 @@
+//! Quotas: lets the requests of a connection wait until their [bucket](super::buckets) has no debt.
+//!
+//! 1. The front-end asks its [`Meter`] before it takes memory for a request. So a waiting request holds none.
+//! 2. The requests of a bucket begin in the order of their arrival, one for each paid debt. So any number of
+//!    connections writes at most one request more than the quota allows.
+//! 3. The size of a fetch is unknown before. It pays as much as its predecessor got, and the difference afterwards.
+//!    Otherwise all waiting fetches would begin at the same moment.
+//! 4. A front-end may give up the wait of a fetch, and answer without records. The next fetch of the connection then
+//!    gets the same place in the queue, so nobody starves. A client that does not come back delays nobody.
+//!
+//! A request pays only when it begins, and gets the payment back if it does not arrive completely. A wait ends when the
+//! node stops, and follows a change of the quota.
+//!
+//! Not here: listing and changing quotas (`super::users`).
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use tidelog_wire::access::Principal;
+use tidelog_wire::ids::LogId;
+use tidelog_wire::lengths::{narrow, wide};
+use tidelog_wire::quotas::{ANONYMOUS, Direction};
+
+use super::buckets::Bucket;
+use crate::Broker;
+
+/// Longest sleep before the first waiting request looks at its quota again.
+const SLEEP_MAX: Duration = Duration::from_millis(100);
+/// The metrics leave out shorter waits, which locks and threads cause too.
+const COUNTED_MIN: Duration = Duration::from_millis(1);
+/// Longest pause that a client is asked for. Nothing ends it early, not even the correction of a mistyped rate.
+const ANNOUNCED_MAX: Duration = Duration::from_secs(5);
+/// Most logs whose last fetch a connection remembers.
+const REMEMBERED_MAX: usize = 1024;
+
+/// Applies the quotas to the requests of one connection. They also hold for administrators, but not for nodes.
+#[derive(Debug)]
+pub struct Meter {
+    broker: Arc<Broker>,
+    /// The key is that of [`Meter::admit_fetch`].
+    fetches: Mutex<BTreeMap<Option<LogId>, Fetches>>,
+}
+
+/// What a fetch takes over from its predecessors.
+#[derive(Clone, Copy, Debug, Default)]
+struct Fetches {
+    /// The bytes that the last admitted one has got.
+    bytes: u64,
+    /// The arrival of the first one after the last admission.
+    waiting_since: Option<Duration>,
+}
+
+/// A request under a quota that may begin. If it is dropped before [`Admitted::settle_produce`] or
+/// [`Meter::settle_fetch`], it costs nothing.
+#[derive(Debug)]
+pub struct Admitted {
+    bucket: Arc<Bucket>,
+    direction: Direction,
+    /// Bytes that are paid, but not settled.
+    prepaid: u64,
+}
+
+impl Admitted {
+    /// Makes the payment of a produce request final, once all of its bytes have arrived.
+    pub const fn settle_produce(&mut self) {
+        self.prepaid = 0;
+    }
+}
+
+impl Drop for Admitted {
+    fn drop(&mut self) {
+        if self.prepaid > 0 {
+            self.bucket.refund(self.prepaid);
+        }
+    }
+}
+
+impl Meter {
+    /// For the connection whose broker this is.
+    #[must_use]
+    pub fn new(broker: Arc<Broker>) -> Self {
+        Self { broker, fetches: Mutex::default() }
+    }
+
+    /// Whether anybody has a quota. If not, the front-end needs no other call.
+    pub fn has_quotas(&self) -> bool {
+        self.broker.shared.handle.get().is_some_and(|handle| !handle.catalogue().quotas().is_empty())
+    }
+
+    /// Waits until the client may write, and counts `bytes`. `None` if it has no quota, or if the node stops. Also
+    /// `None` if it may write to no channel: it could otherwise block a bucket that it shares with others.
+    pub async fn admit_produce(&self, client_id: Option<&str>, bytes: usize) -> Option<Admitted> {
+        if !self.broker.may_write() {
+            return None;
+        }
+        self.admit(Direction::Produce, client_id, wide(bytes), self.now()).await
+    }
+
+    /// Waits until the client may read. `None` if it has no quota, or if the node stops. `log` tells apart the fetches
+    /// that a connection runs at the same time. Call [`Meter::settle_fetch`] after the fetch.
+    ///
+    /// If the call is cancelled, the next one with the same `log` continues at its place in the queue.
+    pub async fn admit_fetch(&self, client_id: Option<&str>, log: Option<LogId>) -> Option<Admitted> {
+        let now = self.now();
+        let (expected, since) =
+            self.remember(log, |last| (last.bytes, *last.waiting_since.get_or_insert(now)));
+        let admitted = self.admit(Direction::Consume, client_id, expected, since).await;
+        self.remember(log, |last| last.waiting_since = None);
+        admitted
+    }
+
+    /// The size to which the front-end limits the answer, so that its debt is short. One batch may still exceed it.
+    pub fn fetch_bytes_max(&self, admitted: &Admitted) -> usize {
+        narrow(admitted.bucket.burst_bytes(self.now())).max(1)
+    }
+
+    /// Counts the `bytes` of the batches that a fetch has got.
+    pub fn settle_fetch(&self, admitted: &mut Admitted, log: Option<LogId>, bytes: usize) {
+        let prepaid = std::mem::take(&mut admitted.prepaid);
+        admitted.bucket.take(wide(bytes), prepaid, self.now());
+        self.remember(log, |last| last.bytes = wide(bytes));
+    }
+
+    /// How long the client should pause after this request, at most 5 s. The metrics count it as announced.
+    pub fn throttle_time(&self, admitted: &Admitted) -> Duration {
+        let pause = admitted.bucket.debt(self.now()).min(ANNOUNCED_MAX);
+        self.count(admitted.direction, "announced", pause);
+        pause
+    }
+
+    async fn admit(
+        &self,
+        direction: Direction,
+        client_id: Option<&str>,
+        bytes: u64,
+        since: Duration,
+    ) -> Option<Admitted> {
+        // Repeats only if the client has got another bucket.
+        loop {
+            let bucket = self.bucket(direction, client_id)?;
+            let waiter = bucket.enter(since);
+            loop {
+                waiter.turn().await;
+                if !Arc::ptr_eq(&self.bucket(direction, client_id)?, &bucket) {
+                    break;
+                }
+                let now = self.now();
+                let debt = bucket.debt(now);
+                if debt.is_zero() {
+                    bucket.take(bytes, 0, now);
+                    self.count(direction, "enforced", now.saturating_sub(since));
+                    return Some(Admitted { bucket: Arc::clone(&bucket), direction, prepaid: bytes });
+                }
+                tokio::select! {
+                    biased;
+                    () = self.broker.stopped() => return None,
+                    () = self.broker.shared.effects.sleep(debt.min(SLEEP_MAX)) => {}
+                }
+            }
+        }
+    }
+
+    fn bucket(&self, direction: Direction, client_id: Option<&str>) -> Option<Arc<Bucket>> {
+        let user = match self.broker.principal.as_ref()? {
+            Principal::Anonymous => ANONYMOUS,
+            Principal::Client(name) | Principal::User(name) => name.as_str(),
+        };
+        let catalogue = self.broker.shared.handle.get()?.catalogue();
+        self.broker.shared.buckets.of(catalogue.quotas(), (user, client_id), direction, self.now())
+    }
+
+    fn count(&self, direction: Direction, kind: &'static str, time: Duration) {
+        if time >= COUNTED_MIN {
+            self.broker.counts().observe_throttle(direction, kind, time);
+        }
+    }
+
+    /// Changes what the connection remembers of the fetches of `log`. An entry that says nothing is removed.
+    fn remember<T>(&self, log: Option<LogId>, change: impl FnOnce(&mut Fetches) -> T) -> T {
+        let mut fetches = self.fetches.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = fetches.remove(&log).unwrap_or_default();
+        let result = change(&mut last);
+        if last.bytes > 0 || last.waiting_since.is_some() {
+            if fetches.len() >= REMEMBERED_MAX {
+                fetches.pop_first();
+            }
+            fetches.insert(log, last);
+        }
+        result
+    }
+
+    fn now(&self) -> Duration {
+        self.broker.shared.effects.now()
+    }
+}

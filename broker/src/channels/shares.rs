@@ -1,0 +1,57 @@
+//! A principal's share of the channels and partitions of the cluster.
+//!
+//! Channels have no owner. So a channel counts for each principal that may create or alter it. That needs no state, and all
+//! nodes count alike. Requests that run on different nodes at the same time do not see each other.
+
+use std::sync::Arc;
+
+use tidelog_consensus::apply::catalogue::channel::Channel;
+use tidelog_consensus::apply::catalogue::{CHANNELS_MAX, PARTITIONS_MAX};
+use tidelog_wire::access::{Operation, ResourceKind};
+
+use crate::health::Monitor;
+use crate::shares::{Budget, InUse, Share, Stored};
+use crate::{Broker, BrokerError};
+
+#[derive(Debug)]
+pub(crate) struct ChannelShares {
+    channels: Arc<Budget>,
+    partitions: Arc<Budget>,
+}
+
+impl ChannelShares {
+    pub(crate) fn new(health: &Monitor) -> Self {
+        let task = "Delete channels that this principal may create or alter and does not need: see `tidelog channel list`.";
+        let budget = |what, total: u32| health.budget(what, total.into(), task);
+        Self { channels: budget("channels", CHANNELS_MAX), partitions: budget("partitions", PARTITIONS_MAX) }
+    }
+}
+
+impl Broker {
+    /// Checks that the client may add so many channels and partitions. Keep the result until this node knows them.
+    pub(super) fn admit_partitions(&self, channels: u64, partitions: u64) -> Result<Vec<Share>, BrokerError> {
+        let Some(client) = self.limited_client().filter(|_| partitions > 0) else { return Ok(Vec::new()) };
+        let (catalogue, shares) = (self.attached()?.catalogue(), &self.shared.channel_shares);
+        let is_own = |channel: &&Channel| {
+            let may = |operation| self.may(operation, ResourceKind::Channel, &channel.name);
+            may(Operation::Create)
+                || may(Operation::Alter)
+                || self.may(Operation::Create, ResourceKind::Cluster, "")
+        };
+        let admit = |what: &str, budget: &Arc<Budget>, amount, size: fn(&Channel) -> u64| {
+            let all = catalogue.channels().map(size).sum();
+            let count = || Stored { own: catalogue.channels().filter(is_own).map(size).sum(), all };
+            budget.admit((client, amount), all, count).map_err(|InUse { used, max, .. }| {
+                let reason = format!(
+                    "{client} would have {used} {what}, but its share of the cluster is {max}: delete channels that it \
+                     may create or alter"
+                );
+                BrokerError::InvalidRequest { reason }
+            })
+        };
+        Ok(vec![
+            admit("channels", &shares.channels, channels, |_| 1)?,
+            admit("partitions", &shares.partitions, partitions, |channel| channel.partitions().into())?,
+        ])
+    }
+}

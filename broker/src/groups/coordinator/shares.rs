@@ -1,0 +1,128 @@
+//! A principal's share of the consumer groups, their offsets and their members.
+//!
+//! Groups have no owner. So a group counts for each principal that may `read` it. That needs no state, and the next
+//! coordinator counts alike. A client at its share gets the errors of the limits themselves. Its heartbeats go on, and so do
+//! commits that replace offsets.
+
+use std::sync::Arc;
+
+use tidelog_consensus::apply::catalogue::CLAIMS_MAX;
+use tidelog_consensus::apply::{
+    ALL_MEMBERSHIP_BYTES_MAX, CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, Catalogue, ConsumerGroup,
+    ConsumerState, offset_bytes,
+};
+use tidelog_consensus::entry::ConsumerCommand;
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::kafka::ErrorCode;
+use tidelog_wire::lengths::wide;
+
+use crate::Broker;
+use crate::groups::shard::Shard;
+use crate::health::Monitor;
+use crate::shares::{Budget, Share, Stored};
+
+/// Most bytes of subscriptions and assignments on one node.
+pub(super) const NODE_MEMBER_BYTES_MAX: usize = 64 << 20;
+
+#[derive(Debug)]
+pub(crate) struct GroupShares {
+    names: Arc<Budget>,
+    groups: Arc<Budget>,
+    offset_bytes: Arc<Budget>,
+    member_bytes: Arc<Budget>,
+    node_member_bytes: Arc<Budget>,
+}
+
+impl GroupShares {
+    pub(crate) fn new(health: &Monitor) -> Self {
+        let task = "Find the program that uses ever new group ids or large subscriptions, and delete its groups: see \
+                    `tidelog group list`.";
+        let budget = |what, total| health.budget(what, total, task);
+        Self {
+            names: budget("names of consumer groups", CLAIMS_MAX.into()),
+            groups: budget("consumer groups in one raft group", CONSUMER_GROUPS_MAX.into()),
+            offset_bytes: budget("bytes of offsets in one raft group", CONSUMER_BYTES_MAX),
+            member_bytes: budget("bytes of members in one raft group", wide(ALL_MEMBERSHIP_BYTES_MAX)),
+            node_member_bytes: budget("bytes of members of consumer groups", wide(NODE_MEMBER_BYTES_MAX)),
+        }
+    }
+}
+
+/// Keep each result until its change is applied.
+impl Broker {
+    /// Checks that the client may claim one more name.
+    pub(super) fn admit_name(&self, catalogue: &Catalogue, name: &str) -> Result<Option<Share>, ErrorCode> {
+        let (budget, all) = (&self.shared.group_shares.names, wide(catalogue.claim_count()));
+        let names = catalogue.claimed_names().map(|name| (name, 1));
+        self.admit_to(budget, catalogue.claim(name).is_none().into(), all, names)
+    }
+
+    /// Checks that the client may use the group `name`, which may be a new one.
+    pub(super) fn admit_group(
+        &self,
+        (state, shard): (&ConsumerState, &Shard),
+        name: &str,
+    ) -> Result<Option<Share>, ErrorCode> {
+        let is_stored = |name: &str| state.group(name).is_some_and(|group| !group.is_empty());
+        let is_new = !is_stored(name) && shard.group(name).is_none();
+        let stored = state.groups().filter(|(_, group)| !group.is_empty()).map(|(name, _)| name);
+        let groups = stored.chain(shard.sizes().map(|(name, _)| name).filter(|name| !is_stored(name)));
+        let at_most = wide(state.groups().len() + shard.sizes().len());
+        self.admit_to(&self.shared.group_shares.groups, is_new.into(), at_most, groups.map(|name| (name, 1)))
+    }
+
+    /// Checks that the client may store the offsets of `command`, and their group.
+    pub(super) fn admit_offsets(
+        &self,
+        (state, shard): (&ConsumerState, &Shard),
+        command: &ConsumerCommand,
+    ) -> Result<[Option<Share>; 2], ErrorCode> {
+        let (name, set, replaced) = match command {
+            ConsumerCommand::Commit { name, set, .. } => (name, set, state.group(name)),
+            ConsumerCommand::Stage { name, set, .. } => (name, set, None),
+            _ => return Ok([None, None]),
+        };
+        if set.is_empty() || self.limited_client().is_none() {
+            return Ok([None, None]);
+        }
+        let freed = offset_bytes(set.iter().filter_map(|(log, _)| replaced?.offsets.get(log)));
+        let more = offset_bytes(set.iter().map(|(_, offset)| offset)).saturating_sub(freed);
+        let sizes = state.groups().map(|(name, group)| (name, ConsumerGroup::offset_bytes(group)));
+        let bytes = self.admit_to(&self.shared.group_shares.offset_bytes, more, state.offset_bytes(), sizes);
+        let both = bytes.and_then(|bytes| Ok([bytes, self.admit_group((state, shard), name)?]));
+        both.map_err(|_| ErrorCode::INVALID_COMMIT_OFFSET_SIZE)
+    }
+
+    /// Checks that the members of the client may send `bytes` more to `shard`.
+    pub(super) fn admit_members(&self, shard: &Shard, bytes: usize) -> Result<Option<Share>, ErrorCode> {
+        self.admit_to(&self.shared.group_shares.member_bytes, wide(bytes), wide(shard.bytes()), shard.sizes())
+    }
+
+    /// Checks that they may send `bytes` more to a node with these `shards`.
+    pub(super) fn admit_members_of_node<'a>(
+        &self,
+        shards: impl Iterator<Item = &'a Shard> + Clone,
+        bytes: usize,
+    ) -> Result<Option<Share>, ErrorCode> {
+        let (budget, all) =
+            (&self.shared.group_shares.node_member_bytes, shards.clone().map(Shard::bytes).sum());
+        self.admit_to(budget, wide(bytes), wide(all), shards.flat_map(Shard::sizes))
+    }
+
+    /// `sizes` has what each group uses of the budget, and their sum is not above `at_most`.
+    fn admit_to<'a>(
+        &self,
+        budget: &Arc<Budget>,
+        amount: u64,
+        at_most: u64,
+        sizes: impl Iterator<Item = (&'a str, u64)>,
+    ) -> Result<Option<Share>, ErrorCode> {
+        let Some(client) = self.limited_client().filter(|_| amount > 0) else { return Ok(None) };
+        let add = |Stored { own, all }, (name, size)| {
+            let is_own = self.may(Operation::Read, ResourceKind::ConsumerGroup, name);
+            Stored { own: if is_own { own + size } else { own }, all: all + size }
+        };
+        let share = budget.admit((client, amount), at_most, || sizes.fold(Stored::default(), add));
+        share.map(Some).map_err(|_| ErrorCode::GROUP_MAX_SIZE_REACHED)
+    }
+}

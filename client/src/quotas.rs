@@ -1,0 +1,30 @@
+//! Requests about quotas. They need the permissions `describe-configs` and `alter-configs` for the cluster.
+
+use tidelog_wire::protocol::{AccessRequest, Answer, Request};
+use tidelog_wire::quotas::{Entity, QuotaChange, Rates};
+
+use crate::admin::unexpected;
+use crate::client::{Client, Target};
+use crate::error::ClientError;
+
+impl Client {
+    /// Returns all quotas, ascending by entity. The list has every change that was acknowledged before.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn quotas(&self) -> Result<Vec<(Entity, Rates)>, ClientError> {
+        let request = Request::Access(AccessRequest::Quotas);
+        match self.answer(self.call_of(Target::Any, &request)).await? {
+            (_, Answer::Quotas(quotas)) => Ok(quotas),
+            (node, _) => Err(unexpected(node, &request)),
+        }
+    }
+
+    /// Sets or removes rates of a quota. On return, the change is durable on a quorum.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], also until every node supports quotas; [`ClientError::Timeout`].
+    pub async fn change_quota(&self, change: QuotaChange) -> Result<(), ClientError> {
+        self.change_access(AccessRequest::ChangeQuota { change: Box::new(change), dry_run: false }).await
+    }
+}

@@ -1,0 +1,71 @@
+//! Quotas.
+
+use tidelog_wire::ids::TimestampMs;
+use tidelog_wire::quotas::{Entity, QUOTAS_MAX, QuotaChange, Rates};
+
+use super::*;
+use crate::entry::AccessChange;
+use crate::entry::events::Cause;
+
+const WRITING: Rates = Rates { produce: Some(1000), consume: None };
+const READING: Rates = Rates { produce: None, consume: Some(2000) };
+
+fn alice() -> Entity {
+    Entity::of_texts(Some("alice"), Some("*"))
+}
+
+fn command(change: QuotaChange) -> MetaCommand {
+    MetaCommand::ChangeAccess(AccessChange::ChangeQuota(change))
+}
+
+/// Release 0.1 reads the checkpoints of a cluster that has no quota.
+#[test]
+fn only_a_catalogue_with_quotas_has_format_2() {
+    let golden = include_bytes!("../../../../testdata/format-2/catalogue-quotas.bin");
+    let mut catalogue = golden_catalogue();
+    catalogue.apply(command(QuotaChange::set(alice(), WRITING)));
+    assert_eq!(catalogue.encode(), golden);
+    assert_eq!(Catalogue::decode(golden).as_ref(), Ok(&catalogue));
+    catalogue.apply(command(QuotaChange::replace(alice(), Rates::default())));
+    assert_eq!(catalogue.encode(), golden_catalogue().encode());
+}
+
+#[test]
+fn each_rate_changes_by_itself_and_a_repeated_change_makes_no_event() {
+    let mut catalogue = catalogue();
+    let (set, replace) = (QuotaChange::set, QuotaChange::replace);
+    for change in
+        [set(alice(), WRITING), set(alice(), READING), set(alice(), READING), replace(alice(), READING)]
+    {
+        let cause = Cause { node: NodeId(1), time: TimestampMs(5), actor: None, reason: None };
+        assert_eq!(catalogue.apply(command(change).caused_by(cause)), Outcome::Noted);
+    }
+    let texts: Vec<String> = catalogue.events(Some(0), 10).0.into_iter().map(|event| event.text).collect();
+    let expected = ["producer_byte_rate=1000", "consumer_byte_rate=2000", "producer_byte_rate removed"];
+    assert_eq!(
+        texts,
+        expected.map(|text| format!("changed the quota of user `alice` and client id `*`: {text}"))
+    );
+    assert_eq!(catalogue.quotas().get(&alice()), Some(&READING));
+}
+
+#[test]
+fn a_full_list_of_quotas_refuses_only_new_entities() {
+    let mut catalogue = catalogue();
+    let mut set = |number: u32, rates| {
+        catalogue.apply(command(QuotaChange::set(Entity::of_texts(None, Some(&number.to_string())), rates)))
+    };
+    for number in 0..QUOTAS_MAX {
+        assert_eq!(set(number, WRITING), Outcome::Noted);
+    }
+    assert!(matches!(set(QUOTAS_MAX, WRITING), Outcome::Refused(Refusal::TooMuchAccess { .. })));
+    assert_eq!(set(0, READING), Outcome::Noted);
+    let zero = Rates { produce: Some(0), consume: None };
+    assert!(matches!(set(0, zero), Outcome::Refused(Refusal::InvalidAccess { .. })));
+}
+
+#[test]
+fn a_dry_run_is_refused_until_every_node_supports_quotas() {
+    let refused = catalogue().check_quota(&QuotaChange::set(alice(), WRITING));
+    assert_eq!(refused, Err(Refusal::UpgradeIncomplete { supported: 1, needed: 2 }));
+}

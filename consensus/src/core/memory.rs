@@ -1,0 +1,44 @@
+//! The memory for entries, which all replicas of a node share.
+//!
+//! A replica may use what the others leave of each limit in [`CoreLimits`], and always enough for one message. So a group
+//! that is stuck slows the others down, but never stops them.
+
+use super::config::CoreLimits;
+
+/// Bytes of entries that one or several replicas hold.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Memory {
+    /// In memory for raft.
+    pub(super) tail: u64,
+    /// Proposed, and not committed.
+    pub(super) uncommitted: u64,
+    /// Given to apply.
+    pub(super) applying: u64,
+}
+
+impl Memory {
+    pub(super) const fn plus(self, other: Self) -> Self {
+        let Self { tail, uncommitted, applying } = other;
+        Self {
+            tail: self.tail + tail,
+            uncommitted: self.uncommitted + uncommitted,
+            applying: self.applying + applying,
+        }
+    }
+
+    pub(super) const fn minus(self, part: Self) -> Self {
+        let Self { tail, uncommitted, applying } = part;
+        Self {
+            tail: self.tail - tail,
+            uncommitted: self.uncommitted - uncommitted,
+            applying: self.applying - applying,
+        }
+    }
+}
+
+impl CoreLimits {
+    /// The part of the limit `max` for a replica while the others hold `taken`.
+    pub(super) fn left(&self, max: u64, taken: u64) -> u64 {
+        max.saturating_sub(taken).max(self.message_bytes_max.min(max))
+    }
+}

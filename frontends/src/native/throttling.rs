@@ -1,0 +1,85 @@
+//! Quotas for native clients. The name of the certificate is the user, and there is no client id.
+//!
+//! - A stream reads no payload until the quota allows it. The flow control of QUIC slows the client down meanwhile,
+//!   and its other streams continue.
+//! - A fetch waits before it takes memory for its answer. If that takes too long, it gets an answer without batches,
+//!   because the client would otherwise give the node up. Its next fetch of the log gets the same place in the queue.
+//!
+//! Not here: buckets and waiting ([`tidelog_broker::Meter`]).
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_broker::{Admitted, Broker, BrokerError, Fetched, Isolation};
+use tidelog_wire::protocol::{FetchRequest, OffsetSpec};
+use tokio::time::{Instant, timeout};
+
+use super::connection::Peer;
+use super::stream::StreamEnd;
+use crate::budget::ResponseBudget;
+
+/// How long a fetch waits for its quota, beyond the wait that it asks for. The client repeats it after 3.3 s by default.
+const HOLD_MAX: Duration = Duration::from_secs(2);
+
+/// Waits until the quota allows a payload of `bytes`. `None` if it has no quota.
+pub(super) async fn admit_payload(peer: &Peer, bytes: usize) -> Result<Option<Admitted>, StreamEnd> {
+    if bytes == 0 || !peer.meter.has_quotas() {
+        return Ok(None);
+    }
+    tokio::select! {
+        biased;
+        admitted = peer.meter.admit_produce(None, bytes) => Ok(admitted),
+        _ = peer.connection.closed() => Err(StreamEnd::Gone),
+    }
+}
+
+/// As [`Broker::fetch_with`], within the quota of the client.
+pub(super) async fn fetch(
+    peer: &Peer,
+    request: &FetchRequest,
+    isolation: Isolation,
+    budget: &mut ResponseBudget,
+) -> Result<Fetched, BrokerError> {
+    if peer.meter.has_quotas() {
+        // On the heap, so that fetches without a quota stay small.
+        Box::pin(metered(peer, request, isolation, budget)).await
+    } else {
+        peer.broker.fetch_with(request, isolation, budget).await
+    }
+}
+
+async fn metered(
+    Peer { broker, meter, .. }: &Peer,
+    request: &FetchRequest,
+    isolation: Isolation,
+    budget: &mut ResponseBudget,
+) -> Result<Fetched, BrokerError> {
+    let (arrived, log) = (Instant::now(), Some(request.log));
+    let wait = Duration::from_millis(request.max_wait_ms.into()).min(broker.limits().fetch_wait);
+    let Ok(mut admitted) = timeout(wait + HOLD_MAX, meter.admit_fetch(None, log)).await else {
+        return without_batches(broker, request).await;
+    };
+    let mut request = request.clone();
+    request.max_wait_ms =
+        u32::try_from(wait.saturating_sub(arrived.elapsed()).as_millis()).unwrap_or(u32::MAX);
+    if let Some(admitted) = &admitted {
+        request.max_bytes =
+            request.max_bytes.min(u32::try_from(meter.fetch_bytes_max(admitted)).unwrap_or(u32::MAX));
+    }
+    let fetched = broker.fetch_with(&request, isolation, budget).await;
+    if let Some(admitted) = &mut admitted {
+        let bytes = fetched.iter().flat_map(|fetched| &fetched.batches).map(Bytes::len).sum();
+        meter.settle_fetch(admitted, log, bytes);
+    }
+    fetched
+}
+
+async fn without_batches(broker: &Broker, request: &FetchRequest) -> Result<Fetched, BrokerError> {
+    let FetchRequest { log, offset, any_replica, .. } = *request;
+    let log_start = broker.offset_at(log, OffsetSpec::Earliest, any_replica).await?;
+    // In this order, the first is never above the second.
+    let last_stable_offset = broker.offset_at(log, OffsetSpec::Stable, any_replica).await?;
+    let high_watermark = broker.offset_at(log, OffsetSpec::Latest, any_replica).await?;
+    let (compacted_to, batches) = (broker.compacted_to(log)?, Vec::new());
+    Ok(Fetched { high_watermark, last_stable_offset, log_start, next_offset: offset, compacted_to, batches })
+}

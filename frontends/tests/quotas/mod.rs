@@ -1,0 +1,90 @@
+//! Quotas over real connections. `cargo xtask quotas` measures the rates with real clients.
+
+use super::administration::{create, topic};
+use super::*;
+
+/// Sets both rates of the client id of the tests, or removes them. Returns once the node at `address` has the change.
+async fn set_rates(address: SocketAddr, rate: Option<f64>) {
+    let entity =
+        vec![QuotaEntity { entity_type: "client-id".to_owned(), entity_name: Some("test".to_owned()) }];
+    let ops = ["producer_byte_rate", "consumer_byte_rate"].map(|key| QuotaOperation {
+        key: key.to_owned(),
+        value: FloatBits(rate.unwrap_or(0.0).to_bits()),
+        remove: rate.is_none(),
+    });
+    let entries = vec![QuotaAlteration { entity, ops: ops.into() }];
+    let request = AlterClientQuotasRequest { entries, validate_only: false };
+    until("a change of the quota", || async {
+        let mut client = Client::connect(address).await;
+        let changed = ask!(client, 1, AlterClientQuotas, request.clone()).entries[0].error_code;
+        let found = ask!(client, 1, DescribeClientQuotas, DescribeClientQuotasRequest::default()).entries?;
+        (changed == ErrorCode::NONE && found.is_empty() == rate.is_none()).then_some(())
+    })
+    .await;
+}
+
+fn batch() -> ProduceRequest {
+    produce(0, numbered(0..1000), -1)
+}
+
+/// Writes one batch, sets the rates, and returns the leader. At one byte per second, no debt is paid during a test.
+async fn throttled_leader(addresses: &[SocketAddr]) -> SocketAddr {
+    create(addresses, vec![topic(TOPIC, 1, &[])]).await;
+    let leader = until("a leader that takes a batch", || async {
+        let leader = leaders(addresses[0], TOPIC).await[0];
+        let answer = produced(Client::connect(leader).await.ask(9, Request::Produce(batch())).await);
+        (answer.error_code == ErrorCode::NONE).then_some(leader)
+    })
+    .await;
+    set_rates(leader, Some(1.0)).await;
+    leader
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_over_its_quota_gets_a_throttle_time_and_its_next_request_waits() {
+    let (_cluster, addresses) = start().await;
+    let leader = throttled_leader(&addresses).await;
+
+    let mut client = Client::connect(leader).await;
+    let written = ask!(client, 9, Produce, batch());
+    assert_eq!(written.throttle_time_ms, 5000, "the limit, although the debt takes hours");
+    let whole = || fetch(&[(0, 0, 1 << 20)], 1, 10_000);
+    let read = ask!(client, 11, Fetch, whole());
+    assert_eq!(read.throttle_time_ms, 5000);
+    let bytes = read.responses[0].partitions[0].records.0.concat();
+    assert_eq!(records(bytes.into()).len(), 1000, "only one batch, although the log has more");
+
+    // A new connection has the same debt, and other requests do not wait for it.
+    let mut waiting = Client::connect(leader).await;
+    waiting.send(9, &Request::Produce(batch())).await;
+    ask!(client, 9, Metadata, metadata_of(TOPIC));
+    set_rates(leader, None).await;
+    let (_, answer) = waiting.receive(ApiKey::Produce, 9).await.unwrap();
+    let Response::Produce(answer) = answer else { panic!("{answer:?}") };
+    assert_eq!(answer.throttle_time_ms, 0, "the batch was read only after the removal of the quota");
+}
+
+/// Regression: a fetch waited without a limit, and was charged even if its client had given up long ago.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: cargo xtask slow-tests"]
+async fn a_fetch_that_waits_too_long_gets_no_partitions_and_its_session_continues() {
+    let (_cluster, addresses) = start().await;
+    let leader = throttled_leader(&addresses).await;
+    let mut client = Client::connect(leader).await;
+    let of_session = |session_id, session_epoch, partitions: &[(i32, i64, i32)]| FetchRequest {
+        session_id,
+        session_epoch,
+        ..fetch(partitions, 1, 10_000)
+    };
+    let id = ask!(client, 11, Fetch, of_session(0, 0, &[(0, 0, 1 << 20)])).session_id;
+
+    let postponed = ask!(client, 11, Fetch, of_session(id, 1, &[(0, 1000, 1 << 20)]));
+    assert_eq!((postponed.error_code, postponed.session_id), (ErrorCode::NONE, id));
+    assert!(postponed.responses.is_empty() && postponed.throttle_time_ms > 0, "{postponed:?}");
+
+    set_rates(leader, None).await;
+    ask!(client, 9, Produce, batch());
+    let read = ask!(client, 11, Fetch, of_session(id, 2, &[]));
+    let bytes = read.responses[0].partitions[0].records.0.concat();
+    assert_eq!(records(bytes.into())[0].0, 1000, "the offset in the postponed fetch");
+}
