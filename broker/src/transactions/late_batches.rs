@@ -27,6 +27,8 @@ use tokio::sync::Notify;
 
 /// Most logs that a connection remembers. Forgetting one costs another retry.
 const KNOWN_MAX: usize = 16_384;
+/// From this many on, a connection forgets what has been proven for its earlier producers.
+const KNOWN_OF_EARLIER_MAX: usize = 256;
 /// Half of all sequence numbers. They wrap around at twice this value.
 const HALF: i32 = 1 << 30;
 
@@ -150,6 +152,13 @@ impl LateBatches {
 }
 
 fn remember(all: &mut BTreeMap<(ProducerId, LogId), Known>, key: (ProducerId, LogId), known: Known) {
+    let (producer, _) = key;
+    let is_of_producer = |(id, _): &(ProducerId, LogId)| *id == producer;
+    let neighbours = || all.range(..key).next_back().into_iter().chain(all.range(key..).next());
+    if all.len() >= KNOWN_OF_EARLIER_MAX && !neighbours().any(|(key, _)| is_of_producer(key)) {
+        // Doubts stay, because they keep late batches out.
+        all.retain(|_, known| known.proof != Proof::Trusted);
+    }
     if all.len() >= KNOWN_MAX {
         all.pop_first();
     }
@@ -171,5 +180,33 @@ impl Exemptions {
         }
         node.status(group).is_some_and(|status| status.serves)
             && known.insert((id, log), number) != Some(number)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_wire::ids::{Generation, Partition};
+
+    use super::*;
+
+    /// Regression: a connection remembered 16,384 producers. With a new id for each transaction on 64 connections, a
+    /// node grew by 150 MB.
+    #[test]
+    fn a_connection_forgets_earlier_producers_but_no_doubt_and_no_log_of_its_current_one() {
+        let log = |partition| LogId { generation: Generation(1), partition: Partition(partition) };
+        let known = |proof| Known { epoch: 0, number: 1, proof };
+        let (mut all, doubted) = (BTreeMap::new(), (ProducerId(0), log(0)));
+        remember(&mut all, doubted, known(Proof::Refused(7)));
+        for producer in 1..20_000 {
+            remember(&mut all, (ProducerId(producer), log(0)), known(Proof::Trusted));
+            assert!(all.len() <= KNOWN_OF_EARLIER_MAX);
+        }
+        assert!(all.contains_key(&doubted));
+
+        let current = ProducerId(20_000);
+        for partition in 0..4_096 {
+            remember(&mut all, (current, log(partition)), known(Proof::Trusted));
+        }
+        assert_eq!(all.keys().filter(|(producer, _)| *producer == current).count(), 4_096);
     }
 }
