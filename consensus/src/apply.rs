@@ -45,7 +45,7 @@ pub mod versions;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use tidelog_engine::log::LogReader;
+use tidelog_engine::log::{LogReader, SpaceAhead};
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, Members};
 use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, RaftIndex, TimestampMs};
 
@@ -73,12 +73,18 @@ pub use readers::LogReaders;
 pub(crate) use salvaged::{fence_transactional_ids, follow_transactions};
 pub use versions::APPLY_VERSION;
 
-use crate::core::{ApplyTask, CheckpointFacts, Committed, Token};
+use crate::core::{ApplyTask, CheckpointFacts, Committed, Token, WriteAhead};
 use crate::entry::{self, Command, Ends};
 use crate::invariants::{GroupInvariant, at_most, check, contain, equal};
 use crate::outcome::{Outcome, Refusal};
+use crate::raft_log::WrittenAhead;
 use data::{Append, ClosedLogs, DataMachine, with_damage};
 use reconcile::GroupProgress;
+
+/// Most logs whose frames are written ahead of one write of the raft log. Each costs a sync.
+const LOGS_AHEAD_MAX: usize = 4;
+/// From this apply version on, no release runs here that cannot read a reference.
+const REFERENCES_VERSION: u16 = 2;
 
 /// The state machines of all groups of one node.
 #[derive(Debug)]
@@ -324,6 +330,11 @@ impl Machines {
             return Err(ApplyError::OutOfOrder { group, expected, found: committed.index });
         }
         let at = EntryId { index: committed.index, term: committed.term };
+        if let Machine::Logs(logs) = &mut state.machine
+            && at.term > state.applied.term
+        {
+            logs.begin_term(at)?;
+        }
         if let Some(members) = &committed.members {
             let voters = members.voters.len();
             check(voters > 0, GroupInvariant::HasVoter, 0, voters)
@@ -361,11 +372,49 @@ impl Machines {
         Ok(outcome)
     }
 
+    /// Writes the frames of a request's batches before their entries are committed, and adds them to `written`. Does
+    /// nothing in a group with one voter, which could not replace a damaged batch. Returns the most bytes that a
+    /// checkpoint would allow a log to write ahead.
+    ///
+    /// # Errors
+    /// A bug. The group is stopped.
+    pub fn write_ahead(
+        &mut self,
+        request: &WriteAhead,
+        written: &mut WrittenAhead,
+    ) -> Result<u64, ApplyError> {
+        let WriteAhead { group, logs, unapplied } = request;
+        let is_able = |state: &&mut GroupMachine| {
+            !state.has_stopped && state.apply_version >= REFERENCES_VERSION && state.members.voters.len() > 1
+        };
+        let Some(state) = self.groups.get_mut(group).filter(is_able) else { return Ok(0) };
+        let next = state.applied.index.get().saturating_add(1);
+        let unapplied =
+            unapplied.iter().position(|entry| entry.index == next).and_then(|at| unapplied.get(at..));
+        let (Machine::Logs(machine), Some(unapplied)) = (&mut state.machine, unapplied) else { return Ok(0) };
+        let after_checkpoint = contain(*group, || {
+            let mut most = 0;
+            for log in logs {
+                if written.admits(*log, LOGS_AHEAD_MAX)
+                    && let SpaceAhead::AfterCheckpoint(bytes) = machine.write_ahead(*log, unapplied, written)
+                {
+                    most = bytes.max(most);
+                }
+            }
+            Ok(most)
+        });
+        after_checkpoint.inspect_err(|error| self.stop(*group, error))
+    }
+
     /// Whether the task only appends to existing segments that have enough space. Then it creates
     /// no file and syncs nothing.
     #[must_use]
     pub fn is_quick(&self, task: &ApplyTask) -> bool {
         let Some(logs) = self.logs_of(task.group) else { return false };
+        // The first entry of a term may cut frames.
+        if task.entries.last().map(|last| last.term) > self.applied(task.group).map(|applied| applied.term) {
+            return false;
+        }
         task.entries.iter().all(|committed| {
             let entry = &committed.entry;
             let bytes = u64::try_from(entry.data.len()).unwrap_or(u64::MAX);

@@ -63,7 +63,7 @@ pub use error::{CoreError, HaltReason, MessageRefusal, Remedy};
 pub use io::{
     Answer, ApplyTask, Committed, Compaction, Effects, ExportRequest, FetchSnapshot, Halt, Input,
     InstallSnapshot, Lane, LeaderChange, LogRead, Outgoing, Persist, Proposal, Refusal, Reply,
-    SnapshotMetadata, Staged, Token,
+    SnapshotMetadata, Staged, Token, WriteAhead,
 };
 pub(crate) use members::lets_another_count;
 pub use members::{ChangeRefusal, MemberChange};

@@ -233,6 +233,12 @@ defects! {
     CompactAborted: Quick,
     /// Compaction passes the last stable offset.
     CompactOpen: Quick,
+    /// The raft log refers to frames that are not synced.
+    ReferBeforeSync: Quick,
+    /// Frames are written ahead of entries that change their log.
+    WriteAheadOfAnything: Long,
+    /// A repair replaces files that the raft log refers to.
+    RepairOverReferences: Long,
 }
 
 thread_local! {

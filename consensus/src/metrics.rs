@@ -77,6 +77,8 @@ metrics! {
         proposals_failed: Counter = "tidelog_proposals_failed_total",
         /// Writes to the raft log. One write may have entries of many groups.
         raft_log_writes: Counter = "tidelog_raft_log_writes_total",
+        /// Bytes of batches that were written only into a segment, and not into the raft log.
+        written_once_bytes: Counter = "tidelog_written_once_bytes_total",
         /// Bytes written to the disk, by `kind`: `raft_log`, its `rewrites`, appends to `segments`, and `checkpoints`.
         written_bytes: Counters = "tidelog_disk_written_bytes_total",
         /// Rejected messages from other nodes.

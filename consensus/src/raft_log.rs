@@ -14,7 +14,7 @@
 //!
 //! Two implementations pass the same conformance tests. Servers use [`EngineLog`], based on
 //! raft-engine. The simulator uses [`SimLog`], based on the engine's storage trait, and can crash
-//! it.
+//! it. [`Resolved`] wraps both, and reads the batches that only a segment has.
 //!
 //! Not here: the recent entries in memory and the rule for compaction (`crate::core`), and the
 //! durable votes (`crate::votes`).
@@ -33,8 +33,8 @@ mod engine_log;
 mod engine_options;
 #[cfg(any(test, feature = "fuzzing"))]
 pub mod fuzzing;
-mod left_files;
 mod placed;
+mod references;
 mod sim_log;
 mod sim_record;
 mod torn_tail;
@@ -62,6 +62,7 @@ pub use engine_log::EngineLog;
 pub(crate) use engine_log::damaged_batches::begin_after_damage;
 pub use engine_options::EngineLogOptions;
 pub use placed::NotInPlace;
+pub use references::{Resolved, WrittenAhead, store_batches};
 pub use sim_log::{SimLog, SimLogOptions};
 pub use watched_files::{AbortOnSyncFailure, SyncPolicy, sync_failed};
 
@@ -140,6 +141,8 @@ pub struct GroupLog {
     pub damaged: Option<(RaftIndex, String)>,
     /// Runs of equal terms, in order. They cover the span exactly.
     pub terms: Vec<TermRun>,
+    /// The entries in the span whose batch is in a segment, in order.
+    pub references: Vec<RaftIndex>,
     /// The last hard state written, or the default one.
     pub hard_state: HardState,
     /// An unfinished installation of a snapshot.
@@ -157,6 +160,17 @@ impl GroupLog {
             return None;
         }
         self.terms.iter().rev().find(|run| run.first <= index).map(|run| run.term)
+    }
+
+    /// Begins after the entry `index`, which does not verify.
+    fn begin_after(&mut self, index: RaftIndex, error: &RaftLogError) {
+        let first = RaftIndex(index.get().saturating_add(1));
+        let run = self.term(first).map(|term| TermRun { first, term });
+        self.terms =
+            run.into_iter().chain(self.terms.iter().copied().filter(|run| run.first > first)).collect();
+        self.references.retain(|reference| *reference > index);
+        self.span = self.span.filter(|span| index < span.last).map(|span| Span { first, ..span });
+        self.damaged = Some((index, error.to_string()));
     }
 
     /// Whether the replica ever had data: the log has entries, or knows that entries are committed.
@@ -233,6 +247,20 @@ pub trait RaftLog: fmt::Debug + Send + Sync + 'static {
         high: RaftIndex,
         bytes_max: u64,
     ) -> Result<Vec<Entry>, RaftLogError>;
+
+    /// As [`RaftLog::entries`], but reads nothing from segments: a reference stays one.
+    ///
+    /// # Errors
+    /// As [`RaftLog::entries`].
+    fn stored_entries(
+        &self,
+        group: GroupId,
+        low: RaftIndex,
+        high: RaftIndex,
+        bytes_max: u64,
+    ) -> Result<Vec<Entry>, RaftLogError> {
+        self.entries(group, low, high, bytes_max)
+    }
 
     /// Drops the entries of `group` before `first_kept`. This is not synced, so a crash may restore
     /// them. The last entry always stays, so that the end of the log is known.

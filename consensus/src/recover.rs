@@ -57,7 +57,9 @@ use tidelog_engine::storage::{Storage, create_dir_durably, is_gone, parent};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
 
 use crate::apply::ApplyError;
-use crate::raft_log::{AbortOnSyncFailure, EngineLog, EngineLogOptions, RaftLogError, begin_after_damage};
+use crate::raft_log::{
+    AbortOnSyncFailure, EngineLog, EngineLogOptions, RaftLogError, Resolved, begin_after_damage,
+};
 use crate::votes::{Votes, VotesError};
 use evidence::{Condition, ReplicaEvidence};
 use intact::{Reach, unless_damaged};
@@ -307,16 +309,17 @@ fn open_engine(
 }
 
 /// Opens the raft log as a start does: it may use the disk reserve, and may begin after damage.
-fn open_raft_log(storage: &Arc<dyn Storage>, engine: &Engine) -> Result<EngineLog, RaftLogError> {
+fn open_raft_log(storage: &Arc<dyn Storage>, engine: &Engine) -> Result<Resolved, RaftLogError> {
     let dir = engine.raft_log_dir();
     let attempt =
         || EngineLog::open(Arc::clone(storage), &dir, EngineLogOptions::SERVER, Arc::new(AbortOnSyncFailure));
     let open = || engine.with_raft_reserve(attempt, |error| matches!(error, RaftLogError::Full { .. }));
-    open().or_else(|error| {
+    let stored = open().or_else(|error| {
         let is_shorter = matches!(error, RaftLogError::Damaged { .. })
             && begin_after_damage(engine, &dir, &error.to_string()).is_ok_and(|pieces| !pieces.is_empty());
         if is_shorter { open() } else { Err(error) }
-    })
+    })?;
+    Ok(Resolved::new(Arc::new(stored), Arc::clone(storage), engine.dir()))
 }
 
 /// Opens the data directory. Before that, intact groups get a checkpoint with all their entries.

@@ -40,6 +40,8 @@ pub enum LogInvariant {
     SyncedWithinFrames,
     /// The reader of a checkpoint accepts what it states about a log.
     CheckpointIsValid,
+    /// A frame that was written ahead is appended, unless another leader has replaced its entry.
+    AheadIsAppended,
 }
 
 impl fmt::Display for LogInvariant {
@@ -55,6 +57,7 @@ impl fmt::Display for LogInvariant {
             Self::FooterIsEnd => "end in the footer = end of the log",
             Self::SyncedWithinFrames => "synced_to <= end of the last frame",
             Self::CheckpointIsValid => "offsets in a checkpoint are in order",
+            Self::AheadIsAppended => "next frame of a leader = its frame that was written ahead",
         })
     }
 }

@@ -42,6 +42,7 @@ pub use reading::reader::SegmentExtent;
 pub use reading::verify::{BadRange, Verified};
 pub use reading::watch::{Subscription, Visible};
 pub use recovery::report::{Finding, LogRecovery, QuarantinedPiece};
+pub use writing::ahead::{BatchPlace, FrameAhead, SpaceAhead};
 pub use writing::sync::SyncJob;
 pub use writing::writer::LogWriter;
 

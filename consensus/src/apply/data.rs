@@ -17,6 +17,7 @@
 //! | file | content |
 //! |---|---|
 //! | `appends` | batches are appended |
+//! | `ahead` | frames of large batches are written before their entries are committed |
 //! | `log_commands` | all other changes of one log |
 //! | `marks` | cursors and other positions in a log |
 //! | `consumers` | offsets of consumer groups |
@@ -28,6 +29,7 @@
 //!
 //! Not here: deleting the files of closed logs ([`super::Machines::checkpoint_done`]).
 
+mod ahead;
 mod appends;
 pub(super) mod closed;
 pub(super) mod consumers;

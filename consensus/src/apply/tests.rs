@@ -2,6 +2,7 @@
 //! channel.
 
 mod added;
+mod ahead;
 mod consumers;
 mod continued;
 mod cursors;

@@ -147,6 +147,8 @@ pub struct CoreLimits {
     pub tokens_max: usize,
     /// Open read-index rounds, per group.
     pub reads_max: usize,
+    /// If a persist has this many bytes for one log, they are written only into its segment. `None`: never.
+    pub write_ahead_bytes: Option<u64>,
 }
 
 impl Default for CoreLimits {
@@ -164,6 +166,7 @@ impl Default for CoreLimits {
             read_bytes_per_tick_max: 4 * MIB,
             tokens_max: 65_536,
             reads_max: 1_024,
+            write_ahead_bytes: None,
         }
     }
 }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, HardState, Message};
 use tidelog_engine::replica::{EntryId, Members};
-use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, Term};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, RaftIndex, Term};
 
 use super::config::ReplicaStart;
 use super::error::{HaltReason, MessageRefusal};
@@ -187,6 +187,18 @@ pub struct Persist {
     pub votes: Vec<Vote>,
     /// Whether the writes need a sync. Never false with votes.
     pub sync: bool,
+    /// The groups whose `writes` have large batches.
+    pub ahead: Vec<WriteAhead>,
+}
+
+/// Asks to write the frames of large batches before the raft log, which then need not store them. It may be ignored.
+#[derive(Clone, Debug, PartialEq)]
+pub struct WriteAhead {
+    pub group: GroupId,
+    /// The logs with large batches among the new entries.
+    pub logs: Vec<LogId>,
+    /// The entries of the group after the last applied one, up to the new ones.
+    pub unapplied: Vec<Entry>,
 }
 
 /// Committed entries to apply.

@@ -210,7 +210,7 @@ impl NodeCore {
     pub fn collect(&mut self, effects: &mut Effects) {
         effects.halts.append(&mut self.unreported);
         let number = self.last_persist + 1;
-        let mut draft = Draft { number, writes: Vec::new(), votes: Vec::new() };
+        let mut draft = Draft { number, writes: Vec::new(), votes: Vec::new(), ahead: Vec::new() };
         for group in std::mem::take(&mut self.dirty) {
             effects.touched.insert(group);
             let Some(replica) = self.running(group) else { continue };
@@ -226,7 +226,8 @@ impl NodeCore {
         }
         if !draft.writes.is_empty() || !draft.votes.is_empty() {
             self.last_persist = number;
-            effects.persists.push(Persist { number, writes: draft.writes, votes: draft.votes, sync: true });
+            let Draft { writes, votes, ahead, .. } = draft;
+            effects.persists.push(Persist { number, writes, votes, sync: true, ahead });
         }
     }
 

@@ -1,7 +1,7 @@
 //! The raft log of a server: one raft-engine for all groups of the node.
 //!
 //! - Opening makes everything durable before it is used. Remove files that a full disk left behind
-//!   (`super::left_files`), and sync the directory. Sync each file before reading it
+//!   (`left_files`), and sync the directory. Sync each file before reading it
 //!   (`super::watched_files`). raft-engine truncates a tail that does not verify; if that tail was
 //!   synced once, opening fails (`super::torn_tail`). Finally write and sync a non-empty batch,
 //!   because raft-engine does not sync an empty one.
@@ -22,6 +22,7 @@
 //! Not here: when to compact and purge (`crate::runtime`).
 
 pub(super) mod damaged_batches;
+mod left_files;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -39,9 +40,9 @@ use tidelog_engine::replica::EntryId;
 use tidelog_engine::storage::{OpenMode, Position, Storage, bytes_below, create_dir_durably, parent};
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
 
+use self::left_files::{remove_passed_over, remove_unbegun};
 use super::engine_error::{disk_error, engine_error, opening_panic};
 use super::engine_options::EngineLogOptions;
-use super::left_files::{remove_passed_over, remove_unbegun};
 use super::torn_tail::{FileNumber, Queue, SummaryMark};
 use super::values::{
     decode_entry_ids, decode_hard_state, decode_index, decode_install_mark, decode_replica, encode_entry_ids,
@@ -387,6 +388,7 @@ impl<F: FileSystem + 'static> RaftLog for EngineLog<F> {
         let mut log = GroupLog {
             span: self.span(group),
             terms: Vec::new(),
+            references: Vec::new(),
             damaged: None,
             hard_state: self.value(group, HARD_STATE, decode_hard_state)?.unwrap_or_default(),
             install: self.value(group, INSTALL, decode_optional_mark)?.flatten(),

@@ -317,6 +317,7 @@ impl RaftLog for SimLog {
         let mut log = GroupLog {
             span: held.span(),
             terms: Vec::new(),
+            references: Vec::new(),
             damaged: None,
             hard_state: held.hard_state.clone(),
             install: held.install,

@@ -10,6 +10,7 @@ use raft::eraftpb::{Entry, HardState};
 use tidelog_engine::replica::EntryId;
 use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
 
+use super::references::is_reference;
 use super::{GroupLog, InstallMark, RaftLogError, Span, TermRun};
 
 /// Length of an encoded [`HardState`] and of an encoded [`InstallMark`].
@@ -154,7 +155,8 @@ pub(super) fn load_entries<E: Borrow<Entry>>(
                 let (damaged, error) = later.unwrap_or((index, error));
                 next = damaged.get();
                 log.span = (damaged < last).then(|| Span { first: RaftIndex(next.saturating_add(1)), last });
-                (log.terms, log.damaged) = (Vec::new(), Some((damaged, error.to_string())));
+                (log.terms, log.references) = (Vec::new(), Vec::new());
+                log.damaged = Some((damaged, error.to_string()));
             }
             Err(error) => return Err(error),
         }
@@ -176,6 +178,9 @@ fn note_entry(log: &mut GroupLog, index: RaftIndex, entry: &Entry) -> Result<(),
     }
     if entry.term > before || log.terms.is_empty() {
         log.terms.push(TermRun { first: index, term: Term(entry.term) });
+    }
+    if is_reference(entry) {
+        log.references.push(index);
     }
     Ok(())
 }

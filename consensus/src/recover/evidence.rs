@@ -8,7 +8,8 @@
 //! committed entries (`super::remains`). They win against every log that lacks them. Such a replica proves nothing
 //! about entries that it does not have. Its segments have no cursors, and may have gaps. So an intact log wins
 //! if it ends at the same entry. If it ends earlier, each may have records that the other lacks
-//! ([`Judgement::fills_gaps`]).
+//! ([`Judgement::fills_gaps`]). Frames that were written ahead may be uncommitted. They lose against a committed
+//! entry of a later term. Against an uncommitted one, nothing shows which is right, and the frames win.
 //!
 //! **Whether it is complete.** A record is acknowledged once a majority of the voters has persisted
 //! it. Suppose that at most half of the voters were not examined. Then every possible majority has
@@ -73,6 +74,8 @@ pub struct Remaining {
     pub gapless: RaftIndex,
     /// The last entry that this replica knows to be committed.
     pub committed: RaftIndex,
+    /// The entry of its newest checkpoint, which is committed for certain.
+    pub applied: EntryId,
     /// Whether its raft log is intact. If not, it continues with what its checkpoint and its segments
     /// have, and may lose more entries.
     pub is_whole: bool,
@@ -101,8 +104,9 @@ impl Remaining {
     #[must_use]
     pub fn judge(&self, evidence: &[ReplicaEvidence]) -> Judgement {
         let others = || evidence.iter().filter(|other| other.group == self.group);
-        let committed = others().map(|other| other.committed).fold(self.committed, RaftIndex::max);
-        let longer = others().filter(|other| self.lacks_entries_of(other));
+        let current = || others().filter(|other| !is_superseded(other.last, self.applied));
+        let committed = current().map(|other| other.committed).fold(self.committed, RaftIndex::max);
+        let longer = current().filter(|other| self.lacks_entries_of(other));
         let longer = longer.max_by_key(|other| length(other.last)).copied();
         let own = Some(self.replica).filter(|_| self.is_whole);
         let seen: BTreeSet<ReplicaId> = others()
@@ -127,7 +131,13 @@ impl Remaining {
     /// Whether `other` has entries that may be committed and are not here. This is never so in both directions.
     fn lacks_entries_of(&self, other: &ReplicaEvidence) -> bool {
         let (own, theirs) = (self.last, other.last);
-        // The last entry of a replica that has lost state is committed. A log that ends before it or in an earlier
+        if other.condition == Condition::Intact
+            && other.committed >= theirs.index
+            && is_superseded(own, theirs)
+        {
+            return true;
+        }
+        // The last entry of a replica that has lost state may be committed. A log that ends before it or in an earlier
         // term does not have it.
         match (self.is_whole, other.condition == Condition::Lost) {
             (true, false) => length(theirs) > length(own),
@@ -139,6 +149,12 @@ impl Remaining {
             }
         }
     }
+}
+
+/// Whether `entry` was never committed, because an entry of a later term is `committed` at its index or before. A
+/// frame of a copied batch has term 0, which proves nothing.
+pub(super) fn is_superseded(entry: EntryId, committed: EntryId) -> bool {
+    entry.term.get() > 0 && entry.term < committed.term && entry.index >= committed.index
 }
 
 const fn length(last: EntryId) -> (u64, u64) {
@@ -186,6 +202,7 @@ mod tests {
             last,
             gapless: last.index,
             committed,
+            applied: entry(4, 90),
             is_whole: true,
             configurations,
         }
@@ -195,6 +212,20 @@ mod tests {
         let node = NodeId(replica - 1);
         let (committed, condition) = (RaftIndex(95), Condition::Intact);
         ReplicaEvidence { node, group: GROUP, replica: ReplicaId(replica), last, committed, condition }
+    }
+
+    /// A cut-off leader of term 4 had written frames ahead, and then lost its raft log. Its frames reached furthest, so
+    /// it won against the log that had the acknowledged entries of term 5.
+    #[test]
+    fn frames_of_a_replaced_leader_lose_against_a_committed_entry_of_a_later_term() {
+        let (last, committed) = (entry(4, 110), RaftIndex(110));
+        let stale = ReplicaEvidence { committed, condition: Condition::Lost, ..evidence_of(2, last) };
+        let judged = Remaining { applied: entry(5, 90), ..left_of(vec![voters(5)]) }.judge(&[stale]);
+        assert_eq!((judged.longer, judged.committed), (None, RaftIndex(90)));
+
+        let on_stale = Remaining { last, is_whole: false, ..left_of(vec![voters(5)]) };
+        let intact = evidence_of(2, entry(5, 95));
+        assert_eq!(on_stale.judge(&[intact]).longer, Some(intact));
     }
 
     #[test]

@@ -46,7 +46,7 @@ use super::{RecoverError, Remains, gather, open_engine, open_raft_log, unreporte
 use crate::apply::Catalogue;
 use crate::core::members_after;
 use crate::entry::events::listed;
-use crate::raft_log::{EngineLog, GroupWrite, RaftLog, RaftLogError};
+use crate::raft_log::{GroupWrite, RaftLog, RaftLogError, Resolved};
 use crate::votes::{Vote, Votes};
 
 /// Maximum size of entries read in one step, in bytes.
@@ -228,7 +228,7 @@ fn renew_raft_log(
     storage: &Arc<dyn Storage>,
     engine: &Engine,
     forgotten: &BTreeMap<GroupId, ReplicaId>,
-) -> Result<EngineLog, RecoverError> {
+) -> Result<Resolved, RecoverError> {
     let raft_log = open_raft_log(storage, engine)?;
     // No checkpoint fits this: the first one lacks entry 2, and all others have a term.
     let hard_state = Some(HardState { commit: 2, ..HardState::default() });
@@ -246,7 +246,7 @@ fn renew_raft_log(
 struct Opened {
     engine: Arc<Engine>,
     /// `None` if it is damaged as a whole.
-    raft_log: Option<EngineLog>,
+    raft_log: Option<Resolved>,
     votes: BTreeMap<GroupId, Vote>,
     intact: Vec<IntactGroup>,
     state: State,
@@ -409,6 +409,7 @@ impl Opened {
                 last,
                 gapless,
                 committed,
+                applied: checkpoint.applied,
                 is_whole: false,
                 configurations,
             }));
@@ -421,6 +422,7 @@ impl Opened {
             last,
             gapless: last.index,
             committed,
+            applied: checkpoint.applied,
             is_whole: true,
             configurations,
         }))

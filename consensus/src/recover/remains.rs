@@ -3,7 +3,8 @@
 //! Three sources have committed entries, whatever else is lost:
 //! 1. The newest checkpoint.
 //! 2. The entries that follow it in the raft log, up to the first damaged one and up to the commit index.
-//! 3. The frames in the segments. Only committed entries have frames, and each frame names its entry.
+//! 3. The frames in the segments. Each frame names its entry. Those that were written ahead may be uncommitted. As for
+//!    the last entries of an intact log, a recovery keeps them unless a later term has a committed entry.
 //!
 //! Frames keep records, the state of their producers, and the ends of transactions. Other entries among them are lost: cursors, offsets of
 //! consumer groups, and trims. So the resulting checkpoint is not the state of any other replica. It must be
@@ -22,6 +23,7 @@ use tidelog_engine::replica::{
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex, ReplicaId, Term};
 
 use super::RecoverError;
+use super::evidence::is_superseded;
 use super::intact::{self, IntactGroup, Reach, unless_damaged};
 use super::rebuild::channel_logs;
 use crate::apply::catalogue::channel::ChannelState;
@@ -64,16 +66,17 @@ impl Remains {
         };
         let applied = checkpoint.as_ref().map_or(FIRST, |known| known.applied);
         let (mut last, committed) = readable(raft_log, group, applied)?;
-        let gapless = last.index;
+        let gapless = last;
         for mut log in logs(catalogue, group, checkpoint.as_ref()) {
             if checkpoint.is_none() {
                 // Older segments may be gone, and the newest one has the last frame.
                 let newest = engine.log_as_of(log.log, log.config, RaftIndex(u64::MAX), 0)?;
                 log.state = LogState::starting_at(newest.state.active_base);
             }
-            last = later(last, follow(engine, &mut log, applied.index)?);
+            let found = follow(engine, &mut log, applied.index)?;
+            last = later(last, found.filter(|found| !is_superseded(*found, gapless)));
         }
-        Ok(Self { last, gapless, committed: committed.max(last.index) })
+        Ok(Self { last, gapless: gapless.index, committed: committed.max(last.index) })
     }
 }
 

@@ -58,7 +58,7 @@ use crate::apply::catalogue::group_placement::GroupPlacement;
 use crate::core::{GroupStatus, Input, ReplicaStart, Role, vouch};
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
-use crate::raft_log::{GroupWrite, RaftLog};
+use crate::raft_log::{GroupLog, GroupWrite, RaftLog, store_batches};
 use crate::recover::Remains;
 use crate::snapshot::forget_repair;
 use crate::votes::Vote;
@@ -160,7 +160,11 @@ impl Replicas {
         self.snapshots.run(move |snapshots| async move { snapshots.finish(group) }).await?;
         let held = self.held(group, replica).await?;
         match held.log.replica {
-            Some(named) if named == replica => self.run(held.start_of(group, replica)).await,
+            Some(named) if named == replica => {
+                let start = held.start_of(group, replica);
+                self.store_batches(group, &start.log, start.checkpoint.applied.index).await?;
+                self.run(start).await
+            }
             found => Err(ReplicaError::OtherReplica { group, expected: replica, found }),
         }
     }
@@ -186,6 +190,7 @@ impl Replicas {
             if held.log.replica != Some(replica)
                 || held.log.install.is_some()
                 || !held.continues_from(staged.snapshot)
+                || !self.store_batches(group, &held.log, staged.snapshot.index).await?
             {
                 let last = held.log.span.map_or(RaftIndex::ZERO, |span| span.last);
                 return Err(ReplicaError::Outdated { group, snapshot: staged.snapshot.index, last });
@@ -271,6 +276,24 @@ impl Replicas {
         let vote = self.votes.get(&group).copied();
         let load = move || Ok(Held::load(&engine, raft_log.as_ref(), vote.as_ref(), (group, replica))?);
         self.blocking(load).await
+    }
+
+    /// Returns false if the raft log still refers to segments beyond the entry `covered`.
+    async fn store_batches(
+        &self,
+        group: GroupId,
+        log: &GroupLog,
+        covered: RaftIndex,
+    ) -> Result<bool, ReplicaError> {
+        #[cfg(feature = "defects")]
+        if plays(Defect::RepairOverReferences) {
+            return Ok(true);
+        }
+        if log.references.is_empty() {
+            return Ok(true);
+        }
+        let (raft_log, log) = (Arc::clone(&self.raft_log), log.clone());
+        self.blocking(move || Ok(store_batches(raft_log.as_ref(), (group, &log), covered)?)).await
     }
 
     /// What the files of a halted replica still have. `None` if they show no loss, so that the replica may run

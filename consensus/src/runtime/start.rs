@@ -200,6 +200,15 @@ impl Wiring {
         }
     }
 
+    fn log_reader(&self, raft_log: &Arc<dyn RaftLog>) -> LogReader {
+        LogReader {
+            reads: self.log_reader.1.clone(),
+            ending: self.ending.1.clone(),
+            raft_log: Arc::clone(raft_log),
+            raft: Arc::clone(&self.inbox),
+        }
+    }
+
     /// What is needed to start and stop replicas.
     fn replicas(
         &self,
@@ -247,7 +256,7 @@ fn start_threads(
         inputs: wiring.checkpointer.1.clone(),
         apply: Arc::clone(&wiring.apply),
         raft_log: Arc::clone(&raft_log),
-        engine,
+        engine: Arc::clone(&engine),
         snapshots: Arc::clone(snapshots),
         full_disks: Arc::clone(&wiring.full_disks),
         metrics: Arc::clone(&config.metrics),
@@ -268,12 +277,7 @@ fn start_threads(
         observer: config.observer.clone(),
         state: ApplyState::new(&config.tuning, &groups, config.clock.now()),
     };
-    let log_reader = LogReader {
-        reads: wiring.log_reader.1.clone(),
-        ending: wiring.ending.1.clone(),
-        raft_log: Arc::clone(&raft_log),
-        raft: Arc::clone(&wiring.inbox),
-    };
+    let log_reader = wiring.log_reader(&raft_log);
     let writer = Writer {
         inputs: wiring.writer.1.clone(),
         ending: wiring.ending.1.clone(),
@@ -283,6 +287,8 @@ fn start_threads(
         metrics: Arc::clone(&config.metrics),
         fatal: config.fatal.clone(),
         refused: None,
+        segments: Some((Arc::clone(&wiring.apply), engine)),
+        delayed: None,
     };
     let raft = RaftThread {
         core,

@@ -207,6 +207,8 @@ impl TestNode {
             metrics: Arc::clone(&metrics),
             fatal: Fatal::new(move |message| says.lock().unwrap().push(message.to_owned())),
             refused: None,
+            segments: None,
+            delayed: None,
         };
         let mut reading =
             LogReader { reads, ending, raft_log: Arc::clone(&raft_log), raft: Arc::clone(&inbox) };

@@ -144,6 +144,14 @@ impl FileRetention {
         self.state().sealed_end(log)
     }
 
+    /// Whether the newest checkpoint of a log has frames in this segment, and has it as the active one.
+    pub(crate) fn is_active_in_newest(&self, (log, base): SegmentKey) -> bool {
+        let has_frames = |named: &Named| named.logs.get(&log).is_some_and(|(_, end)| base < *end);
+        let state = self.state();
+        let mut newest = state.named.values().filter_map(|kept| kept.first());
+        newest.any(|named| named.sealed.get(&log) == Some(&base) && has_frames(named))
+    }
+
     /// Begins to replace a segment by a compacted one. `None` if a pin names it, or if a kept checkpoint has it
     /// as the segment that takes appends.
     pub(crate) fn begin_replacement(&self, (log, base): SegmentKey, end: Offset) -> Option<Replacement<'_>> {

@@ -10,6 +10,8 @@
 //!
 //! Not here: what recovery decides about a log (`crate::log::recovery`).
 
+use std::collections::VecDeque;
+
 use tidelog_wire::ids::LogId;
 
 use super::error::LogError;
@@ -84,6 +86,7 @@ impl DataDirectory {
             active: recovered.active,
             append_time,
             replay: recovered.replay,
+            ahead: VecDeque::new(),
             dir_made,
             planned: Vec::new(),
             done: Vec::new(),

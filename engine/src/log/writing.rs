@@ -1,5 +1,6 @@
 //! Writing a log: appends, sealing, syncs and trims.
 
+pub(crate) mod ahead;
 pub(crate) mod plan;
 pub(crate) mod replay;
 mod seal;

@@ -442,7 +442,7 @@ impl Engine {
     /// Moves `known`, a log in a checkpoint at entry `applied`, behind the frames of later entries that
     /// continue it without a gap. Returns the entry and the leader epoch of the last one, if there is one.
     ///
-    /// Only committed entries have frames. The frames may not be durable before the log was opened.
+    /// Frames that were written ahead may be uncommitted. The frames may not be durable before the log was opened.
     ///
     /// # Errors
     /// [`LogError::Io`]: a file cannot be read. `known` may have some of the frames.

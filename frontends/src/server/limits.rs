@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::apply::versions::{APPLY_VERSION, TEST_APPLY_VERSION};
-use tidelog_consensus::core::Ticks;
+use tidelog_consensus::core::{CoreLimits, Ticks};
 use tidelog_consensus::runtime::{CheckpointPace, NodeTuning, ScrubPace};
 use tidelog_wire::lengths::narrow;
 
@@ -75,6 +75,7 @@ pub(super) fn tuning(settings: &Settings) -> NodeTuning {
             election_max: ticks(settings.election_ticks_max),
             ..Ticks::default()
         },
+        limits: CoreLimits { write_ahead_bytes: settings.write_ahead_bytes, ..CoreLimits::default() },
         checkpoints: CheckpointPace {
             bytes: settings.checkpoint_bytes,
             interval: Duration::from_secs(settings.checkpoint_seconds),

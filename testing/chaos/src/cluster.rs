@@ -71,12 +71,14 @@ pub(crate) struct Setup {
     pub(crate) ports: Range<u16>,
     /// Flags of every node.
     pub(crate) flags: Vec<String>,
+    /// Whether nodes with an even id write batches only once. Older programs do not know the setting.
+    pub(crate) writes_once: bool,
 }
 
 impl Setup {
     pub(crate) fn new(founders: u64, flags: &[&str]) -> Self {
         let flags = flags.iter().copied().map(str::to_owned).collect();
-        Self { founders, spare: 0, is_proxied: false, ports: PORTS, flags }
+        Self { founders, spare: 0, is_proxied: false, ports: PORTS, flags, writes_once: false }
     }
 
     /// Numbers of all nodes, including those that may join later.
@@ -151,6 +153,9 @@ impl Cluster {
             "--kafka-security=login=sasl_plaintext".to_owned(),
         ];
         flags.extend(self.setup.flags.iter().cloned());
+        if self.setup.writes_once && node.is_multiple_of(2) {
+            flags.push("--raft-write-ahead-bytes=1".to_owned());
+        }
         flags.extend(match mode {
             StartMode::Bootstrap => Some("--bootstrap".to_owned()),
             StartMode::Join => Some("--join".to_owned()),

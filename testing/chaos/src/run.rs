@@ -204,7 +204,12 @@ impl Run<'_> {
     /// Starts a new cluster and its load.
     async fn set(&self, phase: Phase, rng: &mut Rng) -> Result<TestCluster> {
         let dir: &Path = &self.place.dir.join(phase.folder());
-        let setup = Setup { spare: phase.spare(), is_proxied: true, ..Setup::new(NODES, &SETTINGS) };
+        let setup = Setup {
+            spare: phase.spare(),
+            is_proxied: true,
+            writes_once: true,
+            ..Setup::new(NODES, &SETTINGS)
+        };
         let cluster = Cluster::create(dir, &self.place.server, &new_authority(rng)?, setup)?;
         let nodes: Vec<u64> = (0..NODES).collect();
         let mut disks = BTreeMap::new();

@@ -26,7 +26,7 @@ use crate::scenario::{Broken, Result};
 /// A raft log on a storage, with its scratch directory.
 #[derive(Debug)]
 pub(crate) struct RecordedLog {
-    pub(crate) log: EngineLog<StoredFiles>,
+    pub(crate) log: Arc<EngineLog<StoredFiles>>,
     /// While this is set, no file can grow.
     pub(crate) full: Arc<AtomicBool>,
     // Must be removed after the log is closed, so it is the last field.
@@ -55,7 +55,11 @@ pub(crate) fn open(storage: &Arc<dyn Storage>, dir: &Path, options: EngineLogOpt
     let files = StoredFiles { files: Arc::new(mapped.clone()), full: Arc::clone(&full) };
     let opened: Result<_, RaftLogError> =
         EngineLog::open_over(files, Arc::new(mapped), &scratch.path().join(NAMES), options, Arc::new(PassOn));
-    Ok(RecordedLog { log: opened.map_err(Broken::by("open the raft log"))?, full, _scratch: scratch })
+    Ok(RecordedLog {
+        log: Arc::new(opened.map_err(Broken::by("open the raft log"))?),
+        full,
+        _scratch: scratch,
+    })
 }
 
 /// The directory inside the scratch directory that raft-engine gets.

@@ -23,7 +23,7 @@ use tidelog_consensus::apply::{Catalogue, Machines};
 use tidelog_consensus::core::{Committed, CoreLimits, GroupStatus, Input, Persist};
 use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::outcome::Outcome;
-use tidelog_consensus::raft_log::{RaftLog, RaftLogError, SimLog, SimLogOptions};
+use tidelog_consensus::raft_log::{RaftLog, RaftLogError, Resolved, SimLog, SimLogOptions};
 use tidelog_consensus::runtime::{
     Addresses, ArchiveConfig, CheckpointPace, Executor, Fatal, NodeConfig, NodeHandle, NodeTuning, Readiness,
     Reformat, Start, StartError, WhenDiskFull,
@@ -342,7 +342,10 @@ impl SimNode {
     fn tuning(&self, settings: &Settings) -> NodeTuning {
         NodeTuning {
             tick: Duration::from_micros(self.tick_micros),
-            limits: limits(settings.little_memory),
+            limits: CoreLimits {
+                write_ahead_bytes: settings.write_ahead_bytes,
+                ..limits(settings.little_memory)
+            },
             checkpoints: CheckpointPace {
                 bytes: settings.checkpoint_bytes,
                 interval: Duration::from_micros(settings.checkpoint_micros),
@@ -394,13 +397,15 @@ impl SimNode {
 
     /// The raft log as the disk has it now. `None` if it does not exist or cannot be read.
     #[must_use]
-    pub fn raft_log(&self) -> Option<SimLog> {
+    pub fn raft_log(&self) -> Option<Resolved> {
         let disk = self.disk.fork();
         // The copy has no faults. It also must not stop during the operations of a checker, if the
         // machine is to stop soon or has stopped.
         disk.crash(Crash::ProcessOnly);
         disk.set_free_bytes(FREE_BYTES);
-        SimLog::open(disk.storage(), &Path::new(DATA).join("raft"), SimLogOptions::default()).ok()
+        let stored =
+            SimLog::open(disk.storage(), &Path::new(DATA).join("raft"), SimLogOptions::default()).ok()?;
+        Some(Resolved::new(Arc::new(stored), disk.storage(), Path::new(DATA)))
     }
 
     /// The groups that are installing a snapshot, according to the disk.

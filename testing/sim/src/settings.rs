@@ -127,6 +127,8 @@ pub struct Settings {
     pub expiry_micros: u64,
     /// Whether the nodes have little memory, so that their cores reject excess input.
     pub little_memory: bool,
+    /// From this size on, batches are written only into segments. `None` in most runs.
+    pub write_ahead_bytes: Option<u64>,
     /// Usual time between two faults.
     pub fault_micros: u64,
     /// The active kinds of faults, each with its relative frequency.
@@ -365,6 +367,7 @@ impl Settings {
             lingers: chance.one_in(20),
             storm_micros: chance.between(5_000_000, 12_000_000),
             little_memory: chance.one_in(4),
+            write_ahead_bytes: None,
             expiry_micros: if chance.one_in(3) { 3_000_000 } else { 3_600_000_000 },
             calm_micros: 30_000_000,
             scrub_micros: 20_000_000,
@@ -380,6 +383,7 @@ impl Settings {
             .with_zones(Chance::new(seed).fork(7))
             .with_transactions(Chance::new(seed).fork(32))
             .with_reserve()
+            .with_write_ahead(Chance::new(seed).fork(33))
             .with_founding()
     }
 
@@ -403,6 +407,12 @@ impl Settings {
             self.expiry_micros = 3_600_000_000;
         }
         self
+    }
+
+    /// A third of the runs writes some batches only once, or all of them.
+    fn with_write_ahead(self, mut chance: Chance) -> Self {
+        let bytes = if chance.one_in(2) { 1 } else { chance.between(200, 600) };
+        Self { write_ahead_bytes: chance.one_in(3).then_some(bytes), ..self }
     }
 
     /// A quarter of the runs without a focus has zones.

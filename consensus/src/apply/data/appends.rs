@@ -84,7 +84,11 @@ impl DataMachine {
         let mut together = Vec::with_capacity(appends.len().min(TOGETHER_MAX));
         for append in appends {
             match judge(append, (group, log), opened.writer.config(), Source::Producer) {
-                Ok(Judged::Valid(next)) if opened.joins(&together, &next) => together.push(next),
+                Ok(Judged::Valid(next))
+                    if opened.joins(together.iter().map(|earlier: &Candidate| earlier.producer), &next) =>
+                {
+                    together.push(next);
+                }
                 judged => {
                     opened.write((group, log), &mut together, &mut self.to_sync, outcomes)?;
                     match judged? {
@@ -245,22 +249,27 @@ pub(super) fn judge(
 
 impl OpenedLog {
     /// Whether `next` can be written together with earlier batches, because it is new for certain.
-    fn joins(&self, together: &[Candidate], next: &Candidate) -> bool {
-        let Some(producer) = next.producer else { return together.len() < TOGETHER_MAX };
+    /// `earlier` has their producers.
+    pub(super) fn joins(
+        &self,
+        earlier: impl DoubleEndedIterator<Item = Option<ProducerStamp>> + ExactSizeIterator,
+        next: &Candidate,
+    ) -> bool {
+        let together = earlier.len();
+        let Some(producer) = next.producer else { return together < TOGETHER_MAX };
         #[cfg(feature = "defects")]
         if crate::defects::plays(crate::defects::Defect::AppendUnchecked) {
             return true;
         }
-        let mut earlier = together.iter().rev().filter_map(|earlier| earlier.producer);
-        let is_new = match earlier.find(|earlier| earlier.id == producer.id) {
+        let is_new = match earlier.rev().flatten().find(|earlier| earlier.id == producer.id) {
             Some(before) => producer.follows(&before),
             None => {
                 self.verdict(&producer) == ProducerVerdict::Append
                     && self.inside_transaction(&producer).is_none()
             }
         };
-        let removes_none = self.producers.read().len().saturating_add(together.len()) < PRODUCERS_MAX;
-        is_new && removes_none && together.len() < TOGETHER_MAX
+        let removes_none = self.producers.read().len().saturating_add(together) < PRODUCERS_MAX;
+        is_new && removes_none && together < TOGETHER_MAX
     }
 
     fn verdict(&self, producer: &ProducerStamp) -> ProducerVerdict {
@@ -357,6 +366,7 @@ impl OpenedLog {
             return Ok(());
         }
         let batches: Vec<_> = together.iter().map(|next| (&next.batch, next.stamp)).collect();
+        let ahead_to = self.writer.ahead().back().map(|last| last.raft_index);
         let (appended, error) = match self.writer.append_many(&batches) {
             Ok(appended) => (appended, None),
             Err(AppendManyError { done, error }) => (done, Some(error)),
@@ -366,7 +376,9 @@ impl OpenedLog {
             let Appended { base_offset, last_offset, chain, append_time } = appended;
             self.check(&next, append_time).map_err(|found| found.of(group, next.stamp.raft_index))?;
             self.append_time = append_time;
-            self.unsynced.wrote(next.batch.bytes().len(), log, to_sync);
+            if Some(next.stamp.raft_index) > ahead_to {
+                self.unsynced.wrote(next.batch.bytes().len(), log, to_sync);
+            }
             if let Some(producer) = next.producer {
                 let is_open = |id| self.writer.transactions(|known| known.open().contains_key(&id));
                 self.producers.write().record_keeping(&producer, (base_offset, chain, append_time), is_open);

@@ -32,12 +32,17 @@ impl World {
 
     /// A world whose groups start with this apply version.
     pub(super) fn of_version(seed: u64, apply_version: u16) -> Self {
+        Self::of_voters(seed, apply_version, &[NodeId(0)])
+    }
+
+    /// A world whose groups have a voter on each of these nodes.
+    pub(super) fn of_voters(seed: u64, apply_version: u16, voters: &[NodeId]) -> Self {
         let disk = SimDisk::new(seed);
         let identity = NewIdentity { cluster: ClusterId(1), node: NodeId(0), incarnation: Incarnation(1) };
         Engine::format(&disk.storage(), Path::new("/data"), identity).unwrap();
         let engine = engine(&disk);
         for group in GROUPS {
-            let genesis = genesis_checkpoint(group, &[NodeId(0)], &[DATA_GROUP]);
+            let genesis = genesis_checkpoint(group, voters, &[DATA_GROUP]);
             engine.write_checkpoint(&Checkpoint { apply_version, ..genesis }).unwrap();
         }
         let machines = Machines::open(engine, &GROUPS).unwrap();

@@ -15,18 +15,20 @@
 //! - Committed entries go to apply as they come. If apply has too many bytes pending, it gets one
 //!   entry at a time, and then none until it reports progress.
 
+use std::collections::BTreeMap;
+
 use raft::StateRole;
 #[cfg(feature = "defects")]
 use raft::eraftpb::HardState;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{Ready, SoftState};
 use tidelog_engine::replica::EntryId;
-use tidelog_wire::ids::{RaftIndex, ReplicaId, Term};
+use tidelog_wire::ids::{LogId, RaftIndex, ReplicaId, Term};
 
 use super::{Held, Replica};
 use crate::core::error::HaltReason;
 use crate::core::io::{
-    Answer, ApplyTask, Committed, Effects, InstallSnapshot, LeaderChange, Outgoing, Reply,
+    Answer, ApplyTask, Committed, Effects, InstallSnapshot, LeaderChange, Outgoing, Reply, WriteAhead,
 };
 use crate::core::members::members_of;
 use crate::core::propose_error::ProposeError;
@@ -35,11 +37,15 @@ use crate::core::start::entry_id;
 use crate::core::store::tail::entry_bytes;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
+use crate::entry::routed_log;
 use crate::raft_log::{GroupWrite, InstallChange};
 use crate::votes::Vote;
 
 /// Limit of readies per replica and collection. The rest follows with the next input.
 const READIES_MAX: usize = 64;
+
+/// With more unapplied entries, a group writes nothing ahead. Each request looks at all of them.
+const UNAPPLIED_MAX: u64 = 1024;
 
 /// The persist that one collection builds for all replicas.
 #[derive(Debug)]
@@ -47,6 +53,7 @@ pub(in crate::core) struct Draft {
     pub(in crate::core) number: u64,
     pub(in crate::core) writes: Vec<GroupWrite>,
     pub(in crate::core) votes: Vec<Vote>,
+    pub(in crate::core) ahead: Vec<WriteAhead>,
 }
 
 impl Replica {
@@ -131,6 +138,7 @@ impl Replica {
             self.damage.drop_covered(&self.raft, (&mut write, &self.seen_hard), effects);
         }
         if !write.is_empty() {
+            draft.ahead.extend(self.write_ahead(&write));
             draft.writes.push(write);
         }
         draft.votes.extend(vote);
@@ -139,6 +147,26 @@ impl Replica {
         self.exports.request(&self.raft, effects);
         self.report_leader(effects);
         Ok(())
+    }
+
+    /// The request to write ahead, if `write` has large batches.
+    fn write_ahead(&self, write: &GroupWrite) -> Option<WriteAhead> {
+        let bytes_min = self.raft.limits.write_ahead_bytes?;
+        let mut bytes: BTreeMap<LogId, u64> = BTreeMap::new();
+        for entry in &write.entries {
+            if let Some(log) = routed_log(&entry.context) {
+                *bytes.entry(log).or_default() += entry_bytes(entry);
+            }
+        }
+        let logs: Vec<_> =
+            bytes.into_iter().filter(|(_, bytes)| *bytes >= bytes_min).map(|(log, _)| log).collect();
+        let (applied, last) = (self.raft.state().raft_log.applied, write.entries.last()?.index);
+        if logs.is_empty() || last.saturating_sub(applied) > UNAPPLIED_MAX {
+            return None;
+        }
+        let tail = &self.raft.raw.store().tail;
+        let unapplied = tail.slice(applied.saturating_add(1), last.saturating_add(1), u64::MAX)?;
+        Some(WriteAhead { group: self.raft.group, logs, unapplied })
     }
 
     fn begin_reads(&mut self) {

@@ -94,6 +94,7 @@ impl RaftLog for MemLog {
         let span =
             first.zip(last).map(|(first, last)| Span { first: RaftIndex(first), last: RaftIndex(last) });
         Ok(GroupLog {
+            references: Vec::new(),
             span,
             terms,
             damaged: damaged.map(|index| (RaftIndex(index), String::new())),

@@ -195,7 +195,8 @@ fn read_entries(
     from: RaftIndex,
     end: RaftIndex,
 ) -> Result<(RaftIndex, u64), RaftLogError> {
-    match raft_log.entries(group, from, end, PIECE_BYTES) {
+    // The scrub of a segment verifies the batches that entries refer to.
+    match raft_log.stored_entries(group, from, end, PIECE_BYTES) {
         Ok(entries) => {
             let size = |entry: &raft::eraftpb::Entry| entry.data.len().saturating_add(entry.context.len());
             let bytes: usize = entries.iter().map(size).sum();

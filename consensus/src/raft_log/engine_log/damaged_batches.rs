@@ -23,7 +23,7 @@ use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::{read_whole, replace_file};
 use tidelog_wire::limits::MIB;
 
-use crate::raft_log::left_files::files;
+use super::left_files::files;
 use crate::raft_log::torn_tail::{Queue, SummaryMark, TAIL_BYTES_MAX, intact_end};
 
 /// Space for the notes in quarantine, and for the opening of the log.

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use tidelog_engine::replica::Engine;
 use tidelog_wire::ids::GroupId;
 
-use crate::raft_log::{EngineLogOptions, GroupLog, RaftLog, RaftLogError, begin_after_damage};
+use crate::raft_log::{EngineLogOptions, GroupLog, RaftLog, RaftLogError, Resolved, begin_after_damage};
 use crate::runtime::config::{NodeConfig, StartError};
 use crate::runtime::fatal::TimedSyncs;
 
@@ -139,7 +139,9 @@ pub(super) fn open(
             metrics: Arc::clone(&config.metrics),
             fatal: config.fatal.clone(),
         });
-        (config.open_raft_log)(Arc::clone(engine.storage()), &dir, options, policy)
+        let stored = (config.open_raft_log)(Arc::clone(engine.storage()), &dir, options, policy)?;
+        let resolved = Resolved::new(stored, Arc::clone(engine.storage()), engine.dir());
+        Ok::<Arc<dyn RaftLog>, _>(Arc::new(resolved))
     };
     let is_full = |error: &RaftLogError| matches!(error, RaftLogError::Full { .. });
     let error = match engine.with_raft_reserve(attempt, is_full) {

@@ -45,7 +45,7 @@ use crate::core::{
 use crate::defects::{Defect, plays};
 #[cfg(feature = "defects")]
 use crate::raft_log::GroupLog;
-use crate::raft_log::{GroupWrite, RaftLog};
+use crate::raft_log::{GroupWrite, RaftLog, store_batches};
 use crate::recover::only_voter;
 use crate::runtime::config::{NodeConfig, Start, StartError};
 use crate::runtime::founding::{self, Founding, Stage};
@@ -357,6 +357,10 @@ impl Disk<'_> {
             // cannot break a promise. If the catalogue lists the replica later, the node starts it
             // then.
             return Found::Nothing;
+        }
+        if let Err(error) = store_batches(self.raft_log, (group, &start.log), start.checkpoint.applied.index)
+        {
+            return Found::Lost(replica, halted(group, &error.into(), ""));
         }
         if !start.is_blank()
             && let Err(error) = machines.reopen(group)

@@ -24,7 +24,8 @@ use tokio::sync::oneshot;
 
 use super::combining_queue::{CombiningQueue, Worked, Worker};
 use crate::apply::{ApplyError, CheckpointDone};
-use crate::core::{ApplyTask, InstallSnapshot};
+use crate::core::{ApplyTask, InstallSnapshot, WriteAhead};
+use crate::raft_log::WrittenAhead;
 use crate::runtime::replicas::error::ReplicaError;
 
 /// Maximum bytes of entries that a thread other than the apply thread applies at once.
@@ -70,6 +71,9 @@ pub(in crate::runtime) enum ApplyInput {
 pub(super) trait Applier: Worker<ApplyInput, After = ()> + Send {
     /// Whether these entries only append, and fit into existing segments.
     fn is_quick(&self, task: &ApplyTask) -> bool;
+
+    /// Writes the frames of large batches before their entries are committed.
+    fn write_ahead(&mut self, requests: &[WriteAhead]) -> WrittenAhead;
 }
 
 /// The inputs of apply, and the worker that processes them.
@@ -119,6 +123,11 @@ impl ApplyBox {
             bytes = bytes.saturating_add(sizes.sum());
             bytes <= HERE_BYTES_MAX && thread.is_quick(task)
         })
+    }
+
+    /// Writes frames ahead on this thread. `None` while another thread applies.
+    pub(super) fn write_ahead(&self, requests: &[WriteAhead]) -> Option<WrittenAhead> {
+        self.queue.visit(|applier| applier.write_ahead(requests))
     }
 
     fn is_slow(&self) -> bool {

@@ -37,9 +37,10 @@ use super::inbox::Inbox;
 use super::published::Published;
 use super::waiters::Waiters;
 use crate::apply::{ApplyError, CheckpointDone, Expiries, Machines};
-use crate::core::{ApplyTask, Committed, Input, InstallSnapshot, Token};
+use crate::core::{ApplyTask, Committed, Input, InstallSnapshot, Token, WriteAhead};
 use crate::entry::MetaCommand;
 use crate::outcome::Outcome;
+use crate::raft_log::WrittenAhead;
 use crate::runtime::config::NodeTuning;
 use crate::runtime::executor::{NextStep, NodeThread};
 use crate::runtime::observer::Observer;
@@ -71,6 +72,8 @@ pub(in crate::runtime) struct ApplyThread {
 pub(in crate::runtime) struct ApplyState {
     leading: BTreeSet<GroupId>,
     pacer: Pacer,
+    /// A group takes an early checkpoint if a log can then write this many bytes ahead.
+    worth_a_checkpoint: u64,
     /// Entries that do not fit on the disk now. The core bounds them.
     stalled: BTreeMap<GroupId, Stalled>,
     reconcile_due: bool,
@@ -100,6 +103,7 @@ impl ApplyState {
         Self {
             leading: BTreeSet::new(),
             pacer: Pacer::new(tuning.checkpoints, groups, now),
+            worth_a_checkpoint: (tuning.checkpoints.bytes / 2).max(1),
             stalled: BTreeMap::new(),
             reconcile_due: false,
             reconciling: BTreeSet::new(),
@@ -156,6 +160,21 @@ impl Drop for ApplyLoop {
 impl Applier for ApplyThread {
     fn is_quick(&self, task: &ApplyTask) -> bool {
         !self.state.stalled.contains_key(&task.group) && self.machines.is_quick(task)
+    }
+
+    fn write_ahead(&mut self, requests: &[WriteAhead]) -> WrittenAhead {
+        let mut written = WrittenAhead::default();
+        for request in requests {
+            match self.machines.write_ahead(request, &mut written) {
+                Ok(after_checkpoint) if after_checkpoint >= self.state.worth_a_checkpoint => {
+                    self.state.pacer.soon(request.group);
+                    self.mailbox.call();
+                }
+                Ok(_) => {}
+                Err(error) => self.halt(request.group, &error.into()),
+            }
+        }
+        written
     }
 }
 

@@ -187,6 +187,16 @@ impl<I, W: Worker<I>> CombiningQueue<I, W> {
         Worked::Left
     }
 
+    /// Lets `visitor` use the worker, unless it is in use or missing. The queue's own thread processes the items that
+    /// arrive meanwhile.
+    pub(super) fn visit<T>(&self, visitor: impl FnOnce(&mut W) -> T) -> Option<T> {
+        let result = self.worker.try_lock().ok()?.worker.as_mut().map(visitor);
+        if self.len() > 0 {
+            self.call();
+        }
+        result
+    }
+
     /// Moves all items into the empty vector `into`. Returns false if `may` refuses them.
     fn take(&self, into: &mut Vec<I>, may: impl Fn(&[I]) -> bool) -> bool {
         let mut queue = self.queue();

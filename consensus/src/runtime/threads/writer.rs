@@ -7,6 +7,9 @@
 //! So a vote is never durable without the raft log that belongs to it. Votes that are ahead of the
 //! raft log prove that the raft log has lost data.
 //!
+//! Before step 1, it writes large batches into their segments and syncs these, if the core asks for that. The raft log
+//! then gets only references ([`WrittenAhead`](crate::raft_log::WrittenAhead)).
+//!
 //! The raft thread continues while the log writer waits for the disk, so heartbeats never wait.
 //!
 //! Not here: what has to be persisted (`crate::core`).
@@ -15,11 +18,13 @@ use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
 use crossbeam_channel::{RecvTimeoutError, TryRecvError};
+use tidelog_engine::replica::Engine;
 use tokio::sync::oneshot;
 
+use super::apply_queue::ApplyBox;
 use super::inbox::Inbox;
 use super::writer_queue::{WriterInput, WriterInputs};
-use crate::core::Input;
+use crate::core::{Input, WriteAhead};
 use crate::metrics::NodeMetrics;
 use crate::raft_log::{GroupWrite, RaftLog, RaftLogError};
 use crate::runtime::executor::{Ending, NextStep, NodeThread};
@@ -28,6 +33,11 @@ use crate::votes::{Vote, Votes, VotesError};
 
 /// Pause before a write to a full disk is retried.
 const FULL_PAUSE: Duration = Duration::from_millis(200);
+
+/// Pause before the next attempt to write ahead, while another thread applies.
+const BUSY_PAUSE: Duration = Duration::from_micros(250);
+/// After this many pauses, the raft log gets the batches. So a slow apply delays no vote for long.
+const BUSY_PAUSES_MAX: u32 = 80;
 
 /// Inputs that are written together.
 #[derive(Default)]
@@ -39,6 +49,9 @@ pub(in crate::runtime) struct Batch {
     number: Option<u64>,
     /// Callers that wait for their writes.
     noted: Vec<oneshot::Sender<()>>,
+    ahead: Vec<WriteAhead>,
+    /// How often it has waited for apply.
+    pauses: u32,
 }
 
 impl Batch {
@@ -58,6 +71,7 @@ impl Batch {
                 self.number = Some(persist.number);
                 self.writes.extend(persist.writes);
                 self.votes.extend(persist.votes);
+                self.ahead.extend(persist.ahead);
             }
             WriterInput::Note(write, done) => {
                 self.sync = true;
@@ -84,6 +98,10 @@ pub(in crate::runtime) struct Writer {
     /// A batch that did not fit on the disk. It is retried until there is free space. The node keeps
     /// running meanwhile, but acknowledges nothing.
     pub(in crate::runtime) refused: Option<Batch>,
+    /// What writes frames ahead, and what syncs them.
+    pub(in crate::runtime) segments: Option<(Arc<ApplyBox>, Arc<Engine>)>,
+    /// A batch that waits until no other thread applies.
+    pub(in crate::runtime) delayed: Option<Batch>,
 }
 
 impl NodeThread for Writer {
@@ -95,9 +113,26 @@ impl NodeThread for Writer {
             // answered, as after a kill.
             return NextStep::Never;
         }
-        let Some(batch) = refused.or_else(|| Batch::take_from(&self.inputs)) else { return NextStep::Never };
+        let waiting = refused.or_else(|| self.delayed.take());
+        let Some(mut batch) = waiting.or_else(|| Batch::take_from(&self.inputs)) else {
+            return NextStep::Never;
+        };
         if batch.is_empty() {
             return NextStep::Within(Duration::MAX);
+        }
+        if let Some((apply, engine)) = self.segments.as_ref().filter(|_| !batch.ahead.is_empty()) {
+            let written = apply.write_ahead(&batch.ahead);
+            match written.map(|written| apply.while_syncing(|| written.refer(engine, &mut batch.writes))) {
+                None if batch.pauses < BUSY_PAUSES_MAX => {
+                    batch.pauses += 1;
+                    self.delayed = Some(batch);
+                    return NextStep::Within(BUSY_PAUSE);
+                }
+                Some(Err(error)) if error.leaves_disk_unknown() => return self.fail(&error.to_string()),
+                Some(Ok(bytes)) => drop(self.metrics.written_once_bytes.inc_by(bytes)),
+                None | Some(Err(_)) => {}
+            }
+            batch.ahead.clear();
         }
         match self.raft_log.write(&batch.writes, batch.sync) {
             Ok(()) => self.finish(batch, is_retry),
@@ -113,7 +148,7 @@ impl NodeThread for Writer {
     }
 
     fn wait(&mut self, limit: Duration) -> bool {
-        if self.refused.is_some() {
+        if self.refused.is_some() || self.delayed.is_some() {
             return self.ending.recv_timeout(limit) == Err(RecvTimeoutError::Disconnected);
         }
         if limit.is_zero() {
@@ -225,6 +260,8 @@ mod tests {
             metrics: Arc::default(),
             fatal: Fatal::new(|message| panic!("{message}")),
             refused: None,
+            segments: None,
+            delayed: None,
         };
         (writer, to_writer, end)
     }
@@ -237,7 +274,8 @@ mod tests {
         let (mut writer, to_writer, _end) = writer(&disk, Arc::new(log));
         let (raft, metrics) = (Arc::clone(&writer.raft), Arc::clone(&writer.metrics));
         for number in 1..=64 {
-            let persist = Persist { number, writes: Vec::new(), votes: Vec::new(), sync: true };
+            let persist =
+                Persist { number, writes: Vec::new(), votes: Vec::new(), sync: true, ahead: Vec::new() };
             to_writer.put(WriterInput::Persist(persist));
         }
         to_writer.wake();
@@ -255,7 +293,8 @@ mod tests {
         let log = SimLog::open(other_disk.storage(), Path::new("/raft"), SimLogOptions::default()).unwrap();
         let (mut writer, to_writer, _end) = writer(&disk, Arc::new(log));
         let vote = Vote { group: GroupId(1), replica: ReplicaId(1), term: Term(2), vote: None };
-        let persist = Persist { number: 1, writes: Vec::new(), votes: vec![vote], sync: true };
+        let persist =
+            Persist { number: 1, writes: Vec::new(), votes: vec![vote], sync: true, ahead: Vec::new() };
         to_writer.put(WriterInput::Persist(persist));
         disk.set_free_bytes(0);
         assert!(matches!(writer.step(), NextStep::Within(FULL_PAUSE)));

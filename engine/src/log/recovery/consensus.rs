@@ -1,7 +1,7 @@
 //! Recovery under consensus. The checkpoint is the durable mark, and the raft log restores
-//! everything that is cut.
+//! everything that is cut. So its owner must not open a log while the raft log only refers to frames above it.
 
-use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::ids::{LeaderEpoch, LogId, Offset};
 
 use super::actions::{Found, Recovered, Recovery, Standing, failed};
 use super::files::{Examined, Listed, missing_path, next_of};
@@ -207,6 +207,10 @@ impl Recovery<'_> {
                 base: found.base,
                 position: walked.position,
                 raft_index: walked.header.raft_index,
+                leader_epoch: walked
+                    .batch
+                    .map(|batch| batch.leader_epoch)
+                    .filter(|epoch| *epoch > LeaderEpoch::ZERO),
                 header: walked.header.encode(),
             });
         })?;

@@ -48,6 +48,16 @@ pub(crate) struct Place {
     pub(crate) tag: LogTag,
 }
 
+impl Place {
+    /// Moves behind `frame`.
+    pub(crate) fn advance(&mut self, frame: &Planned) {
+        self.position = frame.end();
+        self.end = frame.batch.end();
+        self.chain = frame.header.chain;
+        self.append_time = frame.header.append_time;
+    }
+}
+
 /// Length of the frame around `batch`.
 pub(crate) fn frame_bytes(batch: &Batch) -> u64 {
     wide(batch.bytes().len()) + wide(FRAME_HEADER_BYTES)

@@ -8,7 +8,7 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::io::ErrorKind;
 
-use tidelog_wire::ids::{Offset, RaftIndex};
+use tidelog_wire::ids::{LeaderEpoch, Offset, RaftIndex};
 use tidelog_wire::lengths::wide;
 
 use super::plan::Planned;
@@ -28,6 +28,8 @@ pub(crate) struct Kept {
     pub(crate) base: Offset,
     pub(crate) position: Position,
     pub(crate) raft_index: RaftIndex,
+    /// `None` for a copied batch, which does not name its leader.
+    pub(crate) leader_epoch: Option<LeaderEpoch>,
     pub(crate) header: [u8; FRAME_HEADER_BYTES],
 }
 
@@ -60,6 +62,12 @@ impl Replay {
 
     pub(crate) fn last_index(&self) -> Option<RaftIndex> {
         self.frames.back().map(|kept| kept.raft_index)
+    }
+
+    /// Whether the next kept frame is in the segment `base`, and of a leader before the one with this `epoch`.
+    pub(crate) fn is_outdated(&self, base: Offset, epoch: LeaderEpoch) -> bool {
+        let is_earlier = |kept: &Kept| kept.leader_epoch.is_some_and(|written| written < epoch);
+        self.frames.front().is_some_and(|kept| kept.base == base && is_earlier(kept))
     }
 
     /// Whether the next kept frame equals `planned`. If so, it is removed from the list.

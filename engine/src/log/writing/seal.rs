@@ -92,6 +92,7 @@ impl LogWriter {
     /// frames are durable before the footer is written, and the footer before the next segment
     /// exists.
     pub(crate) fn roll(&mut self) -> Result<(), AppendError> {
+        self.cut_ahead(0)?;
         let Some(active) = &self.active else { return Ok(()) };
         if active.position <= FIRST_FRAME {
             return Ok(());

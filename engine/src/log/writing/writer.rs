@@ -5,8 +5,9 @@
 //! batches may be retried. Any other failure fences the log.
 //!
 //! After a restart under consensus, existing frames above the checkpoint are compared and not
-//! written again: see `replay`.
+//! written again: see `replay`. The same holds for frames that were written `ahead`.
 
+use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -14,6 +15,7 @@ use std::path::Path;
 use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 
+use super::ahead::FrameAhead;
 use super::plan::{self, Place, Planned};
 use super::replay::Replay;
 use super::sync::SyncJob;
@@ -62,6 +64,8 @@ pub struct LogWriter {
     pub(crate) active: Option<Active>,
     pub(crate) append_time: TimestampMs,
     pub(crate) replay: Replay,
+    /// Empty as long as `replay` is not.
+    pub(crate) ahead: VecDeque<FrameAhead>,
     /// The log's directory exists, durably.
     pub(crate) dir_made: bool,
     /// Buffers that are reused, so that an append allocates nothing.
@@ -270,10 +274,7 @@ impl LogWriter {
                 place.position = FIRST_FRAME;
             }
             let planned = plan::frame(&place, batch, stamp);
-            place.position = planned.end();
-            place.end = planned.batch.end();
-            place.chain = planned.header.chain;
-            place.append_time = planned.header.append_time;
+            place.advance(&planned);
             group.push(planned);
         }
         self.flush(group, done)
@@ -351,7 +352,8 @@ impl LogWriter {
     fn flush(&mut self, group: &mut Vec<Planned>, done: &mut Vec<Appended>) -> Result<(), AppendError> {
         let planned = group.as_slice();
         self.check_next(planned)?;
-        let mut known = 0;
+        let ahead = self.take_ahead(planned)?;
+        let mut known = ahead;
         while !self.replay.is_empty() && known < planned.len() {
             let base = self.active.as_ref().map_or(Offset::ZERO, |active| active.segment.base);
             match planned.get(known) {
@@ -361,7 +363,8 @@ impl LogWriter {
             }
         }
         let (there, missing) = planned.split_at_checked(known).unwrap_or((&[], planned));
-        self.commit(there, false, done);
+        // Nobody need have synced the frames that were written ahead.
+        self.commit(there, ahead > 0, done);
         self.replay.settle(&self.shared);
         let written = if missing.is_empty() { Ok(()) } else { self.write(missing) };
         if written.is_ok() {
@@ -463,7 +466,7 @@ impl LogWriter {
         self.shared.grown(Visible::Stable, stable);
     }
 
-    fn cut_replay(&mut self, position: Position) -> Result<(), AppendError> {
+    pub(super) fn cut_replay(&mut self, position: Position) -> Result<(), AppendError> {
         let active =
             self.active.as_ref().map(|active| (Arc::clone(&active.segment), Arc::clone(&active.file)));
         // Locked because this syncs a file that a job on another thread may also sync.

@@ -36,8 +36,8 @@ pub(super) fn fetch_and_mark(
 ) -> Result<InstallSnapshot> {
     // The disk of the other node is not recorded.
     let disk = formatted()?;
-    let (mut source, mut theirs) =
-        Node { name: "source", rounds: 0, installs: None }.open(&disk.storage(), &Guarantee::default())?;
+    let (mut source, mut theirs) = Node { name: "source", rounds: 0, installs: None, writes_once: false }
+        .open(&disk.storage(), &Guarantee::default())?;
     source.entries(&mut theirs, to, &|_| ())?;
     let checkpoint = source.checkpoint(&mut theirs, &|_| ())?;
     let manifest = build_manifest(disk.storage().as_ref(), data(), CLUSTER, &checkpoint)
@@ -104,7 +104,7 @@ pub(super) fn switch(
     raft: &RecordedLog,
     switch: &InstallSnapshot,
 ) -> Result<()> {
-    let checkpoint = install(storage, data(), engine.as_ref(), &raft.log, switch)
+    let checkpoint = install(storage, data(), engine.as_ref(), raft.log.as_ref(), switch)
         .map_err(Broken::by("install a snapshot"))?;
     for log in engine.logs_on_disk().map_err(Broken::by("list the logs"))? {
         if !checkpoint.logs.iter().any(|named| named.log == log) {

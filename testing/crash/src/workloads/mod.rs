@@ -22,7 +22,7 @@ use node::Node;
 use raft::{Raft, Step as R};
 
 /// Names of all workloads, in the order of execution.
-pub(crate) const NAMES: [&str; 10] = [
+pub(crate) const NAMES: [&str; 11] = [
     "first",
     "sizes",
     "rolls",
@@ -30,13 +30,14 @@ pub(crate) const NAMES: [&str; 10] = [
     "raft",
     "recycled",
     "node",
+    "node-once",
     "install",
     "archive",
     transactions::NAME,
 ];
 
 /// Workloads whose states take much longer to check.
-const COSTLY: [&str; 4] = ["sizes", "node", "install", transactions::NAME];
+const COSTLY: [&str; 5] = ["sizes", "node", "node-once", "install", transactions::NAME];
 /// For all other workloads, check this many times as many states.
 const CHEAPER: u32 = 4;
 
@@ -171,11 +172,14 @@ const RECYCLED: Raft = Raft {
 };
 
 /// Raft log, segments, checkpoints and votes together.
-const NODE: Node = Node { name: "node", rounds: 15, installs: None };
+const NODE: Node = Node { name: "node", rounds: 15, installs: None, writes_once: false };
+
+/// The same with references in the raft log, and with an entry that the next leader replaces.
+const NODE_ONCE: Node = Node { name: "node-once", rounds: 11, writes_once: true, ..NODE };
 
 /// A node that is far behind installs a snapshot. The snapshot lacks a log that the node has, and
 /// contains a new one.
-const INSTALL: Node = Node { name: "install", rounds: 7, installs: Some((5, 30)) };
+const INSTALL: Node = Node { name: "install", rounds: 7, installs: Some((5, 30)), ..NODE };
 
 /// Nodes upload segments and checkpoints to a directory, and remove a segment.
 const ARCHIVE: Archived = Archived {
@@ -213,7 +217,7 @@ fn named<T: Task>(name: &str, task: &T, defect: bool) -> Option<T::Output> {
     if name == transactions::NAME {
         return Some(task.with(&transactions::Transactions));
     }
-    [NODE, INSTALL].into_iter().find(|known| known.name == name).map(|node| task.with(&node))
+    [NODE, NODE_ONCE, INSTALL].into_iter().find(|known| known.name == name).map(|node| task.with(&node))
 }
 
 struct RunIt<'a> {

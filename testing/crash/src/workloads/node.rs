@@ -8,8 +8,11 @@
 //!
 //! The index of an entry determines its content. So it also determines the content of every log
 //! after the entry was applied.
+//!
+//! With [`Node::writes_once`], frames are written ahead and the raft log stores references, in the order of a node's
+//! log writer. Each leader also leaves an uncommitted entry, which the next leader replaces.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::Path;
 use std::sync::Arc;
@@ -17,7 +20,7 @@ use std::sync::Arc;
 use ::raft::eraftpb::{Entry, HardState};
 use bytes::Bytes;
 use tidelog_consensus::core::InstallSnapshot;
-use tidelog_consensus::raft_log::{GroupWrite, RaftLog, Span};
+use tidelog_consensus::raft_log::{GroupWrite, RaftLog, Resolved, Span, WrittenAhead, store_batches};
 use tidelog_consensus::votes::{Vote, Votes};
 use tidelog_engine::directory::Options;
 use tidelog_engine::log::{AppendStamp, LogWriter};
@@ -36,12 +39,16 @@ use crate::scenario::{Broken, Result, Scenario, data, holds};
 
 pub(super) const GROUP: GroupId = GroupId(1);
 const CONFIG: LogConfig = LogConfig { segment_bytes: LogConfig::SEGMENT_BYTES_MIN, epoch_base: 0 };
+/// Frames are written ahead only into a segment that has space for them.
+const CONFIG_ONCE: LogConfig = LogConfig { segment_bytes: 4 << 10, ..CONFIG };
 const A: LogId = log(7, 0);
 const B: LogId = log(7, 1);
 /// Next generation of the name of A.
 const A_AGAIN: LogId = log(9, 0);
 /// The entry that closes A. The next entry opens the new generation.
 const CLOSES: u64 = 19;
+/// A term begins at each multiple of this index.
+const TERM_ENTRIES: u64 = 12;
 
 enum Command {
     Open(LogId),
@@ -51,7 +58,7 @@ enum Command {
 }
 
 pub(super) fn term(index: u64) -> Term {
-    Term(index.div_euclid(12).saturating_add(1))
+    Term(index.div_euclid(TERM_ENTRIES).saturating_add(1))
 }
 
 fn command(index: u64) -> Result<Command> {
@@ -65,25 +72,35 @@ fn command(index: u64) -> Result<Command> {
         _ if index.is_multiple_of(14) => Command::Trim(B),
         _ => {
             let bytes = usize::try_from(index.wrapping_mul(937).wrapping_rem(2_300)).unwrap_or(0);
-            let batch = batch(index, 1, bytes)?;
-            let stamp = AppendStamp {
-                raft_index: RaftIndex(index),
-                append_time: TimestampMs(i64::try_from(index).unwrap_or(0)),
-                leader_epoch: LeaderEpoch(i32::try_from(term(index).get()).unwrap_or(0)),
-                chain: None,
-            };
-            Command::Append(if index.is_multiple_of(3) { B } else { a }, Box::new(batch), stamp)
+            append(if index.is_multiple_of(3) { B } else { a }, index, term(index), bytes)?
         }
     })
 }
 
-/// The entry as stored in the raft log.
-fn entry(index: u64) -> Result<Entry> {
-    let data = match command(index)? {
-        Command::Append(_, batch, _) => batch.into_bytes(),
+fn append(log: LogId, index: u64, term: Term, bytes: usize) -> Result<Command> {
+    let stamp = AppendStamp {
+        raft_index: RaftIndex(index),
+        append_time: TimestampMs(i64::try_from(index).unwrap_or(0)),
+        leader_epoch: LeaderEpoch(i32::try_from(term.get()).unwrap_or(0)),
+        chain: None,
+    };
+    Ok(Command::Append(log, Box::new(batch(index, 1, bytes)?), stamp))
+}
+
+/// The entry as the raft log returns it.
+fn entry(index: u64, term: Term, command: &Command) -> Entry {
+    let data = match command {
+        Command::Append(_, batch, _) => Batch::clone(batch).into_bytes(),
         Command::Open(_) | Command::Trim(_) | Command::Close(_) => Bytes::from(format!("entry {index}")),
     };
-    Ok(Entry { index, term: term(index).get(), data, ..Entry::default() })
+    Entry { index, term: term.get(), data, ..Entry::default() }
+}
+
+/// The uncommitted entry of the leader before the one whose term begins at `index`.
+fn replaced(index: u64) -> Result<(Entry, Command)> {
+    let term = term(index.saturating_sub(1));
+    let command = append(B, index, term, 700)?;
+    Ok((entry(index, term, &command), command))
 }
 
 /// Expected content of the logs after the entries up to `applied`.
@@ -116,6 +133,8 @@ pub(super) struct Node {
     pub(super) rounds: u64,
     /// After this batch, the node installs a snapshot with this many entries.
     pub(super) installs: Option<(u64, u64)>,
+    /// Whether the raft log gets references to frames that are written ahead.
+    pub(super) writes_once: bool,
 }
 
 /// Reports a new guarantee.
@@ -157,9 +176,15 @@ pub(super) struct Running {
     applied: u64,
     /// Last entries of the kept checkpoints, oldest first.
     checkpoints: Vec<u64>,
+    /// Bytes of the batches that were written once since the start. `None` if all are written twice.
+    written_once_bytes: Option<u64>,
 }
 
 impl Running {
+    const fn config(&self) -> LogConfig {
+        if self.written_once_bytes.is_some() { CONFIG_ONCE } else { CONFIG }
+    }
+
     /// Opens the logs of a checkpoint at the positions in it.
     fn open_logs(&mut self, newest: Option<&Checkpoint>) -> Result<()> {
         for log in newest.iter().flat_map(|newest| &newest.logs) {
@@ -183,10 +208,18 @@ impl Running {
 
     fn apply(&mut self, index: u64) -> Result<()> {
         let failed = |doing: &str| format!("apply entry {index}: {doing}");
+        if index.is_multiple_of(TERM_ENTRIES) {
+            let epoch = LeaderEpoch(i32::try_from(term(index).get()).unwrap_or(0));
+            for writer in self.writers.values_mut() {
+                writer.begin_epoch(epoch).map_err(Broken::by(&failed("begin the term")))?;
+            }
+        }
         match command(index)? {
             Command::Open(log) => {
-                let (writer, _) =
-                    self.engine.open_log(log, CONFIG, None).map_err(Broken::by(&failed("open the log")))?;
+                let (writer, _) = self
+                    .engine
+                    .open_log(log, self.config(), None)
+                    .map_err(Broken::by(&failed("open the log")))?;
                 self.writers.insert(log, writer);
             }
             Command::Append(log, batch, stamp) => {
@@ -210,17 +243,69 @@ impl Running {
         self.writers.get_mut(&log).ok_or_else(|| Broken(format!("log {log} is not open")))
     }
 
+    /// Writes ahead the appends to each log, up to the first other command for it.
+    fn write_ahead(&mut self, commands: &[Command]) -> Result<WrittenAhead> {
+        let (mut written, mut changed) = (WrittenAhead::default(), BTreeSet::new());
+        let mut batches: BTreeMap<LogId, Vec<(&Batch, AppendStamp)>> = BTreeMap::new();
+        for command in commands {
+            match command {
+                Command::Append(log, ..) if changed.contains(log) => {}
+                Command::Append(log, batch, stamp) => {
+                    batches.entry(*log).or_default().push((&**batch, *stamp))
+                }
+                Command::Open(log) | Command::Trim(log) | Command::Close(log) => {
+                    changed.insert(*log);
+                }
+            }
+        }
+        for (log, batches) in batches {
+            let writer = self.writer(log)?;
+            // The frame of a replaced entry stays until apply cuts it.
+            if writer.ahead().is_empty() {
+                writer.write_ahead(&batches).map_err(Broken::by("write frames ahead"))?;
+                written.add(GROUP, writer);
+            }
+        }
+        Ok(written)
+    }
+
+    /// Makes the `entries` of these `commands` durable.
+    fn persist(&mut self, entries: Vec<Entry>, commands: &[Command]) -> Result<()> {
+        let term = entries.last().map_or(0, |last| last.term);
+        let hard_state = HardState { term, vote: 1, commit: self.applied, ..HardState::default() };
+        let mut writes = [GroupWrite { entries, hard_state: Some(hard_state), ..GroupWrite::new(GROUP) }];
+        if let Some(before) = self.written_once_bytes {
+            let written = self.write_ahead(commands)?;
+            let bytes = written.refer(&self.engine, &mut writes).map_err(Broken::by("refer to frames"))?;
+            self.written_once_bytes = Some(before.saturating_add(bytes));
+        }
+        self.raft.log.write(&writes, true).map_err(Broken::by("write the raft log"))
+    }
+
+    /// The raft log with whole entries for its references.
+    fn resolved(&self) -> Resolved {
+        let stored = Arc::clone(&self.raft.log);
+        Resolved::new(stored, Arc::clone(self.engine.storage()), data())
+    }
+
+    /// Replaces the references above the checkpoint by whole entries, as a node does before it opens its logs.
+    fn store_batches(&self) -> Result<()> {
+        let log = self.resolved();
+        let held = log.load(GROUP).map_err(Broken::by("load the raft log"))?;
+        let stored = store_batches(&log, (GROUP, &held), RaftIndex(self.applied));
+        holds(stored.map_err(Broken::by("store batches"))?, || "no space for the batches".to_owned())
+    }
+
     /// Writes the next `count` entries with one sync, and applies them.
     pub(super) fn entries(&mut self, guarantee: &mut Guarantee, count: u64, tell: Tell<'_>) -> Result<()> {
         let first = self.applied.saturating_add(1);
         let last = self.applied.saturating_add(count);
         guarantee.asked = guarantee.asked.max(last);
         tell(*guarantee);
-        let entries = (first..=last).map(entry).collect::<Result<Vec<_>, _>>()?;
-        let hard_state =
-            HardState { term: term(last).get(), vote: 1, commit: self.applied, ..HardState::default() };
-        let write = GroupWrite { entries, hard_state: Some(hard_state), ..GroupWrite::new(GROUP) };
-        self.raft.log.write(&[write], true).map_err(Broken::by("write the raft log"))?;
+        let commands = (first..=last).map(command).collect::<Result<Vec<_>>>()?;
+        let entries =
+            (first..=last).zip(&commands).map(|(index, command)| entry(index, term(index), command));
+        self.persist(entries.collect(), &commands)?;
         guarantee.durable = last;
         tell(*guarantee);
         (first..=last).try_for_each(|index| self.apply(index))
@@ -242,7 +327,7 @@ impl Running {
         let applied = EntryId { index: RaftIndex(self.applied), term: term(self.applied) };
         let logs = self.writers.iter().map(|(log, writer)| LogCheckpoint {
             log: *log,
-            config: CONFIG,
+            config: self.config(),
             state: writer.state(),
             producers: ProducerTable::new(),
             damage: writer.damage(),
@@ -289,10 +374,11 @@ impl Running {
         }
     }
 
-    /// Checks the raft log and the checkpoints against the guarantee. Returns the last entry of the
-    /// raft log.
+    /// Checks the raft log and the checkpoints against the guarantee. Returns the last committed entry
+    /// of the raft log.
     fn check_raft(&self, guarantee: &Guarantee, older: Option<u64>) -> Result<u64> {
-        let held = self.raft.log.load(GROUP).map_err(Broken::by("load the raft log"))?;
+        let log = self.resolved();
+        let held = log.load(GROUP).map_err(Broken::by("load the raft log"))?;
         let Some(Span { first, last }) = held.span else {
             // Only the switch to a snapshot removes all entries.
             holds(self.applied == guarantee.installed && guarantee.durable <= self.applied, || {
@@ -309,16 +395,24 @@ impl Running {
                 self.applied
             )
         })?;
+        let end = RaftIndex(last.get().saturating_add(1));
+        let mut entries =
+            log.entries(GROUP, first, end, u64::MAX).map_err(Broken::by("read the raft log"))?;
+        let is_replaced =
+            last.get().is_multiple_of(TERM_ENTRIES) && entries.last() == Some(&replaced(last.get())?.0);
+        if is_replaced {
+            entries.pop();
+        }
+        let last = RaftIndex(last.get().saturating_sub(u64::from(is_replaced)));
         holds(last.get() >= guarantee.durable && last.get() <= guarantee.asked, || {
             format!("the raft log ends at {last}, expected {guarantee:?}")
         })?;
         holds(last.get() >= self.applied, || {
             format!("the checkpoint at {} is ahead of {last}", self.applied)
         })?;
-        let end = RaftIndex(last.get().saturating_add(1));
-        let entries = self.raft.log.entries(GROUP, first, end, u64::MAX);
-        for (found, index) in entries.map_err(Broken::by("read the raft log"))?.iter().zip(first.get()..) {
-            holds(*found == entry(index)?, || format!("entry {index} differs from the written one"))?;
+        for (found, index) in entries.iter().zip(first.get()..) {
+            let written = entry(index, term(index), &command(index)?);
+            holds(*found == written, || format!("entry {index} differs from the written one"))?;
         }
         Ok(last.get())
     }
@@ -336,6 +430,11 @@ impl Scenario for Node {
         let mut guarantee = Guarantee::default();
         let (mut running, _) = self.open(storage, &guarantee)?;
         for round in 1..=self.rounds {
+            let next = running.applied.saturating_add(1);
+            if self.writes_once && next.is_multiple_of(TERM_ENTRIES) {
+                let (entry, command) = replaced(next)?;
+                running.persist(vec![entry], &[command])?;
+            }
             running.entries(&mut guarantee, round.wrapping_rem(3).saturating_add(1), tell)?;
             if round.is_multiple_of(4) {
                 running.vote(&mut guarantee, tell)?;
@@ -350,6 +449,7 @@ impl Scenario for Node {
                 running = running.reopened()?;
             }
             if round == 8 {
+                holds(running.written_once_bytes != Some(0), || "no batch was written once".to_owned())?;
                 (running, guarantee) = self.restart(running, storage, &guarantee, tell)?;
             }
         }
@@ -357,7 +457,8 @@ impl Scenario for Node {
     }
 
     fn open(&self, storage: &Arc<dyn Storage>, guarantee: &Guarantee) -> Result<(Running, Guarantee)> {
-        let options = Options { reserve_bytes: 0, ..Options::new(TimestampMs(1)) };
+        // With one thread, the syncs of several logs have the same order in every run.
+        let options = Options { reserve_bytes: 0, open_threads: 1, ..Options::new(TimestampMs(1)) };
         let engine =
             Engine::open(Arc::clone(storage), data(), options).map_err(Broken::by("open the engine"))?;
         let (votes, found) = Votes::open(storage.as_ref(), data()).map_err(Broken::by("open the votes"))?;
@@ -375,7 +476,8 @@ impl Scenario for Node {
             format!("the newest checkpoint is at {applied}, but one at {} was reported", guarantee.checkpoint)
         })?;
         let checkpoints = older.into_iter().chain([applied]).filter(|index| *index > 0).collect();
-        let mut running = Running { writers: BTreeMap::new(), engine, raft, votes, applied, checkpoints };
+        let (writers, written_once_bytes) = (BTreeMap::new(), self.writes_once.then_some(0));
+        let mut running = Running { writers, engine, raft, votes, applied, checkpoints, written_once_bytes };
         let last = running.check_raft(guarantee, older)?;
         let vote = found.votes.get(&GROUP).map_or(0, |vote| vote.term.get());
         holds(found.damage.is_empty() && vote >= guarantee.vote && vote <= guarantee.vote_asked, || {
@@ -383,6 +485,7 @@ impl Scenario for Node {
         })?;
         let known = running.raft.log.load(GROUP).map_err(Broken::by("load the raft log"))?.hard_state.term;
         holds(vote <= known, || format!("a vote in term {vote}; the raft log knows term {known} only"))?;
+        running.store_batches()?;
         running.open_logs(newest.as_ref())?;
         (applied.saturating_add(1)..=last).try_for_each(|index| running.apply(index))?;
         for (log, expected) in logs_at(last)? {

@@ -279,7 +279,7 @@ impl Scenario for Raft {
             } else if matches!(one, Step::Restart) {
                 (running, guarantee) = self.restart(running, storage, &guarantee, tell)?;
             } else {
-                step(&running.log, &mut guarantee, *one, tell)?;
+                step(running.log.as_ref(), &mut guarantee, *one, tell)?;
             }
         }
         Ok(())
@@ -289,7 +289,7 @@ impl Scenario for Raft {
         let running = self.start(storage)?;
         let mut found = Model::new();
         for group in GROUPS {
-            let held = read(&running.log, group)?;
+            let held = read(running.log.as_ref(), group)?;
             if held != Held::default() {
                 found.insert(group, held);
             }
@@ -315,8 +315,13 @@ impl Scenario for Raft {
         tell: Tell<'_>,
     ) -> Result<Guarantee> {
         let mut guarantee = guarantee.clone();
-        step(&held.log, &mut guarantee, Step::All { bytes: 30, sync: false }, tell)?;
-        step(&held.log, &mut guarantee, Step::Write { group: 1, entries: 2, bytes: 300, sync: true }, tell)?;
+        step(held.log.as_ref(), &mut guarantee, Step::All { bytes: 30, sync: false }, tell)?;
+        step(
+            held.log.as_ref(),
+            &mut guarantee,
+            Step::Write { group: 1, entries: 2, bytes: 300, sync: true },
+            tell,
+        )?;
         Ok(guarantee)
     }
 

@@ -45,3 +45,26 @@ fn workloads_and_recoveries_are_deterministic() {
         named(name, &Repeat, false).unwrap();
     }
 }
+
+/// A power failure loses a frame that is not synced, and with it the acknowledged entry that refers to it. To be
+/// quick, this test checks one state at each point, and stops at the first violation.
+#[cfg(feature = "defects")]
+#[test]
+fn a_reference_to_an_unsynced_frame_is_found() {
+    use tidelog_consensus::defects::{Defect, play};
+
+    let first_violation = |defect, points: usize| {
+        play(defect);
+        let trace = check::record(&super::NODE_ONCE, SkippedSyncs::Nothing).unwrap();
+        play(None);
+        trace.points().into_iter().take(points).enumerate().find_map(|(checked, point)| {
+            let crashed = Choice::Lose.crash(&trace.disk_at(point).unwrap());
+            let opened = check::check_open(&super::NODE_ONCE, &crashed, trace.guarantee_at(point).unwrap());
+            opened.err().map(|broken| (checked, broken))
+        })
+    };
+    let (checked, broken) =
+        first_violation(Some(Defect::ReferBeforeSync), usize::MAX).expect("an entry is lost");
+    assert!(broken.0.contains("the raft log"), "{broken}");
+    assert_eq!(first_violation(None, checked + 10), None, "the same points without the defect");
+}

@@ -50,6 +50,7 @@ impl World {
         let reused = running.metrics.snapshot_bytes_reused.get();
         for (seen, count) in [
             (Seen::DamageScrubbed, running.metrics.scrub_damage.get()),
+            (Seen::WrittenOnce, running.metrics.written_once_bytes.get().min(1)),
             (Seen::RecoveryKept, counts.kept_frames),
             (Seen::RecoveryCut, counts.cut_bytes.min(1)),
             (Seen::RecoveryReplayed, counts.replayed_frames),

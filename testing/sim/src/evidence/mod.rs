@@ -24,7 +24,7 @@ use tidelog_consensus::core::{
 };
 use tidelog_consensus::entry::{Command, MetaCommand, decode};
 use tidelog_consensus::outcome::Outcome;
-use tidelog_consensus::raft_log::{RaftLog, SimLog};
+use tidelog_consensus::raft_log::{RaftLog, Resolved};
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, ReplicaId};
 use xxhash_rust::xxh3::xxh3_64;
@@ -67,7 +67,7 @@ impl World {
         replica: ReplicaId,
         base: RaftIndex,
         members: &Members,
-        raft_log: Option<&SimLog>,
+        raft_log: Option<&Resolved>,
     ) -> Result<(), Violation> {
         let Some(raft_log) = raft_log else { return Ok(()) };
         let unreadable = |error: &dyn std::fmt::Display| {
@@ -81,6 +81,7 @@ impl World {
                 raft_log.entries(group, span.first, end, u64::MAX).map_err(|error| unreadable(&error))?
             }
         };
+        self.coverage.add(Seen::StartWithReferences, u64::from(!log.references.is_empty()));
         self.coverage.add(Seen::StartDamaged, u64::from(log.damaged.is_some()));
         self.coverage.note(if entries.is_empty() { Seen::StartEmpty } else { Seen::StartWhole });
         let fields = [

@@ -4,6 +4,7 @@
 //! restored from the other nodes. So both checkers are strict: a node that ends, or gives up more than
 //! its disk has lost, violates a property.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
@@ -211,7 +212,17 @@ impl World {
         };
         let Some(state) = self.nodes.get_mut(&node) else { return };
         let bytes = read_whole(state.disk.storage().as_ref(), path, FILE_BYTES_MAX).unwrap_or_default();
-        let last = u64::try_from(bytes.len()).unwrap_or(0).saturating_sub(1);
+        let mut last = u64::try_from(bytes.len()).unwrap_or(0).saturating_sub(1);
+        if self.settings.write_ahead_bytes.is_some() {
+            // Damage above the checkpoint may cost the replica. A scenario tests that.
+            let logs = state.checkpoints(true).into_values().flat_map(|checkpoint| checkpoint.logs);
+            let mut states = logs.filter(|known| known.log == *log).map(|known| known.state);
+            match states.next().map(|known| (base.cmp(&known.active_base), known.active_position.get())) {
+                Some((Ordering::Less, _)) => {}
+                Some((Ordering::Equal, end @ 1..)) => last = last.min(end.saturating_sub(1)),
+                Some(_) | None => return,
+            }
+        }
         let position = self.chance.between(HEADER_BYTES.min(last), last);
         if state.disk.flip_bit(path, Position(position), FLIPPED_BIT).is_err() {
             return;

@@ -16,6 +16,7 @@ mod isolation;
 mod lost_replicas;
 mod retention;
 mod stopping_disks;
+mod write_once;
 
 use std::collections::BTreeMap;
 use std::pin::pin;

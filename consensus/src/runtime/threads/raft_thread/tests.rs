@@ -93,6 +93,7 @@ async fn requests_that_the_network_reads_a_moment_later_join_their_burst() {
 fn the_log_writer_is_woken_although_the_runtime_ends() {
     let (writer, inputs) = ToWriter::new();
     writer.put(WriterInput::Persist(crate::core::Persist {
+        ahead: Vec::new(),
         number: 1,
         writes: Vec::new(),
         votes: Vec::new(),

@@ -7,14 +7,14 @@
 //! 2. **Purged files** keep their names until they are reused. After a kill raft-engine ignores all
 //!    files before a gap in the numbers, and never removes them.
 //!
-//! Not here: truncation of files with batches (`super::torn_tail`).
+//! Not here: truncation of files with batches (`crate::raft_log::torn_tail`).
 
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
 use tidelog_engine::storage::{Storage, read_whole};
 
-use super::torn_tail::{FileNumber, Queue, TAIL_BYTES_MAX, is_begun};
+use crate::raft_log::torn_tail::{FileNumber, Queue, TAIL_BYTES_MAX, is_begun};
 
 type Numbered = (FileNumber, PathBuf);
 

@@ -1,0 +1,128 @@
+//! Frames that are written before their entries are committed: which ones, and that they change no result.
+
+use tidelog_wire::ids::NodeId;
+
+use super::*;
+use crate::raft_log::GroupWrite;
+use crate::test_transactions::{self, permit};
+
+const VOTERS: [NodeId; 3] = [NodeId(0), NodeId(1), NodeId(2)];
+
+/// Two logs. The first one has one record of producer 7, and no checkpoint has its segment yet.
+fn with_one_record(apply_version: u16, voters: &[NodeId]) -> World {
+    let mut world = World::of_voters(1, apply_version, voters);
+    for command in [open(1), open(2), append(1, 7, 0, 0, 1)] {
+        world.apply(command);
+    }
+    world
+}
+
+/// Two equal worlds that can write ahead.
+fn twins() -> [World; 2] {
+    let mut worlds = [(); 2].map(|()| with_one_record(APPLY_VERSION, &VOTERS));
+    worlds.iter_mut().for_each(World::checkpoint);
+    worlds
+}
+
+/// Writes the first log ahead, as the log writer does. Returns the places of the commands that became references.
+fn write_ahead(world: &mut World, commands: &[Command]) -> Vec<usize> {
+    let task = world.task_of(DATA_GROUP, commands.to_vec());
+    let entries: Vec<_> = task.entries.into_iter().map(|committed| committed.entry).collect();
+    let request = WriteAhead { group: DATA_GROUP, logs: vec![log(1)], unapplied: entries.clone() };
+    let mut written = WrittenAhead::default();
+    world.machines.write_ahead(&request, &mut written).unwrap();
+    let mut writes = [GroupWrite { entries, ..GroupWrite::new(DATA_GROUP) }];
+    written.refer(&world.machines.engine, &mut writes).unwrap();
+    (0..commands.len()).filter(|place| writes[0].entries[*place] != request.unapplied[*place]).collect()
+}
+
+/// Writes ahead for two appends with `between` between them, and expects references at these places. Then apply
+/// must give the same outcomes and files as on a replica that wrote nothing ahead.
+fn expect_references(what: &str, between: Command, expected: &[usize]) {
+    let [mut world, mut other] = twins();
+    let commands = [append(1, 7, 0, 1, 1), between, plain(1, 1, 9)];
+    assert_eq!(write_ahead(&mut world, &commands), expected, "{what}");
+    assert_ne!(world.state_bytes().1, other.state_bytes().1, "{what}: the file has the frames");
+    assert_eq!(world.state_bytes().0, other.state_bytes().0, "{what}: no checkpoint has them");
+    assert_eq!(world.reader(1).end(), Offset(1), "{what}: no reader sees them");
+
+    let apply = |world: &mut World| {
+        let task = world.task_of(DATA_GROUP, commands.to_vec());
+        let applied = world.try_task(task);
+        assert!(applied.stopped.is_none(), "{what}: {:?}", applied.stopped);
+        applied.outcomes
+    };
+    assert_eq!(apply(&mut world), apply(&mut other), "{what}");
+    assert_eq!(world.state_bytes(), other.state_bytes(), "{what}");
+}
+
+fn of_log(generation: u64, command: LogCommand) -> Command {
+    Command::Log { log: log(generation), command }
+}
+
+#[test]
+fn anything_but_a_certainly_new_batch_ends_what_is_written_ahead() {
+    for (what, between) in [
+        ("a duplicate of an applied batch", append(1, 7, 0, 0, 1)),
+        ("a duplicate of a batch that is written ahead", append(1, 7, 0, 1, 1)),
+        ("a sequence that is out of order", append(1, 7, 0, 5, 1)),
+        ("a trim", of_log(1, LogCommand::SetLogStart { start: Offset(2) })),
+        ("a batch of a transaction", test_transactions::append(log(1), &permit(8, 10), 0)),
+        ("a transaction in another log", test_transactions::append(log(2), &permit(8, 10), 0)),
+        ("a batch that needs the next segment", plain(1, 95, 9)),
+        ("the end of the segment", of_log(1, LogCommand::EndSegment { base: Offset(0) })),
+    ] {
+        expect_references(what, between, &[0]);
+    }
+}
+
+#[test]
+fn cursors_and_other_logs_do_not_end_what_is_written_ahead() {
+    for (what, between) in [
+        ("a cursor", of_log(1, LogCommand::SetCursor { name: "audit".to_owned(), offset: Offset(1) })),
+        ("a batch of another log", plain(2, 1, 9)),
+        ("a trim of another log", of_log(2, LogCommand::SetLogStart { start: Offset(0) })),
+    ] {
+        expect_references(what, between, &[0, 2]);
+    }
+    expect_references("the next batch of the producer", append(1, 7, 0, 2, 1), &[0, 1, 2]);
+}
+
+#[test]
+fn the_first_entry_of_a_new_leader_cuts_the_frames_of_replaced_entries() {
+    let [mut world, mut other] = twins();
+    assert_eq!(write_ahead(&mut world, &[plain(1, 1, 9), plain(1, 2, 9)]), [0, 1]);
+    for world in [&mut world, &mut other] {
+        world.term = 2;
+        world.apply_nothing();
+    }
+    assert_eq!(world.state_bytes(), other.state_bytes());
+}
+
+#[test]
+fn writing_ahead_needs_apply_version_2_another_voter_and_a_checkpoint_with_the_segment() {
+    for (apply_version, voters, has_checkpoint, references) in
+        [(2, 2, true, 1), (1, 3, true, 0), (2, 1, true, 0), (2, 3, false, 0)]
+    {
+        let what = format!("version {apply_version}, {voters} voters, checkpoint: {has_checkpoint}");
+        let mut world = with_one_record(apply_version, &VOTERS[..voters]);
+        if has_checkpoint {
+            world.checkpoint();
+        }
+        let before = world.state_bytes();
+        assert_eq!(write_ahead(&mut world, &[plain(1, 1, 9)]).len(), references, "{what}");
+        assert_eq!(world.state_bytes() == before, references == 0, "{what}");
+    }
+}
+
+/// The raft log may have no other copy of the batch, so a wrong prediction must not cut it.
+#[test]
+fn another_frame_of_the_same_leader_stops_the_group_and_cuts_nothing() {
+    let [mut world, _] = twins();
+    assert_eq!(write_ahead(&mut world, &[plain(1, 1, 9)]), [0]);
+    let (_, files) = world.state_bytes();
+    let task = world.task_of(DATA_GROUP, vec![plain(1, 2, 9)]);
+    let stopped = world.try_task(task).stopped.unwrap();
+    assert!(stopped.is_bug() && stopped.to_string().contains("written ahead"), "{stopped}");
+    assert_eq!(world.state_bytes().1, files);
+}

@@ -1,0 +1,291 @@
+//! References: entries whose batch is in a segment, so that a large batch reaches the disk only once.
+//!
+//! 1. Apply writes the frames of new entries ahead (`tidelog_engine::log::LogWriter::write_ahead`).
+//! 2. [`WrittenAhead::refer`] syncs them. Only **then** it replaces the entries of a write by references.
+//! 3. [`Resolved`] reads the batches back. So raft, apply and other nodes see whole entries.
+//!
+//! A reference is therefore durable only after its batch. If the batch does not verify, the entry is damaged, like any
+//! other. The engine keeps the file until both checkpoints cover the entry. Opening a log and repairing it may cut or
+//! replace frames above the checkpoint, so their batches go back into the raft log first ([`store_batches`]).
+//!
+//! The idea is CockroachDB's "sideloading" of large payloads. `docs/write-once.md` has the reasons.
+//!
+//! Not here: which batches are written ahead (`crate::apply`).
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use raft::eraftpb::{Entry, EntryType};
+use tidelog_engine::log::{BatchPlace, LogWriter, SyncError, SyncJob};
+use tidelog_engine::replica::Engine;
+use tidelog_engine::storage::{Storage, is_gone};
+use tidelog_wire::batch::{AnyBatch, BatchLimits, PREFIX_BYTES};
+use tidelog_wire::fields::{FieldReader, FieldWriter};
+use tidelog_wire::ids::{GroupId, LogId, RaftIndex, ReplicaId, Term};
+use tidelog_wire::lengths::wide;
+
+use super::{GroupLog, GroupWrite, RaftLog, RaftLogError};
+
+/// The `context` of a reference: entry version 1, and a kind that no command has.
+const CONTEXT: [u8; 4] = [1, 0, 255, 0];
+/// Length of an encoded [`BatchPlace`].
+const PLACE_BYTES: usize = 32;
+/// Most bytes that [`store_batches`] writes: several times what a group applies between two checkpoints by default.
+const STORED_BYTES_MAX: u64 = 256 << 20;
+
+pub(super) fn is_reference(entry: &Entry) -> bool {
+    entry.context == CONTEXT.as_slice() && entry.get_entry_type() == EntryType::EntryNormal
+}
+
+/// Encodes the reference for `entry`. Its `data`:
+///
+/// | at | size | field        | meaning                                                 |
+/// |---:|-----:|--------------|---------------------------------------------------------|
+/// |  0 |    8 | `generation` | of the log                                              |
+/// |  8 |    4 | `partition`  | of the log                                              |
+/// | 12 |    8 | `base`       | base offset of the segment                              |
+/// | 20 |    8 | `position`   | of the frame in that file                               |
+/// | 28 |    4 | `frame_len`  | length of the frame                                     |
+/// | 32 |   21 | `prefix`     | the first bytes of the batch, with the CRC of the rest  |
+/// | 53 |   .. | `context`    | the context of the entry                                |
+fn reference(entry: &Entry, place: BatchPlace) -> Option<Entry> {
+    let mut encoded = FieldWriter::new();
+    encoded.put(&place);
+    let data = [&encoded.into_bytes(), entry.data.get(..PREFIX_BYTES)?, &entry.context].concat();
+    Some(Entry { context: Bytes::from_static(&CONTEXT), data: data.into(), ..entry.clone() })
+}
+
+/// The place, the prefix of the batch and the context of its entry.
+fn decode(data: &[u8]) -> Option<(BatchPlace, &[u8], &[u8])> {
+    let (place, rest) = data.split_at_checked(PLACE_BYTES)?;
+    let (prefix, context) = rest.split_at_checked(PREFIX_BYTES)?;
+    Some((FieldReader::new(place).get("place").ok()?, prefix, context))
+}
+
+/// Frames that are written ahead, and not synced yet.
+#[derive(Debug, Default)]
+pub struct WrittenAhead {
+    places: BTreeMap<(GroupId, RaftIndex, Term), BatchPlace>,
+    syncs: BTreeMap<LogId, SyncJob>,
+}
+
+impl WrittenAhead {
+    /// Adds the frames that a log of `group` has written ahead.
+    pub fn add(&mut self, group: GroupId, writer: &LogWriter) {
+        for frame in writer.ahead() {
+            let term = frame.leader_epoch.get().saturating_sub(writer.config().epoch_base);
+            self.places.insert((group, frame.raft_index, Term(term.unsigned_abs().into())), frame.place);
+        }
+        if !writer.ahead().is_empty() {
+            self.syncs.insert(writer.log(), writer.sync_target());
+        }
+    }
+
+    /// Whether `log` is among at most `logs_max` logs, if it is added.
+    #[must_use]
+    pub fn admits(&self, log: LogId, logs_max: usize) -> bool {
+        self.syncs.len() < logs_max || self.syncs.contains_key(&log)
+    }
+
+    /// Makes the frames durable, and replaces their entries in `writes` by references. Returns the bytes of their
+    /// batches.
+    ///
+    /// # Errors
+    /// [`SyncError`]. `writes` is unchanged.
+    pub fn refer(self, engine: &Engine, writes: &mut [GroupWrite]) -> Result<u64, SyncError> {
+        let syncs: Vec<_> = self.syncs.into_iter().collect();
+        #[cfg(feature = "defects")]
+        let syncs =
+            if crate::defects::plays(crate::defects::Defect::ReferBeforeSync) { Vec::new() } else { syncs };
+        engine.sync_logs(&syncs).map_err(|(_, error)| error)?;
+        let mut bytes = 0_u64;
+        for write in writes {
+            for entry in &mut write.entries {
+                let place = self.places.get(&(write.group, RaftIndex(entry.index), Term(entry.term)));
+                if let Some(reference) = place.and_then(|place| reference(entry, *place)) {
+                    bytes = bytes.saturating_add(wide(entry.data.len()));
+                    *entry = reference;
+                }
+            }
+        }
+        Ok(bytes)
+    }
+}
+
+/// Makes the entries after `covered` independent of segments, in one durable write. `log` is what `raft_log` has of
+/// the group, whose replica does not run. Returns false, and changes nothing, if that is too much for one
+/// write or for the disk.
+///
+/// # Errors
+/// The entries cannot be read or written.
+pub fn store_batches(
+    raft_log: &dyn RaftLog,
+    (group, log): (GroupId, &GroupLog),
+    covered: RaftIndex,
+) -> Result<bool, RaftLogError> {
+    let (Some(first), Some(span)) = (log.references.iter().find(|index| **index > covered), log.span) else {
+        return Ok(true);
+    };
+    // A write replaces all later entries, so it must have them too.
+    let end = RaftIndex(span.last.get().saturating_add(1));
+    let entries = raft_log.entries(group, *first, end, STORED_BYTES_MAX)?;
+    let is_whole = entries.last().is_some_and(|last| last.index == span.last.get());
+    // The write changes no entry. So after an error, it does not matter whether the disk has it.
+    match is_whole.then(|| raft_log.write(&[GroupWrite { entries, ..GroupWrite::new(group) }], true)) {
+        None | Some(Err(RaftLogError::Full { .. })) => {
+            tracing::warn!(%group, "the raft log has no space for the batches that only segments have");
+            Ok(false)
+        }
+        Some(written) => written.map(|()| true),
+    }
+}
+
+/// A raft log that returns whole entries for its references.
+#[derive(Debug)]
+pub struct Resolved {
+    stored: Arc<dyn RaftLog>,
+    storage: Arc<dyn Storage>,
+    data_dir: PathBuf,
+}
+
+impl Resolved {
+    /// Wraps the raft log of the node with this data directory.
+    #[must_use]
+    pub fn new(stored: Arc<dyn RaftLog>, storage: Arc<dyn Storage>, data_dir: &Path) -> Self {
+        Self { stored, storage, data_dir: data_dir.to_path_buf() }
+    }
+
+    fn resolve(&self, group: GroupId, entry: Entry) -> Result<Entry, RaftLogError> {
+        if !is_reference(&entry) {
+            return Ok(entry);
+        }
+        let damaged = |path, found: String| RaftLogError::Damaged {
+            path,
+            place: format!("the batch of group {group}, entry {}", entry.index),
+            expected: "the batch that the raft log refers to".to_owned(),
+            found,
+        };
+        let Some((place, prefix, context)) = decode(&entry.data) else {
+            return Err(damaged(self.data_dir.clone(), format!("a reference of {} bytes", entry.data.len())));
+        };
+        let path = place.path(&self.data_dir);
+        let data = match place.read(self.storage.as_ref(), &self.data_dir, prefix) {
+            Ok(batch) => Bytes::from(batch),
+            Err(error) if is_gone(&error) || error.kind() == ErrorKind::UnexpectedEof => {
+                return Err(damaged(path, error.to_string()));
+            }
+            Err(source) => return Err(RaftLogError::Io { path, action: "read a batch", source }),
+        };
+        AnyBatch::parse(data.clone(), BatchLimits::CAP).map_err(|error| damaged(path, error.to_string()))?;
+        Ok(Entry { context: Bytes::copy_from_slice(context), data, ..entry.clone() })
+    }
+}
+
+impl RaftLog for Resolved {
+    /// A batch that the disk refuses to read is no damage, and a checkpoint may cover it. So only its use fails.
+    fn load(&self, group: GroupId) -> Result<GroupLog, RaftLogError> {
+        let mut log = self.stored.load(group)?;
+        let damaged = log.references.iter().rev().find_map(|index| {
+            match self.entries(group, *index, RaftIndex(index.get().saturating_add(1)), 0) {
+                Err(error @ RaftLogError::Damaged { .. }) => Some((*index, error)),
+                Ok(_) | Err(_) => None,
+            }
+        });
+        if let Some((index, error)) = damaged {
+            log.begin_after(index, &error);
+        }
+        Ok(log)
+    }
+
+    fn entries(
+        &self,
+        group: GroupId,
+        low: RaftIndex,
+        high: RaftIndex,
+        bytes_max: u64,
+    ) -> Result<Vec<Entry>, RaftLogError> {
+        let stored = self.stored.entries(group, low, high, bytes_max)?;
+        let (mut entries, mut bytes) = (Vec::with_capacity(stored.len()), 0_u64);
+        for entry in stored {
+            let entry = self.resolve(group, entry)?;
+            bytes = bytes.saturating_add(wide(entry.data.len()));
+            if bytes > bytes_max && !entries.is_empty() {
+                break;
+            }
+            entries.push(entry);
+        }
+        Ok(entries)
+    }
+
+    fn stored_entries(
+        &self,
+        group: GroupId,
+        low: RaftIndex,
+        high: RaftIndex,
+        bytes_max: u64,
+    ) -> Result<Vec<Entry>, RaftLogError> {
+        self.stored.entries(group, low, high, bytes_max)
+    }
+
+    fn write(&self, writes: &[GroupWrite], sync: bool) -> Result<(), RaftLogError> {
+        self.stored.write(writes, sync)
+    }
+
+    fn replica(&self, group: GroupId) -> Result<Option<ReplicaId>, RaftLogError> {
+        self.stored.replica(group)
+    }
+
+    fn compact(&self, group: GroupId, first_kept: RaftIndex) -> Result<(), RaftLogError> {
+        self.stored.compact(group, first_kept)
+    }
+
+    fn purge(&self) -> Result<Vec<GroupId>, RaftLogError> {
+        self.stored.purge()
+    }
+
+    fn confirm_entries(&self) -> Result<(), RaftLogError> {
+        self.stored.confirm_entries()
+    }
+
+    fn groups(&self) -> Vec<GroupId> {
+        self.stored.groups()
+    }
+
+    fn disk_bytes(&self) -> u64 {
+        self.stored.disk_bytes()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_wire::ids::{Generation, Partition};
+
+    use super::*;
+
+    /// Stored raft logs have these bytes, so they never change.
+    #[test]
+    fn a_reference_has_the_documented_bytes() {
+        let (generation, partition) = (7_u64.to_le_bytes(), 3_u32.to_le_bytes());
+        let (base, position, frame_len) = (9_u64.to_le_bytes(), 64_u64.to_le_bytes(), 500_u32.to_le_bytes());
+        let stored =
+            [&generation[..], &partition, &base, &position, &frame_len, &[0xAB; 21], b"context"].concat();
+        let (place, prefix, context) = decode(&stored).unwrap();
+        assert_eq!((prefix, context), (&[0xAB; 21][..], &b"context"[..]));
+        let folder = place.path(Path::new("/data")).parent().unwrap().to_path_buf();
+        let log = LogId { generation: Generation(7), partition: Partition(3) };
+        assert_eq!(folder, Path::new("/data/logs").join(log.to_string()));
+
+        let entry = Entry {
+            context: Bytes::from_static(b"context"),
+            data: vec![0xAB; 450].into(),
+            ..Entry::default()
+        };
+        let written = reference(&entry, place).unwrap();
+        assert_eq!((&written.context[..], &written.data[..]), (&[1, 0, 255, 0][..], &stored[..]));
+        assert!(is_reference(&written) && !is_reference(&entry));
+        assert!(decode(&stored[..52]).is_none());
+    }
+}

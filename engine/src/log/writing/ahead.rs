@@ -1,0 +1,219 @@
+//! Frames that are written before their entries are committed, so that the raft log need not store their batches.
+//!
+//! 1. [`LogWriter::write_ahead`] writes the frames behind the end of the log. Readers and checkpoints do not see them.
+//! 2. The owner syncs the log, and then stores in its raft log where the batches are ([`BatchPlace`]).
+//! 3. An append finds its frame, and only makes it visible. If another leader has replaced the entry, the frame is cut.
+//!
+//! **The file stays as long as a start may need it.** Frames are written ahead only into the segment that the newest
+//! checkpoint has as the active one. Each checkpoint before their entries then has that segment as the active one too.
+//! The engine neither deletes nor compacts such a file.
+//!
+//! After a restart these frames are like all others above the checkpoint (`super::replay`).
+//!
+//! Not here: which batches are certain to be appended (`consensus`).
+
+use std::collections::VecDeque;
+use std::io;
+use std::path::{Path, PathBuf};
+
+use tidelog_wire::batch::Batch;
+use tidelog_wire::encode_struct;
+use tidelog_wire::ids::{LeaderEpoch, LogId, Offset, RaftIndex};
+use tidelog_wire::lengths::{narrow, wide};
+
+use super::plan::{self, HEAD_BYTES, Place, Planned};
+use super::writer::LogWriter;
+use crate::invariants::{LogInvariant, check};
+use crate::locks::Arc;
+use crate::log::AppendStamp;
+use crate::log::error::AppendError;
+use crate::producers::ProducerStamp;
+use crate::segment::file_name;
+use crate::segment::frame::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES};
+use crate::storage::{OpenMode, Position, Storage};
+
+/// Where a segment has a batch, without the first 21 bytes that an append changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BatchPlace {
+    log: LogId,
+    /// Base offset of the segment.
+    base: Offset,
+    /// Position of the frame.
+    position: u64,
+    /// Length of the frame.
+    frame_bytes: u32,
+}
+
+encode_struct!(BatchPlace { log, base, position, frame_bytes });
+
+impl BatchPlace {
+    /// The segment file in this data directory.
+    #[must_use]
+    pub fn path(&self, data_dir: &Path) -> PathBuf {
+        data_dir.join("logs").join(self.log.to_string()).join(file_name(self.base))
+    }
+
+    /// Returns `prefix` and the stored bytes behind it. They are not verified, and the log need not be open.
+    ///
+    /// # Errors
+    /// `UnexpectedEof` if the file is too short or no frame has this length, or the error of the operating system.
+    pub fn read(&self, storage: &dyn Storage, data_dir: &Path, prefix: &[u8]) -> io::Result<Vec<u8>> {
+        let file = storage.open(&self.path(data_dir), OpenMode::Read)?;
+        let (len, head) = (u64::from(self.frame_bytes), wide(HEAD_BYTES));
+        if !(head..=FRAME_BYTES_MAX).contains(&len) || self.position.saturating_add(len) > file.len()? {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        let mut batch = prefix.to_vec();
+        batch.resize(prefix.len() + narrow(len - head), 0);
+        file.read_at(Position(self.position + head), batch.get_mut(prefix.len()..).unwrap_or_default())?;
+        Ok(batch)
+    }
+}
+
+/// A frame behind the end of the log.
+#[derive(Clone, Copy, Debug)]
+pub struct FrameAhead {
+    /// Its entry.
+    pub raft_index: RaftIndex,
+    /// The epoch of that entry's leader.
+    pub leader_epoch: LeaderEpoch,
+    /// The producer of its batch, if that is idempotent.
+    pub producer: Option<ProducerStamp>,
+    /// Where its batch is.
+    pub place: BatchPlace,
+    header: [u8; FRAME_HEADER_BYTES],
+    /// The state of the log behind it.
+    after: Place,
+}
+
+/// How many bytes of frames a log can write ahead.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SpaceAhead {
+    /// These.
+    Now(u64),
+    /// These, once a checkpoint has the active segment.
+    AfterCheckpoint(u64),
+    /// None: the log has no active segment, has damage or frames of an earlier run, or the disk is full.
+    None,
+}
+
+impl LogWriter {
+    /// The frames that are written and not appended yet, oldest first.
+    #[must_use]
+    pub const fn ahead(&self) -> &VecDeque<FrameAhead> {
+        &self.ahead
+    }
+
+    /// How much [`LogWriter::write_ahead`] can write.
+    #[must_use]
+    pub fn space_ahead(&self) -> SpaceAhead {
+        let core = &self.shared.core;
+        let is_usual = self.replay.is_empty() && core.reserve.holds() && self.file_damage().is_empty();
+        let Some(active) = self.active.as_ref().filter(|active| is_usual && active.header.is_none()) else {
+            return SpaceAhead::None;
+        };
+        let bytes = self.config.segment_bytes.saturating_sub(self.place_ahead().position.get());
+        if core.retention.is_active_in_newest((self.shared.id, active.segment.base)) {
+            SpaceAhead::Now(bytes)
+        } else {
+            SpaceAhead::AfterCheckpoint(bytes)
+        }
+    }
+
+    /// Writes the frames of the first `batches`, as many as there is [space](LogWriter::space_ahead) for. They follow
+    /// those of [`LogWriter::ahead`]. They are **not durable**: see [`LogWriter::sync_target`].
+    ///
+    /// Unless another leader replaces their entries, the next changes of this log must be the appends of these batches.
+    ///
+    /// # Errors
+    /// As [`LogWriter::append`]. No frame was added.
+    pub fn write_ahead(&mut self, batches: &[(&Batch, AppendStamp)]) -> Result<(), AppendError> {
+        self.shared.takes_writes()?;
+        let (SpaceAhead::Now(mut space), Some(active)) = (self.space_ahead(), &self.active) else {
+            return Ok(());
+        };
+        let (log, base, begin) = (self.shared.id, active.segment.base, self.place_ahead());
+        let (mut place, mut planned, mut frames) = (begin, Vec::new(), Vec::new());
+        for (batch, stamp) in batches {
+            let bytes = plan::frame_bytes(batch);
+            if bytes > space.min(FRAME_BYTES_MAX) {
+                break;
+            }
+            space -= bytes;
+            let frame = plan::frame(&place, batch, stamp);
+            place.advance(&frame);
+            let (position, frame_bytes) = (frame.position.get(), frame.header.frame_len);
+            frames.push(FrameAhead {
+                raft_index: stamp.raft_index,
+                leader_epoch: stamp.leader_epoch,
+                producer: ProducerStamp::of(batch),
+                place: BatchPlace { log, base, position, frame_bytes },
+                header: frame.header.encode(),
+                after: place,
+            });
+            planned.push(frame);
+        }
+        if !planned.is_empty() {
+            let parts = planned.iter().flat_map(|frame| [frame.head.as_slice(), &frame.rest]);
+            self.put(begin.position, &parts.collect::<Vec<_>>())?;
+            self.note_unsynced();
+            self.ahead.extend(frames);
+        }
+        Ok(())
+    }
+
+    /// An entry of the leader with this epoch is applied. Cuts the frames that still wait for entries of an earlier
+    /// leader, because these can no longer be committed.
+    ///
+    /// # Errors
+    /// As [`LogWriter::append`].
+    pub fn begin_epoch(&mut self, epoch: LeaderEpoch) -> Result<(), AppendError> {
+        if self.ahead.front().is_some_and(|frame| frame.leader_epoch < epoch) {
+            return self.cut_ahead(0);
+        }
+        let Some(active) = &self.active else { return Ok(()) };
+        if self.replay.is_outdated(active.segment.base, epoch) {
+            self.cut_replay(active.position)?;
+        }
+        Ok(())
+    }
+
+    /// Returns how many of the first `planned` frames were written ahead, and takes them off the list. Cuts the
+    /// frames that differ.
+    pub(super) fn take_ahead(&mut self, planned: &[Planned]) -> Result<usize, AppendError> {
+        let is_same = |(frame, next): &(&FrameAhead, &Planned)| frame.header == next.header.encode();
+        let same = self.ahead.iter().zip(planned).take_while(is_same).count();
+        if let (Some(frame), Some(next)) = (self.ahead.get(same), planned.get(same)) {
+            // No leader replaces its own entries. So the raft log may still refer to this frame.
+            let is_replaced = frame.leader_epoch != next.batch.leader_epoch;
+            let (found, expected) = (next.header.raft_index.get(), frame.raft_index.get());
+            self.shared.holds(check(is_replaced, LogInvariant::AheadIsAppended, found, expected))?;
+            self.cut_ahead(same)?;
+        }
+        self.ahead.drain(..same);
+        Ok(same)
+    }
+
+    /// Cuts all but the first `kept` frames. Nobody has read them, so they need no quarantine.
+    pub(super) fn cut_ahead(&mut self, kept: usize) -> Result<(), AppendError> {
+        let (Some(first), Some(active)) = (self.ahead.get(kept), &self.active) else { return Ok(()) };
+        self.shared.takes_writes()?;
+        let cut = active.file.truncate(first.place.position);
+        cut.map_err(|error| self.file_failed(&active.segment.path(), "cut replaced frames of", error))?;
+        self.note_unsynced();
+        self.ahead.truncate(kept);
+        Ok(())
+    }
+
+    fn place_ahead(&self) -> Place {
+        self.ahead.back().map_or_else(|| self.place(), |last| last.after)
+    }
+
+    /// Makes the next sync of the log cover the active segment.
+    fn note_unsynced(&self) {
+        let Some(active) = &self.active else { return };
+        let mut facts = active.segment.facts();
+        facts.unsynced = Some(Arc::clone(&active.file));
+        facts.writes = facts.writes.wrapping_add(1);
+    }
+}
