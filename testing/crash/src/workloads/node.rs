@@ -251,7 +251,7 @@ impl Running {
             match command {
                 Command::Append(log, ..) if changed.contains(log) => {}
                 Command::Append(log, batch, stamp) => {
-                    batches.entry(*log).or_default().push((&**batch, *stamp))
+                    batches.entry(*log).or_default().push((&**batch, *stamp));
                 }
                 Command::Open(log) | Command::Trim(log) | Command::Close(log) => {
                     changed.insert(*log);
