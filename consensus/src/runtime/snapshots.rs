@@ -30,7 +30,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_engine::directory::Clock;
-use tidelog_engine::replica::{Checkpoint, Engine, LogCheckpoint, Pin};
+use tidelog_engine::replica::{Checkpoint, Engine, Pin};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
 use tokio::sync::oneshot;
 
@@ -593,7 +593,7 @@ impl SnapshotManager {
     async fn fetch_files(
         &self,
         offer: FetchSnapshot,
-        mut damaged: Vec<(LogId, Range<Offset>)>,
+        damaged: Vec<(LogId, Range<Offset>)>,
     ) -> Result<Option<StagedSnapshot>, SnapshotError> {
         let Some(Open { engine, transport: Some(transport), .. }) = self.files() else {
             return Ok(None);
@@ -603,8 +603,10 @@ impl SnapshotManager {
         let mut fetcher = Fetcher::new(storage, engine.dir(), cluster, offer, FetchLimits::default())
             .map_err(|error| self.end_if_fatal(error))?;
         let _shown = self.transfers.begin(offer.group, damaged.first().map(|(log, _)| *log), offer.from);
-        damaged.extend(damage_known(&engine, offer.group));
         fetcher.distrust(damaged);
+        if let Ok(Some(own)) = engine.load_checkpoint(offer.group) {
+            fetcher.continue_from(own.newest);
+        }
         drop(engine);
         while self.is_wanted(&offer) {
             self.transfers.advance(offer.group, fetcher.progress());
@@ -654,18 +656,6 @@ impl SnapshotManager {
         }
         Ok(Ended::Broken("replaced by a newer snapshot, or this node is stopping".to_owned()))
     }
-}
-
-/// The damaged ranges of the group's logs in its newest checkpoint. Damage before a log start must not keep a
-/// replica behind, so it is left out.
-fn damage_known(engine: &Engine, group: GroupId) -> Vec<(LogId, Range<Offset>)> {
-    let loaded = engine.load_checkpoint(group).ok().flatten();
-    let logs = loaded.into_iter().flat_map(|loaded| loaded.newest.logs);
-    let of_log = |log: LogCheckpoint| {
-        let readable = log.damage.into_iter().filter(move |range| range.end > log.state.start);
-        readable.map(move |range| (log.log, range))
-    };
-    logs.flat_map(of_log).collect()
 }
 
 #[cfg(test)]

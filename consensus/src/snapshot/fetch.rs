@@ -17,11 +17,13 @@
 //! Limits: rounds over all nodes without a byte, attempts per file, the lengths in the manifest,
 //! and free disk space. In memory: one manifest, and the bytes of one call.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use tidelog_engine::replica::{Checkpoint, LogState};
 use tidelog_engine::storage::{OpenMode, Position, Storage};
 use tidelog_wire::ids::{ClusterId, LogId, NodeId, Offset};
 use tidelog_wire::lengths::wide;
@@ -96,6 +98,8 @@ pub struct Fetcher {
     /// Damaged ranges on this disk. Segments that overlap them are fetched, even if the log has
     /// them.
     damage: Vec<(LogId, Range<Offset>)>,
+    /// The logs in this node's checkpoint.
+    committed: BTreeMap<LogId, LogState>,
     sources: Sources,
     progressed: bool,
     last_error: String,
@@ -149,6 +153,7 @@ impl Fetcher {
             limits,
             state: State::Manifest(Vec::new()),
             damage: Vec::new(),
+            committed: BTreeMap::new(),
             sources: Sources::new(metadata.from),
             progressed: false,
             last_error: String::new(),
@@ -160,10 +165,21 @@ impl Fetcher {
         Ok(fetcher)
     }
 
-    /// Sets the ranges that are damaged on this disk, so that no segment with such a range is
+    /// Adds ranges that are damaged on this disk, so that no segment with such a range is
     /// reused. Without this, a sealed segment in place is accepted if its footer matches.
     pub fn distrust(&mut self, damage: Vec<(LogId, Range<Offset>)>) {
-        self.damage = damage;
+        self.damage.extend(damage);
+    }
+
+    /// Takes this node's newest checkpoint, which tells what is committed and what is damaged. Without
+    /// it, only complete sealed segments of the logs are reused.
+    pub fn continue_from(&mut self, own: Checkpoint) {
+        for log in own.logs {
+            // Damage before a log start must not keep a replica behind.
+            let readable = log.damage.into_iter().filter(|range| range.end > log.state.start);
+            self.damage.extend(readable.map(|range| (log.log, range)));
+            self.committed.insert(log.log, log.state);
+        }
     }
 
     /// Sets the other nodes that may be asked, besides the one that sent the metadata. May be
@@ -329,7 +345,7 @@ impl Fetcher {
             let damaged = self.damage.iter().any(reaches);
             // Once a first part is valid, it is better than the local file, which may be longer.
             let trust_own = !damaged && !files.distrusted && files.valid_bytes == 0;
-            match find_local(&self.staging, owner, &wanted, trust_own)? {
+            match find_local(&self.staging, owner, &wanted, trust_own, self.committed.get(&log))? {
                 Found::Part(part) => files.current = Some(part),
                 found @ (Found::Staged | Found::InPlace) => {
                     if matches!(found, Found::InPlace) {

@@ -10,9 +10,14 @@
 //! 4. Otherwise the whole file is fetched.
 //!
 //! A first part is not verified yet. The complete file is verified by its chain before it is used.
+//!
+//! A part from the log ends where this node's checkpoint ends. Behind that may be frames that were
+//! written ahead and never committed. The chain does not cover their leader epoch or their append
+//! time, so it cannot tell such a frame from the committed retry of its batch.
 
 use std::sync::Arc;
 
+use tidelog_engine::replica::LogState;
 use tidelog_engine::storage::{File, OpenMode, Position};
 use tidelog_wire::lengths::wide;
 
@@ -42,12 +47,13 @@ pub(super) struct Part {
 }
 
 /// Looks for local copies of `wanted`. Unless a complete one exists, creates an incomplete file in
-/// staging.
+/// staging. `committed` is the state of the log in this node's checkpoint.
 pub(super) fn find_local(
     staging: &Staging,
     owner: Owner,
     wanted: &SegmentFile,
     trust_own: bool,
+    committed: Option<&LogState>,
 ) -> Result<Found, SnapshotError> {
     let whole = staging.path(owner.log, wanted.base, Kind::Whole);
     let part = staging.path(owner.log, wanted.base, Kind::Part);
@@ -70,11 +76,17 @@ pub(super) fn find_local(
         return Ok(Found::InPlace);
     }
     let own = in_place.filter(|held| trust_own && begins_as(&**held, owner, wanted));
+    let committed_bytes = match committed {
+        Some(state) if wanted.base < state.sealed_end() => u64::MAX,
+        Some(state) if wanted.base == state.active_base => state.active_position.get(),
+        _ => 0,
+    };
     let own_length =
         own.as_ref().map_or(Ok(0), |held| held.len()).map_err(io(&part, "get the file length"))?;
+    let own_length = own_length.min(committed_bytes).min(wanted.length);
     if let Some(file) = staging.open(&part, OpenMode::ReadWrite)? {
         let length = file.len().map_err(io(&part, "get the file length"))?;
-        if length <= wanted.length && length >= own_length.min(wanted.length) {
+        if length <= wanted.length && length >= own_length {
             return Ok(Found::Part(Part { file, length }));
         }
         drop(file);
@@ -82,7 +94,7 @@ pub(super) fn find_local(
     }
     let file = staging.storage.open(&part, OpenMode::CreateNew).map_err(io(&part, "create the file"))?;
     let length = match own {
-        Some(held) => copy(&*held, &*file, wanted.length).map_err(io(&part, "copy the first part"))?,
+        Some(held) => copy(&*held, &*file, own_length).map_err(io(&part, "copy the first part"))?,
         None => 0,
     };
     Ok(Found::Part(Part { file, length }))

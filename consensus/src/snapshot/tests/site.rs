@@ -223,7 +223,12 @@ impl Leader {
 
     pub(super) fn fetcher(&self, site: &Site) -> Fetcher {
         let limits = FetchLimits::default();
-        Fetcher::new(Arc::clone(&site.storage), &site.dir, CLUSTER, self.metadata, limits).unwrap()
+        let mut fetcher =
+            Fetcher::new(Arc::clone(&site.storage), &site.dir, CLUSTER, self.metadata, limits).unwrap();
+        if let Some(Ok(Some(own))) = site.engine.as_ref().map(|engine| engine.load_checkpoint(GROUP)) {
+            fetcher.continue_from(own.newest);
+        }
+        fetcher
     }
 
     /// Serves one request, up to `bytes_max` bytes.

@@ -1,11 +1,12 @@
 //! Transfers into staging: which bytes are fetched, which are not, and how an interrupted transfer
 //! continues.
 
+use tidelog_engine::log::AppendStamp;
 use tidelog_engine::storage::sim_disk::Crash;
-use tidelog_wire::ids::Offset;
+use tidelog_wire::ids::{LeaderEpoch, Offset, RaftIndex, TimestampMs};
 
 use super::super::*;
-use super::site::{Leader, Site, log};
+use super::site::{Leader, Site, batch, log};
 
 #[test]
 fn a_manifest_lists_exactly_the_files_of_its_checkpoint() {
@@ -67,6 +68,29 @@ fn local_segments_are_reused_and_the_active_one_is_continued() {
     assert!(staged.fetched_bytes < all / 2, "{} of {all} bytes", staged.fetched_bytes);
     let untouched = follower.read_all(0);
     assert_eq!(untouched.len(), 40, "the current state has not changed");
+}
+
+/// A leader wrote a batch ahead and was cut off. Its successor committed the producer's retry. The snapshot then kept
+/// the frame of the former leader, because it has the same chain. So the replicas differed in its stamp for good.
+#[test]
+fn a_frame_that_was_written_ahead_and_never_committed_is_not_reused() {
+    let leader = Leader::new();
+    let mut follower = leader.follower(41);
+    let stamp = AppendStamp {
+        raft_index: RaftIndex(43),
+        append_time: TimestampMs(9_000),
+        leader_epoch: LeaderEpoch(1),
+        chain: None,
+    };
+    let writer = &mut follower.writers[0];
+    writer.write_ahead(&[(&batch(41), stamp)]).unwrap();
+    assert_eq!(writer.ahead().len(), 1);
+    let (base, place) = (writer.state().active_base, writer.ahead()[0].place);
+    leader.fetch(&follower).unwrap();
+
+    let staging = staging::Staging::new(follower.disk.storage(), &follower.dir, leader.metadata.group);
+    let staged = follower.bytes(&staging.path(log(0), base, staging::Kind::Whole));
+    assert!(staged == leader.site.bytes(&place.path(&leader.site.dir)), "the segments differ");
 }
 
 /// Under consensus, a sealed segment is synced by the next checkpoint and not when it is sealed. If

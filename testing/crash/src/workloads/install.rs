@@ -53,8 +53,11 @@ pub(super) fn fetch_and_mark(
         digest: offered.digest,
         manifest_bytes: offered.manifest_bytes,
     };
-    let fetcher = Fetcher::new(Arc::clone(storage), data(), CLUSTER, offer, FetchLimits::default())
+    let mut fetcher = Fetcher::new(Arc::clone(storage), data(), CLUSTER, offer, FetchLimits::default())
         .map_err(Broken::by("begin a fetch"))?;
+    if let Some(own) = running.engine.load_checkpoint(GROUP).map_err(Broken::by("load a checkpoint"))? {
+        fetcher.continue_from(own.newest);
+    }
     let reused = fetch(fetcher, &exports)?;
     let _pin = running.engine.pin(reused);
     let mark = InstallMark { index: RaftIndex(to), term: term(to), digest: offered.digest };
