@@ -1,7 +1,8 @@
 //! Batches that only a segment has, while the raft log refers to them (`docs/write-once.md`).
 
+use tidelog_consensus::defects::{Defect, play};
 use tidelog_consensus::raft_log::RaftLog;
-use tidelog_engine::storage::{OpenMode, Position};
+use tidelog_engine::storage::{OpenMode, Position, read_whole};
 use tidelog_wire::ids::ReplicaId;
 use tidelog_wire::lengths::wide;
 
@@ -168,6 +169,32 @@ fn a_replica_is_replaced_if_a_bit_flips_in_a_frame_that_its_raft_log_refers_to()
         cluster.wait("the segments are equal", Cluster::have_equal_segments).await;
         assert_eq!(cluster.running_replicas(group)[1..], before[1..]);
     });
+}
+
+/// A repair installs the segment as far as the checkpoint of another node covers it. That removes the later frames.
+#[test]
+fn a_replica_survives_the_repair_of_a_segment_that_its_raft_log_refers_to() {
+    for defect in [None, Some(Defect::RepairOverReferences)] {
+        play(defect);
+        cluster(1).play(async |cluster| {
+            let mut written = cluster.begin_writing_once().await;
+            cluster.append_above_checkpoints(&mut written, &[]).await;
+            let (group, before) = (written.group, cluster.running_replicas(written.group));
+            assert!(cluster.needs_references(0, group));
+            let (disk, first) = (&cluster.nodes[0].disk, batch(0));
+            let path = disk.files().into_iter().filter(|path| path.starts_with(LOGS)).max().unwrap();
+            let bytes = read_whole(disk.storage().as_ref(), &path, 1 << 20).unwrap();
+            let record = &first[first.len() - 16..];
+            let position = bytes.windows(record.len()).position(|found| found == record).unwrap();
+            disk.flip_bit(&path, Position(wide(position)), 0).unwrap();
+            disk.drop_caches();
+            assert_eq!(values(&cluster.node(0), written.log), None);
+
+            cluster.wait_for_values(&written).await;
+            assert_eq!(cluster.running_replicas(group) == before, defect.is_none(), "{defect:?}");
+        });
+    }
+    play(None);
 }
 
 #[test]
