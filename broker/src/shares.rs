@@ -95,6 +95,12 @@ impl Budget {
         Share { budget: Arc::clone(self), owner: owner.cloned(), amount: 0 }
     }
 
+    /// The sum of all shares.
+    #[must_use]
+    pub fn used(&self) -> u64 {
+        self.state().used
+    }
+
     /// Takes `amount` for something that `owner` is about to store. Keep the share until it is stored. `at_most` is not
     /// below what all principals have stored. `count` is called only if that does not suffice to decide.
     pub(crate) fn admit(
@@ -157,6 +163,12 @@ impl Budget {
 }
 
 impl Share {
+    /// The current amount.
+    #[must_use]
+    pub const fn amount(&self) -> u64 {
+        self.amount
+    }
+
     /// Changes the amount. A smaller one always succeeds.
     ///
     /// # Errors

@@ -168,6 +168,7 @@ impl KafkaFrontEnd {
         let shared = Arc::new(Shared {
             connections: Connections::new(&broker, "Kafka connections", connections),
             budget: TotalBudget::new(&broker, "bytes of Kafka responses", settings.limits.all_answer_bytes),
+            sessions: Sessions::new(&broker),
             broker,
             settings,
             finishing: watch::Sender::new(false),
@@ -175,7 +176,6 @@ impl KafkaFrontEnd {
             entrance: Entrance::new(connections.div_ceil(2)),
             queue: Entrance::queue(connections),
             hashing: Hashing::default(),
-            sessions: Sessions::default(),
             lines: Lines::default(),
             denials: Lines::default(),
         });

@@ -59,6 +59,9 @@ pub(super) struct ClassicGroup {
     pub(super) unsaved: Unsaved,
     /// Whether members were removed since the last [`ClassicGroup::settle`].
     has_lost_members: bool,
+    /// The bytes of the assignments that a rebalance has ended. They count until the next ones replace them, so that
+    /// no other group takes their space meanwhile.
+    pub(super) ended_bytes: usize,
 }
 
 /// How the coordinator knows a joining member.
@@ -88,6 +91,7 @@ impl ClassicGroup {
             phase_ends: Duration::ZERO,
             unsaved: Unsaved::Nothing,
             has_lost_members: false,
+            ended_bytes: 0,
         }
     }
 
@@ -285,7 +289,7 @@ impl ClassicGroup {
         }
         for member in self.members.values_mut() {
             member.owes_sync = false;
-            member.assignment = Bytes::new();
+            self.ended_bytes += std::mem::take(&mut member.assignment).len();
             if let Some(ticket) = member.syncing.take() {
                 member.hear(now);
                 out.push((ticket, Reply::Synced(not_synced(ErrorCode::REBALANCE_IN_PROGRESS))));
@@ -411,6 +415,7 @@ impl ClassicGroup {
                     member.assignment = assignment;
                 }
             }
+            self.ended_bytes = 0;
             self.enter(GroupEvent::Assigned);
         }
         if self.state == GroupState::Stable {
@@ -585,7 +590,13 @@ impl ClassicGroup {
     pub(super) fn bytes(&self) -> usize {
         let promised = self.promised.keys().map(|id| id.len().saturating_add(MEMBER_BYTES));
         let members = self.members.iter().map(|(id, member)| id.len().saturating_add(member.bytes()));
-        promised.chain(members).fold(self.protocol_type.len(), usize::saturating_add)
+        promised.chain(members).fold(self.protocol_type.len() + self.ended_bytes, usize::saturating_add)
+    }
+
+    /// The bytes that a join of the member `id` replaces.
+    pub(super) fn join_bytes(&self, id: &str) -> usize {
+        let own = |member: &Member| id.len() + member.bytes() - member.assignment.len();
+        self.members.get(id).map_or(0, |member| own(member) + self.protocol_type.len())
     }
 }
 

@@ -415,8 +415,13 @@ impl Located<'_> {
         self.coordinator.term(group)
     }
 
+    /// The bytes that `count` finds in the group, or 0 if it has no members here.
+    pub(super) fn held(self, count: impl FnOnce(&Group) -> usize) -> usize {
+        self.coordinator.lock().get(&self.group).and_then(|led| led.shard.group(self.name)).map_or(0, count)
+    }
+
     /// Passes a request to the group, which must answer its ticket. Returns that answer once the changes before it
-    /// are durable. `bytes` is what the group has to keep of the request.
+    /// are durable. `bytes` is what the group has to keep of the request, beyond what that replaces.
     pub(super) async fn ask(
         self,
         bytes: usize,

@@ -63,6 +63,14 @@ impl ConsumerGroups<'_> {
         let mut heartbeat = heartbeat(&located.catalogue(), self.client.limited_client(), request)?;
         (heartbeat.client_id, heartbeat.client_host) = (client.id.to_owned(), client.host.to_owned());
         let mut bytes: usize = heartbeat.names.iter().flatten().map(String::len).sum();
+        if bytes > 0 {
+            bytes = bytes.saturating_sub(located.held(|group| match group {
+                Group::Consumer(group) => {
+                    group.members.get(&heartbeat.sender.member_id).map_or(0, |member| member.names_bytes)
+                }
+                Group::Classic(_) => 0,
+            }));
+        }
         if heartbeat.is_joining() {
             let Sender { member_id, instance_id } = &heartbeat.sender;
             let texts =

@@ -67,7 +67,12 @@ impl ConsumerGroups<'_> {
             let texts = [&join.client_id, &join.client_host, &join.protocol_type, &join.new_id];
             let texts = texts.into_iter().chain(&join.sender.instance_id).map(String::len);
             let bytes = MEMBER_BYTES + bytes.chain(texts).sum::<usize>();
-            let asked = located.ask(bytes, |group, now, ticket, out| match group.classic() {
+            let replaced = located.held(|group| match group {
+                Group::Classic(group) => group.join_bytes(&join.sender.member_id),
+                Group::Consumer(_) => 0,
+            });
+            let more = bytes.saturating_sub(replaced);
+            let asked = located.ask(more, |group, now, ticket, out| match group.classic() {
                 Some(group) => group.join(now, ticket, join, out),
                 None => out.push((
                     ticket,
@@ -96,8 +101,13 @@ impl ConsumerGroups<'_> {
                 protocol: request.protocol_name,
                 assignments: assignments.map(|each| (each.member_id, copy(&each.assignment))).collect(),
             };
-            let bytes = sync.assignments.iter().map(|(_, assignment)| assignment.len());
-            let asked = located.ask(bytes.sum(), |group, now, ticket, out| match group.classic() {
+            let bytes: usize = sync.assignments.iter().map(|(_, assignment)| assignment.len()).sum();
+            let replaced = located.held(|group| match group {
+                Group::Classic(group) => group.ended_bytes,
+                Group::Consumer(_) => 0,
+            });
+            let more = bytes.saturating_sub(replaced);
+            let asked = located.ask(more, |group, now, ticket, out| match group.classic() {
                 Some(group) => group.sync(now, ticket, sync, out),
                 None => out.push((ticket, Reply::Synced(not_synced(ErrorCode::UNKNOWN_MEMBER_ID)))),
             });

@@ -2,8 +2,8 @@
 
 use tidelog_consensus::entry::METADATA_BYTES_MAX;
 use tidelog_wire::kafka::{
-    ErrorCode, JoinGroupRequest, JoinGroupRequestProtocol, OffsetCommitRequest, OffsetCommitRequestPartition,
-    OffsetCommitRequestTopic,
+    ErrorCode, JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse, OffsetCommitRequest,
+    OffsetCommitRequestPartition, OffsetCommitRequestTopic, SyncGroupRequest, SyncGroupRequestAssignment,
 };
 use tidelog_wire::protocol::AccessRequest;
 
@@ -46,6 +46,21 @@ async fn commit(client: &Broker, group: &str, partitions: i32, metadata_bytes: u
     client.consumer_groups().commit_offsets(request).await.topics[0].partitions[0].error_code
 }
 
+async fn join(client: &Broker, (group, member): (&str, &str), bytes: usize) -> JoinGroupResponse {
+    let protocol = JoinGroupRequestProtocol { name: "range".to_owned(), metadata: vec![0; bytes].into() };
+    let request = JoinGroupRequest {
+        group_id: group.to_owned(),
+        member_id: member.to_owned(),
+        session_timeout_ms: 600_000,
+        rebalance_timeout_ms: 600_000,
+        protocol_type: "consumer".to_owned(),
+        protocols: vec![protocol],
+        ..Default::default()
+    };
+    let options = JoinOptions { id_required: false, may_skip: false };
+    client.consumer_groups().join(request, options, ClientInfo { id: "test", host: "here" }).await
+}
+
 /// Story: one user committed offsets until the raft group was full. No other user could begin a consumer group.
 #[tokio::test]
 async fn a_user_gets_three_quarters_of_the_offsets_and_its_groups_go_on() {
@@ -69,30 +84,45 @@ async fn a_user_gets_three_quarters_of_the_memory_for_members() {
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
     let [eve, bob] = tenants(&own).await;
-    let join = async |client: &Broker, group_id: String| {
-        let protocol =
-            JoinGroupRequestProtocol { name: "range".to_owned(), metadata: vec![0; 5 << 20].into() };
-        let request = JoinGroupRequest {
-            group_id,
-            session_timeout_ms: 600_000,
-            protocol_type: "consumer".to_owned(),
-            protocols: vec![protocol],
-            ..Default::default()
-        };
-        let options = JoinOptions { id_required: false, may_skip: false };
-        client
-            .consumer_groups()
-            .join(request, options, ClientInfo { id: "test", host: "here" })
-            .await
-            .error_code
-    };
     let mut codes = Vec::new();
     for number in 0..5 {
-        codes.push(join(&eve, format!("eve-{number}")).await);
+        codes.push(join(&eve, (&format!("eve-{number}"), ""), 5 << 20).await.error_code);
     }
     assert_eq!(codes, [vec![ErrorCode::NONE; 4], vec![ErrorCode::GROUP_MAX_SIZE_REACHED]].concat());
-    assert_eq!(join(&bob, "bob-0".to_owned()).await, ErrorCode::NONE);
+    assert_eq!(join(&bob, ("bob-0", ""), 5 << 20).await.error_code, ErrorCode::NONE);
     assert!(is_named(&own, "bytes of members").await);
+}
+
+/// Regression: the subscription and the assignments of a rebalance counted as growth. So a user whose share had become
+/// smaller lost its running groups at their next rebalance.
+#[tokio::test]
+async fn a_group_rebalances_after_another_user_has_made_its_share_smaller() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let [eve, bob] = tenants(&own).await;
+    let sync = async |joined: &JoinGroupResponse| {
+        let member_id = joined.member_id.clone();
+        let assignment =
+            SyncGroupRequestAssignment { member_id: member_id.clone(), assignment: vec![0; 3 << 20].into() };
+        let request = SyncGroupRequest {
+            group_id: "eve-0".to_owned(),
+            generation_id: joined.generation_id,
+            member_id,
+            assignments: vec![assignment],
+            ..Default::default()
+        };
+        eve.consumer_groups().sync(request).await.error_code
+    };
+    let first = join(&eve, ("eve-0", ""), 3 << 20).await;
+    assert_eq!(sync(&first).await, ErrorCode::NONE);
+    for (client, group) in [(&eve, "eve-1"), (&eve, "eve-2"), (&eve, "eve-3"), (&bob, "bob-0")] {
+        assert_eq!(join(client, (group, ""), 5 << 20).await.error_code, ErrorCode::NONE);
+    }
+    assert_eq!(join(&eve, ("eve-4", ""), 0).await.error_code, ErrorCode::GROUP_MAX_SIZE_REACHED);
+
+    let again = join(&eve, ("eve-0", &first.member_id), 3 << 20).await;
+    assert_eq!((again.error_code, again.generation_id), (ErrorCode::NONE, first.generation_id + 1));
+    assert_eq!(sync(&again).await, ErrorCode::NONE);
 }
 
 #[tokio::test]

@@ -10,7 +10,7 @@
 //!
 //! | limit | beyond it |
 //! |---|---|
-//! | [`PARTITIONS_MAX`] partitions in all sessions of a node, about 500 bytes each | a fetch gets no session, or its session ends |
+//! | [`PARTITIONS_MAX`] partitions in all sessions of a node, about 500 bytes each, or a principal's share of them | a fetch gets no session, or its session ends |
 //! | [`FAILED_MAX`] partitions with errors in one response | the session ends. So a client without permissions holds little |
 
 use std::collections::btree_map::Entry;
@@ -18,18 +18,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use tidelog_broker::{Broker, Isolation, LogWatch};
+use tidelog_broker::{Broker, Budget, Isolation, LogWatch, Share};
 use tidelog_wire::ids::{ChannelUuid, LogId, Offset};
 use tidelog_wire::kafka::{ErrorCode, FetchPartition, FetchRequest, PartitionData};
+use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::partitions::{isolation, offset};
 
-const PARTITIONS_MAX: usize = 200_000;
+const PARTITIONS_MAX: u64 = 200_000;
 pub(super) const FAILED_MAX: usize = 1_000;
 /// A request with fewer partitions gets no implicit session: reading all of them costs little.
-const IMPLICIT_PARTITIONS_MIN: usize = 64;
+const IMPLICIT_PARTITIONS_MIN: u64 = 64;
 
 /// The name and the id of a topic. A request has one of them.
 pub(super) type Topic = (Arc<str>, ChannelUuid);
@@ -69,7 +69,7 @@ pub(super) fn named(request: &FetchRequest) -> Vec<(Key, FetchPartition)> {
 /// What all sessions of a node share.
 #[derive(Debug)]
 pub(super) struct Sessions {
-    places: Arc<Semaphore>,
+    places: Arc<Budget>,
     opened: AtomicU32,
 }
 
@@ -84,7 +84,7 @@ pub(super) struct Session {
     active: BTreeSet<Key>,
     pub(super) watch: LogWatch<Key>,
     /// One for each partition.
-    places: OwnedSemaphorePermit,
+    places: Share,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,18 +120,19 @@ impl Ends {
     }
 }
 
-impl Default for Sessions {
-    fn default() -> Self {
-        Self { places: Arc::new(Semaphore::new(PARTITIONS_MAX)), opened: AtomicU32::new(0) }
-    }
-}
-
 impl Sessions {
+    pub(super) fn new(broker: &Broker) -> Self {
+        let task = "Find the consumers of this principal that follow many partitions. Its further consumers get no session \
+                    meanwhile, so their fetches cost more.";
+        let places = broker.budget("partitions in fetch sessions", PARTITIONS_MAX, task);
+        Self { places, opened: AtomicU32::new(0) }
+    }
+
     /// Opens a session with the partitions of a request, unless that exceeds a limit.
     pub(super) fn open(&self, broker: &Arc<Broker>, version: i16, request: &FetchRequest) -> Option<Session> {
         let number = self.opened.fetch_add(1, Ordering::Relaxed) % i32::MAX.unsigned_abs();
         let kind = Kind::Incremental { id: i32::try_from(number + 1).ok()?, epoch: 1 };
-        let mut session = self.empty(broker, kind, version, request)?;
+        let mut session = self.empty(broker, kind, version, request);
         session.update(request).then_some(session)
     }
 
@@ -145,34 +146,28 @@ impl Sessions {
         request: &FetchRequest,
     ) -> Option<Session> {
         let last = last.filter(|last| last.is_implicit() && last.fits(version, request));
-        let held = last.as_ref().map_or(0, |last| last.places.num_permits());
+        let held = last.as_ref().map_or(0, |last| last.places.amount());
         let named: usize = request.topics.iter().map(|topic| topic.partitions.len()).sum();
         // Half of the places stay for the clients that ask for a session.
-        let free = self.places.available_permits().saturating_sub(PARTITIONS_MAX / 2);
-        if !(IMPLICIT_PARTITIONS_MIN..=held + free).contains(&named) {
+        let free = (PARTITIONS_MAX / 2).saturating_sub(self.places.used());
+        if !(IMPLICIT_PARTITIONS_MIN..=held + free).contains(&wide(named)) {
             return None;
         }
         let mut session =
-            last.or_else(|| self.empty(broker, Kind::Implicit { requests: 0 }, version, request))?;
+            last.unwrap_or_else(|| self.empty(broker, Kind::Implicit { requests: 0 }, version, request));
         session.replace(request, named).then_some(session)
     }
 
-    fn empty(
-        &self,
-        broker: &Arc<Broker>,
-        kind: Kind,
-        version: i16,
-        request: &FetchRequest,
-    ) -> Option<Session> {
-        Some(Session {
+    fn empty(&self, broker: &Arc<Broker>, kind: Kind, version: i16, request: &FetchRequest) -> Session {
+        Session {
             kind,
             version,
             isolation: isolation(request.isolation_level),
             partitions: BTreeMap::new(),
             active: BTreeSet::new(),
             watch: LogWatch::new(Arc::clone(broker)),
-            places: Arc::clone(&self.places).try_acquire_many_owned(0).ok()?,
-        })
+            places: self.places.share(broker.limited_client()),
+        }
     }
 }
 
@@ -272,12 +267,8 @@ impl Session {
 
     /// Takes one place for each partition. Returns `false` if there are too few, or if a name is too long for one.
     fn take_places(&mut self, request: &FetchRequest) -> bool {
-        let (held, needed) = (self.places.num_permits(), self.len());
-        drop(self.places.split(held.saturating_sub(needed)));
-        let more = u32::try_from(needed.saturating_sub(held)).unwrap_or(u32::MAX);
-        let more = Arc::clone(self.places.semaphore()).try_acquire_many_owned(more);
         request.topics.iter().all(|topic| topic.topic.len() <= CHANNEL_NAME_BYTES_MAX)
-            && more.map(|more| self.places.merge(more)).is_ok()
+            && self.places.resize(wide(self.len())).is_ok()
     }
 
     /// Returns the ends that were read last, for each partition of a topic.
@@ -318,5 +309,35 @@ impl Session {
             // would never wait.
             Kind::Implicit { .. } => !is_idle,
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_broker::test_node::{LIMITS, TestNode};
+    use tidelog_wire::access::Principal;
+    use tidelog_wire::kafka::FetchTopic;
+
+    use super::*;
+
+    /// Story: one user could take the places of all sessions. Each fetch of the others then named all of its partitions.
+    #[tokio::test]
+    async fn one_user_leaves_places_for_the_sessions_of_another() {
+        let node = TestNode::start().await;
+        let own = node.broker(LIMITS);
+        let sessions = Sessions::new(&own);
+        let open = |user: &str| {
+            let partitions = (0..25_000).map(|partition| FetchPartition { partition, ..Default::default() });
+            let topic = FetchTopic {
+                topic: "orders".to_owned(),
+                partitions: partitions.collect(),
+                ..Default::default()
+            };
+            let request = FetchRequest { topics: vec![topic], ..Default::default() };
+            sessions.open(&own.serve_as(Principal::User(user.to_owned())), 12, &request)
+        };
+        let held: Vec<_> = (0..7).filter_map(|_| open("eve")).collect();
+        assert_eq!(held.len(), 6);
+        assert!(open("bob").is_some());
     }
 }

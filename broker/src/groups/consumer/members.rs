@@ -26,7 +26,7 @@ pub(in crate::groups) struct ConsumerMember {
     pub(in crate::groups) client_host: String,
     /// The topics that it subscribes to by name.
     pub(in crate::groups) names: BTreeSet<String>,
-    names_bytes: usize,
+    pub(in crate::groups) names_bytes: usize,
     /// It also subscribes to the topics that this selects.
     pub(in crate::groups) pattern: Pattern,
     pub(super) assignor: Assignor,

@@ -2,7 +2,7 @@
 //!
 //! Groups have no owner. So a group counts for each principal that may `read` it. That needs no state, and the next
 //! coordinator counts alike. A client at its share gets the errors of the limits themselves. Its heartbeats go on, and so do
-//! commits that replace offsets.
+//! rebalances of the same members, and commits that replace offsets.
 
 use std::sync::Arc;
 
