@@ -6,7 +6,7 @@ use tidelog_wire::protocol;
 use super::administration::{create, topic};
 use super::*;
 
-async fn elect(from: SocketAddr, election_type: i8, partition: i32) -> ErrorCode {
+pub(super) async fn elect(from: SocketAddr, election_type: i8, partition: i32) -> ErrorCode {
     let asked = ElectLeadersTopic { topic: TOPIC.to_owned(), partitions: vec![partition] };
     let request =
         ElectLeadersRequest { election_type, topic_partitions: Some(vec![asked]), timeout_ms: 30_000 };

@@ -30,6 +30,11 @@ fn batch() -> ProduceRequest {
 /// Writes one batch, sets the rates, and returns the leader. At one byte per second, no debt is paid during a test.
 async fn throttled_leader(addresses: &[SocketAddr]) -> SocketAddr {
     create(addresses, vec![topic(TOPIC, 1, &[])]).await;
+    // Otherwise the leadership would move to that node during a long test.
+    until("the preferred leader", || async {
+        (management::elect(addresses[0], 0, 0).await == ErrorCode::ELECTION_NOT_NEEDED).then_some(())
+    })
+    .await;
     let leader = until("a leader that takes a batch", || async {
         let leader = leaders(addresses[0], TOPIC).await[0];
         let answer = produced(Client::connect(leader).await.ask(9, Request::Produce(batch())).await);

@@ -25,6 +25,12 @@ async fn a_client_over_its_quota_is_held_back_but_is_not_closed_and_delays_no_st
     assert!(is_first_only, "{:?}", empty.answer);
 
     reading.send(3, &fetch(log, 30_000), &[]).await;
+    for held in [&mut writing, &mut reading] {
+        assert!(
+            tokio::time::timeout(Duration::from_millis(200), held.frame()).await.is_err(),
+            "it still waits"
+        );
+    }
     served.broker.begin_stop();
-    tokio::time::timeout(TIMEOUT, served.front_end.stop(2 * TIMEOUT)).await.unwrap();
+    tokio::time::timeout(TIMEOUT / 4, served.front_end.stop(2 * TIMEOUT)).await.unwrap();
 }

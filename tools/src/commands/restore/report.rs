@@ -108,7 +108,9 @@ impl Restored {
             committed: sum.committed + more.committed,
             aborted: sum.aborted + more.aborted,
         });
-        let may_be_torn = why_torn.or((!self.complete).then_some("the restore is not complete"));
+        // Users, permissions and quotas are no part of a transaction.
+        let lacks_data = gaps > 0 || others > self.access.failed_access.len();
+        let may_be_torn = why_torn.or(lacks_data.then_some("the restore is not complete"));
         let ended = ended.or(has_transactions.then(Ended::default));
         self.transactions = ended.map(|ended| Transactions { ended, may_be_torn });
         if self.complete { Ok(()) } else { Err(CliError::PartlyRestored { gaps, others }) }

@@ -62,9 +62,10 @@ pub(super) struct Stage {
     pub(super) latencies: Histogram,
     /// When the last record reached this stage.
     pub(super) ended: Duration,
-    /// By how much the fastest record of the last tenth was slower than the fastest of the run, in the
-    /// worst partition. A stall that has ended leaves no backlog.
-    backlog: Duration,
+    /// The lowest latency of the run.
+    fastest: Duration,
+    /// The lowest latency in the last tenth, in the worst partition.
+    fastest_at_end: Duration,
     pub(super) first_error: Option<String>,
 }
 
@@ -76,7 +77,8 @@ impl Stage {
             unexpected: 0,
             latencies: Histogram::default(),
             ended: Duration::ZERO,
-            backlog: Duration::ZERO,
+            fastest: Duration::MAX,
+            fastest_at_end: Duration::ZERO,
             first_error: None,
         }
     }
@@ -87,9 +89,15 @@ impl Stage {
         self.unexpected += other.unexpected;
         self.latencies.merge(other.latencies);
         self.ended = self.ended.max(other.ended);
-        self.backlog = self.backlog.max(other.backlog);
+        self.fastest = self.fastest.min(other.fastest);
+        self.fastest_at_end = self.fastest_at_end.max(other.fastest_at_end);
         self.first_error = self.first_error.or(other.first_error);
         self
+    }
+
+    /// By how much the run has become slower at its end. A stall that has ended leaves no backlog.
+    const fn backlog(&self) -> Duration {
+        self.fastest_at_end.saturating_sub(self.fastest)
     }
 
     /// Records that never reached this stage, including those of the warm-up.
@@ -115,7 +123,6 @@ pub(super) struct Recorder {
     stage: Stage,
     partitions: u64,
     next: u64,
-    fastest: Duration,
     fastest_at_end: Option<Duration>,
     last: Duration,
 }
@@ -126,7 +133,6 @@ impl Recorder {
             stage: Stage::empty(schedule),
             partitions: partitions.into(),
             next: partition.into(),
-            fastest: Duration::MAX,
             fastest_at_end: None,
             last: Duration::ZERO,
         }
@@ -144,7 +150,7 @@ impl Recorder {
         self.next = number + self.partitions;
         self.stage.count += 1;
         self.stage.ended = now;
-        self.fastest = self.fastest.min(latency);
+        self.stage.fastest = self.stage.fastest.min(latency);
         self.last = latency;
         let remaining = schedule.records() - number;
         if remaining <= schedule.measured() {
@@ -165,8 +171,7 @@ impl Recorder {
     }
 
     pub(super) fn finish(self) -> Stage {
-        let backlog = self.fastest_at_end.unwrap_or(self.last).saturating_sub(self.fastest);
-        Stage { backlog, ..self.stage }
+        Stage { fastest_at_end: self.fastest_at_end.unwrap_or(self.last), ..self.stage }
     }
 }
 
@@ -241,9 +246,9 @@ impl Run {
     /// The first part on the path of a record that did not hold the rate, or `None` if all held it.
     pub(super) fn limit(&self) -> Option<Limit> {
         let tolerated = BACKLOG_TOLERATED.max(self.schedule.length() / 100);
-        let is_behind = |stage: &Stage| stage.backlog > tolerated || stage.missing() > 0;
+        let is_behind = |stage: &Stage| stage.backlog() > tolerated || stage.missing() > 0;
         // A full producer delays the generator too, but that is the cluster's doing.
-        if self.sent.backlog.saturating_sub(self.blocked) > tolerated {
+        if self.sent.backlog().saturating_sub(self.blocked) > tolerated {
             Some(Limit::Generator)
         } else if is_behind(&self.acknowledged) {
             Some(Limit::Cluster)

@@ -172,10 +172,22 @@ fn records_that_never_arrive_fail_the_run_and_rank_above_all_others() {
     }
 }
 
+/// Regression: each partition was compared only with itself. With one record each, a growing queue held the rate.
+#[test]
+fn a_growing_queue_does_not_hold_the_rate_if_each_partition_gets_one_record() {
+    let partitions = u32::try_from(SCHEDULE.records()).unwrap();
+    let acknowledged = (0..partitions).fold(Stage::empty(SCHEDULE), |all, partition| {
+        let mut recorder = Recorder::new(SCHEDULE, partition, partitions);
+        recorder.record(partition.into(), 2 * SCHEDULE.length() * partition / partitions);
+        all.merge(recorder.finish())
+    });
+    assert_eq!(Run { acknowledged, ..Model::default().run() }.limit(), Some(Limit::Cluster));
+}
+
 #[test]
 fn a_repeated_or_foreign_record_does_not_replace_a_missing_one() {
     let mut received = Stage::empty(SCHEDULE);
-    for (partition, numbers) in [(0, vec![0, 2, 2, 5, u64::MAX - 1, 6, 4]), (1, vec![1, 3])] {
+    for (partition, numbers) in [(0, vec![0, 2, 2, u64::MAX - 1, 6, 4, 9]), (1, vec![1, 3])] {
         let mut recorder = Recorder::new(SCHEDULE, partition, 2);
         for number in numbers {
             recorder.record(number, ms(10));
