@@ -179,6 +179,7 @@ struct Shared {
     archive_reads: Turns,
     channel_shares: channels::shares::ChannelShares,
     group_shares: groups::coordinator::shares::GroupShares,
+    transaction_shares: transactions::shares::TransactionShares,
     /// Turns for requests to other nodes.
     forwarding: Semaphore,
     health: health::Monitor,
@@ -234,6 +235,7 @@ impl Broker {
             archive_reads: Turns::with_share(ARCHIVE_READS_MAX, ARCHIVE_READS_MAX / 4),
             channel_shares: channels::shares::ChannelShares::new(&health),
             group_shares: groups::coordinator::shares::GroupShares::new(&health),
+            transaction_shares: transactions::shares::TransactionShares::new(&health),
             forwarding: Semaphore::new(requests::forwarding::OPEN_MAX),
             health,
             refusals: Throttle::default(),

@@ -16,6 +16,7 @@
 //! | `calls`, `peers` | what the leaders of two raft groups ask each other, and how it gets there |
 //! | `timers` | timeouts, interrupted ends, expiry of ids |
 //! | `inspection`, `held` | what operators see of transactional ids and of logs, and their aborts |
+//! | `shares` | how many open transactions one principal may have |
 //! | `ends` | counts the decisions |
 //! | `cut` | how a backup gets each transaction completely or not at all |
 //! | `late_batches`, `late_offsets` | how a connection proves that its write is not a late one |
@@ -32,6 +33,7 @@ pub(crate) mod late_batches;
 mod late_offsets;
 pub(crate) mod peers;
 mod requests;
+pub(crate) mod shares;
 pub(crate) mod timers;
 
 pub use calls::Protocol;

@@ -593,11 +593,27 @@ impl ClassicGroup {
         promised.chain(members).fold(self.protocol_type.len() + self.ended_bytes, usize::saturating_add)
     }
 
-    /// The bytes that a join of the member `id` replaces.
-    pub(super) fn join_bytes(&self, id: &str) -> usize {
-        let own = |member: &Member| id.len() + member.bytes() - member.assignment.len();
-        self.members.get(id).map_or(0, |member| own(member) + self.protocol_type.len())
+    /// The bytes that `join` adds, if it comes from a member.
+    pub(super) fn growth(&self, join: &Join) -> Option<usize> {
+        let Sender { member_id, instance_id } = &join.sender;
+        let same_instance = self.members.values().find(|member| member.instance_id == *instance_id);
+        let member =
+            same_instance.filter(|_| instance_id.is_some()).or_else(|| self.members.get(member_id))?;
+        let texts = [&self.protocol_type, &member.client_id, &member.client_host];
+        Some(join.replacing_bytes().saturating_sub(bytes_of(texts, &member.protocols)))
     }
+}
+
+impl Join {
+    /// The bytes that each later join of the member replaces.
+    pub(super) fn replacing_bytes(&self) -> usize {
+        bytes_of([&self.protocol_type, &self.client_id, &self.client_host], &self.protocols)
+    }
+}
+
+fn bytes_of(texts: [&String; 3], protocols: &[(String, Bytes)]) -> usize {
+    let protocols = protocols.iter().map(|(name, subscription)| name.len() + subscription.len());
+    protocols.chain(texts.map(String::len)).sum()
 }
 
 /// Answers what a removed member waits for.

@@ -16,7 +16,7 @@
 //! coordinator continues with them. It assigns again only if the topics are not those of the last assignment.
 
 pub(super) mod assignors;
-mod members;
+pub(super) mod members;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};

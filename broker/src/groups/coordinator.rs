@@ -415,9 +415,14 @@ impl Located<'_> {
         self.coordinator.term(group)
     }
 
-    /// The bytes that `count` finds in the group, or 0 if it has no members here.
-    pub(super) fn held(self, count: impl FnOnce(&Group) -> usize) -> usize {
-        self.coordinator.lock().get(&self.group).and_then(|led| led.shard.group(self.name)).map_or(0, count)
+    /// What `count` finds in the group, or the default if it has no members here.
+    pub(super) fn held<T: Default>(self, count: impl FnOnce(&Group) -> T) -> T {
+        self.coordinator
+            .lock()
+            .get(&self.group)
+            .and_then(|led| led.shard.group(self.name))
+            .map(count)
+            .unwrap_or_default()
     }
 
     /// Passes a request to the group, which must answer its ticket. Returns that answer once the changes before it

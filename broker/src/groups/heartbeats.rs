@@ -16,6 +16,7 @@ use tidelog_wire::kafka::{
 
 use super::consumer::ConsumerProtocolGroup;
 use super::consumer::assignors::Assignor;
+use super::consumer::members::names_bytes;
 use super::coordinator::{Located, Missing};
 use super::group::Group;
 use super::member::MEMBER_BYTES;
@@ -62,7 +63,7 @@ impl ConsumerGroups<'_> {
         }
         let mut heartbeat = heartbeat(&located.catalogue(), self.client.limited_client(), request)?;
         (heartbeat.client_id, heartbeat.client_host) = (client.id.to_owned(), client.host.to_owned());
-        let mut bytes: usize = heartbeat.names.iter().flatten().map(String::len).sum();
+        let mut bytes = heartbeat.names.as_ref().map_or(0, names_bytes);
         if bytes > 0 {
             bytes = bytes.saturating_sub(located.held(|group| match group {
                 Group::Consumer(group) => {

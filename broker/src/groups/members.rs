@@ -15,6 +15,7 @@ use super::group::Group;
 use super::member::MEMBER_BYTES;
 use super::messages::{ClientInfo, Join, Reply, Sender, Sync, not_joined, not_synced};
 use super::requests::ConsumerGroups;
+use super::state::GroupState;
 
 /// A member id begins with at most so many bytes of the client's id.
 const CLIENT_ID_BYTES: usize = 128;
@@ -63,15 +64,12 @@ impl ConsumerGroups<'_> {
                 id_required: options.id_required,
                 may_skip: options.may_skip,
             };
-            let bytes = join.protocols.iter().map(|(name, subscription)| name.len() + subscription.len());
-            let texts = [&join.client_id, &join.client_host, &join.protocol_type, &join.new_id];
-            let texts = texts.into_iter().chain(&join.sender.instance_id).map(String::len);
-            let bytes = MEMBER_BYTES + bytes.chain(texts).sum::<usize>();
-            let replaced = located.held(|group| match group {
-                Group::Classic(group) => group.join_bytes(&join.sender.member_id),
-                Group::Consumer(_) => 0,
+            let of_member = located.held(|group| match group {
+                Group::Classic(group) => group.growth(&join),
+                Group::Consumer(_) => None,
             });
-            let more = bytes.saturating_sub(replaced);
+            let ids = join.new_id.len() + join.sender.instance_id.as_ref().map_or(0, String::len);
+            let more = of_member.unwrap_or_else(|| MEMBER_BYTES + ids + join.replacing_bytes());
             let asked = located.ask(more, |group, now, ticket, out| match group.classic() {
                 Some(group) => group.join(now, ticket, join, out),
                 None => out.push((
@@ -103,7 +101,9 @@ impl ConsumerGroups<'_> {
             };
             let bytes: usize = sync.assignments.iter().map(|(_, assignment)| assignment.len()).sum();
             let replaced = located.held(|group| match group {
-                Group::Classic(group) => group.ended_bytes,
+                Group::Classic(group) if group.state == GroupState::CompletingRebalance => group.ended_bytes,
+                // Only that state takes assignments. In a stable group, the leader has repeated its request.
+                Group::Classic(group) => group.members.values().map(|member| member.assignment.len()).sum(),
                 Group::Consumer(_) => 0,
             });
             let more = bytes.saturating_sub(replaced);

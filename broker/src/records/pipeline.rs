@@ -19,7 +19,7 @@ use std::time::Duration;
 use bytes::Bytes;
 #[cfg(feature = "defects")]
 use tidelog_consensus::defects::{Defect, plays};
-use tidelog_consensus::entry::Permit;
+use tidelog_consensus::entry::{Joined, Permit};
 use tidelog_consensus::outcome::TransactionRefusal;
 use tidelog_consensus::runtime::Admission;
 use tidelog_wire::access::Operation;
@@ -146,13 +146,22 @@ impl ProducePipeline {
                 }
                 Route::Refuse(log, error) => (log, Err(error)),
             };
+            let attempt = Attempt::of(batch.channel, batch.partition, &batch.records);
+            if let (Some(_), Some(log), Some(attempt)) = (transaction, log, attempt)
+                && !matches!(
+                    permit,
+                    Ok((_, Some(_))) | Err(BrokerError::Transaction(TransactionRefusal::FollowsAbort))
+                )
+            {
+                let producer = ProducerEpoch { id: attempt.producer, epoch: attempt.epoch };
+                self.late_batches.unchecked(log, producer, attempt.sequence);
+            }
             let (permit, result): (_, Later<_>) = match permit {
                 Ok((log, permit)) => {
                     (permit.clone(), self.propose(&mut admission, (log, checked), (None, permit), deadline))
                 }
                 Err(error) => (None, Box::pin(std::future::ready(Some(Err(error))))),
             };
-            let attempt = Attempt::of(batch.channel, batch.partition, &batch.records);
             Pending { log, records: batch.records, attempt, permit, result, is_behind: false }
         });
         let protocol = transaction.map(|(_, protocol)| protocol);
@@ -174,8 +183,13 @@ impl ProducePipeline {
         };
         let group_of = |log| self.broker.attached().and_then(|handle| self.broker.led_group(handle, log));
         let mut groups: BTreeMap<_, _> = stamps.iter().map(|(log, _)| (*log, group_of(*log))).collect();
-        let led = groups.iter().filter_map(|(log, group)| Some((*log, *group.as_ref().ok()?))).collect();
-        let mut permits = coordinator.permits(Writer { id, producer, protocol }, led, deadline).await;
+        let led = groups.iter().filter_map(|(log, group)| Some((*log, *group.as_ref().ok()?)));
+        let led = Joined { logs: led.collect(), ..Joined::default() };
+        let _shares = match self.broker.admit_write(coordinator, (id, producer.id), &led) {
+            Ok(shares) => shares,
+            Err(error) => return stamps.into_iter().map(|(log, _)| (log, Err(error.clone()))).collect(),
+        };
+        let mut permits = coordinator.permits(Writer { id, producer, protocol }, led.logs, deadline).await;
         for (log, (stamp, count)) in stamps {
             let group = match groups.remove(&log) {
                 Some(Ok(group)) => group,
@@ -185,10 +199,7 @@ impl ProducePipeline {
                 }
                 None => continue,
             };
-            let Some(Ok(permit)) = permits.get(&log) else {
-                self.late_batches.unpermitted(log, &stamp);
-                continue;
-            };
+            let Some(Ok(permit)) = permits.get(&log) else { continue };
             // The check refuses the batch if the time has passed.
             self.broker.shared.effects.by(deadline, self.late_batches.settled((stamp.id, log))).await;
             let fit = || Fit::of(&coordinator.node, log, &stamp, count);
@@ -274,8 +285,8 @@ impl ProducePipeline {
         let Some(attempt) = batch.attempt else { return };
         let result = batch.result.as_mut().await;
         if let Some(log) = batch.log.filter(|_| batch.permit.is_some()) {
-            let is_new = matches!(result, Some(Ok(Acknowledged { duplicate: false, .. })));
-            self.late_batches.settle((attempt.producer, log), attempt.sequence, is_new);
+            let outcome = result.as_ref().and_then(|result| result.as_ref().ok());
+            self.late_batches.settle((attempt.producer, log), attempt.sequence, outcome);
         }
         let is_refused = !matches!(result, Some(Ok(_)));
         let order = is_refused.then(|| self.retries.refused(attempt, self.broker.may_write()));

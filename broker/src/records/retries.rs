@@ -28,7 +28,7 @@ pub(super) struct Attempt {
     pub(super) producer: ProducerId,
     /// Hash of the producer and of the partition as the request names it, which may not exist.
     key: u64,
-    epoch: i16,
+    pub(super) epoch: i16,
     pub(super) sequence: i32,
 }
 

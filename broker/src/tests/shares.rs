@@ -1,23 +1,28 @@
 //! One user takes all that it can get, and another one still gets something.
 
 use tidelog_consensus::entry::METADATA_BYTES_MAX;
+use tidelog_wire::ids::{LogId, Partition};
 use tidelog_wire::kafka::{
-    ErrorCode, JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse, OffsetCommitRequest,
-    OffsetCommitRequestPartition, OffsetCommitRequestTopic, SyncGroupRequest, SyncGroupRequestAssignment,
+    ConsumerGroupHeartbeatRequest, ErrorCode, JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse,
+    OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, SyncGroupRequest,
+    SyncGroupRequestAssignment,
 };
 use tidelog_wire::protocol::AccessRequest;
 
 use super::*;
 use crate::test_node::{acl, change_access};
 
-/// The brokers of two users. Each has all rights on the channels and groups that begin with its name, and may read `orders`.
+const CLIENT: ClientInfo<'_> = ClientInfo { id: "test", host: "here" };
+
+/// The brokers of two users. Each has all rights on what begins with its name, and may read and write `orders`.
 async fn tenants(own: &Arc<Broker>) -> [Arc<Broker>; 2] {
     for user in ["user:eve", "user:bob"] {
         let name = user.trim_start_matches("user:");
         for (operations, resource) in [
             ("create,alter", format!("channel:{name}-*")),
             ("read", format!("group:{name}-*")),
-            ("read", "channel:orders".to_owned()),
+            ("write", format!("transaction:{name}-*")),
+            ("read,write", "channel:orders".to_owned()),
         ] {
             change_access(own, AccessRequest::Allow(acl(user, operations, &resource))).await;
         }
@@ -46,9 +51,9 @@ async fn commit(client: &Broker, group: &str, partitions: i32, metadata_bytes: u
     client.consumer_groups().commit_offsets(request).await.topics[0].partitions[0].error_code
 }
 
-async fn join(client: &Broker, (group, member): (&str, &str), bytes: usize) -> JoinGroupResponse {
+fn join_request((group, member): (&str, &str), bytes: usize) -> JoinGroupRequest {
     let protocol = JoinGroupRequestProtocol { name: "range".to_owned(), metadata: vec![0; bytes].into() };
-    let request = JoinGroupRequest {
+    JoinGroupRequest {
         group_id: group.to_owned(),
         member_id: member.to_owned(),
         session_timeout_ms: 600_000,
@@ -56,9 +61,12 @@ async fn join(client: &Broker, (group, member): (&str, &str), bytes: usize) -> J
         protocol_type: "consumer".to_owned(),
         protocols: vec![protocol],
         ..Default::default()
-    };
+    }
+}
+
+async fn join(client: &Broker, member: (&str, &str), bytes: usize) -> JoinGroupResponse {
     let options = JoinOptions { id_required: false, may_skip: false };
-    client.consumer_groups().join(request, options, ClientInfo { id: "test", host: "here" }).await
+    client.consumer_groups().join(join_request(member, bytes), options, CLIENT).await
 }
 
 /// Story: one user committed offsets until the raft group was full. No other user could begin a consumer group.
@@ -123,6 +131,67 @@ async fn a_group_rebalances_after_another_user_has_made_its_share_smaller() {
     let again = join(&eve, ("eve-0", &first.member_id), 3 << 20).await;
     assert_eq!((again.error_code, again.generation_id), (ErrorCode::NONE, first.generation_id + 1));
     assert_eq!(sync(&again).await, ErrorCode::NONE);
+}
+
+/// Regression: a join got credit for an instance id that it does not replace, and a heartbeat for the overhead of its topic
+/// names. So a member could grow step by step, beyond its share and all limits.
+#[tokio::test]
+async fn a_member_of_a_user_at_its_share_cannot_grow_in_small_steps() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let [eve, bob] = tenants(&own).await;
+    change_access(&own, AccessRequest::Allow(acl("user:eve", "describe", "channel:eve-*"))).await;
+    let options = JoinOptions { id_required: false, may_skip: false };
+    let fixed =
+        JoinGroupRequest { group_instance_id: Some("i".repeat(200)), ..join_request(("eve-0", ""), 0) };
+    let fixed = eve.consumer_groups().join(fixed, options, CLIENT).await;
+    let beat = async |member_epoch, topic: &str| {
+        let request = ConsumerGroupHeartbeatRequest {
+            group_id: "eve-new".to_owned(),
+            member_id: "member".to_owned(),
+            member_epoch,
+            rebalance_timeout_ms: 60_000,
+            subscribed_topic_names: Some(vec![topic.to_owned()]),
+            topic_partitions: Some(Vec::new()),
+            ..Default::default()
+        };
+        eve.consumer_groups().consumer_heartbeat(request, CLIENT).await
+    };
+    let epoch = beat(0, "eve-a").await.member_epoch;
+    for (client, group) in [(&eve, "eve-1"), (&eve, "eve-2"), (&eve, "eve-3"), (&bob, "bob-0")] {
+        assert_eq!(join(client, (group, ""), 7 << 20).await.error_code, ErrorCode::NONE);
+    }
+
+    assert_eq!(
+        join(&eve, ("eve-0", &fixed.member_id), 100).await.error_code,
+        ErrorCode::GROUP_MAX_SIZE_REACHED
+    );
+    assert_eq!(beat(epoch, "eve-longer").await.error_code, ErrorCode::GROUP_MAX_SIZE_REACHED);
+    assert_eq!(beat(epoch, "eve-b").await.error_code, ErrorCode::NONE);
+}
+
+/// Story: one user opened 531 transactions with 1,000 partitions each. For an hour, no other user could begin one.
+#[tokio::test]
+async fn a_user_gets_three_quarters_of_the_space_for_open_transactions() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let generation =
+        own.create_channel(NewChannel { partitions: 2_000, ..new("orders") }).await.unwrap().generation;
+    let logs: Vec<_> =
+        (0..2_000).map(|partition| LogId { generation, partition: Partition(partition) }).collect();
+    let ([eve, bob], session) = (tenants(&own).await, TransactionSession::default());
+    let open = async |client: &Broker, id: &str| {
+        let producer = client.transactions().init(id, 600_000, None).await?;
+        client.transactions().add_logs(&session, (id, producer), &logs).await.map(|()| producer)
+    };
+    let first = open(&eve, "eve-0").await.unwrap();
+    for number in 1..65 {
+        open(&eve, &format!("eve-{number}")).await.unwrap();
+    }
+    assert!(open(&eve, "eve-65").await.unwrap_err().to_string().contains("E2410"));
+    eve.transactions().add_logs(&session, ("eve-0", first), &logs).await.expect("these have joined");
+    open(&bob, "bob-0").await.unwrap();
+    assert!(is_named(&own, "bytes of open transactions").await);
 }
 
 #[tokio::test]

@@ -383,9 +383,15 @@ impl TransactionCoordinator {
         Ok(self.ask_home(writer, &wanted, deadline).await?.permit(group))
     }
 
-    /// The number of the last transaction of `producer` that `group` has finished.
-    pub(crate) fn last_finished(&self, group: GroupId, producer: ProducerId) -> Option<u64> {
-        self.read(group, |state| state.participant.last_finished(producer)).flatten()
+    /// The number of the last transaction that `group` has finished for the producer of `open`. 0 if it may have
+    /// forgotten one: no transaction has that number.
+    pub(crate) fn last_finished(&self, group: GroupId, open: &Transaction) -> Option<u64> {
+        let before_all = Transaction { number: 0, ..open.clone() };
+        let last = self.read(group, |state| {
+            let forgotten = state.participant.may_have_forgotten(&before_all).then_some(0);
+            state.participant.last_finished(open.producer.id).or(forgotten)
+        });
+        last.unwrap_or(Some(0))
     }
 
     async fn ask_home(

@@ -2,14 +2,14 @@
 //!
 //! With the old protocol, these transactions may have the same epoch, and no batch says to which one it belongs. But a
 //! client that waits for an answer retries, and a request on an abandoned connection does not. So in a log with an abort, a
-//! connection is refused until it has gone back to its first sequence number.
+//! connection is refused until it repeats a batch that was refused in this transaction.
 //!
 //! **Some clients never skip a sequence number**, and use those of unanswered batches again. One connection of such a
 //! client needs no repetition: the one with the batch that begins the transaction in the log. If that batch is a late one,
 //! the client's own first batch has the same number and other bytes. Apply refuses that, so the client cannot commit.
 //!
 //! **Late batches arrive in order.** If the first one does not fit, the next one may, because the client has used the
-//! numbers before it again. So a connection must also repeat a batch after a first one that was not appended.
+//! numbers before it again. So a connection must also repeat a batch after any that was not acknowledged.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -22,8 +22,10 @@ use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::replica::{self, ProducerVerdict};
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::batch::ProducerStamp;
-use tidelog_wire::ids::{GroupId, LogId, ProducerId};
+use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId};
 use tokio::sync::Notify;
+
+use crate::Acknowledged;
 
 /// Most logs that a connection remembers. Forgetting one costs another retry.
 const KNOWN_MAX: usize = 16_384;
@@ -53,8 +55,8 @@ enum Proof {
     Exempt(i32),
     /// The batch with this sequence number was not appended. The same one again is judged anew.
     Doubtful(i32),
-    /// A batch had this sequence number, and was refused.
-    Refused(i32),
+    /// The batches from the first to the last of these sequence numbers were refused.
+    Refused(i32, i32),
     Trusted,
 }
 
@@ -103,39 +105,48 @@ impl LateBatches {
         let (producer, number) = (permit.transaction.producer, permit.transaction.number);
         let mut known = self.lock();
         let last = known.remove(&(producer.id, log)).filter(|last| last.epoch == producer.epoch);
-        let goes_back = |before: i32| before.wrapping_sub(sequence) & HALF == 0;
+        let goes_back = |before: i32| is_at_most(sequence, before);
         let last = last.filter(|last| !matches!(last.proof, Proof::Doubtful(before) if goes_back(before)));
+        let refused = Proof::Refused(sequence, sequence);
         let proof = match last.map(|last| (last.proof, last.number == number)) {
-            Some((Proof::Refused(before), true)) if goes_back(before) => Proof::Trusted,
+            // The client may have stored the refused batches on another node, and go forward.
+            Some((Proof::Refused(first, last), true)) if is_at_most(first, sequence) => match goes_back(last)
+            {
+                true => Proof::Trusted,
+                false => Proof::Refused(first, sequence),
+            },
             Some((Proof::Trusted, true)) => Proof::Trusted,
-            // Late batches only go forward. The client may have stored the refused batch on another node.
-            Some((_, true)) => Proof::Refused(sequence),
+            // A late batch may go back too, as the retry of one that was answered long ago.
+            Some((_, true)) => refused,
             _ if permit.follows_abort => match fit() == Fit::Begins && is_exempt() {
                 true => Proof::Exempt(sequence),
-                false => Proof::Refused(sequence),
+                false => refused,
             },
-            Some((proof, false)) if proof != Proof::Trusted => Proof::Refused(sequence),
+            Some((proof, false)) if proof != Proof::Trusted => refused,
             _ if fit() == Fit::Misfit => Proof::Doubtful(sequence),
             _ => Proof::Trusted,
         };
         remember(&mut known, (producer.id, log), Known { epoch: producer.epoch, number, proof });
-        if matches!(proof, Proof::Refused(_)) { Err(TransactionRefusal::FollowsAbort) } else { Ok(()) }
+        if matches!(proof, Proof::Refused(..)) { Err(TransactionRefusal::FollowsAbort) } else { Ok(()) }
     }
 
-    /// Notes a batch that has got no permit.
-    pub(crate) fn unpermitted(&self, log: LogId, stamp: &ProducerStamp) {
+    /// Notes a batch that was refused before the check, for whatever reason.
+    pub(crate) fn unchecked(&self, log: LogId, producer: ProducerEpoch, sequence: i32) {
         // Without a number, so that the next transaction is a new one for this connection.
-        let known =
-            Known { epoch: stamp.epoch, number: u64::MAX, proof: Proof::Doubtful(stamp.first_sequence) };
-        remember(&mut self.lock(), (stamp.id, log), known);
+        let known = Known { epoch: producer.epoch, number: u64::MAX, proof: Proof::Doubtful(sequence) };
+        remember(&mut self.lock(), (producer.id, log), known);
     }
 
-    /// Notes the outcome of a batch that has passed the check. `is_new`: it was appended.
-    pub(crate) fn settle(&self, key: (ProducerId, LogId), sequence: i32, is_new: bool) {
-        if let Some(known) = self.lock().get_mut(&key).filter(|known| known.proof == Proof::Exempt(sequence))
-        {
+    /// Notes the outcome of a batch that has passed the check. `None`: it was not acknowledged.
+    pub(crate) fn settle(&self, key: (ProducerId, LogId), sequence: i32, outcome: Option<&Acknowledged>) {
+        let mut all = self.lock();
+        let Some(known) = all.get_mut(&key) else { return };
+        if known.proof == Proof::Exempt(sequence) {
+            let is_new = outcome.is_some_and(|acknowledged| !acknowledged.duplicate);
             known.proof = if is_new { Proof::Trusted } else { Proof::Doubtful(sequence) };
             self.settled.notify_one();
+        } else if known.proof == Proof::Trusted && outcome.is_none() {
+            known.proof = Proof::Doubtful(sequence);
         }
     }
 
@@ -149,6 +160,11 @@ impl LateBatches {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<(ProducerId, LogId), Known>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Compares sequence numbers, which wrap around.
+const fn is_at_most(sequence: i32, other: i32) -> bool {
+    other.wrapping_sub(sequence) & HALF == 0
 }
 
 fn remember(all: &mut BTreeMap<(ProducerId, LogId), Known>, key: (ProducerId, LogId), known: Known) {
@@ -196,7 +212,7 @@ mod tests {
         let log = |partition| LogId { generation: Generation(1), partition: Partition(partition) };
         let known = |proof| Known { epoch: 0, number: 1, proof };
         let (mut all, doubted) = (BTreeMap::new(), (ProducerId(0), log(0)));
-        remember(&mut all, doubted, known(Proof::Refused(7)));
+        remember(&mut all, doubted, known(Proof::Refused(7, 7)));
         for producer in 1..20_000 {
             remember(&mut all, (ProducerId(producer), log(0)), known(Proof::Trusted));
             assert!(all.len() <= KNOWN_OF_EARLIER_MAX);

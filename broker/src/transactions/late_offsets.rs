@@ -7,7 +7,8 @@
 //!
 //! This does not catch a late request that follows a successful one of the same transaction on its connection.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
+use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[cfg(feature = "defects")]
@@ -15,53 +16,61 @@ use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::Transaction;
 use tidelog_wire::ids::{GroupId, ProducerId};
 
-/// Most producers that a connection remembers. Forgetting one costs another retry.
+/// Most producers, and most refused requests, that a connection remembers. Forgetting one costs another retry.
 const KNOWN_MAX: usize = 1024;
 
-/// What one connection has done last for each producer and raft group.
+/// What one connection has proven.
 #[derive(Debug, Default)]
-pub(crate) struct LateOffsets(Mutex<BTreeMap<(ProducerId, GroupId), Last>>);
+pub(crate) struct LateOffsets(Mutex<Known>);
 
-/// Each has the number of a transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Last {
-    Refused(u64),
-    Staged(u64),
+#[derive(Debug, Default)]
+struct Known {
+    /// The number of the last transaction whose offsets it has staged.
+    staged: BTreeMap<(ProducerId, GroupId), u64>,
+    /// Hashes of the refused requests with their transactions, oldest first.
+    refused: VecDeque<u64>,
 }
 
 impl LateOffsets {
-    /// Whether offsets for `group` belong to the `open` transaction. If not, they do once they are repeated. `finished` is
-    /// the last transaction of the producer that `group` has finished.
-    pub(crate) fn admits(&self, group: GroupId, open: &Transaction, finished: Option<u64>) -> bool {
+    /// Whether a `request` with offsets for `group` belongs to the `open` transaction. If not, it does once it is repeated.
+    /// `finished` is the last transaction of the producer that `group` has finished, or 0 if it may have forgotten one.
+    pub(crate) fn admits(
+        &self,
+        (group, request): (GroupId, impl Hash),
+        open: &Transaction,
+        finished: Option<u64>,
+    ) -> bool {
         #[cfg(feature = "defects")]
         if plays(Defect::AcceptLateOffsets) {
             return true;
         }
-        let (Some(finished), last) = (finished, self.lock().get(&(open.producer.id, group)).copied()) else {
+        let mut known = self.lock();
+        let staged = known.staged.get(&(open.producer.id, group)).copied();
+        if finished.is_none() || staged == finished || staged == Some(open.number) {
             return true;
-        };
-        let trusted = [Last::Staged(finished), Last::Staged(open.number), Last::Refused(open.number)];
-        let is_trusted = last.is_some_and(|last| trusted.contains(&last));
-        if !is_trusted {
-            self.note((open.producer.id, group), Last::Refused(open.number));
         }
-        is_trusted
+        let mut hasher = DefaultHasher::new();
+        (open.producer.id, open.number, request).hash(&mut hasher);
+        let is_repeated = known.refused.contains(&hasher.finish());
+        if !is_repeated {
+            if known.refused.len() >= KNOWN_MAX {
+                known.refused.pop_front();
+            }
+            known.refused.push_back(hasher.finish());
+        }
+        is_repeated
     }
 
     /// The connection has staged offsets of the `open` transaction in `group`.
     pub(crate) fn staged(&self, group: GroupId, open: &Transaction) {
-        self.note((open.producer.id, group), Last::Staged(open.number));
-    }
-
-    fn note(&self, key: (ProducerId, GroupId), last: Last) {
-        let mut known = self.lock();
-        if known.len() >= KNOWN_MAX && !known.contains_key(&key) {
-            known.pop_first();
+        let (key, staged) = ((open.producer.id, group), &mut self.lock().staged);
+        if staged.len() >= KNOWN_MAX && !staged.contains_key(&key) {
+            staged.pop_first();
         }
-        known.insert(key, last);
+        staged.insert(key, open.number);
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(ProducerId, GroupId), Last>> {
+    fn lock(&self) -> MutexGuard<'_, Known> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -197,6 +197,7 @@ impl<'a> Transactions<'a> {
         }
         let deadline = self.client.deadline();
         let (coordinator, home) = self.locate(Operation::Write, id, deadline).await?;
+        let _share = self.client.admit_join(coordinator, id, &joined)?;
         let time = coordinator.node.append_time();
         let join = TransactionCommand::Join { id: id.to_owned(), producer, joined, time };
         let (_, open) = coordinator.change((home, id), join, deadline).await?;

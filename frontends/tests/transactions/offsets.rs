@@ -101,3 +101,38 @@ async fn a_new_connection_must_repeat_its_offsets_and_gets_the_error_after_which
         assert_eq!([producer.stage(5, NO_MEMBER).await, producer.end(COMMIT).await], [GOOD; 2]);
     }
 }
+
+/// Regression: of two late requests on one connection, the second passed as the repetition of the first.
+#[tokio::test(flavor = "multi_thread")]
+async fn other_offsets_are_no_repetition() {
+    let (_node, address) = one_node().await;
+    let mut producer = Producer::start(address, "shop", OLD).await;
+    assert_eq!(
+        [producer.add_group().await, producer.end(ABORT).await, producer.add_group().await],
+        [GOOD; 3]
+    );
+    let mut other = producer.at(address).await;
+    let late = [other.stage(5, NO_MEMBER).await, other.stage(6, NO_MEMBER).await];
+    assert_eq!(late, [ErrorCode::UNKNOWN_TOPIC_OR_PARTITION; 2]);
+    assert_eq!(other.stage(5, NO_MEMBER).await, GOOD);
+}
+
+/// Regression: a raft group remembers 4,096 producers. A forgotten one passed as new, and its late offsets were staged.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow: 4,096 transactions"]
+async fn late_offsets_are_refused_after_their_producer_was_forgotten() {
+    let (_node, address) = one_node().await;
+    let abort_as = async |id| {
+        let mut producer = Producer::start(address, id, OLD).await;
+        assert_eq!([producer.add_group().await, producer.end(ABORT).await], [GOOD; 2]);
+        producer
+    };
+    let mut producer = abort_as("shop").await;
+    for round in 0..128 {
+        let others = (0..32).map(|number| abort_as(format!("other-{round}-{number}").leak()));
+        futures_util::future::join_all(others).await;
+    }
+    assert_eq!(producer.add_group().await, GOOD);
+    let late = producer.at(address).await.stage(5, NO_MEMBER).await;
+    assert_eq!(late, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+}

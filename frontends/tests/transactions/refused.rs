@@ -5,6 +5,15 @@ use tidelog_wire::records::{ControlRecord, TransactionEnd};
 
 use super::*;
 
+/// A first batch that exceeds the limit of the node.
+fn too_large(producer: &Producer) -> Batch {
+    let stamp = ProducerStamp { id: ProducerId(producer.run.0), epoch: producer.run.1, first_sequence: 0 };
+    let limits = BuilderLimits { batch_bytes_max: 4 << 20, ..BuilderLimits::default() };
+    let mut large = BatchBuilder::new(Codec::None, limits);
+    assert_eq!(large.push(TimestampMs(0), None, Some(&vec![0; 2 << 20]), &[]).unwrap(), Pushed::Taken);
+    large.build(Some(stamp)).unwrap().in_transaction()
+}
+
 /// The high watermarks of the first two partitions.
 async fn ends(address: SocketAddr) -> [i64; 2] {
     [fetch_from(address, 0, 0, ALL).await.high_watermark, fetch_from(address, 1, 0, ALL).await.high_watermark]
@@ -217,12 +226,7 @@ async fn a_connection_of_librdkafka_is_trusted_only_once_its_first_batch_is_appe
     assert_eq!((producer.add(&[0]).await, producer.end(ABORT).await), (vec![GOOD], GOOD));
     assert_eq!(producer.add(&[0]).await, [GOOD]);
 
-    let stamp = ProducerStamp { id: ProducerId(producer.run.0), epoch: producer.run.1, first_sequence: 0 };
-    let limits = BuilderLimits { batch_bytes_max: 4 << 20, ..BuilderLimits::default() };
-    let mut large = BatchBuilder::new(Codec::None, limits);
-    assert_eq!(large.push(TimestampMs(0), None, Some(&vec![0; 2 << 20]), &[]).unwrap(), Pushed::Taken);
-    let large = large.build(Some(stamp)).unwrap().in_transaction();
-    assert_eq!(abandoned.send_batch(0, large).await, ErrorCode::MESSAGE_TOO_LARGE);
+    assert_eq!(abandoned.send_batch(0, too_large(&producer)).await, ErrorCode::MESSAGE_TOO_LARGE);
     producer.write(0, 0, 2).await;
     assert_eq!(abandoned.send(0, 1, 1).await, ErrorCode::NOT_ENOUGH_REPLICAS);
     assert_eq!(producer.end(COMMIT).await, GOOD);
@@ -260,4 +264,43 @@ async fn a_late_batch_behind_one_without_a_transaction_is_refused() {
     producer.write(0, 0, 2).await;
     assert_eq!((producer.end(COMMIT).await, producer.add(&[0]).await), (GOOD, vec![GOOD]));
     assert_eq!(abandoned.send(0, 1, 1).await, ErrorCode::NOT_ENOUGH_REPLICAS);
+}
+
+/// Regression: a connection remembered only some kinds of refusals. After another kind, its next late batch was committed,
+/// and the client's own batch was dropped as its duplicate.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_batch_behind_any_refused_one_is_refused() {
+    let (_node, address) = one_node().await;
+    // The first kind comes before the check for late batches, and the second one after it.
+    for (id, is_damaged) in [("shop", true), ("store", false)] {
+        let mut producer = Producer::start(address, id, OLD).await;
+        let mut abandoned = producer.at(address).await;
+        assert_eq!(producer.add(&[0]).await, [GOOD]);
+        let mut first = too_large(&producer).into_bytes().to_vec();
+        first[100] ^= u8::from(is_damaged);
+        let first = ProduceRequest { transactional_id: Some(id.to_owned()), ..produce(0, first.into(), -1) };
+        let refusal = produced(abandoned.client.ask(OLD.produce, Request::Produce(first)).await).error_code;
+        assert_eq!(
+            refusal,
+            if is_damaged { ErrorCode::CORRUPT_MESSAGE } else { ErrorCode::MESSAGE_TOO_LARGE }
+        );
+        assert_eq!(producer.end(ABORT).await, GOOD);
+
+        producer.write(0, 0, 2).await;
+        assert_eq!((producer.end(COMMIT).await, producer.add(&[0]).await), (GOOD, vec![GOOD]));
+        assert_eq!(abandoned.send(0, 1, 1).await, ErrorCode::NOT_ENOUGH_REPLICAS, "{refusal:?}");
+    }
+}
+
+/// Regression: a client had sent its second batch, and then a retry of its first one. Both were late, and the retry passed
+/// as the proof that the connection is alive.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_retry_of_an_earlier_batch_is_no_repetition() {
+    let (_node, address) = one_node().await;
+    let mut producer = Producer::start(address, "shop", OLD).await;
+    let mut abandoned = producer.at(address).await;
+    assert_eq!((producer.add(&[0]).await, producer.end(ABORT).await), (vec![GOOD], GOOD));
+    assert_eq!(producer.add(&[0]).await, [GOOD]);
+    let late = [abandoned.send(0, 1, 1).await, abandoned.send(0, 0, 0).await];
+    assert_eq!(late, [ErrorCode::NOT_ENOUGH_REPLICAS; 2]);
 }

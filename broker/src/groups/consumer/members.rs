@@ -124,7 +124,7 @@ impl ConsumerMember {
     }
 
     fn count_names(&mut self) {
-        self.names_bytes = self.names.iter().map(|name| name.len() + size_of::<String>()).sum();
+        self.names_bytes = names_bytes(&self.names);
     }
 
     pub(super) const fn is_away(&self) -> bool {
@@ -197,6 +197,11 @@ impl ConsumerMember {
         let logs = [&self.assigned, &self.releasing, &self.target].map(|logs| logs.len().saturating_mul(16));
         texts.chain(logs).chain([self.names_bytes]).fold(MEMBER_BYTES, usize::saturating_add)
     }
+}
+
+/// The memory of a subscription.
+pub(in crate::groups) fn names_bytes(names: &BTreeSet<String>) -> usize {
+    names.iter().map(|name| name.len() + size_of::<String>()).sum()
 }
 
 /// Sets a field if the heartbeat has it. Returns whether that changes it.

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use tidelog_consensus::apply::ConsumerGroup;
-use tidelog_consensus::entry::{ConsumerCommand, LOGS_PER_ENTRY_MAX};
+use tidelog_consensus::entry::{ConsumerCommand, Joined, LOGS_PER_ENTRY_MAX};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LogId, ProducerEpoch, ProducerId};
 use tidelog_wire::kafka::{
@@ -82,12 +82,21 @@ impl ConsumerGroups<'_> {
         set: Offsets,
     ) -> Result<(), ErrorCode> {
         let coordinator = self.client.check_transaction(Operation::Write, writer.id).map_err(code_of)?;
+        let wanted =
+            Joined { consumers: [(located.name.to_owned(), located.group)].into(), ..Joined::default() };
+        let shares = self.client.admit_write(coordinator, (writer.id, writer.producer.id), &wanted);
+        let _shares = shares.map_err(code_of)?;
         let permit =
             coordinator.permit_for_offsets(writer, (located.name, located.group), self.client.deadline());
         let permit = Box::new(permit.await.map_err(code_of)?);
-        let finished = coordinator.last_finished(located.group, writer.producer.id);
+        let finished = coordinator.last_finished(located.group, &permit.transaction);
+        let offsets: BTreeSet<_> = set.iter().map(|(log, set)| (*log, set.offset.0)).collect();
         if writer.protocol == Protocol::Old
-            && !session.offsets.admits(located.group, &permit.transaction, finished)
+            && !session.offsets.admits(
+                (located.group, (located.name, offsets)),
+                &permit.transaction,
+                finished,
+            )
         {
             // The only error after which every client repeats this request: `findings/kafkajs-offsets-retries.sh`.
             return Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);

@@ -260,8 +260,22 @@ impl Transactional {
         Ok(Self { producer, previous: Some(self.producer), aborted_in: Some(BTreeSet::new()), ..self })
     }
 
+    /// By how much [`Transactional::bytes`] grows at most if `wanted` joins its transaction. 0 if that has joined.
+    #[must_use]
+    pub fn growth(&self, id: &str, wanted: &Joined) -> usize {
+        let joined =
+            self.phase.transaction().filter(|_| self.phase.open().is_some()).map(|(_, joined)| joined);
+        let logs =
+            wanted.logs.keys().filter(|log| joined.is_none_or(|joined| !joined.logs.contains_key(log)));
+        let names = wanted.consumers.keys();
+        let names = names.filter(|name| joined.is_none_or(|joined| !joined.consumers.contains_key(*name)));
+        let opening = if joined.is_some() { 0 } else { self.bytes(id) + ID_BYTES + id.len() };
+        opening + 2 * LOG_BYTES * logs.count() + names.map(|name| 2 * LOG_BYTES + name.len()).sum::<usize>()
+    }
+
     /// The size that it counts. No end raises it: until then, each log of a transaction counts for `aborted_in` too.
-    fn bytes(&self, id: &str) -> usize {
+    #[must_use]
+    pub fn bytes(&self, id: &str) -> usize {
         let marked = self.aborted_in.as_ref().map_or(0, BTreeSet::len);
         let of_transaction = self.phase.transaction().map_or(0, |(_, joined)| {
             let names: usize = joined.consumers.keys().map(String::len).sum();
