@@ -15,7 +15,6 @@ use super::group::Group;
 use super::member::MEMBER_BYTES;
 use super::messages::{ClientInfo, Join, Reply, Sender, Sync, not_joined, not_synced};
 use super::requests::ConsumerGroups;
-use super::state::GroupState;
 
 /// A member id begins with at most so many bytes of the client's id.
 const CLIENT_ID_BYTES: usize = 128;
@@ -101,9 +100,10 @@ impl ConsumerGroups<'_> {
             };
             let bytes: usize = sync.assignments.iter().map(|(_, assignment)| assignment.len()).sum();
             let replaced = located.held(|group| match group {
-                Group::Classic(group) if group.state == GroupState::CompletingRebalance => group.ended_bytes,
-                // Only that state takes assignments. In a stable group, the leader has repeated its request.
-                Group::Classic(group) => group.members.values().map(|member| member.assignment.len()).sum(),
+                Group::Classic(group) => group
+                    .members
+                    .values()
+                    .fold(group.ended_bytes, |sum, member| sum + member.assignment.len()),
                 Group::Consumer(_) => 0,
             });
             let more = bytes.saturating_sub(replaced);

@@ -17,6 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 #[cfg(feature = "defects")]
 use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::{Joined, Permit};
@@ -33,7 +34,7 @@ use crate::effects::Deadline;
 use crate::transactions::Protocol;
 use crate::transactions::coordinator::Writer;
 use crate::transactions::late_batches::{Fit, LateBatches};
-use crate::{Broker, BrokerError, ChannelRef, Later};
+use crate::{Broker, BrokerError, ChannelRef, Later, Share};
 
 /// The produce requests of one connection.
 #[derive(Debug)]
@@ -125,8 +126,8 @@ impl ProducePipeline {
             .zip(&routes)
             .filter_map(|(batch, route)| route.to_verify().map(|log| (log, batch.records.clone())))
             .unzip();
-        let (checked, mut permits) = match transaction {
-            None => (broker.check_batches(to_verify).await, BTreeMap::new()),
+        let (checked, (mut permits, shares)) = match transaction {
+            None => (broker.check_batches(to_verify).await, Default::default()),
             Some(transaction) => {
                 let checked = broker.check_transactional(to_verify).await;
                 let stamps = logs
@@ -165,29 +166,34 @@ impl ProducePipeline {
             Pending { log, records: batch.records, attempt, permit, result, is_behind: false }
         });
         let protocol = transaction.map(|(_, protocol)| protocol);
-        Box::pin(Arc::clone(self).complete(pending.collect(), protocol, deadline))
+        let completed = Arc::clone(self).complete(pending.collect(), protocol, deadline);
+        Box::pin(completed.inspect(|_| drop(shares)))
     }
 
     /// A permit or a refusal for each transactional batch of a request. All of them must have the same producer.
+    /// Keep the shares until the batches are applied.
     async fn permits(
         &self,
         (id, protocol): InTransaction<'_>,
         stamps: Vec<(LogId, (ProducerStamp, u32))>,
         deadline: Deadline,
-    ) -> BTreeMap<LogId, Result<Permit, BrokerError>> {
+    ) -> (BTreeMap<LogId, Result<Permit, BrokerError>>, Vec<Share>) {
         let run = |stamp: &ProducerStamp| ProducerEpoch { id: stamp.id, epoch: stamp.epoch };
-        let Some(producer) = stamps.first().map(|(_, (stamp, _))| run(stamp)) else { return BTreeMap::new() };
-        let coordinator = match self.broker.check_transaction(Operation::Write, id) {
-            Ok(coordinator) => coordinator,
-            Err(error) => return stamps.into_iter().map(|(log, _)| (log, Err(error.clone()))).collect(),
+        let Some(producer) = stamps.first().map(|(_, (stamp, _))| run(stamp)) else {
+            return Default::default();
         };
         let group_of = |log| self.broker.attached().and_then(|handle| self.broker.led_group(handle, log));
         let mut groups: BTreeMap<_, _> = stamps.iter().map(|(log, _)| (*log, group_of(*log))).collect();
         let led = groups.iter().filter_map(|(log, group)| Some((*log, *group.as_ref().ok()?)));
         let led = Joined { logs: led.collect(), ..Joined::default() };
-        let _shares = match self.broker.admit_write(coordinator, (id, producer.id), &led) {
-            Ok(shares) => shares,
-            Err(error) => return stamps.into_iter().map(|(log, _)| (log, Err(error.clone()))).collect(),
+        let admitted = self.broker.check_transaction(Operation::Write, id).and_then(|coordinator| {
+            Ok((coordinator, self.broker.admit_write(coordinator, (id, producer.id), &led)?))
+        });
+        let (coordinator, shares) = match admitted {
+            Ok(admitted) => admitted,
+            Err(error) => {
+                return (groups.into_keys().map(|log| (log, Err(error.clone()))).collect(), Vec::new());
+            }
         };
         let mut permits = coordinator.permits(Writer { id, producer, protocol }, led.logs, deadline).await;
         for (log, (stamp, count)) in stamps {
@@ -216,7 +222,7 @@ impl ProducePipeline {
                 permits.insert(log, Err(refusal.into()));
             }
         }
-        permits
+        (permits, shares)
     }
 
     /// Makes all checks that do not need the records of a batch. `seen` has the earlier logs of the request.

@@ -105,16 +105,16 @@ impl LateBatches {
         let (producer, number) = (permit.transaction.producer, permit.transaction.number);
         let mut known = self.lock();
         let last = known.remove(&(producer.id, log)).filter(|last| last.epoch == producer.epoch);
-        let goes_back = |before: i32| is_at_most(sequence, before);
-        let last = last.filter(|last| !matches!(last.proof, Proof::Doubtful(before) if goes_back(before)));
+        let last = last.filter(|last| last.proof != Proof::Doubtful(sequence));
         let refused = Proof::Refused(sequence, sequence);
         let proof = match last.map(|last| (last.proof, last.number == number)) {
             // The client may have stored the refused batches on another node, and go forward.
-            Some((Proof::Refused(first, last), true)) if is_at_most(first, sequence) => match goes_back(last)
-            {
-                true => Proof::Trusted,
-                false => Proof::Refused(first, sequence),
-            },
+            Some((Proof::Refused(first, last), true)) if is_at_most(first, sequence) => {
+                match is_at_most(sequence, last) {
+                    true => Proof::Trusted,
+                    false => Proof::Refused(first, sequence),
+                }
+            }
             Some((Proof::Trusted, true)) => Proof::Trusted,
             // A late batch may go back too, as the retry of one that was answered long ago.
             Some((_, true)) => refused,
@@ -134,7 +134,7 @@ impl LateBatches {
     pub(crate) fn unchecked(&self, log: LogId, producer: ProducerEpoch, sequence: i32) {
         // Without a number, so that the next transaction is a new one for this connection.
         let known = Known { epoch: producer.epoch, number: u64::MAX, proof: Proof::Doubtful(sequence) };
-        remember(&mut self.lock(), (producer.id, log), known);
+        insert(&mut self.lock(), (producer.id, log), known);
     }
 
     /// Notes the outcome of a batch that has passed the check. `None`: it was not acknowledged.
@@ -167,6 +167,7 @@ const fn is_at_most(sequence: i32, other: i32) -> bool {
     other.wrapping_sub(sequence) & HALF == 0
 }
 
+/// May visit all entries. So it is only for producers with a permit, which a client cannot invent.
 fn remember(all: &mut BTreeMap<(ProducerId, LogId), Known>, key: (ProducerId, LogId), known: Known) {
     let (producer, _) = key;
     let is_of_producer = |(id, _): &(ProducerId, LogId)| *id == producer;
@@ -175,6 +176,10 @@ fn remember(all: &mut BTreeMap<(ProducerId, LogId), Known>, key: (ProducerId, Lo
         // Doubts stay, because they keep late batches out.
         all.retain(|_, known| known.proof != Proof::Trusted);
     }
+    insert(all, key, known);
+}
+
+fn insert(all: &mut BTreeMap<(ProducerId, LogId), Known>, key: (ProducerId, LogId), known: Known) {
     if all.len() >= KNOWN_MAX {
         all.pop_first();
     }

@@ -1,7 +1,7 @@
 //! A principal's share of the open transactions.
 //!
 //! Transactional ids have no owner. So a transaction counts for each principal that may `write` its id. A client at its share
-//! is told to retry, as at the limits themselves. It can still write to the logs that have joined, and commit or abort.
+//! is told to retry, as at the limits themselves. It can still commit or abort.
 //!
 //! The node that gets the request counts in its own replicas. Without a replica of the home, only the participants count.
 

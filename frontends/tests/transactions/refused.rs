@@ -303,4 +303,11 @@ async fn a_late_retry_of_an_earlier_batch_is_no_repetition() {
     assert_eq!(producer.add(&[0]).await, [GOOD]);
     let late = [abandoned.send(0, 1, 1).await, abandoned.send(0, 0, 0).await];
     assert_eq!(late, [ErrorCode::NOT_ENOUGH_REPLICAS; 2]);
+
+    // After a commit, the later batch does not fit, and the earlier one would.
+    let mut abandoned = producer.at(address).await;
+    producer.write(0, 0, 3).await;
+    assert_eq!((producer.end(COMMIT).await, producer.add(&[0]).await), (GOOD, vec![GOOD]));
+    let late = [abandoned.send(0, 2, 2).await, abandoned.send(0, 1, 1).await];
+    assert_eq!(late, [ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode::NOT_ENOUGH_REPLICAS]);
 }
