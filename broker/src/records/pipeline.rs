@@ -291,8 +291,8 @@ impl ProducePipeline {
         let Some(attempt) = batch.attempt else { return };
         let result = batch.result.as_mut().await;
         if let Some(log) = batch.log.filter(|_| batch.permit.is_some()) {
-            let outcome = result.as_ref().and_then(|result| result.as_ref().ok());
-            self.late_batches.settle((attempt.producer, log), attempt.sequence, outcome);
+            let is_new = result.as_ref().and_then(|result| Some(!result.as_ref().ok()?.duplicate));
+            self.late_batches.settle((attempt.producer, log), attempt.sequence, is_new);
         }
         let is_refused = !matches!(result, Some(Ok(_)));
         let order = is_refused.then(|| self.retries.refused(attempt, self.broker.may_write()));

@@ -25,8 +25,6 @@ use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId};
 use tokio::sync::Notify;
 
-use crate::Acknowledged;
-
 /// Most logs that a connection remembers. Forgetting one costs another retry.
 const KNOWN_MAX: usize = 16_384;
 /// From this many on, a connection forgets what has been proven for its earlier producers.
@@ -137,15 +135,14 @@ impl LateBatches {
         insert(&mut self.lock(), (producer.id, log), known);
     }
 
-    /// Notes the outcome of a batch that has passed the check. `None`: it was not acknowledged.
-    pub(crate) fn settle(&self, key: (ProducerId, LogId), sequence: i32, outcome: Option<&Acknowledged>) {
+    /// Notes the outcome of a batch that has passed the check. `is_new`: it was appended. `None` if it was not acknowledged.
+    pub(crate) fn settle(&self, key: (ProducerId, LogId), sequence: i32, is_new: Option<bool>) {
         let mut all = self.lock();
         let Some(known) = all.get_mut(&key) else { return };
         if known.proof == Proof::Exempt(sequence) {
-            let is_new = outcome.is_some_and(|acknowledged| !acknowledged.duplicate);
-            known.proof = if is_new { Proof::Trusted } else { Proof::Doubtful(sequence) };
+            known.proof = if is_new == Some(true) { Proof::Trusted } else { Proof::Doubtful(sequence) };
             self.settled.notify_one();
-        } else if known.proof == Proof::Trusted && outcome.is_none() {
+        } else if known.proof == Proof::Trusted && is_new.is_none() {
             known.proof = Proof::Doubtful(sequence);
         }
     }
