@@ -47,6 +47,7 @@ use tidelog_wire::access::{Operation, Resource, ResourceKind};
 use tidelog_wire::ids::{ClusterId, GroupId, LogId};
 
 use super::{Broker, BrokerError, Later, Principal};
+use crate::shares::{Budget, InUse, Share, Stored};
 use rules::Caller;
 
 impl Broker {
@@ -79,6 +80,23 @@ impl Broker {
             Caller::Limited { principal, .. } => Some(principal),
             Caller::Unlimited => None,
         }
+    }
+
+    /// Takes `amount` of a budget for resources without an owner. Each counts for the clients with the permission `owning`.
+    /// `sizes` has what each name uses, and their sum is not above `at_most`.
+    pub(crate) fn admit_stored<'a>(
+        &self,
+        (budget, owning): (&Arc<Budget>, (Operation, ResourceKind)),
+        amount: u64,
+        at_most: u64,
+        sizes: impl Iterator<Item = (&'a str, u64)>,
+    ) -> Result<Option<Share>, InUse> {
+        let Some(client) = self.limited_client().filter(|_| amount > 0) else { return Ok(None) };
+        let add = |Stored { own, all }, (name, size)| {
+            let is_own = self.may(owning.0, owning.1, name);
+            Stored { own: if is_own { own + size } else { own }, all: all + size }
+        };
+        budget.admit((client, amount), at_most, || sizes.fold(Stored::default(), add)).map(Some)
     }
 
     /// Whether this node has not confirmed its catalogue since its start, or for too long. It may then

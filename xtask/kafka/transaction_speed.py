@@ -3,8 +3,9 @@
 Usage: transaction_speed.py PROGRAMS [--before DIR] [--rounds N] [--seconds S]
 
 Each row compares two loads. They run directly after each other, in alternating order, and the row has the median of
-the rounds. So a change of the machine's speed affects both. `--before` names the programs of an older build: a second
-cluster then shows whether logs without transactions have become slower. The exit code is 1 if a row misses its target.
+the rounds. So a change of the machine's speed affects both. `--before` names the programs of an older build: new
+clusters of both builds then show whether logs without transactions have become slower. The exit code is 1 if a row
+misses its target.
 
 Measure release builds, on a machine that does nothing else.
 """
@@ -13,6 +14,7 @@ import argparse
 import contextlib
 import functools
 import itertools
+import os
 import pathlib
 import statistics
 import sys
@@ -29,9 +31,11 @@ TRANSACTION_SECONDS = 0.1
 QUEUED_MAX = 4_000
 # The log that the consumers read, and the records of each of its transactions.
 READ_RECORDS, READ_TRANSACTION = 200_000, 1_000
+READ_PASSES = 5
 # Two builds count as equally fast down to this ratio, because two runs of one build differ too.
 EQUAL = 0.95
 ISOLATION_LEVELS = ["read_committed", "read_uncommitted"]
+PLAIN_LOADS = ["single appends", "idempotent batches", "reads without transactions"]
 NUMBERS = itertools.count()
 
 
@@ -65,6 +69,9 @@ class Loads:
         assert not failed, failed[:3]
         if not keep:
             self.cluster.delete(topic)
+        # Otherwise the next load would pay for the write-back of this one.
+        time.sleep(1)
+        os.sync()
 
     def singles(self, is_transactional):
         """One record at a time. The partitions take turns, so most are not in the home of the transactional id."""
@@ -97,7 +104,11 @@ class Loads:
             return topic
 
     def read(self, is_transactional, isolation):
+        """One pass takes less than a second, and is too short to compare."""
         topic = self.filled(is_transactional)
+        return statistics.median(self.read_once(topic, isolation) for _ in range(READ_PASSES))
+
+    def read_once(self, topic, isolation):
         settings = {"bootstrap.servers": self.cluster.servers, "group.id": "unused", "enable.auto.commit": False}
         # By default, the client pauses for a second whenever its queue is full.
         consumer = Consumer(settings | {"isolation.level": isolation, "fetch.queue.backoff.ms": 1})
@@ -135,12 +146,31 @@ def offer(producer, topic, partition):
         return 0
 
 
-def row(name, target, measured, reference, rounds):
+@contextlib.contextmanager
+def new_cluster(programs, seconds):
+    with tempfile.TemporaryDirectory() as directory:
+        cluster = Cluster(str(programs.resolve() / "tidelog"), directory)
+        try:
+            cluster.settle()
+            yield Loads(cluster, seconds)
+        finally:
+            cluster.down()
+
+
+def without_transactions(programs, seconds):
+    """The rates of `PLAIN_LOADS`. A cluster that has run other loads would still be deleting their files."""
+    with new_cluster(programs, seconds) as loads:
+        return loads.singles(False), loads.batches(False), loads.read(False, "read_committed")
+
+
+def alternate(measured, reference, rounds):
+    """The results of both in each round."""
+    orders = itertools.islice(itertools.cycle([-1, 1]), rounds)
+    return [[load() for load in (measured, reference)[::order]][::order] for order in orders]
+
+
+def row(name, target, pairs):
     """Prints a row. Returns whether it meets its target."""
-    pairs = []
-    for number in range(rounds):
-        order = 1 if number % 2 else -1
-        pairs.append([load() for load in (measured, reference)[::order]][::order])
     ratios = [one / other for one, other in pairs]
     one, other, ratio = map(statistics.median, (*zip(*pairs), ratios))
     verdict = "met" if ratio >= target else "MISSED"
@@ -153,32 +183,22 @@ def main():
     parser = argparse.ArgumentParser()
     parser.add_argument("programs", type=pathlib.Path)
     parser.add_argument("--before", type=pathlib.Path)
-    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument("--seconds", type=float, default=3)
     options = parser.parse_args()
-    with contextlib.ExitStack() as stack:
-
-        def start(programs):
-            cluster = Cluster(str(programs.resolve() / "tidelog"), stack.enter_context(tempfile.TemporaryDirectory()))
-            stack.callback(cluster.down)
-            return Loads(cluster, options.seconds)
-
-        new = start(options.programs)
-        committed, uncommitted = (functools.partial(new.read, True, level) for level in ISOLATION_LEVELS)
+    with new_cluster(options.programs, options.seconds) as loads:
+        committed, uncommitted = (functools.partial(loads.read, True, level) for level in ISOLATION_LEVELS)
         rows = [
-            ("transactions of one record / single appends", 1 / 6, lambda: new.singles(True), lambda: new.singles(False)),
-            ("transactions of 100 ms / idempotent batches", 0.9, lambda: new.batches(True), lambda: new.batches(False)),
+            ("transactions of one record / single appends", 1 / 6, lambda: loads.singles(True), lambda: loads.singles(False)),
+            ("transactions of 100 ms / idempotent batches", 0.9, lambda: loads.batches(True), lambda: loads.batches(False)),
             ("read_committed / read_uncommitted", 0.9, committed, uncommitted),
         ]
-        if options.before:
-            old = start(options.before)
-            for name, load in [
-                ("single appends", lambda loads: loads.singles(False)),
-                ("idempotent batches", lambda loads: loads.batches(False)),
-                ("reads without transactions", lambda loads: loads.read(False, "read_committed")),
-            ]:
-                rows.append((f"{name}: this build / before", EQUAL, functools.partial(load, new), functools.partial(load, old)))
-        results = [row(*arguments, options.rounds) for arguments in rows]
+        results = [row(name, target, alternate(*both, options.rounds)) for name, target, *both in rows]
+    if options.before:
+        builds = [functools.partial(without_transactions, build, options.seconds) for build in (options.programs, options.before)]
+        rounds = alternate(*builds, options.rounds)
+        for number, name in enumerate(PLAIN_LOADS):
+            results.append(row(f"{name}: this build / before", EQUAL, [(new[number], old[number]) for new, old in rounds]))
     sys.exit(0 if all(results) else 1)
 
 

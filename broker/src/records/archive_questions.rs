@@ -1,5 +1,8 @@
 //! Asks the archive about the records that a log no longer has on this node, and translates its errors.
 
+use std::pin::pin;
+
+use futures_util::FutureExt as _;
 use tidelog_archive::{ArchiveError, ArchiveReader};
 use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_wire::ids::LogId;
@@ -8,7 +11,8 @@ use crate::effects::Deadline;
 use crate::{Broker, BrokerError};
 
 impl Broker {
-    /// Asks the archive for records before those of `reader`, on a thread that may block.
+    /// Asks the archive for records before those of `reader`, on a thread that may block. A silent store may keep all turns.
+    /// Then the cache still answers.
     ///
     /// Reports records as lost only after a quorum has confirmed that the log still has them. A replica that lags may not
     /// know yet that retention has removed them.
@@ -16,7 +20,7 @@ impl Broker {
         &self,
         reader: &LogReader,
         until: Deadline,
-        question: impl FnOnce(ArchiveReader) -> F + Send + 'static,
+        question: impl FnOnce(ArchiveReader) -> F + Clone + Send + 'static,
     ) -> Result<T, BrokerError>
     where
         T: Send + 'static,
@@ -26,13 +30,24 @@ impl Broker {
         let not_ready =
             |what: &str| BrokerError::NotReady { what: format!("the archive of log {log}{what}") };
         let archive = self.attached()?.archive_reader().cloned().ok_or_else(|| not_ready(""))?;
-        let turn = self.turn(&self.shared.archive_reads, until).await;
-        let (turn, local) = (turn.ok_or_else(|| not_ready(", which is busy,"))?, reader.clone());
+        let local = reader.clone();
+        let ask = move || async move {
+            let archive = archive.before(&local).map_err(|error| moved(log, &error))?;
+            question(archive).await.map_err(|error| unread(log, &error))
+        };
+        let mut turn = pin!(self.turn(&self.shared.archive_reads, until));
+        let turn = match turn.as_mut().now_or_never() {
+            Some(turn) => turn,
+            None => match self.ask_cache(ask.clone()(), until).await {
+                Some(Ok(cached)) => return Ok(cached),
+                Some(Err(_)) | None => turn.await,
+            },
+        };
+        let turn = turn.ok_or_else(|| not_ready(", which is busy,"))?;
         let asked = effects.blocking(async move {
             // The question goes on if the client has gone, so that a later one finds the answer in the cache.
             let _turn = turn;
-            let archive = archive.before(&local).map_err(|error| moved(log, &error))?;
-            question(archive).await.map_err(|error| unread(log, &error))
+            ask().await
         });
         let answer = effects.timeout_at(until, asked).await.map_err(|_| not_ready(", which is slow,"))?;
         let answer = answer.map_err(|error| BrokerError::ReadFailed { log, reason: error.to_string() })?;
@@ -44,6 +59,20 @@ impl Broker {
             }
         }
         answer
+    }
+
+    /// The answer to a question, unless it must wait for the store. Dropping the question ends its requests.
+    async fn ask_cache<T: Send + 'static>(
+        &self,
+        question: impl Future<Output = T> + Send + 'static,
+        until: Deadline,
+    ) -> Option<T> {
+        let (turn, effects) = (self.turn(&self.shared.time_lookups, until).await?, &self.shared.effects);
+        let asked = effects.blocking(async move {
+            let _turn = turn;
+            question.now_or_never()
+        });
+        effects.by(until, asked).await?.ok()?
     }
 }
 

@@ -87,7 +87,36 @@ pub(super) struct Hidden {
     pub(super) cut_at: Option<Offset>,
 }
 
+/// The header of a batch with records of a transaction, its producer and its first offset.
+fn of_transaction(batch: &[u8]) -> Option<(BatchHeader, (ProducerId, Offset))> {
+    let header =
+        BatchHeader::parse(batch).ok().filter(|header| header.is_transactional() && !header.is_control())?;
+    let place = (ProducerId(header.producer_id), Offset(header.base_offset.cast_unsigned()));
+    Some((header, place))
+}
+
 impl Broker {
+    /// The first of consecutive `batches` whose outcome is not proven, if its search must read the archive.
+    pub(super) fn unproven_in_archive(
+        &self,
+        reader: &LogReader,
+        batches: &[Bytes],
+    ) -> Option<(ProducerId, Offset)> {
+        let (first_kept, mut known) = (reader.first_kept(), None::<Outcomes>);
+        let places = batches.iter().filter_map(|batch| Some(of_transaction(batch)?.1));
+        for (producer, base) in places.take_while(|(_, base)| *base < first_kept) {
+            let known = known.get_or_insert_with(|| reader.outcomes());
+            if known.of(producer, base).is_none() {
+                *known = self.shared.searches.find(reader.log(), base);
+                known.join(&reader.outcomes());
+                if known.of(producer, base).is_none() {
+                    return (known.next() < first_kept).then_some((producer, base));
+                }
+            }
+        }
+        None
+    }
+
     /// Replaces the aborted ones of consecutive `batches` of a log. Cuts them off at the first batch whose outcome is not
     /// proven by the deadline.
     ///
@@ -100,12 +129,7 @@ impl Broker {
     ) -> Result<Hidden, BrokerError> {
         let (mut hidden, mut known, mut proven) = (Hidden::default(), None::<Outcomes>, 0);
         for batch in batches.iter_mut() {
-            if let Ok(header) = BatchHeader::parse(batch)
-                && header.is_transactional()
-                && !header.is_control()
-            {
-                let (producer, base) =
-                    (ProducerId(header.producer_id), Offset(header.base_offset.cast_unsigned()));
+            if let Some((header, (producer, base))) = of_transaction(batch) {
                 let mut end = known.get_or_insert_with(|| reader.outcomes()).of(producer, base);
                 #[cfg(feature = "defects")]
                 if plays(Defect::SkipSearch) || plays(Defect::ReadStableOffset) && base == reader.stable_end()
@@ -140,7 +164,7 @@ impl Broker {
     }
 
     /// Searches until the outcome of a batch is proven, or until the deadline.
-    async fn search(
+    pub(super) async fn search(
         &self,
         reader: &LogReader,
         (producer, base): (ProducerId, Offset),

@@ -255,12 +255,43 @@ impl Broker {
             };
         }
         self.shared.counts.fetches.inc();
-        self.hide_all_aborted(&mut gathering.parts).await;
+        let deadline = self.shared.effects.after(SEARCH_MAX);
+        if gathering.bytes > RESPONSE_BYTES_OWN {
+            self.shrink_for_searches(&mut gathering.parts, deadline, budget).await;
+        }
+        self.hide_all_aborted(&mut gathering.parts, deadline).await;
         self.fetched(gathering.parts)
     }
 
-    async fn hide_all_aborted(&self, parts: &mut [Result<Part, BrokerError>]) {
-        let deadline = self.shared.effects.after(SEARCH_MAX);
+    /// Keeps only [`RESPONSE_BYTES_OWN`] if the outcome of a batch must be searched in the archive. A log that loses all its
+    /// batches is searched now, so that the next fetch can serve them.
+    async fn shrink_for_searches(
+        &self,
+        parts: &mut [Result<Part, BrokerError>],
+        deadline: Deadline,
+        budget: &mut impl ResponseBudget,
+    ) {
+        let unproven = |slot: &Result<Part, BrokerError>| {
+            let part = slot.as_ref().ok().filter(|part| part.isolation == Isolation::Committed)?;
+            self.unproven_in_archive(&part.reader, &part.batches)
+        };
+        let unproven: Vec<_> = parts.iter().map(unproven).collect();
+        if unproven.iter().all(Option::is_none) {
+            return;
+        }
+        let keep = |kept, part: &mut Part| kept + part.truncate(RESPONSE_BYTES_OWN - kept);
+        budget.shrink(parts.iter_mut().flatten().fold(0, keep));
+        for (slot, unproven) in parts.iter_mut().zip(unproven) {
+            if let (Ok(part), Some(batch)) = (&*slot, unproven)
+                && part.batches.is_empty()
+                && let Err(error) = self.search(&part.reader, batch, deadline).await
+            {
+                *slot = Err(error);
+            }
+        }
+    }
+
+    async fn hide_all_aborted(&self, parts: &mut [Result<Part, BrokerError>], deadline: Deadline) {
         for slot in parts {
             let Some(part) = slot.as_mut().ok().filter(|part| part.isolation == Isolation::Committed) else {
                 continue;
@@ -452,9 +483,8 @@ pub(super) struct Gathering {
 impl Gathering {
     /// Drops the batch that exceeds the limit of the response. It is the only one.
     fn unread(mut self) -> Self {
-        for part in self.parts.iter_mut().flatten().filter(|part| !part.batches.is_empty()) {
-            part.batches.clear();
-            part.next = part.first;
+        for part in self.parts.iter_mut().flatten() {
+            part.truncate(0);
         }
         Self { bytes: 0, full: false, ..self }
     }
@@ -554,6 +584,17 @@ impl Part {
             Err(error) => return Err(BrokerError::of_read(log, error)),
         };
         Ok(self.take(read.batches, read.next, left, first))
+    }
+
+    /// Keeps the first batches, up to `bytes_max`. Returns their bytes.
+    fn truncate(&mut self, bytes_max: usize) -> usize {
+        let mut bytes: usize = self.batches.iter().map(Bytes::len).sum();
+        while let Some(dropped) = self.batches.pop_if(|_| bytes > bytes_max) {
+            bytes -= dropped.len();
+            self.next =
+                self.batches.last().and_then(|last| range_of(last)).map_or(self.first, |(_, end)| end);
+        }
+        bytes
     }
 
     /// Takes batches up to `left` bytes. Returns the number of bytes, and whether everything fitted.

@@ -33,7 +33,7 @@ use super::retries::{Attempt, Order, Retries};
 use crate::effects::Deadline;
 use crate::transactions::Protocol;
 use crate::transactions::coordinator::Writer;
-use crate::transactions::late_batches::{Fit, LateBatches};
+use crate::transactions::late_batches::{Fate, Fit, Key, LateBatches};
 use crate::{Broker, BrokerError, ChannelRef, Later, Share};
 
 /// The produce requests of one connection.
@@ -59,6 +59,12 @@ pub struct PartitionBatch<'a> {
     pub records: Bytes,
     /// The reason if the front-end refuses the batch. Later batches of its producer must not overtake it.
     pub refusal: Option<BrokerError>,
+}
+
+impl PartitionBatch<'_> {
+    fn attempt(&self) -> Option<Attempt> {
+        Attempt::of(self.channel, self.partition, &self.records)
+    }
 }
 
 /// What became of a [`PartitionBatch`].
@@ -121,19 +127,16 @@ impl ProducePipeline {
         let deadline = broker.shared.effects.after(within).min(broker.deadline());
         let mut seen = BTreeSet::new();
         let routes: Vec<Route> = batches.iter().map(|batch| self.route(batch, &mut seen)).collect();
-        let (logs, to_verify): (Vec<_>, Vec<_>) = batches
-            .iter()
-            .zip(&routes)
-            .filter_map(|(batch, route)| route.to_verify().map(|log| (log, batch.records.clone())))
-            .unzip();
+        let verified =
+            || batches.iter().zip(&routes).filter_map(|(batch, route)| Some((route.to_verify()?, batch)));
+        let to_verify = verified().map(|(_, batch)| batch.records.clone()).collect();
         let (checked, (mut permits, shares)) = match transaction {
             None => (broker.check_batches(to_verify).await, Default::default()),
             Some(transaction) => {
                 let checked = broker.check_transactional(to_verify).await;
-                let stamps = logs
-                    .into_iter()
-                    .zip(&checked)
-                    .filter_map(|(log, batch)| Some((log, batch.transactional()?)));
+                let stamps = verified().zip(&checked).filter_map(|((log, batch), checked)| {
+                    Some((log, batch.attempt()?.stream(), checked.transactional()?))
+                });
                 let stamps = stamps.collect();
                 (checked, self.permits(transaction, stamps, deadline).await)
             }
@@ -147,15 +150,15 @@ impl ProducePipeline {
                 }
                 Route::Refuse(log, error) => (log, Err(error)),
             };
-            let attempt = Attempt::of(batch.channel, batch.partition, &batch.records);
-            if let (Some(_), Some(log), Some(attempt)) = (transaction, log, attempt)
+            let attempt = batch.attempt();
+            if let (Some(_), Some(attempt)) = (transaction, attempt)
                 && !matches!(
                     permit,
                     Ok((_, Some(_))) | Err(BrokerError::Transaction(TransactionRefusal::FollowsAbort))
                 )
+                && broker.may_write()
             {
-                let producer = ProducerEpoch { id: attempt.producer, epoch: attempt.epoch };
-                self.late_batches.unchecked(log, producer, attempt.sequence);
+                self.late_batches.unchecked(attempt.stream(), attempt.epoch, attempt.sequence);
             }
             let (permit, result): (_, Later<_>) = match permit {
                 Ok((log, permit)) => {
@@ -175,15 +178,15 @@ impl ProducePipeline {
     async fn permits(
         &self,
         (id, protocol): InTransaction<'_>,
-        stamps: Vec<(LogId, (ProducerStamp, u32))>,
+        stamps: Vec<(LogId, Key, (ProducerStamp, u32))>,
         deadline: Deadline,
     ) -> (BTreeMap<LogId, Result<Permit, BrokerError>>, Vec<Share>) {
         let run = |stamp: &ProducerStamp| ProducerEpoch { id: stamp.id, epoch: stamp.epoch };
-        let Some(producer) = stamps.first().map(|(_, (stamp, _))| run(stamp)) else {
+        let Some(producer) = stamps.first().map(|(_, _, (stamp, _))| run(stamp)) else {
             return Default::default();
         };
         let group_of = |log| self.broker.attached().and_then(|handle| self.broker.led_group(handle, log));
-        let mut groups: BTreeMap<_, _> = stamps.iter().map(|(log, _)| (*log, group_of(*log))).collect();
+        let mut groups: BTreeMap<_, _> = stamps.iter().map(|(log, ..)| (*log, group_of(*log))).collect();
         let led = groups.iter().filter_map(|(log, group)| Some((*log, *group.as_ref().ok()?)));
         let led = Joined { logs: led.collect(), ..Joined::default() };
         let admitted = self.broker.check_transaction(Operation::Write, id).and_then(|coordinator| {
@@ -196,7 +199,7 @@ impl ProducePipeline {
             }
         };
         let mut permits = coordinator.permits(Writer { id, producer, protocol }, led.logs, deadline).await;
-        for (log, (stamp, count)) in stamps {
+        for (log, key, (stamp, count)) in stamps {
             let group = match groups.remove(&log) {
                 Some(Ok(group)) => group,
                 Some(Err(error)) => {
@@ -207,14 +210,14 @@ impl ProducePipeline {
             };
             let Some(Ok(permit)) = permits.get(&log) else { continue };
             // The check refuses the batch if the time has passed.
-            self.broker.shared.effects.by(deadline, self.late_batches.settled((stamp.id, log))).await;
+            self.broker.shared.effects.by(deadline, self.late_batches.settled(key)).await;
             let fit = || Fit::of(&coordinator.node, log, &stamp, count);
             let is_exempt = || {
                 self.reuses_sequences.load(Ordering::Relaxed)
                     && coordinator.exemptions.claim(&coordinator.node, (group, log), permit)
             };
             let checked = match run(&stamp) == producer {
-                true => self.late_batches.check((log, permit), stamp.first_sequence, fit, is_exempt),
+                true => self.late_batches.check((key, permit), stamp.first_sequence, fit, is_exempt),
                 // A retry of an older epoch may share the request with a new batch. Alone, it gets its own answer.
                 false => Err(TransactionRefusal::Finished),
             };
@@ -290,9 +293,13 @@ impl ProducePipeline {
     ) {
         let Some(attempt) = batch.attempt else { return };
         let result = batch.result.as_mut().await;
-        if let Some(log) = batch.log.filter(|_| batch.permit.is_some()) {
-            let is_new = result.as_ref().and_then(|result| Some(!result.as_ref().ok()?.duplicate));
-            self.late_batches.settle((attempt.producer, log), attempt.sequence, is_new);
+        if batch.permit.is_some() {
+            let fate = match result {
+                Some(Ok(Acknowledged { duplicate: false, .. })) => Fate::Appended,
+                Some(Ok(_)) => Fate::Duplicate,
+                Some(Err(_)) | None => Fate::Unacknowledged,
+            };
+            self.late_batches.settle(attempt.stream(), attempt.sequence, fate);
         }
         let is_refused = !matches!(result, Some(Ok(_)));
         let order = is_refused.then(|| self.retries.refused(attempt, self.broker.may_write()));

@@ -48,6 +48,11 @@ impl Attempt {
             sequence: header.base_sequence,
         })
     }
+
+    /// The same for all batches of its producer and partition.
+    pub(super) const fn stream(&self) -> (ProducerId, u64) {
+        (self.producer, self.key)
+    }
 }
 
 /// Where a refused batch is among the batches that its producer waits for.

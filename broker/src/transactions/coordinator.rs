@@ -26,6 +26,7 @@ use tidelog_wire::ids::{GroupId, LogId, NodeId, ProducerEpoch, ProducerId, RaftI
 use super::calls::{Call, Protocol, Reply};
 use super::ends::{Cause, Ends};
 use super::late_batches::Exemptions;
+use super::late_offsets::LastFinished;
 use super::peers::{self, Peers};
 use crate::effects::{Deadline, Effects};
 use crate::error::BrokerError;
@@ -383,15 +384,15 @@ impl TransactionCoordinator {
         Ok(self.ask_home(writer, &wanted, deadline).await?.permit(group))
     }
 
-    /// The number of the last transaction that `group` has finished for the producer of `open`. 0 if it may have
-    /// forgotten one: no transaction has that number.
-    pub(crate) fn last_finished(&self, group: GroupId, open: &Transaction) -> Option<u64> {
+    /// The last transaction that `group` has finished for the producer of `open`.
+    pub(crate) fn last_finished(&self, group: GroupId, open: &Transaction) -> LastFinished {
         let before_all = Transaction { number: 0, ..open.clone() };
-        let last = self.read(group, |state| {
-            let forgotten = state.participant.may_have_forgotten(&before_all).then_some(0);
-            state.participant.last_finished(open.producer.id).or(forgotten)
+        let last = self.read(group, |state| match state.participant.last_finished(open.producer.id) {
+            Some(number) => LastFinished::Number(number),
+            None if state.participant.may_have_forgotten(&before_all) => LastFinished::Unknown,
+            None => LastFinished::Never,
         });
-        last.unwrap_or(Some(0))
+        last.unwrap_or(LastFinished::Unknown)
     }
 
     async fn ask_home(

@@ -22,7 +22,7 @@ use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::replica::{self, ProducerVerdict};
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::batch::ProducerStamp;
-use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId};
+use tidelog_wire::ids::{GroupId, LogId, ProducerId};
 use tokio::sync::Notify;
 
 /// Most logs that a connection remembers. Forgetting one costs another retry.
@@ -32,10 +32,13 @@ const KNOWN_OF_EARLIER_MAX: usize = 256;
 /// Half of all sequence numbers. They wrap around at twice this value.
 const HALF: i32 = 1 << 30;
 
+/// A producer, and the hash of a partition as requests name it. The node may not know that partition yet.
+pub(crate) type Key = (ProducerId, u64);
+
 /// What one connection has proven.
 #[derive(Debug, Default)]
 pub(crate) struct LateBatches {
-    known: Mutex<BTreeMap<(ProducerId, LogId), Known>>,
+    known: Mutex<BTreeMap<Key, Known>>,
     settled: Notify,
 }
 
@@ -56,6 +59,14 @@ enum Proof {
     /// The batches from the first to the last of these sequence numbers were refused.
     Refused(i32, i32),
     Trusted,
+}
+
+/// What became of a batch that has passed the check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fate {
+    Appended,
+    Duplicate,
+    Unacknowledged,
 }
 
 /// How a batch relates to the batches of its producer that a node has applied.
@@ -91,7 +102,7 @@ impl LateBatches {
     /// batch of the connection in a transaction, and `is_exempt` if that begins the transaction after an abort.
     pub(crate) fn check(
         &self,
-        (log, permit): (LogId, &Permit),
+        (key, permit): (Key, &Permit),
         sequence: i32,
         fit: impl FnOnce() -> Fit,
         is_exempt: impl FnOnce() -> bool,
@@ -102,7 +113,7 @@ impl LateBatches {
         }
         let (producer, number) = (permit.transaction.producer, permit.transaction.number);
         let mut known = self.lock();
-        let last = known.remove(&(producer.id, log)).filter(|last| last.epoch == producer.epoch);
+        let last = known.remove(&key).filter(|last| last.epoch == producer.epoch);
         let last = last.filter(|last| last.proof != Proof::Doubtful(sequence));
         let refused = Proof::Refused(sequence, sequence);
         let proof = match last.map(|last| (last.proof, last.number == number)) {
@@ -124,37 +135,37 @@ impl LateBatches {
             _ if fit() == Fit::Misfit => Proof::Doubtful(sequence),
             _ => Proof::Trusted,
         };
-        remember(&mut known, (producer.id, log), Known { epoch: producer.epoch, number, proof });
+        remember(&mut known, key, Known { epoch: producer.epoch, number, proof });
         if matches!(proof, Proof::Refused(..)) { Err(TransactionRefusal::FollowsAbort) } else { Ok(()) }
     }
 
     /// Notes a batch that was refused before the check, for whatever reason.
-    pub(crate) fn unchecked(&self, log: LogId, producer: ProducerEpoch, sequence: i32) {
+    pub(crate) fn unchecked(&self, key: Key, epoch: i16, sequence: i32) {
         // Without a number, so that the next transaction is a new one for this connection.
-        let known = Known { epoch: producer.epoch, number: u64::MAX, proof: Proof::Doubtful(sequence) };
-        insert(&mut self.lock(), (producer.id, log), known);
+        let known = Known { epoch, number: u64::MAX, proof: Proof::Doubtful(sequence) };
+        insert(&mut self.lock(), key, known);
     }
 
-    /// Notes the outcome of a batch that has passed the check. `is_new`: it was appended. `None` if it was not acknowledged.
-    pub(crate) fn settle(&self, key: (ProducerId, LogId), sequence: i32, is_new: Option<bool>) {
+    /// Notes the outcome of a batch that has passed the check.
+    pub(crate) fn settle(&self, key: Key, sequence: i32, fate: Fate) {
         let mut all = self.lock();
         let Some(known) = all.get_mut(&key) else { return };
         if known.proof == Proof::Exempt(sequence) {
-            known.proof = if is_new == Some(true) { Proof::Trusted } else { Proof::Doubtful(sequence) };
+            known.proof = if fate == Fate::Appended { Proof::Trusted } else { Proof::Doubtful(sequence) };
             self.settled.notify_one();
-        } else if known.proof == Proof::Trusted && is_new.is_none() {
+        } else if known.proof == Proof::Trusted && fate == Fate::Unacknowledged {
             known.proof = Proof::Doubtful(sequence);
         }
     }
 
     /// Completes once the connection knows the outcome of its exempt batch, if it has one.
-    pub(crate) async fn settled(&self, key: (ProducerId, LogId)) {
+    pub(crate) async fn settled(&self, key: Key) {
         while self.lock().get(&key).is_some_and(|known| matches!(known.proof, Proof::Exempt(_))) {
             self.settled.notified().await;
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<(ProducerId, LogId), Known>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Known>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -165,9 +176,9 @@ const fn is_at_most(sequence: i32, other: i32) -> bool {
 }
 
 /// May visit all entries. So it is only for producers with a permit, which a client cannot invent.
-fn remember(all: &mut BTreeMap<(ProducerId, LogId), Known>, key: (ProducerId, LogId), known: Known) {
+fn remember(all: &mut BTreeMap<Key, Known>, key: Key, known: Known) {
     let (producer, _) = key;
-    let is_of_producer = |(id, _): &(ProducerId, LogId)| *id == producer;
+    let is_of_producer = |(id, _): &Key| *id == producer;
     let neighbours = || all.range(..key).next_back().into_iter().chain(all.range(key..).next());
     if all.len() >= KNOWN_OF_EARLIER_MAX && !neighbours().any(|(key, _)| is_of_producer(key)) {
         // Doubts stay, because they keep late batches out.
@@ -176,7 +187,7 @@ fn remember(all: &mut BTreeMap<(ProducerId, LogId), Known>, key: (ProducerId, Lo
     insert(all, key, known);
 }
 
-fn insert(all: &mut BTreeMap<(ProducerId, LogId), Known>, key: (ProducerId, LogId), known: Known) {
+fn insert(all: &mut BTreeMap<Key, Known>, key: Key, known: Known) {
     if all.len() >= KNOWN_MAX {
         all.pop_first();
     }
@@ -203,27 +214,24 @@ impl Exemptions {
 
 #[cfg(test)]
 mod tests {
-    use tidelog_wire::ids::{Generation, Partition};
-
     use super::*;
 
     /// Regression: a connection remembered 16,384 producers. With a new id for each transaction on 64 connections, a
     /// node grew by 150 MB.
     #[test]
     fn a_connection_forgets_earlier_producers_but_no_doubt_and_no_log_of_its_current_one() {
-        let log = |partition| LogId { generation: Generation(1), partition: Partition(partition) };
         let known = |proof| Known { epoch: 0, number: 1, proof };
-        let (mut all, doubted) = (BTreeMap::new(), (ProducerId(0), log(0)));
+        let (mut all, doubted) = (BTreeMap::new(), (ProducerId(0), 0));
         remember(&mut all, doubted, known(Proof::Refused(7, 7)));
         for producer in 1..20_000 {
-            remember(&mut all, (ProducerId(producer), log(0)), known(Proof::Trusted));
+            remember(&mut all, (ProducerId(producer), 0), known(Proof::Trusted));
             assert!(all.len() <= KNOWN_OF_EARLIER_MAX);
         }
         assert!(all.contains_key(&doubted));
 
         let current = ProducerId(20_000);
         for partition in 0..4_096 {
-            remember(&mut all, (current, log(partition)), known(Proof::Trusted));
+            remember(&mut all, (current, partition), known(Proof::Trusted));
         }
         assert_eq!(all.keys().filter(|(producer, _)| *producer == current).count(), 4_096);
     }

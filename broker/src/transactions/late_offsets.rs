@@ -19,6 +19,15 @@ use tidelog_wire::ids::{GroupId, ProducerId};
 /// Most producers, and most refused requests, that a connection remembers. Forgetting one costs another retry.
 const KNOWN_MAX: usize = 1024;
 
+/// The last transaction of a producer that a raft group has finished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LastFinished {
+    Never,
+    Number(u64),
+    /// The group may have forgotten one.
+    Unknown,
+}
+
 /// What one connection has proven.
 #[derive(Debug, Default)]
 pub(crate) struct LateOffsets(Mutex<Known>);
@@ -33,12 +42,11 @@ struct Known {
 
 impl LateOffsets {
     /// Whether a `request` with offsets for `group` belongs to the `open` transaction. If not, it does once it is repeated.
-    /// `finished` is the last transaction of the producer that `group` has finished, or 0 if it may have forgotten one.
     pub(crate) fn admits(
         &self,
         (group, request): (GroupId, impl Hash),
         open: &Transaction,
-        finished: Option<u64>,
+        finished: LastFinished,
     ) -> bool {
         #[cfg(feature = "defects")]
         if plays(Defect::AcceptLateOffsets) {
@@ -46,7 +54,8 @@ impl LateOffsets {
         }
         let mut known = self.lock();
         let staged = known.staged.get(&(open.producer.id, group)).copied();
-        if finished.is_none() || staged == finished || staged == Some(open.number) {
+        let has_staged = |number| finished == LastFinished::Number(number) || number == open.number;
+        if finished == LastFinished::Never || staged.is_some_and(has_staged) {
             return true;
         }
         let mut hasher = DefaultHasher::new();

@@ -17,7 +17,7 @@ use tidelog_wire::lengths::wide;
 
 use super::coordinator::TransactionCoordinator;
 use crate::health::Monitor;
-use crate::shares::{Budget, Share, Stored};
+use crate::shares::{Budget, Share};
 use crate::{Broker, BrokerError};
 
 #[derive(Debug)]
@@ -90,9 +90,9 @@ impl Broker {
         all: usize,
         sizes: impl Iterator<Item = (&'a str, usize)>,
     ) -> Admitted {
-        let Some(client) = self.limited_client().filter(|_| more > 0) else { return Ok(None) };
-        let own = sizes.filter(|(id, _)| self.may(Operation::Write, ResourceKind::Transaction, id));
-        let count = || Stored { own: wide(own.map(|(_, size)| size).sum()), all: wide(all) };
-        budget.admit((client, wide(more)), wide(all), count).map(Some).map_err(|_| TransactionRefusal::Full)
+        let (owning, sizes) =
+            ((Operation::Write, ResourceKind::Transaction), sizes.map(|(id, size)| (id, wide(size))));
+        self.admit_stored((budget, owning), wide(more), wide(all), sizes)
+            .map_err(|_| TransactionRefusal::Full)
     }
 }

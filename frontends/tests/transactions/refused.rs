@@ -1,6 +1,7 @@
 //! Bad and late requests. Each gets Kafka's error code, and changes no log.
 
 use tidelog_wire::ids::{Offset, ProducerEpoch};
+use tidelog_wire::kafka::{CreatePartitionsRequest, CreatePartitionsTopic};
 use tidelog_wire::records::{ControlRecord, TransactionEnd};
 
 use super::*;
@@ -271,18 +272,23 @@ async fn a_late_batch_behind_one_without_a_transaction_is_refused() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_late_batch_behind_any_refused_one_is_refused() {
     let (_node, address) = one_node().await;
-    // The first kind comes before the check for late batches, and the second one after it.
-    for (id, is_damaged) in [("shop", true), ("store", false)] {
+    // Only the last kind comes after the check for late batches.
+    for (id, refusal) in [
+        ("shop", ErrorCode::CORRUPT_MESSAGE),
+        ("stall", ErrorCode::INVALID_REQUIRED_ACKS),
+        ("store", ErrorCode::MESSAGE_TOO_LARGE),
+    ] {
         let mut producer = Producer::start(address, id, OLD).await;
         let mut abandoned = producer.at(address).await;
         assert_eq!(producer.add(&[0]).await, [GOOD]);
         let mut first = too_large(&producer).into_bytes().to_vec();
-        first[100] ^= u8::from(is_damaged);
-        let first = ProduceRequest { transactional_id: Some(id.to_owned()), ..produce(0, first.into(), -1) };
-        let refusal = produced(abandoned.client.ask(OLD.produce, Request::Produce(first)).await).error_code;
+        first[100] ^= u8::from(refusal == ErrorCode::CORRUPT_MESSAGE);
+        let acks = if refusal == ErrorCode::INVALID_REQUIRED_ACKS { 2 } else { -1 };
+        let first =
+            ProduceRequest { transactional_id: Some(id.to_owned()), ..produce(0, first.into(), acks) };
         assert_eq!(
-            refusal,
-            if is_damaged { ErrorCode::CORRUPT_MESSAGE } else { ErrorCode::MESSAGE_TOO_LARGE }
+            produced(abandoned.client.ask(OLD.produce, Request::Produce(first)).await).error_code,
+            refusal
         );
         assert_eq!(producer.end(ABORT).await, GOOD);
 
@@ -290,6 +296,23 @@ async fn a_late_batch_behind_any_refused_one_is_refused() {
         assert_eq!((producer.end(COMMIT).await, producer.add(&[0]).await), (GOOD, vec![GOOD]));
         assert_eq!(abandoned.send(0, 1, 1).await, ErrorCode::NOT_ENOUGH_REPLICAS, "{refusal:?}");
     }
+}
+
+/// Regression: a connection forgot a batch for a partition that the node did not know yet, and trusted the late one behind it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_late_batch_behind_one_for_an_unknown_partition_is_refused() {
+    let (_node, address) = one_node().await;
+    let mut producer = Producer::start(address, "shop", OLD).await;
+    let mut abandoned = producer.at(address).await;
+    assert_eq!(abandoned.send(9, 0, 0).await, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+    let topics = vec![CreatePartitionsTopic { name: TOPIC.to_owned(), count: 10, assignments: None }];
+    let more = CreatePartitionsRequest { topics, timeout_ms: 10_000, validate_only: false };
+    assert_eq!(ask!(producer.client, 2, CreatePartitions, more).results[0].error_code, GOOD);
+    leaders(address, TOPIC).await;
+
+    producer.write(9, 0, 2).await;
+    assert_eq!((producer.end(COMMIT).await, producer.add(&[9]).await), (GOOD, vec![GOOD]));
+    assert_eq!(abandoned.send(9, 1, 1).await, ErrorCode::NOT_ENOUGH_REPLICAS);
 }
 
 /// Regression: a client had sent its second batch, and then a retry of its first one. Both were late, and the retry passed

@@ -60,7 +60,7 @@ const LIMITS: Limits = Limits {
     transaction_timeout: Duration::from_secs(3600),
     admins_when_cut_off: true,
     batch_bytes: 1 << 20,
-    fetch_bytes: 1 << 20,
+    fetch_bytes: 4 << 20,
     fetch_wait: Duration::from_millis(100),
     request: Duration::from_secs(2),
     segment_bytes: 1 << 20,

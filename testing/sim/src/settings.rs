@@ -89,6 +89,8 @@ pub struct Settings {
     pub has_guest: bool,
     /// A client waits this long for a response.
     pub request_micros: u64,
+    /// One of so many reads of the object store fails.
+    pub store_read_fails_one_in: u64,
     /// One of so many requests of clients is late by seconds.
     pub late_request_one_in: u64,
     /// One of so many produce requests has a batch that was damaged on its way.
@@ -336,6 +338,7 @@ impl Settings {
             request_micros: if chance.one_in(4) { 2_500_000 } else { 400_000 },
             late_request_one_in: if chance.one_in(2) { 2_000 } else { chance.between(50, 300) },
             corrupt_request_one_in: 100,
+            store_read_fails_one_in: 12,
             in_flight: chance.pick(&[1, 2, 3, 5, 5]).unwrap_or(5),
             pause_micros: chance.between(300, 10_000),
             channels: chance.between(1, 3),

@@ -147,7 +147,8 @@ impl World {
         let mut chance = Chance::new(settings.seed);
         let processes = Processes::new(chance.fork(3), settings.disk_micros);
         let links = Links::new(chance.fork(2), settings.network);
-        let store = Arc::new(Store::new(Chance::new(settings.seed).fork(5)));
+        let store = Store::new(Chance::new(settings.seed).fork(5));
+        let store = Arc::new(store.with_failing_reads(settings.store_read_fails_one_in));
         let clients = Clients::new(&settings, &mut chance);
         let mut world = Self {
             schedule: Schedule::default(),

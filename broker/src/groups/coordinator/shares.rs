@@ -19,7 +19,7 @@ use tidelog_wire::lengths::wide;
 use crate::Broker;
 use crate::groups::shard::Shard;
 use crate::health::Monitor;
-use crate::shares::{Budget, Share, Stored};
+use crate::shares::{Budget, Share};
 
 /// Most bytes of subscriptions and assignments on one node.
 pub(super) const NODE_MEMBER_BYTES_MAX: usize = 64 << 20;
@@ -117,12 +117,8 @@ impl Broker {
         at_most: u64,
         sizes: impl Iterator<Item = (&'a str, u64)>,
     ) -> Result<Option<Share>, ErrorCode> {
-        let Some(client) = self.limited_client().filter(|_| amount > 0) else { return Ok(None) };
-        let add = |Stored { own, all }, (name, size)| {
-            let is_own = self.may(Operation::Read, ResourceKind::ConsumerGroup, name);
-            Stored { own: if is_own { own + size } else { own }, all: all + size }
-        };
-        let share = budget.admit((client, amount), at_most, || sizes.fold(Stored::default(), add));
-        share.map(Some).map_err(|_| ErrorCode::GROUP_MAX_SIZE_REACHED)
+        let owning = (Operation::Read, ResourceKind::ConsumerGroup);
+        self.admit_stored((budget, owning), amount, at_most, sizes)
+            .map_err(|_| ErrorCode::GROUP_MAX_SIZE_REACHED)
     }
 }

@@ -45,9 +45,8 @@ pub(super) async fn begin(
     request: ProduceRequest,
 ) -> Later<ProduceResponse> {
     let ProduceRequest { transactional_id, acks, timeout_ms, topic_data } = request;
-    if !(-1..=1).contains(&acks) {
-        return Box::pin(async move { refused(topic_data, ErrorCode::INVALID_REQUIRED_ACKS) });
-    }
+    // The pipeline must know of these batches too, so that no later one overtakes them.
+    let bad_acks = (!(-1..=1).contains(&acks)).then_some("`acks` must be -1, 0 or 1");
     // `acks=1` asks for the leader alone, which has no timeout in Kafka.
     let within = u64::try_from(timeout_ms).ok().filter(|_| acks == -1).map(Duration::from_millis);
     let batches = topic_data.iter().flat_map(|topic| {
@@ -55,8 +54,8 @@ pub(super) async fn begin(
         topic.partition_data.iter().map(move |data| {
             let records = data.records.clone().unwrap_or_default();
             let is_too_new = version < ZSTD_FROM && codec(&records) == Some(Codec::Zstd.number());
-            let reason = || "zstd needs version 7 of produce requests".to_owned();
-            let refusal = is_too_new.then(|| BrokerError::InvalidBatch { reason: reason() });
+            let reason = bad_acks.or(is_too_new.then_some("zstd needs version 7 of produce requests"));
+            let refusal = reason.map(|reason| BrokerError::InvalidBatch { reason: reason.to_owned() });
             PartitionBatch { channel, partition: data.index, records, refusal }
         })
     });
@@ -67,6 +66,9 @@ pub(super) async fn begin(
         (Arc::clone(client), Asked { version, has_transactional_id: transaction.is_some() });
     Box::pin(async move {
         let mut produced = produced.await.into_iter();
+        if bad_acks.is_some() {
+            return refused(topic_data, ErrorCode::INVALID_REQUIRED_ACKS);
+        }
         let responses = topic_data.into_iter().map(|TopicProduceData { name, topic_id, partition_data }| {
             // `zip` takes a result only after it has got a partition.
             let partitions = partition_data.into_iter().zip(&mut produced);

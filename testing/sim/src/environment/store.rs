@@ -14,7 +14,7 @@ use tidelog_archive::{Answer, MemoryObjects, ObjectError, ObjectInfo, Objects};
 
 use crate::chance::Chance;
 
-/// One of so many operations fails.
+/// One of so many operations fails. Reads may have another rate.
 const FAILS_ONE_IN: u64 = 12;
 
 /// An object store that all nodes of a run share.
@@ -22,6 +22,7 @@ const FAILS_ONE_IN: u64 = 12;
 pub struct Store {
     objects: MemoryObjects,
     chance: Mutex<Chance>,
+    read_fails_one_in: u64,
     calm: AtomicBool,
     is_silent: AtomicBool,
 }
@@ -39,7 +40,17 @@ impl Store {
     #[must_use]
     pub fn new(chance: Chance) -> Self {
         let (calm, is_silent) = Default::default();
-        Self { objects: MemoryObjects::new(), chance: Mutex::new(chance), calm, is_silent }
+        Self {
+            objects: MemoryObjects::new(),
+            chance: Mutex::new(chance),
+            read_fails_one_in: FAILS_ONE_IN,
+            calm,
+            is_silent,
+        }
+    }
+
+    pub(crate) fn with_failing_reads(self, one_in: u64) -> Self {
+        Self { read_fails_one_in: one_in, ..self }
     }
 
     /// From now on, no operation ends.
@@ -52,9 +63,9 @@ impl Store {
         self.calm.store(true, Ordering::Relaxed);
     }
 
-    fn fate(&self) -> Fate {
+    fn fate(&self, fails_one_in: u64) -> Fate {
         let mut chance = self.chance.lock().unwrap_or_else(PoisonError::into_inner);
-        let fails = chance.one_in(FAILS_ONE_IN) && !self.calm.load(Ordering::Relaxed);
+        let fails = chance.one_in(fails_one_in) && !self.calm.load(Ordering::Relaxed);
         match (fails, chance.one_in(2)) {
             (false, _) => Fate::Works,
             (true, true) => Fate::FailsBefore,
@@ -66,13 +77,14 @@ impl Store {
     fn carry_out<'a, T: Send + 'a>(
         &self,
         object: &str,
+        fails_one_in: u64,
         operation: impl FnOnce() -> Answer<'a, T>,
     ) -> Answer<'a, T> {
         let failed = || {
             let (object, said) = (object.to_owned(), "a simulated fault".to_owned());
             Box::pin(ready(Err(ObjectError::Unavailable { object, said })))
         };
-        match self.fate() {
+        match self.fate(fails_one_in) {
             _ if self.is_silent.load(Ordering::Relaxed) => Box::pin(std::future::pending()),
             Fate::Works => operation(),
             Fate::FailsBefore => failed(),
@@ -86,19 +98,19 @@ impl Store {
 
 impl Objects for Store {
     fn put<'a>(&'a self, name: &'a str, content: Bytes) -> Answer<'a, ()> {
-        self.carry_out(name, || self.objects.put(name, content))
+        self.carry_out(name, FAILS_ONE_IN, || self.objects.put(name, content))
     }
 
     fn get<'a>(&'a self, name: &'a str, bytes_max: u64) -> Answer<'a, Bytes> {
-        self.carry_out(name, || self.objects.get(name, bytes_max))
+        self.carry_out(name, self.read_fails_one_in, || self.objects.get(name, bytes_max))
     }
 
     fn list<'a>(&'a self, prefix: &'a str) -> Answer<'a, Vec<ObjectInfo>> {
-        self.carry_out(prefix, || self.objects.list(prefix))
+        self.carry_out(prefix, FAILS_ONE_IN, || self.objects.list(prefix))
     }
 
     fn delete<'a>(&'a self, name: &'a str) -> Answer<'a, ()> {
-        self.carry_out(name, || self.objects.delete(name))
+        self.carry_out(name, FAILS_ONE_IN, || self.objects.delete(name))
     }
 }
 

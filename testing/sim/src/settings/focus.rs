@@ -238,6 +238,8 @@ impl Settings {
                 (self.channels, self.partitions, self.segment_bytes) = (1, 2, 4096);
                 (self.late_request_one_in, self.faults) = (2_000, vec![(Transfer, 1)]);
                 (self.transactions.abort_one_in, self.transactions.stall_one_in) = (2, 200);
+                // So searches for the outcomes of archived batches fail.
+                self.store_read_fails_one_in = 2;
             }
             2 if chance.one_in(2) => {
                 (self.kept, self.archived_beyond, self.tombstones_ms) = (Kept::default(), None, None);

@@ -1,15 +1,21 @@
 //! Requests at a broker whose node is behind the others.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use tidelog_broker::{
-    Broker, BrokerError, ChannelRef, FetchLimits, Isolation, LogFetch, ResponseBudget, SettingChange,
+    Broker, BrokerError, ChannelRef, FetchLimits, Isolation, LogFetch, PartitionBatch, ProducePipeline,
+    Protocol, RESPONSE_BYTES_OWN, ResponseBudget, SettingChange, TransactionSession,
 };
 use tidelog_consensus::entry::{ChannelChange, LogCommand, Setting};
+use tidelog_engine::transactions::ABORTS_LISTED;
 use tidelog_wire::access::Operation;
+use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::kafka::{
     ErrorCode, OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic,
     OffsetDeleteRequest, OffsetDeleteRequestPartition, OffsetDeleteRequestTopic, OffsetFetchRequestGroup,
 };
 use tidelog_wire::protocol::{self, Answer, ConsumerRequest, FetchRequest};
+use tidelog_wire::records::TransactionEnd;
 
 use super::*;
 
@@ -37,13 +43,19 @@ impl Cluster {
     async fn begin_with_archived_records(&mut self) -> (GroupId, LogId) {
         let group = self.begin_settled().await;
         let log = self.broker(2).find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
+        self.leave_to_archive(log).await;
+        (group, log)
+    }
+
+    /// Waits until only the archive has the records of a log.
+    async fn leave_to_archive(&self, log: LogId) {
+        let end = self.node(1).reader(log).unwrap().end();
         let set = [(Setting::LocalRetentionMs, 1)].into();
         let change = ChannelChange::Settings { set, reset: Vec::new() };
         let change = Command::Meta(MetaCommand::ChangeChannel { generation: log.generation, change });
         self.done(GroupId::META, change, |outcome| *outcome == Outcome::Noted).await;
         let start = |cluster: &Self| cluster.node(2).reader(log).map(|reader| reader.start());
-        self.wait("only the archive has the records", |cluster| start(cluster) == Some(Offset(3))).await;
-        (group, log)
+        self.wait("only the archive has the records", |cluster| start(cluster) == Some(end)).await;
     }
 
     /// Creates the topic again and commits offset 3 for it. Then node 2, which knows only the old topic, becomes
@@ -336,5 +348,94 @@ fn a_silent_store_does_not_delay_the_new_records_of_a_fetch() {
             fetched.into_iter().map(|found| found.map(|found| found.batches.len())).collect();
         assert_eq!(counts, [Ok(0), Ok(1)]);
         assert!(cluster.now() - begun < Duration::from_secs(1), "in virtual time");
+    });
+}
+
+fn from(log: LogId, offset: Offset, isolation: Isolation) -> LogFetch {
+    LogFetch { log, offset, bytes_max: 800 << 10, any_replica: true, isolation }
+}
+
+const SOON: FetchLimits = FetchLimits { bytes_min: 1, bytes_max: 4 << 20, wait: Duration::from_millis(100) };
+
+/// Story: questions to a silent store kept all turns. So nobody got the records that the node had in its cache.
+#[test]
+fn the_cache_of_the_archive_answers_while_a_silent_store_keeps_all_turns() {
+    Cluster::with_archive().play(async |cluster| {
+        let ((_, log), broker) = (cluster.begin_with_archived_records().await, cluster.broker(2));
+        let oldest = [from(log, Offset(0), Isolation::Uncommitted)];
+        let read = async || broker.fetch_many(&oldest, SOON, &mut Unlimited).await.remove(0);
+        // Some operations of the simulated store fail.
+        while read().await.is_err() {}
+        cluster.store.as_ref().unwrap().fall_silent();
+        for _ in 0..17 {
+            // Each lookup lists the archive again.
+            broker.record_at_time(log, true, TimestampMs(0)).await.unwrap_err();
+        }
+        assert_eq!(read().await.unwrap().batches.len(), 3);
+    });
+}
+
+/// Remembers how much it holds.
+#[derive(Default)]
+struct Held(Arc<AtomicUsize>);
+
+impl ResponseBudget for Held {
+    async fn grow(&mut self, bytes: usize) {
+        self.0.fetch_max(bytes, Ordering::Relaxed);
+    }
+
+    fn shrink(&mut self, bytes: usize) {
+        self.0.fetch_min(bytes, Ordering::Relaxed);
+    }
+}
+
+/// Commits a transaction with three records of 700 KiB, and aborts more small ones than a log lists.
+async fn commit_and_abort(broker: &Arc<Broker>) {
+    let (session, pipeline) = (TransactionSession::default(), ProducePipeline::new(Arc::clone(broker)));
+    let mut producer = broker.transactions().init("shop", 60_000, None).await.unwrap();
+    let aborts = std::iter::repeat_n((1, 1, TransactionEnd::Aborted), ABORTS_LISTED + 1);
+    for (count, bytes, end) in [(3, 700 << 10, TransactionEnd::Committed)].into_iter().chain(aborts) {
+        for first_sequence in 0..count {
+            let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
+            assert_eq!(batch.push(TimestampMs(1), None, Some(&vec![0; bytes]), &[]).unwrap(), Pushed::Taken);
+            let stamp = ProducerStamp { id: producer.id, epoch: producer.epoch, first_sequence };
+            let records = batch.build(Some(stamp)).unwrap().in_transaction().into_bytes();
+            let batch =
+                PartitionBatch { channel: ChannelRef::Name("orders"), partition: 0, records, refusal: None };
+            let produced =
+                pipeline.produce_in(Some(("shop", Protocol::New)), vec![batch], Duration::MAX).await;
+            produced.await.remove(0).result.unwrap().unwrap();
+        }
+        producer =
+            broker.transactions().end(&session, ("shop", producer), (end, Protocol::New)).await.unwrap();
+    }
+}
+
+/// Story: a fetch of committed records kept its whole response while it searched the archive for an outcome. So readers of
+/// old transactions held the memory of all consumers while the store was silent.
+#[test]
+fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
+    Cluster::with_archive().play(async |cluster| {
+        cluster.begin_settled().await;
+        let (writer, broker) = (cluster.broker(1), cluster.broker(2));
+        let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
+        commit_and_abort(&writer).await;
+        cluster.leave_to_archive(log).await;
+        // The cache gets the first large batch. Its commit is in a later segment.
+        let [uncommitted, committed] = [Isolation::Uncommitted, Isolation::Committed]
+            .map(|isolation| [from(log, Offset(3), isolation); 2]);
+        while broker.fetch_many(&uncommitted, SOON, &mut Unlimited).await[0].is_err() {}
+        cluster.store.as_ref().unwrap().fall_silent();
+
+        let mut budget = Held::default();
+        let held = Arc::clone(&budget.0);
+        let meanwhile = async {
+            cluster.pause(Duration::from_secs(1)).await;
+            held.load(Ordering::Relaxed)
+        };
+        let (mut fetched, held) = tokio::join!(broker.fetch_many(&committed, SOON, &mut budget), meanwhile);
+        let fetched = fetched.remove(0).unwrap();
+        assert_eq!((fetched.batches.len(), fetched.next_offset), (0, Offset(3)), "no outcome is proven");
+        assert!((700 << 10..=RESPONSE_BYTES_OWN).contains(&held), "{held}");
     });
 }
