@@ -15,6 +15,7 @@
 mod cache;
 mod fetching;
 mod listings;
+mod no_store;
 mod piece_file;
 mod recent;
 
@@ -40,6 +41,7 @@ use crate::objects::ObjectError;
 use cache::{Cache, PieceId};
 use fetching::Fetcher;
 use listings::{Before, Listing, Listings};
+use no_store::NoStore;
 use piece_file::{Piece, PieceFile, missing_piece, number_at};
 use recent::Recent;
 
@@ -69,11 +71,13 @@ struct Shared {
     archive: Archive,
     cache: Arc<Cache>,
     fetcher: Fetcher,
-    listings: Listings,
-    indexes: Mutex<Recent<ArchivedSegment, Arc<SealedIndex>>>,
+    listings: Arc<Listings>,
+    indexes: Remembered<ArchivedSegment, Arc<SealedIndex>>,
     /// Where sequential readers continue.
-    places: Mutex<Recent<(ArchivedSegment, Offset), Position>>,
+    places: Remembered<(ArchivedSegment, Offset), Position>,
 }
+
+type Remembered<K, V> = Arc<Mutex<Recent<K, V>>>;
 
 /// Batches from the archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,8 +114,8 @@ impl ArchiveReader {
     ) -> Result<Self, ArchiveError> {
         let cache = Arc::new(Cache::open(storage, cache_dir, cache_bytes_max)?);
         let fetcher = Fetcher::new(archive.clone(), Arc::clone(&cache));
-        let (indexes, places) = (Mutex::new(Recent::new(INDEXES_MAX)), Mutex::new(Recent::new(PLACES_MAX)));
-        let listings = Listings::default();
+        let indexes = Arc::new(Mutex::new(Recent::new(INDEXES_MAX)));
+        let (places, listings) = (Arc::new(Mutex::new(Recent::new(PLACES_MAX))), Arc::default());
         let shared = Arc::new(Shared { archive, cache, fetcher, listings, indexes, places });
         Ok(Self { shared, before: None })
     }
@@ -126,6 +130,22 @@ impl ArchiveReader {
         let start = log.start();
         let before = Some(Before { start: (start, log.chain_at(start)?), log: log.clone() });
         Ok(Self { shared: Arc::clone(&self.shared), before })
+    }
+
+    /// The same reader without the store. A call that needs the store fails at once with [`ObjectError::Unavailable`].
+    #[must_use]
+    pub fn cache_only(&self) -> Self {
+        let Shared { archive, cache, fetcher, listings, indexes, places } = &*self.shared;
+        let archive = Archive::new(Arc::new(NoStore), archive.id());
+        let shared = Shared {
+            fetcher: fetcher.with_archive(archive.clone()),
+            archive,
+            cache: Arc::clone(cache),
+            listings: Arc::clone(listings),
+            indexes: Arc::clone(indexes),
+            places: Arc::clone(places),
+        };
+        Self { shared: Arc::new(shared), before: self.before.clone() }
     }
 
     /// The first offset of a log that can be read from the archive without a gap up to `until`, the start
@@ -193,7 +213,7 @@ impl Shared {
             return Err(listing.lacks(log, before, from));
         };
         let mut opened = self.open(segment).await?;
-        let known = self.places().take(&(*segment, from));
+        let known = self.places().get(&(*segment, from)).copied();
         let is_sequential = known.is_some() || from == segment.base;
         let place = match known {
             Some(position) => FramePlace { offset: from, position },
@@ -216,6 +236,7 @@ impl Shared {
         let bytes_max = bytes_max.min(READ_BYTES_MAX);
         let read =
             self.complete(&mut opened, |reader, file| reader.read(file, place, bytes_max, until)).await?;
+        self.places().take(&(*segment, from));
         self.places().put((*segment, read.next.offset), read.next.position);
         Ok(ArchivedRead { batches: read.batches, next: read.next.offset })
     }

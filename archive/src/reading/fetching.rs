@@ -78,6 +78,12 @@ impl Fetcher {
         Self { source, running: Mutex::default() }
     }
 
+    /// A fetcher for another store. It shares the cache and the manifests, but waits for no fetch of this one.
+    pub(super) fn with_archive(&self, archive: Archive) -> Self {
+        let permits = Arc::new(Semaphore::new(FETCHES_MAX));
+        Self { source: Source { archive, permits, ..self.source.clone() }, running: Mutex::default() }
+    }
+
     fn running(&self) -> MutexGuard<'_, Running> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -5,7 +5,6 @@
 //! records take longer.
 
 use std::ops::Range;
-use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_archive::{ArchiveId, ArchiveReader};
@@ -14,12 +13,9 @@ use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, Offset, TimestampMs};
 use tidelog_wire::protocol::{ArchiveInfo, BackupProgress, BackupStep};
 
-use super::fetch::{Gathering, Part};
+use super::fetch::{CACHE_WAIT, Gathering, Part};
 use crate::effects::Deadline;
 use crate::{Broker, BrokerError, read_barrier};
-
-/// Time in which the cache of the archive answers.
-const CACHE_WAIT: Duration = Duration::from_millis(100);
 
 impl BrokerError {
     /// The refusal of a backup on a node without an archive.

@@ -31,23 +31,23 @@ impl Broker {
             |what: &str| BrokerError::NotReady { what: format!("the archive of log {log}{what}") };
         let archive = self.attached()?.archive_reader().cloned().ok_or_else(|| not_ready(""))?;
         let local = reader.clone();
-        let ask = move || async move {
+        let ask = move |archive: ArchiveReader| async move {
             let archive = archive.before(&local).map_err(|error| moved(log, &error))?;
             question(archive).await.map_err(|error| unread(log, &error))
         };
         let mut turn = pin!(self.turn(&self.shared.archive_reads, until));
         let turn = match turn.as_mut().now_or_never() {
             Some(turn) => turn,
-            None => match self.ask_cache(ask.clone()(), until).await {
-                Some(Ok(cached)) => return Ok(cached),
-                Some(Err(_)) | None => turn.await,
+            None => match self.ask_cache(ask.clone()(archive.cache_only()), until).await {
+                Some(cached) => return Ok(cached),
+                None => turn.await,
             },
         };
         let turn = turn.ok_or_else(|| not_ready(", which is busy,"))?;
         let asked = effects.blocking(async move {
             // The question goes on if the client has gone, so that a later one finds the answer in the cache.
             let _turn = turn;
-            ask().await
+            ask(archive).await
         });
         let answer = effects.timeout_at(until, asked).await.map_err(|_| not_ready(", which is slow,"))?;
         let answer = answer.map_err(|error| BrokerError::ReadFailed { log, reason: error.to_string() })?;
@@ -61,16 +61,16 @@ impl Broker {
         answer
     }
 
-    /// The answer to a question, unless it must wait for the store. Dropping the question ends its requests.
+    /// The answer to a question that reads only local files. It shares the threads of the lookups by time.
     async fn ask_cache<T: Send + 'static>(
         &self,
-        question: impl Future<Output = T> + Send + 'static,
+        question: impl Future<Output = Result<T, BrokerError>> + Send + 'static,
         until: Deadline,
     ) -> Option<T> {
         let (turn, effects) = (self.turn(&self.shared.time_lookups, until).await?, &self.shared.effects);
         let asked = effects.blocking(async move {
             let _turn = turn;
-            question.now_or_never()
+            question.await.ok()
         });
         effects.by(until, asked).await?.ok()?
     }

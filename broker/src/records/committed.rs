@@ -83,40 +83,11 @@ impl Searches {
 pub(super) struct Hidden {
     /// The highest offset at which a replacement begins.
     pub(super) gap_to: Offset,
-    /// The first offset of the batches that were removed, because the outcome of the first one is not proven.
-    pub(super) cut_at: Option<Offset>,
-}
-
-/// The header of a batch with records of a transaction, its producer and its first offset.
-fn of_transaction(batch: &[u8]) -> Option<(BatchHeader, (ProducerId, Offset))> {
-    let header =
-        BatchHeader::parse(batch).ok().filter(|header| header.is_transactional() && !header.is_control())?;
-    let place = (ProducerId(header.producer_id), Offset(header.base_offset.cast_unsigned()));
-    Some((header, place))
+    /// The producer and the offset of the first batch whose outcome is not proven. The batches from there on were removed.
+    pub(super) unproven: Option<(ProducerId, Offset)>,
 }
 
 impl Broker {
-    /// The first of consecutive `batches` whose outcome is not proven, if its search must read the archive.
-    pub(super) fn unproven_in_archive(
-        &self,
-        reader: &LogReader,
-        batches: &[Bytes],
-    ) -> Option<(ProducerId, Offset)> {
-        let (first_kept, mut known) = (reader.first_kept(), None::<Outcomes>);
-        let places = batches.iter().filter_map(|batch| Some(of_transaction(batch)?.1));
-        for (producer, base) in places.take_while(|(_, base)| *base < first_kept) {
-            let known = known.get_or_insert_with(|| reader.outcomes());
-            if known.of(producer, base).is_none() {
-                *known = self.shared.searches.find(reader.log(), base);
-                known.join(&reader.outcomes());
-                if known.of(producer, base).is_none() {
-                    return (known.next() < first_kept).then_some((producer, base));
-                }
-            }
-        }
-        None
-    }
-
     /// Replaces the aborted ones of consecutive `batches` of a log. Cuts them off at the first batch whose outcome is not
     /// proven by the deadline.
     ///
@@ -129,7 +100,12 @@ impl Broker {
     ) -> Result<Hidden, BrokerError> {
         let (mut hidden, mut known, mut proven) = (Hidden::default(), None::<Outcomes>, 0);
         for batch in batches.iter_mut() {
-            if let Some((header, (producer, base))) = of_transaction(batch) {
+            if let Ok(header) = BatchHeader::parse(batch)
+                && header.is_transactional()
+                && !header.is_control()
+            {
+                let (producer, base) =
+                    (ProducerId(header.producer_id), Offset(header.base_offset.cast_unsigned()));
                 let mut end = known.get_or_insert_with(|| reader.outcomes()).of(producer, base);
                 #[cfg(feature = "defects")]
                 if plays(Defect::SkipSearch) || plays(Defect::ReadStableOffset) && base == reader.stable_end()
@@ -152,7 +128,7 @@ impl Broker {
                         *batch = instead_of_aborted(&header);
                     }
                     None => {
-                        hidden.cut_at = Some(base);
+                        hidden.unproven = Some((producer, base));
                         break;
                     }
                 }

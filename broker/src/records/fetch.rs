@@ -44,6 +44,8 @@ use crate::{Broker, BrokerError, Later, place};
 
 /// Memory for responses that each connection has for itself: one batch of Kafka's largest default size.
 pub const RESPONSE_BYTES_OWN: usize = (1 << 20) + (4 << 10);
+/// Time in which the cache of the archive answers.
+pub(super) const CACHE_WAIT: Duration = Duration::from_millis(100);
 /// Longest search for the outcomes of old transactions in one fetch. The next fetch continues it.
 const SEARCH_MAX: Duration = Duration::from_secs(2);
 
@@ -255,53 +257,41 @@ impl Broker {
             };
         }
         self.shared.counts.fetches.inc();
-        let deadline = self.shared.effects.after(SEARCH_MAX);
-        if gathering.bytes > RESPONSE_BYTES_OWN {
-            self.shrink_for_searches(&mut gathering.parts, deadline, budget).await;
-        }
-        self.hide_all_aborted(&mut gathering.parts, deadline).await;
+        self.hide_all_aborted(&mut gathering, budget).await;
         self.fetched(gathering.parts)
     }
 
-    /// Keeps only [`RESPONSE_BYTES_OWN`] if the outcome of a batch must be searched in the archive. A log that loses all its
-    /// batches is searched now, so that the next fetch can serve them.
-    async fn shrink_for_searches(
-        &self,
-        parts: &mut [Result<Part, BrokerError>],
-        deadline: Deadline,
-        budget: &mut impl ResponseBudget,
-    ) {
-        let unproven = |slot: &Result<Part, BrokerError>| {
-            let part = slot.as_ref().ok().filter(|part| part.isolation == Isolation::Committed)?;
-            self.unproven_in_archive(&part.reader, &part.batches)
-        };
-        let unproven: Vec<_> = parts.iter().map(unproven).collect();
-        if unproven.iter().all(Option::is_none) {
-            return;
-        }
-        let keep = |kept, part: &mut Part| kept + part.truncate(RESPONSE_BYTES_OWN - kept);
-        budget.shrink(parts.iter_mut().flatten().fold(0, keep));
-        for (slot, unproven) in parts.iter_mut().zip(unproven) {
-            if let (Ok(part), Some(batch)) = (&*slot, unproven)
-                && part.batches.is_empty()
-                && let Err(error) = self.search(&part.reader, batch, deadline).await
-            {
-                *slot = Err(error);
-            }
-        }
-    }
-
-    async fn hide_all_aborted(&self, parts: &mut [Result<Part, BrokerError>], deadline: Deadline) {
-        for slot in parts {
-            let Some(part) = slot.as_mut().ok().filter(|part| part.isolation == Isolation::Committed) else {
-                continue;
+    /// A search may wait for the archive. So a response with common memory gives it only [`CACHE_WAIT`]. If that proves none
+    /// of its batches, it frees the memory and searches on, for the next fetch.
+    async fn hide_all_aborted(&self, gathering: &mut Gathering, budget: &mut impl ResponseBudget) {
+        let (effects, is_large) = (&self.shared.effects, gathering.bytes > RESPONSE_BYTES_OWN);
+        let deadline = effects.after(if is_large { CACHE_WAIT } else { SEARCH_MAX });
+        let (mut waiting, mut is_empty) = (Vec::new(), true);
+        for slot in &mut gathering.parts {
+            let Ok(part) = slot else { continue };
+            let hidden = match part.isolation {
+                Isolation::Committed => self.hide_aborted(&part.reader, &mut part.batches, deadline).await,
+                Isolation::Uncommitted => Ok(Hidden::default()),
             };
-            match self.hide_aborted(&part.reader, &mut part.batches, deadline).await {
-                Ok(Hidden { gap_to, cut_at }) => {
+            match hidden {
+                Ok(Hidden { gap_to, unproven }) => {
                     part.gap_to = part.gap_to.max(gap_to);
-                    part.next = cut_at.map_or(part.next, |cut_at| cut_at.max(part.first));
+                    part.next = unproven.map_or(part.next, |(_, base)| base.max(part.first));
+                    is_empty &= part.batches.is_empty();
+                    if let Some(batch) = unproven {
+                        waiting.push((part.reader.clone(), batch, slot));
+                    }
                 }
                 Err(error) => *slot = Err(error),
+            }
+        }
+        if is_large && is_empty {
+            budget.shrink(0);
+            let deadline = effects.after(SEARCH_MAX);
+            for (reader, batch, slot) in waiting {
+                if let Err(error) = self.search(&reader, batch, deadline).await {
+                    *slot = Err(error);
+                }
             }
         }
     }
@@ -483,8 +473,9 @@ pub(super) struct Gathering {
 impl Gathering {
     /// Drops the batch that exceeds the limit of the response. It is the only one.
     fn unread(mut self) -> Self {
-        for part in self.parts.iter_mut().flatten() {
-            part.truncate(0);
+        for part in self.parts.iter_mut().flatten().filter(|part| !part.batches.is_empty()) {
+            part.batches.clear();
+            part.next = part.first;
         }
         Self { bytes: 0, full: false, ..self }
     }
@@ -584,17 +575,6 @@ impl Part {
             Err(error) => return Err(BrokerError::of_read(log, error)),
         };
         Ok(self.take(read.batches, read.next, left, first))
-    }
-
-    /// Keeps the first batches, up to `bytes_max`. Returns their bytes.
-    fn truncate(&mut self, bytes_max: usize) -> usize {
-        let mut bytes: usize = self.batches.iter().map(Bytes::len).sum();
-        while let Some(dropped) = self.batches.pop_if(|_| bytes > bytes_max) {
-            bytes -= dropped.len();
-            self.next =
-                self.batches.last().and_then(|last| range_of(last)).map_or(self.first, |(_, end)| end);
-        }
-        bytes
     }
 
     /// Takes batches up to `left` bytes. Returns the number of bytes, and whether everything fitted.

@@ -11,6 +11,7 @@ use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use tidelog_archive::{Answer, MemoryObjects, ObjectError, ObjectInfo, Objects};
+use tokio::sync::watch;
 
 use crate::chance::Chance;
 
@@ -24,7 +25,7 @@ pub struct Store {
     chance: Mutex<Chance>,
     read_fails_one_in: u64,
     calm: AtomicBool,
-    is_silent: AtomicBool,
+    is_silent: watch::Sender<bool>,
 }
 
 /// Whether an operation fails, and when.
@@ -55,7 +56,12 @@ impl Store {
 
     /// From now on, no operation ends.
     pub fn fall_silent(&self) {
-        self.is_silent.store(true, Ordering::Relaxed);
+        self.is_silent.send_replace(true);
+    }
+
+    /// The operations that wait fail, and later ones end again.
+    pub fn end_silence(&self) {
+        self.is_silent.send_replace(false);
     }
 
     /// From now on, all operations work.
@@ -85,7 +91,13 @@ impl Store {
             Box::pin(ready(Err(ObjectError::Unavailable { object, said })))
         };
         match self.fate(fails_one_in) {
-            _ if self.is_silent.load(Ordering::Relaxed) => Box::pin(std::future::pending()),
+            _ if *self.is_silent.borrow() => {
+                let (mut is_silent, failed) = (self.is_silent.subscribe(), failed());
+                Box::pin(async move {
+                    drop(is_silent.wait_for(|is_silent| !is_silent).await);
+                    failed.await
+                })
+            }
             Fate::Works => operation(),
             Fate::FailsBefore => failed(),
             Fate::FailsAfter => {

@@ -239,7 +239,7 @@ impl Settings {
                 (self.late_request_one_in, self.faults) = (2_000, vec![(Transfer, 1)]);
                 (self.transactions.abort_one_in, self.transactions.stall_one_in) = (2, 200);
                 // So searches for the outcomes of archived batches fail.
-                self.store_read_fails_one_in = 2;
+                (self.store_read_fails_one_in, self.archive_cache_bytes) = (4, 0);
             }
             2 if chance.one_in(2) => {
                 (self.kept, self.archived_beyond, self.tombstones_ms) = (Kept::default(), None, None);

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use tidelog_broker::{
     Broker, BrokerError, ChannelRef, FetchLimits, Isolation, LogFetch, PartitionBatch, ProducePipeline,
-    Protocol, RESPONSE_BYTES_OWN, ResponseBudget, SettingChange, TransactionSession,
+    Protocol, ResponseBudget, SettingChange, TransactionSession,
 };
 use tidelog_consensus::entry::{ChannelChange, LogCommand, Setting};
 use tidelog_engine::transactions::ABORTS_LISTED;
@@ -390,9 +390,9 @@ impl ResponseBudget for Held {
 }
 
 /// Commits a transaction with three records of 700 KiB, and aborts more small ones than a log lists.
-async fn commit_and_abort(broker: &Arc<Broker>) {
-    let (session, pipeline) = (TransactionSession::default(), ProducePipeline::new(Arc::clone(broker)));
-    let mut producer = broker.transactions().init("shop", 60_000, None).await.unwrap();
+async fn commit_and_abort(coordinator: &Broker, leader: Arc<Broker>) {
+    let (session, pipeline) = (TransactionSession::default(), ProducePipeline::new(leader));
+    let mut producer = coordinator.transactions().init("shop", 60_000, None).await.unwrap();
     let aborts = std::iter::repeat_n((1, 1, TransactionEnd::Aborted), ABORTS_LISTED + 1);
     for (count, bytes, end) in [(3, 700 << 10, TransactionEnd::Committed)].into_iter().chain(aborts) {
         for first_sequence in 0..count {
@@ -407,7 +407,7 @@ async fn commit_and_abort(broker: &Arc<Broker>) {
             produced.await.remove(0).result.unwrap().unwrap();
         }
         producer =
-            broker.transactions().end(&session, ("shop", producer), (end, Protocol::New)).await.unwrap();
+            coordinator.transactions().end(&session, ("shop", producer), (end, Protocol::New)).await.unwrap();
     }
 }
 
@@ -417,9 +417,9 @@ async fn commit_and_abort(broker: &Arc<Broker>) {
 fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
     Cluster::with_archive().play(async |cluster| {
         cluster.begin_settled().await;
-        let (writer, broker) = (cluster.broker(1), cluster.broker(2));
+        let broker = cluster.broker(2);
         let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
-        commit_and_abort(&writer).await;
+        commit_and_abort(&broker, cluster.broker(1)).await;
         cluster.leave_to_archive(log).await;
         // The cache gets the first large batch. Its commit is in a later segment.
         let [uncommitted, committed] = [Isolation::Uncommitted, Isolation::Committed]
@@ -433,9 +433,31 @@ fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
             cluster.pause(Duration::from_secs(1)).await;
             held.load(Ordering::Relaxed)
         };
-        let (mut fetched, held) = tokio::join!(broker.fetch_many(&committed, SOON, &mut budget), meanwhile);
+        let begun = cluster.now();
+        let searching =
+            async { (broker.fetch_many(&committed, SOON, &mut budget).await, cluster.now() - begun) };
+        let ((mut fetched, took), held) = tokio::join!(searching, meanwhile);
         let fetched = fetched.remove(0).unwrap();
         assert_eq!((fetched.batches.len(), fetched.next_offset), (0, Offset(3)), "no outcome is proven");
-        assert!((700 << 10..=RESPONSE_BYTES_OWN).contains(&held), "{held}");
+        assert!(held == 0 && took > Duration::from_secs(1), "{held} bytes in a search of {took:?}");
+
+        // A part with proven batches is served at once, however large the response is.
+        let (begun, mixed) = (cluster.now(), [committed[0], uncommitted[0]]);
+        let fetched = broker.fetch_many(&mixed, SOON, &mut Unlimited).await;
+        let counts: Vec<_> = fetched.into_iter().map(|found| found.unwrap().batches.len()).collect();
+        assert_eq!(counts, [0, 1]);
+        assert!(cluster.now() - begun < Duration::from_secs(1), "in virtual time");
+
+        cluster.store.as_ref().unwrap().end_silence();
+        let is_served = async || {
+            let fetched = broker.fetch_many(&committed, SOON, &mut Unlimited).await;
+            fetched.iter().all(|found| found.as_ref().is_ok_and(|found| found.next_offset == Offset(4)))
+        };
+        for _ in 0..8 {
+            if is_served().await {
+                return;
+            }
+        }
+        panic!("the search does not end once the store answers");
     });
 }
