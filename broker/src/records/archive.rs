@@ -106,11 +106,9 @@ impl Broker {
                 _ => *cached_by.get_or_insert_with(|| deadline.min(self.shared.effects.after(CACHE_WAIT))),
             };
             let (log, from) = (part.log, part.next);
-            let read =
-                move |archive: ArchiveReader| async move { archive.read(log, from, left.max(1)).await };
             let answer = tokio::select! {
                 biased;
-                answer = self.ask_archive(&part.reader, until, read) => answer,
+                answer = self.read_archive(&part.reader, (from, left.max(1)), until) => answer,
                 () = &mut advanced_here, if gathering.bytes == 0 => {
                     gathering.full = false;
                     break;

@@ -3,14 +3,31 @@
 use std::pin::pin;
 
 use futures_util::FutureExt as _;
-use tidelog_archive::{ArchiveError, ArchiveReader};
+use tidelog_archive::{ArchiveError, ArchiveReader, ArchivedRead, ObjectError};
 use tidelog_engine::log::{LogReader, ReadError};
-use tidelog_wire::ids::LogId;
+use tidelog_wire::ids::{LogId, Offset};
 
 use crate::effects::Deadline;
 use crate::{Broker, BrokerError};
 
 impl Broker {
+    /// Reads archived batches from offset `from` on. A failure that will not pass causes a restore drill, so that the health
+    /// verdict shows it.
+    pub(super) async fn read_archive(
+        &self,
+        reader: &LogReader,
+        (from, bytes_max): (Offset, usize),
+        until: Deadline,
+    ) -> Result<ArchivedRead, BrokerError> {
+        let log = reader.log();
+        let read = move |archive: ArchiveReader| async move { archive.read(log, from, bytes_max).await };
+        let read = self.ask_archive(reader, until, read).await;
+        if matches!(read, Err(BrokerError::ReadFailed { .. } | BrokerError::NotArchived { .. })) {
+            self.attached()?.doubt_archive(log, from);
+        }
+        read
+    }
+
     /// Asks the archive for records before those of `reader`, on a thread that may block. A silent store may keep all turns.
     /// Then the cache still answers.
     ///
@@ -84,7 +101,12 @@ fn moved(log: LogId, error: &ReadError) -> BrokerError {
 fn unread(log: LogId, error: &ArchiveError) -> BrokerError {
     if error.is_worth_a_retry() {
         BrokerError::NotReady { what: format!("the archive of log {log} ({error})") }
-    } else if matches!(error, ArchiveError::Lost { .. } | ArchiveError::NotArchived { .. }) {
+    } else if matches!(
+        error,
+        ArchiveError::Lost { .. }
+            | ArchiveError::NotArchived { .. }
+            | ArchiveError::Object(ObjectError::Missing { .. })
+    ) {
         BrokerError::NotArchived { reason: error.to_string() }
     } else {
         BrokerError::ReadFailed { log, reason: error.to_string() }

@@ -9,7 +9,6 @@ use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
-use tidelog_archive::ArchiveReader;
 #[cfg(feature = "defects")]
 use tidelog_consensus::defects::{Defect, plays};
 use tidelog_engine::log::{LogReader, Visible};
@@ -174,8 +173,7 @@ impl Broker {
     ) -> Result<Outcomes, BrokerError> {
         let (log, from, effects) = (reader.log(), search.next(), &self.shared.effects);
         if from < reader.first_kept() {
-            let read = move |archive: ArchiveReader| async move { archive.read(log, from, STEP_BYTES).await };
-            let read = self.ask_archive(reader, deadline, read).await?;
+            let read = self.read_archive(reader, (from, STEP_BYTES), deadline).await?;
             search.read(&read.batches, read.next);
             return Ok(search);
         }

@@ -102,6 +102,8 @@ struct Archiving {
     details: BTreeMap<ArchivedSegment, Details>,
     /// When the next restore drill is due.
     drill_at: Option<Duration>,
+    /// When a failed read may cause the next one.
+    doubt_at: Duration,
     /// The last log of the previous pass. The next pass begins after it.
     served: Option<LogId>,
     /// The same for removals from the nodes.
@@ -123,6 +125,7 @@ impl Archiving {
             checkpoints: BTreeMap::new(),
             details: BTreeMap::new(),
             drill_at: None,
+            doubt_at: Duration::ZERO,
             served: None,
             removed: None,
             is_checked: false,
@@ -191,6 +194,8 @@ impl Archiving {
         }
         if self.may_try(Part::Drill) {
             let drilled = self.drill_if_due(&led).await;
+            self.note(Part::Drill, drilled).await?;
+            let drilled = self.drill_if_doubted().await;
             self.note(Part::Drill, drilled).await?;
         }
         Ok(())

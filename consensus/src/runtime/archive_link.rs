@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tidelog_archive::ArchiveReader;
 use tidelog_engine::replica::{Checkpoint, EntryId};
-use tidelog_wire::ids::{GroupId, TimestampMs};
+use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 use tidelog_wire::protocol::{BackupProgress, BackupStep, Drill};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -74,13 +74,15 @@ impl Noted {
     }
 }
 
-/// What the tasks tell the handle.
+/// What the tasks and the handle tell each other.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ArchiveState {
     /// Since when archiving fails, and the last error.
     pub(crate) failing: Option<(TimestampMs, String)>,
     /// The last drill that succeeded. The catalogue has those that failed.
     pub(crate) passed: Option<Drill>,
+    /// The last record that a client could not read. It waits for a drill.
+    pub(crate) doubted: Option<(LogId, Offset)>,
 }
 
 impl ArchiveLink {

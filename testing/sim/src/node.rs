@@ -202,15 +202,15 @@ pub struct Running {
 }
 
 /// The nodes archive everything quickly, and have drills.
-fn archive(store: &Arc<Store>, cache_bytes: u64) -> ArchiveConfig {
+fn archive(store: &Arc<Store>, settings: &Settings) -> ArchiveConfig {
     ArchiveConfig {
         url: "memory".to_owned(),
         objects: Arc::<Store>::clone(store),
         segment_age: Duration::from_secs(2),
         bytes_per_second: None,
         pause: Duration::from_millis(300),
-        cache_bytes,
-        drill_every: Some(Duration::from_secs(3)),
+        cache_bytes: settings.archive_cache_bytes,
+        drill_every: Some(Duration::from_micros(settings.drill_micros)),
         when_disk_full: WhenDiskFull::Refuse,
     }
 }
@@ -254,7 +254,7 @@ impl SimNode {
         let process = processes.begin(Arc::clone(&self.ahead_ms));
         let metrics = Arc::<NodeMetrics>::default();
         let config = NodeConfig {
-            archive: settings.archived_beyond.map(|_| archive(store, settings.archive_cache_bytes)),
+            archive: settings.archived_beyond.map(|_| archive(store, settings)),
             ..self.config(settings, links, &process, &metrics)
         };
         let effects = Effects {

@@ -93,6 +93,8 @@ pub struct Settings {
     pub store_read_fails_one_in: u64,
     /// Size of a node's cache of the archive.
     pub archive_cache_bytes: u64,
+    /// Time between two restore drills.
+    pub drill_micros: u64,
     /// One of so many requests of clients is late by seconds.
     pub late_request_one_in: u64,
     /// One of so many produce requests has a batch that was damaged on its way.
@@ -342,6 +344,7 @@ impl Settings {
             corrupt_request_one_in: 100,
             store_read_fails_one_in: 12,
             archive_cache_bytes: 64 << 20,
+            drill_micros: 3_000_000,
             in_flight: chance.pick(&[1, 2, 3, 5, 5]).unwrap_or(5),
             pause_micros: chance.between(300, 10_000),
             channels: chance.between(1, 3),

@@ -153,7 +153,7 @@ fn drill(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
     let drill = report.archive.as_ref()?.drill.as_ref()?;
     let (error, logs) = (drill.error.clone()?, Vec::from_iter(drill.log));
     let summary = format!("a restore drill of node {} has failed", report.node);
-    let risk = "The nodes have the records, but a restore from the archive may lack some.";
+    let risk = "A restore may lack some records. Clients cannot read those that the nodes no longer have.";
     let effect = "Reads the whole archive back, and uploads again what is missing or changed.";
     Some(Finding {
         since: Some(drill.time),

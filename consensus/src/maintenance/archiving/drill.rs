@@ -6,7 +6,8 @@
 //!    the segment, the chains of its successors lead to the running log.
 //! 4. It deletes the copy, and shows how long the archived records of these logs would take at this speed.
 //!
-//! A drill also fails if the archived segments do not reach back to the log start.
+//! A drill also fails if the archived segments do not reach back to the log start. A segment that a client could not read
+//! gets a drill of its own, without waiting for the interval.
 //!
 //! Each result is an event. If a drill fails and the node still has the segment, it copies it again. The catalogue
 //! keeps the failure until a later drill or a backup has read these records back. So each drill begins with the
@@ -33,8 +34,36 @@ use crate::runtime::ReplicaError;
 const FOLDER: &str = "drill";
 /// Time between the start of a node and its first drill.
 const FIRST_AFTER: Duration = Duration::from_secs(600);
+/// Least time between two drills that failed reads cause.
+const DOUBT_PAUSE: Duration = Duration::from_secs(10);
 
 impl Archiving {
+    /// Restores the segment that a client could not read. Only that drill decides whether the archive is damaged.
+    pub(super) async fn drill_if_doubted(&mut self) -> Result<(), ReplicaError> {
+        if self.node.clock().now() < self.doubt_at {
+            return Ok(());
+        }
+        let Some((log, offset)) = self.node.archive_state(|state| state.doubted.take()).flatten() else {
+            return Ok(());
+        };
+        self.doubt_at = self.node.clock().now().saturating_add(DOUBT_PAUSE);
+        let led = self.scheduler.led_logs();
+        if !led.logs.iter().any(|led| led.log == log && self.archived.knows(log, led.term)) {
+            return Ok(());
+        }
+        let segments = self.restorable(log).unwrap_or_else(|lost| {
+            self.fail_lost(log, lost);
+            Vec::new()
+        });
+        if let Some(segment) =
+            segments.into_iter().find(|segment| (segment.base..segment.end).contains(&offset))
+            && let Err(error) = self.verdict(segment).await?
+        {
+            self.fail(log, segment.base..segment.end, &error);
+        }
+        Ok(())
+    }
+
     /// Carries out a drill if one is due.
     pub(super) async fn drill_if_due(&mut self, led: &[Led]) -> Result<(), ReplicaError> {
         let Some(every) = self.config.drill_every else { return Ok(()) };
@@ -54,9 +83,8 @@ impl Archiving {
                 // The listing of this log has failed.
                 Err(_) if !self.archived.knows(log, term) => continue,
                 Err(lost) => {
-                    let end = self.node.reader(log).map_or(lost.end, |reader| reader.start());
-                    let error = ArchiveError::NotArchived { log, asked: lost.start, start: lost.end, end };
-                    self.fail(log, lost, &error.into(), every);
+                    self.fail_lost(log, lost);
+                    self.drill_at = Some(now.saturating_add(every));
                     continue;
                 }
             };
@@ -83,7 +111,8 @@ impl Archiving {
                 self.node.note_event(EventKind::Drill, None, text);
             }
             Err(error) => {
-                self.fail(log, base..end, &error, every);
+                self.fail(log, base..end, &error);
+                self.drill_at = Some(now.saturating_add(every));
                 self.uploader.secure(log, base, Check::Contents).await?;
             }
         }
@@ -91,13 +120,18 @@ impl Archiving {
         Ok(())
     }
 
-    fn fail(&mut self, log: LogId, records: Range<Offset>, error: &ReplicaError, every: Duration) {
+    fn fail_lost(&self, log: LogId, lost: Range<Offset>) {
+        let end = self.node.reader(log).map_or(lost.end, |reader| reader.start());
+        let error = ArchiveError::NotArchived { log, asked: lost.start, start: lost.end, end };
+        self.fail(log, lost, &error.into());
+    }
+
+    fn fail(&self, log: LogId, records: Range<Offset>, error: &ReplicaError) {
         let (start, end, of) = (records.start, records.end, self.node.describe_log(log));
         self.node.metrics().drills_failed.inc();
         tracing::error!(%log, %start, %end, %error, "a restore drill has failed: the archive cannot restore these records");
         let text = format!("a drill could not restore the offsets {start}..{end} in {of}: {error}");
         self.node.note(Topic::DrillFailed { log, records }, &text);
-        self.drill_at = Some(self.node.clock().now().saturating_add(every));
     }
 
     /// Restores the records of a failed drill. If that works now, the catalogue forgets the failure.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidelog_archive::{ArchiveId, ArchiveReader};
 use tidelog_engine::replica::EntryId;
-use tidelog_wire::ids::{GroupId, LogId};
+use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tidelog_wire::protocol::{ArchiveReport, BackupProgress, BackupStep, Drill, HOLD_MAX};
 use tokio::sync::oneshot;
 
@@ -41,7 +41,7 @@ impl NodeHandle {
     /// The state of the archive, for the logs that this node leads. `None` without an archive.
     #[must_use]
     pub fn archive_report(&self) -> Option<ArchiveReport> {
-        let (archive, ArchiveState { failing, passed }) =
+        let (archive, ArchiveState { failing, passed, .. }) =
             (self.shared.archive.as_ref()?, self.archive_state(|state| state.clone())?);
         let failed = self.failed_drills().into_iter().max_by_key(|(_, drill)| drill.time);
         let failed = failed.map(|(log, FailedDrill { time, text, .. })| Drill {
@@ -56,6 +56,15 @@ impl NodeHandle {
             failing,
             drill: failed.or(passed),
         })
+    }
+
+    /// Asks for a restore drill of a record that a client could not read. Does nothing unless this node leads the log, and
+    /// knows of no failed drill of it.
+    pub fn doubt_archive(&self, log: LogId, offset: Offset) {
+        let leads = self.group_of(log).is_some_and(|group| self.leader(group) == Some(self.identity().node));
+        if leads && self.failed_drills().iter().all(|(failed, _)| *failed != log) {
+            self.archive_state(|state| state.doubted = Some((log, offset)));
+        }
     }
 
     /// Reads or changes the state of the archive. `None` without an archive.

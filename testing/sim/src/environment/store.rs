@@ -65,7 +65,7 @@ impl Store {
     }
 
     /// From now on, all operations work.
-    pub(crate) fn calm_down(&self) {
+    pub fn calm_down(&self) {
         self.calm.store(true, Ordering::Relaxed);
     }
 

@@ -2,6 +2,7 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use tidelog_archive::Objects as _;
 use tidelog_broker::{
     Broker, BrokerError, ChannelRef, FetchLimits, Isolation, LogFetch, PartitionBatch, ProducePipeline,
     Protocol, ResponseBudget, SettingChange, TransactionSession,
@@ -459,5 +460,40 @@ fn a_search_in_a_silent_store_holds_none_of_the_common_memory_for_responses() {
             }
         }
         panic!("the search does not end once the store answers");
+    });
+}
+
+/// Story: somebody deleted an object of the archive. A consumer got nothing and no error from its client, and the cluster was
+/// healthy until a daily drill chose that segment by chance.
+#[test]
+fn a_cluster_is_not_healthy_once_a_client_cannot_read_an_archived_record() {
+    let mut cluster = Cluster::with_archive();
+    cluster.settings.drill_micros = 86_400_000_000;
+    cluster.play(async |cluster| {
+        let ((_, log), leader) = (cluster.begin_with_archived_records().await, cluster.broker(1));
+        cluster
+            .wait("the leader has no record", |all| all.node(1).reader(log).unwrap().start() == Offset(3))
+            .await;
+        let store = cluster.store.as_ref().unwrap();
+        store.calm_down();
+        for object in store.list("").await.unwrap().iter().filter(|object| object.name.contains("/pieces/")) {
+            store.delete(&object.name).await.unwrap();
+        }
+        let has_failed_drill = async || {
+            leader
+                .health()
+                .await
+                .unwrap()
+                .findings
+                .iter()
+                .any(|found| found.kind == protocol::FindingKind::DrillFailed)
+        };
+        assert!(!has_failed_drill().await);
+
+        let oldest = [from(log, Offset(0), Isolation::Uncommitted)];
+        let error = leader.fetch_many(&oldest, SOON, &mut Unlimited).await.remove(0).unwrap_err().to_string();
+        assert!(error.starts_with("E1603"), "no other replica could help: {error}");
+        cluster.pause(Duration::from_secs(10)).await;
+        assert!(has_failed_drill().await);
     });
 }
