@@ -11,7 +11,7 @@ use crate::effects::Deadline;
 use crate::{Broker, BrokerError};
 
 impl Broker {
-    /// Reads archived batches from offset `from` on. A failure that will not pass causes a restore drill, so that the health
+    /// Reads archived batches from offset `from` on. A missing or damaged object causes a restore drill, so that the health
     /// verdict shows it.
     pub(super) async fn read_archive(
         &self,
@@ -19,13 +19,16 @@ impl Broker {
         (from, bytes_max): (Offset, usize),
         until: Deadline,
     ) -> Result<ArchivedRead, BrokerError> {
-        let log = reader.log();
-        let read = move |archive: ArchiveReader| async move { archive.read(log, from, bytes_max).await };
-        let read = self.ask_archive(reader, until, read).await;
-        if matches!(read, Err(BrokerError::ReadFailed { .. } | BrokerError::NotArchived { .. })) {
-            self.attached()?.doubt_archive(log, from);
-        }
-        read
+        let (log, node) = (reader.log(), self.attached()?.clone());
+        // Within the question, because the client may not wait for its end.
+        let read = move |archive: ArchiveReader| async move {
+            archive.read(log, from, bytes_max).await.inspect_err(|error| {
+                if error.is_loss() || is_absent(error) || matches!(error, ArchiveError::Unsound { .. }) {
+                    node.doubt_archive(log, from);
+                }
+            })
+        };
+        self.ask_archive(reader, until, read).await
     }
 
     /// Asks the archive for records before those of `reader`, on a thread that may block. A silent store may keep all turns.
@@ -98,15 +101,19 @@ fn moved(log: LogId, error: &ReadError) -> BrokerError {
     BrokerError::NotReady { what: format!("the start of log {log} on this node ({error})") }
 }
 
-fn unread(log: LogId, error: &ArchiveError) -> BrokerError {
-    if error.is_worth_a_retry() {
-        BrokerError::NotReady { what: format!("the archive of log {log} ({error})") }
-    } else if matches!(
+const fn is_absent(error: &ArchiveError) -> bool {
+    matches!(
         error,
         ArchiveError::Lost { .. }
             | ArchiveError::NotArchived { .. }
             | ArchiveError::Object(ObjectError::Missing { .. })
-    ) {
+    )
+}
+
+fn unread(log: LogId, error: &ArchiveError) -> BrokerError {
+    if error.is_worth_a_retry() {
+        BrokerError::NotReady { what: format!("the archive of log {log} ({error})") }
+    } else if is_absent(error) {
         BrokerError::NotArchived { reason: error.to_string() }
     } else {
         BrokerError::ReadFailed { log, reason: error.to_string() }

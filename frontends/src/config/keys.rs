@@ -220,7 +220,7 @@ settings! {
     archive_bandwidth: Option<u64> = "archive.bandwidth", "", Optional(Bytes { min: 64 << 10, max: 1 << 40 });
     #[doc = "Most bytes of the disk for old records that clients read from the archive. A client that reads in order needs about 16 MiB."]
     archive_cache: u64 = "archive.cache", "1GiB", Bytes { min: 64 << 20, max: 1 << 40 };
-    #[doc = "Hours between two restore drills: a node restores an archived segment and compares it with the log. 0: none."]
+    #[doc = "Hours between two restore drills: a node restores an archived segment and compares it with the log. 0: only after a failed read."]
     archive_drill_hours: u64 = "archive.drill_hours", "24", Number { min: 0, max: 8760 };
     #[doc = "What happens if the disks are full of records beyond the local limits of a channel, because the archive does not have them yet. `refuse`: the nodes refuse appends. `remove`: they remove these records for good, and report the gap. Use the same on every node."]
     archive_when_disk_full: WhenDiskFull = "archive.when_disk_full", "refuse", Choice(&[("refuse", WhenDiskFull::Refuse), ("remove", WhenDiskFull::Remove)]);

@@ -40,26 +40,35 @@ const DOUBT_PAUSE: Duration = Duration::from_secs(10);
 impl Archiving {
     /// Restores the segment that a client could not read. Only that drill decides whether the archive is damaged.
     pub(super) async fn drill_if_doubted(&mut self) -> Result<(), ReplicaError> {
-        if self.node.clock().now() < self.doubt_at {
-            return Ok(());
-        }
-        let Some((log, offset)) = self.node.archive_state(|state| state.doubted.take()).flatten() else {
+        let doubted = self.node.archive_state(|state| state.doubted).flatten();
+        let Some((log, offset)) = doubted.filter(|_| self.node.clock().now() >= self.doubt_at) else {
             return Ok(());
         };
-        self.doubt_at = self.node.clock().now().saturating_add(DOUBT_PAUSE);
-        let led = self.scheduler.led_logs();
-        if !led.logs.iter().any(|led| led.log == log && self.archived.knows(log, led.term)) {
-            return Ok(());
+        let led = self.scheduler.led_logs().logs.iter().find(|led| led.log == log).copied();
+        if let Some(Led { term, .. }) = led {
+            if !self.archived.knows(log, term) {
+                return Ok(());
+            }
+            self.drill_from(log, offset).await?;
         }
-        let segments = self.restorable(log).unwrap_or_else(|lost| {
+        self.node.archive_state(|state| state.doubted.take_if(|(of, _)| *of == log));
+        self.doubt_at = self.node.clock().now().saturating_add(DOUBT_PAUSE);
+        Ok(())
+    }
+
+    /// Restores the segment with `offset`, and the next one: a read continues there if compaction has left no record.
+    async fn drill_from(&self, log: LogId, offset: Offset) -> Result<(), ReplicaError> {
+        let mut segments = self.restorable(log).unwrap_or_else(|lost| {
             self.fail_lost(log, lost);
             Vec::new()
         });
-        if let Some(segment) =
-            segments.into_iter().find(|segment| (segment.base..segment.end).contains(&offset))
-            && let Err(error) = self.verdict(segment).await?
-        {
-            self.fail(log, segment.base..segment.end, &error);
+        segments.retain(|segment| segment.end > offset);
+        segments.sort_unstable_by_key(|segment| segment.base);
+        for segment in segments.into_iter().take(2) {
+            if let Err(error) = self.verdict(segment).await? {
+                self.fail(log, segment.base..segment.end, &error);
+                break;
+            }
         }
         Ok(())
     }
