@@ -8,10 +8,11 @@ use super::*;
 #[test]
 fn a_killed_peer_is_noticed_without_a_timeout() {
     let authority = Authority::create(CLUSTER).unwrap();
-    let addresses = free_addresses::<2>();
+    let (addresses, [nowhere]) = (free_addresses::<2>(), free_addresses::<1>());
     let (here, killed) = (Runtime::new().unwrap(), Runtime::new().unwrap());
     let mut zero = here.block_on(async { start(&authority, hello(0, 1), &addresses) });
-    let one = killed.block_on(async { start(&authority, hello(1, 1), &addresses) });
+    // If it dialed too, its connection could replace the first one.
+    let one = killed.block_on(async { start(&authority, hello(1, 1), &[nowhere, addresses[1]]) });
     here.block_on(async {
         zero.up().await;
         // The first check of the port must find the peer alive.
