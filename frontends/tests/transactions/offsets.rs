@@ -119,7 +119,6 @@ async fn other_offsets_are_no_repetition() {
 
 /// Regression: a raft group remembers 4,096 producers. A forgotten one passed as new, and its late offsets were staged.
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow: 4,096 transactions"]
 async fn late_offsets_are_refused_after_their_producer_was_forgotten() {
     let (_node, address) = one_node().await;
     let abort_as = async |id| {
