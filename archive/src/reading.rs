@@ -174,12 +174,25 @@ impl ArchiveReader {
     pub async fn read(
         &self,
         log: LogId,
-        from: Offset,
+        mut from: Offset,
+        bytes_max: usize,
+    ) -> Result<ArchivedRead, ArchiveError> {
+        self.read_at(log, &mut from, bytes_max).await
+    }
+
+    /// As [`ArchiveReader::read`]. Moves `place` past the offsets without records, so it tells where a read has failed.
+    ///
+    /// # Errors
+    /// As [`ArchiveReader::read`].
+    pub async fn read_at(
+        &self,
+        log: LogId,
+        place: &mut Offset,
         bytes_max: usize,
     ) -> Result<ArchivedRead, ArchiveError> {
         self.shared.fetcher.advance();
-        let mut at = from;
         loop {
+            let at = *place;
             let read = match self.shared.read((log, self.before.as_ref()), at, bytes_max).await {
                 // Retention removed the segment since the last listing.
                 Err(ArchiveError::Object(ObjectError::Missing { .. })) => {
@@ -192,7 +205,7 @@ impl ArchiveReader {
             if !read.batches.is_empty() || read.next <= at {
                 return Ok(read);
             }
-            at = read.next;
+            *place = read.next;
         }
     }
 }

@@ -4,6 +4,7 @@
 //! |---|---|
 //! | `produce`, `batches` | appends: one validation, then one proposal a batch |
 //! | `pipeline`, `retries` | requests with many batches, and their order on a connection |
+//! | `shares` | a principal's share of the waiting appends |
 //! | `fetch` | reads from one or several logs, waiting for new records |
 //! | `committed` | hides the records of aborted transactions |
 //! | `browse` | pages of decoded records, for people |
@@ -25,6 +26,7 @@ pub(crate) mod offsets;
 pub(crate) mod pipeline;
 pub(crate) mod produce;
 mod retries;
+pub(crate) mod shares;
 pub(crate) mod sizes;
 #[cfg(feature = "traces")]
 pub(crate) mod traces;

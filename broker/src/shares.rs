@@ -5,7 +5,7 @@
 //!   The rule is the dynamic threshold of shared switch buffers (Choudhury and Hahne, 1998).
 //! - [`Turns`] are threads for expensive work. Principals take turns, however many requests each has waiting.
 //!
-//! Administrators have no share, but what they hold counts for the others. The health verdict names a principal that has
+//! Administrators have no share, but what they hold counts for the others, except appends. The health verdict names a principal that has
 //! asked for more than its share within the last minute.
 //!
 //! Not here: the memory for requests, which waiting clients get by fair queuing (`tidelog-frontends`).
@@ -26,6 +26,8 @@ const REPORTED: Duration = Duration::from_secs(60);
 
 /// A principal that holds its share only for a moment is not reported.
 const HELD_MIN: Duration = Duration::from_secs(2);
+/// Refusals that are further apart are peaks, not a full queue.
+const QUEUED_PAUSE_MAX: Duration = Duration::from_millis(500);
 /// After a refusal, what a principal has stored is not counted again for this long.
 const COUNTED: Duration = Duration::from_secs(1);
 
@@ -61,9 +63,29 @@ struct Refusal {
     time: Duration,
     asked: u64,
     in_use: InUse,
-    /// `None` if the principal has stored its part. Otherwise the time of its first refusal since it held less than half of
-    /// its share.
-    held_since: Option<Duration>,
+    need: Need,
+}
+
+impl Refusal {
+    fn is_reported(&self, now: Duration) -> bool {
+        now.saturating_sub(self.time) < REPORTED
+            && match self.need {
+                Need::Stored => true,
+                Need::Held(since) => now.saturating_sub(since) >= HELD_MIN,
+                Need::Queued(since) => self.time.saturating_sub(since) >= HELD_MIN,
+            }
+    }
+}
+
+/// How a principal has used up its share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Need {
+    /// It has stored its part.
+    Stored,
+    /// It holds it. The time is that of its first refusal since it held less than half of its share.
+    Held(Duration),
+    /// It keeps a queue full. The time is that of its first refusal after a pause.
+    Queued(Duration),
 }
 
 /// The part of a budget that the cluster stores, and that no [`Share`] holds.
@@ -112,9 +134,48 @@ impl Budget {
         let mut share = self.share(Some(owner));
         if share.resize_beside(amount, Stored { own: at_most, all: at_most }).is_err() {
             self.check_recent_count(&share.owner, amount)?;
-            share.resize_beside(amount, count()).inspect_err(|refused| self.note(refused, amount, false))?;
+            share
+                .resize_beside(amount, count())
+                .inspect_err(|refused| self.note(refused, amount, |_| Need::Stored))?;
         }
         Ok(share)
+    }
+
+    /// Takes `amount` for `owner` in a queue that has space for `space` at the moment, and at most for the total. A
+    /// refusal is noted for the principal with the largest part of the queue: a flood makes the shares of its victims small.
+    pub(crate) fn enqueue(
+        self: &Arc<Self>,
+        (owner, amount): (&Principal, u64),
+        space: u64,
+    ) -> Result<Share, InUse> {
+        let (mut share, missing) = (self.share(Some(owner)), self.total.saturating_sub(space));
+        share.resize_beside(amount, Stored { own: 0, all: missing }).inspect_err(|_| {
+            if let Some(largest) = self.largest(amount, space) {
+                self.note(&largest, amount, Need::Queued);
+            }
+        })?;
+        Ok(share)
+    }
+
+    /// The largest part of a queue with `space`, if it had `amount` more.
+    fn largest(&self, amount: u64, space: u64) -> Option<InUse> {
+        let state = self.state();
+        let (owner, held) = state.used_by.iter().max_by_key(|(_, held)| **held)?;
+        let left = space.min(self.total).saturating_sub(state.used - held);
+        Some(InUse { owner: owner.clone(), used: held.saturating_add(amount), max: share_of(left) })
+    }
+
+    /// Takes `amount` for `owner`, even beyond its share.
+    pub(crate) fn overdraw(self: &Arc<Self>, owner: &Principal, amount: u64) -> Share {
+        let mut state = self.state();
+        state.used += amount;
+        *state.used_by.entry(Some(owner.clone())).or_default() += amount;
+        Share { budget: Arc::clone(self), owner: Some(owner.clone()), amount }
+    }
+
+    /// The sum of the shares of `owner`.
+    pub(crate) fn used_by(&self, owner: &Principal) -> u64 {
+        self.state().used_by.get(&Some(owner.clone())).copied().unwrap_or(0)
     }
 
     /// Counting takes long, and a client may repeat a refused request at once.
@@ -131,35 +192,42 @@ impl Budget {
     /// The largest share that was too small recently.
     pub(crate) fn recently_refused(&self) -> Option<InUse> {
         let (now, state) = (self.clock.now(), self.state());
-        let is_reported = |refusal: &&Refusal| {
-            now.saturating_sub(refusal.time) < REPORTED
-                && refusal.held_since.is_none_or(|since| now.saturating_sub(since) >= HELD_MIN)
-        };
         state
             .refused
             .values()
-            .filter(is_reported)
+            .filter(|refusal| refusal.is_reported(now))
             .map(|refusal| &refusal.in_use)
             .max_by_key(|one| one.used)
             .cloned()
     }
 
-    fn note(&self, in_use: &InUse, asked: u64, is_held: bool) {
+    /// `need` gives the need if it begins with this refusal.
+    fn note(&self, in_use: &InUse, asked: u64, need: fn(Duration) -> Need) {
         let (time, mut state) = (self.clock.now(), self.state());
         state.refused.retain(|_, refusal| time.saturating_sub(refusal.time) < REPORTED);
         let held = state.used_by.get(&in_use.owner).copied().unwrap_or(0);
-        if in_use.owner.is_some() && (!is_held || held >= in_use.max / 2) {
-            let since = state.refused.get(&in_use.owner).and_then(|last| last.held_since);
-            let held_since = is_held.then(|| since.unwrap_or(time));
-            state
-                .refused
-                .insert(in_use.owner.clone(), Refusal { time, asked, in_use: in_use.clone(), held_since });
+        let last = state.refused.get(&in_use.owner).map(|last| {
+            (last.need, time.saturating_sub(last.time) <= QUEUED_PAUSE_MAX || last.is_reported(time))
+        });
+        let need = match (need(time), last) {
+            (Need::Held(_) | Need::Queued(_), _) if held < in_use.max / 2 => return,
+            (Need::Held(_), Some((earlier @ Need::Held(_), _))) => earlier,
+            (Need::Queued(_), Some((earlier @ Need::Queued(_), goes_on))) if goes_on => earlier,
+            (new, _) => new,
+        };
+        if in_use.owner.is_some() {
+            state.refused.insert(in_use.owner.clone(), Refusal { time, asked, in_use: in_use.clone(), need });
         }
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// What a principal may have if the others leave `left`.
+const fn share_of(left: u64) -> u64 {
+    left - left / 4
 }
 
 impl Share {
@@ -175,7 +243,7 @@ impl Share {
     /// The owner would have more than its share. Nothing has changed.
     pub fn resize(&mut self, amount: u64) -> Result<(), InUse> {
         self.resize_beside(amount, Stored::default())
-            .inspect_err(|refused| self.budget.note(refused, amount, true))
+            .inspect_err(|refused| self.budget.note(refused, amount, Need::Held))
     }
 
     fn resize_beside(&mut self, amount: u64, stored: Stored) -> Result<(), InUse> {
@@ -187,13 +255,13 @@ impl Share {
         let others = (state.used - own).saturating_add(stored.all.saturating_sub(stored.own));
         let (own, left) =
             ((own - self.amount).saturating_add(amount), self.budget.total.saturating_sub(others));
-        let max = if self.owner.is_some() { left - left / 4 } else { left };
+        let max = if self.owner.is_some() { share_of(left) } else { left };
         let used = own.saturating_add(stored.own);
         if amount > self.amount && used > max {
             return Err(InUse { owner: self.owner.clone(), used, max });
         }
         state.used = state.used - std::mem::replace(&mut self.amount, amount) + amount;
-        let is_over = |last: &Refusal| last.held_since.is_some() && own <= last.in_use.max / 2;
+        let is_over = |last: &Refusal| matches!(last.need, Need::Held(_)) && own <= last.in_use.max / 2;
         if state.refused.get(&self.owner).is_some_and(is_over) {
             state.refused.remove(&self.owner);
         }

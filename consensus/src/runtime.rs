@@ -100,4 +100,5 @@ pub(crate) use replicas::scrubbing::new_damage;
 pub(crate) use start::start;
 pub use start::{Disk, Found, votes_behind};
 pub use threads::checkpoint_pace::CheckpointPace;
+pub use threads::waiters::{APPENDS_ASSURED, Reservation};
 pub use tidelog_engine::directory::{Clock, SystemClock};

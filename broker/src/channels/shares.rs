@@ -29,7 +29,10 @@ impl ChannelShares {
 
 impl Broker {
     /// Checks that the client may add so many channels and partitions. Keep the result until this node knows them.
-    pub(super) fn admit_partitions(&self, channels: u64, partitions: u64) -> Result<Vec<Share>, BrokerError> {
+    ///
+    /// # Errors
+    /// [`BrokerError::InvalidRequest`]: the client would exceed its share.
+    pub fn admit_partitions(&self, channels: u64, partitions: u64) -> Result<Vec<Share>, BrokerError> {
         let Some(client) = self.limited_client().filter(|_| partitions > 0) else { return Ok(Vec::new()) };
         let (catalogue, shares) = (self.attached()?.catalogue(), &self.shared.channel_shares);
         let is_own = |channel: &&Channel| {

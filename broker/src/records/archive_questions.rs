@@ -22,9 +22,10 @@ impl Broker {
         let (log, node) = (reader.log(), self.attached()?.clone());
         // Within the question, because the client may not wait for its end.
         let read = move |archive: ArchiveReader| async move {
-            archive.read(log, from, bytes_max).await.inspect_err(|error| {
+            let mut at = from;
+            archive.read_at(log, &mut at, bytes_max).await.inspect_err(|error| {
                 if error.is_loss() || is_absent(error) || matches!(error, ArchiveError::Unsound { .. }) {
-                    node.doubt_archive(log, from);
+                    node.doubt_archive(log, at);
                 }
             })
         };

@@ -1,6 +1,6 @@
 //! Produce requests with batches for many partitions, on a connection that may have several of them in flight.
 //!
-//! 1. All batches of a request are verified, and then proposed together. The node accepts all of them or none.
+//! 1. All batches of a request are verified, and then proposed together. Only a limit of bytes refuses a part of them.
 //! 2. They share one deadline, and one wait for the name of a new leader.
 //! 3. If the sequence number of a batch does not fit, the result depends on the batches before it
 //!    ([`super::retries`]):

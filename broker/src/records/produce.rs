@@ -162,7 +162,6 @@ impl Broker {
             let settings = channel.map_or(Cow::Borrowed(&defaults), |channel| catalogue.settings(channel));
             validated(batch, self.shared.limits.batch_bytes, &settings, append_time)?
         };
-        let handle = self.open()?;
         let resumes = resuming.map(|producer| handle.catalogue().inherits(log.generation, producer));
         let command = match (permit.map(Box::new), resumes) {
             (Some(permit), resumes) => {
@@ -171,9 +170,19 @@ impl Broker {
             (None, Some(inherited)) => Command::Resume { log, append_time, inherited, batch },
             (None, None) => Command::Append { log, append_time, batch },
         };
-        let answer: Later<_> =
-            Box::pin(handle.submit_next(admission, group, command, self.shared.limits.request));
-        Ok((records, bytes, answer))
+        self.submit(admission, (group, command), (records, bytes))
+    }
+
+    fn submit(
+        &self,
+        admission: &mut Admission,
+        (group, command): (GroupId, Command),
+        (records, bytes): (u64, usize),
+    ) -> Result<Submitted, BrokerError> {
+        let handle = self.open()?;
+        let reservation = self.admit_append((handle, admission), group, bytes)?;
+        let answer = handle.submit_next((admission, reservation), group, command, self.shared.limits.request);
+        Ok((records, bytes, Box::pin(answer)))
     }
 
     fn submit_copy(
@@ -196,8 +205,7 @@ impl Broker {
             None => validated(batch, BATCH_BYTES_CAP, &Settings::new(), append_time)?,
         };
         let command = Command::Copy { log, append_time, base, chain, after, batch };
-        let answer: Later<_> = Box::pin(self.open()?.submit(group, command, self.shared.limits.request));
-        Ok((records, bytes, answer))
+        self.submit(&mut Admission::default(), (group, command), (records, bytes))
     }
 }
 

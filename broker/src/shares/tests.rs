@@ -44,6 +44,37 @@ async fn what_is_stored_and_what_is_about_to_be_stored_count_together() {
     assert!(budget.admit((&user("bob"), 20), 70, || Stored { own: 0, all: 70 }).is_ok());
 }
 
+/// A queue empties whenever the disk has synced, also under a flood.
+#[tokio::test(start_paused = true)]
+async fn a_principal_is_named_if_it_fills_a_queue_again_and_again() {
+    let (budget, eve) = (Budget::new(1_000, Effects::paused().clock), user("eve"));
+    let burst = async |pause| {
+        tokio::time::advance(pause).await;
+        let taken: Vec<_> = std::iter::from_fn(|| budget.enqueue((&eve, 1), 100).ok()).collect();
+        assert_eq!(taken.len(), 75);
+    };
+    for pause in [0, 1_000, 1_000, 1_000, 500, 500, 500] {
+        burst(Duration::from_millis(pause)).await;
+        assert_eq!(budget.recently_refused(), None, "a peak is normal");
+    }
+    for pause in [QUEUED_PAUSE_MAX, REPORTED / 2] {
+        burst(pause).await;
+        assert_eq!(budget.recently_refused(), Some(InUse { owner: Some(eve.clone()), used: 76, max: 75 }));
+    }
+}
+
+/// Story: wide requests of one user filled the queue and were never refused. The health verdict named the user that was.
+#[tokio::test(start_paused = true)]
+async fn the_principal_that_fills_a_queue_is_named_and_not_its_victim() {
+    let (budget, eve, bob) = (Budget::new(1_000, Effects::paused().clock), user("eve"), user("bob"));
+    let _held = (budget.overdraw(&eve, 400), budget.overdraw(&bob, 16));
+    for _ in 0..5 {
+        budget.enqueue((&bob, 1), 100).unwrap_err();
+        tokio::time::advance(QUEUED_PAUSE_MAX).await;
+    }
+    assert_eq!(budget.recently_refused(), Some(InUse { owner: Some(eve), used: 401, max: 63 }));
+}
+
 /// Story: one user had compressed batches waiting on a hundred connections. The batch of another one came after all of them.
 #[tokio::test]
 async fn a_principal_waits_for_one_turn_of_another_one_however_many_that_has_waiting() {

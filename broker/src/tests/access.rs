@@ -20,6 +20,7 @@ use crate::test_node::{CLUSTER as CLUSTER_ID, acl, change_access};
 const FREE: &[(&str, &str)] = &[
     ("compacted_to", "says nothing about the records"),
     ("takes_batches", "only saves work: the append has the check"),
+    ("admit_partitions", "only counts: the creation has the check"),
     ("answer", "calls a method with a check"),
     ("call", "the node that answers has the check"),
     ("call_node", "the node that answers has the check"),

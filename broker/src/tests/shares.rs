@@ -1,7 +1,12 @@
 //! One user takes all that it can get, and another one still gets something.
 
+use futures_util::future::join_all;
+use tidelog_consensus::apply::PARTS_MAX;
+use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::entry::METADATA_BYTES_MAX;
-use tidelog_wire::ids::{LogId, Partition};
+use tidelog_consensus::runtime::Admission;
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{GroupId, LogId, Partition};
 use tidelog_wire::kafka::{
     ConsumerGroupHeartbeatRequest, ErrorCode, JoinGroupRequest, JoinGroupRequestProtocol, JoinGroupResponse,
     OffsetCommitRequest, OffsetCommitRequestPartition, OffsetCommitRequestTopic, SyncGroupRequest,
@@ -10,7 +15,7 @@ use tidelog_wire::kafka::{
 use tidelog_wire::protocol::AccessRequest;
 
 use super::*;
-use crate::test_node::{acl, change_access};
+use crate::test_node::{acl, change_access, transactional_batch_of};
 
 const CLIENT: ClientInfo<'_> = ClientInfo { id: "test", host: "here" };
 
@@ -211,4 +216,111 @@ async fn a_user_cannot_create_or_add_all_partitions_of_the_cluster() {
     assert!(refused.contains("would have 40000 partitions"), "{refused}");
     bob.create_channel(new("bob-first")).await.unwrap();
     assert!(is_named(&own, "partitions").await);
+}
+
+fn request_for(partitions: std::ops::Range<i32>, records: &Bytes) -> Vec<PartitionBatch<'static>> {
+    let channel = ChannelRef::Name("orders");
+    partitions
+        .map(|partition| PartitionBatch { channel, partition, records: records.clone(), refusal: None })
+        .collect()
+}
+
+/// Story: one user sent more than the disk could take. The node then refused the appends of all users alike.
+#[tokio::test]
+async fn a_flood_of_small_or_large_batches_leaves_space_for_the_appends_of_another_user() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let (log, [eve, bob]) = (channel(&own, "orders").await, tenants(&own).await);
+    for (bytes, flood, modest) in [(1, 1_000, 40), (1_000_000, 100, 8)] {
+        let batch = batch_of(&[&"x".repeat(bytes)]);
+        let send =
+            |client: &Arc<Broker>, count| join_all((0..count).map(|_| client.produce(log, batch.clone())));
+        let (_flood, modest) = (send(&eve, flood), send(&bob, modest));
+        assert_eq!(modest.await.into_iter().find_map(Result::err), None, "batches of {bytes} bytes");
+    }
+}
+
+#[tokio::test]
+async fn a_lone_user_may_fill_a_connection_with_appends() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let (log, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
+    let produced = join_all((0..256).map(|_| eve.produce(log, batch_of(&["x"])))).await;
+    assert_eq!(produced.into_iter().find_map(Result::err), None);
+}
+
+#[tokio::test]
+async fn a_batch_that_is_larger_than_the_share_passes_if_its_user_has_no_other() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let [eve, bob] = tenants(&own).await;
+    let admit = |client: &Broker, bytes| {
+        client.admit_append((own.open().unwrap(), &mut Admission::default()), GroupId(1), bytes)
+    };
+    let _flood = admit(&eve, 48 << 20).unwrap();
+    let _large = admit(&bob, 13 << 20).unwrap();
+    admit(&bob, 1).unwrap_err();
+}
+
+#[tokio::test]
+async fn a_wide_request_passes_as_a_whole_and_stops_no_other_user_or_administrator() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    own.create_channel(NewChannel { partitions: 400, ..new("orders") }).await.unwrap();
+    let [eve, bob] = tenants(&own).await.map(ProducePipeline::new);
+    let wide = eve.produce(request_for(0..400, &batch_of(&["eve"])), LIMITS.request).await;
+    let single = bob.produce(request_for(0..1, &batch_of(&["bob"])), LIMITS.request).await;
+    let log = own.find_log(ChannelRef::Name("orders"), 0, Operation::Write).unwrap();
+    own.produce(log, batch_of(&["administrator"])).await.unwrap();
+    for produced in [single.await, wide.await].concat() {
+        produced.result.unwrap().unwrap();
+    }
+}
+
+/// A client that does not read its answers has futures that nobody polls.
+#[tokio::test]
+async fn an_append_frees_its_share_although_nobody_takes_the_answer() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let (log, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
+    let mut unread = Vec::new();
+    for _ in 0..4 {
+        unread.extend((0..100).map(|_| eve.produce(log, batch_of(&["unread"]))));
+        eve.produce(log, batch_of(&["read"])).await.unwrap();
+    }
+}
+
+/// Regression: with `timeout_ms` 0, a user freed its share at once, and its entries filled the node.
+#[tokio::test]
+async fn an_append_keeps_its_share_although_its_client_gives_up() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let (log, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
+    for _ in 0..300 {
+        drop(eve.produce(log, batch_of(&["given up"])));
+    }
+    let refused = eve.produce(log, batch_of(&["one more"])).await.unwrap_err();
+    assert!(matches!(refused, BrokerError::Propose(ProposeError::Busy { .. })), "{refused}");
+}
+
+#[tokio::test]
+async fn a_user_gets_three_quarters_of_the_open_transactions_of_a_raft_group() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    own.create_channel(NewChannel { partitions: 16, ..new("orders") }).await.unwrap();
+    let [eve, bob] = tenants(&own).await;
+    let open = async |client: &Arc<Broker>, id: String, partition: i32| {
+        let records = transactional_batch_of(client.transactions().init(&id, 3_600_000, None).await?, "x");
+        let (pipeline, request) =
+            (ProducePipeline::new(Arc::clone(client)), request_for(partition..partition + 1, &records));
+        let produced = pipeline.produce_in(Some((&id, Protocol::New)), request, LIMITS.request).await;
+        produced.await.remove(0).result.unwrap()
+    };
+    for round in 0..PARTS_MAX / 4 * 3 / 16 {
+        let opened = (0..16).map(|partition| open(&eve, format!("eve-{round}-{partition}"), partition));
+        assert_eq!(join_all(opened).await.into_iter().find_map(Result::err), None, "round {round}");
+    }
+    assert!(open(&eve, "eve-last".to_owned(), 0).await.unwrap_err().to_string().contains("E2410"));
+    open(&bob, "bob-0".to_owned(), 0).await.unwrap();
+    assert!(is_named(&own, "open transactions in one raft group").await);
 }

@@ -40,7 +40,7 @@ use super::threads::apply_queue::{ApplyBox, ApplyInput};
 use super::threads::combining_queue::NotTaken;
 use super::threads::inbox::Inbox;
 use super::threads::published::Published;
-use super::threads::waiters::{Reply, Waiters};
+use super::threads::waiters::{Reply, Reservation, Waiters};
 use crate::apply::{Catalogue, LogReaders, versions};
 use crate::core::{GroupStatus, Input, Proposal, ProposeError, Token};
 use crate::entry::{self, Command};
@@ -170,7 +170,7 @@ impl NodeHandle {
         command: Command,
         within: Duration,
     ) -> impl Future<Output = Result<Outcome, ProposeError>> + Send + use<> {
-        self.submit_next(&mut Admission::default(), group, command, within)
+        self.submit_next((&mut Admission::default(), None), group, command, within)
     }
 
     /// As [`NodeHandle::submit`], for one of several commands that share `admission`. If one append is admitted, the
@@ -180,7 +180,7 @@ impl NodeHandle {
     /// As [`NodeHandle::submit`].
     pub fn submit_next(
         &self,
-        admission: &mut Admission,
+        (admission, reservation): (&mut Admission, Option<Reservation>),
         group: GroupId,
         command: Command,
         within: Duration,
@@ -208,7 +208,12 @@ impl NodeHandle {
             Some(refusal) => Err(Reply::Outcome(Outcome::Refused(refusal))),
             None => admitted
                 .and_then(|()| {
-                    self.enter(group, bytes, |token| Input::Propose { group, token, entry: proposal })
+                    let reservation = reservation.map(|reserved| (reserved, begun.saturating_add(within)));
+                    self.enter(group, (bytes, reservation), |token| Input::Propose {
+                        group,
+                        token,
+                        entry: proposal,
+                    })
                 })
                 .map_err(Reply::Failed),
         };
@@ -236,6 +241,19 @@ impl NodeHandle {
         }
     }
 
+    /// How many appends may wait for their outcome at the moment. It follows the speed of the node.
+    #[must_use]
+    pub fn appends_max(&self) -> u64 {
+        self.shared.waiters.capacity(self.shared.clock.now())
+    }
+
+    /// Counts an append that the caller refuses for lack of space. Returns [`ProposeError::Busy`] with the current delay.
+    #[must_use]
+    pub fn refuse_append(&self, group: GroupId) -> ProposeError {
+        self.shared.metrics.proposals_failed.inc();
+        self.shared.waiters.busy(group)
+    }
+
     /// Notes that a client uses a channel, so that it is not deleted as unused. Appends are noted
     /// already.
     pub fn note_use(&self, generation: Generation) {
@@ -261,18 +279,20 @@ impl NodeHandle {
         }));
     }
 
-    /// Registers a waiter and queues its input for the core.
+    /// Registers a waiter and queues its input for the core. A reservation comes with the time at which it ends at the latest.
     fn enter(
         &self,
         group: GroupId,
-        bytes: usize,
+        (bytes, reservation): (usize, Option<(Reservation, Duration)>),
         input: impl FnOnce(Token) -> Input,
     ) -> Result<Waiting, ProposeError> {
         let shared = &self.shared;
         if shared.published.is_stopping() {
             return Err(ProposeError::Stopping);
         }
-        let (token, reply) = shared.waiters.enter();
+        let if_dropped =
+            reservation.as_ref().map_or(IfDropped::Forget, |(_, end)| IfDropped::WaitUntil(*end));
+        let (token, reply) = shared.waiters.enter(reservation.map(|(reserved, _)| reserved));
         shared.inbox.offer_input(input(token), bytes).map_err(|not_taken| {
             shared.waiters.leave(token);
             match not_taken {
@@ -283,7 +303,7 @@ impl NodeHandle {
                 NotTaken::Closed => ProposeError::Stopping,
             }
         })?;
-        Ok(Waiting { shared: Arc::clone(shared), group, token, reply, is_over: false })
+        Ok(Waiting { shared: Arc::clone(shared), group, token, reply, if_dropped })
     }
 
     /// Requests a checkpoint of every group that has applied entries since its last one. Returns at
@@ -461,14 +481,24 @@ impl NodeHandle {
     }
 }
 
-/// A caller that waits for an answer. If it stops waiting, the core forgets its token.
+/// A caller that waits for an answer.
 struct Waiting {
     shared: Arc<Shared>,
     group: GroupId,
     token: Token,
     reply: oneshot::Receiver<Reply>,
+    if_dropped: IfDropped,
+}
+
+/// What happens if a caller stops waiting.
+#[derive(Clone, Copy)]
+enum IfDropped {
     /// The answer has arrived, so the waiter is already removed.
-    is_over: bool,
+    Nothing,
+    /// The core forgets the token.
+    Forget,
+    /// A task waits instead. The entry still takes space, so a caller must not free its reservation by giving up.
+    WaitUntil(Duration),
 }
 
 impl Waiting {
@@ -476,7 +506,7 @@ impl Waiting {
     async fn reply(mut self, within: Duration) -> Reply {
         match self.shared.executor.timeout(within, &mut self.reply).await {
             Ok(Ok(reply)) => {
-                self.is_over = true;
+                self.if_dropped = IfDropped::Nothing;
                 reply
             }
             Ok(Err(_)) | Err(_) => Reply::Failed(ProposeError::MayHaveCommitted { group: self.group }),
@@ -486,8 +516,21 @@ impl Waiting {
 
 impl Drop for Waiting {
     fn drop(&mut self) {
-        if !self.is_over && self.shared.waiters.leave(self.token) {
-            self.shared.inbox.push_input(Input::Forget { group: self.group, tokens: vec![self.token] });
+        let (shared, group, token) = (&self.shared, self.group, self.token);
+        match self.if_dropped {
+            IfDropped::Nothing => {}
+            IfDropped::Forget => {
+                if shared.waiters.leave(token) {
+                    shared.inbox.push_input(Input::Forget { group, tokens: vec![token] });
+                }
+            }
+            IfDropped::WaitUntil(end) => {
+                let reply = std::mem::replace(&mut self.reply, oneshot::channel().1);
+                let heir =
+                    Self { shared: Arc::clone(shared), group, token, reply, if_dropped: IfDropped::Forget };
+                let answer = heir.reply(end.saturating_sub(shared.clock.now()));
+                shared.executor.spawn(Box::pin(async move { drop(answer.await) }));
+            }
         }
     }
 }
@@ -503,7 +546,7 @@ impl NodeHandle {
         let attempts = async {
             let mut round = READ_ROUND.0;
             loop {
-                let waiting = self.enter(group, 0, |token| Input::ReadIndex { group, token })?;
+                let waiting = self.enter(group, (0, None), |token| Input::ReadIndex { group, token })?;
                 match waiting.reply(round).await {
                     Reply::ReadIndex(index) => return Ok(index),
                     // The round may be lost, or the network may need longer.

@@ -49,26 +49,25 @@ impl Archiving {
             if !self.archived.knows(log, term) {
                 return Ok(());
             }
-            self.drill_from(log, offset).await?;
+            let drilled = self.drill_offset(log, offset).await;
+            self.doubt_at = self.node.clock().now().saturating_add(DOUBT_PAUSE);
+            drilled?;
         }
-        self.node.archive_state(|state| state.doubted.take_if(|(of, _)| *of == log));
-        self.doubt_at = self.node.clock().now().saturating_add(DOUBT_PAUSE);
+        self.node.archive_state(|state| state.doubted.take_if(|doubted| *doubted == (log, offset)));
         Ok(())
     }
 
-    /// Restores the segment with `offset`, and the next one: a read continues there if compaction has left no record.
-    async fn drill_from(&self, log: LogId, offset: Offset) -> Result<(), ReplicaError> {
-        let mut segments = self.restorable(log).unwrap_or_else(|lost| {
+    /// Restores the segment with `offset`, unless retention has removed it.
+    async fn drill_offset(&self, log: LogId, offset: Offset) -> Result<(), ReplicaError> {
+        let segments = self.restorable(log).unwrap_or_else(|lost| {
             self.fail_lost(log, lost);
             Vec::new()
         });
-        segments.retain(|segment| segment.end > offset);
-        segments.sort_unstable_by_key(|segment| segment.base);
-        for segment in segments.into_iter().take(2) {
-            if let Err(error) = self.verdict(segment).await? {
-                self.fail(log, segment.base..segment.end, &error);
-                break;
-            }
+        if let Some(segment) =
+            segments.into_iter().find(|segment| (segment.base..segment.end).contains(&offset))
+            && let Err(error) = self.verdict(segment).await?
+        {
+            self.fail(log, segment.base..segment.end, &error);
         }
         Ok(())
     }

@@ -9,12 +9,14 @@
 //!
 //! Not here: the decision about a proposal (`crate::core`).
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidelog_wire::ids::{GroupId, RaftIndex};
+use tidelog_wire::lengths::wide;
 use tokio::sync::oneshot;
 
 use crate::core::{Committed, ProposeError, RETRY_MS, Token};
@@ -31,6 +33,9 @@ pub(in crate::runtime) enum Reply {
     Failed(ProposeError),
 }
 
+/// A caller's share of the waiting appends. The node drops it at the outcome or the time limit, whatever the caller does.
+pub type Reservation = Box<dyn Any + Send>;
+
 /// All waiters of a node.
 #[derive(Debug, Default)]
 pub(in crate::runtime) struct Waiters {
@@ -40,7 +45,7 @@ pub(in crate::runtime) struct Waiters {
 
 #[derive(Debug, Default)]
 struct State {
-    waiting: BTreeMap<Token, oneshot::Sender<Reply>>,
+    waiting: BTreeMap<Token, (oneshot::Sender<Reply>, Option<Reservation>)>,
     /// Number of outcomes so far.
     outcomes: u64,
     /// When the rate was last measured, and the number of outcomes at that time.
@@ -48,8 +53,10 @@ struct State {
     per_second: u64,
 }
 
-/// This many callers may always wait.
-const ALWAYS_MAX: usize = 256;
+/// This many callers may always wait. One principal gets three quarters, which covers a connection with 256 in flight.
+const ALWAYS_MAX: usize = 344;
+/// A principal with fewer waiting appends is not refused for their number. One wide request of another can fill the queue.
+pub const APPENDS_ASSURED: usize = 16;
 /// More may wait if they should get their outcome within this time.
 const WAIT_MAX_MS: u64 = 500;
 /// Time between two measurements of the rate.
@@ -58,14 +65,9 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const RETRY_MAX_MS: u32 = 1000;
 
 impl State {
-    /// Whether one more append may wait. The limit is the number of outcomes in half a second, at
-    /// the measured rate. So an accepted append gets its outcome soon, and memory use stays bounded
-    /// under any load.
-    fn admit(&mut self, group: GroupId, now: Duration) -> Result<(), ProposeError> {
-        let waiting = self.waiting.len();
-        if waiting < ALWAYS_MAX {
-            return Ok(());
-        }
+    /// How many callers may wait: the number of outcomes in half a second, at the measured rate. So an accepted append
+    /// gets its outcome soon, and memory use stays bounded under any load.
+    fn capacity(&mut self, now: Duration) -> u64 {
         let (at, outcomes) = self.measured;
         let since = now.saturating_sub(at);
         if since >= CHECK_INTERVAL {
@@ -74,13 +76,30 @@ impl State {
             self.per_second = rate.unwrap_or_default();
             self.measured = (now, self.outcomes);
         }
-        let waiting = u64::try_from(waiting).unwrap_or(u64::MAX);
-        if waiting < self.per_second.saturating_mul(WAIT_MAX_MS) / 1000 {
+        (self.per_second.saturating_mul(WAIT_MAX_MS) / 1000).max(wide(ALWAYS_MAX))
+    }
+
+    fn admit(&mut self, group: GroupId, now: Duration) -> Result<(), ProposeError> {
+        let waiting = wide(self.waiting.len());
+        // Administrators have no reservations, and count as one principal.
+        let has_few = |state: &Self| {
+            state
+                .waiting
+                .values()
+                .filter(|(_, reservation)| reservation.is_none())
+                .nth(APPENDS_ASSURED - 1)
+                .is_none()
+        };
+        if waiting < wide(ALWAYS_MAX) || waiting < self.capacity(now) || has_few(self) {
             return Ok(());
         }
-        let half_ms = waiting.saturating_mul(500) / self.per_second.max(1);
+        Err(self.busy(group))
+    }
+
+    fn busy(&self, group: GroupId) -> ProposeError {
+        let half_ms = wide(self.waiting.len()).saturating_mul(500) / self.per_second.max(1);
         let retry_after_ms = u32::try_from(half_ms).unwrap_or(u32::MAX).clamp(RETRY_MS, RETRY_MAX_MS);
-        Err(ProposeError::Busy { group, retry_after_ms })
+        ProposeError::Busy { group, retry_after_ms }
     }
 }
 
@@ -97,23 +116,36 @@ impl Waiters {
         self.locked().admit(group, now)
     }
 
+    /// The error for an append that finds no space.
+    pub(in crate::runtime) fn busy(&self, group: GroupId) -> ProposeError {
+        self.locked().busy(group)
+    }
+
+    /// How many callers may wait at `now`.
+    pub(in crate::runtime) fn capacity(&self, now: Duration) -> u64 {
+        self.locked().capacity(now)
+    }
+
     /// A new token. No other waiter of this process has had it.
     pub(in crate::runtime) fn token(&self) -> Token {
         Token(self.next.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Registers a waiter.
-    pub(in crate::runtime) fn enter(&self) -> (Token, oneshot::Receiver<Reply>) {
+    pub(in crate::runtime) fn enter(
+        &self,
+        reservation: Option<Reservation>,
+    ) -> (Token, oneshot::Receiver<Reply>) {
         let token = self.token();
         let (sender, reply) = oneshot::channel();
-        self.locked().waiting.insert(token, sender);
+        self.locked().waiting.insert(token, (sender, reservation));
         (token, reply)
     }
 
     /// Answers the waiter of `token`, if there is still one.
     pub(super) fn complete(&self, token: Token, reply: Reply) {
         let waiter = self.locked().waiting.remove(&token);
-        if let Some(waiter) = waiter {
+        if let Some((waiter, _)) = waiter {
             // An error means that the caller no longer waits.
             drop(waiter.send(reply));
         }
@@ -124,7 +156,9 @@ impl Waiters {
     pub(super) fn complete_outcomes(&self, outcomes: Vec<(Token, Outcome)>) {
         let mut state = self.locked();
         state.outcomes += u64::try_from(outcomes.len()).unwrap_or(u64::MAX);
-        let waiting = outcomes.into_iter().map(|(token, outcome)| (state.waiting.remove(&token), outcome));
+        let waiting = outcomes
+            .into_iter()
+            .map(|(token, outcome)| (state.waiting.remove(&token).map(|(waiter, _)| waiter), outcome));
         let waiting: Vec<_> = waiting.collect();
         drop(state);
         for (waiter, outcome) in waiting {
@@ -168,7 +202,7 @@ mod tests {
         let mut taken = Vec::new();
         for _ in 0..count {
             match waiters.admit(GROUP, now) {
-                Ok(()) => taken.push(waiters.enter().1),
+                Ok(()) => taken.push(waiters.enter(None).1),
                 Err(error) => assert!(matches!(error, ProposeError::Busy { .. }), "{error}"),
             }
         }

@@ -1,6 +1,6 @@
 //! The store loses objects that the node had verified, or fails for one channel.
 
-use tidelog_archive::Check;
+use tidelog_archive::{ArchivedSegment, Check};
 use tidelog_consensus::entry::LogCommand;
 use tidelog_consensus::entry::settings::COMPACT;
 use tidelog_wire::batch::Codec;
@@ -37,6 +37,33 @@ impl Archived {
             }
         }
         end
+    }
+
+    /// Archives a segment each with a key, its tombstone and another key. Then the node compacts the first two.
+    async fn compact_a_key_away(&self) -> [ArchivedSegment; 3] {
+        let (cluster, log) = (&self.cluster, self.log);
+        self.configure(log, Setting::LocalRetentionBytes, -1).await;
+        // The newest segment is never compacted.
+        for (key, value) in [(b"key", Some(&b"secret"[..])), (b"key", None), (b"end", Some(b"newest"))] {
+            let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+            assert_eq!(builder.push(TimestampMs(1), Some(key), value, &[]), Ok(Pushed::Taken));
+            let (batch, append_time) =
+                (builder.build(None).unwrap().bytes().clone(), cluster.node(0).append_time());
+            cluster
+                .propose(cluster.group_of(log), || Command::Append { log, append_time, batch: batch.clone() })
+                .await;
+            self.back_up().await;
+        }
+        let segments = self.archive().all_segments(log).await.unwrap().try_into().unwrap();
+        self.configure(log, Setting::DeleteRetentionMs, 0).await;
+        self.configure(log, Setting::CleanupPolicy, COMPACT).await;
+        let compacted = async {
+            while cluster.node(0).reader(log).unwrap().compacted().tombstones < Offset(2) {
+                cluster.propose(cluster.group_of(log), || Command::Checkpoint).await;
+            }
+        };
+        timeout(TIMEOUT, compacted).await.expect("compaction removes the key and its tombstone");
+        segments
     }
 
     async fn until_removed(&self, end: Offset) {
@@ -114,30 +141,8 @@ async fn one_failing_channel_does_not_stop_the_archiving_of_others() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_compacted_segment_is_uploaded_only_after_the_older_ones_are_compacted_too() {
     let archived = Archived::start(|_| {}).await;
-    let (cluster, log, archive) = (&archived.cluster, archived.log, archived.archive());
-    archived.configure(log, Setting::LocalRetentionBytes, -1).await;
-    // The newest segment is never compacted.
-    for (key, value) in [(b"key", Some(&b"secret"[..])), (b"key", None), (b"end", Some(b"newest"))] {
-        let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
-        assert_eq!(builder.push(TimestampMs(1), Some(key), value, &[]), Ok(Pushed::Taken));
-        let (batch, append_time) =
-            (builder.build(None).unwrap().bytes().clone(), cluster.node(0).append_time());
-        cluster
-            .propose(cluster.group_of(log), || Command::Append { log, append_time, batch: batch.clone() })
-            .await;
-        archived.back_up().await;
-    }
-    let [with_key, with_tombstone, _] = archive.all_segments(log).await.unwrap()[..] else {
-        panic!("three segments")
-    };
-    archived.configure(log, Setting::DeleteRetentionMs, 0).await;
-    archived.configure(log, Setting::CleanupPolicy, COMPACT).await;
-    let compacted = async {
-        while cluster.node(0).reader(log).unwrap().compacted().tombstones < Offset(2) {
-            cluster.propose(cluster.group_of(log), || Command::Checkpoint).await;
-        }
-    };
-    timeout(TIMEOUT, compacted).await.expect("compaction removes the key and its tombstone");
+    let archive = archived.archive();
+    let [with_key, with_tombstone, _] = archived.compact_a_key_away().await;
     assert_eq!(archive.manifest(&with_key).await.unwrap().frames, None, "the archive has the original");
 
     archive.remove(&with_tombstone).await.unwrap();
@@ -145,6 +150,23 @@ async fn a_compacted_segment_is_uploaded_only_after_the_older_ones_are_compacted
     for segment in [with_key, with_tombstone] {
         assert_eq!(archive.manifest(&segment).await.unwrap().compacted_to, Offset(2));
     }
+}
+
+/// Regression: a read passed two segments without records and failed in the third. The drill restored the first two, and
+/// found nothing wrong.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_failed_read_leads_to_a_drill_of_the_segment_in_which_it_failed() {
+    let archived = Archived::start(|_| {}).await;
+    let (node, log) = (archived.cluster.node(0), archived.log);
+    let [_, with_tombstone, newest] = archived.compact_a_key_away().await;
+    archived.archive().remove(&with_tombstone).await.unwrap();
+    archived.back_up().await;
+    archived.lose(&format!("/pieces/{log}/{:020}-", newest.base.0)).await;
+
+    let mut place = Offset(0);
+    node.archive_reader().unwrap().read_at(log, &mut place, 1).await.unwrap_err();
+    node.doubt_archive(log, place);
+    archived.cluster.has_event("a drill could not restore the offsets 2..3").await;
 }
 
 /// Regression: the report, and so the verdict, knew only of failed segments. It stayed healthy while the archive got

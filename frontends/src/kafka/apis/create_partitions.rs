@@ -1,19 +1,22 @@
 //! `CreatePartitions`: adds partitions to topics.
 
-use tidelog_broker::{Broker, BrokerError};
+use tidelog_broker::{Broker, BrokerError, Share};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::kafka::{
     CreatePartitionsRequest, CreatePartitionsResponse, CreatePartitionsTopic, CreatePartitionsTopicResult,
     ErrorCode,
 };
+use tidelog_wire::lengths::wide;
 
 use super::create_topics::{check_assigned, nodes};
 use crate::kafka::errors::{self, Refused};
 
 pub(super) async fn answer(broker: &Broker, request: CreatePartitionsRequest) -> CreatePartitionsResponse {
     let mut results = Vec::with_capacity(request.topics.len());
+    let mut promised = Vec::new();
     for topic in request.topics {
-        let error = add_to_one(broker, &topic, request.validate_only).await.err();
+        let added = add_to_one(broker, &topic, request.validate_only).await;
+        let error = added.map(|shares| promised.extend(shares)).err();
         results.push(CreatePartitionsTopicResult {
             name: topic.name,
             error_code: error.as_ref().map_or(ErrorCode::NONE, |(code, _)| *code),
@@ -23,7 +26,12 @@ pub(super) async fn answer(broker: &Broker, request: CreatePartitionsRequest) ->
     CreatePartitionsResponse { results, ..CreatePartitionsResponse::default() }
 }
 
-async fn add_to_one(broker: &Broker, topic: &CreatePartitionsTopic, only_check: bool) -> Result<(), Refused> {
+/// With `only_check`, returns the shares that the partitions would take. They count for the next topics of the request.
+async fn add_to_one(
+    broker: &Broker,
+    topic: &CreatePartitionsTopic,
+    only_check: bool,
+) -> Result<Vec<Share>, Refused> {
     let refused = |error: &BrokerError| (errors::of_change(error), error.to_string());
     let allowed = broker.check(Operation::Alter, ResourceKind::Channel, &topic.name);
     allowed.map_err(|error| refused(&error))?;
@@ -41,10 +49,11 @@ async fn add_to_one(broker: &Broker, topic: &CreatePartitionsTopic, only_check: 
         let replicas = assigned.iter().map(|partition| partition.broker_ids.as_slice());
         check_assigned(assigned.len() == more, replicas, &nodes(broker))?;
     }
-    if only_check {
-        return Ok(());
-    }
-    broker.set_partitions(&topic.name, wanted).await.map_err(|error| {
+    let added = match only_check {
+        true => broker.admit_partitions(0, wide(more)),
+        false => broker.set_partitions(&topic.name, wanted).await.map(|()| Vec::new()),
+    };
+    added.map_err(|error| {
         if matches!(error, BrokerError::InvalidRequest { .. }) {
             (ErrorCode::INVALID_PARTITIONS, error.to_string())
         } else {

@@ -12,6 +12,7 @@ use tidelog_wire::ids::{ChannelUuid, Generation};
 use tidelog_wire::kafka::{
     CreatableTopic, CreatableTopicResult, CreateTopicsRequest, CreateTopicsResponse, ErrorCode,
 };
+use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{CHANNELS_PER_REQUEST_MAX, ChannelStart, CreatedChannel, NewChannel};
 
 use super::configs;
@@ -36,11 +37,8 @@ pub(super) async fn answer(
         .map(|(name, topic)| (name, topic.and_then(|topic| check(broker, topic, &nodes, node_settings))))
         .collect();
     let valid: Vec<&Checked> = checked.iter().filter_map(|(_, new)| new.as_ref().ok()).collect();
-    let created: Vec<Result<CreatedChannel, Refused>> = if request.validate_only {
-        valid.iter().map(|(new, _)| only_check(broker, &new.name)).collect()
-    } else {
-        create_all(broker, &valid).await
-    };
+    let created: Vec<Result<CreatedChannel, Refused>> =
+        if request.validate_only { check_all(broker, &valid) } else { create_all(broker, &valid).await };
     let mut created = created.into_iter();
     let topics = checked.into_iter().map(|(name, new)| {
         let result = new.and_then(|new| Ok((created.next().unwrap_or_else(no_result)?, new)));
@@ -81,6 +79,19 @@ fn no_result<T>() -> Result<T, Refused> {
 pub(super) fn nodes(broker: &Broker) -> BTreeSet<i32> {
     let nodes = broker.metadata(Some(&[])).map(|found| found.nodes).unwrap_or_default();
     nodes.iter().filter_map(|node| i32::try_from(node.node.get()).ok()).collect()
+}
+
+/// Validates the topics. If they exceed the share of the client together, all are refused.
+pub(super) fn check_all(broker: &Broker, new: &[&Checked]) -> Vec<Result<CreatedChannel, Refused>> {
+    let results: Vec<_> = new.iter().map(|(new, _)| only_check(broker, &new.name)).collect();
+    let possible = new.iter().zip(&results).filter(|(_, result)| result.is_ok());
+    let partitions = possible.clone().map(|((new, _), _)| u64::from(new.partitions)).sum();
+    let refused = broker.admit_partitions(wide(possible.count()), partitions).err();
+    let refused = refused.map(|error| (errors::of_change(&error), error.to_string()));
+    results
+        .into_iter()
+        .map(|result| result.and_then(|created| refused.clone().map_or(Ok(created), Err)))
+        .collect()
 }
 
 fn only_check(broker: &Broker, name: &str) -> Result<CreatedChannel, Refused> {

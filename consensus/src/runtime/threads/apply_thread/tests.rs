@@ -71,7 +71,7 @@ impl World {
 
     /// Applies an entry that was proposed here, and returns the proposer's answer.
     fn apply_proposed(&mut self, index: u64) -> oneshot::Receiver<Reply> {
-        let (token, told) = self.thread.waiters.enter();
+        let (token, told) = self.thread.waiters.enter(None);
         let entries = vec![Committed { token: Some(token), ..append(index) }];
         self.thread.take(ApplyInput::Apply(ApplyTask { group: GROUP, entries }));
         told

@@ -3,15 +3,16 @@
 use std::num::NonZeroU32;
 
 use tidelog_broker::test_node::{LIMITS, TestNode, acl, change_access, set_quota};
-use tidelog_broker::{Broker, Principal};
+use tidelog_broker::{Broker, NewSettings, Principal};
 use tidelog_tls::scram::{ScramHash, ScramKeys};
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 use tidelog_wire::kafka::*;
-use tidelog_wire::protocol::{AccessRequest, MemberGroup, Want, WantedReplica};
+use tidelog_wire::protocol::{AccessRequest, MemberGroup, NewChannel, Want, WantedReplica};
 use tidelog_wire::quotas::Rates;
 
 use super::bindings::{ALL, ALLOW, ANY, CLUSTER, GROUP, LITERAL, MATCH, PREFIXED, TOPIC, TRANSACTIONAL_ID};
 use super::{acls, credentials, describe_quorum, elect_leaders, list_partition_reassignments, quotas};
+use crate::kafka::apis::{create_partitions, create_topics};
 
 const READ: i8 = 3;
 const WRITE: i8 = 4;
@@ -359,4 +360,35 @@ fn a_replica_moves_until_its_group_has_the_wanted_members() {
     assert_eq!(moved, Some([vec![6, 7, 5], vec![7], vec![5]]));
     let replaced = moving(&[(5, Want::Gone), (6, Want::Voter), (5, Want::Voter)], &[0, 1]);
     assert_eq!(replaced, Some([vec![5, 6], vec![5], vec![]]));
+}
+
+/// Regression: a request that only validates ignored the client's share, and so promised what the real one refused.
+#[tokio::test]
+async fn a_request_that_only_validates_is_refused_beyond_the_share_of_partitions() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    change_access(&own, AccessRequest::Allow(acl("user:eve", "create,alter", "channel:*"))).await;
+    let eve = own.serve_as(Principal::User("eve".to_owned()));
+    let topic = |number, partitions| NewChannel {
+        name: format!("topic-{number}"),
+        partitions,
+        replicas: None,
+        segment_bytes: None,
+    };
+    let check = |count| {
+        let topics: Vec<_> =
+            (0..count).map(|number| (topic(number, 3_750), NewSettings::default())).collect();
+        create_topics::check_all(&eve, &topics.iter().collect::<Vec<_>>()).remove(0)
+    };
+    check(10).unwrap();
+    assert!(check(11).unwrap_err().1.contains("would have 41250 partitions"));
+
+    let mut topics = Vec::new();
+    for new in [topic(0, 1), topic(1, 1)] {
+        topics.push(CreatePartitionsTopic { name: new.name.clone(), count: 20_000, assignments: None });
+        eve.create_channel(new).await.unwrap();
+    }
+    let request = CreatePartitionsRequest { topics, timeout_ms: 10_000, validate_only: true };
+    let refused = create_partitions::answer(&eve, request).await.results.remove(1).error_message;
+    assert!(refused.unwrap().contains("would have 40000 partitions"));
 }
