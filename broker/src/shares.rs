@@ -61,7 +61,8 @@ struct State {
 #[derive(Debug)]
 struct Refusal {
     time: Duration,
-    asked: u64,
+    /// The part of the use that was not stored: what the principal held and asked for.
+    unstored: u64,
     in_use: InUse,
     need: Need,
 }
@@ -185,7 +186,8 @@ impl Budget {
         else {
             return Ok(());
         };
-        let used = last.in_use.used.saturating_sub(last.asked).saturating_add(amount);
+        let held = state.used_by.get(owner).copied().unwrap_or(0);
+        let used = last.in_use.used.saturating_sub(last.unstored).saturating_add(held).saturating_add(amount);
         if used > last.in_use.max { Err(InUse { used, ..last.in_use.clone() }) } else { Ok(()) }
     }
 
@@ -216,7 +218,9 @@ impl Budget {
             (new, _) => new,
         };
         if in_use.owner.is_some() {
-            state.refused.insert(in_use.owner.clone(), Refusal { time, asked, in_use: in_use.clone(), need });
+            let refusal =
+                Refusal { time, unstored: held.saturating_add(asked), in_use: in_use.clone(), need };
+            state.refused.insert(in_use.owner.clone(), refusal);
         }
     }
 

@@ -44,6 +44,17 @@ async fn what_is_stored_and_what_is_about_to_be_stored_count_together() {
     assert!(budget.admit((&user("bob"), 20), 70, || Stored { own: 0, all: 70 }).is_ok());
 }
 
+/// Regression: after a request that only validated, its partitions counted for another second.
+#[tokio::test(start_paused = true)]
+async fn what_was_never_stored_does_not_count_after_a_refusal() {
+    let (budget, eve) = (Budget::new(100, Effects::paused().clock), user("eve"));
+    let admit = |amount| budget.admit((&eve, amount), 100, || Stored { own: 10, all: 10 });
+    let validated = admit(60).unwrap();
+    assert_eq!(admit(10).unwrap_err().used, 80);
+    drop(validated);
+    admit(10).unwrap();
+}
+
 /// A queue empties whenever the disk has synced, also under a flood.
 #[tokio::test(start_paused = true)]
 async fn a_principal_is_named_if_it_fills_a_queue_again_and_again() {
