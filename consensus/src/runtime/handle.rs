@@ -526,9 +526,9 @@ impl Drop for Waiting {
             }
             IfDropped::WaitUntil(end) => {
                 let reply = std::mem::replace(&mut self.reply, oneshot::channel().1);
-                let heir =
+                let waiting =
                     Self { shared: Arc::clone(shared), group, token, reply, if_dropped: IfDropped::Forget };
-                let answer = heir.reply(end.saturating_sub(shared.clock.now()));
+                let answer = waiting.reply(end.saturating_sub(shared.clock.now()));
                 shared.executor.spawn(Box::pin(async move { drop(answer.await) }));
             }
         }

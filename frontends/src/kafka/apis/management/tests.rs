@@ -390,5 +390,5 @@ async fn a_request_that_only_validates_is_refused_beyond_the_share_of_partitions
     }
     let request = CreatePartitionsRequest { topics, timeout_ms: 10_000, validate_only: true };
     let refused = create_partitions::answer(&eve, request).await.results.remove(1).error_message;
-    assert!(refused.unwrap().contains("would have 40000 partitions"));
+    assert!(refused.unwrap().contains("its share of the cluster is 37500"));
 }
