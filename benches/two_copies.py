@@ -1,6 +1,6 @@
 """Does the disk work of nodes under large batches, and nothing else. Prints the rate in records of 1 KiB per second.
 
-Usage: python3 benches/two_copies.py DIR [--nodes N] [--seconds S] [--copies 1|2]
+Usage: python3 benches/two_copies.py DIR [--nodes N] [--seconds S] [--copies 1|2] [--records N]
 
 In each round, a node appends a batch to each of four segments. It writes the same batches to its raft log, and syncs
 that. Another thread syncs the segments after each 64 MiB, as a checkpoint does. With `--copies 1`, the segments are
@@ -14,10 +14,9 @@ import pathlib
 import tempfile
 import time
 
-PARTITIONS, RECORDS = 4, 1_000
-BATCH = os.urandom(RECORDS * 1_024)
+PARTITIONS = 4
 REFERENCE = bytes(100)
-ROUNDS_OF_A_CHECKPOINT = 16
+RECORDS_OF_A_CHECKPOINT = 64_000
 # The raft log uses its files again, so most of its writes allocate nothing.
 RAFT_LOG_BYTES = 256 << 20
 
@@ -27,26 +26,27 @@ def sync_all(files):
         os.fdatasync(file)
 
 
-def node(folder, seconds, copies):
+def node(folder, seconds, copies, records):
     """Returns the records per second of one node."""
     folder.mkdir()
     raft_log, *segments = (os.open(folder / str(name), os.O_WRONLY | os.O_CREAT) for name in range(1 + PARTITIONS))
-    entries = (BATCH if copies == 2 else REFERENCE) * PARTITIONS
+    batch = os.urandom(records * 1_024)
+    entries = (batch if copies == 2 else REFERENCE) * PARTITIONS
     start, rounds = time.monotonic(), 0
     with concurrent.futures.ThreadPoolExecutor(1) as checkpointer:
         checkpoint = checkpointer.submit(sync_all, [])
         while time.monotonic() < start + seconds:
             for segment in segments:
-                os.write(segment, BATCH)
+                os.write(segment, batch)
             if copies == 1:
                 sync_all(segments)
             os.pwrite(raft_log, entries, rounds * len(entries) % RAFT_LOG_BYTES)
             os.fdatasync(raft_log)
             rounds += 1
-            if rounds % ROUNDS_OF_A_CHECKPOINT == 0:
+            if rounds * PARTITIONS * records % RECORDS_OF_A_CHECKPOINT < PARTITIONS * records:
                 checkpoint.result()
                 checkpoint = checkpointer.submit(sync_all, segments)
-        return rounds * PARTITIONS * RECORDS / (time.monotonic() - start)
+        return rounds * PARTITIONS * records / (time.monotonic() - start)
 
 
 def main():
@@ -55,10 +55,11 @@ def main():
     parser.add_argument("--nodes", type=int, default=1)
     parser.add_argument("--seconds", type=float, default=20)
     parser.add_argument("--copies", type=int, choices=[1, 2], default=2)
+    parser.add_argument("--records", type=int, default=1_000, help="of a batch; 16 are 64 in flight")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(dir=options.dir) as folder, concurrent.futures.ThreadPoolExecutor(options.nodes) as nodes:
         folders = [pathlib.Path(folder, str(number)) for number in range(options.nodes)]
-        print(round(min(nodes.map(lambda own: node(own, options.seconds, options.copies), folders))))
+        print(round(min(nodes.map(lambda own: node(own, options.seconds, options.copies, options.records), folders))))
 
 
 main()

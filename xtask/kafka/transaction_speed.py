@@ -3,9 +3,9 @@
 Usage: transaction_speed.py PROGRAMS [--before DIR] [--rounds N] [--seconds S]
 
 Each row compares two loads. They run directly after each other, in alternating order, and the row has the median of
-the rounds. So a change of the machine's speed affects both. `--before` names the programs of an older build: new
-clusters of both builds then show whether logs without transactions have become slower. The exit code is 1 if a row
-misses its target.
+these pairs. So a change of the machine's speed affects both. Short loads have several pairs in a round. `--before`
+names the programs of an older build: new clusters of both builds then show whether logs without transactions have
+become slower. The exit code is 1 if a row misses its target.
 
 Measure release builds, on a machine that does nothing else.
 """
@@ -31,11 +31,11 @@ TRANSACTION_SECONDS = 0.1
 QUEUED_MAX = 4_000
 # The log that the consumers read, and the records of each of its transactions.
 READ_RECORDS, READ_TRANSACTION = 200_000, 1_000
-READ_PASSES = 5
+# Pairs in a round. A read takes a quarter of a second, and differs by a fifth from the next one.
+READ_PAIRS, WRITE_PAIRS = 10, 4
 # Two builds count as equally fast down to this ratio, because two runs of one build differ too.
 EQUAL = 0.95
 ISOLATION_LEVELS = ["read_committed", "read_uncommitted"]
-PLAIN_LOADS = ["single appends", "idempotent batches", "reads without transactions"]
 NUMBERS = itertools.count()
 
 
@@ -73,23 +73,23 @@ class Loads:
         time.sleep(1)
         os.sync()
 
-    def singles(self, is_transactional):
+    def singles(self, is_transactional, pairs=1):
         """One record at a time. The partitions take turns, so most are not in the home of the transactional id."""
         with self.producing(is_transactional, linger_ms=0) as (producer, topic):
             start, count = time.monotonic(), 0
-            while time.monotonic() < start + self.seconds:
+            while time.monotonic() < start + self.seconds / pairs:
                 with unit(producer, is_transactional):
                     producer.produce(topic, VALUE, partition=count % PARTITIONS)
                 count += 1
             return count / (time.monotonic() - start)
 
-    def batches(self, is_transactional):
+    def batches(self, is_transactional, pairs=1):
         """As many records as possible. Without transactions, the producer waits for all of them only at the end."""
         with self.producing(is_transactional, linger_ms=5) as (producer, topic):
-            start, count = time.monotonic(), 0
-            while time.monotonic() < start + self.seconds:
+            start, count, seconds = time.monotonic(), 0, self.seconds / pairs
+            while time.monotonic() < start + seconds:
                 with unit(producer, is_transactional):
-                    end = time.monotonic() + (TRANSACTION_SECONDS if is_transactional else self.seconds)
+                    end = time.monotonic() + (TRANSACTION_SECONDS if is_transactional else seconds)
                     while time.monotonic() < end:
                         count += offer(producer, topic, count % PARTITIONS)
             return count / (time.monotonic() - start)
@@ -104,11 +104,7 @@ class Loads:
             return topic
 
     def read(self, is_transactional, isolation):
-        """One pass takes less than a second, and is too short to compare."""
         topic = self.filled(is_transactional)
-        return statistics.median(self.read_once(topic, isolation) for _ in range(READ_PASSES))
-
-    def read_once(self, topic, isolation):
         settings = {"bootstrap.servers": self.cluster.servers, "group.id": "unused", "enable.auto.commit": False}
         # By default, the client pauses for a second whenever its queue is full.
         consumer = Consumer(settings | {"isolation.level": isolation, "fetch.queue.backoff.ms": 1})
@@ -157,10 +153,20 @@ def new_cluster(programs, seconds):
             cluster.down()
 
 
-def without_transactions(programs, seconds):
-    """The rates of `PLAIN_LOADS`. A cluster that has run other loads would still be deleting their files."""
-    with new_cluster(programs, seconds) as loads:
-        return loads.singles(False), loads.batches(False), loads.read(False, "read_committed")
+def without_transactions(builds, seconds, order):
+    """The pairs of one round, by load. A cluster that has run other loads would still be deleting their files."""
+    plain = {
+        "single appends": (WRITE_PAIRS, lambda loads: loads.singles(False, WRITE_PAIRS)),
+        "idempotent batches": (WRITE_PAIRS, lambda loads: loads.batches(False, WRITE_PAIRS)),
+        "reads without transactions": (READ_PAIRS, lambda loads: loads.read(False, "read_committed")),
+    }
+    first, second = builds[::order]
+    with new_cluster(first, seconds) as one, new_cluster(second, seconds) as other:
+        results = {}
+        for name, (pairs, load) in plain.items():
+            both = (functools.partial(load, loads) for loads in (one, other))
+            results[name] = [pair[::order] for pair in alternate(*both, pairs)]
+        return results
 
 
 def alternate(measured, reference, rounds):
@@ -188,17 +194,18 @@ def main():
     options = parser.parse_args()
     with new_cluster(options.programs, options.seconds) as loads:
         committed, uncommitted = (functools.partial(loads.read, True, level) for level in ISOLATION_LEVELS)
+        singles, batches = ([functools.partial(load, kind) for kind in (True, False)] for load in (loads.singles, loads.batches))
         rows = [
-            ("transactions of one record / single appends", 1 / 6, lambda: loads.singles(True), lambda: loads.singles(False)),
-            ("transactions of 100 ms / idempotent batches", 0.9, lambda: loads.batches(True), lambda: loads.batches(False)),
-            ("read_committed / read_uncommitted", 0.9, committed, uncommitted),
+            ("transactions of one record / single appends", 1 / 6, singles, 1),
+            ("transactions of 100 ms / idempotent batches", 0.9, batches, 1),
+            ("read_committed / read_uncommitted", 0.9, (committed, uncommitted), READ_PAIRS),
         ]
-        results = [row(name, target, alternate(*both, options.rounds)) for name, target, *both in rows]
+        results = [row(name, target, alternate(*both, options.rounds * pairs)) for name, target, both, pairs in rows]
     if options.before:
-        builds = [functools.partial(without_transactions, build, options.seconds) for build in (options.programs, options.before)]
-        rounds = alternate(*builds, options.rounds)
-        for number, name in enumerate(PLAIN_LOADS):
-            results.append(row(f"{name}: this build / before", EQUAL, [(new[number], old[number]) for new, old in rounds]))
+        builds = options.programs, options.before
+        rounds = [without_transactions(builds, options.seconds, (-1) ** number) for number in range(options.rounds)]
+        for name in rounds[0]:
+            results.append(row(f"{name}: this build / before", EQUAL, [pair for one in rounds for pair in one[name]]))
     sys.exit(0 if all(results) else 1)
 
 
