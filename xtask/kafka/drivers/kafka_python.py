@@ -1,6 +1,9 @@
 """Driver for kafka-python. `serve` describes the commands."""
 
+import concurrent.futures
+import logging
 import sys
+import threading
 
 from kafka import ConsumerRebalanceListener, KafkaAdminClient, KafkaConsumer, KafkaProducer, TopicPartition
 from kafka.admin import ConfigResource, ConfigResourceType, NewTopic
@@ -17,6 +20,45 @@ class Listener(ConsumerRebalanceListener):
         self.callbacks += 1
 
     on_partitions_revoked = on_partitions_lost = on_partitions_assigned
+
+
+class LostRequests(logging.Handler):
+    """Gives up a call of a transaction whose request the client has lost.
+
+    kafka-python 3.0.12 may drop such a request while a node fails, and its call then never returns. It logs a warning, and
+    only after that does a call get a deadline. So a node that never answers still fails the test.
+    """
+
+    WARNING = "Got an exception when trying to find a node"
+    PATIENCE_SECONDS = 5
+
+    def __init__(self):
+        super().__init__()
+        self.has_warned = False
+        logging.getLogger("kafka.producer.sender").addHandler(self)
+
+    def emit(self, record):
+        self.has_warned |= self.WARNING in record.getMessage()
+
+    def call(self, method, *arguments):
+        self.has_warned, result = False, concurrent.futures.Future()
+
+        def run():
+            try:
+                result.set_result(method(*arguments))
+            except Exception as error:
+                result.set_exception(error)
+
+        threading.Thread(target=run, daemon=True).start()
+        while True:
+            had_warned = self.has_warned
+            if concurrent.futures.wait([result], self.PATIENCE_SECONDS).done:
+                return result.result()
+            if had_warned:
+                raise TimeoutError("the client has lost its request")
+
+
+LOST = LostRequests()
 
 
 class Client:
@@ -111,7 +153,7 @@ class Client:
             request_timeout_ms=send_ms,
             reconnect_backoff_max_ms=RECONNECT_MS,
         )
-        self.producer.init_transactions()
+        LOST.call(self.producer.init_transactions)
 
     def begin(self):
         self.producer.begin_transaction()
@@ -121,10 +163,10 @@ class Client:
             future.get(timeout=SECONDS_MAX)
 
     def commit(self):
-        self.producer.commit_transaction()
+        LOST.call(self.producer.commit_transaction)
 
     def abort(self):
-        self.producer.abort_transaction()
+        LOST.call(self.producer.abort_transaction)
 
     def subscribe(self, group, topic, session_ms, heartbeat_ms):
         if self.consumer:
@@ -146,7 +188,7 @@ class Client:
 
     def stage(self, topic, positions):
         offsets = {TopicPartition(topic, partition): OffsetAndMetadata(offset, "", -1) for partition, offset in positions}
-        self.producer.send_offsets_to_transaction(offsets, self.consumer.group_metadata())
+        LOST.call(self.producer.send_offsets_to_transaction, offsets, self.consumer.group_metadata())
 
     @property
     def admin(self):
