@@ -28,6 +28,10 @@ tidelog_consensus::metrics! {
         fetch_records: Counter = "tidelog_fetch_records_total",
         /// Bytes of batches in fetch responses.
         fetch_bytes: Counter = "tidelog_fetch_bytes_total",
+        /// Records that work queues have given up, with or without a dead letter.
+        queue_given_up: Counter = "tidelog_queue_given_up_records_total",
+        /// Records that retention, a trim or compaction removed before a work queue had finished them.
+        queue_removed: Counter = "tidelog_queue_removed_records_total",
         /// Accepted native connections.
         connections_opened: Counter = "tidelog_native_connections_opened_total",
         /// Closed native connections.

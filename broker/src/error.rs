@@ -97,6 +97,38 @@ pub enum BrokerError {
          tear it; nothing was done: find the id with `tidelog channel describe`, and abort that"
     )]
     HasHome { log: LogId, producer: ProducerId },
+    #[error(
+        "E2430 log {log}: this worker does not hold the lock of offset {offset}; nothing was acknowledged, and the records may be \
+         delivered again: renew locks in time, or raise `share.record.lock.duration.ms` of the group"
+    )]
+    LockLost { log: LogId, offset: Offset },
+    #[error(
+        "E2431 share group `{group}` has no queues for channel `{channel}`, or no longer; nothing was done: start the worker again"
+    )]
+    NotSubscribed { group: String, channel: String },
+    #[error(
+        "E2432 the header `tidelog-deliver-at` needs a time in ms since 1970, but {reason}; nothing was appended: correct the \
+         time, or raise `retention.ms` of the channel"
+    )]
+    InvalidDeliveryTime { reason: String },
+    #[error(
+        "E2433 `{name}` is a consumer group, and a share group cannot have its name; nothing was done: choose another name, or \
+         delete the consumer group"
+    )]
+    ConsumerGroupExists { name: String },
+    #[error(
+        "E2434 share group `{group}` has members, locked records or unwritten dead letters; nothing was changed: stop its workers, \
+         and repeat the request once `tidelog group describe` shows none of these"
+    )]
+    QueuesInUse { group: String },
+    #[error(
+        "E2435 share group `{group}` has its most members, or the client has its share of their memory; the member was not \
+         added: stop other members"
+    )]
+    TooManyMembers { group: String },
+    /// Another node has not done its part of the request. The reply has its own code.
+    #[error(transparent)]
+    Forwarded(ErrorReply),
     /// Something that the request needs is not ready yet, or is busy.
     #[error("E2114 {what} is not ready yet; nothing was done: retry shortly")]
     NotReady { what: String },
@@ -237,7 +269,18 @@ impl BrokerError {
             Self::Transaction(_) | Self::NotAborted { .. } | Self::HasHome { .. } => {
                 (ErrorCode::InvalidRequest, Retry::Never)
             }
-            Self::NotReady { .. } => (ErrorCode::NotReady, Retry::Here { after_ms: NOT_READY_MS }),
+            Self::LockLost { .. } => (ErrorCode::LockLost, Retry::Never),
+            Self::NotSubscribed { .. } => (ErrorCode::NotSubscribed, Retry::Never),
+            Self::InvalidDeliveryTime { .. } => (ErrorCode::InvalidBatch, Retry::Never),
+            Self::ConsumerGroupExists { .. } | Self::QueuesInUse { .. } | Self::TooManyMembers { .. } => {
+                (ErrorCode::InvalidRequest, Retry::Never)
+            }
+            // The leader that the reply names is not the one that the client needs.
+            Self::NotReady { .. }
+            | Self::Forwarded(ErrorReply { retry: Retry::Leader | Retry::Here { .. }, .. }) => {
+                (ErrorCode::NotReady, Retry::Here { after_ms: NOT_READY_MS })
+            }
+            Self::Forwarded(reply) => (reply.code.clone(), reply.retry),
             Self::DamagedRange { start, end, .. } | Self::UnreadableRange { start, end, .. } => {
                 (ErrorCode::DamagedRange { start: *start, end: *end }, Retry::Never)
             }

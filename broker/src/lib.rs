@@ -20,6 +20,7 @@
 //! | `channels` | create, change, delete and trim channels; settings, cursors, producer ids |
 //! | `groups` | consumer groups: members, assignments and offsets |
 //! | `transactions` | transactional producers: their homes, commits and timeouts |
+//! | `queues` | work queues and share groups: locks, retries, dead letters, delays |
 //! | `cluster` | nodes, distribution of replicas and leaders, readiness |
 //! | `health` | the health verdict |
 //! | `requests` | requests of the native protocol, on this node or on the one that must answer |
@@ -50,6 +51,7 @@ mod groups;
 mod health;
 mod metrics_page;
 mod place;
+mod queues;
 mod records;
 mod requests;
 mod shares;
@@ -92,6 +94,7 @@ pub use effects::{Effects, Random, SystemRandom};
 pub use error::BrokerError;
 pub use groups::{ClientInfo, ConsumerGroups, GroupSettings, JoinOptions, compile_pattern};
 use place::read_barrier;
+pub use queues::{Parcel, TakeLimits, TakenRecords, WorkQueues, Worker};
 pub use records::batches::Checked;
 pub use records::committed::Isolation;
 pub use records::fetch::{FetchLimits, Fetched, LogFetch, RESPONSE_BYTES_OWN, ResponseBudget};
@@ -119,6 +122,9 @@ const TIME_LOOKUPS_MAX: usize = 4;
 /// So one principal gets only a quarter of them.
 const ARCHIVE_READS_MAX: usize = 64;
 
+/// So many cached times of delayed records need 16 MiB during a search.
+pub const DELAYED_CACHED: usize = 400_000;
+
 /// A result that comes later.
 pub type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
@@ -139,6 +145,8 @@ pub struct Limits {
     pub groups: GroupSettings,
     /// Longest timeout that a transactional producer may ask for.
     pub transaction_timeout: Duration,
+    /// Most delayed records whose times the work queues of this node keep in memory. A server has [`DELAYED_CACHED`].
+    pub delayed_cached: usize,
     /// Whether a node that is cut off serves records to administrators, whose certificates may be revoked by now.
     pub admins_when_cut_off: bool,
 }
@@ -170,6 +178,8 @@ struct Shared {
     buckets: access::buckets::Buckets,
     coordinator: OnceLock<Arc<groups::coordinator::Coordinator>>,
     transactions: OnceLock<TransactionCoordinator>,
+    queues: queues::table::QueueTable,
+    share_members: queues::members::Members,
     searches: records::committed::Searches,
     copied_since: transactions::held::FirstSeen,
     time_lookups: Turns,
@@ -227,6 +237,8 @@ impl Broker {
             buckets: access::buckets::Buckets::default(),
             coordinator: OnceLock::new(),
             transactions: OnceLock::new(),
+            queues: queues::table::QueueTable::new(&health),
+            share_members: queues::members::Members::new(&health),
             searches: records::committed::Searches::default(),
             copied_since: transactions::held::FirstSeen::default(),
             time_lookups: Turns::new(TIME_LOOKUPS_MAX),
@@ -272,6 +284,9 @@ impl Broker {
             effects
                 .executor
                 .spawn(Box::pin(transactions::timers::run(Arc::downgrade(&self.shared), effects.clone())));
+            effects
+                .executor
+                .spawn(Box::pin(queues::timers::run(Arc::downgrade(&self.shared), effects.clone())));
             TransactionCoordinator::new(handle.clone(), effects.clone())
         });
         handle.serve_brokers(requests::forwarding::service(Arc::downgrade(&self.shared)));

@@ -87,6 +87,7 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
             broker.browse_with(request, Isolation::Committed).await.map(Answer::Browsed)
         }
         Request::Transactions(request) => broker.transactions().answer(request).await,
+        Request::Queues(request) => Box::pin(broker.queues().answer(request)).await,
         Request::Produce { .. }
         | Request::Copy { .. }
         | Request::Fetch(_)

@@ -63,6 +63,7 @@ pub use data::expiry::EXPIRY_MS;
 pub use data::home::{HOME_BYTES_MAX, Home, Phase, Transactional};
 pub use data::marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks, SharedMarks};
 pub use data::participant::{PARTS_MAX, Part, Participant};
+pub use data::queues::{QUEUE_WEIGHT_MAX, Queue, Queues, RecordCounts, SharedQueues};
 pub use data::transaction_state::{SharedTransactions, TransactionState};
 pub use early_syncs::EarlySync;
 pub use error::ApplyError;
@@ -70,7 +71,7 @@ pub use expiry::{Expiries, PRODUCER_EXPIRY_DELAY};
 pub(crate) use genesis::{founded_checkpoint, rebuilt_state};
 pub use genesis::{genesis_checkpoint, group_genesis};
 pub use readers::LogReaders;
-pub(crate) use salvaged::{fence_transactional_ids, follow_transactions};
+pub(crate) use salvaged::{continue_queues, fence_transactional_ids, follow_transactions};
 pub use versions::APPLY_VERSION;
 
 use crate::core::{ApplyTask, CheckpointFacts, Committed, Token, WriteAhead};
@@ -83,6 +84,8 @@ use reconcile::GroupProgress;
 
 /// Most logs whose frames are written ahead of one write of the raft log. Each costs a sync.
 const LOGS_AHEAD_MAX: usize = 4;
+/// A change of a work queue is quick up to this size of its entry.
+const QUICK_QUEUE_BYTES: u64 = 4096;
 /// From this apply version on, no release runs here that cannot read a reference.
 const REFERENCES_VERSION: u16 = 2;
 
@@ -406,8 +409,8 @@ impl Machines {
         after_checkpoint.inspect_err(|error| self.stop(*group, error))
     }
 
-    /// Whether the task only appends to existing segments that have enough space. Then it creates
-    /// no file and syncs nothing.
+    /// Whether the task only appends to existing segments that have enough space, and changes work queues. Then it
+    /// creates no file and syncs nothing.
     #[must_use]
     pub fn is_quick(&self, task: &ApplyTask) -> bool {
         let Some(logs) = self.logs_of(task.group) else { return false };
@@ -419,6 +422,7 @@ impl Machines {
             let entry = &committed.entry;
             let bytes = u64::try_from(entry.data.len()).unwrap_or(u64::MAX);
             entry.data.is_empty() && entry.context.is_empty()
+                || entry::is_of_queues(&entry.context) && bytes <= QUICK_QUEUE_BYTES
                 || entry::routed_log(&entry.context).is_some_and(|log| logs.has_space(log, bytes))
         })
     }

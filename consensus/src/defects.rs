@@ -239,6 +239,28 @@ defects! {
     WriteAheadOfAnything: Long,
     /// A repair replaces files that the raft log refers to.
     RepairOverReferences: Long,
+    /// A checkpoint omits the waiting records of a queue.
+    CheckpointWithoutWaiting: Long,
+    /// Apply takes a change of a queue that was decided for another state.
+    IgnoreRevision: Long,
+    /// An acknowledgement is confirmed before its entry is committed.
+    ConfirmBeforeCommit: Long,
+    /// Records are delivered before their locks are committed.
+    DeliverBeforeCommit: Long,
+    /// The timer of an earlier lock ends a later one.
+    KeepOldTimer: Long,
+    /// A late release ends the lock of another worker.
+    ReleaseAnyLock: Long,
+    /// A batch of dead letters is repeated under a new producer.
+    NewSequenceForLetter: Long,
+    /// Dead records are finished although their letters may not be stored.
+    FinishWithoutLetter: Long,
+    /// The mark of delayed records covers all records with the same time.
+    MarkWithoutOffset: Long,
+    /// A queue delivers a delayed record at once if it is due, without moving its mark.
+    SkipByClock: Long,
+    /// The queue of an added partition or a recreated channel begins at the end of its log.
+    LaterLogAtEnd: Long,
 }
 
 thread_local! {

@@ -11,7 +11,7 @@
 //! diverge from the others.
 //!
 //! Each kind of command has one table, which gives its number and its fields in order: `Command` here,
-//! and the enums in `log`, `consumers`, `transactions` and `meta`. [`tidelog_wire::fields`] encodes the fields.
+//! and the enums in `log`, `consumers`, `transactions`, `queues` and `meta`. [`tidelog_wire::fields`] encodes the fields.
 //!
 //! Not here: the effect of a command ([`crate::apply`]) and its result ([`crate::outcome`]).
 
@@ -20,6 +20,7 @@ mod ends;
 pub mod events;
 mod log;
 mod meta;
+pub mod queues;
 pub mod settings;
 #[cfg(test)]
 mod tests;
@@ -43,6 +44,7 @@ pub use meta::{
     AccessChange, Audited, ChannelChange, ChannelStart, MEMBERS_MAX, MetaCommand, NewChannel, NodeRecord,
     Replication, Want,
 };
+use queues::QueueCommand;
 pub use settings::{Setting, Settings};
 pub use transactions::{
     Decision, EndRule, Joined, Permit, TRANSACTION_LOGS_MAX, Transaction, TransactionCommand,
@@ -56,6 +58,8 @@ pub const LOGS_PER_ENTRY_MAX: usize = ITEMS_MAX;
 
 /// The number of [`Command::Append`].
 const APPEND: u8 = 1;
+/// The number of [`Command::Queues`].
+const QUEUES: u8 = 13;
 /// The numbers of the commands with a batch.
 const WITH_BATCH: [u8; 4] = [APPEND, 2, 3, 11];
 
@@ -119,6 +123,8 @@ encode_enum! {
         },
         /// Changes the transactions that this group decides or takes part in. Data groups only.
         12 = Transactions(command: TransactionCommand),
+        /// Changes the work queues of this group's logs. Data groups only.
+        13 = Queues(command: QueueCommand),
     }
 }
 
@@ -297,6 +303,12 @@ pub fn routed_log(context: &[u8]) -> Option<LogId> {
     head.only("version", ENTRY_VERSION).ok()?;
     head.only("kind", [APPEND, 0]).ok()?;
     head.get("log").ok()
+}
+
+/// Whether the context is that of [`Command::Queues`], which changes no file.
+pub(crate) fn is_of_queues(context: &[u8]) -> bool {
+    let mut head = FieldReader::new(context);
+    head.only("version", ENTRY_VERSION).is_ok() && head.only("kind", [QUEUES, 0]).is_ok()
 }
 
 /// A limit of a list.

@@ -13,11 +13,12 @@ use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_wire::encode_enum;
 use tidelog_wire::ids::{
     BootEpoch, Chain, Generation, GroupId, Incarnation, LogId, NodeId, Offset, ProducerEpoch, ProducerId,
-    ReplicaId, TimestampMs,
+    RaftIndex, ReplicaId, TimestampMs,
 };
 use tidelog_wire::zones::{ZONE_NAME_RULE, ZONES_MAX, instead_of};
 
 use crate::apply::catalogue::node_state::NodeState;
+use crate::apply::catalogue::{GROUP_SUBSCRIPTIONS_MAX, SHARE_GROUPS_MAX, SUBSCRIPTIONS_MAX};
 use crate::entry::TRANSACTION_LOGS_MAX;
 
 encode_enum! {
@@ -79,6 +80,8 @@ encode_enum! {
         22 = Transactional { producer: ProducerEpoch, open: Option<u64> },
         /// The transactions of the group have the change, or already had it.
         23 = TransactionsChanged,
+        /// The queues have the change. It is their new revision.
+        24 = QueuesChanged { revision: RaftIndex },
     }
 }
 
@@ -108,6 +111,7 @@ impl Outcome {
             | Self::Recorded
             | Self::Transactional { .. }
             | Self::TransactionsChanged
+            | Self::QueuesChanged { .. }
             | Self::Refused(_) => false,
         }
     }
@@ -312,6 +316,42 @@ encode_enum! {
         /// The state of a transaction does not allow the command.
         #[error("{reason}")]
         55 = Transaction { reason: TransactionRefusal },
+        /// The state of a queue or a share group does not allow the command.
+        #[error("{reason}")]
+        56 = Queue { reason: QueueRefusal },
+    }
+}
+
+encode_enum! {
+    /// Why a command changed no queue or share group.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+    #[expect(missing_docs, reason = "the messages explain the refusals")]
+    pub enum QueueRefusal {
+        #[error("the queue has changed or was deleted meanwhile")]
+        1 = Stale,
+        #[error("the change breaks a rule of queues: this is a bug, report it with the node's log")]
+        2 = Invalid,
+        #[error("the queues of a raft group are at their common limit: finish their records, or delete unused share groups")]
+        3 = Full,
+        #[error("a queue has locked records or unwritten dead letters: stop its workers, and see `tidelog group describe`")]
+        4 = InUse,
+        #[error(
+            "the cluster may have {SHARE_GROUPS_MAX} share groups with {SUBSCRIPTIONS_MAX} subscriptions, and one group \
+             {GROUP_SUBSCRIPTIONS_MAX}: delete unused groups"
+        )]
+        5 = TooManyGroups,
+    }
+}
+
+impl From<QueueRefusal> for Refusal {
+    fn from(reason: QueueRefusal) -> Self {
+        Self::Queue { reason }
+    }
+}
+
+impl From<QueueRefusal> for Outcome {
+    fn from(reason: QueueRefusal) -> Self {
+        Self::Refused(reason.into())
     }
 }
 

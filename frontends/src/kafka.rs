@@ -15,7 +15,7 @@
 //! | `login` | users and their passwords |
 //! | `apis` | one file for each API |
 //! | `brokers`, `partitions` | what several APIs share |
-//! | `sessions` | fetch sessions |
+//! | `sessions`, `share_sessions` | fetch sessions; those of share consumers |
 //! | `throttling` | quotas |
 //! | `errors` | error codes |
 //!
@@ -32,6 +32,7 @@ mod frames;
 mod login;
 mod partitions;
 mod sessions;
+mod share_sessions;
 mod throttling;
 
 use std::io;
@@ -42,6 +43,7 @@ use std::time::Duration;
 use connection::Arrival;
 use login::Hashing;
 use sessions::Sessions;
+use share_sessions::ShareSessions;
 use tidelog_tls::HostCredentials;
 use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::task::JoinSet;
@@ -124,6 +126,7 @@ struct Shared {
     queue: Arc<Entrance>,
     hashing: Hashing,
     sessions: Sessions,
+    share_sessions: ShareSessions,
     /// Lines about broken connections.
     lines: Lines,
     /// Lines about failed logins.
@@ -169,6 +172,7 @@ impl KafkaFrontEnd {
             connections: Connections::new(&broker, "Kafka connections", connections),
             budget: TotalBudget::new(&broker, "bytes of Kafka responses", settings.limits.all_answer_bytes),
             sessions: Sessions::new(&broker),
+            share_sessions: ShareSessions::new(&broker),
             broker,
             settings,
             finishing: watch::Sender::new(false),

@@ -60,6 +60,10 @@ number!(
     GroupId(u64)
 );
 number!(
+    /// The subscription of a share group to a channel name, and so its queue in each log. Never reused.
+    QueueId(u64)
+);
+number!(
     /// A node of the cluster, from 0.
     NodeId(u64)
 );
@@ -128,7 +132,7 @@ pub struct LogId {
 }
 
 encode_newtype!(Offset Generation Partition GroupId NodeId ReplicaId RaftIndex Term BootEpoch);
-encode_newtype!(LeaderEpoch TimestampMs ProducerId Chain ClusterId Incarnation ChannelUuid);
+encode_newtype!(QueueId LeaderEpoch TimestampMs ProducerId Chain ClusterId Incarnation ChannelUuid);
 encode_struct!(LogId { generation, partition });
 
 /// One run of a producer. A later run with the same transactional id has a higher epoch, or another id.

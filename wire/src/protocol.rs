@@ -31,6 +31,7 @@ mod failure;
 mod frame;
 mod health;
 mod hello;
+mod queues;
 mod request;
 #[cfg(test)]
 mod tests;
@@ -64,6 +65,10 @@ pub use health::{
     NextStep, NodeHealth, NodeReport, Presence, ReplicaReport, Transfer,
 };
 pub use hello::{Hello, HelloAnswer, HelloRefusal, ServerLimits, Welcome};
+pub use queues::{
+    AcknowledgeType, Acknowledgement, Acquired, QUEUE_RECORDS_PER_REQUEST_MAX, QueueAnswer, QueueInfo,
+    QueueRequest, QueueStart, QueueStep, ShareGroupInfo, ShareGroupSummary, TakeRequest, Taken, TakenLog,
+};
 pub use request::{
     CHANNELS_PER_REQUEST_MAX, ChannelOptions, ChannelStart, FetchRequest, NewChannel, OffsetSpec, Request,
 };

@@ -23,6 +23,7 @@ use crate::limits;
 
 mod builder;
 mod compress;
+mod encoded;
 mod error;
 mod retain;
 #[cfg(test)]
@@ -32,12 +33,13 @@ mod varint;
 mod verify;
 
 pub use builder::{BatchBuilder, BuilderLimits, Pushed};
+pub use encoded::{EncodedRecord, EncodedRecords, with_records};
 pub use error::{BuildError, CodecMissing, RecordsError, RetainError};
 pub use retain::retain;
 pub use transaction::{
     ControlRecord, TransactionEnd, instead_of_aborted, instead_of_removed, transaction_end,
 };
-pub use verify::{Summary, verify};
+pub use verify::{DELIVER_AT, Summary, verify};
 
 /// Attribute bit: all records have the batch's largest timestamp.
 const LOG_APPEND_TIME: u16 = 0b1000;

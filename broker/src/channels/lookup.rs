@@ -49,6 +49,12 @@ impl FoundChannel {
         place::group_of(&self.catalogue, log).map(|_| log)
     }
 
+    /// Its UUID and its number of partitions.
+    #[must_use]
+    pub fn id_and_partitions(&self) -> Option<(ChannelUuid, u32)> {
+        self.catalogue.channel_of(self.generation).map(|channel| (channel.uuid, channel.partitions()))
+    }
+
     /// As [`Broker::leader_epoch`].
     #[must_use]
     pub fn leader_epoch(&self, partition: Partition) -> Option<LeaderEpoch> {

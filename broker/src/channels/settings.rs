@@ -175,10 +175,21 @@ impl Broker {
             current_generation(&catalogue, name, generation)?;
         }
         let subject = self.subject(&catalogue, name)?;
-        let (set, reset) = resolved(changes, &catalogue.settings_with(subject.name, subject.own))?;
+        let (set, mut reset) = resolved(changes, &catalogue.settings_with(subject.name, subject.own))?;
         self.check_promises(&set, subject.replicas)?;
         let mut after = subject.own.clone();
         after.change(set.clone(), &reset);
+        // A queue that changed its mind about a record would deliver it twice, or never.
+        if after.delays() != subject.own.delays() {
+            let text = after.delays().to_string();
+            return Err(refused(
+                Setting::DeliveryDelay,
+                &text,
+                "only the value with which a channel was created",
+            ));
+        }
+        // A node of release 0.1 cannot read the newer settings, and tools reset all that they know.
+        reset.retain(|setting| *setting < Setting::DeliveryDelay || subject.own.get(*setting).is_some());
         // Tools that keep topics equal send the same values again and again.
         if only_check || (is_current && after == *subject.own) {
             return Ok(());

@@ -234,7 +234,7 @@ fn explain(error: ErrorCode, name: &str) -> String {
     let text = match error {
         ErrorCode::INCONSISTENT_GROUP_PROTOCOL => {
             "has members with `group.protocol=classic`; stop all of them before you use \
-             `group.protocol=consumer`, or set `classic` here"
+             `group.protocol=consumer`, or set `classic` here. If a share group has this name, choose another"
         }
         ErrorCode::UNRELEASED_INSTANCE_ID => {
             "has another member with this `group.instance.id`; stop it, or wait until its session ends"

@@ -59,6 +59,10 @@ impl<'a> ConsumerGroups<'a> {
         'a: 'b,
     {
         self.check_group(operation, name)?;
+        if missing == Missing::Create && self.coordinator()?.node.catalogue().share_groups().has_queues(name)
+        {
+            return Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+        }
         let located = self.coordinator()?.locate(self.client, name, missing).await;
         located.inspect_err(|code| self.client.log_group_limit("request", name, *code))
     }

@@ -272,6 +272,9 @@ fn of_group(error: ErrorCode, group: GroupId, name: String) -> BrokerError {
             BrokerError::NotReady { what: format!("the coordinator of consumer group `{name}`") }
         }
         ErrorCode::COORDINATOR_NOT_AVAILABLE => ProposeError::MayHaveCommitted { group }.into(),
+        ErrorCode::INCONSISTENT_GROUP_PROTOCOL => {
+            BrokerError::InvalidRequest { reason: format!("`{name}` is a share group: choose another name") }
+        }
         ErrorCode::INVALID_GROUP_ID => BrokerError::InvalidRequest {
             reason: format!("the name of a consumer group has 1 to {TEXT_BYTES_MAX} bytes"),
         },

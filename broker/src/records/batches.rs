@@ -29,6 +29,9 @@ const INLINE_BYTES_MAX: usize = MIB;
 /// After so many bytes of records, a request passes its thread on to the next one.
 const TURN_BYTES: usize = 4 * MIB;
 
+/// Longest delay of a record: ten years. A time in a smaller unit than milliseconds exceeds it.
+const DELAY_MS_MAX: u64 = 3_653 * 24 * 3_600_000;
+
 /// Number of threads that verify batches at a time. Each needs up to twice [`DECOMPRESSED_BYTES_MAX`]
 /// of memory.
 pub(crate) fn threads(processors: usize) -> usize {
@@ -185,13 +188,17 @@ pub(super) fn validated(
     settings: &Settings,
     append_time: TimestampMs,
 ) -> Result<(Bytes, u64), BrokerError> {
-    let (mut batch, Summary { earliest, latest, keyless, .. }) = *checked.0?;
+    let (mut batch, Summary { earliest, latest, keyless, latest_delivery, malformed_delivery, .. }) =
+        *checked.0?;
     let own_max = settings.limit(Setting::MaxMessageBytes).and_then(|max| usize::try_from(max).ok());
     let batch_bytes_max = own_max.unwrap_or(bytes_max);
     batch.header().total_bytes(BatchLimits { batch_bytes_max }).map_err(refusal)?;
     // Compaction keeps the last record of each key, so each record needs one.
     if !keyless.is_empty() && settings.compacts() {
         return Err(BrokerError::KeyMissing { records: keyless });
+    }
+    if settings.delays() {
+        check_delivery((latest_delivery, malformed_delivery), append_time, settings)?;
     }
     if settings.stamps_append_time() {
         batch = batch.with_append_time(append_time);
@@ -207,6 +214,26 @@ pub(super) fn validated(
     }
     let records = u64::from(batch.count());
     Ok((batch.into_bytes(), records))
+}
+
+/// Refuses a delivery time that is malformed, or so late that retention would remove its record first.
+fn check_delivery(
+    (latest, malformed): (Option<TimestampMs>, Option<u32>),
+    now: TimestampMs,
+    settings: &Settings,
+) -> Result<(), BrokerError> {
+    let kept_ms = settings.limit(Setting::RetentionMs).filter(|_| settings.deletes());
+    let max_ms = kept_ms.unwrap_or(DELAY_MS_MAX).min(DELAY_MS_MAX);
+    let reason = match (malformed, latest) {
+        (Some(record), _) => format!("that of record {record} is not a number of 1 to 18 digits"),
+        (None, Some(time)) if time.get() > now.get().saturating_add_unsigned(max_ms) => {
+            format!(
+                "{time} is more than {max_ms} ms after the leader's time {now}, which `retention.ms` and ten years limit"
+            )
+        }
+        (None, _) => return Ok(()),
+    };
+    Err(BrokerError::InvalidDeliveryTime { reason })
 }
 
 /// Refuses the `time` of a record if it is further from `now` than `setting` allows.

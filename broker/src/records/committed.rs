@@ -37,7 +37,7 @@ pub enum Isolation {
 
 impl Isolation {
     /// Where a log ends for such a reader.
-    pub(super) const fn visible(self) -> Visible {
+    pub(crate) const fn visible(self) -> Visible {
         match self {
             Self::Uncommitted => Visible::Appended,
             Self::Committed => Visible::Stable,

@@ -145,6 +145,21 @@ impl Broker {
         limits: FetchLimits,
         budget: &mut impl ResponseBudget,
     ) -> Vec<Result<Fetched, BrokerError>> {
+        let fetched = self.read_logs(requests, limits, budget).await;
+        self.shared.counts.fetches.inc();
+        for (request, fetched) in requests.iter().zip(&fetched) {
+            fetched.iter().for_each(|fetched| self.count_fetched(request.log, &fetched.batches));
+        }
+        fetched
+    }
+
+    /// As [`Broker::fetch_many`], for the node's own use. It counts as no traffic.
+    pub(crate) async fn read_logs(
+        &self,
+        requests: &[LogFetch],
+        limits: FetchLimits,
+        budget: &mut impl ResponseBudget,
+    ) -> Vec<Result<Fetched, BrokerError>> {
         let handle = match self.open() {
             Ok(handle) => handle,
             Err(error) => return vec![Err(error); requests.len()],
@@ -256,7 +271,6 @@ impl Broker {
                 () = &mut stopped => break,
             };
         }
-        self.shared.counts.fetches.inc();
         self.hide_all_aborted(&mut gathering, budget).await;
         self.fetched(gathering.parts)
     }
@@ -331,7 +345,6 @@ impl Broker {
                 self.check_log(Operation::Read, log)?;
                 readable = Some(log.generation);
             }
-            self.count_fetched(log, &batches);
             // Before the high watermark, so that it is never above it.
             let last_stable_offset = reader.stable_end();
             let (high_watermark, log_start) = (reader.end(), marks.log_start(&reader));
@@ -349,7 +362,7 @@ impl Broker {
         parts.into_iter().map(result).collect()
     }
 
-    fn count_fetched(&self, log: LogId, batches: &[Bytes]) {
+    pub(crate) fn count_fetched(&self, log: LogId, batches: &[Bytes]) {
         if batches.is_empty() {
             return;
         }

@@ -27,7 +27,7 @@ use crate::{Broker, BrokerError, Checked, Shared};
 /// Most forwarded requests that are open to one node.
 pub(crate) const OPEN_MAX: usize = 4;
 /// Largest payload of a forwarded request.
-const PAYLOAD_BYTES_MAX: usize = 2 << 20;
+pub(crate) const PAYLOAD_BYTES_MAX: usize = 2 << 20;
 /// How long a request is repeated. That is enough for an election.
 const RETRIES_MAX: Duration = Duration::from_secs(3);
 /// Pause before a request is repeated.

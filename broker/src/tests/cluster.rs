@@ -26,6 +26,7 @@ const LIMITS: Limits = Limits {
     segment_bytes: 1 << 20,
     groups: crate::GroupSettings::DEFAULT,
     transaction_timeout: Duration::from_secs(3600),
+    delayed_cached: crate::DELAYED_CACHED,
     admins_when_cut_off: true,
 };
 

@@ -18,6 +18,7 @@
 //! | `changes` | settings and more partitions for a channel |
 //! | `defaults` | settings of all channels whose names begin alike |
 //! | `consumers` | which group stores a consumer group |
+//! | `share_groups` | settings and subscriptions of share groups |
 //! | `nodes` | joining, registering, draining, removing; zones |
 //! | `groups` | groups, their replicas, and reports about their members |
 //! | `producers` | producer ids, and which of them may be older than a channel |
@@ -46,6 +47,7 @@ mod nodes;
 mod notes;
 mod producers;
 mod recovery;
+mod share_groups;
 #[cfg(test)]
 mod tests;
 
@@ -83,6 +85,9 @@ pub use losses::{LOSSES_MAX, Loss};
 use node_state::NodeState;
 pub use nodes::zones::ZoneLayout;
 pub use nodes::{INCARNATIONS_RETIRED_MAX, NODES_MAX};
+pub use share_groups::{
+    GROUP_SUBSCRIPTIONS_MAX, SHARE_GROUPS_MAX, SUBSCRIPTIONS_MAX, ShareGroup, ShareGroups, Subscription,
+};
 
 /// The state of the meta group.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -127,6 +132,7 @@ pub struct Catalogue {
     pub(super) claims: PersistentMap<String, Claim>,
     /// The number of the newest claim.
     pub(super) last_claim: u64,
+    share_groups: ShareGroups,
     events: events::Events,
     losses: losses::Losses,
     /// The failed restore drills whose records nobody has verified since.
@@ -198,6 +204,7 @@ impl Catalogue {
             defaults: Arc::default(),
             claims: PersistentMap::default(),
             last_claim: 0,
+            share_groups: ShareGroups::default(),
             events: events::Events::default(),
             losses: losses::Losses::default(),
             failed_drills: PersistentMap::default(),
@@ -245,6 +252,7 @@ impl Catalogue {
                 self.claim_consumer_groups(group, above, names)
             }
             MetaCommand::ForgetConsumerGroups { claims } => Ok(self.forget_consumer_groups(claims)),
+            MetaCommand::ChangeShareGroup { name, change } => self.change_share_group(&name, change),
             MetaCommand::Record { sender, first, notes } => self.record(sender, first, notes),
             MetaCommand::AcknowledgeLoss { number } => Ok(self.acknowledge_loss(number)),
             MetaCommand::Audited(Audited { cause, command }) => {

@@ -23,6 +23,7 @@
 //! | `consumers` | offsets of consumer groups |
 //! | `transactions` | the commands of transactions |
 //! | `home`, `participant`, `transaction_state` | the two roles of a group in transactions |
+//! | `queues` | the work queues of the logs |
 //! | `expiry` | which idempotent producers have expired |
 //! | `closed` | which generations are closed permanently |
 //! | `encoding` | this state in a checkpoint |
@@ -40,6 +41,7 @@ mod log_commands;
 pub(super) mod marks;
 pub(super) mod participant;
 pub(super) mod producers;
+pub(super) mod queues;
 pub(super) mod transaction_state;
 mod transactions;
 
@@ -70,6 +72,7 @@ use encoding::{DataState, LOGS_PER_GROUP_MAX};
 use expiry::{Expiry, expire_before};
 use marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks, SharedMarks};
 use producers::SharedProducers;
+use queues::{Queues, SharedQueues};
 use transaction_state::{SharedTransactions, TransactionState};
 
 /// The logs of a closed machine, each with the ranges that it knew to be damaged on this node.
@@ -112,6 +115,7 @@ pub(super) struct DataMachine {
     /// The consumer groups whose offsets this group stores.
     consumers: ConsumerGroups,
     transactions: SharedTransactions,
+    queues: SharedQueues,
     /// Number of cursors in all logs.
     cursors: usize,
     /// Logs with producers to expire.
@@ -139,11 +143,12 @@ impl DataMachine {
         Checkpoint { group, applied, logs, state, .. }: Checkpoint,
     ) -> Result<Self, ApplyError> {
         let bad_state = |what| ApplyError::BadState { group, applied, what };
-        let DataState { closed, ends, consumers, mut marks, transactions, mut in_logs } =
+        let DataState { closed, ends, consumers, mut marks, transactions, mut in_logs, queues } =
             DataState::decode(&state).map_err(bad_state)?;
         let (consumers, transactions) =
             (ConsumerGroups::of(consumers), SharedTransactions::new(transactions));
-        readers.publish_group(group, Some((consumers.clone(), transactions.clone())));
+        let queues = SharedQueues::new(queues);
+        readers.publish_group(group, Some((consumers.clone(), transactions.clone(), queues.clone())));
         let mut machine = Self {
             group,
             engine,
@@ -154,6 +159,7 @@ impl DataMachine {
             leaving: BTreeSet::new(),
             consumers,
             transactions,
+            queues,
             cursors: 0,
             expiring: BTreeSet::new(),
             to_sync: BTreeSet::new(),
@@ -275,6 +281,10 @@ impl DataMachine {
                 self.append_in_transaction(log, (&permit, resumes), Append { at, append_time, batch })
             }
             Command::Transactions(command) => self.apply_transactions(at, command),
+            Command::Queues(command) => {
+                let end_of = |log| self.logs.get(&log).map(|opened| opened.writer.state().end);
+                Ok(self.queues.change(|queues| queues.apply(at.index, command, end_of)))
+            }
             Command::Consumers { command, .. } => Ok(self.consumers.apply(command)),
             // `Machines` raises the apply version of every group itself.
             Command::Meta(_) | Command::RaiseApplyVersion { .. } => {
@@ -314,7 +324,8 @@ impl DataMachine {
             self.logs.iter().map(|(log, opened)| (*log, opened.writer.transactions(LogTransactions::clone)));
         let in_logs = in_logs.filter(|(_, known)| *known != LogTransactions::default()).collect();
         let transactions = self.transactions.read(TransactionState::clone);
-        DataState { closed, ends, consumers: self.consumers.all(), marks, transactions, in_logs }
+        let queues = self.queues.read(Queues::clone);
+        DataState { closed, ends, consumers: self.consumers.all(), marks, transactions, in_logs, queues }
     }
 
     /// The logs for a checkpoint, and the syncs that must finish before it is written.
@@ -434,6 +445,7 @@ impl DataMachine {
                 self.ends.insert(*generation, ends);
             }
         }
+        self.queues.change(|queues| queues.retain(|log| self.logs.contains_key(&log)));
         Ok(Outcome::LogsClosed)
     }
 }

@@ -16,6 +16,7 @@ use tidelog_wire::ids::{GroupId, LogId, Offset};
 use super::data::consumers::ConsumerGroups;
 use super::data::marks::SharedMarks;
 use super::data::producers::SharedProducers;
+use super::data::queues::SharedQueues;
 use super::data::transaction_state::SharedTransactions;
 
 /// What readers know of an open log.
@@ -27,7 +28,7 @@ struct Open {
 }
 
 /// What readers know of a data group besides its logs.
-type OfGroup = (ConsumerGroups, SharedTransactions);
+type OfGroup = (ConsumerGroups, SharedTransactions, SharedQueues);
 
 /// The readers and cursors of all open logs. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -110,7 +111,13 @@ impl LogReaders {
         Some(self.by_group.read().unwrap_or_else(PoisonError::into_inner).get(&group)?.1.clone())
     }
 
-    /// Shows the consumer groups and transactions of `group` to all readers, or none of them.
+    /// The work queues of `group`, as [`LogReaders::consumer_groups`].
+    #[must_use]
+    pub fn queues(&self, group: GroupId) -> Option<SharedQueues> {
+        Some(self.by_group.read().unwrap_or_else(PoisonError::into_inner).get(&group)?.2.clone())
+    }
+
+    /// Shows the consumer groups, transactions and queues of `group` to all readers, or none of them.
     pub(super) fn publish_group(&self, group: GroupId, shown: Option<OfGroup>) {
         let mut by_group = self.by_group.write().unwrap_or_else(PoisonError::into_inner);
         match shown {

@@ -1,4 +1,4 @@
-//! The transactions in a checkpoint that an unsafe recovery writes.
+//! The transactions and work queues in a checkpoint that an unsafe recovery writes.
 //!
 //! **Frames** name the producer of a transaction, but neither its id nor its home. So nobody can decide a transaction
 //! that only they show. It gets a part whose home is the meta group and whose timeout is 0, and the group's next leader
@@ -65,6 +65,18 @@ pub(crate) fn follow_transactions<E: From<ApplyError> + From<LogError>>(
 pub(crate) fn fence_transactional_ids(checkpoint: &mut Checkpoint) -> Result<(), ApplyError> {
     let Some(mut state) = data_state(checkpoint)? else { return Ok(()) };
     state.transactions.home.fence_all();
+    checkpoint.state = state.encode().into();
+    Ok(())
+}
+
+/// Lets the work queues of the checkpoint continue after the loss of later entries.
+///
+/// # Errors
+/// [`ApplyError::BadState`]. The checkpoint is unchanged.
+pub(crate) fn continue_queues(checkpoint: &mut Checkpoint) -> Result<(), ApplyError> {
+    let Some(mut state) = data_state(checkpoint)? else { return Ok(()) };
+    let ends: BTreeMap<LogId, Offset> = checkpoint.logs.iter().map(|log| (log.log, log.state.end)).collect();
+    state.queues.continue_after_loss(|log| ends.get(&log).copied());
     checkpoint.state = state.encode().into();
     Ok(())
 }

@@ -20,9 +20,11 @@ use tidelog_wire::access::ResourceKind;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::GroupId;
 
-use super::catalogue::group_placement::{QUOTAS_VERSION, TRANSACTIONS_VERSION};
+use super::catalogue::group_placement::{QUEUES_VERSION, QUOTAS_VERSION, TRANSACTIONS_VERSION};
 use super::{Catalogue, GENESIS_VERSION};
-use crate::entry::{AccessChange, Command, ConsumerCommand, LogCommand, MetaCommand};
+use crate::entry::{
+    AccessChange, ChannelChange, Command, ConsumerCommand, LogCommand, MetaCommand, Setting, Settings,
+};
 use crate::outcome::Refusal;
 
 /// The newest apply version that this release supports. It includes the bytes that compaction writes
@@ -49,6 +51,8 @@ pub(crate) fn since(command: &Command) -> u16 {
         TRANSACTIONS_VERSION
     } else if changes_quota(command) {
         QUOTAS_VERSION
+    } else if is_of_queues(command) {
+        QUEUES_VERSION
     } else {
         GENESIS_VERSION
     }
@@ -75,6 +79,25 @@ fn names_transactional_ids(command: &Command) -> bool {
         MetaCommand::ChangeAccess(AccessChange::Allow(acl) | AccessChange::Withdraw(acl))
             if acl.resource.kind == ResourceKind::Transaction
     )
+}
+
+/// Whether the command changes queues or share groups, or names one of the settings that came with them.
+#[expect(clippy::wildcard_enum_match_arm, reason = "other commands have no settings")]
+fn is_of_queues(command: &Command) -> bool {
+    let Command::Meta(command) = command else { return matches!(command, Command::Queues(_)) };
+    let has_new = |set: &Settings, reset: &[Setting]| {
+        set.iter()
+            .map(|(setting, _)| setting)
+            .chain(reset.iter().copied())
+            .any(|setting| setting >= Setting::DeliveryDelay)
+    };
+    match command.plain() {
+        MetaCommand::ChangeShareGroup { .. } => true,
+        MetaCommand::CreateChannels { settings, .. } => has_new(settings, &[]),
+        MetaCommand::ChangeChannel { change: ChannelChange::Settings { set, reset }, .. }
+        | MetaCommand::ChangeDefaults { set, reset, .. } => has_new(set, reset),
+        _ => false,
+    }
 }
 
 fn changes_quota(command: &Command) -> bool {

@@ -18,6 +18,7 @@ use tidelog_wire::zones::ZONES_MAX;
 use tidelog_wire::{encode_enum, encode_struct};
 
 use super::events::{Cause, NOTES_PER_ENTRY_MAX, Note, Sender};
+use super::queues::ShareChange;
 use super::{Beginning, ClosedLogs, LOGS_PER_ENTRY_MAX, Setting, Settings};
 use Proposer::{Leader, Member, Subject};
 
@@ -115,6 +116,8 @@ encode_enum! {
         23 = AddZone { zone: String } => Leader,
         /// Removes a zone that no node is in. A missing one is not an error.
         24 = RemoveZone { zone: String } => Leader,
+        /// Changes a share group, or creates it.
+        25 = ChangeShareGroup { name: String, change: ShareChange } => Member,
     }
 }
 

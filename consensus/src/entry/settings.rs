@@ -26,10 +26,11 @@ pub const COMPACT: i64 = 2;
 /// Value of [`Setting::TimestampType`]: records get the time of their append.
 pub const LOG_APPEND_TIME: i64 = 1;
 /// The settings that remove old records.
-pub const RETENTION: [Setting; 5] = [
+pub const RETENTION: [Setting; 6] = [
     Setting::RetentionMs,
     Setting::RetentionBytes,
     Setting::RetentionRecords,
+    Setting::RetentionFinished,
     Setting::LocalRetentionMs,
     Setting::LocalRetentionBytes,
 ];
@@ -116,6 +117,12 @@ impl Settings {
     #[must_use]
     pub fn compacts(&self) -> bool {
         self.number(Setting::CleanupPolicy) & COMPACT != 0
+    }
+
+    /// Whether work queues wait for the delivery times of records.
+    #[must_use]
+    pub fn delays(&self) -> bool {
+        self.get(Setting::DeliveryDelay) == Some(&Value::Number(1))
     }
 
     /// Whether records get the time of their append.

@@ -8,10 +8,11 @@ use tidelog_engine::log::{Limit, LogReader, OldSegments};
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
 
-use crate::apply::Catalogue;
 use crate::apply::catalogue::channel::Channel;
+use crate::apply::{Catalogue, Queue};
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
+use crate::entry::queues::QueueKey;
 use crate::entry::{LogCommand, Setting};
 use crate::runtime::NodeHandle;
 
@@ -24,6 +25,8 @@ pub(super) struct Limits {
     pub(super) age_ms: Option<u64>,
     pub(super) bytes: Option<u64>,
     pub(super) records: Option<u64>,
+    /// Whether the records that all work queues have finished are removed.
+    pub(super) finished: bool,
     segment_ms: Option<u64>,
     /// For the records on the nodes.
     local_age_ms: Option<u64>,
@@ -95,6 +98,7 @@ impl Limits {
             bytes: value(Setting::RetentionBytes),
             // After a compaction, a log has fewer records than offsets.
             records: value(Setting::RetentionRecords).filter(|_| !settings.compacts()),
+            finished: settings.number(Setting::RetentionFinished) == 1,
             segment_ms,
             local_age_ms,
             local_bytes,
@@ -191,6 +195,27 @@ impl Limits {
         let wanted = segments.active(reader).map_or(wanted, |(base, _)| base.min(wanted));
         (skips_archive && wanted > archived.end).then_some(Due::Gap { from: archived.end, to: wanted })
     }
+}
+
+/// The removal of the segments that all work queues of the log have finished. `None` if it has no queue.
+pub(super) fn finished(
+    node: &NodeHandle,
+    catalogue: &Catalogue,
+    (reader, segments): (&LogReader, &mut OldSegments),
+) -> Option<Due> {
+    let (from, unfinished) = (reader.start(), first_unfinished(node, catalogue, reader.log())?);
+    let to = before_transactions(reader, reader.complete_end(unfinished));
+    let setting = Setting::RetentionFinished;
+    (to > from).then(|| Due::Start(Removal { from, to, setting, bytes: segments.bytes_below(reader, to) }))
+}
+
+/// The first offset that a work queue of the log has not finished. One that is not stored has finished nothing.
+pub(super) fn first_unfinished(node: &NodeHandle, catalogue: &Catalogue, log: LogId) -> Option<Offset> {
+    let channel = catalogue.channel_of(log.generation)?;
+    node.readers().queues(channel.group(log.partition)?)?.read(|queues| {
+        let start = |queue| queues.all().get(&QueueKey { log, queue }).map_or(Offset::ZERO, Queue::start);
+        catalogue.share_groups().of_channel(&channel.name).map(start).min()
+    })
 }
 
 /// Lowers a new start to the segment in which the oldest open transaction begins. No reader of committed records could

@@ -5,6 +5,7 @@
 //! | `retention.ms` | the records that were appended within this time |
 //! | `retention.bytes` | the newest segment files of a partition that have this many bytes |
 //! | `retention.records` | this many of the newest records of a partition |
+//! | `retention.finished` | the records that a work queue has not finished, and all later ones |
 //! | `local.retention.ms`, `local.retention.bytes` | the same on the nodes; the archive keeps the others |
 //!
 //! If several are set, a record is removed as soon as one of them no longer keeps it. In each pass, a
@@ -39,12 +40,13 @@ use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 
 use super::archiving::archived_logs::ArchivedLogs;
 use super::full_groups::FullGroups;
-use super::limits::{Due, Limits};
+use super::limits::{Due, Limits, Removal, finished, first_unfinished};
 use super::scheduler::{Led, Rotation, Scheduler, Selection, Task};
 use crate::apply::Catalogue;
 use crate::apply::catalogue::channel::Channel;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
+use crate::entry::Setting;
 use crate::outcome::Outcome;
 use crate::runtime::{ArchiveConfig, NodeHandle, WhenDiskFull};
 
@@ -158,7 +160,10 @@ impl Retention {
             let current = channel.and_then(|channel| limits(catalogue, channel, self.archive_ms));
             // The end of a segment needs disk space, and the removals behind it would wait.
             let must_wait = ends_segment(due) && self.scheduler.node.is_out_of_space(limited.group);
-            current == Some(limited.limits) && !must_wait
+            // A share group may have subscribed since the scan.
+            let is_needed = matches!(due, Due::Start(Removal { to, setting: Setting::RetentionFinished, .. })
+                if first_unfinished(&self.scheduler.node, catalogue, limited.log) < Some(*to));
+            current == Some(limited.limits) && !must_wait && !is_needed
         });
         self.rotation.limit(&mut due, |(limited, due)| (ends_segment(due), limited.log));
         due
@@ -258,6 +263,8 @@ impl Limited {
             }
             (due, _) => due,
         };
+        let due =
+            due.or_else(|| limits.finished.then(|| finished(node, &node.catalogue(), (reader, segments)))?);
         due.or_else(|| limits.segment_end(reader, segments, now))
     }
 }

@@ -18,7 +18,7 @@ use super::remains::salvage;
 use super::{Loss, RecoverError};
 use crate::apply::catalogue::group_placement::INDEXES_JUMPED;
 use crate::apply::catalogue::node_state::NodeState;
-use crate::apply::{ApplyError, Catalogue, fence_transactional_ids, keep_logs};
+use crate::apply::{ApplyError, Catalogue, continue_queues, fence_transactional_ids, keep_logs};
 use crate::raft_log::{GroupWrite, RaftLog};
 use crate::votes::Vote;
 
@@ -280,6 +280,7 @@ impl State {
                         log.producers.note_loss();
                     }
                     fence_transactional_ids(&mut checkpoint)?;
+                    continue_queues(&mut checkpoint)?;
                     *replica
                 }
                 (Some(Action::Unchanged), None) => continue,

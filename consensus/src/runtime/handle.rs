@@ -416,7 +416,8 @@ impl NodeHandle {
     }
 
     /// The median of the nodes' clocks. `None` before half of the nodes have told their time.
-    pub(crate) fn cluster_time(&self) -> Option<TimestampMs> {
+    #[must_use]
+    pub fn cluster_time(&self) -> Option<TimestampMs> {
         self.shared.time.now()
     }
 

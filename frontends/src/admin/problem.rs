@@ -126,9 +126,11 @@ impl From<ErrorReply> for Problem {
             _ if retry == Retry::MayHaveCommitted => StatusCode::GATEWAY_TIMEOUT,
             ErrorCode::TimedOutMayHaveCommitted => StatusCode::GATEWAY_TIMEOUT,
             ErrorCode::Unauthorized => StatusCode::FORBIDDEN,
-            ErrorCode::UnknownChannel => StatusCode::NOT_FOUND,
+            ErrorCode::UnknownChannel | ErrorCode::NotSubscribed => StatusCode::NOT_FOUND,
             ErrorCode::BatchTooLarge { .. } => StatusCode::PAYLOAD_TOO_LARGE,
-            ErrorCode::GenerationMismatch { .. } | ErrorCode::ChannelExists => StatusCode::CONFLICT,
+            ErrorCode::GenerationMismatch { .. } | ErrorCode::ChannelExists | ErrorCode::LockLost => {
+                StatusCode::CONFLICT
+            }
             ErrorCode::OffsetOutOfRange { .. }
             | ErrorCode::CorruptBatch
             | ErrorCode::InvalidBatch

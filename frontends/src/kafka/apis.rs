@@ -18,6 +18,7 @@ mod metadata;
 mod node_configs;
 mod offset_for_leader_epoch;
 mod produce;
+mod share;
 mod transactions;
 
 use std::sync::Arc;
@@ -35,7 +36,7 @@ use super::connection::{Broken, Client, Reply};
 use super::throttling::{self, Admission};
 use crate::budget::ResponseBudget;
 
-/// The APIs that the node serves and advertises, besides those of `groups`, `management` and `transactions`. A
+/// The APIs that the node serves and advertises, besides those of `groups`, `management`, `share` and `transactions`. A
 /// request of another API closes the connection, as in Kafka.
 const SERVED: &[ApiKey] = &[
     ApiKey::Produce,
@@ -112,8 +113,18 @@ pub(super) async fn begin(
             } else {
                 fetch::answer(&client, version, request).await
             };
-            throttling::settle(&client.meter, &mut admission, &mut response);
+            let batches =
+                response.responses.iter().flat_map(|topic| &topic.partitions).map(|found| &found.records);
+            response.throttle_time_ms = throttling::settle(&client.meter, &mut admission, batches);
             return reply(&header, &Response::Fetch(response), budget);
+        }
+        if let Request::ShareFetch(mut request) = request {
+            throttling::limit_shared(&client.meter, &admission, &mut request);
+            let (mut response, budget) = Box::pin(share::fetch::answer(&client, version, request)).await;
+            let batches =
+                response.responses.iter().flat_map(|topic| &topic.partitions).map(|found| &found.records);
+            response.throttle_time_ms = throttling::settle(&client.meter, &mut admission, batches);
+            return reply(&header, &Response::ShareFetch(response), budget);
         }
         match answer(&client, &header, request).await {
             Some(response) => reply(&header, &response, None),
@@ -134,6 +145,15 @@ fn named(request: &Request) -> usize {
         Request::Produce(request) => most(&request.topic_data, |topic| topic.partition_data.len()),
         Request::Fetch(request) => most(&request.topics, |topic| topic.partitions.len())
             .max(most(&request.forgotten_topics_data, |topic| topic.partitions.len())),
+        Request::ShareFetch(request) => most(&request.topics, |topic| topic.partitions.len())
+            .max(most(&request.forgotten_topics_data, |topic| topic.partitions.len())),
+        Request::ShareAcknowledge(request) => most(&request.topics, |topic| topic.partitions.len()),
+        Request::ShareGroupDescribe(request) => request.group_ids.len(),
+        Request::DescribeShareGroupOffsets(request) => most(&request.groups, |group| {
+            most(group.topics.as_deref().unwrap_or_default(), |topic| topic.partitions.len())
+        }),
+        Request::AlterShareGroupOffsets(request) => most(&request.topics, |topic| topic.partitions.len()),
+        Request::DeleteShareGroupOffsets(request) => request.topics.len(),
         Request::ListOffsets(request) => most(&request.topics, |topic| topic.partitions.len()),
         Request::OffsetForLeaderEpoch(request) => most(&request.topics, |topic| topic.partitions.len()),
         Request::DeleteRecords(request) => most(&request.topics, |topic| topic.partitions.len()),
@@ -246,11 +266,16 @@ async fn answer_about_groups(client: &Client, header: &RequestHeader, request: R
     let host = format!("/{}", client.from.ip());
     let address_of = |node| brokers::address_of(client, node);
     let info = ClientInfo { id: header.client_id.as_deref().unwrap_or_default(), host: &host };
+    if share::APIS.contains(&request.api()) {
+        return Box::pin(share::answer(client, request, info)).await;
+    }
     groups::answer(&client.broker, header.version, request, info, address_of).await
 }
 
 fn is_served(api: ApiKey) -> bool {
-    [SERVED, groups::APIS, management::APIS, transactions::APIS].iter().any(|apis| apis.contains(&api))
+    [SERVED, groups::APIS, management::APIS, share::APIS, transactions::APIS]
+        .iter()
+        .any(|apis| apis.contains(&api))
 }
 
 /// The APIs, versions and features that the node serves.
@@ -276,7 +301,8 @@ mod tests {
         let starting = Broker::new(NodeId(0), LIMITS, [].into(), Arc::default(), Effects::system());
         let ApiVersionsResponse { api_keys: advertised, finalized_features, .. } = api_versions(&starting, 3);
         assert_eq!(finalized_features, [], "it does not know the other nodes yet");
-        let others = groups::APIS.len() + management::APIS.len() + transactions::APIS.len();
+        let others =
+            groups::APIS.len() + management::APIS.len() + share::APIS.len() + transactions::APIS.len();
         assert_eq!(advertised.len(), SERVED.len() + others);
         assert!(advertised.is_sorted_by_key(|api| api.api_key));
         assert_eq!(advertised.first().map(|api| (api.api_key, api.min_version)), Some((0, 0)));

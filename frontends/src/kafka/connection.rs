@@ -41,6 +41,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use super::frames::{FrameReader, Outbox};
 use super::login::{Denied, User, login};
 use super::sessions::Session;
+use super::share_sessions::ShareSession;
 use super::{Listener, Shared, apis, throttling};
 use crate::budget::{ConnectionBudget, ConnectionRequests, RequestShare, ResponseBudget, Stalled};
 use crate::connections::ShareInUse;
@@ -69,6 +70,8 @@ pub(super) struct Client {
     pub(super) fetches: AtomicUsize,
     /// Its fetch session.
     pub(super) session: Mutex<Option<Session>>,
+    /// The share session that it has opened last.
+    pub(super) share_session: std::sync::Mutex<Option<Arc<ShareSession>>>,
     /// Which replicas serve its fetches, if it names its zone.
     pub(super) zone_reads: Mutex<ZoneReads>,
     /// Its quotas.
@@ -314,6 +317,7 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         budget: response_budget,
         fetches: AtomicUsize::new(0),
         session: Mutex::default(),
+        share_session: std::sync::Mutex::default(),
         zone_reads: Mutex::default(),
         transactions: TransactionSession::default(),
         shared,

@@ -132,6 +132,34 @@ pub(super) fn of_settings(error: &BrokerError) -> ErrorCode {
     }
 }
 
+/// The code for one partition of a share consumer.
+pub(super) fn of_queue(error: &BrokerError) -> ErrorCode {
+    match error {
+        // The next heartbeat subscribes the group again.
+        BrokerError::Propose(_) | BrokerError::NotReady { .. } | BrokerError::NotSubscribed { .. } => {
+            ErrorCode::NOT_LEADER_OR_FOLLOWER
+        }
+        BrokerError::UnknownChannel { .. } | BrokerError::GenerationMismatch { .. } => {
+            ErrorCode::UNKNOWN_TOPIC_ID
+        }
+        error => of_any(error),
+    }
+}
+
+/// The code and the message for a request to the coordinator of a share group. All these requests can be repeated.
+pub(super) fn of_share_group(error: &BrokerError) -> Refused {
+    let code = match error {
+        BrokerError::Forwarded(ErrorReply { code: protocol::ErrorCode::InvalidRequest, .. }) => {
+            ErrorCode::INVALID_REQUEST
+        }
+        BrokerError::Forwarded(_) | BrokerError::NotSubscribed { .. } => {
+            ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
+        }
+        error => of_coordinator(error, Knows::default()),
+    };
+    (code, error.to_string())
+}
+
 const fn of_proposal(error: ProposeError) -> ErrorCode {
     match error {
         // The batch was rejected, or a new leader has removed it. Another node may accept it.
@@ -159,6 +187,12 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         BrokerError::BatchTooLarge { .. } => ErrorCode::MESSAGE_TOO_LARGE,
         BrokerError::CorruptBatch { .. } => ErrorCode::CORRUPT_MESSAGE,
         BrokerError::InvalidBatch { .. } | BrokerError::KeyMissing { .. } => ErrorCode::INVALID_RECORD,
+        BrokerError::InvalidDeliveryTime { .. } => ErrorCode::INVALID_RECORD,
+        BrokerError::LockLost { .. } => ErrorCode::INVALID_RECORD_STATE,
+        BrokerError::NotSubscribed { .. } | BrokerError::ConsumerGroupExists { .. } => {
+            ErrorCode::GROUP_ID_NOT_FOUND
+        }
+        BrokerError::TooManyMembers { .. } => ErrorCode::GROUP_MAX_SIZE_REACHED,
         BrokerError::InvalidTimestamp { .. } => ErrorCode::INVALID_TIMESTAMP,
         BrokerError::OutOfOrderSequence { .. } => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
         // Every client sends the batch again. Most of them stop after `UNKNOWN_PRODUCER_ID`.
@@ -170,7 +204,7 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         | BrokerError::ReadFailed { .. } => ErrorCode::KAFKA_STORAGE_ERROR,
         BrokerError::ChannelExists { .. } => ErrorCode::TOPIC_ALREADY_EXISTS,
         BrokerError::ReservedName { .. } => ErrorCode::INVALID_TOPIC_EXCEPTION,
-        BrokerError::ConsumersActive { .. } => ErrorCode::NON_EMPTY_GROUP,
+        BrokerError::ConsumersActive { .. } | BrokerError::QueuesInUse { .. } => ErrorCode::NON_EMPTY_GROUP,
         BrokerError::Denied { kind, .. } => match kind {
             ResourceKind::Channel => ErrorCode::TOPIC_AUTHORIZATION_FAILED,
             ResourceKind::ConsumerGroup => ErrorCode::GROUP_AUTHORIZATION_FAILED,
@@ -193,7 +227,7 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         | BrokerError::UserExists { .. }
         | BrokerError::OtherSalt { .. } => ErrorCode::INVALID_REQUEST,
         BrokerError::NotReady { .. } => ErrorCode::LEADER_NOT_AVAILABLE,
-        BrokerError::NoAnswer { .. } => ErrorCode::REQUEST_TIMED_OUT,
+        BrokerError::NoAnswer { .. } | BrokerError::Forwarded(_) => ErrorCode::REQUEST_TIMED_OUT,
         BrokerError::Unexpected { .. } => ErrorCode::UNKNOWN_SERVER_ERROR,
     }
 }

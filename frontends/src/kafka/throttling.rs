@@ -16,7 +16,7 @@ use std::borrow::Cow;
 use std::time::Duration;
 
 use tidelog_broker::{Admitted, Meter};
-use tidelog_wire::kafka::{ApiKey, FetchRequest, FetchResponse};
+use tidelog_wire::kafka::{ApiKey, Batches, FetchRequest, ShareFetchRequest};
 use tidelog_wire::quotas::CLIENT_ID_BYTES_MAX;
 use tokio::io::AsyncRead;
 use tokio::time::timeout;
@@ -61,7 +61,7 @@ pub(super) async fn admit<R: AsyncRead + Unpin>(
     let admitted = if api == ApiKey::Produce {
         let waited = timeout(PRODUCE_HOLD_MAX, meter.admit_produce(Some(&client_id), bytes)).await;
         waited.map_err(|_| Broken::OverQuota(PRODUCE_HOLD_MAX))?
-    } else if api == ApiKey::Fetch {
+    } else if api == ApiKey::Fetch || api == ApiKey::ShareFetch {
         let waited = timeout(FETCH_HOLD_MAX, meter.admit_fetch(Some(&client_id), None)).await;
         let Ok(admitted) = waited else { return Ok(Admission::Postponed) };
         admitted
@@ -99,14 +99,32 @@ pub(super) fn limit(meter: &Meter, admission: &Admission, request: &mut FetchReq
     request.min_bytes = request.min_bytes.min(bytes_max);
 }
 
-/// Counts the batches in the answer to a fetch, and sets its throttle time.
-pub(super) fn settle(meter: &Meter, admission: &mut Admission, response: &mut FetchResponse) {
-    if let Admission::Admitted(admitted) = admission {
-        let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
-        let bytes = partitions.flat_map(|data| &data.records.0).map(|batch| batch.len()).sum();
-        meter.settle_fetch(admitted, None, bytes);
+/// As [`limit`], for a share consumer. A postponed fetch still acknowledges.
+pub(super) fn limit_shared(meter: &Meter, admission: &Admission, request: &mut ShareFetchRequest) {
+    match admission {
+        Admission::Free => {}
+        Admission::Admitted(admitted) => {
+            request.max_bytes =
+                request.max_bytes.min(i32::try_from(meter.fetch_bytes_max(admitted)).unwrap_or(i32::MAX));
+        }
+        Admission::Postponed => request.max_records = 0,
     }
-    response.throttle_time_ms = time_ms(meter, admission);
+}
+
+/// Counts the batches in the answer to a fetch. Returns its throttle time.
+pub(super) fn settle<'a>(
+    meter: &Meter,
+    admission: &mut Admission,
+    batches: impl Iterator<Item = &'a Batches>,
+) -> i32 {
+    if let Admission::Admitted(admitted) = admission {
+        meter.settle_fetch(
+            admitted,
+            None,
+            batches.flat_map(|batches| &batches.0).map(|batch| batch.len()).sum(),
+        );
+    }
+    time_ms(meter, admission)
 }
 
 #[cfg(test)]

@@ -9,7 +9,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use tidelog_wire::ids::NodeId;
-use tidelog_wire::protocol::{Answer, ErrorCode, ErrorReply, FetchRequest, ProtocolError, Request, Retry};
+use tidelog_wire::protocol::{
+    Answer, ErrorCode, ErrorReply, FetchRequest, ProtocolError, QueueAnswer, QueueRequest, Request, Retry,
+};
 
 use super::connection::Peer;
 use crate::budget::ResponseBudget;
@@ -81,6 +83,15 @@ pub(super) async fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) ->
         }
         if let Request::FetchCommitted(request) = &request {
             return fetch(&peer, request, Isolation::Committed).await;
+        }
+        if let Request::Queues(QueueRequest::Take(request)) = request {
+            let mut budget = ResponseBudget::new(Arc::clone(&peer.budget));
+            return match Box::pin(super::throttling::take(&peer, request, &mut budget)).await {
+                Ok((taken, payload)) => {
+                    (Reply { answer: Ok(Answer::Queues(QueueAnswer::Taken(taken))), payload }, Some(budget))
+                }
+                Err(error) => (Reply::error(error.reply()), None),
+            };
         }
         if let Request::Echo { through } = request {
             return (echo(&broker, through, payload).await, None);

@@ -59,6 +59,7 @@ async fn serve_with(limits: NativeLimits) -> Served {
         segment_bytes: 1 << 20,
         groups: tidelog_broker::GroupSettings::DEFAULT,
         transaction_timeout: Duration::from_secs(3600),
+        delayed_cached: tidelog_broker::DELAYED_CACHED,
         admins_when_cut_off: true,
     };
     let node = TestNode::start().await;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_broker::{Admitted, Broker, BrokerError, Fetched, Isolation};
-use tidelog_wire::protocol::{FetchRequest, OffsetSpec};
+use tidelog_wire::protocol::{FetchRequest, OffsetSpec, TakeRequest, Taken};
 use tokio::time::{Instant, timeout};
 
 use super::connection::Peer;
@@ -72,6 +72,34 @@ async fn metered(
         meter.settle_fetch(admitted, log, bytes);
     }
     fetched
+}
+
+/// Takes records of work queues, within the client's quota for reading.
+pub(super) async fn take(
+    Peer { broker, meter, .. }: &Peer,
+    mut request: TakeRequest,
+    budget: &mut ResponseBudget,
+) -> Result<(Taken, Vec<Bytes>), BrokerError> {
+    let mut admitted = None;
+    if meter.has_quotas() && request.records_max > 0 {
+        let Ok(turn) = timeout(HOLD_MAX, meter.admit_fetch(None, None)).await else {
+            return Ok(Default::default());
+        };
+        admitted = turn;
+    }
+    if let Some(admitted) = &admitted {
+        request.bytes_max =
+            request.bytes_max.min(u32::try_from(meter.fetch_bytes_max(admitted)).unwrap_or(u32::MAX));
+    }
+    let taken = broker.queues().take_native(&request, budget).await;
+    if let Some(admitted) = &mut admitted {
+        meter.settle_fetch(
+            admitted,
+            None,
+            taken.iter().flat_map(|(_, batches)| batches).map(Bytes::len).sum(),
+        );
+    }
+    taken
 }
 
 async fn without_batches(broker: &Broker, request: &FetchRequest) -> Result<Fetched, BrokerError> {

@@ -35,6 +35,7 @@ pub(super) fn of_requests(settings: &Settings) -> Limits {
         segment_bytes: settings.segment_bytes,
         groups: GroupSettings { offsets_kept, ..GroupSettings::DEFAULT },
         transaction_timeout: Duration::from_millis(settings.kafka_transaction_timeout_ms_max),
+        delayed_cached: tidelog_broker::DELAYED_CACHED,
         admins_when_cut_off: settings.access_admins_when_cut_off,
     }
 }

@@ -58,6 +58,8 @@ pub(crate) const FREE_BYTES: u64 = 1 << 40;
 /// The limits of the broker. Times are short, so that runs reach them.
 const LIMITS: Limits = Limits {
     transaction_timeout: Duration::from_secs(3600),
+    // So few that short logs need searches.
+    delayed_cached: 8,
     admins_when_cut_off: true,
     batch_bytes: 1 << 20,
     fetch_bytes: 4 << 20,

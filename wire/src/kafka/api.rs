@@ -188,6 +188,13 @@ apis! {
     69 ConsumerGroupDescribe ConsumerGroupDescribeRequest ConsumerGroupDescribeResponse 0..=1 0;
     74 ListConfigResources ListConfigResourcesRequest ListConfigResourcesResponse 0..=1 0;
     75 DescribeTopicPartitions DescribeTopicPartitionsRequest DescribeTopicPartitionsResponse 0..=0 0;
+    76 ShareGroupHeartbeat ShareGroupHeartbeatRequest ShareGroupHeartbeatResponse 1..=1 0;
+    77 ShareGroupDescribe ShareGroupDescribeRequest ShareGroupDescribeResponse 1..=1 0;
+    78 ShareFetch ShareFetchRequest ShareFetchResponse 1..=2 0;
+    79 ShareAcknowledge ShareAcknowledgeRequest ShareAcknowledgeResponse 1..=2 0;
+    90 DescribeShareGroupOffsets DescribeShareGroupOffsetsRequest DescribeShareGroupOffsetsResponse 0..=1 0;
+    91 AlterShareGroupOffsets AlterShareGroupOffsetsRequest AlterShareGroupOffsetsResponse 0..=0 0;
+    92 DeleteShareGroupOffsets DeleteShareGroupOffsetsRequest DeleteShareGroupOffsetsResponse 0..=0 0;
 }
 
 /// The APIs to advertise, ordered by number.

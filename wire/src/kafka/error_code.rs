@@ -114,7 +114,11 @@ error_codes! {
     114 MISMATCHED_ENDPOINT_TYPE "The request went to an endpoint of another type."
     115 UNSUPPORTED_ENDPOINT_TYPE "The node has no endpoints of this type."
     120 TRANSACTION_ABORTABLE "The producer must abort its transaction, and can then continue."
+    121 INVALID_RECORD_STATE "The member does not hold the lock of the record."
+    122 SHARE_SESSION_NOT_FOUND "The node does not know the share session."
+    123 INVALID_SHARE_SESSION_EPOCH "The request does not follow the last one of its share session."
     128 INVALID_REGULAR_EXPRESSION "The pattern for names is not valid."
+    133 SHARE_SESSION_LIMIT_REACHED "The node has no space for the share session."
 }
 
 impl fmt::Display for ErrorCode {

@@ -23,6 +23,7 @@ mod cluster;
 mod groups;
 mod produce_fetch;
 mod security;
+mod share;
 mod transactions;
 
 pub use access::*;
@@ -31,4 +32,5 @@ pub use cluster::*;
 pub use groups::*;
 pub use produce_fetch::*;
 pub use security::*;
+pub use share::*;
 pub use transactions::*;

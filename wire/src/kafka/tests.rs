@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 use bytes::{Bytes, BytesMut};
-use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion};
+use kafka_protocol::protocol::{Decodable, Encodable, HeaderVersion, Message};
 
 use super::api::ApiKey;
 use super::field::Field;
@@ -29,10 +29,12 @@ fn every_message_agrees_with_the_crate_kafka_protocol() {
 pub(super) fn compare<Ours, Theirs>(api: ApiKey, header_version: fn(bool) -> i16)
 where
     Ours: Field + Sample + Default + Debug + PartialEq,
-    Theirs: Encodable + Decodable + HeaderVersion + Debug,
+    Theirs: Encodable + Decodable + HeaderVersion + Message + Debug,
 {
     let unset = fields(&Ours::default());
-    for version in api.versions() {
+    // The crate lacks the versions of share groups that came with Kafka 4.2. Real clients test those.
+    let is_of_share_groups = api.name().contains("Share");
+    for version in api.versions().filter(|version| !is_of_share_groups || *version <= Theirs::VERSIONS.max) {
         let flexible = api.is_flexible(version);
         assert_eq!(header_version(flexible), Theirs::header_version(version), "{api:?} version {version}");
         for seed in 0..CASES {

@@ -10,6 +10,7 @@ use super::consumers::{ConsumerGroupInfo, ConsumerGroupSummary};
 use super::events::EventPage;
 use super::failure::ErrorReply;
 use super::health::{Health, NodeReport};
+use super::queues::QueueAnswer;
 use super::transactions::TransactionAnswer;
 use super::usage::UsageAnswer;
 use crate::access::Acl;
@@ -128,13 +129,21 @@ pub enum Answer {
     Transactions(TransactionAnswer),
     /// To `AccessRequest::Quotas`, ascending by entity.
     Quotas(Vec<(Entity, Rates)>),
+    /// To `Queues`, unless it only changes something.
+    Queues(QueueAnswer),
 }
 
 impl Answer {
     /// Whether a payload may come with it.
     #[must_use]
     pub const fn may_have_payload(&self) -> bool {
-        matches!(self, Self::Fetched { .. } | Self::FetchedCommitted { .. } | Self::Echoed { .. })
+        matches!(
+            self,
+            Self::Fetched { .. }
+                | Self::FetchedCommitted { .. }
+                | Self::Echoed { .. }
+                | Self::Queues(QueueAnswer::Taken(_))
+        )
     }
 }
 

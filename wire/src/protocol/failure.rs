@@ -96,6 +96,10 @@ pub enum ErrorCode {
     Internal,
     /// The log does not know the producer, and the batch does not begin at sequence 0.
     UnknownProducer,
+    /// The worker does not hold the lock of a record: it has expired, or belongs to another worker.
+    LockLost,
+    /// No share group has this name, or it does not subscribe to the channel.
+    NotSubscribed,
 }
 
 impl ErrorCode {
@@ -126,6 +130,8 @@ impl ErrorCode {
             Self::ShuttingDown => "the node is stopping",
             Self::Internal => "the node failed",
             Self::UnknownProducer => "the log does not know the producer",
+            Self::LockLost => "the worker does not hold the lock",
+            Self::NotSubscribed => "the share group does not subscribe to the channel",
         }
     }
 }

@@ -8,6 +8,7 @@ use super::browse::BrowseRequest;
 use super::consumers::ConsumerRequest;
 use super::events::EventsRequest;
 use super::health::HealthRequest;
+use super::queues::QueueRequest;
 use super::transactions::TransactionRequest;
 use super::usage::UsageRequest;
 use crate::ids::{Chain, Generation, GroupId, LogId, NodeId, Offset, TimestampMs};
@@ -117,6 +118,8 @@ pub enum Request {
     BrowseCommitted(BrowseRequest),
     /// Reads or aborts transactions.
     Transactions(TransactionRequest),
+    /// Takes or acknowledges records of work queues, or reads or changes share groups.
+    Queues(QueueRequest),
 }
 
 /// Most channels in one request.
@@ -231,6 +234,7 @@ impl Request {
             Self::Usage(_) => "Usage",
             Self::Browse(_) | Self::BrowseCommitted(_) => "Browse",
             Self::Transactions(request) => request.name(),
+            Self::Queues(request) => request.name(),
             Self::AddZone { .. } => "AddZone",
             Self::RemoveZone { .. } => "RemoveZone",
         }
@@ -262,6 +266,7 @@ impl Request {
             Self::Consumers(request) => request.has_side_effects(),
             Self::Access(request) => request.has_side_effects(),
             Self::Transactions(request) => request.has_side_effects(),
+            Self::Queues(request) => request.has_side_effects(),
             // A producer id that no producer uses changes nothing.
             Self::InitProducer
             | Self::Metadata { .. }

@@ -14,6 +14,9 @@ use crate::batch::{AnyBatch, Codec};
 use crate::ids::TimestampMs;
 use crate::limits;
 
+/// The header that delays a record in work queues. Its value is a time in ms since 1970, as decimal digits.
+pub const DELIVER_AT: &str = "tidelog-deliver-at";
+
 /// Most records without a key that a [`Summary`] lists.
 const KEYLESS_LISTED_MAX: usize = 1_000;
 /// The time of a record that has none.
@@ -33,6 +36,10 @@ pub struct Summary {
     pub keyless: Vec<u32>,
     /// The number of the first record with a header key that is not UTF-8. Some clients cannot read it.
     pub binary_header_key: Option<u32>,
+    /// The largest time in a header [`DELIVER_AT`].
+    pub latest_delivery: Option<TimestampMs>,
+    /// The number of the first record in which that header is malformed.
+    pub malformed_delivery: Option<u32>,
     /// Decompressed size of all records in bytes.
     pub bytes: usize,
 }
@@ -58,6 +65,8 @@ pub fn verify(batch: impl AsRef<AnyBatch>, bytes_max: usize) -> Result<Summary, 
         earliest: None,
         keyless: Vec::new(),
         binary_header_key: None,
+        latest_delivery: None,
+        malformed_delivery: None,
         bytes: body.len(),
     };
     let (mut rest, mut delta_before) = (body.as_ref(), -1);
@@ -77,11 +86,15 @@ pub fn verify(batch: impl AsRef<AnyBatch>, bytes_max: usize) -> Result<Summary, 
         if time != NO_TIME {
             summary.earliest = Some(summary.earliest.map_or(time, |earliest| earliest.min(time)));
         }
-        if !fields.has_key && summary.keyless.len() < KEYLESS_LISTED_MAX {
+        if fields.key.is_none() && summary.keyless.len() < KEYLESS_LISTED_MAX {
             summary.keyless.push(record);
         }
         if fields.has_binary_header_key {
             summary.binary_header_key.get_or_insert(record);
+        }
+        match fields.deliver_at {
+            Some(None) => _ = summary.malformed_delivery.get_or_insert(record),
+            time => summary.latest_delivery = summary.latest_delivery.max(time.flatten()),
         }
     }
     if !rest.is_empty() {
@@ -94,32 +107,43 @@ pub fn verify(batch: impl AsRef<AnyBatch>, bytes_max: usize) -> Result<Summary, 
     Ok(summary)
 }
 
-struct Fields {
+pub(super) struct Fields<'a> {
     time_delta: i64,
-    offset_delta: i64,
-    has_key: bool,
+    pub(super) offset_delta: i64,
+    pub(super) key: Option<&'a [u8]>,
+    /// The value of the last header [`DELIVER_AT`]. `Some(None)` if it is malformed.
+    pub(super) deliver_at: Option<Option<TimestampMs>>,
     has_binary_header_key: bool,
 }
 
 /// Removes one record. Fails with the name of the malformed field.
-fn take_record(rest: &mut &[u8]) -> Result<Fields, &'static str> {
+pub(super) fn take_record<'a>(rest: &mut &'a [u8]) -> Result<Fields<'a>, &'static str> {
     let record = take_sized(rest).flatten().ok_or("length")?;
     let mut record = record.get(1..).ok_or("attributes")?;
     let time_delta = varint::take(&mut record).ok_or("time delta")?;
     let offset_delta = take_int(&mut record).ok_or("offset delta")?;
-    let has_key = take_sized(&mut record).ok_or("key")?.is_some();
+    let key = take_sized(&mut record).ok_or("key")?;
     take_sized(&mut record).ok_or("value")?;
     let headers = take_int(&mut record).and_then(|count| usize::try_from(count).ok());
-    let mut has_binary_header_key = false;
+    let (mut has_binary_header_key, mut deliver_at) = (false, None);
     for _ in 0..headers.filter(|count| *count <= limits::RECORD_HEADERS_MAX).ok_or("header count")? {
         let key = take_sized(&mut record).flatten().ok_or("header key")?;
         has_binary_header_key |= std::str::from_utf8(key).is_err();
-        take_sized(&mut record).ok_or("header value")?;
+        let value = take_sized(&mut record).ok_or("header value")?;
+        if key == DELIVER_AT.as_bytes() {
+            deliver_at = Some(value.and_then(decimal_time));
+        }
     }
     if !record.is_empty() {
         return Err("extra bytes after the headers");
     }
-    Ok(Fields { time_delta, offset_delta, has_key, has_binary_header_key })
+    Ok(Fields { time_delta, offset_delta, key, deliver_at, has_binary_header_key })
+}
+
+/// Reads 1 to 18 digits, which cannot overflow.
+fn decimal_time(digits: &[u8]) -> Option<TimestampMs> {
+    let is_valid = (1..=18).contains(&digits.len()) && digits.iter().all(u8::is_ascii_digit);
+    is_valid.then(|| TimestampMs(digits.iter().fold(0, |time, digit| time * 10 + i64::from(digit - b'0'))))
 }
 
 fn take_int(bytes: &mut &[u8]) -> Option<i64> {
@@ -128,7 +152,7 @@ fn take_int(bytes: &mut &[u8]) -> Option<i64> {
 }
 
 /// Removes a length and that many bytes. `Some(None)` for length -1, `None` if it is malformed.
-fn take_sized<'a>(bytes: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
+pub(super) fn take_sized<'a>(bytes: &mut &'a [u8]) -> Option<Option<&'a [u8]>> {
     match take_int(bytes)? {
         -1 => Some(None),
         length => bytes.split_off(..usize::try_from(length).ok()?).map(Some),

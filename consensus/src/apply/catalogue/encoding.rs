@@ -28,6 +28,8 @@ use crate::entry::{MEMBERS_MAX, Settings, items};
 pub(in crate::apply) const STATE_VERSION: u16 = 1;
 /// The version of a catalogue with quotas. Every other one has the first version, which release 0.1 reads.
 const WITH_QUOTAS: u16 = 2;
+/// The version of a catalogue with share groups.
+const WITH_SHARE_GROUPS: u16 = 3;
 /// Maximum number of replicas of one group in a checkpoint, including those that are to leave.
 const REPLICAS_MAX: usize = 4 * MEMBERS_MAX;
 
@@ -73,7 +75,7 @@ impl Catalogue {
     ///
     /// | field             | size | meaning                                                       |
     /// |-------------------|-----:|---------------------------------------------------------------|
-    /// | `version`         |    2 | 1, or 2 if there are quotas; a reader refuses every value it does not know |
+    /// | `version`         |    2 | 1, 2 if there are quotas, or 3 if there are share groups; a reader refuses every value it does not know |
     /// | `kind`            |    1 | 1, a catalogue                                                |
     /// | reserved          |    1 | zero, enforced                                                |
     /// | `next_generation` |    8 | never decreases                                               |
@@ -100,14 +102,15 @@ impl Catalogue {
     /// | `losses`          | list | number (8), number of the first loss merged into it (8), text key, time (8), text, affected partitions as in entries, acknowledged (1); ascending by number |
     /// | `loss_keys`       | list | text key, number of its loss (8); ascending by key |
     /// | `failed_drills`   | list | generation (8), partition (4), time (8), first offset (8), end offset (8), text; ascending by log |
-    /// | `quotas`          | list | only in version 2, and not empty: entity as in entries, optional rates (8) for writing and for reading; ascending by entity |
+    /// | `quotas`          | list | from version 2 on, and not empty in that: entity as in entries, optional rates (8) for writing and for reading; ascending by entity |
+    /// | `share_groups`    | list | only in version 3, and not empty: text name, list of: text setting, text value; list of: text channel, number (8), active (1); all ascending by name |
     ///
     /// `ends` are a list of: partition (4), offset (8), list of: text cursor name. `settings` are a list of:
     /// setting (1), value (8). Both are ascending.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut out = FieldWriter::new();
-        out.put(if self.quotas.is_empty() { &STATE_VERSION } else { &WITH_QUOTAS }).put(&[KIND_CATALOGUE, 0]);
+        out.put(&self.state_version()).put(&[KIND_CATALOGUE, 0]);
         out.put(&self.next_generation).put(&self.next_producer).put(&self.next_group).put(&self.next_replica);
         out.put(&self.epoch_floor).put(&self.origin.unwrap_or(UNBOUND));
         out.set(&self.retired, items(INCARNATIONS_RETIRED_MAX)).map(&self.nodes, items(NODES_MAX));
@@ -124,10 +127,24 @@ impl Catalogue {
             FAILED_DRILLS_MAX,
             write_pair,
         );
-        if !self.quotas.is_empty() {
+        if self.state_version() >= WITH_QUOTAS {
             out.map(&self.quotas, items(QUOTAS_MAX));
         }
+        if self.state_version() >= WITH_SHARE_GROUPS {
+            out.put(&self.share_groups);
+        }
         out.into_bytes()
+    }
+
+    /// The oldest version that has all of this catalogue.
+    fn state_version(&self) -> u16 {
+        if self.share_groups.iter().len() > 0 {
+            WITH_SHARE_GROUPS
+        } else if self.quotas.is_empty() {
+            STATE_VERSION
+        } else {
+            WITH_QUOTAS
+        }
     }
 
     /// Decodes the bytes of [`Catalogue::encode`].
@@ -137,7 +154,7 @@ impl Catalogue {
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(bytes);
         let version: u16 = from.get("version")?;
-        if version != STATE_VERSION && version != WITH_QUOTAS {
+        if !(STATE_VERSION..=WITH_SHARE_GROUPS).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
         from.only("kind", [KIND_CATALOGUE, 0])?;
@@ -174,8 +191,14 @@ impl Catalogue {
         catalogue.events = from.get("events")?;
         catalogue.losses = from.get("losses")?;
         catalogue.failed_drills = from.map("failed_drills", FAILED_DRILLS_MAX)?.into_iter().collect();
-        if version == WITH_QUOTAS {
+        if version >= WITH_QUOTAS {
             catalogue.read_quotas(&mut from)?;
+        }
+        if version >= WITH_SHARE_GROUPS {
+            catalogue.share_groups = from.get("share_groups")?;
+        }
+        if version != catalogue.state_version() {
+            return Err(MalformedField { field: "version", problem: "newer than the state needs" });
         }
         from.end()?;
         Ok(catalogue)
@@ -227,8 +250,8 @@ impl Catalogue {
         let is_valid = |(entity, rates): (&Entity, &Rates)| {
             !rates.is_empty() && QuotaChange::set(entity.clone(), *rates).check().is_ok()
         };
-        if quotas.is_empty() || !quotas.iter().all(is_valid) {
-            return Err(MalformedField { field: "quotas", problem: "none, or one that is not allowed" });
+        if !quotas.iter().all(is_valid) {
+            return Err(MalformedField { field: "quotas", problem: "one that is not allowed" });
         }
         self.quotas = Arc::new(quotas);
         Ok(())

@@ -19,6 +19,8 @@ pub const GENESIS_VERSION: u16 = 1;
 pub const TRANSACTIONS_VERSION: u16 = 2;
 /// The apply version that introduced quotas.
 pub const QUOTAS_VERSION: u16 = 2;
+/// The apply version that introduced work queues.
+pub const QUEUES_VERSION: u16 = 2;
 
 /// Incarnation of a genesis replica whose node has not registered yet.
 pub const UNBOUND: Incarnation = Incarnation(0);

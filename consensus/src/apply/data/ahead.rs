@@ -107,6 +107,7 @@ fn may_change(command: &Command, log: LogId) -> bool {
         | Command::Meta(_) => true,
         Command::Log { command: LogCommand::SetCursor { .. } | LogCommand::DeleteCursor { .. }, .. }
         | Command::Consumers { .. }
+        | Command::Queues(_)
         | Command::OpenLogs { .. }
         | Command::Checkpoint => false,
         Command::Append { log: changed, .. }

@@ -10,10 +10,12 @@ use super::closed::ClosedGenerations;
 use super::consumers::{ConsumerState, offsets_max};
 use super::marks::Marks;
 use super::participant::Participant;
+use super::queues::Queues;
 use super::transaction_state::TransactionState;
 use crate::apply::catalogue::encoding::STATE_VERSION;
 use crate::apply::recent_ends::RecentEnds;
 use crate::entry::items;
+use crate::entry::queues::QueueKey;
 
 /// Maximum number of logs in a group.
 pub const LOGS_PER_GROUP_MAX: u32 = 50_000;
@@ -22,6 +24,8 @@ pub const LOGS_PER_GROUP_MAX: u32 = 50_000;
 const KIND_DATA: u8 = 2;
 /// The version of a state with transactions. Any other state keeps version 1, which release 0.1 reads.
 const WITH_TRANSACTIONS: u16 = 2;
+/// The version of a state with work queues.
+const WITH_QUEUES: u16 = 3;
 
 /// The named positions in a checkpoint of a data group, for a restore from the archive.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +42,8 @@ pub struct Positions {
     pub holds: BTreeSet<u64>,
     /// Whether the group is the home of a transactional id, or has taken part in a transaction.
     pub has_transactions: bool,
+    /// The first unfinished offset of each work queue.
+    pub queues: BTreeMap<QueueKey, Offset>,
 }
 
 impl Positions {
@@ -47,14 +53,15 @@ impl Positions {
     /// The invalid field.
     pub fn decode(state: &[u8]) -> Result<Self, MalformedField> {
         DataState::decode(state).map(|state| {
-            let DataState { marks, consumers, ends, transactions, in_logs, .. } = state;
+            let DataState { marks, consumers, ends, transactions, in_logs, queues, .. } = state;
+            let queues = queues.all().iter().map(|(key, queue)| (*key, queue.start())).collect();
             let TransactionState { home, participant } = transactions;
             let has_transactions = !home.ids().is_empty() || participant != Participant::default();
             let closed_ends = ends.iter().flat_map(|(&generation, ends)| {
                 ends.iter().map(move |(&partition, end)| (LogId { generation, partition }, end.offset))
             });
             let (closed_ends, holds) = (closed_ends.collect(), home.holds().clone());
-            Self { marks, consumers, closed_ends, in_logs, holds, has_transactions }
+            Self { marks, consumers, closed_ends, in_logs, holds, has_transactions, queues }
         })
     }
 }
@@ -71,6 +78,7 @@ pub(in crate::apply) struct DataState {
     pub(in crate::apply) transactions: TransactionState,
     /// The transactions of each log that has an open one, or has had an abort.
     pub(in crate::apply) in_logs: BTreeMap<LogId, LogTransactions>,
+    pub(in crate::apply) queues: Queues,
 }
 
 impl DataState {
@@ -78,13 +86,14 @@ impl DataState {
     pub(in crate::apply) fn retain(&mut self, kept: impl Fn(LogId) -> bool) {
         self.marks.retain(|log, _| kept(*log));
         self.in_logs.retain(|log, _| kept(*log));
+        self.queues.retain(kept);
     }
 
     /// Encodes the state, little-endian. Texts and lists are as in [`crate::entry::encode`].
     ///
     /// | field             | size | meaning                                                    |
     /// |-------------------|-----:|------------------------------------------------------------|
-    /// | `version`         |    2 | 1 or 2; a reader refuses every value it does not know      |
+    /// | `version`         |    2 | 1 to 3; a reader refuses every value it does not know      |
     /// | `kind`            |    1 | 2, a data machine                                          |
     /// | reserved          |    1 | zero, enforced                                             |
     /// | `forgotten_to`    |    8 | all generations up to this one are closed, unless their logs are open |
@@ -97,41 +106,49 @@ impl DataState {
     /// | `marks`           | list | log: generation (8), partition (4); the fields of [`Marks`]; ascending by log |
     ///
     /// Version 2 continues with the fields of [`TransactionState`], with those of [`LogTransactions`] by log, and with the
-    /// staged offsets of each consumer group that has any.
+    /// staged offsets of each consumer group that has any. Version 3 then has the [`Queues`].
     pub(in crate::apply) fn encode(&self) -> Vec<u8> {
         let staged: Vec<_> = self.consumers.groups().filter(|(_, group)| !group.staged.is_empty()).collect();
-        let is_plain = self.is_plain();
+        let version = self.version();
         let (mut out, logs_max) = (FieldWriter::new(), items(LOGS_PER_GROUP_MAX));
-        out.put(if is_plain { &STATE_VERSION } else { &WITH_TRANSACTIONS }).put(&[KIND_DATA, 0]);
+        out.put(&version).put(&[KIND_DATA, 0]);
         out.put(&self.closed).put(&self.ends).put(&self.consumers).map(&self.marks, logs_max);
-        if !is_plain {
+        if version >= WITH_TRANSACTIONS {
             out.put(&self.transactions).map(&self.in_logs, logs_max);
             out.each(staged.into_iter(), ITEMS_MAX, |out, (name, group)| {
                 out.text(name, TEXT_BYTES_MAX).map(&group.staged, offsets_max());
             });
         }
+        if version >= WITH_QUEUES {
+            out.put(&self.queues);
+        }
         out.into_bytes()
     }
 
-    /// Whether version 1 has all of this state.
-    fn is_plain(&self) -> bool {
-        self.transactions == TransactionState::default()
+    /// The oldest version that has all of this state.
+    fn version(&self) -> u16 {
+        let is_plain = self.transactions == TransactionState::default()
             && self.in_logs.is_empty()
-            && self.consumers.groups().all(|(_, group)| group.staged.is_empty())
+            && self.consumers.groups().all(|(_, group)| group.staged.is_empty());
+        match (self.queues.all().is_empty(), is_plain) {
+            (false, _) => WITH_QUEUES,
+            (true, false) => WITH_TRANSACTIONS,
+            (true, true) => STATE_VERSION,
+        }
     }
 
     /// Decodes the bytes of [`DataState::encode`].
     pub(in crate::apply) fn decode(state: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(state);
         let (version, logs_max) = (from.get::<u16>("version")?, items(LOGS_PER_GROUP_MAX));
-        if version != STATE_VERSION && version != WITH_TRANSACTIONS {
+        if !(STATE_VERSION..=WITH_QUEUES).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
         from.only("kind", [KIND_DATA, 0])?;
         let (closed, ends, consumers) = (from.get("closed")?, from.get("ends")?, from.get("consumers")?);
         let mut state =
             Self { closed, ends, consumers, marks: from.map("marks", logs_max)?, ..Self::default() };
-        if version == WITH_TRANSACTIONS {
+        if version >= WITH_TRANSACTIONS {
             (state.transactions, state.in_logs) = (from.get("transactions")?, from.map("in_logs", logs_max)?);
             let mut before = None;
             for _ in 0..from.get::<u32>("staged")? {
@@ -145,12 +162,12 @@ impl DataState {
                 }
                 before = Some(name);
             }
-            if state.is_plain() {
-                return Err(MalformedField {
-                    field: "version",
-                    problem: "2, but the state has no transactions",
-                });
-            }
+        }
+        if version >= WITH_QUEUES {
+            state.queues = from.get("queues")?;
+        }
+        if version != state.version() {
+            return Err(MalformedField { field: "version", problem: "newer than the state needs" });
         }
         from.end()?;
         Ok(state)

@@ -172,6 +172,14 @@ settings! {
     35 RemoteCopyDisable "remote.log.copy.disable": OnlyFalse, Is("false"), Stored;
     /// An archive deletes no copies because of `remote.storage.enable`.
     36 RemoteDeleteOnDisable "remote.log.delete.on.disable": OnlyFalse, Is("false"), Stored;
+
+    /// Work queues deliver a record with the header `tidelog-deliver-at` only from that time on. Only a new channel can get
+    /// this setting, and it never changes. Kafka has no such setting.
+    37 DeliveryDelay "delivery.delay.enable": Boolean, Is("false"), Honoured;
+    /// Also removes the segments that all work queues have finished, if the channel has one. Kafka has no such setting.
+    38 RetentionFinished "retention.finished": Boolean, Is("false"), Honoured;
+    /// The permission to write to a channel decides whether it may get dead letters.
+    39 DeadLetterGroups "errors.deadletterqueue.group.enable": Boolean, Is("false"), Stored;
 }
 
 impl Setting {

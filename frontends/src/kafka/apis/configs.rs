@@ -1,4 +1,4 @@
-//! Settings of topics: list, describe and change them.
+//! Settings of topics and share groups: list, describe and change them.
 //!
 //! Every node answers these requests. The broker knows the settings and refuses the values whose
 //! promise it does not keep. The settings of the nodes themselves are in their configuration files, so clients
@@ -14,6 +14,7 @@ use tidelog_wire::kafka::{
     IncrementalAlterConfigsResource, IncrementalAlterConfigsResponse, IncrementalAlterableConfig,
     ListConfigResourcesRequest, ListConfigResourcesResponse, ListedConfigResource,
 };
+use tidelog_wire::protocol::SettingInfo;
 
 use super::{metadata, node_configs};
 use crate::kafka::brokers::serving;
@@ -26,14 +27,17 @@ use tidelog_broker::{
 /// Types of resources.
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
-/// Kafka also has loggers, metrics of clients, and groups.
-const RESOURCE_TYPES: [i8; 5] = [TOPIC, BROKER, 8, 16, 32];
+const GROUP: i8 = 32;
+/// Kafka also has loggers, and metrics of clients.
+const RESOURCE_TYPES: [i8; 5] = [TOPIC, BROKER, 8, 16, GROUP];
 /// Sources of a value: set for the topic, set for many topics while the cluster runs, from the
 /// configuration of the node, or a default.
 const OF_TOPIC: i8 = 1;
 const OF_CLUSTER: i8 = 3;
 const OF_NODE: i8 = 4;
 const DEFAULT: i8 = 5;
+/// The source of a value that is set for a group.
+const OF_GROUP: i8 = 8;
 
 pub(super) async fn describe(client: &Client, request: DescribeConfigsRequest) -> DescribeConfigsResponse {
     let (broker, is_documented) = (&client.broker, request.include_documentation);
@@ -53,6 +57,12 @@ pub(super) async fn describe(client: &Client, request: DescribeConfigsRequest) -
                     .map_err(|error| (errors::of_settings(&error), error.to_string()))
             }
             BROKER => of_broker(client, &resource_name),
+            GROUP => {
+                let settings = broker.queues().settings(&resource_name);
+                settings
+                    .map(|settings| settings.into_iter().map(of_group).collect())
+                    .map_err(|error| (errors::of_settings(&error), error.to_string()))
+            }
             other => Err((ErrorCode::INVALID_REQUEST, format!("no settings of resource type {other}"))),
         };
         let (error, mut configs): (_, Vec<DescribeConfigsResourceResult>) = match found {
@@ -83,6 +93,16 @@ fn of_topic(described: DescribedSetting, is_documented: bool) -> DescribeConfigs
         config_source: source_number(source),
         config_type: type_number(setting.value_type()),
         documentation: is_documented.then(|| format!("{mark}{}", setting.description())),
+        ..DescribeConfigsResourceResult::default()
+    }
+}
+
+fn of_group(SettingInfo { name, value, is_set, .. }: SettingInfo) -> DescribeConfigsResourceResult {
+    DescribeConfigsResourceResult {
+        name,
+        value: Some(value),
+        config_source: if is_set { OF_GROUP } else { DEFAULT },
+        config_type: type_number(ValueType::String),
         ..DescribeConfigsResourceResult::default()
     }
 }
@@ -145,7 +165,7 @@ fn of_broker(client: &Client, name: &str) -> Result<Vec<DescribeConfigsResourceR
     Ok(all)
 }
 
-/// Lists the topics that the client may see, and the brokers. Loggers, groups and metrics of clients have no settings.
+/// Lists the topics and share groups that the client may see, and the brokers. Loggers and metrics of clients have no settings.
 pub(super) async fn list(
     client: &Client,
     version: i16,
@@ -166,6 +186,8 @@ pub(super) async fn list(
     };
     let brokers = serving(client, &found.nodes).into_iter().map(|node| (BROKER, node.node_id.to_string()));
     let topics = metadata::listed(&found.channels).map(|channel| (TOPIC, channel.name.clone()));
+    let Ok(groups) = broker.queues().list().await else { return failed(ErrorCode::LEADER_NOT_AVAILABLE) };
+    let topics = topics.chain(groups.into_iter().map(|group| (GROUP, group.name)));
     // Version 0 asks only for metrics of clients.
     let wanted =
         topics.chain(brokers).filter(|(kind, _)| version > 0 && (types.is_empty() || types.contains(kind)));
@@ -182,7 +204,13 @@ pub(super) async fn replace(broker: &Broker, request: AlterConfigsRequest) -> Al
     let mut responses = Vec::with_capacity(request.resources.len());
     for AlterConfigsResource { resource_type, resource_name, configs } in request.resources {
         let others = Setting::ALL.iter().filter(|setting| resource_type == TOPIC && setting.can_change());
-        let others = others.map(|setting| (setting.name().to_owned(), SettingChange::Reset));
+        let others = others
+            .filter(|setting| **setting != Setting::DeliveryDelay)
+            .map(|setting| setting.name().to_owned());
+        let of_group =
+            (resource_type == GROUP).then(|| broker.queues().settings(&resource_name).ok()).flatten();
+        let others = others.chain(of_group.into_iter().flatten().map(|setting| setting.name));
+        let others = others.map(|name| (name, SettingChange::Reset));
         let mut changes: BTreeMap<String, SettingChange> = others.collect();
         changes.extend(configs.into_iter().map(|config| {
             let change = config.value.map_or(SettingChange::Reset, SettingChange::Set);
@@ -235,10 +263,13 @@ async fn change(
     mut changes: BTreeMap<String, SettingChange>,
     only_check: bool,
 ) -> Result<(), Refused> {
+    if resource_type == GROUP {
+        return change_group(broker, name, changes, only_check).await;
+    }
     if resource_type != TOPIC {
         let named: Vec<&str> = changes.keys().map(String::as_str).collect();
         let message = format!(
-            "only settings of topics can be changed, not {}: use the configuration files of the nodes",
+            "only settings of topics and share groups can be changed, not {}: use the configuration files of the nodes",
             named.join(", ")
         );
         return Err((ErrorCode::INVALID_CONFIG, message));
@@ -247,6 +278,28 @@ async fn change(
     changes.retain(|name, change| *change != SettingChange::Reset || Setting::named(name).is_some());
     let changed = broker.change_settings(name, &changes, only_check).await;
     changed.map_err(|error: BrokerError| (errors::of_settings(&error), error.to_string()))
+}
+
+async fn change_group(
+    broker: &Broker,
+    name: &str,
+    changes: BTreeMap<String, SettingChange>,
+    only_check: bool,
+) -> Result<(), Refused> {
+    let value = |(name, change)| match change {
+        SettingChange::Set(value) => Ok((name, Some(value))),
+        SettingChange::Reset => Ok((name, None)),
+        SettingChange::Append(_) | SettingChange::Subtract(_) => {
+            Err((ErrorCode::INVALID_CONFIG, format!("setting `{name}` is no list")))
+        }
+    };
+    let (changes, queues) = (changes.into_iter().map(value).collect::<Result<_, _>>()?, broker.queues());
+    let changed = if only_check {
+        queues.check_settings(name, &changes).await
+    } else {
+        queues.configure(name, changes, false).await
+    };
+    changed.map_err(|error| (errors::of_settings(&error), error.to_string()))
 }
 
 fn response(

@@ -66,8 +66,8 @@ pub(super) async fn answer(
         Q::ConsumerGroupDescribe(asked) => {
             R::ConsumerGroupDescribe(consumer_group_describe::answer(groups, asked).await)
         }
-        Q::ListGroups(asked) => R::ListGroups(list_groups::answer(groups, &asked)),
-        Q::DeleteGroups(asked) => R::DeleteGroups(delete_groups::answer(groups, asked).await),
+        Q::ListGroups(asked) => R::ListGroups(list_groups::answer(broker, &asked)),
+        Q::DeleteGroups(asked) => R::DeleteGroups(delete_groups::answer(broker, asked).await),
         _ => return None,
     })
 }

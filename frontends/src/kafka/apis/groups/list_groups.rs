@@ -1,13 +1,14 @@
 //! `ListGroups`: the groups that this node coordinates.
 
-use tidelog_broker::ConsumerGroups;
-use tidelog_wire::kafka::{ListGroupsRequest, ListGroupsResponse};
+use tidelog_broker::Broker;
+use tidelog_wire::kafka::{ErrorCode, ListGroupsRequest, ListGroupsResponse};
 
-pub(super) fn answer(groups: ConsumerGroups<'_>, request: &ListGroupsRequest) -> ListGroupsResponse {
+pub(super) fn answer(broker: &Broker, request: &ListGroupsRequest) -> ListGroupsResponse {
     let is_wanted = |wanted: &[String], name: &str| {
         wanted.is_empty() || wanted.iter().any(|wanted| wanted.eq_ignore_ascii_case(name))
     };
-    match groups.list() {
+    let shared = broker.queues().coordinated().map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+    match broker.consumer_groups().list().and_then(|groups| Ok([groups, shared?].concat())) {
         Ok(mut groups) => {
             groups.retain(|group| {
                 is_wanted(&request.states_filter, &group.group_state)

@@ -1,0 +1,288 @@
+//! What operators do with share groups: configure, list, describe, reset and delete them.
+//!
+//! The group's coordinator answers if members matter, and any node otherwise.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::entry::events::{listed, quoted};
+use tidelog_consensus::entry::queues::ShareChange;
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::ids::{Generation, LogId, Offset};
+use tidelog_wire::kafka::ListedGroup;
+use tidelog_wire::protocol::{
+    Answer, ConsumerMemberInfo, EventKind, QueueAnswer, QueueInfo, QueueRequest, QueueStep, SettingInfo,
+    ShareGroupInfo, ShareGroupSummary,
+};
+
+use super::requests::{WorkQueues, queue_of};
+use super::settings::{self, DEAD_LETTERS, ShareSettings};
+use super::subscriptions::check_channel;
+use super::workers::Worker;
+use crate::{BrokerError, place};
+
+impl WorkQueues<'_> {
+    /// Answers a request of the native protocol, except for a take.
+    pub async fn answer(self, request: QueueRequest) -> Result<Answer, BrokerError> {
+        let done = match request {
+            QueueRequest::Configure { group, set, reset, only_new } => {
+                let reset = reset.into_iter().map(|name| (name, None));
+                let changes = reset.chain(set.into_iter().map(|(name, value)| (name, Some(value))));
+                self.configure(&group, changes.collect(), only_new).await
+            }
+            QueueRequest::Subscribe { group, channel, starts } => {
+                self.subscribe(&group, &channel, starts).await
+            }
+            QueueRequest::Acknowledge { group, log, holder, acknowledgements } => {
+                self.acknowledge((&group, &Worker::with_token(holder)), log, acknowledgements).await
+            }
+            QueueRequest::Reset { group, starts } => self.reset(&group, starts).await,
+            QueueRequest::Delete { group, channel } => {
+                self.delete(&group, channel.as_deref()).await.map(drop)
+            }
+            QueueRequest::List => return Ok(Answer::Queues(QueueAnswer::Listed(self.list().await?))),
+            QueueRequest::Describe { group } => {
+                return Ok(Answer::Queues(QueueAnswer::Described(
+                    self.describe(&group).await?.map(Box::new),
+                )));
+            }
+            QueueRequest::Retry { group, log, offsets } => {
+                return Ok(Answer::Queues(QueueAnswer::Retried(self.retry(&group, log, offsets).await?)));
+            }
+            QueueRequest::Manage { queue, stored_by, step } => {
+                return self.manage(queue, stored_by, step).await;
+            }
+            QueueRequest::Take(_) => {
+                Err(BrokerError::InvalidRequest { reason: "Take cannot be forwarded".to_owned() })
+            }
+        };
+        done.map(|()| Answer::Done)
+    }
+
+    /// All settings of a group as this node knows them, also before it exists.
+    pub fn settings(self, group: &str) -> Result<Vec<SettingInfo>, BrokerError> {
+        self.check_group(Operation::DescribeConfigs, group)?;
+        Ok(settings::describe(&stored_settings(&self.client.open()?.catalogue(), group)))
+    }
+
+    /// Checks what [`WorkQueues::configure`] would change. A dead-letter channel needs the permission to write to it.
+    pub async fn check_settings(
+        self,
+        group: &str,
+        changes: &BTreeMap<String, Option<String>>,
+    ) -> Result<(), BrokerError> {
+        self.check_group(Operation::AlterConfigs, group)?;
+        changes.iter().try_for_each(|(name, value)| settings::check(name, value.as_deref()))?;
+        let catalogue = self.current_catalogue().await?;
+        let mut after = stored_settings(&catalogue, group);
+        after.retain(|name, _| !changes.contains_key(name));
+        after.extend(changes.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))));
+        let settings = ShareSettings::of(&after);
+        if let Some(target) = settings.dead_letters.as_ref().filter(|_| changes.contains_key(DEAD_LETTERS)) {
+            self.client.check_channel(Operation::Write, target)?;
+        }
+        let mut channels =
+            catalogue.share_groups().get(group).into_iter().flat_map(|found| found.channels.keys());
+        channels.try_for_each(|channel| check_channel(&catalogue, &settings, channel))
+    }
+
+    /// Sets settings of a group, or with `None` resets them. With `only_new`, an existing group stays as it is, and then the
+    /// permission to read it is enough.
+    pub async fn configure(
+        self,
+        group: &str,
+        changes: BTreeMap<String, Option<String>>,
+        only_new: bool,
+    ) -> Result<(), BrokerError> {
+        if only_new {
+            self.check_group(Operation::Read, group)?;
+            if self.current_catalogue().await?.share_groups().get(group).is_some() {
+                return Ok(());
+            }
+        }
+        self.check_settings(group, &changes).await?;
+        let before = self.client.open()?.catalogue();
+        let _share = self.admit_group(&before, group)?;
+        let text = listed(
+            changes.iter().map(|(name, value)| format!("{name}={}", value.as_deref().unwrap_or("(default)"))),
+        );
+        let after = self.change(group, ShareChange::Configure { changes, only_new }).await?;
+        if stored_settings(&before, group) != stored_settings(&after, group) {
+            self.client
+                .note_event(EventKind::Group, format!("configured share group {}: {text}", quoted(group)));
+        }
+        Ok(())
+    }
+
+    /// The groups that the client may see, by name.
+    pub async fn list(self) -> Result<Vec<ShareGroupSummary>, BrokerError> {
+        self.client.check_lists()?;
+        let catalogue = self.current_catalogue().await?;
+        let visible =
+            catalogue.share_groups().iter().filter(|(name, _)| self.client.consumer_groups().may_see(name));
+        Ok(visible
+            .map(|(name, _)| ShareGroupSummary {
+                name: name.to_owned(),
+                channels: self.channels(&catalogue, name),
+            })
+            .collect())
+    }
+
+    /// The groups with subscriptions that this node coordinates and the client may see. Kafka's tools ask every node.
+    pub fn coordinated(self) -> Result<Vec<ListedGroup>, BrokerError> {
+        self.client.check_lists()?;
+        let handle = self.client.open()?;
+        let (catalogue, here) = (handle.catalogue(), Some(self.client.node()));
+        let is_listed = |name: &&str| {
+            catalogue.share_groups().has_queues(name)
+                && catalogue.coordinator_group(name).is_some_and(|group| handle.leader(group) == here)
+                && self.client.consumer_groups().may_see(name)
+        };
+        let group = |name: &str| ListedGroup {
+            group_id: name.to_owned(),
+            protocol_type: "share".to_owned(),
+            group_state: if self.client.shared.share_members.count(name) > 0 { "Stable" } else { "Empty" }
+                .to_owned(),
+            group_type: "Share".to_owned(),
+        };
+        Ok(catalogue.share_groups().iter().map(|(name, _)| name).filter(is_listed).map(group).collect())
+    }
+
+    /// Whether a share group with subscriptions has this name, as far as this node knows. `false` without a permission to see it.
+    #[must_use]
+    pub fn exists(self, group: &str) -> bool {
+        self.client.may(Operation::Describe, ResourceKind::ConsumerGroup, group)
+            && self.client.attached().is_ok_and(|handle| handle.catalogue().share_groups().has_queues(group))
+    }
+
+    /// The subscribed names that the client may see.
+    fn channels(self, catalogue: &Catalogue, group: &str) -> Vec<String> {
+        let names = catalogue.share_groups().get(group).into_iter().flat_map(|found| found.channels.keys());
+        names.filter(|name| self.may_see_channel(name)).cloned().collect()
+    }
+
+    /// Describes a group with its queues. `None` if there is no such group.
+    pub async fn describe(self, group: &str) -> Result<Option<ShareGroupInfo>, BrokerError> {
+        self.coordinate(Operation::Describe, group)?;
+        let catalogue = self.current_catalogue().await?;
+        if catalogue.share_groups().get(group).is_none() {
+            return Ok(None);
+        }
+        let members = self.members(group)?.into_iter().map(|member| ConsumerMemberInfo {
+            id: member.member_id,
+            instance: None,
+            client: member.client_id,
+            host: member.client_host.trim_start_matches('/').to_owned(),
+        });
+        let (members, channels) = (members.collect(), self.channels(&catalogue, group));
+        let (queues, unknown) = self.states(&catalogue, group, logs_of(&catalogue, &channels)).await;
+        let settings = settings::describe(&stored_settings(&catalogue, group));
+        Ok(Some(ShareGroupInfo { channels, settings, members, queues, unknown }))
+    }
+
+    /// The states of the group's queues in `logs`, and the logs whose leaders have not told them.
+    async fn states(
+        self,
+        catalogue: &Catalogue,
+        group: &str,
+        mut logs: BTreeSet<LogId>,
+    ) -> (Vec<QueueInfo>, Vec<LogId>) {
+        logs.retain(|log| queue_of(catalogue, group, *log).is_ok());
+        let (all, mut queues) = (Vec::from_iter(logs.iter().copied()), Vec::new());
+        let asking = all.chunk_by(|one, next| one.generation == next.generation).filter_map(|logs| {
+            let queue = queue_of(catalogue, group, *logs.first()?).ok()?;
+            let placed: Vec<_> =
+                logs.iter().filter_map(|log| Some((place::group_of(catalogue, *log).ok()?, *log))).collect();
+            Some(self.at_leaders(queue, placed.into_iter(), QueueStep::Describe))
+        });
+        for answer in futures_util::future::join_all(asking.collect::<Vec<_>>()).await.into_iter().flatten() {
+            if let Ok(Answer::Queues(QueueAnswer::States(found))) = answer {
+                queues.extend(found.into_iter().filter(|queue| logs.remove(&queue.log)));
+            }
+        }
+        queues.sort_unstable_by_key(|queue| queue.log);
+        (queues, logs.into_iter().collect())
+    }
+
+    /// Fails if the group has members, or locked or dead records in `logs`.
+    async fn check_unused(
+        self,
+        catalogue: &Catalogue,
+        group: &str,
+        logs: BTreeSet<LogId>,
+    ) -> Result<(), BrokerError> {
+        let has_members = catalogue.share_groups().has_queues(group) && !self.members(group)?.is_empty();
+        let (queues, mut unknown) = self.states(catalogue, group, logs).await;
+        if has_members || queues.iter().any(|queue| queue.locked + queue.dead > 0) {
+            return Err(BrokerError::QueuesInUse { group: group.to_owned() });
+        }
+        unknown.retain(|log| {
+            place::group_of(catalogue, *log).is_ok_and(|stored_by| !catalogue.is_group_lost(stored_by))
+        });
+        unknown
+            .first()
+            .map_or(Ok(()), |log| Err(BrokerError::NotReady { what: format!("the queue of log {log}") }))
+    }
+
+    /// Lets queues begin again at these offsets, or at the nearest ones in their logs. Subscribes the group where necessary.
+    /// After an error, some queues may be reset.
+    pub async fn reset(self, group: &str, starts: Vec<(LogId, Offset)>) -> Result<(), BrokerError> {
+        self.coordinate(Operation::Read, group)?;
+        let (catalogue, starts) = (self.current_catalogue().await?, BTreeMap::from_iter(starts));
+        let mut by_channel: BTreeMap<Generation, Vec<_>> = BTreeMap::new();
+        for (&log, &start) in &starts {
+            self.client.check_log(Operation::Read, log)?;
+            by_channel
+                .entry(log.generation)
+                .or_default()
+                .push((place::group_of(&catalogue, log)?, (log, start)));
+        }
+        self.check_unused(&catalogue, group, starts.keys().copied().collect()).await?;
+        for (generation, starts) in by_channel {
+            let (name, Some((_, (first, _)))) =
+                (catalogue.name_of(generation).unwrap_or_default(), starts.first())
+            else {
+                continue;
+            };
+            self.subscribe(group, name, Vec::new()).await?;
+            let queue = queue_of(&self.client.open()?.catalogue(), group, *first)?;
+            let moves = listed(
+                starts.iter().map(|(_, (log, offset))| format!("{name}/{} to {offset}", log.partition)),
+            );
+            let answers = self.at_leaders(queue, starts.into_iter(), QueueStep::Reset).await;
+            answers.into_iter().try_for_each(|answer| answer.map(drop))?;
+            self.client.note_event(EventKind::Group, format!("reset share group {}: {moves}", quoted(group)));
+        }
+        Ok(())
+    }
+
+    /// Deletes the group's queues for one channel name, or the whole group. Returns whether there was anything to delete.
+    pub async fn delete(self, group: &str, channel: Option<&str>) -> Result<bool, BrokerError> {
+        self.coordinate(Operation::Delete, group)?;
+        channel.into_iter().try_for_each(|name| self.client.check_channel(Operation::Read, name))?;
+        let catalogue = self.current_catalogue().await?;
+        let Some(found) = catalogue.share_groups().get(group) else { return Ok(false) };
+        let chosen = found.channels.iter().filter(|(name, _)| channel.is_none_or(|channel| channel == *name));
+        let (names, queues): (Vec<_>, Vec<_>) =
+            chosen.map(|(name, subscription)| (name.clone(), subscription.queue)).unzip();
+        if channel.is_some() && queues.is_empty() {
+            return Ok(false);
+        }
+        self.check_unused(&catalogue, group, logs_of(&catalogue, &names)).await?;
+        self.change(group, ShareChange::Delete { queues, with_group: channel.is_none() }).await?;
+        let part =
+            channel.map(|name| format!("the queues for channel {} of ", quoted(name))).unwrap_or_default();
+        self.client.note_event(EventKind::Group, format!("deleted {part}share group {}", quoted(group)));
+        Ok(true)
+    }
+}
+
+fn stored_settings(catalogue: &Catalogue, group: &str) -> BTreeMap<String, String> {
+    catalogue.share_groups().get(group).map(|found| found.settings.clone()).unwrap_or_default()
+}
+
+fn logs_of(catalogue: &Catalogue, names: &[String]) -> BTreeSet<LogId> {
+    let channels =
+        names.iter().filter_map(|name| catalogue.channel(name)).filter(|channel| channel.is_live());
+    channels.flat_map(|channel| channel.logs().map(|(log, _)| log)).collect()
+}

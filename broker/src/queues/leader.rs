@@ -1,0 +1,524 @@
+//! The task of one queue, at the leader of its log.
+//!
+//! Each round:
+//! 1. checks that this node leads, and that its draft is the stored queue;
+//! 2. decides all jobs that wait: first the ends of locks, then new locks;
+//! 3. proposes the difference as one entry, and answers once that is applied;
+//! 4. starts the work that may take long: a search for delayed records, and dead letters. Their results are jobs again.
+//!
+//! One entry at a time is enough, because the jobs that arrive meanwhile share the next one. A round with an
+//! acknowledgement always writes, also if it refuses it: only a commit proves that the draft was current.
+//!
+//! The task ends when its queue needs no timer and has had no job for a while, or when this node no longer leads.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_consensus::apply::{Queue, SharedQueues};
+use tidelog_consensus::core::{ProposeError, Role};
+#[cfg(feature = "defects")]
+use tidelog_consensus::defects::{Defect, plays};
+use tidelog_consensus::entry::Command;
+use tidelog_consensus::entry::queues::{Holder, LETTERS_MAX, QueueCommand, QueueKey, RecordState};
+use tidelog_consensus::outcome::{Outcome, QueueRefusal, Refusal};
+use tidelog_consensus::runtime::NodeHandle;
+use tidelog_wire::ids::{GroupId, Offset, Term, TimestampMs};
+use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement};
+use tokio::sync::mpsc;
+
+use super::delays::Search;
+use super::draft::{Draft, Now, Source, records_max};
+use super::jobs::{Answers, Job};
+use super::letters::{self, Dead, Step};
+use super::pages::{Access, Found, Pages};
+use super::parcel::{Ask, Packing, Parcel};
+use super::settings::ShareSettings;
+use super::table::Running;
+use crate::effects::Deadline;
+use crate::{Broker, BrokerError, place};
+
+/// Most jobs that wait for one queue.
+const JOBS_MAX: usize = 4096;
+/// Longest time between two rounds. It is also the pause after a failed search or dead letter.
+const TICK: Duration = Duration::from_secs(1);
+/// The pause after a round that failed, unless a job arrives.
+const PAUSE: Duration = Duration::from_millis(100);
+/// A task without a job and without a timer ends after this time.
+const IDLE_MAX: Duration = Duration::from_secs(10);
+/// Each queue may cache so many delayed records, however many queues have some.
+const CACHED_MIN: usize = 4;
+
+impl Broker {
+    /// Passes a job to the task of a queue, which is started if necessary. The caller has checked the permission.
+    pub(super) fn send_job(&self, key: QueueKey, group: GroupId, job: Job) {
+        let mut running = self.shared.queues.running();
+        let task = running.entry(key).or_insert_with(|| {
+            let (inbox, jobs) = mpsc::channel(JOBS_MAX);
+            let task = Task { broker: Arc::new(self.own()), key, group, inbox: inbox.clone() };
+            self.shared.effects.executor.spawn(Box::pin(task.run(jobs)));
+            Running { inbox, trouble: None }
+        });
+        if let Err(refused) = task.inbox.try_send(job) {
+            refused
+                .into_inner()
+                .fail(&BrokerError::NotReady { what: format!("the busy queue of log {}", key.log) });
+        }
+    }
+
+    pub(super) fn queue_clocks(&self, handle: &NodeHandle) -> Now {
+        let agreed = handle.cluster_time();
+        Now { clock: self.shared.effects.now(), agreed, wall: agreed.unwrap_or_else(|| handle.append_time()) }
+    }
+}
+
+/// The term in which this node leads `group` and has applied all earlier entries.
+pub(super) fn serving_term(handle: &NodeHandle, group: GroupId) -> Result<Term, BrokerError> {
+    match handle.status(group).filter(|status| status.role == Role::Leader) {
+        Some(status) if status.serves => Ok(status.term),
+        Some(_) => Err(ProposeError::NotReady { group }.into()),
+        None => Err(ProposeError::not_leader(group, handle.leader(group)).into()),
+    }
+}
+
+#[derive(Clone)]
+struct Task {
+    broker: Arc<Broker>,
+    key: QueueKey,
+    group: GroupId,
+    inbox: mpsc::Sender<Job>,
+}
+
+/// A draft, with what the task knows beside it.
+struct Loaded {
+    task: Task,
+    /// Tells the results of its own searches and letters from those of earlier drafts.
+    number: u64,
+    term: Term,
+    share_group: String,
+    draft: Draft,
+    pages: Pages,
+    is_delaying: bool,
+    is_lettering: bool,
+    read_trouble: Option<String>,
+    letter_trouble: Option<String>,
+}
+
+impl Task {
+    async fn run(self, mut inbox: mpsc::Receiver<Job>) {
+        let (effects, mut stopped) = (&self.broker.shared.effects, self.broker.stopped());
+        let (mut loaded, mut loads, mut jobs) = (None::<Loaded>, 0, Vec::new());
+        let (mut next, mut idle_at) = (effects.after(TICK), effects.after(IDLE_MAX));
+        loop {
+            tokio::select! {
+                biased;
+                () = &mut stopped => break,
+                _ = inbox.recv_many(&mut jobs, JOBS_MAX) => idle_at = effects.after(IDLE_MAX),
+                () = effects.sleep_until(next) => loaded.iter_mut().for_each(Loaded::drop_pages),
+            }
+            loads += 1;
+            let (result, is_needed) = match self.load(loaded.take(), loads).await {
+                Ok(mut current) => {
+                    let result = Box::pin(current.round(std::mem::take(&mut jobs))).await;
+                    let is_needed = current.needs_timer() || !effects.has_passed(idle_at);
+                    loaded = result.is_ok().then_some(current);
+                    (result, is_needed)
+                }
+                Err(error) => {
+                    jobs.drain(..).for_each(|job| job.fail(&error));
+                    (Err(error), false)
+                }
+            };
+            let expiry = loaded.as_ref().and_then(|loaded| loaded.draft.next_expiry()).map(Deadline);
+            next = expiry
+                .into_iter()
+                .fold(effects.after(if result.is_ok() { TICK } else { PAUSE }), Deadline::min);
+            if !is_needed {
+                // Under the lock, so that no job arrives in between.
+                let mut running = self.broker.shared.queues.running();
+                if inbox.is_empty() {
+                    running.remove(&self.key);
+                    return;
+                }
+            }
+        }
+        self.broker.shared.queues.running().remove(&self.key);
+    }
+
+    fn not_ready(&self) -> BrokerError {
+        BrokerError::NotReady { what: format!("the queue of log {}", self.key.log) }
+    }
+
+    fn stored(&self, handle: &NodeHandle) -> Result<SharedQueues, BrokerError> {
+        handle.readers().queues(self.group).ok_or_else(|| self.not_ready())
+    }
+
+    /// Returns `known` with the current settings, or a new draft with this `number` if the queue has changed otherwise.
+    async fn load(&self, known: Option<Loaded>, number: u64) -> Result<Loaded, BrokerError> {
+        let Self { broker, key, group, .. } = self;
+        let handle = broker.open()?;
+        let term = serving_term(handle, *group)?;
+        let (revision, weight) = self
+            .stored(handle)?
+            .read(|queues| (queues.all().get(key).map(|queue| queue.revision), queues.weight()));
+        let known = known
+            .filter(|known| known.term == term && known.draft.queue.revision == revision.unwrap_or_default());
+        // An earlier leader may have deleted the queue, and a new one would begin at the first record.
+        if known.is_none()
+            && revision.is_none()
+            && !handle.confirm_catalogue(broker.shared.limits.request).await
+        {
+            return Err(self.not_ready());
+        }
+        let catalogue = handle.catalogue();
+        place::group_of(&catalogue, key.log)?;
+        let found = catalogue.share_groups().owner(key.queue).zip(catalogue.channel_of(key.log.generation));
+        let ((name, share_group), channel) = found.ok_or_else(|| self.not_ready())?;
+        let settings = ShareSettings::of(&share_group.settings);
+        let reads_alike = |known: &ShareSettings| {
+            (known.isolation, known.orders_by_key) == (settings.isolation, settings.orders_by_key)
+        };
+        let mut loaded = match known.filter(|known| reads_alike(&known.draft.settings)) {
+            Some(known) => known,
+            None => {
+                let now = broker.queue_clocks(handle);
+                let queue = self.stored(handle)?.read(|queues| queues.all().get(key).cloned());
+                let first = channel.first_offset(key.log.partition);
+                #[cfg(feature = "defects")]
+                let first = handle
+                    .reader(key.log)
+                    .filter(|_| plays(Defect::LaterLogAtEnd))
+                    .map_or(first, |reader| reader.end());
+                let sessions = broker.shared.queues.sessions();
+                let exists = |holder| matches!(holder, Holder::Worker(_)) || sessions.contains(&holder);
+                let queue = queue.unwrap_or_else(|| Queue::at(first, now.wall));
+                Loaded {
+                    task: self.clone(),
+                    number,
+                    term,
+                    share_group: name.to_owned(),
+                    draft: Draft::of(queue, (settings.clone(), channel.settings.delays()), now, exists),
+                    pages: Pages::new(key.log, settings.isolation),
+                    is_delaying: false,
+                    is_lettering: false,
+                    read_trouble: None,
+                    letter_trouble: None,
+                }
+            }
+        };
+        (loaded.draft.settings, loaded.draft.records_max) = (settings, records_max(weight));
+        Ok(loaded)
+    }
+
+    /// Runs `work` beside the rounds, and passes its result on as a job. After a failure, it pauses first.
+    fn spawn(&self, work: impl Future<Output = Job> + Send + 'static) {
+        let (inbox, effects) = (self.inbox.clone(), self.broker.shared.effects.clone());
+        self.broker.shared.effects.executor.spawn(Box::pin(async move {
+            let job = tokio::select! {
+                biased;
+                () = inbox.closed() => return,
+                job = work => job,
+            };
+            if matches!(job, Job::Searched(_, Err(_)) | Job::Lettered(_, Err(_))) {
+                effects.sleep(TICK).await;
+            }
+            drop(inbox.send(job).await);
+        }));
+    }
+}
+
+impl Drop for Loaded {
+    fn drop(&mut self) {
+        self.task.broker.shared.queues.count_delaying(self.is_delaying, false);
+    }
+}
+
+impl Loaded {
+    fn needs_timer(&self) -> bool {
+        let counts = self.draft.queue.counts();
+        counts.locked + counts.dead > 0
+            || !self.draft.queue.spans.is_empty()
+            || self.draft.delays.is_searching()
+    }
+
+    fn is_at_limit(&self) -> bool {
+        let Draft { queue, settings, records_max, .. } = &self.draft;
+        queue.counts().locked >= settings.locks_max || queue.records().len() >= *records_max
+    }
+
+    fn drop_pages(&mut self) {
+        self.pages = Pages::new(self.task.key.log, self.draft.settings.isolation);
+    }
+
+    /// After an error, the draft is of no use.
+    async fn round(&mut self, jobs: Vec<Job>) -> Result<(), BrokerError> {
+        let broker = Arc::clone(&self.task.broker);
+        let (handle, table) = (broker.attached()?, &broker.shared.queues);
+        let (now, was_at_limit, mut answers) =
+            (broker.queue_clocks(handle), self.is_at_limit(), Answers::default());
+        let was_delaying = std::mem::replace(&mut self.is_delaying, !self.draft.queue.spans.is_empty());
+        let others = table.count_delaying(was_delaying, self.is_delaying) - usize::from(self.is_delaying);
+        self.draft.delays.capacity = (broker.shared.limits.delayed_cached / (others + 1)).max(CACHED_MIN);
+        let (asks, ends): (Vec<_>, Vec<_>) =
+            jobs.into_iter().partition(|job| matches!(job, Job::Take(..) | Job::Look { .. }));
+        let was_searching = self.draft.delays.is_searching();
+        for job in ends {
+            self.decide(job, now, &mut answers).await;
+        }
+        self.draft.expire(now);
+        self.draft.follow_log_start(handle.log_start(self.task.key.log).unwrap_or_default());
+        for job in asks {
+            self.decide(job, now, &mut answers).await;
+        }
+        self.pages.end_round(&table.pages);
+        #[cfg(feature = "defects")]
+        answer_early(&mut answers);
+        let must_write = !answers.done.is_empty();
+        let (stored, wake) = match self.store(handle, must_write).await {
+            Ok(wake) => (Ok(()), wake),
+            Err(error) => (Err(error), TimestampMs::ZERO),
+        };
+        for (holder, parcel) in answers.send(&stored) {
+            let kind = AcknowledgeType::Return;
+            let all = parcel.acquired.iter().map(|range| Acknowledgement {
+                first: range.first,
+                last: range.last,
+                kind,
+            });
+            // If the inbox is full, the locks expire.
+            drop(self.task.inbox.try_send(Job::Acknowledge(
+                holder,
+                all.collect(),
+                tokio::sync::oneshot::channel().0,
+            )));
+        }
+        stored?;
+        let has_searched = was_searching && !self.draft.delays.is_searching();
+        if self.draft.queue.progress.wake < wake || was_at_limit && !self.is_at_limit() || has_searched {
+            table.wake(&self.share_group);
+        }
+        self.begin_search(now);
+        self.begin_letters();
+        let trouble = self.letter_trouble.as_ref().or(self.read_trouble.as_ref()).cloned();
+        table.running().entry(self.task.key).and_modify(|running| running.trouble = trouble);
+        Ok(())
+    }
+
+    async fn decide(&mut self, job: Job, now: Now, answers: &mut Answers) {
+        match job {
+            Job::Take(_, to) if to.is_closed() => {}
+            Job::Take(ask, to) => answers.taken.push((ask.holder, self.take(ask, now).await, to)),
+            Job::Acknowledge(holder, all, to) => {
+                answers.done.push((self.acknowledge(holder, &all, now).await, to));
+            }
+            Job::Retry(offsets, to) => {
+                let retried =
+                    self.draft.retry(offsets).map_err(|what| BrokerError::NotReady { what: what.to_owned() });
+                answers.done.push((retried, to));
+            }
+            Job::EndSession { holder, is_failure } => self.draft.end_session(holder, is_failure, now),
+            Job::Look { passes_delayed: true } => {
+                drop(
+                    self.take(
+                        Ask { holder: Holder::Worker(0), records_max: 1, bytes_max: 0, is_alone: false },
+                        now,
+                    )
+                    .await,
+                );
+            }
+            Job::Searched(number, result) if number == self.number => {
+                self.read_trouble =
+                    result.as_ref().err().map(|error| format!("cannot read delayed records: {error}"));
+                self.draft.delays.end_search(result.ok().map(|search| *search));
+            }
+            Job::Lettered(number, result) if number == self.number => self.end_letters(result),
+            Job::Look { .. } | Job::Searched(..) | Job::Lettered(..) => {}
+        }
+    }
+
+    /// Proposes the decisions of this round. Returns the queue's time to wake before them.
+    async fn store(&mut self, handle: &NodeHandle, must_write: bool) -> Result<TimestampMs, BrokerError> {
+        let Some(change) = self.draft.change(must_write) else { return Ok(self.draft.queue.progress.wake) };
+        let Task { broker, key, group, .. } = &self.task;
+        let command = Command::Queues(QueueCommand::Change { key: *key, change: Box::new(change) });
+        let revision = match handle.submit(*group, command, broker.shared.limits.request).await? {
+            Outcome::QueuesChanged { revision } => revision,
+            Outcome::Refused(Refusal::Queue { reason: QueueRefusal::Stale | QueueRefusal::Full }) => {
+                return Err(self.task.not_ready());
+            }
+            outcome => {
+                if outcome == QueueRefusal::Invalid.into() {
+                    tracing::error!(log = %key.log, group = self.share_group, "{}", QueueRefusal::Invalid);
+                }
+                return Err(BrokerError::of_outcome(key.log, &outcome));
+            }
+        };
+        let before = self.draft.applied(revision);
+        let (after, counts) = (self.draft.queue.progress, &broker.shared.counts);
+        counts.queue_given_up.inc_by(after.given_up - before.given_up);
+        if let records @ 1.. = after.removed - before.removed {
+            counts.queue_removed.inc_by(records);
+            let log = handle.describe_log(key.log);
+            tracing::warn!(
+                group = self.share_group,
+                records,
+                "{log} has lost records that a share group had not finished"
+            );
+        }
+        Ok(before.wake)
+    }
+
+    async fn acknowledge(
+        &mut self,
+        holder: Holder,
+        all: &[Acknowledgement],
+        now: Now,
+    ) -> Result<(), BrokerError> {
+        let lost = |offset| BrokerError::LockLost { log: self.task.key.log, offset };
+        for offset in self.draft.check(holder, all).map_err(lost)? {
+            match self.pages.find(&self.task.broker, offset, Access::Single).await? {
+                Found::Record(record, _) if self.draft.is_delayed(record) => return Err(lost(offset)),
+                Found::Record(..) | Found::Nothing(_) => {}
+                Found::Later | Found::Spent => return Err(self.task.not_ready()),
+            }
+        }
+        self.draft.acknowledge(all, now);
+        Ok(())
+    }
+
+    /// Locks records. A record that cannot be read is an error only if there is no other.
+    async fn take(&mut self, ask: Ask, now: Now) -> Result<Parcel, BrokerError> {
+        let (broker, mut packing, mut failed) = (Arc::clone(&self.task.broker), Packing::new(ask), None);
+        let reader = broker.attached()?.reader(self.task.key.log).ok_or_else(|| self.task.not_ready())?;
+        let end = reader.seeing(self.draft.settings.isolation.visible()).end();
+        let knows_keys = self.read_keys().await.unwrap_or_else(|error| failed.replace(error).is_some());
+        while knows_keys
+            && !packing.is_full()
+            && let Some(source) = self.draft.source(now, end, packing.takes_suspect())
+        {
+            let found = match source {
+                Source::Waiting((_, offset)) => self.pages.find(&broker, offset, Access::Single).await,
+                Source::Next(offset) => self.pages.find(&broker, offset, Access::Sequential).await,
+            };
+            let found = found.unwrap_or_else(|error| {
+                failed = Some(error);
+                Found::Later
+            });
+            match (found, source) {
+                (Found::Record(record, _), _) if !self.draft.offer(source, record, now) => {}
+                (Found::Record(record, _), _) if !packing.fits(record) => break,
+                (Found::Record(record, batch), _) => {
+                    packing.add(record, batch, self.draft.lock(record, ask.holder, now));
+                }
+                (Found::Nothing(end), _) => self.draft.skip(source, end),
+                (Found::Later, Source::Waiting(due)) => self.draft.postpone(due, now),
+                (Found::Later | Found::Spent, _) => break,
+            }
+        }
+        if failed.is_some() || !packing.is_empty() {
+            self.read_trouble = failed.as_ref().map(|error| format!("cannot read a record: {error}"));
+        }
+        failed.filter(|_| packing.is_empty()).map_or_else(|| Ok(packing.finish()), Err)
+    }
+
+    /// Reads the keys of unfinished records. Returns whether all are known.
+    async fn read_keys(&mut self) -> Result<bool, BrokerError> {
+        let Some(keys) = &mut self.draft.keys else { return Ok(true) };
+        while let Some(&offset) = keys.unread.first() {
+            match self.pages.find(&self.task.broker, offset, Access::Single).await? {
+                Found::Record(record, _) => keys.note(offset, record.key_hash),
+                Found::Nothing(_) => keys.note(offset, None),
+                Found::Later | Found::Spent => return Ok(false),
+            };
+        }
+        Ok(true)
+    }
+
+    fn begin_search(&mut self, now: Now) {
+        let Some(search) = self.draft.delays.begin_search(&self.draft.queue, now.wall) else { return };
+        let (task, number, settings) = (self.task.clone(), self.number, self.draft.settings.clone());
+        self.task.spawn(async move {
+            Job::Searched(number, Box::pin(read_spans(&task, &settings, search)).await)
+        });
+    }
+
+    fn begin_letters(&mut self) {
+        let queue = &self.draft.queue;
+        if self.is_lettering || queue.counts().dead == 0 {
+            return;
+        }
+        let dead = |offset: &Offset| {
+            let record = queue.records().get(offset)?;
+            let RecordState::Dead(failure) = record.state else { return None };
+            Some(Dead { offset: *offset, deliveries: record.deliveries, failure })
+        };
+        let dead = match queue.outbox.as_ref().filter(|outbox| !outbox.offsets.is_empty()) {
+            Some(outbox) => outbox.offsets.iter().filter_map(dead).collect(),
+            None => queue.records().keys().filter_map(dead).take(LETTERS_MAX).collect(),
+        };
+        let (Task { broker, key, .. }, number, outbox) =
+            (self.task.clone(), self.number, queue.outbox.clone());
+        self.is_lettering = true;
+        self.task.spawn(async move {
+            Job::Lettered(number, Box::pin(letters::advance(&broker, key, outbox, dead)).await)
+        });
+    }
+
+    fn end_letters(&mut self, result: Result<Step, String>) {
+        let (log, group) = (self.task.key.log, &self.share_group);
+        let trouble = result.as_ref().err().cloned();
+        if let (None, Some(reason)) =
+            (std::mem::replace(&mut self.letter_trouble, trouble), &self.letter_trouble)
+        {
+            tracing::warn!(%log, group, "dead letters wait: {reason}");
+        }
+        self.is_lettering = false;
+        let Ok(Step { finished, outbox }) = result else { return };
+        self.draft.give_up(&finished);
+        match outbox {
+            Some(outbox) => self.draft.set_outbox(outbox),
+            None => {
+                let offsets: Vec<u64> = finished.iter().map(|offset| offset.get()).collect();
+                tracing::warn!(%log, group, ?offsets, "records are given up, and their share group has no dead-letter channel");
+            }
+        }
+    }
+}
+
+/// Reads the spans of a search. Fails unless all that it needs can be read.
+async fn read_spans(
+    task: &Task,
+    settings: &ShareSettings,
+    mut search: Search,
+) -> Result<Box<Search>, BrokerError> {
+    let (broker, log) = (&task.broker, task.key.log);
+    let is_local =
+        broker.attached()?.reader(log).is_some_and(|reader| search.start() >= Some(reader.start()));
+    let table = &broker.shared.queues;
+    let _turn = if is_local { &table.searches } else { &table.archive_searches }.acquire().await;
+    while let Some((mut from, end)) = search.next_span() {
+        while from < end {
+            let page = broker.read_page((log, settings.isolation), from, Access::Sequential).await?;
+            if page.next <= from {
+                return Err(BrokerError::NotReady { what: format!("offset {from} of log {log}") });
+            }
+            let records = page.records.iter().map(|(record, _)| record).filter(|record| record.offset < end);
+            records
+                .filter_map(|record| Some((record.deliver_at?, record.offset)))
+                .for_each(|due| search.note(due));
+            from = page.next;
+        }
+    }
+    Ok(Box::new(search))
+}
+
+#[cfg(feature = "defects")]
+fn answer_early(answers: &mut Answers) {
+    let mut early = Answers::default();
+    if plays(Defect::ConfirmBeforeCommit) {
+        early.done = std::mem::take(&mut answers.done);
+    }
+    if plays(Defect::DeliverBeforeCommit) {
+        early.taken = std::mem::take(&mut answers.taken);
+    }
+    early.send(&Ok(()));
+}

@@ -1,0 +1,254 @@
+//! The members of share groups: Kafka clients that send heartbeats.
+//!
+//! There is no assignor. Each member gets all partitions of its topics, and locks decide who gets a record. So members matter
+//! only to tools, and the coordinator keeps them in memory. A new coordinator takes each member back at its next heartbeat.
+//! Until all have had the time for that, it does not claim to know them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::apply::catalogue::GROUP_SUBSCRIPTIONS_MAX;
+use tidelog_consensus::apply::catalogue::channel::{Channel, ChannelState};
+use tidelog_consensus::entry::TEXT_BYTES_MAX;
+use tidelog_consensus::runtime::NodeHandle;
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::ids::{ChannelUuid, GroupId, Term};
+use tidelog_wire::kafka::{
+    Assignment, DescribedShareMember, NamedAssignment, NamedTopicPartitions, ShareGroupHeartbeatRequest,
+    ShareGroupHeartbeatResponse, TopicPartitions,
+};
+use tidelog_wire::lengths::wide;
+
+use super::leader::serving_term;
+use super::requests::{WorkQueues, active};
+use crate::health::Monitor;
+use crate::shares::{Budget, Share};
+use crate::{Broker, BrokerError, ClientInfo};
+
+/// Members send a heartbeat this often.
+const HEARTBEAT_MS: i32 = 1_000;
+/// After this time in one term, the coordinator has heard of all members.
+const KNOWN_AFTER: Duration = Duration::from_secs(3);
+/// Most bytes of members on one node.
+const BYTES_MAX: u64 = 64 << 20;
+/// The memory of a member, and of each of its topics, besides their texts.
+const MEMBER_BYTES: usize = 512;
+const TOPIC_BYTES: usize = 80;
+/// The epoch with which a member leaves.
+const LEAVES: i32 = -1;
+
+/// The members of the share groups that this node coordinates.
+#[derive(Debug)]
+pub(crate) struct Members {
+    groups: Mutex<BTreeMap<String, BTreeMap<String, Member>>>,
+    /// Since when this node leads each raft group in its current term.
+    leading: Mutex<BTreeMap<GroupId, (Term, Duration)>>,
+    budget: Arc<Budget>,
+}
+
+#[derive(Debug)]
+struct Member {
+    epoch: i32,
+    names: Arc<BTreeSet<String>>,
+    /// The topics that it knows, each with its number of partitions.
+    assigned: Vec<(ChannelUuid, u32)>,
+    rack: Option<String>,
+    client_id: String,
+    client_host: String,
+    heard: Duration,
+    share: Share,
+}
+
+impl Members {
+    pub(crate) fn new(health: &Monitor) -> Self {
+        let task = "Find the program that starts ever new share consumers: see `tidelog group describe`.";
+        let budget = health.budget("bytes of members of share groups", BYTES_MAX, task);
+        Self { groups: Mutex::default(), leading: Mutex::default(), budget }
+    }
+
+    fn groups(&self) -> MutexGuard<'_, BTreeMap<String, BTreeMap<String, Member>>> {
+        self.groups.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes the raft groups that this node leads. Removes silent members, and the groups of other coordinators.
+    pub(super) fn advance(
+        &self,
+        handle: &NodeHandle,
+        led: &[(GroupId, Term)],
+        (now, session): (Duration, Duration),
+    ) {
+        let mut leading = self.leading.lock().unwrap_or_else(PoisonError::into_inner);
+        let since = |group, term| {
+            leading.get(group).filter(|(known, _)| known == term).map_or(now, |(_, since)| *since)
+        };
+        *leading = led.iter().map(|(group, term)| (*group, (*term, since(group, term)))).collect();
+        let catalogue = handle.catalogue();
+        self.groups().retain(|name, members| {
+            members.retain(|_, member| now < member.heard.saturating_add(session));
+            !members.is_empty()
+                && catalogue.coordinator_group(name).is_some_and(|group| leading.contains_key(&group))
+        });
+    }
+
+    /// The number of members that this node has heard of.
+    pub(crate) fn count(&self, group: &str) -> usize {
+        self.groups().get(group).map_or(0, BTreeMap::len)
+    }
+}
+
+impl WorkQueues<'_> {
+    /// Checks the permission, and that this node coordinates the group. Returns the raft group whose leader does that.
+    pub(super) fn coordinate(self, operation: Operation, name: &str) -> Result<(GroupId, Term), BrokerError> {
+        self.check_group(operation, name)?;
+        let handle = self.client.open()?;
+        let lost = || BrokerError::NotReady { what: "a raft group for share groups".to_owned() };
+        let group = handle.catalogue().coordinator_group(name).ok_or_else(lost)?;
+        Ok((group, serving_term(handle, group)?))
+    }
+
+    /// The members of a group that this node coordinates. Fails for a few seconds after it has taken over.
+    pub fn members(self, name: &str) -> Result<Vec<DescribedShareMember>, BrokerError> {
+        let (group, term) = self.coordinate(Operation::Describe, name)?;
+        let (all, now) = (&self.client.shared.share_members, self.client.shared.effects.now());
+        let since = all.leading.lock().unwrap_or_else(PoisonError::into_inner).get(&group).copied();
+        if self.client.is_cut_off()
+            || !since.is_some_and(|(known, since)| known == term && now >= since.saturating_add(KNOWN_AFTER))
+        {
+            return Err(BrokerError::NotReady {
+                what: "the list of members, which a new coordinator collects,".to_owned(),
+            });
+        }
+        let catalogue = self.client.attached()?.catalogue();
+        let describe = |(id, member): (&String, &Member)| {
+            let names: Vec<String> =
+                member.names.iter().filter(|name| self.may_see_channel(name)).cloned().collect();
+            let topics = channels(&catalogue, &names).map(|channel| NamedTopicPartitions {
+                topic_id: channel.uuid,
+                topic_name: channel.name.clone(),
+                partitions: numbers(channel.partitions()),
+            });
+            DescribedShareMember {
+                member_id: id.clone(),
+                rack_id: member.rack.clone(),
+                member_epoch: member.epoch,
+                client_id: member.client_id.clone(),
+                client_host: member.client_host.clone(),
+                assignment: NamedAssignment { topic_partitions: topics.collect() },
+                subscribed_topic_names: names,
+            }
+        };
+        Ok(all.groups().get(name).into_iter().flatten().map(describe).collect())
+    }
+
+    pub(super) fn may_see_channel(self, name: &str) -> bool {
+        self.client.may(Operation::Describe, ResourceKind::Channel, name)
+    }
+
+    /// Adds a member to its group, keeps it there or removes it. The group subscribes to the member's topics first.
+    ///
+    /// Returns `None` for an unknown member that does not name its topics. It must join again.
+    pub async fn heartbeat(
+        self,
+        request: ShareGroupHeartbeatRequest,
+        client: ClientInfo<'_>,
+    ) -> Result<Option<ShareGroupHeartbeatResponse>, BrokerError> {
+        let ShareGroupHeartbeatRequest {
+            group_id: name,
+            member_id: id,
+            member_epoch: epoch,
+            rack_id,
+            subscribed_topic_names: named,
+        } = request;
+        self.coordinate(Operation::Read, &name)?;
+        let all = &self.client.shared.share_members;
+        let mut response = ShareGroupHeartbeatResponse {
+            member_id: Some(id.clone()),
+            member_epoch: epoch,
+            ..Default::default()
+        };
+        if epoch == LEAVES {
+            all.groups().get_mut(&name).map(|members| members.remove(&id));
+            return Ok(Some(response));
+        }
+        if !(1..=TEXT_BYTES_MAX).contains(&id.len())
+            || epoch < 0
+            || named.as_ref().is_some_and(|names| names.len() > GROUP_SUBSCRIPTIONS_MAX)
+        {
+            let reason = format!(
+                "a member has an id of 1 to {TEXT_BYTES_MAX} bytes, and at most {GROUP_SUBSCRIPTIONS_MAX} topics"
+            );
+            return Err(BrokerError::InvalidRequest { reason });
+        }
+        let is_full = named.is_some();
+        let named = named
+            .map(|names| Arc::new(names.into_iter().filter(|name| Broker::is_channel_name(name)).collect()));
+        let known = || all.groups().get(&name)?.get(&id).map(|member| Arc::clone(&member.names));
+        let Some(names): Option<Arc<BTreeSet<String>>> = named.or_else(known) else { return Ok(None) };
+        for channel in names.iter() {
+            self.client.check_channel(Operation::Read, channel)?;
+            if active(&self.client.open()?.catalogue(), &name, channel).is_none() {
+                self.subscribe(&name, channel, Vec::new()).await?;
+            }
+        }
+        let catalogue = self.client.open()?.catalogue();
+        let assigned: Vec<_> =
+            channels(&catalogue, names.iter()).map(|channel| (channel.uuid, channel.partitions())).collect();
+        let topics = assigned
+            .iter()
+            .map(|(topic_id, count)| TopicPartitions { topic_id: *topic_id, partitions: numbers(*count) });
+        let assignment = Assignment { topic_partitions: topics.collect() };
+        let member = Member {
+            epoch,
+            names,
+            assigned,
+            rack: rack_id,
+            client_id: client.id.to_owned(),
+            client_host: client.host.to_owned(),
+            heard: self.client.shared.effects.now(),
+            share: all.budget.share(self.client.limited_client()),
+        };
+        response.member_epoch = self.store(name, id, member)?;
+        response.heartbeat_interval_ms = HEARTBEAT_MS;
+        response.assignment = (is_full || response.member_epoch != epoch).then_some(assignment);
+        Ok(Some(response))
+    }
+
+    /// Adds or replaces a member. Returns its epoch, which rises with each change of its partitions.
+    fn store(self, group: String, id: String, mut member: Member) -> Result<i32, BrokerError> {
+        let mut groups = self.client.shared.share_members.groups();
+        let members = groups.entry(group.clone()).or_default();
+        let (epoch, is_same, rack) = match members.remove(&id) {
+            Some(known) => (known.epoch.max(member.epoch), known.assigned == member.assigned, known.rack),
+            None => (member.epoch, false, None),
+        };
+        (member.epoch, member.rack) = (epoch.saturating_add((!is_same).into()), member.rack.or(rack));
+        let texts = [&group, &id, &member.client_id, &member.client_host]
+            .into_iter()
+            .chain(&member.rack)
+            .chain(&*member.names);
+        let bytes = MEMBER_BYTES + TOPIC_BYTES * member.names.len() + texts.map(String::len).sum::<usize>();
+        if members.len() >= self.client.shared.limits.groups.members_max
+            || member.share.resize(wide(bytes)).is_err()
+        {
+            return Err(BrokerError::TooManyMembers { group });
+        }
+        Ok(members.entry(id).or_insert(member).epoch)
+    }
+}
+
+/// The channels with these names that take records.
+fn channels<'a>(
+    catalogue: &'a Catalogue,
+    names: impl IntoIterator<Item = &'a String>,
+) -> impl Iterator<Item = &'a Channel> {
+    names
+        .into_iter()
+        .filter_map(|name| catalogue.channel(name))
+        .filter(|channel| channel.state == ChannelState::Active)
+}
+
+fn numbers(partitions: u32) -> Vec<i32> {
+    (0..i32::try_from(partitions).unwrap_or(0)).collect()
+}

@@ -1,0 +1,223 @@
+//! Reads the records of a queue's log: as a fetch does, so also from the archive, and without aborted records.
+//!
+//! A worker often takes a few records of a large batch. So a leader keeps the last *page* that it has read at the queue's
+//! position, and the last one behind it. All kept pages of a node share one budget, and a page that finds none is read again.
+//! One round reads only a limited amount, so that acknowledgements do not wait long.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tidelog_wire::batch::{AnyBatch, BatchLimits, Codec};
+use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::limits::{KIB, MIB};
+use tidelog_wire::records::{EncodedRecord, EncodedRecords};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::{Broker, BrokerError, FetchLimits, Isolation, LogFetch, ResponseBudget};
+
+/// Most bytes of kept pages on a node.
+pub(super) const KEPT_BYTES_MAX: usize = 24 * MIB;
+/// What one round may read into each of the two pages.
+const ROUND_BYTES: usize = 8 * MIB;
+/// A smaller read counts as this much.
+const READ_BYTES_MIN: usize = 32 * KIB;
+/// Longest wait of a round for the archive. The store is read on, and a later round finds the records in the cache.
+const ARCHIVE_WAIT: Duration = Duration::from_millis(200);
+
+/// How the reader is expected to go on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Access {
+    /// With the next record.
+    Sequential,
+    /// Anywhere.
+    Single,
+}
+
+impl Access {
+    /// The bytes to read, and the most records to decode.
+    const fn size(self) -> (usize, usize) {
+        match self {
+            Self::Sequential => (512 * KIB, 8192),
+            Self::Single => (16 * KIB, 64),
+        }
+    }
+}
+
+/// The records of the offsets `from..next`.
+#[derive(Debug)]
+pub(super) struct Page {
+    from: Offset,
+    pub(super) next: Offset,
+    batches: Vec<AnyBatch>,
+    /// Each with the place of its batch.
+    pub(super) records: Vec<(EncodedRecord, usize)>,
+    bytes: usize,
+}
+
+/// What a log has at an offset.
+#[derive(Debug)]
+pub(super) enum Found<'a> {
+    Record(&'a EncodedRecord, &'a AnyBatch),
+    /// No record for the queue, up to this offset.
+    Nothing(Offset),
+    /// Not known now: the archive is slow, or a transaction is open.
+    Later,
+    /// This round has read enough.
+    Spent,
+}
+
+/// The two pages of one queue.
+#[derive(Debug)]
+pub(super) struct Pages {
+    log: LogId,
+    isolation: Isolation,
+    sequential: Slot,
+    single: Slot,
+    /// Whether this round has waited for the archive in vain.
+    is_archive_slow: bool,
+}
+
+#[derive(Debug, Default)]
+struct Slot {
+    page: Option<Page>,
+    kept: Option<OwnedSemaphorePermit>,
+    /// Bytes that this round has read.
+    spent: usize,
+}
+
+impl Pages {
+    pub(super) fn new(log: LogId, isolation: Isolation) -> Self {
+        Self { log, isolation, sequential: Slot::default(), single: Slot::default(), is_archive_slow: false }
+    }
+
+    pub(super) async fn find(
+        &mut self,
+        broker: &Broker,
+        offset: Offset,
+        access: Access,
+    ) -> Result<Found<'_>, BrokerError> {
+        let has =
+            |slot: &Slot| slot.page.as_ref().is_some_and(|page| (page.from..page.next).contains(&offset));
+        let is_sequential = has(&self.sequential) || access == Access::Sequential && !has(&self.single);
+        let slot = if is_sequential { &mut self.sequential } else { &mut self.single };
+        if !has(slot) {
+            if slot.spent >= ROUND_BYTES {
+                return Ok(Found::Spent);
+            }
+            let is_archived =
+                broker.attached()?.reader(self.log).is_some_and(|reader| offset < reader.start());
+            if is_archived && self.is_archive_slow {
+                return Ok(Found::Later);
+            }
+            (slot.page, slot.kept, slot.spent) = (None, None, slot.spent + READ_BYTES_MIN);
+            let reading = Box::pin(broker.read_page((self.log, self.isolation), offset, access));
+            let read = if is_archived {
+                broker.shared.effects.timeout(ARCHIVE_WAIT, reading).await
+            } else {
+                Ok(reading.await)
+            };
+            self.is_archive_slow |= read.is_err();
+            let Ok(page) = read else { return Ok(Found::Later) };
+            slot.spent += slot.page.insert(page?).bytes.saturating_sub(READ_BYTES_MIN);
+        }
+        Ok(slot.page.as_ref().map_or(Found::Later, |page| page.find(offset)))
+    }
+
+    /// Ends a round. Keeps the pages for which `budget` has space.
+    pub(super) fn end_round(&mut self, budget: &Arc<Semaphore>) {
+        self.is_archive_slow = false;
+        for slot in [&mut self.sequential, &mut self.single] {
+            let bytes = slot.page.as_ref().and_then(|page| u32::try_from(page.bytes).ok());
+            slot.kept = slot.kept.take().or_else(|| Arc::clone(budget).try_acquire_many_owned(bytes?).ok());
+            slot.page = slot.page.take().filter(|_| slot.kept.is_some());
+            slot.spent = 0;
+        }
+    }
+}
+
+impl Page {
+    fn empty(from: Offset, next: Offset) -> Self {
+        Self { from, next, batches: Vec::new(), records: Vec::new(), bytes: 0 }
+    }
+
+    fn find(&self, offset: Offset) -> Found<'_> {
+        let first = self.records.get(self.records.partition_point(|(record, _)| record.offset < offset));
+        match first.and_then(|(record, place)| Some((record, self.batches.get(*place)?))) {
+            Some((record, batch)) if record.offset == offset => Found::Record(record, batch),
+            Some((record, _)) => Found::Nothing(record.offset),
+            None if offset < self.next => Found::Nothing(self.next),
+            None => Found::Later,
+        }
+    }
+
+    /// Adds the records of `batches`. Ends the page early if it has become too large.
+    fn decode(mut self, batches: Vec<AnyBatch>, access: Access) -> Result<Self, String> {
+        let (bytes_max, records_max) = access.size();
+        // The batches share one buffer.
+        self.bytes = batches.iter().map(|batch| batch.bytes().len()).sum();
+        let mut decompressed = 0;
+        'batches: for batch in batches {
+            if decompressed > 2 * bytes_max {
+                self.next = batch.base_offset().unwrap_or(self.from);
+                break;
+            }
+            let records = EncodedRecords::of(&batch, self.from).map_err(|error| error.to_string())?;
+            decompressed += if batch.codec() == Codec::None { 0 } else { records.bytes() };
+            self.batches.push(batch);
+            for record in records {
+                let record = record.map_err(|error| error.to_string())?;
+                if self.records.len() == records_max {
+                    self.next = record.offset;
+                    break 'batches;
+                }
+                self.records.push((record, self.batches.len() - 1));
+            }
+        }
+        self.bytes +=
+            decompressed + size_of_val(self.records.as_slice()) + size_of_val(self.batches.as_slice());
+        Ok(self)
+    }
+}
+
+/// A page is small, except for a single large batch.
+struct OwnMemory;
+
+impl ResponseBudget for OwnMemory {
+    async fn grow(&mut self, _: usize) {}
+
+    fn shrink(&mut self, _: usize) {}
+}
+
+impl Broker {
+    /// Reads a page from the offset `from` on. It covers no offset if nothing can be read now.
+    pub(super) async fn read_page(
+        &self,
+        (log, isolation): (LogId, Isolation),
+        from: Offset,
+        access: Access,
+    ) -> Result<Page, BrokerError> {
+        let (bytes_max, _) = access.size();
+        let request = LogFetch { log, offset: from, bytes_max, any_replica: true, isolation };
+        let limits = FetchLimits { bytes_min: 0, bytes_max, wait: Duration::ZERO };
+        let fetched = match self.read_logs(&[request], limits, &mut OwnMemory).await.pop() {
+            Some(Ok(fetched)) => fetched,
+            Some(Err(BrokerError::OffsetOutOfRange { start, .. })) if from < start => {
+                return Ok(Page::empty(from, start));
+            }
+            Some(Err(error)) => return Err(error),
+            None => return Ok(Page::empty(from, from)),
+        };
+        let failed = |reason: String| BrokerError::ReadFailed { log, reason };
+        let parsed = fetched.batches.into_iter().map(|bytes| AnyBatch::parse(bytes, BatchLimits::CAP));
+        let batches = parsed.collect::<Result<Vec<_>, _>>().map_err(|error| failed(error.to_string()))?;
+        let page = Page::empty(from, fetched.next_offset);
+        if batches.iter().all(|batch| batch.codec() == Codec::None) {
+            return page.decode(batches, access).map_err(failed);
+        }
+        let Some(turn) = self.turn(&self.shared.batch_checks, self.deadline()).await else {
+            return Ok(Page::empty(from, from));
+        };
+        let decoding = self.shared.effects.blocking(async move { (page.decode(batches, access), turn).0 });
+        decoding.await.map_err(|error| failed(error.to_string()))?.map_err(failed)
+    }
+}

@@ -1,0 +1,112 @@
+//! Packs the records that one request has locked in one log.
+//!
+//! The worker gets exactly these records, each behind the header of its batch and without compression. So a small request
+//! never carries a large batch.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use tidelog_consensus::entry::queues::{Holder, Unfinished};
+use tidelog_wire::batch::{AnyBatch, HEADER_BYTES};
+use tidelog_wire::ids::Offset;
+use tidelog_wire::protocol::Acquired;
+use tidelog_wire::records::{EncodedRecord, with_records};
+
+/// What a request may lock in one log.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Ask {
+    pub(super) holder: Holder,
+    pub(super) records_max: usize,
+    /// No record exceeds it. So with 0, the answer only tells whether there is a record.
+    pub(super) bytes_max: usize,
+    /// Whether the request asks no other log, so that it can get a suspect.
+    pub(super) is_alone: bool,
+}
+
+/// The records that one request has locked in one log.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Parcel {
+    /// Batches with these records, in order.
+    pub batches: Vec<Bytes>,
+    /// Their offsets, in order.
+    pub acquired: Vec<Acquired>,
+    /// Whether it is one record that may have killed a worker.
+    pub is_suspect: bool,
+    /// The bytes that the next record needs, if not even that one has fitted.
+    pub(super) needs: Option<usize>,
+}
+
+impl Parcel {
+    /// The size of its batches.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.batches.iter().map(Bytes::len).sum()
+    }
+}
+
+/// The bytes and the deliveries of records.
+type Records = BTreeMap<Offset, (Bytes, u32)>;
+
+/// A parcel that still takes records.
+#[derive(Debug)]
+pub(super) struct Packing {
+    ask: Ask,
+    /// By base offset.
+    batches: BTreeMap<i64, (AnyBatch, Records)>,
+    records: usize,
+    bytes: usize,
+    parcel: Parcel,
+}
+
+impl Packing {
+    pub(super) fn new(ask: Ask) -> Self {
+        Self { ask, batches: BTreeMap::new(), records: 0, bytes: 0, parcel: Parcel::default() }
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.records == 0
+    }
+
+    pub(super) const fn is_full(&self) -> bool {
+        self.records >= self.ask.records_max || self.parcel.is_suspect
+    }
+
+    pub(super) const fn takes_suspect(&self) -> bool {
+        self.ask.is_alone && self.is_empty()
+    }
+
+    /// Whether it has space for the record.
+    pub(super) fn fits(&mut self, record: &EncodedRecord) -> bool {
+        let needs = HEADER_BYTES + record.bytes.len();
+        let fits = self.bytes + needs <= self.ask.bytes_max;
+        self.parcel.needs = (!fits && self.is_empty()).then_some(needs);
+        fits
+    }
+
+    pub(super) fn add(&mut self, record: &EncodedRecord, batch: &AnyBatch, locked: Unfinished) {
+        let (_, records) = self.batches.entry(batch.header().base_offset).or_insert_with(|| {
+            self.bytes += HEADER_BYTES;
+            (batch.clone(), BTreeMap::new())
+        });
+        records.insert(record.offset, (record.bytes.clone(), locked.deliveries));
+        (self.records, self.bytes) = (self.records + 1, self.bytes + record.bytes.len());
+        self.parcel.is_suspect = locked.is_suspect;
+    }
+
+    pub(super) fn finish(self) -> Parcel {
+        let mut parcel = self.parcel;
+        for (batch, records) in self.batches.into_values() {
+            let parts: Vec<&[u8]> = records.values().map(|(bytes, _)| bytes.as_ref()).collect();
+            parcel.batches.push(with_records(&batch, &parts).bytes().clone());
+            for (offset, (_, deliveries)) in records {
+                match parcel.acquired.last_mut() {
+                    Some(before) if before.last.plus(1) == offset && before.deliveries == deliveries => {
+                        before.last = offset;
+                    }
+                    _ => parcel.acquired.push(Acquired { first: offset, last: offset, deliveries }),
+                }
+            }
+        }
+        parcel
+    }
+}

@@ -1,0 +1,78 @@
+//! What operators see of the queues that this node leads.
+
+use tidelog_consensus::apply::{Catalogue, Queue};
+use tidelog_consensus::entry::queues::{NEVER, QueueKey, UNFINISHED_MAX};
+use tidelog_consensus::runtime::NodeHandle;
+use tidelog_wire::ids::{GroupId, TimestampMs};
+use tidelog_wire::lengths::wide;
+use tidelog_wire::protocol::QueueInfo;
+
+use super::draft::records_max;
+use super::settings::ShareSettings;
+use crate::Broker;
+
+impl Broker {
+    /// The applied state of a queue, without its oldest record. `None` if its log is not open here, or if this node does not
+    /// know its group.
+    pub(crate) fn queue_info(
+        &self,
+        handle: &NodeHandle,
+        catalogue: &Catalogue,
+        (key, group): (QueueKey, GroupId),
+    ) -> Option<QueueInfo> {
+        let settings = ShareSettings::of(&catalogue.share_groups().owner(key.queue)?.1.settings);
+        let end = handle.reader(key.log)?.seeing(settings.isolation.visible()).end();
+        let log_start = handle.log_start(key.log)?;
+        let trouble = self.shared.queues.running().get(&key).and_then(|running| running.trouble.clone());
+        let info = |queue: &Queue, weight| {
+            let (counts, progress, max) = (queue.counts(), queue.progress, records_max(weight));
+            let limit = (queue.records().len() >= max).then(|| match max {
+                UNFINISHED_MAX => {
+                    format!("it has {max} unfinished records, the limit, and delivers only retries")
+                }
+                _ => "the queues of its raft group are near their common limit, so it delivers only retries"
+                    .to_owned(),
+            });
+            QueueInfo {
+                log: key.log,
+                start: queue.start(),
+                ready: end.get().saturating_sub(progress.next.max(log_start).get()),
+                locked: wide(counts.locked),
+                waiting: wide(queue.records().len() - counts.locked - counts.dead),
+                delayed: queue.spans.values().map(|span| span.count).sum(),
+                dead: wide(counts.dead),
+                given_up: progress.given_up,
+                removed: progress.removed.saturating_add(log_start.get().saturating_sub(progress.next.get())),
+                oldest: None,
+                delivered_at: progress.delivered_at,
+                due: Some(progress.wake).filter(|wake| *wake != NEVER),
+                trouble: trouble.clone().or(limit),
+            }
+        };
+        let first = || catalogue.first_ever(key.log).unwrap_or_default();
+        Some(handle.readers().queues(group)?.read(|queues| match queues.all().get(&key) {
+            Some(queue) => info(queue, queues.weight()),
+            None => info(&Queue::at(first(), TimestampMs::ZERO), queues.weight()),
+        }))
+    }
+
+    /// Adds the time of each queue's oldest record. That reads one batch of each queue with unfinished records.
+    pub(crate) async fn with_oldest(
+        &self,
+        handle: &NodeHandle,
+        mut queues: Vec<QueueInfo>,
+    ) -> Vec<QueueInfo> {
+        let Some(turn) = self.turn(&self.shared.time_lookups, self.deadline()).await else { return queues };
+        let (handle, without) = (handle.clone(), queues.clone());
+        let reading = self.shared.effects.blocking(async move {
+            for queue in queues.iter_mut().filter(|queue| queue.unfinished() > 0) {
+                let reader = handle.reader(queue.log);
+                queue.oldest = reader
+                    .and_then(|reader| reader.append_time_from(queue.start.max(reader.start())).ok()?);
+            }
+            drop(turn);
+            queues
+        });
+        reading.await.unwrap_or(without)
+    }
+}

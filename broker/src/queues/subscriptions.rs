@@ -1,0 +1,248 @@
+//! Opens the queues of a share group, and takes a coordinator's other steps to the leaders of the logs.
+//!
+//! A subscription becomes active only after every log of its channel has a queue. Each step can be repeated, so the next
+//! request completes what a failed one has left.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use tidelog_consensus::apply::Catalogue;
+use tidelog_consensus::core::ProposeError;
+use tidelog_consensus::entry::events::quoted;
+use tidelog_consensus::entry::queues::{QueueCommand, QueueKey, ShareChange};
+use tidelog_consensus::entry::{Command, LOGS_PER_ENTRY_MAX, MetaCommand};
+use tidelog_consensus::outcome::Outcome;
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::ids::{GroupId, LogId, Offset, QueueId, TimestampMs};
+use tidelog_wire::lengths::wide;
+use tidelog_wire::protocol::{
+    Answer, EventKind, OffsetSpec, QueueAnswer, QueueRequest, QueueStart, QueueStep, Request,
+};
+
+use super::requests::{WorkQueues, active, settings_of};
+use super::settings::{ShareSettings, Start};
+use crate::shares::Share;
+use crate::{BrokerError, Isolation, place, read_barrier};
+
+impl WorkQueues<'_> {
+    /// Gives the group a queue for each log of the name `channel`, now and later, unless it has them.
+    ///
+    /// Without `starts`, the queues of existing logs begin where the group's settings say. With them, the logs that they
+    /// do not name begin at their first record.
+    pub async fn subscribe(
+        self,
+        group: &str,
+        channel: &str,
+        starts: Vec<(LogId, Offset)>,
+    ) -> Result<(), BrokerError> {
+        self.coordinate(Operation::Read, group)?;
+        self.client.check_channel(Operation::Read, channel)?;
+        let before = self.current_catalogue().await?;
+        if active(&before, group, channel).is_some() {
+            return Ok(());
+        }
+        check_channel(&before, &settings_of(&before, group), channel)?;
+        if !before.share_groups().has_queues(group) {
+            self.check_no_consumers(group).await?;
+        }
+        let shares = (self.admit_group(&before, group)?, self.admit_subscription(&before)?);
+        let catalogue = self.change(group, ShareChange::Subscribe { channel: channel.to_owned() }).await?;
+        drop(shares);
+        let deleted = || BrokerError::NotReady {
+            what: format!("share group {}, which was just deleted,", quoted(group)),
+        };
+        let queue = catalogue
+            .share_groups()
+            .get(group)
+            .and_then(|found| found.channels.get(channel))
+            .ok_or_else(deleted)?
+            .queue;
+        let (settings, starts) = (settings_of(&catalogue, group), BTreeMap::from_iter(starts));
+        let position = match settings.start {
+            _ if !starts.is_empty() => OffsetSpec::Earliest,
+            Start::Earliest => OffsetSpec::Earliest,
+            Start::Latest if settings.isolation == Isolation::Committed => OffsetSpec::Stable,
+            Start::Latest => OffsetSpec::Latest,
+            Start::Ago(ms) => OffsetSpec::Time(TimestampMs(
+                self.client.open()?.append_time().get().saturating_sub(ms).max(0),
+            )),
+        };
+        let logs = catalogue
+            .channel(channel)
+            .filter(|found| found.is_live())
+            .into_iter()
+            .flat_map(|found| found.logs());
+        let logs = logs.filter(|(_, stored_by)| !catalogue.is_group_lost(*stored_by));
+        let start = |log| {
+            starts.get(&log).map_or(QueueStart::Position(position), |offset| QueueStart::Offset(*offset))
+        };
+        let opens = logs.map(|(log, stored_by)| (stored_by, (log, start(log))));
+        self.at_leaders(queue, opens, QueueStep::Open)
+            .await
+            .into_iter()
+            .try_for_each(|answer| answer.map(drop))?;
+        self.change(group, ShareChange::Activate { channel: channel.to_owned(), queue }).await?;
+        self.client.note_event(
+            EventKind::Group,
+            format!("subscribed share group {} to channel {}", quoted(group), quoted(channel)),
+        );
+        Ok(())
+    }
+
+    async fn check_no_consumers(self, group: &str) -> Result<(), BrokerError> {
+        match self.client.own().consumer_groups().describe(group).await {
+            Ok(None) => Ok(()),
+            Ok(Some(_)) => Err(BrokerError::ConsumerGroupExists { name: group.to_owned() }),
+            Err(_) => {
+                Err(BrokerError::NotReady { what: format!("the coordinator of group {}", quoted(group)) })
+            }
+        }
+    }
+
+    /// Checks that the client has a share for the group, if that is new. Keep the result until it is stored.
+    pub(super) fn admit_group(self, catalogue: &Catalogue, name: &str) -> Result<Option<Share>, BrokerError> {
+        let (all, budget) = (catalogue.share_groups(), &self.client.shared.queues.groups);
+        let (amount, sizes) = (all.get(name).is_none().into(), all.iter().map(|(name, _)| (name, 1)));
+        let admitted = self.client.admit_stored((budget, OWNING), amount, wide(all.iter().len()), sizes);
+        admitted.map_err(|_| over_share("share groups"))
+    }
+
+    fn admit_subscription(self, catalogue: &Catalogue) -> Result<Option<Share>, BrokerError> {
+        let (all, budget) = (catalogue.share_groups(), &self.client.shared.queues.subscriptions);
+        let sizes = all.iter().map(|(name, group)| (name, wide(group.channels.len())));
+        self.client
+            .admit_stored((budget, OWNING), 1, wide(all.subscriptions()), sizes)
+            .map_err(|_| over_share("subscriptions"))
+    }
+
+    /// The catalogue with all changes from before the call.
+    pub(super) async fn current_catalogue(self) -> Result<Arc<Catalogue>, BrokerError> {
+        if !self.client.catch_up_catalogue().await {
+            return Err(BrokerError::NotReady {
+                what: "the list of share groups, which needs a majority,".to_owned(),
+            });
+        }
+        Ok(self.client.open()?.catalogue())
+    }
+
+    /// Changes a group in the catalogue, and returns that with the change.
+    pub(super) async fn change(
+        self,
+        group: &str,
+        change: ShareChange,
+    ) -> Result<Arc<Catalogue>, BrokerError> {
+        self.client
+            .change_catalogue(MetaCommand::ChangeShareGroup { name: group.to_owned(), change })
+            .await?;
+        let unknown = |_| ProposeError::MayHaveCommitted { group: GroupId::META }.into();
+        self.current_catalogue().await.map_err(unknown)
+    }
+
+    /// Has the leader of each raft group take a `step` with its items, as this node itself. Returns their answers.
+    pub(super) async fn at_leaders<T: Clone>(
+        self,
+        queue: QueueId,
+        items: impl Iterator<Item = (GroupId, T)>,
+        step: fn(Vec<T>) -> QueueStep,
+    ) -> Vec<Result<Answer, BrokerError>> {
+        let mut by_group: BTreeMap<GroupId, Vec<T>> = BTreeMap::new();
+        items.for_each(|(group, item)| by_group.entry(group).or_default().push(item));
+        let own = self.client.own();
+        let calls: Vec<_> = by_group
+            .into_iter()
+            .map(|(stored_by, items)| {
+                own.call(
+                    Request::Queues(QueueRequest::Manage { queue, stored_by, step: step(items) }),
+                    Bytes::new(),
+                )
+            })
+            .collect();
+        join_all(calls).await.into_iter().map(|answer| answer.map_err(BrokerError::Forwarded)).collect()
+    }
+
+    /// Takes a step of a coordinator in the raft group `stored_by`, which this node must lead.
+    pub(super) async fn manage(
+        self,
+        queue: QueueId,
+        stored_by: GroupId,
+        step: QueueStep,
+    ) -> Result<Answer, BrokerError> {
+        let broker = self.client;
+        broker.check_cluster(Operation::Alter)?;
+        let handle = broker.open()?;
+        broker.check_leads(handle, stored_by)?;
+        read_barrier(handle, stored_by, broker.shared.limits.request).await?;
+        let catalogue = self.current_catalogue().await?;
+        let (wanted, replaces) = match step {
+            QueueStep::Describe(logs) => {
+                let infos = logs.into_iter().take(LOGS_PER_ENTRY_MAX);
+                let infos = infos.filter_map(|log| {
+                    broker.queue_info(handle, &catalogue, (QueueKey { log, queue }, stored_by))
+                });
+                return Ok(Answer::Queues(QueueAnswer::States(
+                    broker.with_oldest(handle, infos.collect()).await,
+                )));
+            }
+            QueueStep::Open(starts) => (starts, false),
+            QueueStep::Reset(starts) => {
+                (starts.into_iter().map(|(log, at)| (log, QueueStart::Offset(at))).collect(), true)
+            }
+        };
+        if wanted.len() > LOGS_PER_ENTRY_MAX {
+            return Err(BrokerError::InvalidRequest {
+                reason: format!("more than {LOGS_PER_ENTRY_MAX} logs"),
+            });
+        }
+        let mut starts = Vec::with_capacity(wanted.len());
+        for (log, start) in wanted {
+            if place::group_of(&catalogue, log)? != stored_by {
+                return Err(BrokerError::InvalidRequest {
+                    reason: format!("group {stored_by} does not have log {log}"),
+                });
+            }
+            let not_open = || BrokerError::NotReady { what: format!("log {log}") };
+            starts.push(match start {
+                QueueStart::Position(at) => (log, broker.offset_at(log, at, true).await?),
+                QueueStart::Offset(offset) => (log, offset.max(handle.log_start(log).ok_or_else(not_open)?)),
+            });
+        }
+        let command =
+            Command::Queues(QueueCommand::Open { queue, starts, replaces, time: handle.append_time() });
+        match handle.submit(stored_by, command, broker.shared.limits.request).await? {
+            Outcome::QueuesChanged { .. } => Ok(Answer::Done),
+            Outcome::Refused(refusal) => Err((&refusal).into()),
+            outcome => Err(BrokerError::unexpected(&outcome)),
+        }
+    }
+}
+
+/// A group counts for each principal with this permission.
+const OWNING: (Operation, ResourceKind) = (Operation::Read, ResourceKind::ConsumerGroup);
+
+fn over_share(what: &str) -> BrokerError {
+    BrokerError::InvalidRequest {
+        reason: format!("the client has its share of the {what} of the cluster: delete unused groups"),
+    }
+}
+
+/// Checks that a group with these settings can subscribe to the name `channel`.
+pub(super) fn check_channel(
+    catalogue: &Catalogue,
+    settings: &ShareSettings,
+    channel: &str,
+) -> Result<(), BrokerError> {
+    let reason = if settings.dead_letters.as_deref() == Some(channel) {
+        "it would get the group's own dead letters again and again: use another group for it"
+    } else if settings.orders_by_key
+        && catalogue.channel(channel).is_some_and(|found| found.settings.delays())
+    {
+        "delayed records cannot keep the order of their keys: set `share.order` to `none`"
+    } else {
+        return Ok(());
+    };
+    Err(BrokerError::InvalidRequest {
+        reason: format!("the share group cannot work on channel `{channel}`, because {reason}"),
+    })
+}

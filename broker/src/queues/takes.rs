@@ -1,0 +1,371 @@
+//! A worker's request for records from several logs.
+//!
+//! 1. The stored queues show which logs may have work, and how much. That needs no task and no entry.
+//! 2. The request divides its limits among those logs, beginning with a random one, and asks their tasks at the same time.
+//! 3. If none has a record, it waits: for an append, for a record that becomes due, or for a task's sign that a lock has
+//!    ended. A log that has disappointed it is asked again only after a change, or after a pause.
+//!
+//! Some Kafka clients ask one node at a time, and would wait at an idle node while another has work. So their wait ends
+//! early if a replica on this node shows work elsewhere.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::join_all;
+use tidelog_consensus::apply::{Catalogue, Queue};
+use tidelog_consensus::entry::queues::{NEVER, QueueKey};
+use tidelog_consensus::runtime::NodeHandle;
+use tidelog_engine::log::LogReader;
+use tidelog_wire::access::Operation;
+use tidelog_wire::ids::{GroupId, LogId, Offset, Partition, RaftIndex, TimestampMs};
+use tidelog_wire::lengths::wide;
+use tidelog_wire::limits::FETCH_BYTES_MAX;
+use tidelog_wire::protocol::{QUEUE_RECORDS_PER_REQUEST_MAX, Retry, TakeRequest, Taken, TakenLog};
+use tokio::sync::{Notify, watch};
+
+use super::draft::{Now, records_max};
+use super::jobs::Job;
+use super::parcel::{Ask, Parcel};
+use super::requests::{WorkQueues, queue_of, settings_of};
+use super::settings::ShareSettings;
+use super::workers::Worker;
+use crate::effects::Deadline;
+use crate::{BrokerError, RESPONSE_BYTES_OWN, ResponseBudget, place};
+
+/// Most logs from which one request takes records.
+const LOGS_MAX: usize = 64;
+/// A log without a record is asked again after this time, unless it changes earlier.
+const PAUSE: Duration = Duration::from_millis(100);
+/// The longest wait of a client that asks nodes in turn: if another node has work, and if this node cannot know that.
+const WORK_ELSEWHERE: Duration = Duration::from_millis(5);
+const UNKNOWN_ELSEWHERE: Duration = Duration::from_millis(50);
+
+/// The limits of a request for records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TakeLimits {
+    /// Most records. With 0, nothing is locked, and the result only tells whether there is work.
+    pub records_max: usize,
+    /// Most bytes, at most [`RESPONSE_BYTES_OWN`]. One record may exceed it.
+    pub bytes_max: usize,
+    /// Longest wait for a record. The limit of this node applies, too.
+    pub wait: Duration,
+    /// Whether the client asks no other node meanwhile.
+    pub asks_in_turn: bool,
+}
+
+/// The result of a request for records.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TakenRecords {
+    /// The logs with locked records or with an error.
+    pub logs: Vec<(LogId, Result<Parcel, BrokerError>)>,
+    /// Whether a log has a record that the request has not taken.
+    pub has_work: bool,
+}
+
+/// What a replica on this node shows of one queue.
+struct Look {
+    place: (QueueKey, GroupId),
+    /// The log, as the group sees it.
+    reader: LogReader,
+    /// The revision of the queue and the end of the log.
+    seen: (RaftIndex, Offset),
+    /// At most so many records can be delivered now.
+    work: u64,
+    has_suspect: bool,
+    /// When a record becomes due.
+    wake: TimestampMs,
+}
+
+/// One pass over the logs of a request.
+struct Survey<'a> {
+    handle: &'a NodeHandle,
+    catalogue: Arc<Catalogue>,
+    settings: ShareSettings,
+    now: Now,
+}
+
+impl WorkQueues<'_> {
+    /// Locks records of `group` for `worker`, in logs that this node leads. Returns once a quorum has the locks. `budget`
+    /// covers the records on return.
+    ///
+    /// Returns without records when the time is over, the node stops, or one of the logs has an error. If the caller stops
+    /// waiting, records may stay locked until their locks end.
+    pub async fn take(
+        self,
+        (group, worker): (&str, &Worker),
+        logs: &[LogId],
+        limits: TakeLimits,
+        budget: &mut impl ResponseBudget,
+    ) -> Result<TakenRecords, BrokerError> {
+        let (broker, effects) = (self.client, &self.client.shared.effects);
+        let mut deadline = effects.after(limits.wait.min(broker.shared.limits.fetch_wait));
+        let mut asked: BTreeMap<LogId, ((RaftIndex, Offset), Deadline)> = BTreeMap::new();
+        loop {
+            self.check_group(Operation::Read, group)?;
+            let (handle, changed) = (broker.open()?, broker.shared.queues.watch(group));
+            let (catalogue, now) = (handle.catalogue(), broker.queue_clocks(handle));
+            let survey = Survey { handle, settings: settings_of(&catalogue, group), catalogue, now };
+            let (mut looks, mut taken) = self.look_at(&survey, group, logs).await;
+            asked.retain(|_, (_, until)| !effects.has_passed(*until));
+            let is_new =
+                |look: &&Look| asked.get(&look.place.0.log).is_none_or(|(seen, _)| *seen != look.seen);
+            let mut busy: Vec<&Look> = looks.iter().filter(|look| look.work > 0).filter(is_new).collect();
+            let is_idle = busy.is_empty();
+            if busy.len() > 1 {
+                let first = usize::try_from(broker.random_token()?).unwrap_or_default() % busy.len();
+                busy.rotate_left(first);
+            }
+            if !is_idle {
+                for look in self.take_from(&busy, worker, limits, (budget, &mut taken)).await? {
+                    asked.insert(look.place.0.log, (look.seen, effects.after(PAUSE)));
+                }
+            }
+            if is_idle && limits.asks_in_turn {
+                let (others, wait) = survey.elsewhere(group);
+                deadline = wait.map_or(deadline, |wait| deadline.min(effects.after(wait)));
+                looks.extend(others);
+            }
+            if taken.has_work || !taken.logs.is_empty() || effects.has_passed(deadline) {
+                return Ok(taken);
+            }
+            if is_idle {
+                let until = asked.values().map(|(_, until)| *until).fold(deadline, Deadline::min);
+                self.wait(&looks, (now, until), changed).await;
+                if broker.is_stopping() {
+                    return Ok(taken);
+                }
+            }
+        }
+    }
+
+    /// As [`WorkQueues::take`], for a native worker and all logs of one channel that this node leads. Returns the batches
+    /// beside their description.
+    pub async fn take_native(
+        self,
+        request: &TakeRequest,
+        budget: &mut impl ResponseBudget,
+    ) -> Result<(Taken, Vec<Bytes>), BrokerError> {
+        let TakeRequest { group, generation, records_max, bytes_max, wait_ms } = request;
+        let (first, lock) =
+            (LogId { generation: *generation, partition: Partition(0) }, self.lock_duration(group)?);
+        self.client.check_log(Operation::Read, first)?;
+        let handle = self.client.open()?;
+        let catalogue = handle.catalogue();
+        place::group_of(&catalogue, first)?;
+        let all = catalogue.channel_of(*generation).into_iter().flat_map(|channel| channel.logs());
+        let logs: Vec<LogId> = all
+            .filter(|(_, group)| handle.leader(*group) == Some(self.client.node()))
+            .map(|(log, _)| log)
+            .collect();
+        let size = |number: &u32| usize::try_from(*number).unwrap_or(usize::MAX);
+        let wait = Duration::from_millis((*wait_ms).into());
+        let limits = TakeLimits {
+            records_max: size(records_max),
+            bytes_max: size(bytes_max),
+            wait,
+            asks_in_turn: false,
+        };
+        let holder = self.client.random_token()?;
+        let found = self.take((group, &Worker::with_token(holder)), &logs, limits, budget).await?;
+        let lock_ms = u32::try_from(lock.as_millis()).unwrap_or(u32::MAX);
+        let (mut taken, mut batches, mut failed) =
+            (Taken { holder, lock_ms, has_work: found.has_work, ..Taken::default() }, Vec::new(), None);
+        for (log, result) in found.logs {
+            match result {
+                Ok(parcel) => {
+                    let bytes = u32::try_from(parcel.bytes()).unwrap_or(u32::MAX);
+                    taken.logs.push(TakenLog { log, bytes, acquired: parcel.acquired });
+                    taken.is_suspect |= parcel.is_suspect;
+                    batches.extend(parcel.batches);
+                }
+                // The worker asks all nodes anyway.
+                Err(error) => {
+                    failed = failed.or(Some(error).filter(|error| error.reply().retry == Retry::Never));
+                }
+            }
+        }
+        failed.filter(|_| batches.is_empty() && !taken.has_work).map_or(Ok((taken, batches)), Err)
+    }
+
+    /// Looks at the queues of `logs`. Also returns the errors of those that this node cannot serve.
+    async fn look_at(self, survey: &Survey<'_>, group: &str, logs: &[LogId]) -> (Vec<Look>, TakenRecords) {
+        let (mut looks, mut failed) = (Vec::with_capacity(logs.len()), TakenRecords::default());
+        for logs in logs.chunk_by(|one, next| one.generation == next.generation) {
+            let Some(&first) = logs.first() else { continue };
+            let queue = match self
+                .client
+                .check_log(Operation::Read, first)
+                .and_then(|()| queue_of(&survey.catalogue, group, first))
+            {
+                Ok(queue) => Ok(queue),
+                Err(error) => Err(self.confirmed(error).await),
+            };
+            queue.iter().for_each(|_| survey.handle.note_use(first.generation));
+            for &log in logs {
+                let look = queue.clone().and_then(|queue| {
+                    let stored_by = place::group_of(&survey.catalogue, log)?;
+                    self.client.check_leads(survey.handle, stored_by)?;
+                    let not_ready = || BrokerError::NotReady { what: format!("log {log}") };
+                    survey.look((QueueKey { log, queue }, stored_by)).ok_or_else(not_ready)
+                });
+                match look {
+                    Ok(look) => looks.push(look),
+                    Err(error) => failed.logs.push((log, Err(error))),
+                }
+            }
+        }
+        (looks, failed)
+    }
+
+    /// Asks the first of the `busy` logs for records, and adds them to `taken`. Returns the logs that were asked.
+    async fn take_from<'a>(
+        self,
+        busy: &[&'a Look],
+        worker: &Worker,
+        limits: TakeLimits,
+        (budget, taken): (&mut impl ResponseBudget, &mut TakenRecords),
+    ) -> Result<Vec<&'a Look>, BrokerError> {
+        let (is_probe, effects) = (limits.records_max == 0, &self.client.shared.effects);
+        let bytes_max = if is_probe { 0 } else { limits.bytes_max.min(RESPONSE_BYTES_OWN) };
+        let no_memory = || BrokerError::NotReady { what: "memory for the response".to_owned() };
+        effects.by(self.client.deadline(), budget.grow(bytes_max)).await.ok_or_else(no_memory)?;
+        let parts = divide(busy, if is_probe { LOGS_MAX } else { limits.records_max });
+        let (records, is_alone) = (parts.iter().map(|(_, records)| records).sum::<usize>(), parts.len() == 1);
+        let ask = |look: &Look, records_max, bytes_max, is_alone| {
+            worker.note(look.place.0, look.place.1);
+            self.ask(look.place, |to| {
+                Job::Take(Ask { holder: worker.holder, records_max, bytes_max, is_alone }, to)
+            })
+        };
+        let asking = parts.iter().map(|(look, own)| ask(look, *own, bytes_max * own / records, is_alone));
+        let (results, mut bytes, mut large) = (join_all(asking).await, 0, None);
+        for (place, ((look, _), result)) in parts.iter().zip(results).enumerate() {
+            bytes += result.as_ref().map_or(0, Parcel::bytes);
+            match result {
+                Ok(Parcel { needs: Some(needs), .. }) => large = large.or(Some((*look, needs, place == 0))),
+                Ok(parcel) if parcel.batches.is_empty() => {}
+                result => taken.logs.push((look.place.0.log, result)),
+            }
+        }
+        taken.has_work = is_probe && large.is_some();
+        // The first log may exceed the limit beside others. So a large record does not starve behind small ones.
+        let fits = |needs: usize, is_first: bool| {
+            bytes == 0 || bytes + needs <= if is_first { FETCH_BYTES_MAX } else { bytes_max }
+        };
+        if let Some((look, needs, _)) =
+            large.filter(|(_, needs, is_first)| !is_probe && fits(*needs, *is_first))
+        {
+            let growing = budget.grow(bytes + needs);
+            let grown = if bytes == 0 {
+                effects.by(self.client.deadline(), growing).await
+            } else {
+                growing.now_or_never()
+            };
+            let result = match grown {
+                Some(()) => ask(look, 1, needs, bytes == 0).await,
+                None => Ok(Parcel::default()),
+            };
+            bytes += result.as_ref().map_or(0, Parcel::bytes);
+            taken.logs.extend(
+                Some((look.place.0.log, result))
+                    .filter(|(_, result)| !result.as_ref().is_ok_and(|parcel| parcel.batches.is_empty())),
+            );
+        }
+        budget.shrink(bytes);
+        for (log, parcel) in taken.logs.iter().filter_map(|(log, result)| Some((*log, result.as_ref().ok()?)))
+        {
+            self.client.count_fetched(log, &parcel.batches);
+        }
+        Ok(parts.into_iter().map(|(look, _)| look).collect())
+    }
+
+    /// Completes once one of the queues may have work, or at the deadline.
+    async fn wait(self, looks: &[Look], (now, deadline): (Now, Deadline), mut changed: watch::Receiver<()>) {
+        let (effects, appended) = (&self.client.shared.effects, Arc::new(Notify::new()));
+        let subscribe = |look: &Look| {
+            let appended = Arc::clone(&appended);
+            look.reader.on_advance(look.seen.1, Box::new(move || appended.notify_one()))
+        };
+        let _subscriptions: Vec<_> = looks.iter().map(subscribe).collect();
+        let wake =
+            looks.iter().map(|look| look.wake).filter(|wake| *wake != NEVER && !now.has_reached(*wake)).min();
+        let left = |wake: TimestampMs| match now.agreed {
+            Some(agreed) => Duration::from_millis(wake.get().abs_diff(agreed.get())),
+            None => PAUSE,
+        };
+        let until = wake.map_or(deadline, |wake| deadline.min(effects.after(left(wake))));
+        tokio::select! {
+            biased;
+            () = appended.notified() => {}
+            _ = changed.changed() => {}
+            () = effects.sleep_until(until) => {}
+            () = self.client.stopped() => {}
+        }
+    }
+}
+
+/// Divides the records of a request among the first logs that have work. A suspect needs the whole request.
+fn divide<'a>(busy: &[&'a Look], records_max: usize) -> Vec<(&'a Look, usize)> {
+    let logs_max = if busy.first().is_some_and(|first| first.has_suspect) { 1 } else { LOGS_MAX };
+    let mut left = records_max.min(QUEUE_RECORDS_PER_REQUEST_MAX);
+    let part = |look: &&'a Look| {
+        // The only log gets all, because it may have more by the time of its round.
+        let own =
+            if busy.len() == 1 { left } else { usize::try_from(look.work).unwrap_or(usize::MAX).min(left) };
+        left -= own;
+        (own > 0).then_some((*look, own))
+    };
+    busy.iter().take(logs_max).map_while(part).collect()
+}
+
+impl Survey<'_> {
+    /// `None` if this node has no replica of the log.
+    fn look(&self, (key, group): (QueueKey, GroupId)) -> Option<Look> {
+        let reader = self.handle.reader(key.log)?.seeing(self.settings.isolation.visible());
+        let end = reader.end();
+        let look = |queue: &Queue, weight| {
+            let (counts, progress) = (queue.counts(), queue.progress);
+            let has_space = queue.records().len() < records_max(weight);
+            let waiting = queue.records().len() - counts.locked - counts.dead;
+            let is_due = self.now.has_reached(progress.wake) && (has_space || waiting > 0);
+            let new = if has_space { end.get().saturating_sub(progress.next.get()) } else { 0 };
+            let old = if !is_due {
+                0
+            } else if queue.spans.is_empty() {
+                wide(waiting).max(1)
+            } else {
+                u64::MAX
+            };
+            let work = if counts.locked < self.settings.locks_max { new.saturating_add(old) } else { 0 };
+            (queue.revision, work, is_due && counts.suspects > 0, progress.wake)
+        };
+        let first = || self.catalogue.first_ever(key.log).unwrap_or_default();
+        let (revision, work, has_suspect, wake) =
+            self.handle.readers().queues(group)?.read(|queues| match queues.all().get(&key) {
+                Some(queue) => look(queue, queues.weight()),
+                None => look(&Queue::at(first(), self.now.wall), queues.weight()),
+            });
+        Some(Look { place: (key, group), reader, seen: (revision, end), work, has_suspect, wake })
+    }
+
+    /// The queues of `group` that other nodes lead, as far as this node has replicas. Also the longest wait that they allow.
+    fn elsewhere(&self, group: &str) -> (Vec<Look>, Option<Duration>) {
+        let (mut looks, mut wait, here) = (Vec::new(), None, Some(self.handle.identity().node));
+        for (name, subscription) in
+            self.catalogue.share_groups().get(group).iter().flat_map(|group| &group.channels)
+        {
+            let logs = self.catalogue.channel(name).into_iter().flat_map(|channel| channel.logs());
+            for (log, stored_by) in logs.filter(|(_, stored_by)| self.handle.leader(*stored_by) != here) {
+                match self.look((QueueKey { log, queue: subscription.queue }, stored_by)) {
+                    Some(look) if look.work > 0 => return (Vec::new(), Some(WORK_ELSEWHERE)),
+                    Some(look) => looks.push(look),
+                    None => wait = Some(UNKNOWN_ELSEWHERE),
+                }
+            }
+        }
+        (looks, wait)
+    }
+}

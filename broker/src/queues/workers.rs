@@ -1,0 +1,79 @@
+//! Who holds locks: a session of a Kafka client, or one request of a native worker.
+//!
+//! Both have a random token, which the queue stores with each lock. A session's locks end with it. A native worker has no
+//! state on a node, so it keeps its locks across a failover. Each of its requests gets a new token, so a late acknowledgement
+//! never ends a later lock.
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, PoisonError};
+
+use tidelog_consensus::entry::queues::{Holder, QueueKey};
+use tidelog_wire::ids::GroupId;
+
+use super::jobs::Job;
+use crate::{Broker, BrokerError};
+
+/// A holder of locks. If it is a session, dropping it ends them.
+#[derive(Debug)]
+pub struct Worker {
+    pub(super) holder: Holder,
+    session: Option<Session>,
+}
+
+#[derive(Debug)]
+struct Session {
+    broker: Broker,
+    /// The queues in which it may hold locks.
+    asked: Mutex<BTreeMap<QueueKey, GroupId>>,
+}
+
+impl Worker {
+    /// The native worker that has got this token.
+    #[must_use]
+    pub const fn with_token(token: u64) -> Self {
+        Self { holder: Holder::Worker(token), session: None }
+    }
+
+    pub(super) fn session(broker: &Broker) -> Result<Self, BrokerError> {
+        let holder = Holder::Session(broker.random_token()?);
+        broker.shared.queues.sessions().insert(holder);
+        Ok(Self { holder, session: Some(Session { broker: broker.own(), asked: Mutex::default() }) })
+    }
+
+    pub(super) fn note(&self, key: QueueKey, group: GroupId) {
+        if let Some(session) = &self.session {
+            session.asked.lock().unwrap_or_else(PoisonError::into_inner).insert(key, group);
+        }
+    }
+
+    /// Ends the locks of a session. That is a failure of their records, unless the node has ended the connection.
+    pub fn end(&self) {
+        let Some(Session { broker, asked }) = &self.session else { return };
+        let asked = std::mem::take(&mut *asked.lock().unwrap_or_else(PoisonError::into_inner));
+        let (holder, is_failure) = (self.holder, !broker.is_cut_off());
+        for (key, group) in asked.into_iter().filter(|_| !broker.is_stopping()) {
+            // A queue with locks has a task, unless this node has just become its leader again.
+            if broker.shared.queues.running().contains_key(&key) {
+                broker.send_job(key, group, Job::EndSession { holder, is_failure });
+            }
+        }
+    }
+}
+
+impl Drop for Worker {
+    fn drop(&mut self) {
+        self.end();
+        if let Some(session) = &self.session {
+            session.broker.shared.queues.sessions().remove(&self.holder);
+        }
+    }
+}
+
+impl Broker {
+    pub(super) fn random_token(&self) -> Result<u64, BrokerError> {
+        let number = self.shared.effects.random.number();
+        let number =
+            number.map_err(|error| BrokerError::NotReady { what: format!("a random number ({error})") })?;
+        Ok(u64::try_from(number >> 64).unwrap_or_default())
+    }
+}

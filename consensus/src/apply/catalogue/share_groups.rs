@@ -1,0 +1,203 @@
+//! Share groups: their settings, and the channel names to which they subscribe.
+//!
+//! Each subscription has a number, under which the logs of that name store their queues.
+//! 1. A new subscription gets its number, and is not active yet.
+//! 2. The coordinator opens the queues of the logs that exist, and then activates it.
+//! 3. From then on, a log without a queue is a later one, and begins at its first record. So a group skips no record of
+//!    an added partition or a recreated channel.
+//!
+//! The numbers come from the counter of producer ids, which does not repeat even after an unsafe recovery. So a queue
+//! whose number was assigned and has no subscription is never needed again, and the leader of its log deletes it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use rpds::RedBlackTreeMapSync as PersistentMap;
+use tidelog_wire::encode_struct;
+use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
+use tidelog_wire::ids::QueueId;
+
+use super::Catalogue;
+use super::channel::check_name;
+use crate::entry::queues::{SHARE_SETTINGS_MAX, ShareChange};
+use crate::outcome::{Outcome, QueueRefusal, Refusal};
+
+/// Most share groups in a cluster.
+pub const SHARE_GROUPS_MAX: usize = 10_000;
+/// Most subscriptions in a cluster.
+pub const SUBSCRIPTIONS_MAX: usize = 65_536;
+/// Most subscriptions of one group.
+pub const GROUP_SUBSCRIPTIONS_MAX: usize = 4096;
+
+/// One share group. Without subscriptions, its name is still free for a consumer group.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShareGroup {
+    /// The settings that somebody has set. Only the broker knows their meaning.
+    pub settings: BTreeMap<String, String>,
+    /// Its subscriptions, by channel name.
+    pub channels: BTreeMap<String, Subscription>,
+}
+
+/// The subscription of a share group to a channel name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Subscription {
+    /// The number of its queues.
+    pub queue: QueueId,
+    /// Whether workers may use them.
+    pub is_active: bool,
+}
+
+encode_struct! {
+    ShareGroup { settings: map SHARE_SETTINGS_MAX, channels: map GROUP_SUBSCRIPTIONS_MAX }
+    Subscription { queue, is_active }
+}
+
+/// All share groups of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ShareGroups {
+    groups: PersistentMap<String, Arc<ShareGroup>>,
+    /// The group of each subscription. Derived from `groups`.
+    owners: PersistentMap<QueueId, String>,
+    /// The subscriptions to each channel name. Derived from `groups`.
+    by_channel: PersistentMap<(String, QueueId), ()>,
+}
+
+impl ShareGroups {
+    /// The group with this name.
+    #[must_use]
+    pub fn get(&self, name: &str) -> Option<&Arc<ShareGroup>> {
+        self.groups.get(name)
+    }
+
+    /// All groups, by name.
+    #[must_use]
+    pub fn iter(&self) -> impl ExactSizeIterator<Item = (&str, &Arc<ShareGroup>)> {
+        self.groups.iter().map(|(name, group)| (name.as_str(), group))
+    }
+
+    /// Whether a group with this name has a subscription. No consumer group can have the name then.
+    #[must_use]
+    pub fn has_queues(&self, name: &str) -> bool {
+        self.get(name).is_some_and(|group| !group.channels.is_empty())
+    }
+
+    /// The group that has this subscription, with its name.
+    #[must_use]
+    pub fn owner(&self, queue: QueueId) -> Option<(&str, &Arc<ShareGroup>)> {
+        let name = self.owners.get(&queue)?;
+        Some((name, self.get(name)?))
+    }
+
+    /// The subscriptions to a channel name, active or not.
+    pub fn of_channel(&self, name: &str) -> impl Iterator<Item = QueueId> {
+        let range = (name.to_owned(), QueueId::ZERO)..=(name.to_owned(), QueueId(u64::MAX));
+        self.by_channel.range(range).map(|((_, queue), ())| *queue)
+    }
+
+    /// The number of all subscriptions.
+    #[must_use]
+    pub fn subscriptions(&self) -> usize {
+        self.owners.size()
+    }
+
+    /// Replaces a group. One without settings and subscriptions does not exist.
+    fn put(&mut self, name: &str, group: ShareGroup) {
+        let before = self.groups.get(name).cloned().unwrap_or_default();
+        for (channel, old) in
+            before.channels.iter().filter(|(channel, _)| !group.channels.contains_key(*channel))
+        {
+            self.owners.remove_mut(&old.queue);
+            self.by_channel.remove_mut(&(channel.clone(), old.queue));
+        }
+        for (channel, new) in
+            group.channels.iter().filter(|(channel, _)| !before.channels.contains_key(*channel))
+        {
+            self.owners.insert_mut(new.queue, name.to_owned());
+            self.by_channel.insert_mut((channel.clone(), new.queue), ());
+        }
+        if group == ShareGroup::default() {
+            self.groups.remove_mut(name);
+        } else {
+            self.groups.insert_mut(name.to_owned(), Arc::new(group));
+        }
+    }
+}
+
+impl Field for ShareGroups {
+    fn write(&self, out: &mut FieldWriter) {
+        out.each(self.groups.iter(), SHARE_GROUPS_MAX, |out, (name, group)| {
+            out.put(name).put(&**group);
+        });
+    }
+
+    fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
+        let mut all = Self::default();
+        for (name, group) in from.map::<String, ShareGroup>(field, SHARE_GROUPS_MAX)? {
+            let (expected, is_empty) =
+                (all.subscriptions() + group.channels.len(), group == ShareGroup::default());
+            all.put(&name, group);
+            if is_empty || all.subscriptions() != expected {
+                return Err(MalformedField {
+                    field,
+                    problem: "an empty group, or two subscriptions with one number",
+                });
+            }
+        }
+        Ok(all)
+    }
+}
+
+impl Catalogue {
+    /// The share groups.
+    #[must_use]
+    pub const fn share_groups(&self) -> &ShareGroups {
+        &self.share_groups
+    }
+
+    /// Whether this subscription has existed and was deleted. A number that this node does not know yet is a new one.
+    #[must_use]
+    pub fn has_deleted(&self, queue: QueueId) -> bool {
+        queue.get() < self.next_producer.get().unsigned_abs() && self.share_groups.owner(queue).is_none()
+    }
+
+    pub(super) fn change_share_group(&mut self, name: &str, change: ShareChange) -> Result<Outcome, Refusal> {
+        let known = self.share_groups.get(name).cloned();
+        let is_full = known.is_none() && self.share_groups.groups.size() >= SHARE_GROUPS_MAX;
+        let mut group = known.as_deref().cloned().unwrap_or_default();
+        match change {
+            ShareChange::Configure { only_new: true, .. } if known.is_some() => {}
+            ShareChange::Configure { changes, .. } => {
+                group.settings.retain(|key, _| !changes.contains_key(key));
+                group.settings.extend(changes.into_iter().filter_map(|(key, value)| Some((key, value?))));
+                if is_full || group.settings.len() > SHARE_SETTINGS_MAX {
+                    return Err(QueueRefusal::TooManyGroups.into());
+                }
+            }
+            ShareChange::Subscribe { channel } if group.channels.contains_key(&channel) => {}
+            ShareChange::Subscribe { channel } => {
+                check_name(&channel).map_err(|reason| Refusal::InvalidName { reason })?;
+                let is_full = is_full || self.share_groups.subscriptions() >= SUBSCRIPTIONS_MAX;
+                if is_full || group.channels.len() >= GROUP_SUBSCRIPTIONS_MAX {
+                    return Err(QueueRefusal::TooManyGroups.into());
+                }
+                let queue = QueueId(self.next_producer.get().unsigned_abs());
+                self.mint_producer()?;
+                group.channels.insert(channel, Subscription { queue, is_active: false });
+            }
+            ShareChange::Activate { channel, queue } => {
+                if let Some(found) = group.channels.get_mut(&channel).filter(|found| found.queue == queue) {
+                    found.is_active = true;
+                }
+            }
+            ShareChange::Delete { mut queues, with_group } => {
+                queues.sort_unstable();
+                group.channels.retain(|_, subscription| queues.binary_search(&subscription.queue).is_err());
+                if with_group && group.channels.is_empty() {
+                    group.settings.clear();
+                }
+            }
+        }
+        self.share_groups.put(name, group);
+        Ok(Outcome::Noted)
+    }
+}

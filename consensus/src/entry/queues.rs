@@ -1,0 +1,195 @@
+//! Commands of work queues and share groups. `docs/queues.md` describes how they work together.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use tidelog_wire::ids::{LogId, Offset, ProducerId, QueueId, RaftIndex, TimestampMs};
+use tidelog_wire::{encode_enum, encode_struct};
+
+/// Most unfinished records of one queue, besides delayed ones.
+pub const UNFINISHED_MAX: usize = 65_536;
+/// Most records that one command changes.
+pub const CHANGED_MAX: usize = 2 * UNFINISHED_MAX;
+/// Most spans of one queue.
+pub const SPANS_MAX: usize = 1024;
+/// Most dead letters in one batch.
+pub const LETTERS_MAX: usize = 500;
+/// Most settings of a share group.
+pub const SHARE_SETTINGS_MAX: usize = 32;
+/// A time that never comes.
+pub const NEVER: TimestampMs = TimestampMs(i64::MAX);
+
+encode_enum! {
+    /// Changes the queues of a data group.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[expect(missing_docs, reason = "the comments of the commands explain the fields")]
+    pub enum QueueCommand {
+        /// Opens queues at these offsets. An existing one stays as it is, unless the command `replaces` it. That is
+        /// refused while one of them has locked or dead records.
+        1 = Open { queue: QueueId, starts: Vec<(LogId, Offset)>, replaces: bool, time: TimestampMs },
+        /// Stores what the leader has decided for one queue.
+        2 = Change { key: QueueKey, change: Box<QueueChange> },
+        /// Deletes queues. A missing one is not an error.
+        3 = Delete { keys: Vec<QueueKey> },
+    }
+}
+
+encode_enum! {
+    /// Changes a share group in the catalogue. A repeated change has no further effect.
+    #[derive(Clone, Debug, PartialEq, Eq)]
+    #[expect(missing_docs, reason = "the comments of the changes explain the fields")]
+    pub enum ShareChange {
+        /// Sets settings, or with `None` resets them. With `only_new`, an existing group stays as it is.
+        1 = Configure { changes: BTreeMap<String, Option<String>> as map SHARE_SETTINGS_MAX, only_new: bool },
+        /// Gives the queues of a channel name their number, unless they have one.
+        2 = Subscribe { channel: String },
+        /// The queues with this number are open, so workers may use them.
+        3 = Activate { channel: String, queue: QueueId },
+        /// Removes the subscriptions with these numbers. If none is left and `with_group`, removes the group.
+        4 = Delete { queues: Vec<QueueId>, with_group: bool },
+    }
+}
+
+/// Names one queue: that of one subscription in one log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct QueueKey {
+    /// The log.
+    pub log: LogId,
+    /// The subscription.
+    pub queue: QueueId,
+}
+
+/// The difference between two states of a queue.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct QueueChange {
+    /// The entry that changed the queue last, as the leader knew it; 0 if there was no queue. Apply refuses the change
+    /// for any other state. So neither a deposed leader nor a repetition has an effect.
+    pub revision: RaftIndex,
+    /// The new progress.
+    pub progress: Progress,
+    /// The new states of records, in ascending order. `None`: they are finished.
+    pub records: Vec<(Range<Offset>, Option<Unfinished>)>,
+    /// New, changed and removed spans, by their first offset.
+    pub spans: BTreeMap<Offset, Option<Span>>,
+    /// The new outbox, if it has changed.
+    pub outbox: Option<Outbox>,
+}
+
+/// The part of a queue's state that has a fixed size.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Progress {
+    /// The first offset that the queue has not reached.
+    pub next: Offset,
+    /// The last delayed record that it has taken. It takes them in ascending order.
+    pub mark: Due,
+    /// No waiting or delayed record can be delivered before this time. [`NEVER`] if there is none.
+    pub wake: TimestampMs,
+    /// When it last locked a record, or else when it was opened. Only for people and tools.
+    pub delivered_at: TimestampMs,
+    /// Number of records that were given up.
+    pub given_up: u64,
+    /// Number of unfinished records that the log has lost.
+    pub removed: u64,
+}
+
+/// A record with its delivery time.
+pub type Due = (TimestampMs, Offset);
+
+/// A record below [`Progress::next`] that is neither finished nor delayed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Unfinished {
+    /// Where it is.
+    pub state: RecordState,
+    /// How often it was locked.
+    pub deliveries: u32,
+    /// How often it has failed.
+    pub failures: u16,
+    /// Whether a worker has disappeared with it. It is then delivered alone.
+    pub is_suspect: bool,
+}
+
+encode_enum! {
+    /// ```text
+    /// (new) --take--> Locked --accept--> (finished)
+    ///   Waiting <--> Locked --reject, last failure--> Dead --dead letter stored--> (finished)
+    /// ```
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum RecordState {
+        /// A worker has it.
+        1 = Locked(holder: Holder),
+        /// It is delivered from this time on. 0 needs no clock.
+        2 = Waiting(due: TimestampMs),
+        /// It is given up, and waits for its dead letter.
+        3 = Dead(failure: Failure),
+    }
+}
+
+encode_enum! {
+    /// Who has locked a record: a random number.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+    pub enum Holder {
+        /// A session of a Kafka client. It exists on one node only.
+        1 = Session(token: u64),
+        /// One request of a native worker, which may acknowledge at any leader.
+        2 = Worker(token: u64),
+    }
+}
+
+encode_enum! {
+    /// How a delivery has failed.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub enum Failure {
+        /// The worker has rejected the record.
+        1 = Rejected,
+        /// The worker has released it.
+        2 = Released,
+        /// Its lock has expired.
+        3 = Expired,
+        /// The session of its worker has ended.
+        4 = SessionEnded,
+    }
+}
+
+/// Offsets among which the queue has passed delayed records.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Span {
+    /// The offset after the last one.
+    pub end: Offset,
+    /// None of them is due earlier.
+    pub lowest: TimestampMs,
+    /// The one that the queue takes last.
+    pub last: Due,
+    /// How many of them the queue has not taken yet. The log may have lost some.
+    pub count: u64,
+}
+
+/// The idempotent producer that writes a queue's dead letters.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Outbox {
+    /// The log that gets them.
+    pub target: LogId,
+    /// Its id. 0 if the next batch needs a new one.
+    pub producer: ProducerId,
+    /// The first sequence number of its current or next batch.
+    pub sequence: i32,
+    /// The dead records of its current batch. Every leader sends the same batch until it is acknowledged.
+    pub offsets: Vec<Offset>,
+}
+
+encode_struct! {
+    QueueKey { log, queue }
+    QueueChange { revision, progress, records: list CHANGED_MAX, spans: map 2 * SPANS_MAX, outbox }
+    Progress { next, mark, wake, delivered_at, given_up, removed }
+    Unfinished { state, deliveries, failures, is_suspect }
+    Span { end, lowest, last, count }
+    Outbox { target, producer, sequence, offsets: sorted LETTERS_MAX }
+}
+
+impl Progress {
+    /// The progress of a queue that is opened at `start`.
+    #[must_use]
+    pub const fn at(start: Offset, time: TimestampMs) -> Self {
+        let mark = (TimestampMs(i64::MIN), Offset::ZERO);
+        Self { next: start, mark, wake: NEVER, delivered_at: time, given_up: 0, removed: 0 }
+    }
+}

@@ -1,0 +1,147 @@
+//! Share sessions (KIP-932): the partitions that one member fetches at this node, and the holder of its locks.
+//!
+//! Epoch 0 opens a session, each request adds 1, and -1 closes it. A request may come over any connection of the same
+//! principal, because franz-go uses two. The session ends with the connection that has opened it, and so do its locks. A member
+//! that opens its session again keeps them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+
+use tidelog_broker::{Broker, BrokerError, Budget, Principal, Share, Worker};
+use tidelog_wire::ids::ChannelUuid;
+use tidelog_wire::kafka::ErrorCode;
+use tidelog_wire::lengths::wide;
+
+use super::errors::Refused;
+
+/// The epochs that open and close a session.
+pub(super) const OPEN: i32 = 0;
+pub(super) const CLOSE: i32 = -1;
+/// Most partitions in all sessions of a node. Each needs about 100 bytes.
+const PARTITIONS_MAX: u64 = 1 << 20;
+
+/// The principal, unless it is an administrator, the group and the member.
+type Key = (Option<Principal>, String, String);
+type Table = Mutex<BTreeMap<Key, Weak<ShareSession>>>;
+
+/// The share sessions of a node. A connection owns the one that it has opened last.
+#[derive(Debug)]
+pub(super) struct ShareSessions {
+    table: Arc<Table>,
+    budget: Arc<Budget>,
+}
+
+#[derive(Debug)]
+pub(super) struct ShareSession {
+    pub(super) worker: Worker,
+    key: Key,
+    table: Arc<Table>,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// The epoch of the next request. `None` once the session is closed.
+    epoch: Option<i32>,
+    partitions: BTreeSet<(ChannelUuid, i32)>,
+    share: Share,
+}
+
+impl ShareSessions {
+    pub(super) fn new(broker: &Broker) -> Self {
+        let task = "Find the share consumers with very many partitions: see `tidelog group describe`.";
+        Self {
+            table: Arc::default(),
+            budget: broker.budget("partitions in share sessions", PARTITIONS_MAX, task),
+        }
+    }
+
+    fn find(&self, key: &Key) -> Option<Arc<ShareSession>> {
+        lock(&self.table).get(key)?.upgrade()
+    }
+
+    /// Opens the session of a member, without partitions.
+    pub(super) fn open(
+        &self,
+        broker: &Broker,
+        (group, member): (&str, &str),
+    ) -> Result<Arc<ShareSession>, BrokerError> {
+        let (worker, principal) = (broker.queues().session(group)?, broker.limited_client());
+        let key = (principal.cloned(), group.to_owned(), member.to_owned());
+        let state =
+            State { epoch: Some(OPEN + 1), partitions: BTreeSet::new(), share: self.budget.share(principal) };
+        if let Some(known) = self.find(&key) {
+            *lock(&known.state) = state;
+            return Ok(known);
+        }
+        let session = Arc::new(ShareSession {
+            worker,
+            key: key.clone(),
+            table: Arc::clone(&self.table),
+            state: Mutex::new(state),
+        });
+        lock(&self.table).insert(key, Arc::downgrade(&session));
+        Ok(session)
+    }
+
+    /// The session for a request with this `epoch`, which is not [`OPEN`].
+    pub(super) fn resume(
+        &self,
+        broker: &Broker,
+        (group, member): (&str, &str),
+        epoch: i32,
+    ) -> Result<Arc<ShareSession>, Refused> {
+        let unknown = || {
+            (
+                ErrorCode::SHARE_SESSION_NOT_FOUND,
+                "this node has no session of the member: open one".to_owned(),
+            )
+        };
+        let session = self
+            .find(&(broker.limited_client().cloned(), group.to_owned(), member.to_owned()))
+            .ok_or_else(unknown)?;
+        let mut state = lock(&session.state);
+        let expected = state.epoch.ok_or_else(unknown)?;
+        if epoch != expected && epoch != CLOSE {
+            let message = format!("session epoch {epoch}, expected {expected}: open the session again");
+            return Err((ErrorCode::INVALID_SHARE_SESSION_EPOCH, message));
+        }
+        state.epoch = (epoch != CLOSE).then(|| epoch.checked_add(1).unwrap_or(OPEN + 1));
+        drop(state);
+        Ok(session)
+    }
+}
+
+impl ShareSession {
+    /// Adds and removes partitions. Returns all of them, in order.
+    pub(super) fn update(
+        &self,
+        added: impl Iterator<Item = (ChannelUuid, i32)>,
+        forgotten: impl Iterator<Item = (ChannelUuid, i32)>,
+    ) -> Result<Vec<(ChannelUuid, i32)>, Refused> {
+        let mut state = lock(&self.state);
+        state.partitions.extend(added);
+        forgotten.for_each(|partition| _ = state.partitions.remove(&partition));
+        let count = wide(state.partitions.len());
+        if state.share.resize(count).is_err() {
+            (state.epoch, state.partitions) = (None, BTreeSet::new());
+            let message =
+                "the client has its share of the partitions in share sessions: stop some of its consumers";
+            return Err((ErrorCode::SHARE_SESSION_LIMIT_REACHED, message.to_owned()));
+        }
+        Ok(state.partitions.iter().copied().collect())
+    }
+}
+
+impl Drop for ShareSession {
+    fn drop(&mut self) {
+        let mut table = lock(&self.table);
+        if table.get(&self.key).is_some_and(|known| known.strong_count() == 0) {
+            table.remove(&self.key);
+        }
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
