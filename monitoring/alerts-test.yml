@@ -25,10 +25,11 @@ tests:
       - {series: 'tidelog_health_findings{instance="a", kind="limit_near", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="zone_majority", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="transaction_open", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="queue_stuck", level="degraded"}', values: 0x3 1x3 0x3}
     promql_expr_test:
       - expr: count by (alertstate) (ALERTS{kind!=""})
         eval_time: 75s
-        exp_samples: [{labels: '{alertstate="pending"}', value: 20}]
+        exp_samples: [{labels: '{alertstate="pending"}', value: 21}]
       - expr: ALERTS{kind!=""}
         eval_time: 90s
         exp_samples:
@@ -52,6 +53,7 @@ tests:
           - {labels: 'ALERTS{alertname="TidelogLimitNear", alertstate="firing", kind="limit_near", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogZoneMajority", alertstate="firing", kind="zone_majority", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogTransactionOpen", alertstate="firing", kind="transaction_open", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogQueueStuck", alertstate="firing", kind="queue_stuck", level="degraded", severity="warning"}', value: 1}
       - {expr: 'ALERTS{kind!=""}', eval_time: 45s, exp_samples: []}
       - {expr: 'ALERTS{kind!=""}', eval_time: 2m, exp_samples: []}
 
@@ -150,6 +152,46 @@ tests:
               summary: The lag of 2 consumer groups is unknown
               description: No alert for their lag can fire. Run `tidelog health`.
               runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#lag-of-consumer-groups
+
+  - name: a queue without workers or with all locks held is stalled, but not one with delays or with busy workers on another node
+    interval: 1m
+    input_series:
+      - {series: 'tidelog_queue_stalled_seconds{instance="a", share_group="abandoned", channel="jobs"}', values: 0+60x10}
+      - {series: 'tidelog_queue_idle_seconds{instance="a", share_group="abandoned", channel="jobs"}', values: 0+60x10}
+      - {series: 'tidelog_queue_records{instance="a", share_group="abandoned", channel="jobs", state="locked"}', values: 0x10}
+      - {series: 'tidelog_queue_stalled_seconds{instance="a", share_group="long-job", channel="jobs"}', values: 0+60x10}
+      - {series: 'tidelog_queue_idle_seconds{instance="a", share_group="long-job", channel="jobs"}', values: 0+60x10}
+      - {series: 'tidelog_queue_records{instance="a", share_group="long-job", channel="jobs", state="locked"}', values: 0x10}
+      - {series: 'tidelog_queue_stalled_seconds{instance="a", share_group="busy", channel="jobs"}', values: 0+60x10}
+      - {series: 'tidelog_queue_idle_seconds{instance="a", share_group="busy", channel="jobs"}', values: 0+60x10}
+      - {series: 'tidelog_queue_records{instance="a", share_group="busy", channel="jobs", state="locked"}', values: 0x10}
+      - {series: 'tidelog_queue_records{instance="b", share_group="long-job", channel="jobs", state="locked"}', values: 1x10}
+      - {series: 'tidelog_queue_idle_seconds{instance="b", share_group="busy", channel="jobs"}', values: 5x10}
+      - {series: 'tidelog_queue_stalled_seconds{instance="a", share_group="delayed", channel="jobs"}', values: 0x10}
+      - {series: 'tidelog_queue_idle_seconds{instance="a", share_group="delayed", channel="jobs"}', values: 0+60x10}
+      - {series: 'tidelog_queue_records{instance="a", share_group="delayed", channel="jobs", state="locked"}', values: 0x10}
+      - {series: 'tidelog_queue_all_locked_partitions{instance="a", share_group="hung", channel="jobs"}', values: 0x4 1x5}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="TidelogQueueStalled", alertstate="firing"}', eval_time: 5m, exp_samples: []}
+      - expr: ALERTS{alertname="TidelogQueueStalled"}
+        eval_time: 7m
+        exp_samples:
+          - {labels: 'ALERTS{alertname="TidelogQueueStalled", alertstate="firing", share_group="abandoned", channel="jobs", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogQueueStalled", alertstate="firing", share_group="hung", channel="jobs", severity="warning"}', value: 1}
+
+  - name: removed records of a queue raise an alert for 15 minutes, and an unknown age does so after 10
+    interval: 1m
+    input_series:
+      - {series: 'tidelog_queue_removed_records_total{instance="a"}', values: 0x2 7x30}
+      - {series: 'tidelog_queue_subscriptions_unknown{instance="a"}', values: 1x30}
+    promql_expr_test:
+      - {expr: 'count by (alertname) (ALERTS{alertname=~"TidelogQueue.*", alertstate="firing"})', eval_time: 2m, exp_samples: []}
+      - expr: count by (alertname) (ALERTS{alertname=~"TidelogQueue.*", alertstate="firing"})
+        eval_time: 4m
+        exp_samples: [{labels: '{alertname="TidelogQueueRecordsRemoved"}', value: 1}]
+      - expr: count by (alertname) (ALERTS{alertname=~"TidelogQueue.*", alertstate="firing"})
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="TidelogQueueAgeUnknown"}', value: 1}]
 
   - name: one slow disk
     interval: 1m

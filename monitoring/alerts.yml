@@ -186,6 +186,15 @@ groups:
           summary: An open transaction holds readers of committed records back
           description: Run `tidelog doctor` for the evidence and the next command.
           runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#transaction_open
+      - alert: TidelogQueueStuck
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="queue_stuck"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: A work queue cannot write its dead letters, cannot read its log, or is at its limit
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#queue_stuck
 
   - name: tidelog-service
     rules:
@@ -234,6 +243,36 @@ groups:
           summary: The lag of {{ $value }} consumer groups is unknown
           description: No alert for their lag can fire. Run `tidelog health`.
           runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#lag-of-consumer-groups
+      - alert: TidelogQueueStalled
+        expr: >-
+          (max by (cluster, share_group, channel) (tidelog_queue_stalled_seconds) >= 300
+          and min by (cluster, share_group, channel) (tidelog_queue_idle_seconds) >= 300
+          and sum by (cluster, share_group, channel) (tidelog_queue_records{state="locked"}) == 0)
+          or sum by (cluster, share_group, channel) (tidelog_queue_all_locked_partitions) > 0
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Share group {{ $labels.share_group }} gets no record of {{ $labels.channel }}
+          description: Its workers are missing or hang. Run `tidelog doctor`.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#work-queues
+      - alert: TidelogQueueRecordsRemoved
+        expr: sum by (cluster) (increase(tidelog_queue_removed_records_total[15m])) > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: Records were removed before a work queue had finished them
+          description: Run `tidelog doctor` to see their share groups.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#work-queues
+      - alert: TidelogQueueAgeUnknown
+        expr: sum by (cluster) (tidelog_queue_subscriptions_unknown) > 0
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: The age of some work queues is unknown
+          description: No alert for their stall can fire. Run `tidelog health`.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#work-queues
       - alert: TidelogSlowFsync
         expr: histogram_quantile(0.99, rate(tidelog_fsync_seconds_bucket[5m])) > 0.25
         for: 5m

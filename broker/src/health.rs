@@ -31,10 +31,11 @@ use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{
     Answer, FindingKind, Health, HealthRequest, Level, NodeReport, OpenRecords, Request, TransactionAnswer,
-    TransactionRequest,
+    TransactionRequest, UsageRequest,
 };
 
 use crate::shares::{Budget, InUse};
+use crate::usage::queues::{self, NodeQueues};
 use crate::{Broker, BrokerError, Effects};
 use report::Limit;
 use survey::Survey;
@@ -183,10 +184,12 @@ impl Broker {
         }
         let (begun, time) = (effects.now(), effects.clock.wall());
         let reports = self.own().reports(self.report(handle)).await;
-        let held = self.own().held_partitions(&reports).await;
+        let own = self.own();
+        let (held, queues) =
+            tokio::join!(own.held_partitions(&reports), Box::pin(own.stuck_queues(&reports)));
         let is_confirmed = handle.confirmation() != Confirmation::Missing;
         let catalogue = handle.catalogue();
-        let survey = Survey { held, ..Survey::new(&catalogue, (self.node(), time), &reports) };
+        let survey = Survey { held, queues, ..Survey::new(&catalogue, (self.node(), time), &reports) };
         let (mut health, losses) = findings::judge(survey, is_confirmed);
         if handle.is_empty() {
             findings::blame_empty_directory(&mut health, handle.unknown_because());
@@ -225,6 +228,18 @@ impl Broker {
             _ => Vec::new(),
         };
         answers.flat_map(of_node).collect()
+    }
+
+    /// The stuck work queues, from the nodes that have reported. A cluster with nodes of release 0.1 has no subscription.
+    async fn stuck_queues(&self, reports: &BTreeMap<NodeId, NodeReport>) -> NodeQueues {
+        let ask = |node: &NodeId| {
+            let request = Request::Usage(UsageRequest::NodeQueues { with_ages: false });
+            self.shared.effects.timeout(REPORTS_MAX, self.send(*node, request, Bytes::new()))
+        };
+        let has_queues =
+            self.attached().is_ok_and(|handle| handle.catalogue().share_groups().subscriptions() > 0);
+        let answers = join_all(reports.keys().filter(|_| has_queues).map(ask)).await;
+        queues::merged(answers.into_iter().flatten().flatten())
     }
 
     /// Takes no turn of the forwarded requests, so that slow ones never make a node look silent.

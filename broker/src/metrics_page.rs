@@ -7,12 +7,14 @@
 //! |---|---|
 //! | `verdict` | the health of the cluster |
 //! | `names` | channels and consumer groups, with a bounded number of series |
+//! | `queues` | work queues, by share group and channel |
 //! | `transactions` | open transactions, and how others have ended |
 //! | `process` | processor time, memory and files |
 //! | `samples` | a family whose values are read for one page |
 
 mod names;
 mod process;
+mod queues;
 mod samples;
 mod transactions;
 mod verdict;
@@ -55,12 +57,18 @@ impl Broker {
     pub async fn metrics_page(&self, log_lines_lost: u64) -> String {
         let (own, effects) = (self.own(), &self.shared.effects);
         let (deadline, handle) = (effects.after(PART_WITHIN), self.attached().ok());
-        let (readiness, health, sizes, lags) = tokio::join!(
+        let (readiness, health, sizes, lags, queues) = tokio::join!(
             Box::pin(self.readiness()),
             Box::pin(async { effects.by(deadline, own.health()).await?.ok() }),
             Box::pin(async { effects.by(deadline, own.replica_sizes(handle?)).await }),
             Box::pin(async {
                 effects.by(deadline, own.own_lags(handle?)).await.filter(|_| !own.is_cut_off())
+            }),
+            Box::pin(async {
+                effects
+                    .by(deadline, Box::pin(own.own_queues(handle?, true)))
+                    .await
+                    .filter(|_| !own.is_cut_off())
             }),
         );
         let process =
@@ -96,6 +104,8 @@ impl Broker {
                 health.as_deref(),
             );
             names::consumer_groups(&mut page, usage.names_max(), lags.as_ref().map(|lags| lags.as_slice()));
+            let queues = queues.as_deref().and_then(Option::as_ref);
+            queues::publish(&mut page, usage.names_max(), &handle.catalogue(), queues);
             transactions::publish(&mut page, &own, handle);
             raft(&mut page, self.node(), &handle.group_status());
             if let Some(transport) = handle.transport() {

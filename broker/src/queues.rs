@@ -23,12 +23,13 @@
 //! | `states` | what operators see of a queue |
 //! | `leader`, `jobs`, `table` | the task of one queue; what it gets; the tasks of a node |
 //! | `draft`, `delays`, `keys` | its decisions, without I/O: locks and failures; delayed records; order per key |
-//! | `pages`, `parcel` | how it reads records; how it packs them for a worker |
+//! | `pages`, `ahead`, `parcel` | how it reads records; how it reads delayed ones early; how it packs them for a worker |
 //! | `letters` | dead letters |
 //! | `timers` | starts the tasks that no client needs, and deletes the queues of deleted groups |
 //!
 //! Not here: the replicated state (`tidelog_consensus::apply`), and Kafka's share sessions (`tidelog-frontends`).
 
+mod ahead;
 mod delays;
 mod draft;
 mod groups;
@@ -50,5 +51,7 @@ mod workers;
 
 pub use parcel::Parcel;
 pub use requests::WorkQueues;
+pub(crate) use settings::DEAD_LETTERS;
+pub(crate) use states::QueueState;
 pub use takes::{TakeLimits, TakenRecords};
 pub use workers::Worker;

@@ -7,6 +7,8 @@ mod cluster;
 mod continued;
 mod events;
 mod inspection;
+mod queues;
+mod queue_usage;
 mod quotas;
 mod settings;
 mod shares;

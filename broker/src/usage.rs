@@ -1,4 +1,4 @@
-//! How the cluster is used: sizes and rates of channels, the lag of consumer groups, and the last hour.
+//! How the cluster is used: sizes and rates of channels, the lag of consumer groups, work queues, and the last hour.
 //!
 //! 1. Each node counts what it serves, and takes a sample every 5 s. All of that is in memory only.
 //! 2. The node that a client asks collects the parts of all nodes, and merges them. A node answers for its part
@@ -13,6 +13,7 @@
 //! | `channels` | sizes and rates of channels |
 //! | `unread` | what lies behind a position in a log, and how old it is |
 //! | `lag` | the lag of consumer groups, and its trend |
+//! | `queues` | the sums of work queues, and which of them are stuck |
 //! | `history` | the last hour |
 //! | `cache` | shares results, and limits their cost |
 //!
@@ -22,6 +23,7 @@ mod cache;
 mod channels;
 mod history;
 mod lag;
+pub(crate) mod queues;
 mod traffic;
 mod unread;
 
@@ -43,6 +45,7 @@ pub(crate) struct Usage {
     channels: channels::Sizes,
     append_times: unread::AppendTimes,
     lags: lag::Lags,
+    queues: queues::Measures,
     history: history::History,
     /// Set once the node takes samples.
     names_max: OnceLock<usize>,
@@ -55,6 +58,7 @@ impl Usage {
             channels: channels::Sizes::default(),
             append_times: unread::AppendTimes::default(),
             lags: lag::Lags::default(),
+            queues: queues::Measures::default(),
             history: history::History::new(effects.now()),
             names_max: OnceLock::new(),
         }
@@ -107,11 +111,22 @@ impl Broker {
                 let (samples, now) = (self.shared.usage.history.samples(), self.shared.effects.clock.wall());
                 UsageAnswer::NodeHistory { samples, now }
             }
+            UsageRequest::Queues => {
+                let all = Box::pin(own.queue_usage(handle)).await;
+                let may_see =
+                    |group: &str, channel: &str| self.consumer_groups().may_see(group) && may_see(channel);
+                UsageAnswer::Queues(queues::visible(&all, may_see))
+            }
+            UsageRequest::NodeQueues { with_ages } => {
+                let all = Box::pin(own.own_queues(handle, with_ages)).await;
+                let missing = || BrokerError::NotReady { what: "the state of the queues".to_owned() };
+                UsageAnswer::NodeQueues(queues::node_part(all.as_ref().as_ref().ok_or_else(missing)?))
+            }
         })
     }
 
     /// Starts to take the samples for rates, trends and the last hour, until the node stops. The metrics get
-    /// series for at most `names_max` channels, and as many consumer groups. A second call changes nothing.
+    /// series for at most `names_max` channels, and as many consumer groups and subscriptions. A second call changes nothing.
     pub fn start_sampling(&self, names_max: usize) {
         if self.shared.usage.names_max.set(names_max).is_ok() {
             let effects = &self.shared.effects;
@@ -121,7 +136,7 @@ impl Broker {
 
     fn check_usage(&self, request: &UsageRequest) -> Result<(), BrokerError> {
         match request {
-            UsageRequest::Channels | UsageRequest::Groups => self.check_lists(),
+            UsageRequest::Channels | UsageRequest::Groups | UsageRequest::Queues => self.check_lists(),
             UsageRequest::Group { name } => {
                 self.check(Operation::Describe, ResourceKind::ConsumerGroup, name)
             }
@@ -129,6 +144,7 @@ impl Broker {
             | UsageRequest::NodeChannels
             | UsageRequest::NodeGroups { .. }
             | UsageRequest::NodeUnread(_)
+            | UsageRequest::NodeQueues { .. }
             | UsageRequest::NodeHistory => self.check_cluster(Operation::Describe),
         }
     }
@@ -153,7 +169,8 @@ async fn take_samples(shared: Weak<Shared>, effects: Effects) {
         if round.is_multiple_of(TREND_SECONDS / SAMPLE_SECONDS) {
             // It must not delay the next sample.
             let within = Duration::from_secs(SAMPLE_SECONDS / 2);
-            effects.timeout(within, broker.extend_trends()).await.unwrap_or_default();
+            let both = async { tokio::join!(broker.extend_trends(), Box::pin(broker.follow_queues())) };
+            effects.timeout(within, both).await.unwrap_or_default();
         }
     }
 }

@@ -77,6 +77,17 @@ pub(crate) struct Call<'a> {
     pub(crate) attempt: Duration,
 }
 
+impl Call<'_> {
+    /// The final error of the call, given its last `error` and whether the outcome of an attempt is unknown.
+    pub(crate) fn failure(&self, error: ClientError, is_uncertain: bool) -> ClientError {
+        if is_uncertain && self.request.has_side_effects() && !error.may_have_committed() {
+            let (what, last) = (self.request.name().to_owned(), error.reason());
+            return ClientError::MayHaveCommitted { what, last };
+        }
+        error
+    }
+}
+
 /// State of the retry loop of one call.
 #[derive(Default)]
 struct Tries {
@@ -245,15 +256,18 @@ impl Client {
 
     /// Sends `call` and retries it as described above. Also returns the node that answered.
     pub(crate) async fn call(&self, call: &Call<'_>) -> Result<(NodeId, AnswerFrame), ClientError> {
+        let (answered, is_uncertain) = self.try_call(call).await;
+        answered.map_err(|error| call.failure(error, is_uncertain))
+    }
+
+    /// As [`Client::call`], but returns the last error as it is, and whether the outcome of an attempt is unknown.
+    pub(crate) async fn try_call(
+        &self,
+        call: &Call<'_>,
+    ) -> (Result<(NodeId, AnswerFrame), ClientError>, bool) {
         let mut tries = Tries::default();
         let answered = self.attempts(call, &mut tries).await;
-        answered.map_err(|error| {
-            if tries.uncertain && call.request.has_side_effects() && !error.may_have_committed() {
-                let (what, last) = (call.request.name().to_owned(), error.reason());
-                return ClientError::MayHaveCommitted { what, last };
-            }
-            error
-        })
+        (answered, tries.uncertain)
     }
 
     async fn attempts(

@@ -1,4 +1,5 @@
-//! Reads the wall clock, for records without a timestamp and for new certificates. No other module of the client reads it.
+//! Reads the wall clock, for timestamps and delays of records, and for new certificates. No other module of the client
+//! reads it.
 
 #![expect(clippy::disallowed_methods, reason = "owns the wall clock of the client")]
 

@@ -474,6 +474,10 @@ impl Cluster {
         self.dialer.dial(node, &addresses, &self.profile, &self.options).await
     }
 
+    pub(crate) fn is_suspect(&self, node: NodeId) -> bool {
+        self.view().is_suspect(node)
+    }
+
     pub(crate) fn suspect(&self, node: NodeId) {
         let mut view = self.view();
         view.suspects.insert(node, Instant::now() + SUSPECT);

@@ -162,6 +162,28 @@ pub enum ClientError {
     /// The operating system provides no UDP socket.
     #[error("E3121 cannot open a UDP socket: {source}; check the limits for open files and ports")]
     Socket { source: Arc<std::io::Error> },
+    /// The worker no longer holds a lock. No record of this request was acknowledged.
+    #[error("E3150 node {node} refused an acknowledgement: {reply}")]
+    LockLost { node: NodeId, reply: ErrorReply },
+    /// A new share group or its dead-letter channel was not created.
+    #[error(
+        "E3151 cannot create share group `{group}` with its dead-letter channel; no record was taken: correct the cause, \
+         or let an administrator run `tidelog group configure`; cause: {source}"
+    )]
+    GroupNotCreated { group: String, source: Box<ClientError> },
+    /// `dlq.GROUP` is no valid channel name. Nothing was done.
+    #[error(
+        "E3152 share group `{group}` cannot have the dead-letter channel `dlq.{group}`: expected a group name of 1 to 245 \
+         letters, digits, `.`, `_` or `-`; nothing was done: choose such a name, or create the group with another \
+         `errors.deadletterqueue.topic.name`"
+    )]
+    NoDeadLetterName { group: String },
+    /// The records in the answer to a take are not those that the node has locked.
+    #[error(
+        "E3153 node {node} sent an invalid answer to Take: {why}; the records come back when their locks expire: use \
+         matching releases for client and nodes, and report this error"
+    )]
+    WrongRecords { node: NodeId, why: String },
 }
 
 impl ClientError {
@@ -178,7 +200,11 @@ impl ClientError {
             Self::MayHaveCommitted { .. } => Outcome::Unknown,
             Self::UnexpectedAnswer { outcome, .. } => *outcome,
             Self::Refused { reply, .. } => Outcome::of(reply),
-            Self::ProfileFile { .. }
+            Self::GroupNotCreated { source, .. } => source.outcome(),
+            Self::LockLost { .. }
+            | Self::NoDeadLetterName { .. }
+            | Self::WrongRecords { .. }
+            | Self::ProfileFile { .. }
             | Self::Profile { .. }
             | Self::Tls(_)
             | Self::Unreachable { .. }
@@ -206,7 +232,11 @@ impl ClientError {
         match self {
             Self::Timeout { waited_ms, last, .. } => format!("no answer within {waited_ms} ms: {last}"),
             Self::MayHaveCommitted { last, .. } => last.clone(),
-            Self::Refused { node, reply, .. } => format!("node {node}: {}", reply.code.reason()),
+            Self::Refused { node, reply, .. } | Self::LockLost { node, reply } => {
+                format!("node {node}: {}", reply.code.reason())
+            }
+            Self::GroupNotCreated { source, .. } => source.reason(),
+            Self::WrongRecords { node, why } => format!("node {node}: {why}"),
             Self::UnexpectedAnswer { node, .. } => format!("node {node} sent an unexpected answer"),
             Self::Protocol { node, source } => format!("node {node}: {source}"),
             Self::WrongCluster { node, .. } | Self::ClusterReplaced { node, .. } => {
@@ -229,6 +259,7 @@ impl ClientError {
             | Self::Discontinuity { .. }
             | Self::Record(_)
             | Self::Option { .. }
+            | Self::NoDeadLetterName { .. }
             | Self::Socket { .. } => self.to_string(),
         }
     }
@@ -236,7 +267,7 @@ impl ClientError {
     /// The error of the node, if a node rejected the request.
     #[must_use]
     pub const fn reply(&self) -> Option<&ErrorReply> {
-        if let Self::Refused { reply, .. } = self { Some(reply) } else { None }
+        if let Self::Refused { reply, .. } | Self::LockLost { reply, .. } = self { Some(reply) } else { None }
     }
 }
 

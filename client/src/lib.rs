@@ -28,11 +28,12 @@
 //!    recognise it by producer id and sequence number.
 //! 4. [`Consumer`] reads one partition. It checks the checksum of every batch, and that no offset
 //!    is missing. By default it returns no records of open or aborted transactions.
+//! 5. [`Worker`] treats a channel as a work queue. It locks single records, and acknowledges each.
 //!
 //! Every wait has a deadline and every queue has a limit. [`ClientError::outcome`] says whether a
 //! failed request took effect.
 //!
-//! The client uses the clock of tokio, and the wall clock only for timestamps of records (see
+//! The client uses the clock of tokio, and the wall clock only for timestamps and delays of records (see
 //! `clock`). It uses no random numbers: pauses between retries are fixed, and a busy node chooses
 //! the pause itself.
 //!
@@ -53,20 +54,24 @@ mod monitoring;
 mod options;
 mod producer;
 mod profile;
+mod queues;
 mod quotas;
 #[cfg(test)]
 mod tests;
 mod transactions;
+mod worker;
 
 pub use admin::{Appended, Balance, channel_portions};
 pub use certificates::RevokedCertificates;
 pub use client::Client;
 pub use consumer::{Consumer, Fetched, Start};
 pub use error::{ClientError, Outcome};
-pub use options::{ClientOptions, ConsumerOptions, ProducerOptions};
+pub use options::{ClientOptions, ConsumerOptions, ProducerOptions, WorkerOptions};
 pub use producer::{Delivered, Delivery, NewRecord, PartitionSummary, Producer, ProducerSummary};
 pub use profile::{Profile, ProfileNode};
+pub use queues::DEAD_LETTER_CHANNEL;
 pub use tidelog_wire::batch::Codec;
+pub use tidelog_wire::protocol::{AcknowledgeType, QueueInfo, ShareGroupInfo, ShareGroupSummary};
 pub use tidelog_wire::protocol::{
     ArchiveInfo, BackupProgress, BackupStep, BadRange, ChannelInfo, ChannelOptions, ChannelStart,
     ChannelState, ClusterInfo, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerMemberInfo,
@@ -78,4 +83,5 @@ pub use tidelog_wire::protocol::{
     ChannelUsage, Event, EventKind, EventPage, EventsRequest, Finding, GroupLag, GroupLagDetail, GroupLags,
     Health, Level, OpenRecords, Owner, PartitionLag, TransactionInfo, TransactionStatus, TransactionSummary,
 };
-pub use tidelog_wire::records::{Record, RecordHeader};
+pub use tidelog_wire::records::{DELIVER_AT, Record, RecordHeader};
+pub use worker::{Job, Worker};

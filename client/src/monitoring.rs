@@ -15,7 +15,7 @@ use bytes::Bytes;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{
     Answer, ChannelUsage, EventPage, EventsRequest, GroupLagDetail, GroupLags, Health, HealthRequest,
-    Request, Retry, UsageAnswer, UsageRequest,
+    QueueUsage, Request, Retry, UsageAnswer, UsageRequest,
 };
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -131,6 +131,15 @@ impl Client {
     pub async fn group_lag(&self, name: &str) -> Result<Option<GroupLagDetail>, ClientError> {
         let request = Request::Usage(UsageRequest::Group { name: name.to_owned() });
         ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Group(lag)) => lag.map(|lag| *lag))
+    }
+
+    /// Returns the sums of the work queues that the client may see, by share group and channel, and the stuck ones.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], also from a node of release 0.1; [`ClientError::Timeout`].
+    pub async fn queue_usage(&self) -> Result<QueueUsage, ClientError> {
+        let request = Request::Usage(UsageRequest::Queues);
+        ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Queues(queues)) => queues)
     }
 
     /// Asks each node once, as described above. Returns the best answer with its node.

@@ -1,4 +1,4 @@
-//! Options of clients, producers and consumers, with their defaults.
+//! Options of clients, producers, consumers and workers, with their defaults.
 
 use std::time::Duration;
 
@@ -172,5 +172,24 @@ impl Default for ConsumerOptions {
             any_replica: false,
             uncommitted: false,
         }
+    }
+}
+
+/// Options of a worker.
+#[derive(Clone, Debug)]
+pub struct WorkerOptions {
+    /// Name of the share group. Its workers share the records of the channel.
+    pub group: String,
+    /// Names and values of settings for a new group. They replace those of [`crate::Client::create_share_group`].
+    /// A group that exists keeps its settings.
+    pub settings: Vec<(String, String)>,
+    /// Most bytes of one take. A node returns a single larger record, too.
+    pub bytes_max: u32,
+}
+
+impl WorkerOptions {
+    /// The default options for a worker of `group`.
+    pub fn new(group: impl Into<String>) -> Self {
+        Self { group: group.into(), settings: Vec::new(), bytes_max: 1 << 20 }
     }
 }

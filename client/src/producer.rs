@@ -20,7 +20,7 @@ use bytes::Bytes;
 use tidelog_wire::ids::{Generation, Offset, TimestampMs};
 use tidelog_wire::murmur2::partition_of;
 use tidelog_wire::protocol::ChannelInfo;
-use tidelog_wire::records::BuildError;
+use tidelog_wire::records::{BuildError, DELIVER_AT};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -61,6 +61,24 @@ impl NewRecord {
     /// A record with key and value.
     pub fn keyed(key: impl Into<Bytes>, value: impl Into<Bytes>) -> Self {
         Self { key: Some(key.into()), ..Self::value(value) }
+    }
+
+    /// Lets work queues deliver the record at `time` at the earliest. Other consumers see it at once.
+    ///
+    /// This sets the header [`DELIVER_AT`]. Queues **ignore** it unless the channel has the setting
+    /// `delivery.delay.enable`: see [`Client::settings`].
+    #[must_use]
+    pub fn deliver_at(mut self, time: TimestampMs) -> Self {
+        self.headers.retain(|(key, _)| key != DELIVER_AT);
+        self.headers.push((DELIVER_AT.into(), Some(time.get().max(0).to_string().into())));
+        self
+    }
+
+    /// As [`NewRecord::deliver_at`], `delay` from now on the clock of this machine.
+    #[must_use]
+    pub fn deliver_after(self, delay: Duration) -> Self {
+        let delay_ms = i64::try_from(delay.as_millis()).unwrap_or(i64::MAX);
+        self.deliver_at(TimestampMs(crate::clock::now().get().saturating_add(delay_ms)))
     }
 
     fn headers(&self) -> Vec<(&[u8], Option<&[u8]>)> {

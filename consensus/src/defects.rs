@@ -7,8 +7,8 @@
 //! work. A run uses one thread, so the active defect is thread-local.
 //!
 //! The second part of the table has bugs that the project really had and that somebody found by
-//! reading. The third part is in the broker, and the fourth in transactions. `docs/defects.md` says what triggers each
-//! one, and which checker should see it.
+//! reading. The third part is in the broker, and the fourth in transactions. The last defects are in work queues.
+//! `docs/defects.md` says what triggers each one, and which checker should see it.
 
 use std::cell::Cell;
 
@@ -240,27 +240,27 @@ defects! {
     /// A repair replaces files that the raft log refers to.
     RepairOverReferences: Long,
     /// A checkpoint omits the waiting records of a queue.
-    CheckpointWithoutWaiting: Long,
+    CheckpointWithoutWaiting: Quick,
     /// Apply takes a change of a queue that was decided for another state.
-    IgnoreRevision: Long,
+    IgnoreRevision: Quick,
     /// An acknowledgement is confirmed before its entry is committed.
-    ConfirmBeforeCommit: Long,
+    ConfirmBeforeCommit: Quick,
     /// Records are delivered before their locks are committed.
-    DeliverBeforeCommit: Long,
+    DeliverBeforeCommit: Quick,
     /// The timer of an earlier lock ends a later one.
-    KeepOldTimer: Long,
+    KeepOldTimer: Quick,
     /// A late release ends the lock of another worker.
-    ReleaseAnyLock: Long,
+    ReleaseAnyLock: Quick,
     /// A batch of dead letters is repeated under a new producer.
     NewSequenceForLetter: Long,
-    /// Dead records are finished although their letters may not be stored.
-    FinishWithoutLetter: Long,
+    /// Dead records are finished while their letters are still on the way.
+    FinishWithoutLetter: Quick,
     /// The mark of delayed records covers all records with the same time.
-    MarkWithoutOffset: Long,
+    MarkWithoutOffset: Quick,
     /// A queue delivers a delayed record at once if it is due, without moving its mark.
-    SkipByClock: Long,
+    SkipByClock: Quick,
     /// The queue of an added partition or a recreated channel begins at the end of its log.
-    LaterLogAtEnd: Long,
+    LaterLogAtEnd: Quick,
 }
 
 thread_local! {

@@ -14,6 +14,7 @@ mod producers;
 mod quotas;
 mod refusals;
 mod sessions;
+mod share_groups;
 mod transactions;
 mod zones;
 
@@ -24,7 +25,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use cluster::{Cluster, TIMEOUT, get, until};
 use kafka_client::{Client, ask};
-use tidelog_wire::batch::{Batch, BatchLimits, Codec, ProducerStamp};
+use tidelog_wire::batch::{AnyBatch, Batch, BatchLimits, Codec, ProducerStamp};
 use tidelog_wire::ids::{ProducerId, TimestampMs};
 use tidelog_wire::kafka::*;
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, Records};
@@ -122,7 +123,7 @@ fn fetch(partitions: &[(i32, i64, i32)], min_bytes: i32, max_wait_ms: i32) -> Fe
 /// The offsets and values of all records in fetched bytes.
 fn records(mut bytes: Bytes) -> Vec<(u64, Bytes)> {
     let mut all = Vec::new();
-    while let Some(batch) = Batch::take_first(&mut bytes, BatchLimits::CAP).unwrap() {
+    while let Some(batch) = AnyBatch::take_first(&mut bytes, BatchLimits::CAP).unwrap() {
         for record in Records::of(&batch).unwrap() {
             let record = record.unwrap();
             all.push((record.offset.get(), record.value.unwrap()));

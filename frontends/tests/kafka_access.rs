@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use cluster::{Node, Ports, TIMEOUT, get, until};
+use kafka_client::share::{GROUP, Member};
 use kafka_client::{Client, ask};
 use rustix::process::Signal;
 use rustls::pki_types::pem::PemObject as _;
@@ -22,7 +23,7 @@ use rustls::{ClientConfig, RootCertStore};
 use tidelog_tls::scram::{ScramHash, user_keys};
 use tidelog_tls::{HostAuthority, PemPair};
 use tidelog_wire::address::Host;
-use tidelog_wire::ids::NodeId;
+use tidelog_wire::ids::{ChannelUuid, NodeId};
 use tidelog_wire::kafka::*;
 use tidelog_wire::limits::KAFKA_FRAME_BYTES_BEFORE_LOGIN;
 use tidelog_wire::protocol::{self, AccessRequest};
@@ -358,4 +359,56 @@ async fn logins_from_one_address_queue_and_one_user_leaves_connections_for_anoth
     }
     assert_eq!(held.iter().flatten().count(), 24);
     assert!(connect(&bob).await.is_some());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_share_consumer_needs_to_read_the_group_and_the_topic() {
+    let scene = Scene::start().await;
+    let mut admin = Client::connect(scene.inside()).await;
+    let data = scene.folder.path().join("data");
+    let mut native = cluster::Client::connect(scene.node.native, NodeId(0), &data, "tls").await;
+    let log = native.create("orders").await.unwrap();
+    let mut holder =
+        Member { client: Client::connect(scene.inside()).await, id: "a", topic: ChannelUuid::default() };
+    holder.topic = holder.join(GROUP, "orders").await.assignment.unwrap().topic_partitions[0].topic_id;
+    native.produce(log, &cluster::numbered(0..2)).await.unwrap();
+    assert_eq!(holder.fetch(0, (1, 30_000), &[]).await.responses[0].partitions[0].acquired_records.len(), 1);
+    let pair = scene.authority.issue_user("alice").unwrap();
+    let client = Client::over(scene.dial(scene.certificate(), HOST, Some(&pair)).await.unwrap());
+    let mut alice = Member { client, id: holder.id, topic: holder.topic };
+    let mut allow_reading = async |resource_type, name: &str| {
+        let rule = AclCreation {
+            resource_type,
+            resource_name: name.to_owned(),
+            resource_pattern_type: 3,
+            principal: "User:alice".to_owned(),
+            host: "*".to_owned(),
+            operation: 3,
+            permission_type: 3,
+        };
+        let created = ask!(admin, 3, CreateAcls, CreateAclsRequest { creations: vec![rule] });
+        assert_eq!(created.results[0].error_code, ErrorCode::NONE);
+    };
+
+    let denied = ErrorCode::GROUP_AUTHORIZATION_FAILED;
+    assert_eq!(alice.join(GROUP, "orders").await.error_code, denied);
+    assert_eq!(alice.fetch(0, (1, 0), &[]).await.error_code, denied);
+    assert_eq!(alice.acknowledge(1, &[(0, 0, &[1])]).await, denied);
+    let describe = ShareGroupDescribeRequest { group_ids: vec![GROUP.to_owned()], ..Default::default() };
+    assert_eq!(ask!(alice.client, 1, ShareGroupDescribe, describe).groups[0].error_code, denied);
+
+    allow_reading(3, GROUP).await;
+    assert_eq!(alice.join(GROUP, "orders").await.error_code, ErrorCode::TOPIC_AUTHORIZATION_FAILED);
+    let hidden = ErrorCode::UNKNOWN_TOPIC_ID;
+    assert_eq!(alice.fetch(0, (1, 0), &[]).await.responses[0].partitions[0].error_code, hidden);
+    assert_eq!(alice.acknowledge(1, &[(0, 0, &[1])]).await, hidden);
+
+    allow_reading(2, "orders").await;
+    let stolen = alice.acknowledge(2, &[(0, 0, &[1])]).await;
+    assert_eq!(stolen, ErrorCode::INVALID_RECORD_STATE, "another principal has its own session");
+    let fetched = alice.fetch(3, (1, 30_000), &[]).await;
+    assert_eq!(fetched.responses[0].partitions[0].acquired_records[0].first_offset, 1);
+    let delete = DeleteGroupsRequest { groups_names: vec![GROUP.to_owned()] };
+    let kept = ask!(alice.client, 2, DeleteGroups, delete).results[0].error_code;
+    assert_eq!(kept, ErrorCode::GROUP_AUTHORIZATION_FAILED);
 }

@@ -1,6 +1,7 @@
 //! The command line: all commands, flags and help texts.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, Parser, Subcommand, ValueHint};
@@ -16,6 +17,7 @@ use crate::commands::cluster::arguments::Cluster;
 use crate::commands::cursor::Cursor;
 use crate::commands::events::Events;
 use crate::commands::group::Group;
+use crate::commands::group::work::Work;
 use crate::commands::health::HealthFlags;
 use crate::commands::import::Import;
 use crate::commands::restore::Restore;
@@ -24,7 +26,8 @@ use crate::commands::transaction::Transaction;
 use crate::doctor::Doctor;
 use crate::profiles::command::ProfileCommand;
 use crate::values::{
-    Retention, Server, channel_name, channel_pattern, delimiter, header, setting, size, start,
+    Retention, Server, channel_name, channel_pattern, delimiter, header, positive_duration, setting, size,
+    start,
 };
 
 /// tidelog: a durable, replicated stream log.
@@ -124,10 +127,19 @@ pub(crate) enum Command {
     ///
     /// It leaves out aborted transactions, and stops before the oldest open one.
     Consume(Consume),
+    /// Runs a command for each record of a channel, as a worker of a share group.
+    ///
+    /// The command gets the value on standard input, and TIDELOG_KEY, TIDELOG_PARTITION, TIDELOG_OFFSET
+    /// and TIDELOG_DELIVERY_COUNT in its environment. Exit code 0 accepts the record, and 65 rejects it.
+    /// Anything else releases it, so that it is retried later. A job may run more than once.
+    ///
+    /// A new group starts at the first record, backs off after failures, and writes a record to the
+    /// channel dlq.GROUP after a reject or five failures. After Ctrl-C or SIGTERM, running jobs finish.
+    Work(Work),
     /// Sets, shows, lists and deletes cursors: durable, named offsets of a partition.
     #[command(subcommand)]
     Cursor(Cursor),
-    /// Lists, describes, resets and deletes consumer groups of Kafka clients.
+    /// Lists, describes, resets and deletes consumer groups and share groups, and retries dead letters.
     #[command(subcommand)]
     Group(Group),
     /// Lists, describes and aborts transactions of Kafka clients.
@@ -405,6 +417,10 @@ pub(crate) struct Produce {
     /// Adds this header to each record. Can be repeated.
     #[arg(long = "header", short = 'H', value_name = "NAME=VALUE", value_parser = header)]
     pub(crate) headers: Vec<(Bytes, Option<Bytes>)>,
+    /// Workers get each record only after this time, such as 90s, 15m or 7d. Other consumers see it at
+    /// once. The channel must have been created with `--set delivery.delay.enable=true`.
+    #[arg(long, value_name = "D", value_parser = positive_duration)]
+    pub(crate) delay: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
@@ -488,6 +504,7 @@ mod tests {
             "group reset billing --to 7d --channel orders --partition 1 --apply",
             "group delete --empty --prefix test- --apply",
             "topic list",
+            "work a --group g --jobs 4 --timeout 5m --until-empty -- sh -c --json",
             "transaction abort billing-0 --number 7",
             "transaction abort --channel orders --partition 1 --producer 9",
             "health --acknowledge 3 --wait 10",
@@ -510,6 +527,8 @@ mod tests {
             "cluster transfer-leader --group 1",
             "cluster transfer-leader --group 1 --node 1 --to 2",
             "cluster recover --data-dir d --yes",
+            "work a",
+            "work a --timeout 0s -- true",
             "group delete",
             "group delete billing --empty",
             "group delete billing --prefix b",

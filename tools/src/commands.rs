@@ -2,6 +2,7 @@
 //!
 //! Exceptions: `local` has `up`, `down` and `restart-node`, which change a cluster on this machine.
 //! `access` has `user`, `acl` and `quota`. `profile` is beside its list, in `crate::profiles`.
+//! `work` is beside the other commands for share groups, in `group`.
 //!
 //! Not here: how the command line is read (`crate::arguments`), and how results are printed
 //! (`crate::output`).

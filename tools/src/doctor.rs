@@ -1,6 +1,7 @@
 //! `tidelog doctor`: says what is wrong, which data is at risk, and what to run next.
 //!
 //! - `cluster` examines a running cluster: the verdict of its nodes, and what only a client can know.
+//! - `queues` adds the work queues that lack workers, which the verdict leaves out.
 //! - `local` turns findings about a cluster of `tidelog up` into commands, because it knows how its nodes start.
 //! - `node` examines a stopped node: `configuration`, `certificates`, `machine` and `directory`.
 //! - `bundle` packs the result with what a maintainer needs, after `redaction`.
@@ -18,6 +19,7 @@ mod directory;
 mod local;
 mod machine;
 mod node;
+mod queues;
 mod redaction;
 mod report;
 mod shell;

@@ -217,7 +217,7 @@ pub enum CliError {
     NotCreated { refused: usize, asked: usize },
     #[error("E3236 log {log} has no cursor `{name}`: `tidelog cursor list` shows all")]
     NoCursor { log: LogId, name: String },
-    #[error("E3274 there is no consumer group `{name}`: `tidelog group list` shows all")]
+    #[error("E3274 there is no consumer group or share group `{name}`: `tidelog group list` shows all")]
     NoGroup { name: String },
     #[error("E3390 there is no transactional id `{id}`: `tidelog transaction list --all` shows all")]
     NoTransactionalId { id: String },
@@ -284,6 +284,16 @@ pub enum CliError {
          command, and keep clients away until it has ended"
     )]
     OtherPartitions { channel: String, found: usize, expected: usize },
+    #[error(
+        "E3420 channel `{channel}` exists without `delivery.delay.enable`, which the source has and only a new channel can \
+         get: delete the channel, repeat the command, and keep clients away until it has ended"
+    )]
+    WithoutDelays { channel: String },
+    #[error(
+        "E3421 the queue of partition {partition} begins at offset {found}, and that of the source at {expected}: unless \
+         workers have finished the records in between, stop them and set it back with `tidelog group reset`"
+    )]
+    QueueAhead { partition: u32, found: Offset, expected: Offset },
     #[error("E3277 the backup is not complete: {why}")]
     NotBackedUp { why: String },
     #[error(
@@ -322,7 +332,7 @@ pub enum CliError {
     )]
     NotCommitted { name: String, source: Box<ClientError> },
     #[error(
-        "E3316 some coordinators did not answer, so the list may lack consumer groups: `tidelog health` shows the cause"
+        "E3316 some coordinators did not answer, so the list may lack groups: `tidelog health` shows the cause"
     )]
     GroupsMissing,
     #[error("E3340 invalid hosts, so nothing was written: {why}")]
@@ -381,6 +391,46 @@ pub enum CliError {
          one with `tidelog certs issue --node`, copy it there, send SIGHUP, and repeat the restore"
     )]
     RevokedInBackup { nodes: String },
+    #[error(
+        "E3400 {}: cannot start the job: {source}; its record has not failed: correct the command or its permissions, then \
+         start the worker again",
+        program.display()
+    )]
+    JobNotStarted { program: PathBuf, source: io::Error },
+    #[error(
+        "E3401 no leader has confirmed the results of {jobs} jobs, so they may run again: check `tidelog health`, then start \
+         the worker again"
+    )]
+    JobsUnconfirmed { jobs: u64 },
+    #[error(
+        "E3402 channel `{channel}` has `delivery.delay.enable=false`, so workers would get the records at once; nothing was \
+         sent: create a channel with `--set delivery.delay.enable=true`"
+    )]
+    NoDelays { channel: String },
+    #[error(
+        "E3403 `{name}` is a consumer group or no group, expected a share group; nothing was changed: `tidelog group list` shows all"
+    )]
+    NoShareGroup { name: String },
+    #[error(
+        "E3404 share group `{name}` has no dead-letter channel; nothing was changed: set `errors.deadletterqueue.topic.name` with \
+         `tidelog group configure`, or deliver old records again with `tidelog group reset`"
+    )]
+    NoDeadLetters { name: String },
+    #[error(
+        "E3407 cannot find the dead-letter channel of share group `{name}`, because its settings are hidden from this user; \
+         nothing was changed: ask for the permission `describe-configs` on the group"
+    )]
+    GroupSettingsHidden { name: String },
+    #[error(
+        "E3405 {letters} dead letters were skipped, and the next run does not read them again; all others were retried: read \
+         them with `tidelog consume {channel} --json`, and produce their records again"
+    )]
+    LettersSkipped { letters: u64, channel: String },
+    #[error(
+        "E3406 dead letter in channel `{channel}`, partition {partition}, offset {offset}: {why}; only earlier letters were \
+         retried: repeat the command with --restored after a restore, or else with --skip-missing"
+    )]
+    LetterWithoutChannel { channel: String, partition: u32, offset: Offset, why: String },
     #[error(transparent)]
     Checkpoint(#[from] tidelog_consensus::archived::UnknownCheckpoint),
     #[error(transparent)]

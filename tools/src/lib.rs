@@ -85,6 +85,7 @@ async fn run(arguments: Arguments, output: &Output) -> Result<(), CliError> {
         Command::Channel(channel) => channel::run(channel, &online(Patience::Work).await?, output).await,
         Command::Produce(produce) => produce::run(produce, profile, output).await,
         Command::Consume(consume) => consume::run(consume, &online(Patience::Work).await?, output).await,
+        Command::Work(work) => Box::pin(group::work::run(work, &online(Patience::Work).await?, output)).await,
         Command::Cursor(cursor) => cursor::run(cursor, &online(Patience::Work).await?, output).await,
         Command::Group(group) => group::run(group, &online(Patience::Work).await?, output).await,
         Command::Transaction(command) => {

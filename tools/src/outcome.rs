@@ -18,11 +18,12 @@ impl Command {
     /// Whether the command changes a cluster or its data.
     pub(crate) fn has_side_effects(&self) -> bool {
         match self {
-            Self::Produce(_) | Self::Import(_) | Self::Restore(_) => true,
+            Self::Produce(_) | Self::Work(_) | Self::Import(_) | Self::Restore(_) => true,
             Self::Certs(certs) => certs.has_side_effects(),
             Self::Backup(backup) => backup.has_side_effects(),
             Self::Channel(channel) => !matches!(channel, Channel::List | Channel::Describe { .. }),
             Self::Cursor(cursor) => !matches!(cursor, Cursor::Get { .. } | Cursor::List { .. }),
+            Self::Group(Group::Configure(_) | Group::Retry(_)) => true,
             Self::Group(Group::Reset(reset)) => reset.apply,
             Self::Group(Group::Delete(delete)) => delete.name.is_some() || delete.apply,
             Self::Transaction(transaction) => matches!(transaction, Transaction::Abort(_)),
@@ -74,6 +75,7 @@ impl CliError {
             | Self::Spawn { .. }
             | Self::Runtime { .. }
             | Self::Interrupted
+            | Self::JobsUnconfirmed { .. }
             | Self::Archive(_)
             | Self::NotBackedUp { .. }
             | Self::NoCut { .. }
@@ -139,6 +141,13 @@ impl CliError {
             | Self::NotCreated { .. }
             | Self::NoCursor { .. }
             | Self::NoGroup { .. }
+            | Self::JobNotStarted { .. }
+            | Self::NoDelays { .. }
+            | Self::NoShareGroup { .. }
+            | Self::NoDeadLetters { .. }
+            | Self::GroupSettingsHidden { .. }
+            | Self::LettersSkipped { .. }
+            | Self::LetterWithoutChannel { .. }
             | Self::NoTransactionalId { .. }
             | Self::NothingOpen { .. }
             | Self::NotHealthy { .. }
@@ -158,6 +167,8 @@ impl CliError {
             | Self::NotArchived { .. }
             | Self::SeveralArchived { .. }
             | Self::OtherPartitions { .. }
+            | Self::WithoutDelays { .. }
+            | Self::QueueAhead { .. }
             | Self::BeyondUntil { .. }
             | Self::OneNewName { .. }
             | Self::OlderRecords { .. }

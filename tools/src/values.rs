@@ -1,6 +1,7 @@
 //! Parsers of values on the command line, and flags that several commands have.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, ValueHint};
@@ -120,6 +121,12 @@ fn age(text: &str) -> Result<i64, &'static str> {
 
 fn duration(text: &str) -> Result<i64, &'static str> {
     times::parse_age_ms(text).ok_or("expected a time, such as 90s, 15m, 6h, 7d or 2w")
+}
+
+/// A length of time above 0.
+pub(crate) fn positive_duration(text: &str) -> Result<Duration, &'static str> {
+    let ms = times::parse_age_ms(text).and_then(|ms| u64::try_from(ms).ok()).filter(|ms| *ms > 0);
+    ms.map(Duration::from_millis).ok_or("expected a time above 0, such as 90s, 15m, 6h, 7d or 2w")
 }
 
 fn size_limit(text: &str) -> Result<i64, &'static str> {

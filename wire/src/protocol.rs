@@ -78,8 +78,8 @@ pub use transactions::{
 };
 pub use usage::{
     ChannelUsage, CoordinatedGroups, GroupLag, GroupLagDetail, GroupLags, POSITIONS_PER_REQUEST_MAX,
-    PartitionLag, ReadPosition, ReplicaSize, SAMPLE_SECONDS, Sample, TREND_SECONDS, Traffic, Unread,
-    UsageAnswer, UsageRequest,
+    PartitionLag, QueueTotals, QueueUsage, ReadPosition, ReplicaSize, SAMPLE_SECONDS, Sample, StuckCause,
+    StuckQueues, SubscriptionUsage, TREND_SECONDS, Traffic, Unread, UsageAnswer, UsageRequest,
 };
 
 /// The QUIC code with which a node closes a connection because it no longer accepts the client's certificate.

@@ -145,6 +145,25 @@ async function groups(cluster, page) {
   await visit(page, "/console/group?name=billing", "group");
 }
 
+async function shareGroups(cluster, page) {
+  const work = (code, count) => cluster.run(["work", "images", "--group", "resize", "--max", count, "--", "sh", "-c", `exit ${code}`]);
+  await cluster.json("channel", "create", "images", "--partitions", 2);
+  await cluster.run(["produce", "images"], { input: Array.from({ length: 40 }, (_, n) => `${n}.png\n`).join("") });
+  await work(0, 2);
+  await page.goto("/console/groups");
+  await page.getByRole("row", { name: /^resize images 38 0 0 0 0 .* not stuck$/ }).waitFor();
+  await link(page, "resize");
+  await cluster.json("group", "configure", "resize", "--set", "errors.deadletterqueue.topic.name=broken-images");
+  await work(65, 1);
+  await shows(page, "dead letters wait");
+  await level(page, "degraded");
+  await browser.inspect(page, "share-group");
+  await visit(page, "/console/groups", "share-groups");
+  await cluster.json("channel", "create", "broken-images");
+  await page.getByRole("row", { name: /^resize images 37 0 0 0 0 .* not stuck$/ }).waitFor();
+  await level(page, "healthy");
+}
+
 async function keyboard(cluster, page) {
   await page.goto("/console/channels");
   await live(page);
@@ -349,7 +368,7 @@ async function logOut(cluster, page) {
 }
 
 const SCENARIOS = {
-  cluster: [prepare, channels, records, groups, keyboard, withoutScript, otherPages, killAndReplace, loss, noMajority],
+  cluster: [prepare, channels, records, groups, shareGroups, keyboard, withoutScript, otherPages, killAndReplace, loss, noMajority],
   login: [prepareLogin, logIn, access, logOut],
 };
 

@@ -254,6 +254,14 @@ def transaction_abandoned(cluster):
     cluster.run("transaction", "abort", "billing")
 
 
+@fault("queue_stuck")
+def dead_letter_channel_missing(cluster):
+    cluster.start()
+    cluster.run("group", "configure", "billing", "--set", "errors.deadletterqueue.topic.name=unpaid")
+    yield
+    cluster.run("work", "orders", "--group", "billing", "--max", 1, "--", "sh", "-c", "exit 65")
+
+
 @fault("limit_near", asks="limit_near")
 def too_many_connections(cluster):
     cluster.start(nodes=1, keys="[limits]\nconnections = 40\n")

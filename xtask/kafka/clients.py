@@ -5,7 +5,7 @@ Usage: clients.py TIDELOG FOLDER [--quick] [NAME...]
 TIDELOG is the command line program. FOLDER has the installed clients, and gets the directory of the
 cluster and the output of the clients. The names of clients, scenarios and applications select what runs;
 the default is everything, or with `--quick` the clients and scenarios of the gate. `transactions` selects all scenarios
-of transactions.
+of transactions, and `queues` all those of share groups.
 
 Each client is a process that obeys commands (`drivers`). Each run has a topic and a group of its own,
 so several run at the same time. The applications follow one after the other, each with a cluster of its own.
@@ -24,10 +24,11 @@ import traceback
 import connect
 import install
 import management
+import queues
 import quix
 import scenarios
 import transactions
-from cluster import Cluster
+from cluster import REPEATS_MAX, Cluster
 from driver import Driver, Member
 from features import CannotApply, Feature
 
@@ -44,26 +45,37 @@ CLIENTS = {
     "aiokafka": install.python("aio.py"),
     "kafkajs": install.node("kafkajs.mjs"),
     "platformatic": install.node("platformatic.mjs"),
-    "rskafka": install.rskafka,
+    "rskafka": install.rust("rskafka"),
     "java": install.java(),
     "java-kip-848": install.java("-Dgroup.protocol=consumer"),
 }
+# The same for the scenarios of share groups.
+SHARE_CLIENTS = {
+    "confluent-kafka": install.python("confluent_share.py"),
+    "java": install.java(main="ApacheShare"),
+    "krafka": install.rust("krafka"),
+}
+# The tables of the output, each with its clients.
+TABLES = [(scenarios, CLIENTS), (transactions, CLIENTS), (queues, SHARE_CLIENTS)]
 # The clients of the gate, whose time is limited.
 QUICK = ["kcat", "confluent-kafka", "kafka-python", "aiokafka"]
 # Installs each application, and tests it with the resulting command line.
 APPLICATIONS = {
     "java-admin": (install.java(main="ApacheAdmin"), management.test),
+    "java-share-admin": (install.java(main="ApacheShareAdmin"), queues.test_tools),
     "confluent-admin": (install.python("confluent_admin.py"), management.test),
     "connect": (install.connect, connect.test),
     "connect-exactly-once": (install.connect, connect.test_exactly_once),
     "quix-streams": (install.quix, quix.test),
 }
-SCENARIOS = [*scenarios.ALL, *transactions.ALL]
-QUICK_SCENARIOS = [*scenarios.QUICK, *transactions.QUICK]
+SCENARIOS = [*scenarios.ALL, *transactions.ALL, *queues.ALL]
+QUICK_SCENARIOS = [*scenarios.QUICK, *transactions.QUICK, *queues.QUICK]
 LACKS = {
     "kcat": {Feature.ADMINISTRATION, Feature.REPEATED_TRANSACTIONS, Feature.STABLE_OFFSETS, Feature.TRANSACTION_OFFSETS},
+    "confluent-kafka": {Feature.RECORD_LIMIT, Feature.RENEW},
     "aiokafka": {Feature.STABLE_OFFSETS},
     "kafkajs": {Feature.HEADER_ORDER, Feature.STABLE_OFFSETS},
+    "krafka": {Feature.ADDED_PARTITIONS, Feature.RECREATED_TOPICS},
     "platformatic": {Feature.STABLE_OFFSETS},
     "rskafka": {Feature.GROUPS, Feature.IDEMPOTENCE, Feature.REPEATED_HEADERS, Feature.SETTINGS, Feature.TRANSACTIONS},
 }
@@ -98,10 +110,10 @@ class Run:
         if not self.has(feature):
             raise CannotApply(f"no {feature.value}")
 
-    def driver(self, *arguments):
-        """Starts the client, for the cluster unless the arguments name other servers."""
+    def driver(self, *arguments, line=None):
+        """Starts the client, or the one with the command `line`, for the cluster unless the arguments name other servers."""
         log = f"{self.folder}/logs/{self.name}-{self.scenario.__name__}-{len(self.drivers)}.log"
-        line = [*self.line, *(arguments or [self.cluster.servers])]
+        line = [*(line or self.line), *(arguments or [self.cluster.servers])]
         self.drivers.append(Driver(line, log, scenarios.SECONDS_MAX))
         return self.drivers[-1]
 
@@ -113,10 +125,20 @@ class Run:
     def member(self, reset="earliest"):
         return Member(self.driver(), self.group, self.topic, reset)
 
+    def play(self):
+        """Runs the scenario. Repeats it with a new topic and group if an election disturbs it."""
+        for _ in range(REPEATS_MAX):
+            try:
+                return self.scenario(self)
+            except queues.LeaderChanged as error:
+                print(f"{self.topic} begins again after a change of the leader: {error}", file=sys.stderr)
+                self.topic = self.group = f"{self.topic}-again"
+        return self.scenario(self)
+
     def attempt(self):
         started = time.monotonic()
         try:
-            self.scenario(self)
+            self.play()
             self.result = f"passed {time.monotonic() - started:.0f} s" + " *" * bool(self.left_out)
         except CannotApply as reason:
             self.left_out.clear()
@@ -131,10 +153,11 @@ class Run:
                 driver.close()
 
 
-def run_all(cluster, folder, lines, chosen):
-    """Runs the clients with these command lines. Returns a run for each of them and each scenario."""
-    runs = [Run(cluster, folder, name, line, scenario) for scenario in chosen for name, line in lines.items()]
-    rounds = [scenarios.DISTURBED, transactions.DISTURBED]
+def run_all(cluster, folder, tables):
+    """Returns a run for each client and each scenario of each table."""
+    cells = [(name, line, scenario) for lines, chosen in tables for scenario in chosen for name, line in lines.items()]
+    runs = [Run(cluster, folder, *cell) for cell in cells if cell[1]]
+    rounds = [module.DISTURBED for module, _ in TABLES]
     calm = [run for run in runs if not any(run.scenario in disturbed for disturbed in rounds)]
     with concurrent.futures.ThreadPoolExecutor(RUNS_MAX) as threads:
         list(threads.map(Run.attempt, calm))
@@ -161,16 +184,20 @@ def select(names):
     """The clients, scenarios and applications that the arguments select."""
     is_quick = "--quick" in names
     names = [name for name in names if name != "--quick"]
-    known = [*CLIENTS, *(scenario.__name__ for scenario in SCENARIOS), "transactions", *APPLICATIONS]
+    all_clients = list(CLIENTS | SHARE_CLIENTS)
+    known = [*all_clients, *(scenario.__name__ for scenario in SCENARIOS), "transactions", "queues", *APPLICATIONS]
     for name in names:
         if name not in known:
             sys.exit(f"`{name}` is no client, scenario or application; the names are {', '.join(known)}")
+    if names == ["queues"] and not is_quick:
+        names.append("java-share-admin")
     applications = [name for name in APPLICATIONS if name in names or not (names or is_quick)]
     if names and set(names) <= set(APPLICATIONS):
         return [], [], applications
-    clients = [name for name in CLIENTS if name in names] or (QUICK if is_quick else list(CLIENTS))
-    if "transactions" in names:
-        names += [scenario.__name__ for scenario in transactions.ALL]
+    clients = [name for name in all_clients if name in names] or (QUICK if is_quick else all_clients)
+    for module in (transactions, queues):
+        if module.__name__ in names:
+            names += [scenario.__name__ for scenario in module.ALL]
     chosen = [scenario for scenario in SCENARIOS if scenario.__name__ in names]
     return clients, chosen or (QUICK_SCENARIOS if is_quick else SCENARIOS), applications
 
@@ -195,15 +222,23 @@ def run_application(tidelog, folder, name):
     return f"passed {time.monotonic() - started:.0f} s"
 
 
-def install_all(folder, clients):
-    """Returns the command lines of the clients. A client whose program is missing does not run."""
-    lines = {}
-    for name in clients:
-        try:
-            lines[name] = CLIENTS[name](folder)
-        except install.Missing as missing:
-            print(f"{name} does NOT run: {missing}", file=sys.stderr)
-    return lines
+@functools.cache
+def install_client(folder, name, installer):
+    """Returns the command line of a client, or `None` if its program is missing."""
+    try:
+        return installer(folder)
+    except install.Missing as missing:
+        print(f"{name} does NOT run: {missing}", file=sys.stderr)
+
+
+def install_all(folder, clients, chosen):
+    """Returns each table that has something to run: the command lines of its clients, and its scenarios."""
+    tables = []
+    for module, installers in TABLES:
+        columns = [scenario for scenario in chosen if scenario in module.ALL]
+        if rows := [name for name in clients if columns and name in installers]:
+            tables.append(({name: install_client(folder, name, installers[name]) for name in rows}, columns))
+    return tables
 
 
 def print_table(clients, chosen, runs):
@@ -224,20 +259,19 @@ def main():
     tidelog, folder, *names = sys.argv[1:]
     folder = pathlib.Path(folder)
     clients, chosen, applications = select(names)
-    lines = install_all(folder, clients)
+    tables = install_all(folder, clients, chosen)
     shutil.rmtree(folder / "logs", ignore_errors=True)
     os.makedirs(folder / "logs")
     results = []
-    if clients:
+    if tables:
         cluster = Cluster(tidelog, folder)
         try:
             cluster.settle()
-            runs = run_all(cluster, folder, lines, chosen)
+            runs = run_all(cluster, folder, tables)
         finally:
             cluster.down()
-        for table in (scenarios.ALL, transactions.ALL):
-            if columns := [scenario for scenario in chosen if scenario in table]:
-                print_table(clients, columns, [run for run in runs if run.scenario in table])
+        for lines, columns in tables:
+            print_table(list(lines), columns, [run for run in runs if run.scenario in columns])
         results = [run.result for run in runs]
     for name in applications:
         results.append(run_application(tidelog, folder, name))

@@ -6,10 +6,14 @@ import enum
 class Feature(enum.Enum):
     """What some clients lack. The table of the results names it."""
 
+    ADDED_PARTITIONS = "switch to added partitions"
     ADMINISTRATION = "administration"
     GROUPS = "consumer groups"
     HEADER_ORDER = "an order between header names"
     IDEMPOTENCE = "idempotence"
+    RECORD_LIMIT = "record limit"
+    RECREATED_TOPICS = "switch to a recreated topic"
+    RENEW = "renewal of locks"
     REPEATED_HEADERS = "repeated header names"
     REPEATED_TRANSACTIONS = "second transaction of a producer"
     SETTINGS = "settings of topics"

@@ -45,7 +45,7 @@ MISSING = {
     "0092": "message format 1",
     "0142": "logins that expire",
 }
-# Tests of which only the parts with this text in their names run. The others need share groups.
+# Tests of which only the parts with this text in their names run. The others test share groups, as `queues.py` does.
 PARTS = {"0135": "do_test:"}
 # The settings of clients that log in.
 LOGIN = {

@@ -121,6 +121,13 @@ def check_queries(prometheus):
     print(f"{len(queries)} queries return series, and {len(rules)} rules evaluate")
 
 
+def check_queues(prometheus):
+    ready = 'sum(tidelog_queue_records{share_group="mailer", channel="jobs", state="ready"})'
+    until("each ready record counts once", lambda: prometheus.values(ready) == [WAITING - 10])
+    until("an age that grows", lambda: prometheus.values("max(tidelog_queue_oldest_seconds) > 10"))
+    print("the records of a share group are exact")
+
+
 def check_lag(cluster, prometheus, appended):
     of_hostile = f"{{consumer_group={json.dumps(HOSTILE)}}}"
     records, seconds = (f"tidelog_consumer_group_lag_{unit}{of_hostile}" for unit in ["records", "seconds"])
@@ -162,11 +169,15 @@ def main(tidelog, folder):
         appended = time.time()
         cluster.administer("produce", "single", "--file", folder / "records")
         cluster.commit({HOSTILE: [("single", 0, 100)]})
+        cluster.create(["jobs"], "--partitions", 3)
+        cluster.administer("produce", "jobs", "--file", folder / "records")
+        cluster.run("--profile", cluster.dir / "client.toml", "work", "jobs", "--group", "mailer", "--max", 10, "--", "true")
         until("Prometheus is ready", prometheus.is_ready)
         with load(cluster):
             check_queries(prometheus)
             for node in cluster.admin:
                 promtool("check", "metrics", text=cluster.get(node, "/metrics"))
+            check_queues(prometheus)
             check_lag(cluster, prometheus, appended)
 
 

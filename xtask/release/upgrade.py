@@ -8,6 +8,7 @@
 2. The nodes get the current program, one after the other. Before the last one, node 0 goes back and forward again.
    After each step the node must run the expected program, and every partition must take records.
    A transactional producer tries all the time. If the older build has no transactions, they start with the last node.
+   So do work queues. Until then, share groups and the settings of queues must be refused.
 3. Each acknowledged record must be at its offset. Commits and a cursor must have their values, and the replicas must be
    equal and intact. The same must be true after a restart of all nodes.
 """
@@ -20,7 +21,8 @@ import sys
 import tempfile
 import threading
 
-from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, TopicPartition
+from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, Producer, ShareConsumer, TopicPartition
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 
 from cluster import PATIENCE, ROOT, Cluster, wait
 
@@ -30,6 +32,8 @@ from load import Load
 STEPS = [(0, "new"), (1, "new"), (0, "old"), (0, "new"), (2, "new")]
 TRANSACTIONS_VERSION = 2
 """The apply version that introduced transactions."""
+QUEUES_VERSION = 2
+"""The apply version that introduced work queues."""
 
 
 def git(*arguments, **options):
@@ -173,6 +177,71 @@ class Ledger:
         assert [number for number in first if number not in self.unknown] == self.committed, "a transaction has changed"
 
 
+class Queues:
+    """Tries the settings of work queues with the new programs, and share groups with a Kafka client."""
+
+    # Their coordinators differ, so some are at upgraded nodes.
+    GROUPS = [f"workers-{number}" for number in range(6)]
+    ADVICE = "upgrade all nodes"
+    CHANGES = [
+        ["channel", "create", "delayed", "--partitions", 1, "--set", "delivery.delay.enable=true"],
+        ["channel", "configure", "ledger", "--set", "retention.finished=true"],
+    ]
+
+    def __init__(self, cluster, servers, topic):
+        self.cluster, self.topic = cluster, topic
+        self.config = {"bootstrap.servers": servers, "log_level": 0}
+
+    def configure(self, group):
+        admin = AdminClient(self.config)
+        entry = ConfigEntry("share.auto.offset.reset", "earliest", incremental_operation=AlterConfigOpType.SET)
+        resource = ConfigResource(ResourceType.GROUP, group, incremental_configs=[entry])
+        [done] = admin.incremental_alter_configs([resource]).values()
+        return done.exception(PATIENCE)
+
+    def worker(self, group):
+        consumer = ShareConsumer({**self.config, "group.id": group})
+        consumer.subscribe([self.topic])
+        return consumer
+
+    @staticmethod
+    def error_of(worker):
+        try:
+            assert not worker.poll(0.2), "a share group works before the last node was upgraded"
+        except KafkaException as error:
+            return error.args[0].str()
+
+    def check_refused(self):
+        """An upgraded node asks for the upgrade. An older one knows no such setting, and lets a share consumer wait."""
+        for change in self.CHANGES:
+            done = self.cluster.run(*change, check=False)
+            is_clear = any(text in done.stdout for text in (self.ADVICE, "there is no setting"))
+            assert done.returncode != 0 and is_clear, f"{change} before the last node was upgraded: {done.stdout}"
+        errors = [self.configure(group) for group in self.GROUPS]
+        assert all(errors) and any(self.ADVICE in str(error) for error in errors), f"settings of share groups: {errors}"
+        workers = [self.worker(group) for group in self.GROUPS]
+        errors = wait("a refused share consumer", lambda: set(map(self.error_of, workers)) - {None})
+        print(f"a share consumer is refused: {errors}", flush=True)
+        for worker in workers:
+            worker.close()
+
+    def check_working(self, values):
+        """A group that was refused gets `values`, which the older nodes have stored in part."""
+        for change in self.CHANGES:
+            attempt = lambda: self.cluster.run(*change, check=False)
+            wait(change, lambda: (done := attempt()).returncode == 0 or "exists already" in done.stderr)
+        wait("the settings of a share group", lambda: self.configure(self.GROUPS[0]) is None)
+        worker, found = self.worker(self.GROUPS[0]), set()
+
+        def has_all():
+            while records := worker.poll(0.2):
+                found.update(record.value().decode() for record in records)
+            return found == set(values)
+
+        wait("all records in the share group", has_all)
+        worker.close()
+
+
 def wait_until_healthy(cluster):
     """Other programs may fill the disk meanwhile, so that forecast does not count. Prints each other finding once."""
     shown = set()
@@ -188,13 +257,17 @@ def wait_until_healthy(cluster):
     wait("a healthy cluster", is_healthy)
 
 
-def roll(cluster, builds, load, ledger):
+def roll(cluster, builds, load, ledger, queues):
     runs = dict.fromkeys(range(3), "old")
     wait_until_healthy(cluster)
-    had_transactions = cluster.json("cluster", "status")["nodes"][0]["apply_version"] >= TRANSACTIONS_VERSION
+    version = cluster.json("cluster", "status")["nodes"][0]["apply_version"]
+    had_transactions = version >= TRANSACTIONS_VERSION
     for node, name in STEPS:
         wait_until_healthy(cluster)
         assert had_transactions or ledger.number == 0, "a transaction has begun before the last node was upgraded"
+        if version < QUEUES_VERSION and (node, name) == STEPS[-1]:
+            queues.check_refused()
+            wait_until_healthy(cluster)
         pid = cluster.json("restart-node", "--dir", cluster.dir, "--node", node, "--tidelogd", builds[name] / "tidelogd")["pid"]
         assert os.path.samefile(f"/proc/{pid}/exe", builds[name] / "tidelogd"), f"node {node} runs another program"
         runs[node] = name
@@ -240,19 +313,21 @@ def upgrade(cluster, builds):
     load.wait_for_progress(records=200)
     wait("the first commit", lambda: member.committed)
     ledger = Ledger(servers, "ledger")
-    roll(cluster, builds, load, ledger)
+    queues = Queues(Cluster(builds["new"], cluster.dir), servers, "native")
+    roll(cluster, builds, load, ledger, queues)
     ledger.finish()
     load.stop()
     native.finish()
     member.finish(load.acknowledged)
     cluster.programs = builds["new"]
-    settle(cluster, logs=10)
+    queues.check_working(native.sent)
+    settle(cluster, logs=11)
     verify(cluster, load, member, native, ledger)
     cluster.run("down", "--dir", cluster.dir)
     cluster.up()
-    settle(cluster, logs=10)
+    settle(cluster, logs=11)
     records = verify(cluster, load, member, native, ledger)
-    print(f"passed: {records} acknowledged records, {len(ledger.committed)} transactions, the commits, and equal replicas")
+    print(f"passed: {records} acknowledged records, {len(ledger.committed)} transactions, the commits, a work queue, and equal replicas")
 
 
 def main():

@@ -65,6 +65,16 @@ pub(crate) const SCRIPTS: &[Script] = &[
         about: "uses a million transactional ids once each, and checks memory and checkpoints: --ids N",
     },
     Script {
+        name: "queue-speed",
+        path: "xtask/queues/speed.py",
+        about: "compares a work queue with JetStream of nats-server, with 1, 10 and 100 records a fetch",
+    },
+    Script {
+        name: "queue-delays",
+        path: "xtask/queues/delays.py",
+        about: "checks memory, lateness and a failover with ten million delayed records: --records N, --ascending",
+    },
+    Script {
         name: "quotas",
         path: "xtask/kafka/quotas.py",
         about: "checks that quotas hold within 10 % for librdkafka and the Java client: --seconds N",

@@ -7,6 +7,7 @@
 //! | `losses` | damaged ranges, and records that are gone |
 //! | `resources` | disks, certificates, the archive, limits |
 //! | `transactions` | open transactions that hold partitions back |
+//! | `queues` | work queues that cannot go on |
 //! | `zones` | groups that need one zone |
 //!
 //! A cause and its consequence are two findings. Only the cause has a step that acts, and the consequence waits for
@@ -15,6 +16,7 @@
 mod draft;
 mod losses;
 mod nodes;
+mod queues;
 mod replicas;
 mod resources;
 mod transactions;
@@ -32,7 +34,8 @@ use losses::NewLoss;
 /// the catalogue recently.
 pub(super) fn judge(survey: Survey<'_>, is_confirmed: bool) -> (Health, Vec<NewLoss>) {
     let (mut findings, new_losses) = losses::find(&survey);
-    for rules in [nodes::find, replicas::find, resources::find, transactions::find, zones::find] {
+    for rules in [nodes::find, replicas::find, resources::find, transactions::find, queues::find, zones::find]
+    {
         findings.extend(rules(&survey));
     }
     findings.sort_by_key(|finding| (Reverse(finding.level), finding.kind));

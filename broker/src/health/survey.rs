@@ -13,6 +13,7 @@ use tidelog_wire::protocol::{
 };
 
 use crate::cluster::views::member_node;
+use crate::usage::queues::NodeQueues;
 
 /// Everything that the rules for findings may look at.
 pub(super) struct Survey<'a> {
@@ -27,6 +28,8 @@ pub(super) struct Survey<'a> {
     pub(super) groups: Vec<GroupHealth>,
     /// The oldest open transaction of each partition.
     pub(super) held: Vec<OpenRecords>,
+    /// The stuck work queues.
+    pub(super) queues: NodeQueues,
 }
 
 impl<'a> Survey<'a> {
@@ -35,8 +38,8 @@ impl<'a> Survey<'a> {
         (node, time): (NodeId, TimestampMs),
         reports: &'a BTreeMap<NodeId, NodeReport>,
     ) -> Self {
-        let (nodes, groups, held) = Default::default();
-        let mut survey = Self { catalogue, node, time, reports, nodes, groups, held };
+        let (nodes, groups, held, queues) = Default::default();
+        let mut survey = Self { catalogue, node, time, reports, nodes, groups, held, queues };
         let members = catalogue.members().filter(|(_, member)| member.state != NodeState::Removed);
         survey.nodes = members
             .map(|(node, member)| {

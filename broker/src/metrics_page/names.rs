@@ -20,7 +20,7 @@ use super::samples::{Label, Samples, label};
 use crate::usage::Usage;
 
 /// No channel can have this name. A consumer group that has it is always folded.
-const OTHER: &str = "(other)";
+pub(super) const OTHER: &str = "(other)";
 
 /// A counter of each channel: name, help and value.
 type TrafficCounter = (&'static str, &'static str, fn(&Traffic) -> u64);

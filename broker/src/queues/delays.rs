@@ -75,7 +75,8 @@ impl Search {
 impl Delays {
     /// The knowledge of a new leader: no delayed record is due before the queue's time to wake.
     pub(super) fn of(queue: &Queue, capacity: usize) -> Self {
-        let cutoff = if queue.spans.is_empty() { LAST } else { (queue.progress.wake, Offset::ZERO) };
+        let wake = queue.progress.wake;
+        let cutoff = if queue.spans.is_empty() || wake == NEVER { LAST } else { (wake, Offset::ZERO) };
         Self { cache: BTreeSet::new(), cutoff, searching_from: None, capacity, touched: BTreeSet::new() }
     }
 
@@ -86,6 +87,11 @@ impl Delays {
 
     fn complete_below(&self) -> Due {
         self.searching_from.map_or(self.cutoff, |from| from.min(self.cutoff))
+    }
+
+    /// The cached records from `first` on, as far as none is missing among them.
+    pub(super) fn known_from(&self, first: Due) -> impl Iterator<Item = Due> {
+        self.cache.range(first..).copied().take_while(|due| *due < self.complete_below())
     }
 
     /// No delayed record is due before this time.
@@ -207,7 +213,7 @@ impl Delays {
 }
 
 /// The span that has this offset, with its first offset.
-pub(super) fn span_of(spans: &BTreeMap<Offset, Span>, offset: Offset) -> Option<(Offset, Span)> {
+fn span_of(spans: &BTreeMap<Offset, Span>, offset: Offset) -> Option<(Offset, Span)> {
     spans
         .range(..=offset)
         .next_back()

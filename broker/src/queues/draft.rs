@@ -22,7 +22,7 @@ use tidelog_wire::ids::{Offset, RaftIndex, TimestampMs};
 use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement};
 use tidelog_wire::records::EncodedRecord;
 
-use super::delays::{Delays, span_of};
+use super::delays::Delays;
 use super::keys::Keys;
 use super::settings::{BACKOFF_MS_MAX, ShareSettings};
 
@@ -30,6 +30,8 @@ use super::settings::{BACKOFF_MS_MAX, ShareSettings};
 const POSTPONE_MS: u64 = 1_000;
 /// Most unfinished records of a queue whose raft group is three quarters full. So a few large queues stop no other.
 const CROWDED_MAX: usize = 256;
+/// A faster round may take its time from the locks that it begins.
+const SLOW_ROUND: Duration = Duration::from_millis(20);
 /// A record that nobody has got yet.
 const NEW: Unfinished = Unfinished {
     state: RecordState::Waiting(TimestampMs::ZERO),
@@ -68,6 +70,17 @@ pub(super) enum Source {
     Next(Offset),
 }
 
+/// What a worker holds in a queue, as far as that matters for suspects.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Holding {
+    /// It may get any record.
+    Nothing,
+    /// It gets no suspect.
+    Records,
+    /// It gets no record.
+    Suspect,
+}
+
 /// See the module documentation.
 #[derive(Debug)]
 pub(super) struct Draft {
@@ -90,6 +103,7 @@ pub(super) struct Draft {
     /// When to try the waiting records, except for those behind their key. An entry may be out of date.
     waiting: BTreeSet<Due>,
     suspects: BTreeSet<Due>,
+    locked_suspects: BTreeSet<Offset>,
 }
 
 /// Most unfinished records of a queue in a raft group whose queues have this weight.
@@ -129,6 +143,7 @@ impl Draft {
             expiries: BTreeSet::new(),
             waiting: BTreeSet::new(),
             suspects: BTreeSet::new(),
+            locked_suspects: BTreeSet::new(),
         };
         for (offset, record) in records {
             match record.state {
@@ -179,9 +194,13 @@ impl Draft {
         let end = now.clock.saturating_add(self.settings.lock);
         self.locks.insert(offset, end);
         self.expiries.insert((end, offset));
+        if self.record(offset).is_some_and(|record| record.is_suspect) {
+            self.locked_suspects.insert(offset);
+        }
     }
 
     fn stop_lock(&mut self, offset: Offset) {
+        self.locked_suspects.remove(&offset);
         if let Some(end) = self.locks.remove(&offset) {
             #[cfg(feature = "defects")]
             if plays(Defect::KeepOldTimer) {
@@ -235,16 +254,30 @@ impl Draft {
         acknowledgements: &[Acknowledgement],
     ) -> Result<Vec<Offset>, Offset> {
         let mut doubtful = Vec::new();
-        for (offset, kind) in each(acknowledgements) {
-            match (self.record(offset).map(|record| record.state), kind) {
-                (Some(RecordState::Locked(found)), _) if found == holder => {}
-                #[cfg(feature = "defects")]
-                (Some(RecordState::Locked(_)), AcknowledgeType::Release { .. })
-                    if plays(Defect::ReleaseAnyLock) => {}
-                (Some(RecordState::Dead(Failure::Rejected)), AcknowledgeType::Reject) => {}
-                (Some(_), _) | (None, AcknowledgeType::Renew) => return Err(offset),
-                (None, _) if offset >= self.queue.progress.next => return Err(offset),
-                (None, _) => doubtful.extend(span_of(&self.queue.spans, offset).map(|_| offset)),
+        for &Acknowledgement { first, last, kind } in acknowledgements {
+            let mut unfinished = 0;
+            for (&offset, record) in self.queue.records().range(first..=last) {
+                match (record.state, kind) {
+                    (RecordState::Locked(found), _) if found == holder => unfinished += 1,
+                    #[cfg(feature = "defects")]
+                    (RecordState::Locked(_), AcknowledgeType::Release { .. })
+                        if plays(Defect::ReleaseAnyLock) => {}
+                    (RecordState::Dead(Failure::Rejected), AcknowledgeType::Reject) => {}
+                    _ => return Err(offset),
+                }
+            }
+            if last >= self.queue.progress.next {
+                return Err(first.max(self.queue.progress.next));
+            } else if unfinished > last.get() - first.get() {
+                continue;
+            } else if kind == AcknowledgeType::Renew {
+                return Err(first);
+            }
+            for (start, span) in
+                self.queue.spans.range(..=last).rev().take_while(|(_, span)| span.end > first)
+            {
+                let offsets = (first.max(*start).get()..span.end.min(last.plus(1)).get()).map(Offset);
+                doubtful.extend(offsets.filter(|offset| self.record(*offset).is_none()));
             }
         }
         Ok(doubtful)
@@ -252,10 +285,12 @@ impl Draft {
 
     /// Carries out acknowledgements that have passed [`Draft::check`].
     pub(super) fn acknowledge(&mut self, acknowledgements: &[Acknowledgement], now: Now) {
-        for (offset, kind) in each(acknowledgements) {
-            let Some(record) = self.record(offset).filter(|_| self.locks.contains_key(&offset)) else {
-                continue;
-            };
+        let locked = |one: &Acknowledgement| {
+            let kind = one.kind;
+            self.locks.range(one.first..=one.last).map(move |(offset, _)| (*offset, kind))
+        };
+        for (offset, kind) in acknowledgements.iter().flat_map(locked).collect::<Vec<_>>() {
+            let Some(record) = self.record(offset) else { continue };
             match kind {
                 AcknowledgeType::Accept => self.set(offset, None),
                 AcknowledgeType::Release { delay_ms } => {
@@ -289,6 +324,16 @@ impl Draft {
             RecordState::Waiting(now.after(delay_ms.min(BACKOFF_MS_MAX)))
         };
         self.set(offset, Some(Unfinished { state, failures, is_suspect: is_silent, ..record }));
+    }
+
+    /// Lets the locks of a slow round, which has `begun` earlier, begin `now`. Their workers get them only now.
+    pub(super) fn extend_new_locks(&mut self, begun: Now, now: Now) {
+        if now.clock >= begun.clock.saturating_add(SLOW_ROUND) {
+            let end = begun.clock.saturating_add(self.settings.lock);
+            let new: Vec<_> =
+                self.expiries.range((end, Offset::ZERO)..=(end, Offset(u64::MAX))).copied().collect();
+            new.into_iter().for_each(|(_, offset)| self.start_lock(offset, now));
+        }
     }
 
     /// When the next lock ends.
@@ -325,6 +370,20 @@ impl Draft {
 
 // Deliveries.
 impl Draft {
+    /// Kafka's Java client may fetch again before its program has seen the last records. A suspect must stay alone even so.
+    pub(super) fn holding(&self, holder: Holder) -> Holding {
+        let holds = |offset: &Offset| self.record(*offset).is_some_and(|record| record.state == RecordState::Locked(holder));
+        if matches!(holder, Holder::Worker(_)) {
+            Holding::Nothing
+        } else if self.locked_suspects.iter().any(holds) {
+            Holding::Suspect
+        } else if !self.suspects.is_empty() && self.locks.keys().any(holds) {
+            Holding::Records
+        } else {
+            Holding::Nothing
+        }
+    }
+
     /// Where the next record is, in a log that is visible up to `end`. Retries come first, then delayed records.
     pub(super) fn source(&mut self, now: Now, end: Offset, takes_suspect: bool) -> Option<Source> {
         let fits_entry = self.touched.len() < CHANGED_MAX && self.delays.touched.len() + 4 < SPANS_MAX;
@@ -338,9 +397,12 @@ impl Draft {
         if self.queue.records().len() >= self.records_max {
             return None;
         }
-        if let Some(offset) = self.delays.take(&mut self.queue, |due| now.has_reached(due)) {
-            self.set(offset, Some(NEW));
-            return Some(Source::Waiting((TimestampMs::ZERO, offset)));
+        while let Some(offset) = self.delays.take(&mut self.queue, |due| now.has_reached(due)) {
+            // An operator's retry may have been earlier.
+            if self.record(offset).is_none() {
+                self.set(offset, Some(NEW));
+                return Some(Source::Waiting((TimestampMs::ZERO, offset)));
+            }
         }
         Some(self.queue.progress.next).filter(|next| *next < end).map(Source::Next)
     }
@@ -488,10 +550,4 @@ impl Draft {
         offsets.into_iter().for_each(|offset| self.set(offset, Some(NEW)));
         Ok(())
     }
-}
-
-fn each(acknowledgements: &[Acknowledgement]) -> impl Iterator<Item = (Offset, AcknowledgeType)> {
-    acknowledgements
-        .iter()
-        .flat_map(|one| (one.first.get()..=one.last.get()).map(|offset| (Offset(offset), one.kind)))
 }

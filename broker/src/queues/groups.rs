@@ -77,12 +77,14 @@ impl WorkQueues<'_> {
         let mut after = stored_settings(&catalogue, group);
         after.retain(|name, _| !changes.contains_key(name));
         after.extend(changes.iter().filter_map(|(name, value)| Some((name.clone(), value.clone()?))));
-        let settings = ShareSettings::of(&after);
+        let mut settings = ShareSettings::of(&after);
         if let Some(target) = settings.dead_letters.as_ref().filter(|_| changes.contains_key(DEAD_LETTERS)) {
             self.client.check_channel(Operation::Write, target)?;
         }
         let mut channels =
             catalogue.share_groups().get(group).into_iter().flat_map(|found| found.channels.keys());
+        // A channel with delays may be newer than the order. That must not stand in the way of other changes.
+        settings.orders_by_key &= changes.contains_key("share.order");
         channels.try_for_each(|channel| check_channel(&catalogue, &settings, channel))
     }
 
@@ -176,7 +178,10 @@ impl WorkQueues<'_> {
         });
         let (members, channels) = (members.collect(), self.channels(&catalogue, group));
         let (queues, unknown) = self.states(&catalogue, group, logs_of(&catalogue, &channels)).await;
-        let settings = settings::describe(&stored_settings(&catalogue, group));
+        let settings = match self.settings(group) {
+            Err(BrokerError::Denied { .. }) => Vec::new(),
+            settings => settings?,
+        };
         Ok(Some(ShareGroupInfo { channels, settings, members, queues, unknown }))
     }
 

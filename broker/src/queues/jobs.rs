@@ -7,6 +7,7 @@ use tidelog_wire::ids::Offset;
 use tidelog_wire::protocol::Acknowledgement;
 use tokio::sync::oneshot;
 
+use super::ahead::Pass;
 use super::delays::Search;
 use super::letters::Step;
 use super::parcel::{Ask, Parcel};
@@ -29,6 +30,8 @@ pub(super) enum Job {
     Look { passes_delayed: bool },
     /// A search of the draft with this number has ended.
     Searched(u64, Result<Box<Search>, BrokerError>),
+    /// The draft with this number has read delayed records ahead.
+    ReadAhead(u64, Box<Pass>),
     /// A step for the dead letters of the draft with this number has ended.
     Lettered(u64, Result<Step, String>),
 }
@@ -38,7 +41,7 @@ impl Job {
         match self {
             Self::Take(_, to) => drop(to.send(Err(error.clone()))),
             Self::Acknowledge(_, _, to) | Self::Retry(_, to) => drop(to.send(Err(error.clone()))),
-            Self::EndSession { .. } | Self::Look { .. } | Self::Searched(..) | Self::Lettered(..) => {}
+            Self::EndSession { .. } | Self::Look { .. } | Self::Searched(..) | Self::ReadAhead(..) | Self::Lettered(..) => {}
         }
     }
 }

@@ -4,7 +4,8 @@
 //! 1. checks that this node leads, and that its draft is the stored queue;
 //! 2. decides all jobs that wait: first the ends of locks, then new locks;
 //! 3. proposes the difference as one entry, and answers once that is applied;
-//! 4. starts the work that may take long: a search for delayed records, and dead letters. Their results are jobs again.
+//! 4. starts the work that may take long: a search for delayed records, a read ahead of them, and dead letters. Their results
+//!    are jobs again.
 //!
 //! One entry at a time is enough, because the jobs that arrive meanwhile share the next one. A round with an
 //! acknowledgement always writes, also if it refuses it: only a commit proves that the draft was current.
@@ -23,11 +24,12 @@ use tidelog_consensus::entry::queues::{Holder, LETTERS_MAX, QueueCommand, QueueK
 use tidelog_consensus::outcome::{Outcome, QueueRefusal, Refusal};
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_wire::ids::{GroupId, Offset, Term, TimestampMs};
-use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement};
-use tokio::sync::mpsc;
+use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, StuckCause};
+use tokio::sync::{SemaphorePermit, mpsc, oneshot};
 
+use super::ahead::{AHEAD_BYTES_MAX, Ahead};
 use super::delays::Search;
-use super::draft::{Draft, Now, Source, records_max};
+use super::draft::{Draft, Holding, Now, Source, records_max};
 use super::jobs::{Answers, Job};
 use super::letters::{self, Dead, Step};
 use super::pages::{Access, Found, Pages};
@@ -97,7 +99,13 @@ struct Loaded {
     share_group: String,
     draft: Draft,
     pages: Pages,
-    is_delaying: bool,
+    ahead: Ahead,
+    /// The number of its delayed records, as the table knows it.
+    delayed: u64,
+    /// When a worker last asked for records.
+    asked_at: Duration,
+    /// The offset at which the queue has met a record to deliver, while it passed delayed ones.
+    passed_to: Option<Offset>,
     is_lettering: bool,
     read_trouble: Option<String>,
     letter_trouble: Option<String>,
@@ -113,7 +121,7 @@ impl Task {
                 biased;
                 () = &mut stopped => break,
                 _ = inbox.recv_many(&mut jobs, JOBS_MAX) => idle_at = effects.after(IDLE_MAX),
-                () = effects.sleep_until(next) => loaded.iter_mut().for_each(Loaded::drop_pages),
+                () = effects.sleep_until(next) => {}
             }
             loads += 1;
             let (result, is_needed) = match self.load(loaded.take(), loads).await {
@@ -198,7 +206,10 @@ impl Task {
                     share_group: name.to_owned(),
                     draft: Draft::of(queue, (settings.clone(), channel.settings.delays()), now, exists),
                     pages: Pages::new(key.log, settings.isolation),
-                    is_delaying: false,
+                    ahead: Ahead::default(),
+                    delayed: 0,
+                    asked_at: now.clock,
+                    passed_to: None,
                     is_lettering: false,
                     read_trouble: None,
                     letter_trouble: None,
@@ -207,6 +218,24 @@ impl Task {
         };
         (loaded.draft.settings, loaded.draft.records_max) = (settings, records_max(weight));
         Ok(loaded)
+    }
+
+    /// Waits for a turn to read much of the log, from `start` on.
+    async fn turn_to_scan(&self, start: Option<Offset>) -> Option<SemaphorePermit<'_>> {
+        let reader = self.broker.attached().ok().and_then(|handle| handle.reader(self.key.log));
+        let (is_local, table) = (reader.is_some_and(|reader| start >= Some(reader.start())), &self.broker.shared.queues);
+        if is_local { &table.searches } else { &table.archive_searches }.acquire().await.ok()
+    }
+
+    /// Returns records that nobody waits for any more. If the inbox is full, their locks expire.
+    fn hand_back(&self, holder: Holder, parcel: &Parcel) {
+        let kind = AcknowledgeType::Return;
+        let all = parcel.acquired.iter().map(|range| Acknowledgement {
+            first: range.first,
+            last: range.last,
+            kind,
+        });
+        drop(self.inbox.try_send(Job::Acknowledge(holder, all.collect(), oneshot::channel().0)));
     }
 
     /// Runs `work` beside the rounds, and passes its result on as a job. After a failure, it pauses first.
@@ -228,7 +257,7 @@ impl Task {
 
 impl Drop for Loaded {
     fn drop(&mut self) {
-        self.task.broker.shared.queues.count_delaying(self.is_delaying, false);
+        self.task.broker.shared.queues.share_cache(0, self.delayed, 0);
     }
 }
 
@@ -245,19 +274,16 @@ impl Loaded {
         queue.counts().locked >= settings.locks_max || queue.records().len() >= *records_max
     }
 
-    fn drop_pages(&mut self) {
-        self.pages = Pages::new(self.task.key.log, self.draft.settings.isolation);
-    }
-
     /// After an error, the draft is of no use.
     async fn round(&mut self, jobs: Vec<Job>) -> Result<(), BrokerError> {
         let broker = Arc::clone(&self.task.broker);
         let (handle, table) = (broker.attached()?, &broker.shared.queues);
         let (now, was_at_limit, mut answers) =
             (broker.queue_clocks(handle), self.is_at_limit(), Answers::default());
-        let was_delaying = std::mem::replace(&mut self.is_delaying, !self.draft.queue.spans.is_empty());
-        let others = table.count_delaying(was_delaying, self.is_delaying) - usize::from(self.is_delaying);
-        self.draft.delays.capacity = (broker.shared.limits.delayed_cached / (others + 1)).max(CACHED_MIN);
+        let delayed = self.draft.queue.spans.values().map(|span| span.count).sum();
+        let before = std::mem::replace(&mut self.delayed, delayed);
+        self.draft.delays.capacity =
+            table.share_cache(broker.shared.limits.delayed_cached, before, delayed).max(CACHED_MIN);
         let (asks, ends): (Vec<_>, Vec<_>) =
             jobs.into_iter().partition(|job| matches!(job, Job::Take(..) | Job::Look { .. }));
         let was_searching = self.draft.delays.is_searching();
@@ -270,6 +296,9 @@ impl Loaded {
             self.decide(job, now, &mut answers).await;
         }
         self.pages.end_round(&table.pages);
+        if now.clock >= self.asked_at.saturating_add(TICK) {
+            self.pages = Pages::new(self.task.key.log, self.draft.settings.isolation);
+        }
         #[cfg(feature = "defects")]
         answer_early(&mut answers);
         let must_write = !answers.done.is_empty();
@@ -277,28 +306,18 @@ impl Loaded {
             Ok(wake) => (Ok(()), wake),
             Err(error) => (Err(error), TimestampMs::ZERO),
         };
-        for (holder, parcel) in answers.send(&stored) {
-            let kind = AcknowledgeType::Return;
-            let all = parcel.acquired.iter().map(|range| Acknowledgement {
-                first: range.first,
-                last: range.last,
-                kind,
-            });
-            // If the inbox is full, the locks expire.
-            drop(self.task.inbox.try_send(Job::Acknowledge(
-                holder,
-                all.collect(),
-                tokio::sync::oneshot::channel().0,
-            )));
-        }
+        answers.send(&stored).into_iter().for_each(|(holder, parcel)| self.task.hand_back(holder, &parcel));
         stored?;
+        self.draft.extend_new_locks(now, broker.queue_clocks(handle));
         let has_searched = was_searching && !self.draft.delays.is_searching();
         if self.draft.queue.progress.wake < wake || was_at_limit && !self.is_at_limit() || has_searched {
             table.wake(&self.share_group);
         }
         self.begin_search(now);
+        self.begin_read_ahead(now);
         self.begin_letters();
-        let trouble = self.letter_trouble.as_ref().or(self.read_trouble.as_ref()).cloned();
+        let of_letters = self.letter_trouble.clone().map(|text| (StuckCause::DeadLetters, text));
+        let trouble = of_letters.or_else(|| Some((StuckCause::Unreadable, self.read_trouble.clone()?)));
         table.running().entry(self.task.key).and_modify(|running| running.trouble = trouble);
         Ok(())
     }
@@ -306,7 +325,10 @@ impl Loaded {
     async fn decide(&mut self, job: Job, now: Now, answers: &mut Answers) {
         match job {
             Job::Take(_, to) if to.is_closed() => {}
-            Job::Take(ask, to) => answers.taken.push((ask.holder, self.take(ask, now).await, to)),
+            Job::Take(ask, to) => {
+                self.asked_at = now.clock;
+                answers.taken.push((ask.holder, self.take(ask, now).await, to));
+            }
             Job::Acknowledge(holder, all, to) => {
                 answers.done.push((self.acknowledge(holder, &all, now).await, to));
             }
@@ -316,22 +338,21 @@ impl Loaded {
                 answers.done.push((retried, to));
             }
             Job::EndSession { holder, is_failure } => self.draft.end_session(holder, is_failure, now),
-            Job::Look { passes_delayed: true } => {
-                drop(
-                    self.take(
-                        Ask { holder: Holder::Worker(0), records_max: 1, bytes_max: 0, is_alone: false },
-                        now,
-                    )
-                    .await,
-                );
+            Job::Look { passes_delayed: true } if self.passed_to != Some(self.draft.queue.progress.next) => {
+                let probe = Ask { holder: Holder::Worker(0), records_max: 1, bytes_max: 0, is_alone: false };
+                let has_met = self.take(probe, now).await.is_ok_and(|parcel| parcel.needs.is_some());
+                self.passed_to = has_met.then_some(self.draft.queue.progress.next);
             }
             Job::Searched(number, result) if number == self.number => {
                 self.read_trouble =
                     result.as_ref().err().map(|error| format!("cannot read delayed records: {error}"));
                 self.draft.delays.end_search(result.ok().map(|search| *search));
             }
+            Job::ReadAhead(number, pass) if number == self.number => {
+                self.ahead.end(*pass, self.draft.queue.progress.mark);
+            }
             Job::Lettered(number, result) if number == self.number => self.end_letters(result),
-            Job::Look { .. } | Job::Searched(..) | Job::Lettered(..) => {}
+            Job::Look { .. } | Job::Searched(..) | Job::ReadAhead(..) | Job::Lettered(..) => {}
         }
     }
 
@@ -391,10 +412,16 @@ impl Loaded {
         let reader = broker.attached()?.reader(self.task.key.log).ok_or_else(|| self.task.not_ready())?;
         let end = reader.seeing(self.draft.settings.isolation.visible()).end();
         let knows_keys = self.read_keys().await.unwrap_or_else(|error| failed.replace(error).is_some());
+        let (holding, start) = (self.draft.holding(ask.holder), broker.attached()?.log_start(self.task.key.log));
         while knows_keys
+            && holding != Holding::Suspect
             && !packing.is_full()
-            && let Some(source) = self.draft.source(now, end, packing.takes_suspect())
+            && let Some(source) = self.draft.source(now, end, packing.takes_suspect() && holding == Holding::Nothing)
         {
+            let mark @ (_, offset) = self.draft.queue.progress.mark;
+            if let Some(batch) = self.ahead.take(mark).filter(|_| start.is_some_and(|start| offset >= start)) {
+                self.pages.put(offset, batch);
+            }
             let found = match source {
                 Source::Waiting((_, offset)) => self.pages.find(&broker, offset, Access::Single).await,
                 Source::Next(offset) => self.pages.find(&broker, offset, Access::Sequential).await,
@@ -405,7 +432,7 @@ impl Loaded {
             });
             match (found, source) {
                 (Found::Record(record, _), _) if !self.draft.offer(source, record, now) => {}
-                (Found::Record(record, _), _) if !packing.fits(record) => break,
+                (Found::Record(record, batch), _) if !packing.fits(record, batch) => break,
                 (Found::Record(record, batch), _) => {
                     packing.add(record, batch, self.draft.lock(record, ask.holder, now));
                 }
@@ -438,6 +465,18 @@ impl Loaded {
         let (task, number, settings) = (self.task.clone(), self.number, self.draft.settings.clone());
         self.task.spawn(async move {
             Job::Searched(number, Box::pin(read_spans(&task, &settings, search)).await)
+        });
+    }
+
+    fn begin_read_ahead(&mut self, now: Now) {
+        let cached_max = self.task.broker.shared.limits.delayed_cached.max(CACHED_MIN);
+        let bytes_max = AHEAD_BYTES_MAX / cached_max * self.draft.delays.capacity;
+        let Some(mut pass) = self.ahead.begin(&self.draft.delays, now.wall, bytes_max) else { return };
+        let (task, number, isolation) = (self.task.clone(), self.number, self.draft.settings.isolation);
+        self.task.spawn(async move {
+            let _turn = task.turn_to_scan(pass.start()).await;
+            Box::pin(pass.read(&task.broker, (task.key.log, isolation))).await;
+            Job::ReadAhead(number, Box::new(pass))
         });
     }
 
@@ -491,10 +530,7 @@ async fn read_spans(
     mut search: Search,
 ) -> Result<Box<Search>, BrokerError> {
     let (broker, log) = (&task.broker, task.key.log);
-    let is_local =
-        broker.attached()?.reader(log).is_some_and(|reader| search.start() >= Some(reader.start()));
-    let table = &broker.shared.queues;
-    let _turn = if is_local { &table.searches } else { &table.archive_searches }.acquire().await;
+    let _turn = task.turn_to_scan(search.start()).await;
     while let Some((mut from, end)) = search.next_span() {
         while from < end {
             let page = broker.read_page((log, settings.isolation), from, Access::Sequential).await?;

@@ -7,18 +7,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tidelog_wire::batch::{AnyBatch, BatchLimits, Codec};
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::limits::{KIB, MIB};
 use tidelog_wire::records::{EncodedRecord, EncodedRecords};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::effects::Deadline;
 use crate::{Broker, BrokerError, FetchLimits, Isolation, LogFetch, ResponseBudget};
 
 /// Most bytes of kept pages on a node.
 pub(super) const KEPT_BYTES_MAX: usize = 24 * MIB;
 /// What one round may read into each of the two pages.
 const ROUND_BYTES: usize = 8 * MIB;
+/// A round begins no further read into a page after this time.
+const ROUND_TIME: Duration = Duration::from_millis(100);
 /// A smaller read counts as this much.
 const READ_BYTES_MIN: usize = 32 * KIB;
 /// Longest wait of a round for the archive. The store is read on, and a later round finds the records in the cache.
@@ -83,6 +87,8 @@ struct Slot {
     kept: Option<OwnedSemaphorePermit>,
     /// Bytes that this round has read.
     spent: usize,
+    /// The end of this round's time for reads, once it has begun one.
+    until: Option<Deadline>,
 }
 
 impl Pages {
@@ -101,9 +107,11 @@ impl Pages {
         let is_sequential = has(&self.sequential) || access == Access::Sequential && !has(&self.single);
         let slot = if is_sequential { &mut self.sequential } else { &mut self.single };
         if !has(slot) {
-            if slot.spent >= ROUND_BYTES {
+            let effects = &broker.shared.effects;
+            if slot.spent >= ROUND_BYTES || slot.until.is_some_and(|until| effects.has_passed(until)) {
                 return Ok(Found::Spent);
             }
+            slot.until.get_or_insert_with(|| effects.after(ROUND_TIME));
             let is_archived =
                 broker.attached()?.reader(self.log).is_some_and(|reader| offset < reader.start());
             if is_archived && self.is_archive_slow {
@@ -111,16 +119,20 @@ impl Pages {
             }
             (slot.page, slot.kept, slot.spent) = (None, None, slot.spent + READ_BYTES_MIN);
             let reading = Box::pin(broker.read_page((self.log, self.isolation), offset, access));
-            let read = if is_archived {
-                broker.shared.effects.timeout(ARCHIVE_WAIT, reading).await
-            } else {
-                Ok(reading.await)
-            };
+            let read =
+                if is_archived { effects.timeout(ARCHIVE_WAIT, reading).await } else { Ok(reading.await) };
             self.is_archive_slow |= read.is_err();
             let Ok(page) = read else { return Ok(Found::Later) };
             slot.spent += slot.page.insert(page?).bytes.saturating_sub(READ_BYTES_MIN);
         }
         Ok(slot.page.as_ref().map_or(Found::Later, |page| page.find(offset)))
+    }
+
+    /// Takes a batch whose only record is at `offset`, so that [`Pages::find`] need not read that one.
+    pub(super) fn put(&mut self, offset: Offset, batch: Bytes) {
+        let decode = |batch| Page::empty(offset, offset.plus(1)).decode(vec![batch], Access::Single).ok();
+        self.single.page = AnyBatch::parse(batch, BatchLimits::CAP).ok().and_then(decode);
+        self.single.kept = None;
     }
 
     /// Ends a round. Keeps the pages for which `budget` has space.
@@ -130,7 +142,7 @@ impl Pages {
             let bytes = slot.page.as_ref().and_then(|page| u32::try_from(page.bytes).ok());
             slot.kept = slot.kept.take().or_else(|| Arc::clone(budget).try_acquire_many_owned(bytes?).ok());
             slot.page = slot.page.take().filter(|_| slot.kept.is_some());
-            slot.spent = 0;
+            (slot.spent, slot.until) = (0, None);
         }
     }
 }
@@ -140,7 +152,7 @@ impl Page {
         Self { from, next, batches: Vec::new(), records: Vec::new(), bytes: 0 }
     }
 
-    fn find(&self, offset: Offset) -> Found<'_> {
+    pub(super) fn find(&self, offset: Offset) -> Found<'_> {
         let first = self.records.get(self.records.partition_point(|(record, _)| record.offset < offset));
         match first.and_then(|(record, place)| Some((record, self.batches.get(*place)?))) {
             Some((record, batch)) if record.offset == offset => Found::Record(record, batch),

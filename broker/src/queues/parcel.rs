@@ -1,7 +1,7 @@
 //! Packs the records that one request has locked in one log.
 //!
 //! The worker gets exactly these records, each behind the header of its batch and without compression. So a small request
-//! never carries a large batch.
+//! never carries a large batch. Only a record that no response could carry in this way comes with its whole compressed batch.
 
 use std::collections::BTreeMap;
 
@@ -9,6 +9,7 @@ use bytes::Bytes;
 use tidelog_consensus::entry::queues::{Holder, Unfinished};
 use tidelog_wire::batch::{AnyBatch, HEADER_BYTES};
 use tidelog_wire::ids::Offset;
+use tidelog_wire::limits::FETCH_BYTES_MAX;
 use tidelog_wire::protocol::Acquired;
 use tidelog_wire::records::{EncodedRecord, with_records};
 
@@ -76,9 +77,10 @@ impl Packing {
     }
 
     /// Whether it has space for the record.
-    pub(super) fn fits(&mut self, record: &EncodedRecord) -> bool {
-        let needs = HEADER_BYTES + record.bytes.len();
-        let fits = self.bytes + needs <= self.ask.bytes_max;
+    pub(super) fn fits(&mut self, record: &EncodedRecord, batch: &AnyBatch) -> bool {
+        let needs =
+            if is_huge(&record.bytes) { batch.bytes().len() } else { HEADER_BYTES + record.bytes.len() };
+        let fits = self.bytes + needs <= self.ask.bytes_max && (self.is_empty() || !is_huge(&record.bytes));
         self.parcel.needs = (!fits && self.is_empty()).then_some(needs);
         fits
     }
@@ -97,7 +99,9 @@ impl Packing {
         let mut parcel = self.parcel;
         for (batch, records) in self.batches.into_values() {
             let parts: Vec<&[u8]> = records.values().map(|(bytes, _)| bytes.as_ref()).collect();
-            parcel.batches.push(with_records(&batch, &parts).bytes().clone());
+            let batch =
+                if parts.iter().any(|part| is_huge(part)) { batch } else { with_records(&batch, &parts) };
+            parcel.batches.push(batch.bytes().clone());
             for (offset, (_, deliveries)) in records {
                 match parcel.acquired.last_mut() {
                     Some(before) if before.last.plus(1) == offset && before.deliveries == deliveries => {
@@ -109,4 +113,8 @@ impl Packing {
         }
         parcel
     }
+}
+
+const fn is_huge(record: &[u8]) -> bool {
+    HEADER_BYTES + record.len() > FETCH_BYTES_MAX
 }

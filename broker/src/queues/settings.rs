@@ -13,7 +13,7 @@ use tidelog_wire::protocol::SettingInfo;
 use crate::{BrokerError, Isolation};
 
 /// The setting that names the channel for dead letters.
-pub(super) const DEAD_LETTERS: &str = "errors.deadletterqueue.topic.name";
+pub(crate) const DEAD_LETTERS: &str = "errors.deadletterqueue.topic.name";
 /// Longest back-off, and longest delay of a release: 7 days.
 pub(super) const BACKOFF_MS_MAX: u64 = 7 * 24 * 3_600_000;
 

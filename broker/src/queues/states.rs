@@ -3,23 +3,35 @@
 use tidelog_consensus::apply::{Catalogue, Queue};
 use tidelog_consensus::entry::queues::{NEVER, QueueKey, UNFINISHED_MAX};
 use tidelog_consensus::runtime::NodeHandle;
-use tidelog_wire::ids::{GroupId, TimestampMs};
+use tidelog_wire::ids::{GroupId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::QueueInfo;
+use tidelog_wire::protocol::{QueueInfo, StuckCause};
 
 use super::draft::records_max;
 use super::settings::ShareSettings;
 use crate::Broker;
 
+/// A queue, with what monitoring needs beside its description.
+#[derive(Debug)]
+pub(crate) struct QueueState {
+    pub(crate) info: QueueInfo,
+    /// The cause of [`QueueInfo::trouble`].
+    pub(crate) cause: Option<StuckCause>,
+    /// The first offset that it has not reached.
+    pub(crate) next: Offset,
+    /// Most locks that its group allows.
+    pub(crate) locks_max: u64,
+}
+
 impl Broker {
     /// The applied state of a queue, without its oldest record. `None` if its log is not open here, or if this node does not
     /// know its group.
-    pub(crate) fn queue_info(
+    pub(crate) fn queue_state(
         &self,
         handle: &NodeHandle,
         catalogue: &Catalogue,
         (key, group): (QueueKey, GroupId),
-    ) -> Option<QueueInfo> {
+    ) -> Option<QueueState> {
         let settings = ShareSettings::of(&catalogue.share_groups().owner(key.queue)?.1.settings);
         let end = handle.reader(key.log)?.seeing(settings.isolation.visible()).end();
         let log_start = handle.log_start(key.log)?;
@@ -33,7 +45,8 @@ impl Broker {
                 _ => "the queues of its raft group are near their common limit, so it delivers only retries"
                     .to_owned(),
             });
-            QueueInfo {
+            let (cause, trouble) = trouble.clone().or(limit.map(|text| (StuckCause::Full, text))).unzip();
+            let info = QueueInfo {
                 log: key.log,
                 start: queue.start(),
                 ready: end.get().saturating_sub(progress.next.max(log_start).get()),
@@ -46,8 +59,9 @@ impl Broker {
                 oldest: None,
                 delivered_at: progress.delivered_at,
                 due: Some(progress.wake).filter(|wake| *wake != NEVER),
-                trouble: trouble.clone().or(limit),
-            }
+                trouble,
+            };
+            QueueState { info, cause, next: progress.next, locks_max: wide(settings.locks_max) }
         };
         let first = || catalogue.first_ever(key.log).unwrap_or_default();
         Some(handle.readers().queues(group)?.read(|queues| match queues.all().get(&key) {

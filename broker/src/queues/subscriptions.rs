@@ -47,7 +47,7 @@ impl WorkQueues<'_> {
         if !before.share_groups().has_queues(group) {
             self.check_no_consumers(group).await?;
         }
-        let shares = (self.admit_group(&before, group)?, self.admit_subscription(&before)?);
+        let shares = (self.admit_group(&before, group)?, self.admit_subscription(&before, channel)?);
         let catalogue = self.change(group, ShareChange::Subscribe { channel: channel.to_owned() }).await?;
         drop(shares);
         let deleted = || BrokerError::NotReady {
@@ -109,12 +109,17 @@ impl WorkQueues<'_> {
         admitted.map_err(|_| over_share("share groups"))
     }
 
-    fn admit_subscription(self, catalogue: &Catalogue) -> Result<Option<Share>, BrokerError> {
-        let (all, budget) = (catalogue.share_groups(), &self.client.shared.queues.subscriptions);
-        let sizes = all.iter().map(|(name, group)| (name, wide(group.channels.len())));
+    /// A subscription counts for each partition of its channel.
+    fn admit_subscription(self, catalogue: &Catalogue, channel: &str) -> Result<Option<Share>, BrokerError> {
+        let queues = |name: &str| catalogue.channel(name).map_or(1, |found| u64::from(found.partitions()));
+        let sizes = catalogue
+            .share_groups()
+            .iter()
+            .map(|(name, group)| (name, group.channels.keys().map(|name| queues(name)).sum()));
+        let (budget, at_most) = (&self.client.shared.queues.subscriptions, u64::from(u32::MAX));
         self.client
-            .admit_stored((budget, OWNING), 1, wide(all.subscriptions()), sizes)
-            .map_err(|_| over_share("subscriptions"))
+            .admit_stored((budget, OWNING), queues(channel), at_most, sizes)
+            .map_err(|_| over_share("queues"))
     }
 
     /// The catalogue with all changes from before the call.
@@ -179,7 +184,7 @@ impl WorkQueues<'_> {
             QueueStep::Describe(logs) => {
                 let infos = logs.into_iter().take(LOGS_PER_ENTRY_MAX);
                 let infos = infos.filter_map(|log| {
-                    broker.queue_info(handle, &catalogue, (QueueKey { log, queue }, stored_by))
+                    Some(broker.queue_state(handle, &catalogue, (QueueKey { log, queue }, stored_by))?.info)
                 });
                 return Ok(Answer::Queues(QueueAnswer::States(
                     broker.with_oldest(handle, infos.collect()).await,

@@ -1,13 +1,14 @@
 //! What the queues of one node share in memory: their tasks, the sessions that hold locks, and the budgets.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tidelog_consensus::apply::catalogue::{SHARE_GROUPS_MAX, SUBSCRIPTIONS_MAX};
 use tidelog_consensus::entry::queues::{Holder, QueueKey};
+use tidelog_wire::ids::Generation;
 use tidelog_wire::lengths::wide;
-use tokio::sync::{Semaphore, mpsc, watch};
+use tidelog_wire::protocol::StuckCause;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, mpsc, watch};
 
 use super::jobs::Job;
 use super::pages::KEPT_BYTES_MAX;
@@ -24,7 +25,7 @@ const LETTER_BATCHES_MAX: usize = 8;
 pub(super) struct Running {
     pub(super) inbox: mpsc::Sender<Job>,
     /// Why it cannot read its log or write its dead letters.
-    pub(super) trouble: Option<String>,
+    pub(super) trouble: Option<(StuckCause, String)>,
 }
 
 #[derive(Debug)]
@@ -33,13 +34,15 @@ pub(crate) struct QueueTable {
     sessions: Mutex<BTreeSet<Holder>>,
     /// Wakes the waiting requests of a share group, by its name.
     watchers: Mutex<BTreeMap<String, watch::Sender<()>>>,
-    /// Number of tasks whose queues have delayed records.
-    delaying: AtomicUsize,
+    /// The number of tasks whose queues have delayed records, and the number of these records.
+    delayed: Mutex<(u64, u64)>,
+    /// One turn for each dead-letter channel.
+    targets: Mutex<BTreeMap<Generation, Arc<Semaphore>>>,
     /// Bytes of kept pages.
     pub(super) pages: Arc<Semaphore>,
     pub(super) searches: Semaphore,
     pub(super) archive_searches: Semaphore,
-    pub(super) letters: Semaphore,
+    letters: Semaphore,
     pub(super) groups: Arc<Budget>,
     pub(super) subscriptions: Arc<Budget>,
 }
@@ -52,13 +55,14 @@ impl QueueTable {
             running: Mutex::default(),
             sessions: Mutex::default(),
             watchers: Mutex::default(),
-            delaying: AtomicUsize::new(0),
+            delayed: Mutex::default(),
+            targets: Mutex::default(),
             pages: Arc::new(Semaphore::new(KEPT_BYTES_MAX)),
             searches: Semaphore::new(SEARCHES_MAX),
             archive_searches: Semaphore::new(SEARCHES_MAX),
             letters: Semaphore::new(LETTER_BATCHES_MAX),
             groups: health.budget("share groups", wide(SHARE_GROUPS_MAX), task),
-            subscriptions: health.budget("subscriptions of share groups", wide(SUBSCRIPTIONS_MAX), task),
+            subscriptions: health.budget("queues of share groups", wide(SUBSCRIPTIONS_MAX), task),
         }
     }
 
@@ -87,17 +91,34 @@ impl QueueTable {
         self.watchers().get(group).into_iter().for_each(|watched| watched.send_replace(()));
     }
 
-    /// Forgets the groups without waiting requests.
+    /// Forgets the groups without waiting requests, and the channels without waiting letters.
     pub(super) fn prune(&self) {
         self.watchers().retain(|_, watched| watched.receiver_count() > 0);
+        self.targets
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .retain(|_, gate| Arc::strong_count(gate) > 1);
     }
 
-    /// Counts a task that now has delayed records, or no longer. Returns the number of such tasks.
-    pub(super) fn count_delaying(&self, before: bool, now: bool) -> usize {
-        match (before, now) {
-            (false, true) => self.delaying.fetch_add(1, Ordering::Relaxed) + 1,
-            (true, false) => self.delaying.fetch_sub(1, Ordering::Relaxed) - 1,
-            (false, false) | (true, true) => self.delaying.load(Ordering::Relaxed),
-        }
+    /// Waits for a turn to build and send a batch of dead letters. A `target` that takes none keeps only one turn.
+    pub(super) async fn letter_turn(
+        &self,
+        target: Generation,
+    ) -> Option<(OwnedSemaphorePermit, SemaphorePermit<'_>)> {
+        let new = || Arc::new(Semaphore::new(1));
+        let gate = Arc::clone(
+            self.targets.lock().unwrap_or_else(PoisonError::into_inner).entry(target).or_insert_with(new),
+        );
+        gate.acquire_owned().await.ok().zip(self.letters.acquire().await.ok())
+    }
+
+    /// Notes that a task has `now` so many delayed records instead of those `before`. Returns its part of a cache for `total`
+    /// records. One half is divided evenly, and the other by need.
+    pub(super) fn share_cache(&self, total: usize, before: u64, now: u64) -> usize {
+        let mut delayed = self.delayed.lock().unwrap_or_else(PoisonError::into_inner);
+        let (tasks, records) = (delayed.0 - u64::from(before > 0), delayed.1 - before);
+        *delayed = (tasks + u64::from(now > 0), records + now);
+        let (half, own) = (wide(total / 2), now.max(1));
+        usize::try_from(half / (tasks + 1) + half.saturating_mul(own) / (records + own)).unwrap_or(total)
     }
 }

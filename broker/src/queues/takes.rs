@@ -42,6 +42,8 @@ const PAUSE: Duration = Duration::from_millis(100);
 /// The longest wait of a client that asks nodes in turn: if another node has work, and if this node cannot know that.
 const WORK_ELSEWHERE: Duration = Duration::from_millis(5);
 const UNKNOWN_ELSEWHERE: Duration = Duration::from_millis(50);
+/// Work at another node counts as unknown once its queue has delivered nothing for this time.
+const NEGLECTED_MS: i64 = 60_000;
 
 /// The limits of a request for records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -75,6 +77,8 @@ struct Look {
     /// At most so many records can be delivered now.
     work: u64,
     has_suspect: bool,
+    /// Whether it has delivered nothing for a while. Perhaps no member reads its channel any more.
+    is_neglected: bool,
     /// When a record becomes due.
     wake: TimestampMs,
 }
@@ -340,15 +344,21 @@ impl Survey<'_> {
                 u64::MAX
             };
             let work = if counts.locked < self.settings.locks_max { new.saturating_add(old) } else { 0 };
-            (queue.revision, work, is_due && counts.suspects > 0, progress.wake)
+            Look {
+                place: (key, group),
+                reader,
+                seen: (queue.revision, end),
+                work,
+                has_suspect: is_due && counts.suspects > 0,
+                is_neglected: progress.delivered_at.get().saturating_add(NEGLECTED_MS) < self.now.wall.get(),
+                wake: progress.wake,
+            }
         };
         let first = || self.catalogue.first_ever(key.log).unwrap_or_default();
-        let (revision, work, has_suspect, wake) =
-            self.handle.readers().queues(group)?.read(|queues| match queues.all().get(&key) {
-                Some(queue) => look(queue, queues.weight()),
-                None => look(&Queue::at(first(), self.now.wall), queues.weight()),
-            });
-        Some(Look { place: (key, group), reader, seen: (revision, end), work, has_suspect, wake })
+        Some(self.handle.readers().queues(group)?.read(|queues| match queues.all().get(&key) {
+            Some(queue) => look(queue, queues.weight()),
+            None => look(&Queue::at(first(), self.now.wall), queues.weight()),
+        }))
     }
 
     /// The queues of `group` that other nodes lead, as far as this node has replicas. Also the longest wait that they allow.
@@ -357,9 +367,15 @@ impl Survey<'_> {
         for (name, subscription) in
             self.catalogue.share_groups().get(group).iter().flat_map(|group| &group.channels)
         {
-            let logs = self.catalogue.channel(name).into_iter().flat_map(|channel| channel.logs());
+            let logs = self
+                .catalogue
+                .channel(name)
+                .filter(|_| subscription.is_active)
+                .into_iter()
+                .flat_map(|channel| channel.logs());
             for (log, stored_by) in logs.filter(|(_, stored_by)| self.handle.leader(*stored_by) != here) {
                 match self.look((QueueKey { log, queue: subscription.queue }, stored_by)) {
+                    Some(look) if look.work > 0 && look.is_neglected => wait = Some(UNKNOWN_ELSEWHERE),
                     Some(look) if look.work > 0 => return (Vec::new(), Some(WORK_ELSEWHERE)),
                     Some(look) => looks.push(look),
                     None => wait = Some(UNKNOWN_ELSEWHERE),

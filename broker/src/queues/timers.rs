@@ -2,7 +2,7 @@
 //!
 //! | a queue that this node leads | the timer |
 //! |---|---|
-//! | has locked or dead records | starts its task, which ends the locks and writes the letters |
+//! | has locked, dead or delayed records | starts its task, which ends locks, writes letters, and searches for the next delayed records |
 //! | has unfinished records below the log start | has its task count them |
 //! | has new records in a channel with delays | has its task pass the delayed ones, so that they count as such |
 //! | has lost its subscription | deletes it |
@@ -53,7 +53,9 @@ fn look_after(broker: &Broker, (handle, catalogue): (&NodeHandle, &Catalogue), g
         queues
             .all()
             .iter()
-            .map(|(key, queue)| (*key, queue.counts().locked + queue.counts().dead > 0, queue.start()))
+            .map(|(key, queue)| {
+                (*key, queue.counts().locked + queue.counts().dead + queue.spans.len() > 0, queue.start())
+            })
             .collect()
     });
     let mut keys = Vec::new();

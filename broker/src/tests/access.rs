@@ -38,6 +38,7 @@ const FREE: &[(&str, &str)] = &[
     ("consumer_groups", "each of its requests has a check, which the Kafka front-end tests"),
     ("stopped", "part of the stop"),
     ("transactions", "each of its requests has a check, which these tests call"),
+    ("queues", "each of its requests has a check, which the tests of queues call"),
     ("limited_client", "says who calls"),
     ("is_cut_off", "state of this node"),
     ("cut_off", "ends the connection"),

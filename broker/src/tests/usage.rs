@@ -44,14 +44,14 @@ async fn lag(broker: &Broker) -> (u64, u64) {
 }
 
 /// Appends two records, as if that had happened some hours ago.
-async fn append_before(node: &TestNode, log: LogId, hours: i64) {
+pub(super) async fn append_before(node: &TestNode, log: LogId, hours: i64) {
     let append_time = TimestampMs(node.handle().append_time().get() - hours * 3_600_000 - 1_000);
     let command = Command::Append { log, append_time, batch: batch_of(&["a", "b"]) };
     node.handle().submit(GROUP, command, PROMPT).await.unwrap();
 }
 
 /// The samples of the page that begin with `prefix`, without it.
-async fn samples(broker: &Broker, prefix: &str) -> Vec<String> {
+pub(super) async fn samples(broker: &Broker, prefix: &str) -> Vec<String> {
     broker
         .metrics_page(0)
         .await

@@ -24,7 +24,7 @@ use crate::{Broker, BrokerError};
 /// Values of a trend.
 const TREND_MAX: usize = 60;
 /// Most bytes of a list in one answer. The protocol allows 4 MiB.
-const LIST_BYTES_MAX: usize = 3 * MIB;
+pub(super) const LIST_BYTES_MAX: usize = 3 * MIB;
 /// Most bytes of an encoded position.
 const POSITION_BYTES: usize = 24;
 /// Most consumer groups whose details are cached.

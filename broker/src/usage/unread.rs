@@ -210,6 +210,17 @@ impl Broker {
                 format!("{} positions, at most {POSITIONS_PER_REQUEST_MAX} are allowed", positions.len());
             return Err(BrokerError::InvalidRequest { reason });
         }
+        Ok(self.unread_with(handle, positions, usize::MAX).await)
+    }
+
+    /// As [`Broker::unread_here`]. Of the times that it does not remember, it reads only the first `reads_max` on the disk,
+    /// and as many in the archive.
+    pub(super) async fn unread_with(
+        &self,
+        handle: &NodeHandle,
+        positions: &[ReadPosition],
+        reads_max: usize,
+    ) -> Vec<Option<Unread>> {
         let (catalogue, led) = (handle.catalogue(), self.served_groups(handle));
         let backlog = |ReadPosition { log, committed }: &ReadPosition| {
             place::group_of(&catalogue, *log).ok().filter(|group| led.contains(group))?;
@@ -222,16 +233,18 @@ impl Broker {
         let backlogs: Vec<Option<Backlog>> = positions.iter().map(backlog).collect();
         let (AppendTimes { known, turns: [disk, archive] }, now) =
             (&self.shared.usage.append_times, self.shared.effects.now());
-        let (archived, local) = {
+        let (mut archived, mut local): (Vec<_>, Vec<_>) = {
             let mut known = lock(known);
             let due = backlogs.iter().flatten().filter(|backlog| known.is_due(backlog, now));
             due.cloned().partition(Backlog::is_archived)
         };
+        archived.truncate(reads_max);
+        local.truncate(reads_max);
         let reads = async { tokio::join!(self.read_times(disk, local), self.read_times(archive, archived)) };
         self.shared.effects.by(self.shared.effects.after(READS_WITHIN), reads).await;
         let (mut known, time) = (lock(known), handle.append_time());
         known.sweep(now);
-        Ok(backlogs.iter().map(|backlog| Some(known.unread(backlog.as_ref()?, time))).collect())
+        backlogs.iter().map(|backlog| Some(known.unread(backlog.as_ref()?, time))).collect()
     }
 
     /// Reads and remembers append times. Once it has its turn, it goes on if the caller stops waiting.

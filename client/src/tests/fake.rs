@@ -348,6 +348,7 @@ impl Node {
             | Request::Archive
             | Request::Backup(_)
             | Request::Cut { .. }
+            | Request::Queues(_)
             | Request::Settings { .. }
             | Request::ConfigureChannel { .. }
             | Request::DrainNode { .. }

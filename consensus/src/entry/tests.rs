@@ -68,12 +68,13 @@ macro_rules! case {
 type Golden = (&'static str, &'static [u8], Command);
 
 mod events;
+mod queues;
 mod transactions;
 
 fn golden() -> Vec<Golden> {
     let logs = [golden_of_logs(), golden_of_copies(), golden_of_consumers()].concat();
     let catalogue = [golden_of_nodes(), golden_of_groups(), golden_of_channels(), golden_of_changes()];
-    [logs, catalogue.concat(), golden_of_access(), events::golden(), transactions::golden()].concat()
+    [logs, catalogue.concat(), golden_of_access(), events::golden(), transactions::golden(), queues::golden()].concat()
 }
 
 fn golden_of_access() -> Vec<Golden> {
@@ -464,7 +465,7 @@ proptest! {
     #[test]
     fn decoding_is_total_and_exact(
         version in 0_u16..3,
-        kind in 0_u8..14,
+        kind in 0_u8..15,
         more in prop::collection::vec(any::<u8>(), 0..24),
         data in prop::collection::vec(any::<u8>(), 0..120),
     ) {

@@ -7,13 +7,14 @@
 //! |---|---|
 //! | `routes` | the table |
 //! | `schema` | the part of JSON Schema that the table needs, and the check of a value |
-//! | `shapes`, `health_shapes` | the schemas of bodies and answers |
+//! | `shapes`, `health_shapes`, `queue_shapes` | the schemas of bodies and answers |
 //! | `handlers` | translate checked requests into operations, and results into JSON |
 //! | `openapi` | the document |
 
 mod handlers;
 mod health_shapes;
 mod openapi;
+mod queue_shapes;
 pub(super) mod routes;
 pub(super) mod schema;
 pub(super) mod shapes;

@@ -13,6 +13,7 @@ mod groups;
 mod quotas;
 mod records;
 mod replicas;
+mod share_groups;
 mod transactions;
 
 use std::sync::Arc;
@@ -32,6 +33,7 @@ pub(crate) use groups::*;
 pub(crate) use quotas::*;
 pub(crate) use records::*;
 pub(crate) use replicas::*;
+pub(crate) use share_groups::*;
 pub(crate) use transactions::*;
 
 use super::problem::Problem;

@@ -5,6 +5,7 @@ mod client;
 mod console;
 mod logins;
 mod operations;
+mod share_groups;
 
 use std::collections::BTreeSet;
 use std::time::Duration;

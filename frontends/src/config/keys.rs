@@ -240,7 +240,7 @@ settings! {
     request_ms: u64 = "limits.request_ms", "10000", Number { min: 50, max: 600_000 };
     #[doc = "Longest duration of a graceful stop in seconds. Then the process exits anyway. No acknowledged record is lost."]
     stop_seconds: u64 = "stop_seconds", "20", Number { min: 1, max: 600 };
-    #[doc = "Most channels, and most consumer groups, that have series of their own in the metrics of this node. The others share the label value `(other)`. Use the same on every node."]
+    #[doc = "Most channels, most consumer groups, and most subscriptions of share groups that have series of their own in the metrics of this node. The others share the label value `(other)`. Use the same on every node."]
     metrics_names_max: u64 = "metrics.names_max", "1000", Number { min: 0, max: 100_000 };
     #[doc = "Receiver for traces of sampled appends: the URL of OTLP over HTTP, such as `http://127.0.0.1:4318/v1/traces`. Needs a build with the feature `otlp`. Empty: no traces."]
     otlp_endpoint: Option<String> = "otlp.endpoint", "", Optional(HTTP_URL);

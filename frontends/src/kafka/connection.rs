@@ -35,7 +35,7 @@ use tidelog_tls::{CertifiedUser, HandshakeError, HostCredentials};
 use tidelog_wire::kafka::{ApiKey, DecodeError};
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::sync::{Mutex, mpsc};
+use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::frames::{FrameReader, Outbox};
@@ -72,6 +72,8 @@ pub(super) struct Client {
     pub(super) session: Mutex<Option<Session>>,
     /// The share session that it has opened last.
     pub(super) share_session: std::sync::Mutex<Option<Arc<ShareSession>>>,
+    /// Whether it has closed its side of the connection.
+    pub(super) has_closed: watch::Sender<bool>,
     /// Which replicas serve its fetches, if it names its zone.
     pub(super) zone_reads: Mutex<ZoneReads>,
     /// Its quotas.
@@ -318,6 +320,7 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
         fetches: AtomicUsize::new(0),
         session: Mutex::default(),
         share_session: std::sync::Mutex::default(),
+        has_closed: watch::Sender::new(false),
         zone_reads: Mutex::default(),
         transactions: TransactionSession::default(),
         shared,
@@ -359,7 +362,10 @@ async fn read_requests<R: AsyncRead + Unpin>(
         };
         match begun {
             Ok(Ok(true)) => {}
-            Ok(Ok(false)) => return Ok(()),
+            Ok(Ok(false)) => {
+                client.has_closed.send_replace(true);
+                return Ok(());
+            }
             Ok(Err(_)) | Err(_) => return Err(End::Gone),
         }
         let bytes = read.size(limits.bytes).await?;

@@ -1,5 +1,7 @@
 //! A Kafka client that knows only the codec of the protocol.
 
+pub(crate) mod share;
+
 use std::net::SocketAddr;
 
 use bytes::BytesMut;

@@ -4,7 +4,7 @@ use super::administration::{create, topic};
 use super::*;
 
 /// Sets both rates of the client id of the tests, or removes them. Returns once the node at `address` has the change.
-async fn set_rates(address: SocketAddr, rate: Option<f64>) {
+pub(super) async fn set_rates(address: SocketAddr, rate: Option<f64>) {
     let entity =
         vec![QuotaEntity { entity_type: "client-id".to_owned(), entity_name: Some("test".to_owned()) }];
     let ops = ["producer_byte_rate", "consumer_byte_rate"].map(|key| QuotaOperation {

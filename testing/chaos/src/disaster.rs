@@ -6,7 +6,7 @@
 //! 2. It kills all nodes, starts a new cluster and [restores](restore) the old one into it.
 //! 3. It [reads](observe) the whole new cluster, and [compares](check) it with the model.
 //!
-//! Then it does the same with a [`ledger`] of transactions, which run during the backups.
+//! Then it does the same with work [`queues`] and a [`ledger`] of transactions, which run during the backups.
 //!
 //! A seed mostly waits, so several run at the same time, each with its own ports and folder.
 //!
@@ -18,6 +18,7 @@ mod kafka;
 mod ledger;
 mod model;
 mod observe;
+mod queues;
 mod restore;
 mod site;
 mod steps;

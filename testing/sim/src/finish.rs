@@ -63,6 +63,7 @@ impl World {
         self.end_second_machine()?;
         self.links.heal();
         self.store.calm_down();
+        self.align_clocks();
         self.processes.calm_down(self.settings.disk_micros.min(DISK_MICROS));
         for node in self.node_ids() {
             if let Some(state) = self.nodes.get(&node) {
@@ -92,6 +93,8 @@ impl World {
         let waiting = self.unsettled_node().or_else(|| missing(&self.intent(), &self.looks()));
         let unfinished = self.unfinished_transaction(waiting.is_none())?;
         let waiting = waiting.or(unfinished);
+        let record = if waiting.is_none() { self.unfinished_record() } else { None };
+        let waiting = waiting.or_else(|| record.as_ref().map(|record| record.seen.clone()));
         let waiting = waiting.or_else(|| self.clients.waiting()).or_else(|| self.unfinished_channel());
         let damaged = self.damaged_log()?;
         let waiting = waiting.or(damaged).or_else(|| self.unwritten_checkpoint());
@@ -127,7 +130,7 @@ impl World {
         let limit = self.calm_since.after(self.settings.calm_micros).after(more);
         if self.schedule.now() > limit {
             let steps = self.next_steps();
-            let property = crowded.map_or("eventual full redundancy", |crowded| crowded.property);
+            let property = crowded.or(record).map_or("eventual full redundancy", |found| found.property);
             return Err(Violation::of(property, format!("{waiting}; {}", steps.join("; "))));
         }
         let pause = if is_damaged || is_compacted { LOOK_MICROS.saturating_mul(10) } else { LOOK_MICROS };
@@ -143,6 +146,7 @@ impl World {
         match self.compare() {
             Err(found)
                 if self.settings.kept != Kept::default()
+                    || self.settings.queues.removes_finished
                     || self.settings.archived_beyond.is_some()
                     || self.settings.tombstones_ms.is_some() =>
             {
@@ -312,6 +316,7 @@ impl World {
                 comparison.machine(node, group, &comparable(checkpoint))?;
             }
             self.record_open_transactions(node)?;
+            self.record_stored_queues(node)?;
             self.compare_files(node, &mut comparison)?;
             self.compare_logs(node, &mut comparison)?;
         }

@@ -56,7 +56,7 @@ pub(crate) const SESSION_MS: i32 = 2_500;
 pub(crate) const FREE_BYTES: u64 = 1 << 40;
 
 /// The limits of the broker. Times are short, so that runs reach them.
-const LIMITS: Limits = Limits {
+pub(crate) const LIMITS: Limits = Limits {
     transaction_timeout: Duration::from_secs(3600),
     // So few that short logs need searches.
     delayed_cached: 8,

@@ -11,8 +11,13 @@ use crate::coverage::Seen;
 use crate::faults::operator::NODES_MAX;
 
 mod focus;
+mod queues;
 
 pub use focus::Focus;
+#[cfg(test)]
+pub(crate) use queues::Backoff;
+pub(crate) use queues::{DEAD_LETTERS, Letters};
+pub use queues::{QueueSettings, ShareGroup};
 
 /// Conditions of the network between nodes.
 #[derive(Clone, Copy, Debug)]
@@ -85,6 +90,8 @@ pub struct Settings {
     pub restart_one_in: u64,
     /// The transactional producers.
     pub transactions: TransactionSettings,
+    /// The work queues.
+    pub queues: QueueSettings,
     /// Whether a user reads whose permission comes and goes.
     pub has_guest: bool,
     /// A client waits this long for a response.
@@ -337,6 +344,7 @@ impl Settings {
             members: if chance.one_in(2) { 0 } else { chance.between(1, 3) },
             restart_one_in: chance.between(10, 100),
             transactions: TransactionSettings::default(),
+            queues: QueueSettings::default(),
             has_guest: chance.one_in(4),
             // Longer than the broker's own limit, or much shorter.
             request_micros: if chance.one_in(4) { 2_500_000 } else { 400_000 },
@@ -389,6 +397,7 @@ impl Settings {
         let seed = self.seed;
         self.with_limits()
             .focused(Chance::new(seed).fork(2))
+            .with_queues(Chance::new(seed).fork(132))
             .with_zones(Chance::new(seed).fork(7))
             .with_transactions(Chance::new(seed).fork(32))
             .with_reserve()

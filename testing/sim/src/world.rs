@@ -186,11 +186,7 @@ impl World {
             focused: Focused::default(),
             settings,
         };
-        let leaves = [OperatorKind::RemoveNode, OperatorKind::RemoveFailed];
-        let is_small =
-            world.settings.nodes < 3 || leaves.iter().any(|kind| world.settings.operator.contains(kind));
-        world.oracles.log_start.keeping(world.settings.kept, is_small);
-        world.oracles.compaction.keeping(world.settings.tombstones_ms);
+        world.instruct_checkers();
         let clocks_far_off = world.chance.one_in(4);
         let voters: Vec<NodeId> = (0..world.settings.nodes).map(NodeId).collect();
         for node in &voters {
@@ -207,6 +203,16 @@ impl World {
         }
         world.schedule_first_events();
         world
+    }
+
+    /// Tells the checkers what the settings allow.
+    fn instruct_checkers(&mut self) {
+        let leaves = [OperatorKind::RemoveNode, OperatorKind::RemoveFailed];
+        let is_small =
+            self.settings.nodes < 3 || leaves.iter().any(|kind| self.settings.operator.contains(kind));
+        self.oracles.log_start.keeping(self.settings.kept, is_small);
+        self.oracles.compaction.keeping(self.settings.tombstones_ms);
+        self.oracles.queues.begin(&self.settings.queues.groups);
     }
 
     fn schedule_first_events(&mut self) {
@@ -236,6 +242,7 @@ impl World {
         let mut state = SimNode::new(node, disk, self.start_of(node, start));
         state.apply_version_max = release;
         state.tick_micros = self.chance.between(22_500, 27_500);
+        let ahead_ms = if self.has_right_clock(node) { 0 } else { ahead_ms };
         state.ahead_ms.store(ahead_ms, Ordering::Relaxed);
         self.oracles.log_start.clock(node, ahead_ms);
         let removed = self.removed.remove(&node);
@@ -498,6 +505,7 @@ impl World {
     pub(crate) fn counts(&self) -> Counts {
         let network = self.links.counts();
         let mut coverage = self.coverage.clone();
+        coverage.merge(&self.oracles.queues.seen);
         coverage.add(Seen::MessageLost, network.lost);
         coverage.add(Seen::MessageRepeated, network.repeated);
         coverage.add(Seen::UnknownSessionIgnored, network.of_guests);

@@ -66,6 +66,17 @@ fn seeds_that_once_found_a_bug_have_no_violation() {
 }
 
 #[test]
+fn queues_of_a_run_with_faults_finish_each_record() {
+    let seed = (1..).find(|seed| Settings::of(*seed).focus == Some(Focus::Queues)).unwrap();
+    let (report, again) = (play(seed, None, false), play(seed, None, false));
+    assert_eq!(report.violation, None, "seed {seed}");
+    assert_eq!(report.trace_hash, again.trace_hash, "seed {seed}");
+    for seen in [Seen::RecordAccepted, Seen::Redelivered, Seen::RecordReleased, Seen::RecordGivenUp] {
+        assert!(report.counts.coverage.of(seen) > 0, "seed {seed}: {seen:?}");
+    }
+}
+
+#[test]
 fn transactions_of_a_run_with_faults_are_atomic() {
     let seed = (1..).find(|seed| Settings::of(*seed).focus == Some(Focus::Transactions)).unwrap();
     let report = play(seed, None, false);

@@ -19,7 +19,7 @@ use crate::error::{CliError, Result};
 use crate::output::{Failure, Output, or_unknown, row, table, with};
 use crate::progress;
 
-fn setting_row(setting: &SettingInfo) -> Vec<String> {
+pub(super) fn setting_row(setting: &SettingInfo) -> Vec<String> {
     let note = match (setting.is_enforced, setting.is_set) {
         (false, _) => "no effect",
         (true, true) => "",

@@ -3,7 +3,7 @@
 //! 1. [`create`] creates the channel. Its logs begin at the offsets and with the chains of the source.
 //! 2. A thread reads the batches of a log, and [`copy_batches`] appends them. Several are on their way at the
 //!    same time.
-//! 3. [`set_positions`] sets cursors and the offsets of consumer groups.
+//! 3. [`set_positions`] sets cursors, the offsets of consumer groups, and share groups.
 //!
 //! Each copy names the offset and the chain at which the log must end, and the node refuses every other one.
 //! So a lost answer, a new leader or another writer can neither repeat nor reorder records: after a failure,
@@ -11,7 +11,9 @@
 //! repeated.
 
 mod access;
+mod changes;
 mod channel;
+mod queues;
 mod target;
 
 use std::future::poll_fn;
@@ -29,8 +31,10 @@ use tokio::sync::mpsc;
 
 use crate::error::{CliError, Result};
 pub(super) use access::{RestoredAccess, check_revocations, restore_access, restore_quotas};
-pub(super) use channel::{Created, Positioned, Template, as_text, configure, create, set_positions};
-pub(super) use target::{Of, Target};
+pub(super) use changes::configure;
+pub(super) use channel::{Created, Positioned, Template, as_text, create, set_positions};
+pub(super) use queues::Scope;
+pub(super) use target::{Copied, Copies, Of, Target};
 
 /// Batches that are on their way at the same time.
 pub(super) const WINDOW: usize = 32;

@@ -1,12 +1,18 @@
-//! `tidelog group`: consumer groups of Kafka clients.
+//! `tidelog group`: consumer groups of Kafka clients, and share groups.
 //!
 //! The members and the committed offsets come from the coordinator of the group. A node computes the lag, by
 //! the same rules as for the metrics and the console.
+//!
+//! A name means a consumer group if there is one, and else a share group. `queues`, `retry` and `work` are about share
+//! groups only.
 
 mod delete;
 mod describe;
 mod list;
+mod queues;
 mod reset;
+mod retry;
+pub(crate) mod work;
 
 use std::collections::BTreeMap;
 
@@ -24,27 +30,40 @@ use crate::values::{channel_name, start};
 /// Number of partitions whose leaders are asked at the same time.
 const ASKED_AT_ONCE: usize = 64;
 
-/// The commands for consumer groups.
+/// The commands for consumer groups and share groups.
 #[derive(Debug, Subcommand)]
 pub(crate) enum Group {
-    /// Lists all consumer groups with their lag: unread records, and the age of the oldest one.
+    /// Lists all consumer groups with their lag: unread records, and the age of the oldest one. Then lists the
+    /// share groups.
     List,
     /// Shows the members of a consumer group, and for each partition how many records it is behind.
+    ///
+    /// For a share group, shows its settings, and the ready, locked, waiting, delayed and dead records.
     Describe {
-        /// Name of the consumer group.
+        /// Name of the group.
         name: String,
     },
-    /// Moves a consumer group to other offsets. Without --apply, only shows the new offsets.
+    /// Moves a group to other offsets. Without --apply, only shows the new offsets.
     ///
-    /// The group must have no members, because they would commit their own offsets again.
+    /// The group must have no members, because they would commit their own offsets again. A share group
+    /// must have no locked or dead records either. It forgets its retries and delivery counts.
     Reset(Reset),
-    /// Deletes a consumer group and its committed offsets, or all unused ones. A group with members stays.
+    /// Deletes a group with its offsets or queues, or all unused consumer groups. A group with members stays.
     Delete(Delete),
+    /// Changes the settings of a share group.
+    ///
+    /// Creates a missing group as `tidelog work` does, with the channel dlq.GROUP for its dead letters.
+    Configure(queues::Configure),
+    /// Puts the records of a share group's dead letters back into their queues.
+    ///
+    /// A cursor in the dead-letter channel remembers which letters were retried. Exits with 1 if a record
+    /// cannot be put back.
+    Retry(retry::Retry),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct Delete {
-    /// Name of the consumer group.
+    /// Name of the group.
     #[arg(required_unless_present = "empty", conflicts_with_all = ["empty", "prefix", "apply"])]
     pub(crate) name: Option<String>,
     /// All consumer groups without members. Without --apply, only shows them.
@@ -60,7 +79,7 @@ pub(crate) struct Delete {
 
 #[derive(Debug, Args)]
 pub(crate) struct Reset {
-    /// Name of the consumer group.
+    /// Name of the group.
     name: String,
     /// Where the group continues: `earliest`, `latest`, an offset, or a time, as for `consume --from`.
     /// An offset outside of a partition is replaced by the nearest one inside.
@@ -81,6 +100,8 @@ pub(crate) async fn run(group: Group, client: &Client, output: &Output) -> Resul
     match group {
         Group::List => list::list(client, output).await,
         Group::Describe { name } => describe::describe(client, name, output).await,
+        Group::Configure(configure) => Box::pin(queues::configure(client, configure, output)).await,
+        Group::Retry(retry) => Box::pin(retry::retry(client, retry, output)).await,
         Group::Reset(reset) => reset::reset(client, reset, output).await,
         Group::Delete(Delete { name: Some(name), .. }) => delete::one(client, name, output).await,
         Group::Delete(Delete { name: None, prefix, apply, .. }) => {

@@ -46,6 +46,8 @@ pub(crate) struct Shape {
     pub(crate) tombstones: bool,
     /// The headers of each record.
     pub(crate) headers: Vec<(Bytes, Option<Bytes>)>,
+    /// Work queues deliver each record this long after it was sent.
+    pub(crate) delay: Option<Duration>,
 }
 
 pub(crate) struct Sent {
@@ -59,12 +61,15 @@ pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Outpu
     let client = &online::connect(profile, Patience::Work)?;
     let key = produce.key_column.map(|column| KeyColumn { column, delimiter: produce.delimiter });
     let records_max = usize::try_from(produce.batch_records).unwrap_or(usize::MAX);
-    let Produce { batch_records, partition, tombstones, .. } = produce;
-    let shape = Shape { batch_records, partition, tombstones, headers: produce.headers.clone() };
+    let Produce { batch_records, partition, tombstones, delay, .. } = produce;
+    let shape = Shape { batch_records, partition, tombstones, headers: produce.headers.clone(), delay };
     let bar = bar_for(produce.file.as_deref());
     let started = Instant::now();
     let sent = async {
         online::wait_for_answer(client, profile).await?;
+        if delay.is_some() {
+            check_delays(client, &produce.channel).await?;
+        }
         let lines = lines(produce.file.as_deref(), key)?;
         let chunks = read_ahead(lines, records_max).map_err(|source| CliError::Runtime { source })?;
         let counted = |records| bar.set_position(records);
@@ -79,6 +84,15 @@ pub(crate) async fn run(produce: Produce, profile: Option<&Path>, output: &Outpu
     summary.failure = failure.as_ref().map(|error| Failure::new(error, outcome));
     output.print(&summary);
     failure.map_or(Ok(()), Err)
+}
+
+/// Fails if the queues of the channel would deliver a delayed record at once.
+async fn check_delays(client: &Client, channel: &str) -> Result<()> {
+    client.active_channel(channel).await?;
+    let settings = client.settings(channel).await?;
+    let is_enabled =
+        settings.iter().any(|found| found.name == "delivery.delay.enable" && found.value == "true");
+    if is_enabled { Ok(()) } else { Err(CliError::NoDelays { channel: channel.to_owned() }) }
 }
 
 /// Sends `chunks` to a channel. Calls `acknowledged` with the number of records that a majority has
@@ -164,7 +178,12 @@ fn record(line: Line, shape: &Shape) -> NewRecord {
         true => (line.key.or(Some(line.value)), None),
         false => (line.key, Some(line.value)),
     };
-    NewRecord { partition: shape.partition, key, value, headers: shape.headers.clone(), timestamp: None }
+    let record =
+        NewRecord { partition: shape.partition, key, value, headers: shape.headers.clone(), timestamp: None };
+    match shape.delay {
+        Some(delay) => record.deliver_after(delay),
+        None => record,
+    }
 }
 
 /// Counts acknowledgements until every sent record has its result. Returns the first failure.

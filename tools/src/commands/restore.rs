@@ -6,7 +6,7 @@
 //! 3. It downloads and verifies one segment after the other, and appends the batches unchanged ([`archived`]).
 //!    So records keep their offsets, and each log has the chains of the source.
 //! 4. It ends the transactions that are still open ([`transactions`]), and compares the chain at the end with the replicas.
-//! 5. It sets cursors and offsets of consumer groups.
+//! 5. It sets cursors, offsets of consumer groups, and share groups with their queues.
 //!
 //! A lost object or a channel that is in the way costs only its own part. The command restores the rest, lists
 //! what is missing, and fails. If the store or the cluster does not answer, nothing is known to be lost, so the
@@ -21,7 +21,7 @@ mod report;
 mod source;
 mod transactions;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -32,7 +32,7 @@ use tidelog_consensus::apply::Catalogue;
 use tidelog_wire::ids::Generation;
 
 use crate::commands::backup::Place;
-use crate::commands::copying;
+use crate::commands::copying::{self, Copies, Scope};
 use crate::concurrently::each;
 use crate::error::{CliError, Result};
 use crate::output::Output;
@@ -89,9 +89,10 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     };
     let saved = source.plan(&wanted, until, existing.as_ref(), &mut restored).await?;
     let is_partial = source.backup.as_ref().is_some_and(|backup| backup.is_partial);
+    let scope = Scope { is_all: wanted.is_all() && !is_partial, is_own: archive.id() == own };
     let mut quotas = None;
-    if let Some(catalogue) = source.state.catalogue.as_ref().filter(|_| wanted.is_all() && !is_partial) {
-        if archive.id() == own {
+    if let Some(catalogue) = source.state.catalogue.as_ref().filter(|_| scope.is_all) {
+        if scope.is_own {
             // Removed users and withdrawn permissions would return.
             restored.left_out.push(
                 "default settings, users, permissions and quotas: this cluster keeps its own".to_owned(),
@@ -105,16 +106,16 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     let copier = Arc::new(Copier {
         client: client.clone(),
         archive: source.archive.clone(),
-        is_own: archive.id() == own,
+        is_own: scope.is_own,
         until,
         scratch: scratch.unwrap_or_else(std::env::temp_dir),
         bar: progress::steps(segments, "restoring segments"),
     });
     copy_channels(&copier, saved, &mut restored).await?;
     copier.bar.finish_and_clear();
-    let logs: BTreeMap<_, _> = restored.partitions.iter().map(report::RestoredLog::position).collect();
+    let logs: Copies = restored.partitions.iter().map(report::RestoredLog::position).collect();
     let (catalogue, positions) = (source.state.catalogue.as_ref(), &source.state.positions);
-    restored.set_positions(copying::set_positions(client, catalogue, positions, &logs).await?);
+    restored.set_positions(copying::set_positions(client, catalogue, positions, (&logs, scope)).await?);
     if let Some(quotas) = quotas {
         restored.set_quotas(copying::restore_quotas(client, quotas).await?);
     }
@@ -223,6 +224,7 @@ fn in_the_way<T>(result: Result<T>) -> Result<Result<T>> {
     match result {
         Err(
             conflict @ (CliError::OtherPartitions { .. }
+            | CliError::WithoutDelays { .. }
             | CliError::OlderRecords { .. }
             | CliError::SourceMismatch { .. }
             | CliError::BeyondUntil { .. }

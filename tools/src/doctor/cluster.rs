@@ -4,6 +4,7 @@
 //! 2. For a cluster of `tidelog up`, `local` looks at the processes and stopped nodes, and replaces the verdict's
 //!    advice by commands.
 //! 3. It compares the chains of all replicas, which no node does by itself.
+//! 4. `queues` looks for work queues that lack workers.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use tidelog_wire::protocol::{FindingKind, Health, Level, NextStep};
 
 use super::local::Plan;
 use super::report::{Diagnosis, Kind, Report};
-use super::{certificates, shell};
+use super::{certificates, queues, shell};
 use crate::commands::cluster::compare;
 use crate::error::CliError;
 use crate::local::Layout;
@@ -62,7 +63,9 @@ pub(super) async fn examine(path: &Path) -> Seen {
     match &answered {
         Ok((client, health)) => {
             add_verdict(health, path, plan.as_ref(), &mut report);
-            check_replicas(client, path, &mut report).await;
+            let ((), usage) =
+                tokio::join!(check_replicas(client, path, &mut report), Box::pin(queues::ask(client)));
+            queues::check(usage, path, &mut report);
         }
         Err(error) => {
             let down = plan.iter().flat_map(|plan| plan.diagnoses(|_| true)).collect::<Vec<_>>();

@@ -19,6 +19,7 @@ pub(super) enum Kind {
     NoAnswer,
     NodeDown,
     ReplicasDiffer,
+    QueueStalled,
     BadConfiguration,
     BadCertificate,
     CertificateExpiring,

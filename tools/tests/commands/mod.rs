@@ -4,6 +4,7 @@ mod bench;
 mod groups;
 mod health;
 mod init;
+mod queues;
 mod transactions;
 
 use serde_json::Value;

@@ -204,6 +204,8 @@ finding_kinds! {
     ZoneMajority = "zone_majority",
     /// An open transaction has held readers of committed records back for too long.
     TransactionOpen = "transaction_open",
+    /// A work queue cannot write its dead letters, cannot read its log, or is at its limit.
+    QueueStuck = "queue_stuck",
 }
 
 /// One thing that is wrong.

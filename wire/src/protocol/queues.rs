@@ -174,7 +174,7 @@ pub struct ShareGroupSummary {
 pub struct ShareGroupInfo {
     /// The names to which it subscribes.
     pub channels: Vec<String>,
-    /// All its settings.
+    /// All its settings, or none if the client lacks `describe-configs` on the group.
     pub settings: Vec<super::SettingInfo>,
     /// Its Kafka clients. Native workers are no members.
     pub members: Vec<super::ConsumerMemberInfo>,

@@ -3,6 +3,7 @@
 mod certificates;
 mod cut;
 mod monitoring;
+mod queues;
 mod quotas;
 mod samples;
 mod transactions;
@@ -35,6 +36,7 @@ fn requests() -> Vec<Request> {
         certificates::requests(),
         cut::requests(),
         monitoring::requests(),
+        queues::requests(),
         quotas::requests(),
         transactions::requests(),
     ]
@@ -47,6 +49,7 @@ fn answers() -> Vec<Result<Answer, ErrorReply>> {
         certificates::answers(),
         cut::answers(),
         monitoring::answers(),
+        queues::answers(),
         quotas::answers(),
         transactions::answers(),
     ]

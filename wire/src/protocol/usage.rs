@@ -1,4 +1,4 @@
-//! How a cluster is used: sizes and rates of channels, the lag of consumer groups, and the last hour.
+//! How a cluster is used: sizes and rates of channels, the lag of consumer groups, work queues, and the last hour.
 //!
 //! Any node answers for the whole cluster, and leaves out what the client may not see. `None` always means
 //! "unknown", never "zero".
@@ -9,7 +9,7 @@
 use bincode::{Decode, Encode};
 use serde::Serialize;
 
-use crate::ids::{Generation, GroupId, LogId, NodeId, Offset, TimestampMs};
+use crate::ids::{Generation, GroupId, LogId, NodeId, Offset, Partition, QueueId, TimestampMs};
 
 /// Seconds between two [samples](Sample) of the last hour.
 pub const SAMPLE_SECONDS: u64 = 5;
@@ -38,6 +38,10 @@ pub enum UsageRequest {
     NodeUnread(Vec<ReadPosition>),
     /// The node's own last hour.
     NodeHistory,
+    /// The work queues of all share groups, by channel.
+    Queues,
+    /// The work queues of the logs that the node leads. Without `with_ages`, it reads no record.
+    NodeQueues { with_ages: bool },
 }
 
 /// The answer to the [`UsageRequest`] of the same name.
@@ -60,6 +64,10 @@ pub enum UsageAnswer {
     NodeUnread(Vec<Option<Unread>>),
     /// The oldest sample first, and the time of the node's clock.
     NodeHistory { samples: Vec<Sample>, now: TimestampMs },
+    /// As many as fit into one answer, the stuck ones first.
+    Queues(QueueUsage),
+    /// By subscription; as many as fit into one answer.
+    NodeQueues(Vec<(QueueId, QueueTotals)>),
 }
 
 /// Size and rates of a channel. A rate is the mean of the last 15 s or so, rounded up.
@@ -232,4 +240,95 @@ pub struct Unread {
     pub records: u64,
     /// Age of the first record among them in seconds; 0 if there is none.
     pub seconds: Option<u64>,
+}
+
+/// The work queues of a cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct QueueUsage {
+    /// Ordered by group and channel.
+    pub subscriptions: Vec<SubscriptionUsage>,
+    /// Whether the list has all subscriptions that the client may see.
+    pub complete: bool,
+}
+
+/// The queues of one share group for one channel.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct SubscriptionUsage {
+    /// The share group.
+    pub group: String,
+    /// The channel. It need not exist.
+    pub channel: String,
+    /// The sums of all its partitions. `None` if the leader of one has not answered.
+    pub totals: Option<QueueTotals>,
+    /// The stuck queues of the partitions whose leaders have answered; one entry for each cause.
+    pub stuck: Vec<StuckQueues>,
+}
+
+/// The sums of some queues. The counts are those of [`super::QueueInfo`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Encode, Decode, Serialize)]
+#[expect(missing_docs, reason = "`QueueInfo` explains the counts")]
+pub struct QueueTotals {
+    /// Number of these queues.
+    pub partitions: u64,
+    pub ready: u64,
+    pub locked: u64,
+    pub waiting: u64,
+    pub delayed: u64,
+    pub dead: u64,
+    pub given_up: u64,
+    pub removed: u64,
+    /// Age of the oldest unfinished record, by its append time; 0 if there is none.
+    pub oldest_seconds: Option<u64>,
+    /// Time since any of the queues has delivered a record, or was opened.
+    pub idle_seconds: u64,
+    /// The longest time for which one of them has had a deliverable record and has delivered none.
+    pub stalled_seconds: Option<u64>,
+    /// Only in the part of a node; see [`SubscriptionUsage::stuck`].
+    #[serde(skip)]
+    pub stuck: Vec<StuckQueues>,
+}
+
+/// Queues of one subscription that are stuck for the same cause.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct StuckQueues {
+    /// Why.
+    pub cause: StuckCause,
+    /// Their partitions, in ascending order.
+    pub partitions: Vec<Partition>,
+    /// What the leader of one of them says, for people.
+    pub reason: String,
+}
+
+/// Why a work queue is stuck. Add new variants at the end only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum StuckCause {
+    /// It cannot write its dead letters.
+    DeadLetters,
+    /// It cannot read its log.
+    Unreadable,
+    /// It is at its limit of unfinished records.
+    Full,
+    /// Workers have held all its locks for minutes, while other records were deliverable.
+    AllLocked,
+    /// No worker has taken or held a record of its subscription for minutes, while records were deliverable.
+    NoWorker,
+}
+
+impl StuckCause {
+    /// All causes.
+    pub const ALL: [Self; 5] =
+        [Self::DeadLetters, Self::Unreadable, Self::Full, Self::AllLocked, Self::NoWorker];
+
+    /// The stable name in JSON and in the labels of metrics.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::DeadLetters => "dead_letters",
+            Self::Unreadable => "unreadable",
+            Self::Full => "full",
+            Self::AllLocked => "all_locked",
+            Self::NoWorker => "no_worker",
+        }
+    }
 }

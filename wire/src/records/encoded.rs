@@ -103,14 +103,15 @@ mod tests {
     use super::*;
     use crate::batch::{BatchLimits, Codec};
     use crate::ids::LeaderEpoch;
-    use crate::records::{BatchBuilder, BuilderLimits, DELIVER_AT, retain};
+    use crate::records::{BatchBuilder, BuilderLimits, DELIVER_AT, Pushed, retain};
 
     fn batch(codec: Codec) -> AnyBatch {
         let mut builder = BatchBuilder::new(codec, BuilderLimits::default());
         for number in 0..20 {
             let time = number.to_string();
             let headers = [(DELIVER_AT.as_bytes(), Some(time.as_bytes()))];
-            builder.push(TimestampMs(number), Some(b"key"), Some(time.as_bytes()), &headers).unwrap();
+            let pushed = builder.push(TimestampMs(number), Some(b"key"), Some(time.as_bytes()), &headers);
+            assert_eq!(pushed.unwrap(), Pushed::Taken);
         }
         let bytes = builder.build(None).unwrap().stamped_bytes(Offset(100), LeaderEpoch(3));
         AnyBatch::parse(bytes, BatchLimits::CAP).unwrap()

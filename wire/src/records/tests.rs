@@ -288,6 +288,8 @@ proptest! {
                 earliest: read.iter().map(|record| record.0).filter(|time| *time != -1).min().map(TimestampMs),
                 keyless: (0..).zip(&read).filter(|(_, record)| record.1.is_none()).map(|(at, _)| at).collect(),
                 binary_header_key: (0..).zip(&read).find(|(_, record)| has_binary_key(&record.3)).map(|(at, _)| at),
+                latest_delivery: None,
+                malformed_delivery: None,
                 bytes: body.len(),
             });
             prop_assert_eq!(verify(&batch, 1 << 20).ok(), expected, "byte {}", at);

@@ -246,13 +246,13 @@ public final class ApacheAdmin {
         return new ProcessBuilder(line).inheritIO().start();
     }
 
-    private static void same(Object found, Object expected) {
+    static void same(Object found, Object expected) {
         if (!Objects.equals(found, expected)) {
             throw new AssertionError("found %s, expected %s".formatted(found, expected));
         }
     }
 
-    private static void fails(Future<?> result, String expected) throws Exception {
+    static void fails(Future<?> result, String expected) throws Exception {
         try {
             same(result.get(), expected);
         } catch (ExecutionException error) {
@@ -262,7 +262,7 @@ public final class ApacheAdmin {
         }
     }
 
-    private static void until(String what, Callable<Boolean> condition) throws Exception {
+    static void until(String what, Callable<Boolean> condition) throws Exception {
         long end = System.currentTimeMillis() + MILLISECONDS_MAX;
         while (!condition.call()) {
             if (System.currentTimeMillis() > end) {

@@ -28,6 +28,15 @@ The drivers of clients with transactions have these commands, for `history.py`:
 | `take` | | its next records as partition, offset and value, after waiting a moment for the first one |
 | `stage` | topic, positions | adds its offsets to the transaction. A position is a partition and its next offset |
 
+The drivers of share consumers have only these commands, for `queues.py`:
+
+| command | arguments | result |
+|---|---|---|
+| `share` | group, topic, records_max, record_limit | the number of a new worker, which acknowledges explicitly |
+| `lock` | worker | its next records as partition, offset, delivery count and value, after waiting a moment for the first one |
+| `settle` | worker, types | commits `accept`, `release`, `reject` or `renew` for each of those records. Returns the error or null of each partition |
+| `stop` | worker | closes its sessions, and leaves the group |
+
 The drivers for confluent-kafka and Java have three more commands, for `leader_changes.py`:
 
 | command | arguments | result |

@@ -25,7 +25,7 @@ const RANGES: [(&str, &[&str]); 9] = [
     ("broker", &["E21", "E22", "E24"]),
     ("frontends", &["E21", "E22"]),
     ("client", &["E31"]),
-    ("tools", &["E32", "E33"]),
+    ("tools", &["E32", "E33", "E34"]),
 ];
 
 pub(super) fn check(tree: &Tree, report: &mut Report) {

@@ -201,3 +201,38 @@ impl Catalogue {
         Ok(Outcome::Noted)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use tidelog_wire::ids::{GroupId, NodeId};
+
+    use super::*;
+
+    #[test]
+    fn a_new_subscription_never_gets_the_queues_of_a_deleted_one() {
+        let mut catalogue = Catalogue::genesis(&[GroupId(1)], &[NodeId(0)]);
+        let subscribe = || ShareChange::Subscribe { channel: "jobs".to_owned() };
+        let activate = |queue| ShareChange::Activate { channel: "jobs".to_owned(), queue };
+        let delete = || ShareChange::Delete { queues: vec![QueueId(1)], with_group: true };
+        // The last three are late repetitions.
+        for change in [
+            subscribe(),
+            activate(QueueId(1)),
+            delete(),
+            subscribe(),
+            subscribe(),
+            activate(QueueId(1)),
+            delete(),
+        ] {
+            assert_eq!(catalogue.change_share_group("mail", change), Ok(Outcome::Noted));
+        }
+        assert_eq!([1, 2, 3].map(|queue| catalogue.has_deleted(QueueId(queue))), [true, false, false]);
+        assert!(catalogue.share_groups().of_channel("jobs").eq([QueueId(2)]));
+        let bytes = catalogue.encode();
+        assert!(
+            bytes.starts_with(&[3, 0])
+                && bytes.ends_with(include_bytes!("../../../testdata/format-2/share-groups.bin"))
+        );
+        assert_eq!(Catalogue::decode(&bytes), Ok(catalogue));
+    }
+}

@@ -22,6 +22,9 @@ use crate::outcome::{Outcome, QueueRefusal};
 pub const QUEUE_WEIGHT_MAX: usize = 1 << 20;
 /// The weight of an empty queue.
 const EMPTY_WEIGHT: usize = 4;
+/// No subscription opens more queues in one raft group. Those of later logs may be as many again. So half of the weight
+/// remains for records.
+const OPENED_MAX: usize = QUEUE_WEIGHT_MAX / EMPTY_WEIGHT / 4;
 
 /// The state of one queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -240,7 +243,10 @@ impl Queues {
         if replaces && existing().any(|known| known.counts.locked + known.counts.dead > 0) {
             return Err(QueueRefusal::InUse);
         }
-        if self.weight + (starts.len() - existing().count()) * EMPTY_WEIGHT > QUEUE_WEIGHT_MAX {
+        let new = starts.len() - existing().count();
+        if new > 0
+            && (self.all.len() + new > OPENED_MAX || self.weight + new * EMPTY_WEIGHT > QUEUE_WEIGHT_MAX)
+        {
             return Err(QueueRefusal::Full);
         }
         for (log, start) in starts {
@@ -266,7 +272,7 @@ impl Queues {
         let end = end.filter(|_| is_current).ok_or(QueueRefusal::Stale)?;
         let after = known.unwrap_or(&new).weight_after(&change, end).ok_or(QueueRefusal::Invalid)?;
         let weight = self.weight - known.map_or(0, Queue::weight) + after;
-        if weight > QUEUE_WEIGHT_MAX {
+        if weight > QUEUE_WEIGHT_MAX || known.is_none() && self.all.len() >= 2 * OPENED_MAX {
             return Err(QueueRefusal::Full);
         }
         self.weight = weight;
@@ -338,5 +344,115 @@ impl SharedQueues {
 
     pub(super) fn change<T>(&self, change: impl FnOnce(&mut Queues) -> T) -> T {
         change(&mut self.0.write().unwrap_or_else(PoisonError::into_inner))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_wire::ids::{Generation, Partition};
+
+    use super::*;
+    use crate::apply::data::encoding::DataState;
+    use crate::entry::queues::{Failure, Holder};
+
+    const KEY: QueueKey =
+        QueueKey { log: LogId { generation: Generation(4), partition: Partition(1) }, queue: QueueId(6) };
+    const TIME: TimestampMs = TimestampMs(1_000);
+    const LOCKED: RecordState = RecordState::Locked(Holder::Session(77));
+
+    /// Applies a command as the entry `index`, in a log that ends at offset 100,000.
+    fn apply(queues: &mut Queues, index: u64, command: QueueCommand) -> Outcome {
+        queues.apply(RaftIndex(index), command, |_| Some(Offset(100_000)))
+    }
+
+    fn open(start: u64, replaces: bool) -> QueueCommand {
+        QueueCommand::Open { queue: KEY.queue, starts: vec![(KEY.log, Offset(start))], replaces, time: TIME }
+    }
+
+    /// Gives the records below `next`, from `from` on, this state.
+    fn change(revision: u64, (from, next): (u64, u64), state: Option<RecordState>) -> QueueCommand {
+        let record = state.map(|state| Unfinished { state, deliveries: 1, failures: 0, is_suspect: false });
+        let (progress, records) =
+            (Progress::at(Offset(next), TIME), vec![(Offset(from)..Offset(next), record)]);
+        let change = QueueChange {
+            revision: RaftIndex(revision),
+            progress,
+            records,
+            spans: BTreeMap::new(),
+            outbox: None,
+        };
+        QueueCommand::Change { key: KEY, change: Box::new(change) }
+    }
+
+    #[test]
+    fn a_change_for_another_state_or_beyond_a_limit_changes_nothing() {
+        let mut queues = Queues::default();
+        apply(&mut queues, 1, open(10, false));
+        apply(&mut queues, 2, change(1, (10, 12), Some(LOCKED)));
+        let before = queues.clone();
+        let refused = [
+            (change(1, (10, 12), None), QueueRefusal::Stale),
+            (change(0, (0, 12), None), QueueRefusal::Stale),
+            (change(2, (10, 11), None), QueueRefusal::Invalid),
+            (change(2, (100_000, 100_001), Some(LOCKED)), QueueRefusal::Invalid),
+            (change(2, (12, 12 + 65_535), Some(LOCKED)), QueueRefusal::Invalid),
+            (open(0, true), QueueRefusal::InUse),
+        ];
+        for (command, refusal) in refused {
+            assert_eq!(apply(&mut queues, 3, command), refusal.into());
+            assert_eq!(queues, before);
+        }
+        apply(&mut queues, 3, open(50, false));
+        assert_eq!(queues, before, "a repeated opening moves no queue");
+        apply(&mut queues, 4, change(2, (10, 12), None));
+        assert_eq!((queues.all[&KEY].start(), queues.weight()), (Offset(12), EMPTY_WEIGHT));
+    }
+
+    /// Regression: a hundred subscriptions to a wide channel left no space for any record of any queue.
+    #[test]
+    fn empty_queues_leave_space_for_records() {
+        let mut queues = Queues::default();
+        let starts: Vec<_> =
+            (0..4096).map(|number| (LogId { partition: Partition(number), ..KEY.log }, Offset(0))).collect();
+        let open = |queue| QueueCommand::Open {
+            queue: QueueId(queue),
+            starts: starts.clone(),
+            replaces: false,
+            time: TIME,
+        };
+        assert!((0..100).any(|queue| apply(&mut queues, 1, open(queue)) == QueueRefusal::Full.into()));
+        assert_eq!(queues.weight(), QUEUE_WEIGHT_MAX / 4);
+    }
+
+    fn with_dead_records() -> Queues {
+        let mut queues = Queues::default();
+        apply(&mut queues, 2, change(0, (10, 12), Some(RecordState::Dead(Failure::Rejected))));
+        let outbox =
+            Outbox { target: KEY.log, producer: ProducerId(8), sequence: 9, offsets: vec![Offset(10)] };
+        queues.all.get_mut(&KEY).unwrap().outbox = Some(outbox);
+        queues
+    }
+
+    /// New records get the lost offsets, and the target of dead letters may know later sequence numbers.
+    #[test]
+    fn after_a_loss_a_queue_skips_no_new_record_and_hides_no_letter() {
+        let mut queues = with_dead_records();
+        queues.continue_after_loss(|_| Some(Offset(11)));
+        let queue = &queues.all[&KEY];
+        assert_eq!((queue.progress.next, queue.counts().dead), (Offset(11), 1));
+        assert_eq!(
+            queue.outbox.as_ref().map(|outbox| (outbox.producer, outbox.offsets.len())),
+            Some((ProducerId::ZERO, 0))
+        );
+    }
+
+    #[test]
+    fn the_bytes_of_queues_in_a_checkpoint_never_change() {
+        let (queues, golden) = (with_dead_records(), include_bytes!("../../../testdata/format-2/queues.bin"));
+        let mut state = DataState::default();
+        state.queues = queues;
+        let bytes = state.encode();
+        assert!(bytes.starts_with(&[3, 0]) && bytes.ends_with(golden));
+        assert_eq!(DataState::decode(&bytes), Ok(state));
     }
 }

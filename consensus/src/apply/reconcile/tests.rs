@@ -32,6 +32,7 @@ impl Done {
                 | Command::Log { .. }
                 | Command::AppendInTransaction { .. }
                 | Command::Transactions(_)
+                | Command::Queues(_)
                 | Command::Checkpoint
                 | Command::Consumers { .. }
                 | Command::RaiseApplyVersion { .. } => {

@@ -15,7 +15,7 @@ use tidelog_wire::ids::Offset;
 use super::Archiving;
 use super::archived_logs::Details;
 use crate::entry::{LogCommand, Setting};
-use crate::maintenance::limits::{Limits, Removal};
+use crate::maintenance::limits::{Limits, Removal, first_unfinished};
 use crate::maintenance::scheduler::Led;
 use crate::outcome::Outcome;
 use crate::runtime::ReplicaError;
@@ -68,7 +68,10 @@ impl Archiving {
         old.extend(readable.into_iter().filter(|segment| segment.end > start));
         old.retain(|segment| segment.end > first);
         let on_nodes = self.scheduler.with_segments(log, |segments| segments.bytes_below(&reader, end));
-        let kept = self.first_kept(&old, limits, (on_nodes, end)).await?;
+        let unfinished = limits.finished.then(|| first_unfinished(&self.node, &catalogue, log)).flatten();
+        let finished = old.iter().take_while(|segment| Some(segment.end) <= unfinished).last();
+        let finished = finished.map(|segment| (segment.end, Setting::RetentionFinished));
+        let kept = self.first_kept(&old, limits, (on_nodes, end)).await?.max(finished);
         let Some((to, setting)) = kept.filter(|(to, _)| *to > first) else { return Ok(()) };
         let mut bytes = 0_u64;
         for segment in old.iter().filter(|segment| segment.end <= to) {
@@ -76,7 +79,11 @@ impl Archiving {
         }
         // The limits may have changed a moment ago.
         let Some(catalogue) = self.scheduler.current_catalogue().await else { return Ok(()) };
-        if catalogue.channel_of(log.generation).is_some_and(|now| Limits::of(&catalogue, now) == limits) {
+        // A share group may have subscribed, too.
+        let is_needed =
+            setting == Setting::RetentionFinished && first_unfinished(&self.node, &catalogue, log) < Some(to);
+        let is_current = |now| Limits::of(&catalogue, now) == limits;
+        if !is_needed && catalogue.channel_of(log.generation).is_some_and(is_current) {
             let raised = self.scheduler.propose(group, log, LogCommand::SetLogStart { start: to }).await;
             if let Some(Outcome::LogStartSet { .. }) = raised {
                 Removal { from: first, to, setting, bytes }.report(&self.node, log, "from the archive");

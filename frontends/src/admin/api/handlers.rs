@@ -24,8 +24,8 @@ use tidelog_wire::quotas::{Entity, Rates};
 use super::routes::PROMETHEUS;
 use super::{Call, read};
 use crate::admin::operations::{
-    self, COMPARED_MAX, Chains, ComparedPartition, ComparedReplica, GroupDetail, ListedChannel, NewRecord,
-    RecordQuery, Reset, ResetStep, ResetTo,
+    self, COMPARED_MAX, Chains, ComparedPartition, ComparedReplica, GroupDetail, ListedChannel, NamedQueue,
+    NewRecord, RecordQuery, Reset, ResetStep, ResetTo,
 };
 use crate::admin::problem::Problem;
 use crate::log_lines::LOG_LINES;
@@ -269,6 +269,26 @@ fn excerpt(Excerpt { bytes, length }: &Excerpt) -> Value {
     json!({ "base64": STANDARD.encode(bytes), "text": text, "length": length, "whole": whole })
 }
 
+fn member(ConsumerMemberInfo { id, instance, client, host }: &ConsumerMemberInfo) -> Value {
+    json!({ "id": id, "instance": instance, "client": client, "host": host })
+}
+
+pub(super) async fn list_share_groups(call: Call) -> Answered {
+    operations::share_groups(&call.visitor).await.map(shown)
+}
+
+pub(super) async fn describe_share_group(call: Call) -> Answered {
+    let group = operations::share_group(&call.visitor, call.text("group")).await?;
+    let queue = |NamedQueue { channel, log, state }: &NamedQueue| json!({ "channel": channel, "partition": log.partition, "state": state });
+    Ok(shown(json!({
+        "name": call.text("group"),
+        "subscriptions": group.subscriptions,
+        "queues": group.queues.iter().map(queue).collect::<Vec<_>>(),
+        "members": group.members.iter().map(member).collect::<Vec<_>>(),
+        "settings": group.settings,
+    })))
+}
+
 pub(super) async fn list_groups(call: Call) -> Answered {
     operations::groups(&call.visitor).await.map(shown)
 }
@@ -291,7 +311,6 @@ pub(super) async fn describe_group(call: Call) -> Answered {
             "seconds": lag.and_then(|lag| lag.seconds),
         }))
     };
-    let member = |ConsumerMemberInfo { id, instance, client, host }: &ConsumerMemberInfo| json!({ "id": id, "instance": instance, "client": client, "host": host });
     Ok(shown(json!({
         "name": call.text("group"),
         "state": info.state,

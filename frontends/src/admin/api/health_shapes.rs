@@ -1,6 +1,6 @@
 //! The schemas of the verdict, of events and of the history.
 
-use tidelog_wire::protocol::{EventKind, FindingKind};
+use tidelog_wire::protocol::{EventKind, FindingKind, StuckCause};
 
 use super::schema::Schema::{self, AnyOf, Boolean, List, Named, Nullable, Object, Text, Tuple, Word};
 use super::schema::{field, optional};
@@ -20,6 +20,7 @@ macro_rules! names {
 }
 
 const FINDING_KINDS: [&str; FindingKind::ALL.len()] = names!(FindingKind);
+pub(super) const STUCK_CAUSES: [&str; StuckCause::ALL.len()] = names!(StuckCause);
 const EVENT_KINDS: [&str; EventKind::ALL.len()] = names!(EventKind);
 
 const LEVEL: Schema = Word(&["healthy", "degraded", "unavailable", "data_lost"]);

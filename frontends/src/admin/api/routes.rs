@@ -8,7 +8,7 @@ use tidelog_broker::{Broker, Later};
 use super::schema::Schema::{self, Integer, Text, Unspecified, Word};
 use super::schema::{Field, field, optional};
 use super::shapes::{self, TIME, U32, U64};
-use super::{Call, handlers, health_shapes};
+use super::{Call, handlers, health_shapes, queue_shapes};
 use crate::admin::problem::Problem;
 
 pub(crate) const JSON: &str = "application/json";
@@ -228,6 +228,14 @@ pub(crate) const ROUTES: &[Route] = routes! {
     }
     /// Sets the offsets of a preview, which is the body. The group must have no members.
     POST "/v1/groups/{group}/reset", Acting => Call(apply_reset) { parameters: &[GROUP], body: Some(shapes::RESET) }
+
+    /// The subscriptions of all share groups, with the sums of their work queues and the stuck ones.
+    GET "/v1/share-groups", Viewing => Call(list_share_groups) { answers: &[(200, Some(queue_shapes::SHARE_GROUPS))] }
+    /// A share group with its work queues, members and settings.
+    GET "/v1/share-groups/{group}", Viewing => Call(describe_share_group) {
+        parameters: &[field("group", Text, "Name of the share group.")],
+        answers: &[(200, Some(queue_shapes::SHARE_GROUP))],
+    }
 
     /// The names of all users.
     GET "/v1/users", Acting => Call(list_users) { answers: &[(200, Some(shapes::USERS))] }

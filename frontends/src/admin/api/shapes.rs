@@ -206,10 +206,10 @@ pub(super) const CHANNELS: Schema = Object(&[field(
     "Ordered by name.",
 )]);
 
-const SETTING: Schema = Object(&[
+pub(super) const SETTING: Schema = Object(&[
     text("name"),
     text("value"),
-    field("is_set", Boolean, "Whether the channel has this value of its own."),
+    field("is_set", Boolean, "Whether the channel or the group has this value of its own."),
     field("can_change", Boolean, ""),
     field("is_enforced", Boolean, "Whether the nodes act on the value."),
 ]);
@@ -348,16 +348,15 @@ pub(super) const GROUPS: Schema = Object(&[
     field("complete", Boolean, "Whether every coordinator has answered. If not, groups may be missing."),
 ]);
 
+pub(super) const MEMBER: Schema =
+    Object(&[text("id"), field("instance", MAYBE_TEXT, ""), text("client"), text("host")]);
+
 pub(super) const GROUP: Schema = Object(&[
     text("name"),
     text("state"),
     field("assignor", Text, "Empty while the members have not agreed on one."),
     field("lag", Nullable(&LAG), ""),
-    field(
-        "members",
-        List(&Object(&[text("id"), field("instance", MAYBE_TEXT, ""), text("client"), text("host")])),
-        "",
-    ),
+    field("members", List(&MEMBER), ""),
     field(
         "partitions",
         List(&Object(&[

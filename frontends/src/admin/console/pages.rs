@@ -11,6 +11,7 @@ mod maintenance;
 mod positions;
 mod quotas;
 mod records;
+mod share_groups;
 mod transactions;
 
 use futures_util::future::BoxFuture;
@@ -30,7 +31,7 @@ const STILL_SECONDS_MAX: u64 = 20;
 pub(super) const SECTIONS: [(&str, &str); 8] = [
     ("overview", "Overview"),
     ("channels", "Channels"),
-    ("groups", "Consumer groups"),
+    ("groups", "Groups"),
     ("transactions", "Transactions"),
     ("access", "Access"),
     ("repairs", "Repairs"),
@@ -90,6 +91,7 @@ pub(super) static ROUTES: &[Route] = routes! {
     "record" in "channels": records::one, Still;
     "groups" in "groups": groups::list, Live;
     "group" in "groups": groups::one, Live;
+    "share-group" in "groups": share_groups::one, Live;
     "reset-group" in "groups": group_forms::reset_form, Form(group_forms::reset);
     "delete-group" in "groups": group_forms::delete_form, Form(group_forms::delete);
     "transactions" in "transactions": transactions::list, Live;

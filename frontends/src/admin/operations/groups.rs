@@ -207,7 +207,7 @@ async fn offset_at(broker: &Broker, log: LogId, at: OffsetSpec) -> Result<Offset
     Ok(offset)
 }
 
-fn channel_names(broker: &Broker) -> Result<BTreeMap<Generation, String>, Problem> {
+pub(super) fn channel_names(broker: &Broker) -> Result<BTreeMap<Generation, String>, Problem> {
     Ok(broker
         .metadata(None)?
         .channels

@@ -40,7 +40,7 @@ async fn submit(client: &Client, page: &str, typed: &[(&str, &str)]) -> Answer {
     post(client, &filled(&client.get(page).await, typed)).await
 }
 
-async fn create(served: &Served, name: &str, partitions: u32) -> Vec<LogId> {
+pub(super) async fn create(served: &Served, name: &str, partitions: u32) -> Vec<LogId> {
     let new = NewChannel { name: name.to_owned(), partitions, replicas: None, segment_bytes: None };
     served.broker.create_channel(new).await.unwrap();
     let channel = served.broker.metadata(Some(&[name.to_owned()])).unwrap().channels.remove(0);
@@ -85,6 +85,7 @@ async fn every_page_has_the_verdict_and_escapes_what_clients_chose() {
     let log = create(&served, "orders", 2).await[0];
     served.broker.produce(log, batch_of(&[HOSTILE])).await.unwrap();
     commit(&served, HOSTILE, log, 0).await;
+    served.broker.queues().subscribe(&format!("{HOSTILE}2"), "orders", Vec::new()).await.unwrap();
     begin_transaction(&served.broker, HOSTILE, "orders", "open").await;
     let (client, hostile) = (served.client().logged_in("ops", "secret").await, encoded(HOSTILE));
     let quota = [("new_client_id", HOSTILE), ("producer_byte_rate", "1000")];
@@ -102,6 +103,7 @@ async fn every_page_has_the_verdict_and_escapes_what_clients_chose() {
         "transactions".to_owned(),
         format!("transaction?name={hostile}"),
         format!("group?name={hostile}"),
+        format!("share-group?name={hostile}2"),
         format!("reset-group?name={hostile}&to=latest"),
         format!("delete-group?name={hostile}"),
         format!("remove-user?name={hostile}"),

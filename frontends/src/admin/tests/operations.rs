@@ -146,6 +146,9 @@ async fn every_route_does_what_it_says_and_answers_as_the_document_says() {
     losses(&client, &node).await;
     channels_and_records(&client).await;
     consumer_groups(&client).await;
+    served.broker.queues().subscribe("mailer", "jobs", Vec::new()).await.unwrap();
+    assert_eq!(client.read("/v1/share-groups").await["subscriptions"][0]["channel"], "jobs");
+    assert_eq!(client.read("/v1/share-groups/mailer").await["queues"], json!([]));
     users_and_permissions(&client).await;
     quotas(&client).await;
     for path in

@@ -76,6 +76,7 @@ struct Found {
 struct Report {
     complete: bool,
     transactions: Option<Ended>,
+    may_lack_dead_letters: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -186,7 +187,7 @@ impl World<'_> {
             let is_all = Some(&backup) == ledger.backups.last();
             let (report, found) = self.restore_once(lost, Some(backup), is_all).await?;
             let is_whole = report.transactions.as_ref().is_some_and(|ended| ended.may_be_torn.is_none());
-            if !report.complete || is_whole != is_all {
+            if !report.complete || is_whole != is_all || report.may_lack_dead_letters.is_some() {
                 return Err(ChaosError::broken(format!("the restore of ledger-{backup} says {report:?}")));
             }
             self.history.count("backups with whole transactions");

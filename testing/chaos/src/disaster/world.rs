@@ -121,9 +121,11 @@ impl<'a> World<'a> {
             }
             self.back_up(&[]).await?;
         }
+        let jobs = Box::pin(self.work_on_jobs()).await?;
         let ledger = Box::pin(self.keep_ledger()).await?;
         let lost = self.replace(ground, LOSSES + 1).await?;
-        Box::pin(self.restore_ledger(&ledger, &lost)).await
+        Box::pin(self.restore_ledger(&ledger, &lost)).await?;
+        Box::pin(self.restore_jobs(&jobs, &lost)).await
     }
 
     async fn take_steps(&mut self) -> Result<()> {

@@ -1,5 +1,5 @@
 //! The admin: creates all missing channels. Now and then it also deletes a channel, trims or purges
-//! a log, or changes a user or a permission.
+//! a log, or changes a user or a permission. In some runs with work queues it adds partitions.
 
 use std::collections::BTreeSet;
 
@@ -74,6 +74,7 @@ impl Client for Admin {
                 context.coverage.add(Seen::Recreated, u64::from(!self.created.insert(channel.name.clone())));
             }
             (Request::Delete { .. }, Response::Done) => context.coverage.note(Seen::Deleted),
+            (Request::AddPartitions { .. }, Response::Done) => context.coverage.note(Seen::PartitionsAdded),
             (Request::Trim { .. }, Response::Done) => context.coverage.note(Seen::Trimmed),
             (Request::Trim { .. }, Response::Failed(error @ BrokerError::OffsetOutOfRange { .. })) => {
                 return Err(Violation::of("acknowledged records are in the log", format!("a trim: {error}")));
@@ -103,7 +104,12 @@ impl Admin {
 
     /// Sends a random change of an active channel, or none.
     fn change(&mut self, channel: &ChannelInfo, context: &mut Context<'_>) {
-        if context.calm || context.settings.admin_micros == 0 {
+        let (settings, partitions) = (context.settings, context.settings.partitions);
+        let grows = settings.queues.grows_from_micros.is_some_and(|from| context.now.0 >= from);
+        if grows && u32::try_from(channel.partitions.len()).is_ok_and(|count| count < partitions) {
+            return context.send(None, Request::AddPartitions { name: channel.name.clone(), partitions });
+        }
+        if context.calm || settings.admin_micros == 0 {
             return;
         }
         let name = channel.name.clone();
@@ -139,7 +145,8 @@ fn creation(name: String, context: &mut Context<'_>) -> Request {
         replicas = Some(1);
         context.asked_for_one_replica = true;
     }
-    let (partitions, segment_bytes) = (settings.partitions, Some(settings.segment_bytes));
+    let (queues, segment_bytes) = (&settings.queues, Some(settings.segment_bytes));
+    let partitions = if queues.grows_from_micros.is_some() { 1 } else { settings.partitions };
     let Kept { records, age_ms, bytes } = settings.kept;
     let limits = [
         (Setting::RetentionRecords, records.map(|records| records.to_string())),
@@ -153,9 +160,13 @@ fn creation(name: String, context: &mut Context<'_>) -> Request {
     let has_limits = !context.calm && !context.chance.one_in(3);
     let limits =
         limits.into_iter().filter_map(|(setting, limit)| Some((setting, limit.filter(|_| has_limits)?)));
+    let flags =
+        [(Setting::DeliveryDelay, queues.has_delays), (Setting::RetentionFinished, queues.removes_finished)];
+    let flags =
+        flags.into_iter().filter(|(_, is_set)| *is_set).map(|(setting, _)| (setting, "true".to_owned()));
     Request::Create {
         channel: NewChannel { name, partitions, replicas, segment_bytes },
-        settings: limits.collect(),
+        settings: limits.chain(flags).collect(),
     }
 }
 

@@ -3,8 +3,9 @@
 use bytes::Bytes;
 use tidelog_wire::batch::{Batch, Codec, ProducerStamp};
 use tidelog_wire::ids::{ProducerId, TimestampMs};
-use tidelog_wire::records::{BatchBuilder, BuilderLimits};
+use tidelog_wire::records::{BatchBuilder, BuilderLimits, DELIVER_AT};
 
+use super::Context;
 use crate::chance::Chance;
 
 /// Number of keys in a compacted channel.
@@ -12,19 +13,40 @@ const KEYS: u64 = 12;
 /// The earliest timestamp of a record.
 const TIME_MS: i64 = 1_700_000_000_000;
 
-/// Creates a batch of `producer` with up to six records, starting with `sequence`.
-///
-/// With `has_keys`, each record has one of a few keys. Some of these records have no value: they delete their key.
-#[must_use]
-pub(super) fn batch(
-    producer: ProducerId,
-    sequence: i32,
+/// What the records of a run have besides a value.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Shape {
+    /// Each record has one of a few keys. Some of these records have no value: they delete their key.
     has_keys: bool,
-    chance: &mut Chance,
-) -> Option<Batch> {
+    /// Most records have a delivery time near this one.
+    due_near: Option<TimestampMs>,
+}
+
+impl Shape {
+    pub(super) fn of(context: &Context<'_>) -> Self {
+        let (settings, queues) = (context.settings, &context.settings.queues);
+        let has_keys =
+            settings.tombstones_ms.is_some() || queues.groups.iter().any(|group| group.orders_by_key);
+        Self { has_keys, due_near: queues.has_delays.then_some(context.wall) }
+    }
+}
+
+/// A delivery time: none, one that many records share, one that has passed, or any in the next two seconds.
+fn delivery_time(now: TimestampMs, chance: &mut Chance) -> Option<i64> {
+    match chance.below(6) {
+        0 => None,
+        1 | 2 => Some((now.get() / 1_000 + 2) * 1_000),
+        3 => Some(now.get() - chance.below(300).cast_signed()),
+        _ => Some(now.get() + chance.below(2_000).cast_signed()),
+    }
+}
+
+/// Creates a batch of `producer` with up to six records, starting with `sequence`.
+#[must_use]
+pub(super) fn batch(producer: ProducerId, sequence: i32, shape: Shape, chance: &mut Chance) -> Option<Batch> {
     build(
         ProducerStamp { id: producer, epoch: 0, first_sequence: sequence },
-        (6, has_keys),
+        (6, shape),
         TimestampMs(TIME_MS),
         chance,
     )
@@ -32,15 +54,15 @@ pub(super) fn batch(
 
 /// As [`batch`], for a transaction. It has one or two records, so two batches often have the same sequence numbers.
 #[must_use]
-pub(super) fn transactional(producer: ProducerStamp, has_keys: bool, chance: &mut Chance) -> Option<Batch> {
+pub(super) fn transactional(producer: ProducerStamp, shape: Shape, chance: &mut Chance) -> Option<Batch> {
     // Sequence numbers repeat, and batches with nothing but tombstones must differ too.
     let time = TimestampMs(TIME_MS + chance.below(1 << 30).cast_signed());
-    Some(build(producer, (2, has_keys), time, chance)?.in_transaction())
+    Some(build(producer, (2, shape), time, chance)?.in_transaction())
 }
 
 fn build(
     producer: ProducerStamp,
-    (records_max, has_keys): (u64, bool),
+    (records_max, Shape { has_keys, due_near }): (u64, Shape),
     time: TimestampMs,
     chance: &mut Chance,
 ) -> Option<Batch> {
@@ -50,8 +72,10 @@ fn build(
         let key = has_keys.then(|| format!("key {}", chance.below(KEYS)));
         let value = chance.draw().to_le_bytes().repeat(usize::try_from(chance.between(1, words_max)).ok()?);
         let value = (!has_keys || !chance.one_in(5)).then_some(value.as_slice());
+        let due = due_near.and_then(|now| delivery_time(now, chance)).map(|time| time.to_string());
+        let header = due.as_ref().map(|time| (DELIVER_AT.as_bytes(), Some(time.as_bytes())));
         // A batch of six small records is never full.
-        let _taken = builder.push(time, key.as_deref().map(str::as_bytes), value, &[]).ok()?;
+        let _taken = builder.push(time, key.as_deref().map(str::as_bytes), value, header.as_slice()).ok()?;
     }
     builder.build(Some(producer)).ok()
 }

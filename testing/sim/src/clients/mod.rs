@@ -12,6 +12,8 @@
 //! | `auditor` | reads committed records and offsets |
 //! | `member` | a member of a consumer group, with either protocol |
 //! | `group_tool` | reads and resets the offsets of these groups |
+//! | `worker` | a worker of a share group, native or with sessions |
+//! | `queue_admin` | configures, subscribes and describes a share group |
 //! | `admin` | creates, deletes and trims channels; changes users |
 //! | `bookmarks` | sets cursors |
 //! | `guest` | a user whose permission comes and goes |
@@ -26,15 +28,18 @@ mod guest;
 mod member;
 mod producer;
 pub mod protocol;
+mod queue_admin;
 mod reader;
 mod serve;
+mod serve_queues;
 mod serve_transactions;
 mod transactor;
+mod worker;
 
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
-use tidelog_wire::ids::{LogId, NodeId};
+use tidelog_wire::ids::{LogId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{ChannelInfo, ChannelState};
 
 use self::connections::Connections;
@@ -52,8 +57,10 @@ use group_tool::GroupTool;
 use guest::Guest;
 use member::{Member, Protocol};
 use producer::Producer;
+use queue_admin::QueueAdmin;
 use reader::Reader;
 use transactor::{Role, Transactor};
+use worker::Worker;
 
 /// While a run lingers, clients wake this many times less often, so that the groups hibernate.
 const RESTING: u64 = 1_000;
@@ -83,6 +90,8 @@ pub(crate) struct Clients {
 struct Context<'a> {
     id: ClientId,
     now: Micros,
+    /// The time that a correct clock shows.
+    wall: TimestampMs,
     chance: &'a mut Chance,
     nodes: &'a [NodeId],
     settings: &'a Settings,
@@ -165,6 +174,12 @@ impl Clients {
         if settings.transactions.clients > 0 {
             all.push(Box::<Auditor>::default());
         }
+        for group in &settings.queues.groups {
+            all.push(Box::new(QueueAdmin::new(group)));
+            for number in 0..settings.queues.workers {
+                all.push(Box::new(Worker::new(group, number % 2 == 1)));
+            }
+        }
         let numbered = all.into_iter().zip(0..).map(|(client, id)| (ClientId(id), (client, chance.fork(id))));
         Self { all: numbered.collect() }
     }
@@ -206,6 +221,7 @@ impl World {
         let mut context = Context {
             id,
             now: self.schedule.now(),
+            wall: self.processes.wall(),
             chance,
             nodes: &nodes,
             settings: &self.settings,

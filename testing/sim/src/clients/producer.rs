@@ -17,7 +17,7 @@ use tidelog_wire::ids::{LogId, NodeId, ProducerId};
 use tidelog_wire::protocol::{ChannelInfo, ChannelState};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::batches::{batch, corrupted};
+use super::batches::{Shape, batch, corrupted};
 use super::protocol::{Call, Request, Response, Topic, is_gone, leader_in};
 use super::{Client, Context};
 use crate::chance::Chance;
@@ -213,8 +213,8 @@ impl Producer {
             if queue.batches.len() >= settings.in_flight || !is_for_all && u64::from(*partition) != chosen {
                 continue;
             }
-            let (sequence, has_keys) = (queue.next_sequence, settings.tombstones_ms.is_some());
-            let Some(batch) = batch(producer, sequence, has_keys, context.chance) else { continue };
+            let sequence = queue.next_sequence;
+            let Some(batch) = batch(producer, sequence, Shape::of(context), context.chance) else { continue };
             queue.next_sequence += batch.count().cast_signed();
             let (name, made) = (BatchName { producer, sequence }, context.now);
             queue.batches.push_back(Pending { batch, name, made, state: State::New, may_be_stored: false });

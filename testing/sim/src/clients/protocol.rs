@@ -10,14 +10,16 @@ use tidelog_wire::kafka::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, ErrorCode, JoinGroupRequest,
     JoinGroupResponse, SyncGroupRequest,
 };
-use tidelog_wire::protocol::{AccessRequest, ChannelInfo, NewChannel};
+use tidelog_wire::protocol::{
+    AccessRequest, AcknowledgeType, Acquired, ChannelInfo, NewChannel, ShareGroupInfo, TakeRequest,
+};
 use tidelog_wire::records::TransactionEnd;
 
 /// The user whose permission comes and goes. All other clients are administrators.
 pub(crate) const GUEST: &str = "guest";
 
 /// The name of a channel.
-pub(super) fn channel_name(number: u64) -> String {
+pub(crate) fn channel_name(number: u64) -> String {
     format!("channel-{number}")
 }
 
@@ -65,6 +67,10 @@ pub(crate) enum Request {
         name: String,
         generation: Generation,
     },
+    AddPartitions {
+        name: String,
+        partitions: u32,
+    },
     Trim {
         log: LogId,
         start: Offset,
@@ -83,6 +89,57 @@ pub(crate) enum Request {
     /// A request about the consumer group of this name.
     Group(String, GroupRequest),
     Transaction(TransactionRequest),
+    /// A request about the share group of this name.
+    Queue(String, QueueRequest),
+}
+
+/// A request of a worker, or of the operator of its group.
+#[derive(Clone, Debug)]
+pub(crate) enum QueueRequest {
+    Configure(Vec<(&'static str, String)>),
+    Subscribe {
+        channel: String,
+    },
+    Describe,
+    /// With `logs`, the session of the connection takes records of these. Otherwise a native worker asks.
+    Take {
+        request: TakeRequest,
+        logs: Option<Vec<LogId>>,
+    },
+    /// Without a `token`, for the session of the connection.
+    Acknowledge {
+        log: LogId,
+        token: Option<u64>,
+        kinds: Vec<(Offset, AcknowledgeType)>,
+    },
+    EndSession,
+}
+
+/// The result of a take.
+#[derive(Debug)]
+pub struct Delivery {
+    /// `None` for a session.
+    pub(crate) token: Option<u64>,
+    pub(crate) logs: Vec<Handed>,
+    /// The errors of other logs.
+    pub(crate) errors: Vec<BrokerError>,
+}
+
+/// The records of one log that a take has locked.
+#[derive(Debug)]
+pub(crate) struct Handed {
+    pub(crate) log: LogId,
+    pub(crate) acquired: Vec<Acquired>,
+    pub(crate) batches: Vec<Bytes>,
+}
+
+impl Handed {
+    /// Each offset with its number of deliveries.
+    pub(crate) fn offsets(&self) -> impl Iterator<Item = (Offset, u32)> {
+        self.acquired.iter().flat_map(|range| {
+            (range.first.get()..=range.last.get()).map(|offset| (Offset(offset), range.deliveries))
+        })
+    }
 }
 
 /// A request of a transactional producer, or of a consumer of its results.
@@ -224,6 +281,10 @@ pub enum Response {
     Heard(ConsumerGroupHeartbeatResponse),
     /// The committed offsets, by partition.
     Offsets(BTreeMap<i32, Position>),
+    /// The records that a worker has locked.
+    Taken(Delivery),
+    /// A share group, if it exists.
+    Described(Option<Box<ShareGroupInfo>>),
 }
 
 impl Response {

@@ -26,6 +26,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use super::protocol::{
     Call, GUEST, GroupRequest, Position, Request, Response, Sender, Share, Topic, TransactionRequest,
 };
+use super::serve_queues::{self, ShareSession};
 use super::serve_transactions;
 use crate::environment::processes::Process;
 use crate::node::Report;
@@ -41,7 +42,7 @@ pub(super) async fn serve(
     mut calls: UnboundedReceiver<Arc<Call>>,
 ) {
     let pipeline = ProducePipeline::new(Arc::clone(&broker));
-    let session = Arc::<TransactionSession>::default();
+    let session = Arc::<(TransactionSession, ShareSession)>::default();
     let guest = broker.serve_as(Principal::User(GUEST.to_owned()));
     let (to_respond, mut begun) = unbounded_channel();
     let receiving = async {
@@ -96,7 +97,7 @@ async fn produce(
 
 async fn execute(
     broker: &Broker,
-    session: &TransactionSession,
+    (session, share_session): &(TransactionSession, ShareSession),
     request: &Request,
 ) -> Result<Response, BrokerError> {
     match request {
@@ -123,6 +124,7 @@ async fn execute(
             created.await?.pop().transpose()?;
         }
         Request::Delete { name, generation } => drop(broker.delete_channel(name, Some(*generation)).await?),
+        Request::AddPartitions { name, partitions } => broker.set_partitions(name, *partitions).await?,
         Request::Trim { log, start } => drop(broker.trim(*log, *start).await?),
         Request::Cursor { log, name, place } => broker.set_cursor(*log, name.clone(), *place).await?,
         Request::Access(change) => drop(broker.access(change.clone()).await?),
@@ -134,13 +136,16 @@ async fn execute(
             return fetch(broker, (*log, *from), true, Isolation::Committed).await;
         }
         Request::Transaction(request) => return serve_transactions::execute(broker, session, request).await,
+        Request::Queue(group, request) => {
+            return Box::pin(serve_queues::execute(broker, share_session, (group, request))).await;
+        }
         Request::Produce { .. } => unreachable!("the pipeline of the connection takes them"),
     }
     Ok(Response::Done)
 }
 
 /// Responses are small here.
-struct Unlimited;
+pub(super) struct Unlimited;
 
 impl ResponseBudget for Unlimited {
     async fn grow(&mut self, _: usize) {}

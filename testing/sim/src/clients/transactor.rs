@@ -21,7 +21,7 @@ use tidelog_wire::protocol::{ChannelInfo, ChannelState};
 use tidelog_wire::records::TransactionEnd;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::batches::transactional;
+use super::batches::{Shape, transactional};
 use super::protocol::{
     Call, Position, Request, Response, TransactionRequest, Write, Writer, is_gone, leader_in,
 };
@@ -276,7 +276,7 @@ impl Transactor {
             let (channel, _) = self.channels.values().find(|(_, logs)| logs.contains(log))?;
             let sequence = self.sequences.entry(*log).or_default();
             let stamp = ProducerStamp { id, epoch, first_sequence: *sequence };
-            let batch = transactional(stamp, context.settings.tombstones_ms.is_some(), context.chance)?;
+            let batch = transactional(stamp, Shape::of(context), context.chance)?;
             *sequence += batch.count().cast_signed();
             let content = xxh3_64(batch.chain_input());
             context.oracles.generation_isolation.sent(*log, content);

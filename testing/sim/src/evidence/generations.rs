@@ -2,7 +2,7 @@
 
 use tidelog_consensus::apply::catalogue::channel::Channel;
 use tidelog_consensus::core::Committed;
-use tidelog_consensus::entry::{Command, LogCommand, MetaCommand, decode};
+use tidelog_consensus::entry::{Command, LogCommand, MetaCommand, Setting, decode};
 use tidelog_consensus::outcome::Outcome;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ProducerId};
@@ -11,6 +11,9 @@ use super::requests::content;
 use crate::coverage::Seen;
 use crate::oracle::Result;
 use crate::world::World;
+
+/// The settings that limit what a channel keeps, whatever its queues do.
+const LIMITS: [Setting; 3] = [Setting::RetentionRecords, Setting::RetentionMs, Setting::RetentionBytes];
 
 impl World {
     /// Records a channel that the catalogue of a node contains.
@@ -50,7 +53,7 @@ impl World {
         } else if let Outcome::ChannelsCreated(created) = outcome
             && let Ok(Some(Command::Meta(command))) = decode(group, &committed.entry)
             && let MetaCommand::CreateChannels { settings, .. } = command.plain()
-            && !settings.is_empty()
+            && LIMITS.iter().any(|limit| settings.get(*limit).is_some())
         {
             created.iter().flatten().for_each(|generation| self.oracles.log_start.limited(*generation));
         } else if *outcome == Outcome::SegmentEnded {

@@ -6,6 +6,7 @@
 
 mod coverage;
 mod generations;
+mod queues;
 mod requests;
 mod segments;
 mod transactions;
@@ -249,6 +250,7 @@ impl World {
 
     /// The core of a node demands effects. None of them is executed yet.
     pub(crate) fn record_demands(&mut self, node: NodeId, demands: Demands) -> Result<(), Violation> {
+        self.record_proposer(node);
         self.coverage.add(Seen::FedTogether, u64::from(demands.inputs > 1));
         for (replica, halt) in &demands.halts {
             self.halted(node, *replica, halt.group, &halt.reason)?;
@@ -414,6 +416,7 @@ impl World {
                 self.record_compaction(command.as_ref(), outcome)?;
                 if let Some(command) = command.as_ref().filter(|_| is_first) {
                     self.record_transactions(group, command, outcome)?;
+                    self.record_queues(committed, command, outcome)?;
                 }
             }
         }
@@ -467,6 +470,7 @@ impl World {
         for node in self.node_ids() {
             self.check_known_damage(node)?;
             self.record_open_transactions(node)?;
+            self.record_stored_queues(node)?;
             let statuses = self.nodes.get(&node).map(SimNode::statuses).unwrap_or_default();
             let asleep = statuses.iter().filter(|status| status.hibernated);
             let asleep: BTreeSet<GroupId> = asleep.map(|status| status.group).collect();

@@ -74,6 +74,7 @@ impl World {
                 generation = self.record_generation(call.node, topic);
             }
             Request::Group(..) => self.doubt_if_overtaken(&call),
+            Request::Queue(_, request) => self.record_queue_request(&call, request),
             _ => {}
         }
         self.served.insert(call.number, Served { call, began, generation });
@@ -96,6 +97,7 @@ impl World {
 
     /// A node drops the unfinished requests of one connection, or of all.
     pub(crate) fn record_dropped(&mut self, node: NodeId, connection: Option<u64>) {
+        connection.into_iter().for_each(|number| self.oracles.queues.holders.ends_session(number));
         let is_dropped =
             |call: &Call| call.node == node && connection.is_none_or(|only| only == call.connection);
         let dropped: Vec<_> = self.served.extract_if(.., |_, served| is_dropped(&served.call)).collect();
@@ -131,6 +133,9 @@ impl World {
                 )
             });
         }
+        if let Request::Queue(group, request) = &call.request {
+            self.record_queue_response((call, served.began), (group, request), response)?;
+        }
         match (&call.request, response) {
             (Request::Metadata { name }, _) => drop(self.record_generation(call.node, name)),
             (Request::Group(group, request), _) => self.record_group(&served, (group, request), response)?,
@@ -152,6 +157,9 @@ impl World {
             (_, Response::Produced(batches)) => {
                 let errors = batches.iter().filter_map(|batch| batch.result.as_ref()?.as_ref().err());
                 errors.into_iter().try_for_each(|error| self.record_error(call.node, error))?;
+            }
+            (_, Response::Taken(delivery)) => {
+                delivery.errors.iter().try_for_each(|error| self.record_error(call.node, error))?;
             }
             (_, Response::Failed(error)) => self.record_error(call.node, error)?,
             (_, _) => {}

@@ -12,7 +12,7 @@ use tidelog_consensus::apply::{Catalogue, EXPIRY_MS};
 use tidelog_consensus::entry::Want;
 use tidelog_consensus::placement::refuse_removal;
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation};
-use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, ReplicaId};
 
 use super::FaultEnd;
 use super::second_machine::SecondMachine;
@@ -69,7 +69,7 @@ impl World {
                 self.chance.between(200_000, 900_000)
             }
             Focus::LateApply => {
-                self.hang_apply();
+                self.hang_apply(300_000);
                 self.chance.between(100_000, 600_000)
             }
             Focus::Installations => {
@@ -80,7 +80,13 @@ impl World {
                 self.advance_clocks();
                 300_000
             }
+            Focus::Queues if self.settings.queues.apply_hangs => {
+                // Longer than a leader waits for its entry.
+                self.hang_apply(2_100_000);
+                self.chance.between(2_000_000, 4_000_000)
+            }
             Focus::RefusedOperations
+            | Focus::Queues
             | Focus::Transactions
             | Focus::NewGroups
             | Focus::OnlyReplicas
@@ -105,6 +111,24 @@ impl World {
         }
     }
 
+    /// Whether the run keeps the clock of a node right.
+    pub(crate) fn has_right_clock(&self, node: NodeId) -> bool {
+        self.settings.queues.right_clocks_from.is_some_and(|first| node >= first)
+    }
+
+    /// After the faults of a run with queues and wrong clocks, all clocks show the latest time that any of them has shown.
+    /// Otherwise records could wait for weeks.
+    pub(crate) fn align_clocks(&mut self) {
+        if self.settings.focus != Some(Focus::Queues) || self.settings.queues.right_clocks_from.is_some() {
+            return;
+        }
+        let ahead_ms = self.oracles.log_start.highest_error_ms().max(0);
+        for (node, state) in &self.nodes {
+            state.ahead_ms.store(ahead_ms, Ordering::Relaxed);
+            self.oracles.log_start.clock(*node, ahead_ms);
+        }
+    }
+
     /// Makes the disk of a random node refuse one write to a log. This halts one replica for a moment.
     fn refuse_write(&mut self) {
         let nodes = self.node_ids();
@@ -115,10 +139,10 @@ impl World {
     }
 
     /// The state machines of a random node do nothing for a while, as if their writes waited for the disk.
-    fn hang_apply(&mut self) {
+    fn hang_apply(&mut self, micros_min: u64) {
         let nodes = self.node_ids();
         let node = self.chance.pick(&nodes);
-        let length = self.chance.between(300_000, 3_000_000);
+        let length = self.chance.between(micros_min, 3_000_000);
         if let Some(running) = node.and_then(|node| self.running(node)).map(|running| running.process.number)
         {
             self.processes.hang(running, "apply", length);
@@ -132,6 +156,20 @@ impl World {
             let delay = self.chance.between(2_000, 40_000);
             self.schedule.after(delay, Event::FaultEnd(FaultEnd::KillAgain { node: leader }));
         }
+    }
+
+    /// A queue has fixed a batch of dead letters for `target`. In some runs the leader of that log dies soon, before or after
+    /// the batch is committed. It may lead the queue, too.
+    pub(crate) fn disturb_letters(&mut self, target: LogId) {
+        let one_in = self.settings.queues.letters_fail_one_in;
+        if self.calm || one_in == 0 || !self.chance.one_in(one_in) {
+            return;
+        }
+        let catalogue = self.newest_catalogue();
+        let group = catalogue.and_then(|known| known.channel_of(target.generation)?.group(target.partition));
+        let Some((node, _)) = group.and_then(|group| self.leader(group)) else { return };
+        let delay = self.chance.below(4 * self.settings.network.delay_micros + 2 * self.settings.disk_micros);
+        self.schedule.after(delay, Event::FaultEnd(FaultEnd::KillAgain { node }));
     }
 
     /// The first node has created a group on these nodes. In some runs the power fails while they start

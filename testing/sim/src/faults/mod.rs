@@ -116,6 +116,7 @@ impl World {
                 let length = self.chance.between(100_000, most);
                 process.inspect(|process| self.processes.pause(*process, length));
             }
+            FaultKind::JumpClock if self.has_right_clock(node) => return false,
             FaultKind::JumpClock => {
                 let far = self.chance.one_in(2);
                 let ahead = clock_error(&mut self.chance, far);

@@ -19,6 +19,8 @@ const OVERHEAD_BYTES: u64 = 80 + 48 + 24 + 64;
 #[derive(Debug, Default)]
 pub(crate) struct LogStart {
     asked: BTreeMap<LogId, Offset>,
+    /// The queues of a log with `retention.finished` have finished the records below this offset.
+    finished: BTreeMap<LogId, Offset>,
     kept: Kept,
     /// The generations whose channel has these limits.
     limited: BTreeSet<Generation>,
@@ -45,6 +47,24 @@ impl LogStart {
     pub(crate) fn clock(&mut self, node: NodeId, ahead_ms: i64) {
         let highest = self.ahead_ms.entry(node).or_insert(ahead_ms);
         *highest = ahead_ms.max(*highest);
+    }
+
+    /// The highest error that any clock has had.
+    pub(crate) fn highest_error_ms(&self) -> i64 {
+        self.ahead_ms.values().copied().max().unwrap_or(0)
+    }
+
+    /// The latest time that the cluster may have agreed on, if a correct clock shows `now`.
+    pub(crate) fn latest_time(&self, now: TimestampMs) -> TimestampMs {
+        let mut errors: Vec<i64> = self.ahead_ms.values().copied().collect();
+        errors.sort_unstable();
+        let ahead = errors.iter().rev().nth(usize::from(!self.is_small));
+        ahead.map_or(TimestampMs(i64::MIN), |ahead| TimestampMs(now.get().saturating_add(*ahead)))
+    }
+
+    /// The queues of `log` have finished the records below `start`, and its channel does not keep such records.
+    pub(crate) fn finished(&mut self, log: LogId, start: Offset) {
+        self.finished.insert(log, start);
     }
 
     /// Records an append up to offset `end`.
@@ -81,7 +101,8 @@ impl LogStart {
         now: TimestampMs,
     ) -> Result<()> {
         let highest = self.asked.get(&log).copied().unwrap_or(first).max(first);
-        let may_expire = start <= highest || start <= self.expired(log, now);
+        let may_expire =
+            start <= highest || Some(&start) <= self.finished.get(&log) || start <= self.expired(log, now);
         holds("records are deleted only on request", may_expire, || {
             format!(
                 "log {log} on node {node} starts at {start}, but the highest requested start is {highest}, and \
@@ -98,10 +119,7 @@ impl LogStart {
         let end = appended.keys().next_back().copied().unwrap_or_default();
         let by_count = self.kept.records.map(|kept| Offset(end.get().saturating_sub(kept)));
         let by_age = self.kept.age_ms.and_then(|kept| {
-            let mut errors: Vec<i64> = self.ahead_ms.values().copied().collect();
-            errors.sort_unstable();
-            let ahead = errors.iter().rev().nth(usize::from(!self.is_small))?;
-            let time = now.get().saturating_add(*ahead).saturating_sub(kept);
+            let time = self.latest_time(now).get().saturating_sub(kept);
             // Append times never fall.
             appended.iter().take_while(|(_, (at, _))| at.get() < time).last().map(|(end, _)| *end)
         });

@@ -32,6 +32,7 @@
 //! | [`log_start`] | records are deleted only on request |
 //! | [`compaction`] | a compacted log has the last record of each key |
 //! | [`transactions`] | a transaction is visible completely and once, or not at all |
+//! | [`queues`] | a record is delivered until it is accepted or given up, and never after a confirmed accept |
 //! | [`broker::delivery`] | a batch that its producer reports as delivered is stored |
 //! | [`broker::committed_offsets`] | an acknowledged commit is never lost or undone |
 //! | [`broker::membership`] | a member keeps its place and its partitions during its session |
@@ -53,6 +54,7 @@ pub(crate) mod history;
 pub(crate) mod log_start;
 pub(crate) mod monotonic_reads;
 pub(crate) mod offset_density;
+pub(crate) mod queues;
 pub(crate) mod raft;
 pub(crate) mod sealed_segments;
 pub(crate) mod segments;
@@ -123,6 +125,7 @@ pub(crate) struct Oracles {
     pub(crate) membership: broker::membership::Membership,
     pub(crate) permissions: broker::permissions::Permissions,
     pub(crate) transactions: transactions::Transactions,
+    pub(crate) queues: queues::Queues,
 }
 
 impl Oracles {
@@ -159,12 +162,14 @@ impl Oracles {
         Ok(next.unwrap_or(from))
     }
 
-    /// Checks that a client has sent a batch to `log`, or that the end of a transaction has put it there.
+    /// Checks that a client has sent a batch to `log`, or that the end of a transaction has put it there. Dead letters
+    /// have their own checker.
     ///
     /// # Errors
     /// Neither is true.
     pub(crate) fn origin(&self, node: NodeId, log: LogId, read: &history::Read) -> Result<()> {
         match read.step {
+            None if self.queues.has_letters(log) => Ok(()),
             // A disk may have interrupted a `Finish` that no replica has applied yet.
             Some(TransactionStep::End(_)) if read.first >= self.continuation.end(log) => Ok(()),
             Some(TransactionStep::End(record)) => {

@@ -1,8 +1,8 @@
 //! Runs that concentrate on one kind of trouble.
 //!
 //! Some failures matter only in a certain moment, such as a power failure between two steps of a new
-//! group. In a run with all kinds of faults, the moment is rare, and other faults hide the effect. So about
-//! half of the seeds have a [`Focus`]: it repeats one kind of trouble, and leaves out most others.
+//! group. In a run with all kinds of faults, the moment is rare, and other faults hide the effect. So
+//! most seeds have a [`Focus`]: it repeats one kind of trouble, and leaves out most others.
 //!
 //! Not here: the trouble itself (`crate::faults`).
 
@@ -52,11 +52,13 @@ pub enum Focus {
     Zones,
     /// Producers commit and abort many transactions, while leaders change and requests are late.
     Transactions,
+    /// Workers of share groups accept, release and reject records, stall and die.
+    Queues,
 }
 
 impl Focus {
     /// All kinds.
-    pub const ALL: [Self; 20] = [
+    pub const ALL: [Self; 21] = [
         Self::RefusedOperations,
         Self::NewGroups,
         Self::OnlyReplicas,
@@ -77,14 +79,15 @@ impl Focus {
         Self::Recreation,
         Self::Zones,
         Self::Transactions,
+        Self::Queues,
     ];
 }
 
 impl Settings {
-    /// Gives about half of the runs a focus.
+    /// Gives most runs a focus. Those with work queues are chosen among the others.
     pub(super) fn focused(self, mut chance: Chance) -> Self {
         // Those about the broker are for one of five of the other runs.
-        let [of_nodes @ .., _, _, _, _, _, _] = Focus::ALL;
+        let [of_nodes @ .., _, _, _, _, _, _, _] = Focus::ALL;
         let of_broker = [Focus::Groups, Focus::Groups, Focus::CutOff, Focus::FullDisks, Focus::Recreation];
         let focus = match chance.one_in(3) {
             true => chance.pick(&of_nodes),
@@ -177,6 +180,7 @@ impl Settings {
             }
             Focus::Zones => self.spread_over_zones(chance),
             Focus::Transactions => self.run_transactions(chance),
+            Focus::Queues => unreachable!("`with_queues` chooses these runs"),
             Focus::Groups | Focus::CutOff | Focus::FullDisks | Focus::Recreation => {
                 self.trouble_broker(focus, chance);
             }

@@ -1,24 +1,22 @@
 //! The channel around the copied logs: its settings, cursors and consumer groups.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use serde::Serialize;
 use tidelog_client::{
-    ChannelOptions, ChannelStart, ChannelState, Client, ClientError, ErrorCode, NewChannel,
+    ChannelOptions, ChannelStart, ChannelState, Client, ClientError, ErrorCode, NewChannel, SettingInfo,
 };
 use tidelog_consensus::apply::catalogue::CommittedLog;
 use tidelog_consensus::apply::{Catalogue, ConsumerGroup, Marks, Positions};
-use tidelog_consensus::entry::{CommittedOffset, Replication, Settings};
+use tidelog_consensus::entry::{CommittedOffset, Replication, Setting, Settings};
 use tidelog_engine::replica::LogConfig;
-use tidelog_wire::ids::{Chain, Generation, LogId, Offset};
+use tidelog_wire::ids::{Chain, Generation, Offset};
 use tidelog_wire::protocol::Commit;
 
+use super::changes::{PAUSE, TRIES_MAX, configure};
+use super::queues::{CopiedQueues, HELD, Scope, holds_retention, set_queues};
+use super::target::{Copied, Copies};
 use crate::error::{CliError, Result};
-
-/// Attempts to create or change a channel, and the pause between two of them.
-const TRIES_MAX: u32 = 40;
-const PAUSE: Duration = Duration::from_millis(250);
 
 /// A channel that will be created like its source.
 pub(in crate::commands) struct Template {
@@ -26,6 +24,9 @@ pub(in crate::commands) struct Template {
     replicas: Option<u32>,
     segment_bytes: u64,
     settings: Vec<(String, String)>,
+    has_delays: bool,
+    /// Whether it has [`HELD`] until its share groups are back.
+    holds_retention: bool,
 }
 
 impl Template {
@@ -47,24 +48,39 @@ impl Template {
             segment_bytes: known
                 .map_or(LogConfig::SEGMENT_BYTES_DEFAULT, |(_, channel)| channel.segment_bytes),
             settings: known.map(|(_, channel)| as_text(&channel.settings)).unwrap_or_default(),
+            has_delays: known.is_some_and(|(_, channel)| channel.settings.delays()),
+            holds_retention: catalogue.is_some_and(|catalogue| holds_retention(catalogue, generation)),
         }
     }
 
+    /// The settings of the source, or with `is_unfinished` those of a copy that lacks its share groups.
+    fn settings(&self, is_unfinished: bool) -> Vec<(String, String)> {
+        let mut settings = self.settings.clone();
+        if is_unfinished && self.holds_retention {
+            settings.retain(|(setting, _)| setting != HELD.0);
+            settings.push((HELD.0.to_owned(), HELD.1.to_owned()));
+        }
+        settings
+    }
+
     /// Compares the channel with this name, which existed before, with its source. Returns the settings that
-    /// differ. With `corrects`, it changes them if the cluster allows that.
-    pub(in crate::commands) async fn compare(&self, client: &Client, corrects: bool) -> Result<Vec<String>> {
+    /// differ. With `corrects`, it changes them if the cluster allows that. `is_copy` is false for the source itself.
+    pub(in crate::commands) async fn compare(
+        &self,
+        client: &Client,
+        corrects: bool,
+        is_copy: bool,
+    ) -> Result<Vec<String>> {
         let (name, mut differences) = (&self.name, Vec::new());
         let own =
             client.settings(name).await?.into_iter().filter(|setting| setting.is_set && setting.can_change);
         let own: BTreeMap<String, String> = own.map(|setting| (setting.name, setting.value)).collect();
-        let set: Vec<_> = self
-            .settings
-            .iter()
-            .filter(|(setting, value)| own.get(setting) != Some(value))
-            .cloned()
-            .collect();
+        let is_held = own.get(HELD.0).is_some_and(|value| value == HELD.1);
+        let wanted = self.settings(is_copy && (corrects || is_held));
+        let set: Vec<_> =
+            wanted.iter().filter(|(setting, value)| own.get(setting) != Some(value)).cloned().collect();
         let reset: Vec<_> =
-            own.into_keys().filter(|own| !self.settings.iter().any(|(setting, _)| setting == own)).collect();
+            own.into_keys().filter(|own| !wanted.iter().any(|(setting, _)| setting == own)).collect();
         let is_corrected = corrects
             && (set.is_empty() && reset.is_empty()
                 || match configure(client, name, &set, &reset).await {
@@ -100,23 +116,6 @@ pub(in crate::commands) fn as_text(settings: &Settings) -> Vec<(String, String)>
     own.map(|(setting, value)| (setting.name().to_owned(), setting.text(value))).collect()
 }
 
-/// Sets and resets settings. A second change has no further effect, so it repeats one whose answer is lost.
-pub(in crate::commands) async fn configure(
-    client: &Client,
-    name: &str,
-    set: &[(String, String)],
-    reset: &[String],
-) -> std::result::Result<(), ClientError> {
-    let mut tries = 0;
-    loop {
-        tries += 1;
-        match client.configure_channel(name, None, set.to_vec(), reset.to_vec()).await {
-            Err(error) if tries < TRIES_MAX && error.may_have_committed() => tokio::time::sleep(PAUSE).await,
-            done => return done,
-        }
-    }
-}
-
 /// Creates the channel, unless an interrupted command has done it. `begins` has the first offset of each
 /// partition, and the chain there.
 pub(in crate::commands) async fn create(
@@ -129,10 +128,14 @@ pub(in crate::commands) async fn create(
         let known = client.metadata(Some(vec![template.name.clone()])).await?;
         if let Some(channel) = known.channels.iter().find(|channel| channel.state == ChannelState::Active) {
             let (found, expected) = (channel.partitions.len(), begins.len());
-            if found == expected {
-                return Ok(Created { generation: channel.generation, is_new: false });
+            if found != expected {
+                return Err(CliError::OtherPartitions { channel: template.name.clone(), found, expected });
             }
-            return Err(CliError::OtherPartitions { channel: template.name.clone(), found, expected });
+            let delays = |own: &SettingInfo| own.name == Setting::DeliveryDelay.name() && own.value == "true";
+            if template.has_delays && !client.settings(&template.name).await?.iter().any(delays) {
+                return Err(CliError::WithoutDelays { channel: template.name.clone() });
+            }
+            return Ok(Created { generation: channel.generation, is_new: false });
         }
         let nodes = u32::try_from(known.nodes.len()).unwrap_or(u32::MAX);
         let new = NewChannel {
@@ -150,7 +153,7 @@ pub(in crate::commands) async fn create(
         };
         let options = ChannelOptions {
             start: ChannelStart::Restored(begins.clone()),
-            settings: template.settings.clone(),
+            settings: template.settings(true),
         };
         match client.create_channel_with(new, options).await {
             Ok((generation, _)) => return Ok(Created { generation, is_new: true }),
@@ -162,43 +165,46 @@ pub(in crate::commands) async fn create(
     }
 }
 
-/// The cursors and consumer groups that were set.
+/// The cursors and groups that were set.
 #[derive(Debug, Default, Serialize)]
 pub(in crate::commands) struct Positioned {
     pub(in crate::commands) cursors: usize,
     /// Consumer groups that have a commit now for each copied log for which the source had one.
     pub(in crate::commands) consumer_groups: usize,
-    /// Consumer groups whose offsets could not be set, with the reason.
+    #[serde(flatten)]
+    pub(in crate::commands) queues: CopiedQueues,
+    /// Consumer groups and share groups that could not be set, with the reason.
     pub(in crate::commands) failed_groups: Vec<String>,
 }
 
 impl Positioned {
-    /// One line for each consumer group without its offsets.
+    /// One line for each group without its offsets, and for each note.
     pub(in crate::commands) fn failures(&self) -> String {
-        self.failed_groups.iter().map(|failed| format!("\nnot copied: {failed}")).collect()
+        let notes = self.queues.queue_notes.iter().map(|note| format!("\nnote: {note}"));
+        self.failed_groups.iter().map(|failed| format!("\nnot copied: {failed}")).chain(notes).collect()
     }
 }
 
 /// Sets the cursors and the commits of consumer groups of all copied logs, at most to their ends. Leaves each one
 /// alone that exists already, because clients may have moved it. So a repeated call sets those that are missing.
-/// `catalogue` is that of the source. `logs` has the channel, the new log and its end for each log of the source.
+/// Then it copies the share groups. `catalogue` is that of the source.
 pub(in crate::commands) async fn set_positions(
     client: &Client,
     catalogue: Option<&Catalogue>,
     positions: &[Positions],
-    logs: &BTreeMap<LogId, (String, LogId, Offset)>,
+    (logs, scope): (&Copies, Scope),
 ) -> Result<Positioned> {
     let mut set = Positioned::default();
     for positions in positions {
         for (log, Marks { cursors, .. }) in
             positions.marks.iter().filter(|(_, marks)| !marks.cursors.is_empty())
         {
-            let Some((channel, here, end)) = logs.get(log) else { continue };
+            let Some(Copied { channel, log: here, offsets }) = logs.get(log) else { continue };
             let known = client.cursors(channel, *here).await?;
             for (name, offset) in
                 cursors.iter().filter(|(name, _)| !known.iter().any(|known| known.name == **name))
             {
-                client.set_cursor(channel, *here, name, (*offset).min(*end)).await?;
+                client.set_cursor(channel, *here, name, (*offset).min(offsets.end)).await?;
                 set.cursors += 1;
             }
         }
@@ -213,15 +219,12 @@ pub(in crate::commands) async fn set_positions(
             }
         }
     }
+    set.queues = set_queues(client, (catalogue, positions), (logs, scope), &mut set.failed_groups).await?;
     Ok(set)
 }
 
 /// The commits of a consumer group for the copies of its logs.
-fn commits_of(
-    group: &ConsumerGroup,
-    catalogue: Option<&Catalogue>,
-    logs: &BTreeMap<LogId, (String, LogId, Offset)>,
-) -> Vec<Commit> {
+fn commits_of(group: &ConsumerGroup, catalogue: Option<&Catalogue>, logs: &Copies) -> Vec<Commit> {
     let mut commits = BTreeMap::new();
     // The offsets are ordered by generation, so the newest one of a partition wins.
     for (log, committed) in &group.offsets {
@@ -232,9 +235,10 @@ fn commits_of(
             CommittedLog::Current | CommittedLog::Deleted | CommittedLog::Forgotten => None,
         });
         for (log, offset) in continued.into_iter().chain([(*log, position.unwrap_or_default())]) {
-            let Some((_, here, end)) = logs.get(&log) else { continue };
+            let Some(Copied { log: here, offsets, .. }) = logs.get(&log) else { continue };
             // A negative number is no position in a log, so it stays as it is.
-            let CommittedOffset(offset) = position.map_or(committed.offset, |_| offset.min(*end).into());
+            let CommittedOffset(offset) =
+                position.map_or(committed.offset, |_| offset.min(offsets.end).into());
             let metadata = committed.metadata.clone();
             commits.insert(*here, Commit { log: *here, offset, metadata });
         }

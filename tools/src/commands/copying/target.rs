@@ -1,5 +1,7 @@
 //! The partition that receives records.
 
+use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use tidelog_client::{ChannelInfo, Client, ClientError};
@@ -24,6 +26,17 @@ pub(in crate::commands) enum Of {
     All,
     Leader,
 }
+
+/// The copy of a log.
+#[derive(Clone, Debug)]
+pub(in crate::commands) struct Copied {
+    pub(in crate::commands) channel: String,
+    pub(in crate::commands) log: LogId,
+    pub(in crate::commands) offsets: Range<Offset>,
+}
+
+/// The copies, by the log of their source.
+pub(in crate::commands) type Copies = BTreeMap<LogId, Copied>;
 
 /// The partition that receives the records.
 #[derive(Clone)]

@@ -1,4 +1,4 @@
-//! `group delete`: deletes one consumer group, or all that have no members.
+//! `group delete`: deletes one group, or all consumer groups that have no members.
 //!
 //! The coordinator checks the members again when it deletes a group. So a group that gets a member after the
 //! list was made stays.
@@ -6,6 +6,7 @@
 use serde_json::json;
 use tidelog_client::Client;
 
+use super::queues;
 use crate::concurrently::each;
 use crate::error::{CliError, Result};
 use crate::output::{Output, printable};
@@ -19,7 +20,12 @@ const NAMED_MAX: usize = 20;
 pub(super) async fn one(client: &Client, name: String, output: &Output) -> Result<()> {
     // The deletion of a missing group succeeds, so that the client can repeat it.
     if client.consumer_group(&name).await?.is_none() {
-        return Err(CliError::NoGroup { name });
+        if queues::find(client, &name).await?.is_none() {
+            return Err(CliError::NoGroup { name });
+        }
+        client.delete_share_group(&name, None).await?;
+        output.show(&printable(&format!("deleted share group {name}")), &json!({ "group": name }));
+        return Ok(());
     }
     client.delete_consumer_group(&name).await?;
     output.show(&format!("deleted consumer group {name}"), &json!({ "group": name }));

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use serde_json::json;
 use tidelog_client::{Client, ConsumerGroupInfo, ConsumerMemberInfo, GroupLagDetail, PartitionLag};
 
-use super::{behind, channel_names};
+use super::{behind, channel_names, queues};
 use crate::error::{CliError, Result};
 use crate::output::{Output, or_dash, or_unknown, printable, row, table, with};
 
@@ -16,7 +16,10 @@ use crate::output::{Output, or_dash, or_unknown, printable, row, table, with};
 const NO_END: &str = "its leader did not answer: see `tidelog health`";
 
 pub(super) async fn describe(client: &Client, name: String, output: &Output) -> Result<()> {
-    let Some(group) = client.consumer_group(&name).await? else { return Err(CliError::NoGroup { name }) };
+    let Some(group) = client.consumer_group(&name).await? else {
+        let Some(group) = queues::find(client, &name).await? else { return Err(CliError::NoGroup { name }) };
+        return queues::describe(client, &name, group, output).await;
+    };
     let Some(GroupLagDetail { lag, partitions }) = client.group_lag(&name).await? else {
         return Err(CliError::NoGroup { name });
     };

@@ -1,22 +1,29 @@
-//! `group list`: all consumer groups with their lag.
+//! `group list`: all consumer groups with their lag, and all share groups.
 //!
 //! A node measures the lag of all groups at intervals. The names come from the coordinators, so that the list
 //! shows every change that was made before. A group that is newer than the measurement has an unknown lag.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use serde_json::json;
-use tidelog_client::{Client, ConsumerGroupSummary, GroupLag, GroupLags};
+use tidelog_client::{Client, ConsumerGroupSummary, GroupLag, GroupLags, ShareGroupSummary};
 
-use super::behind;
+use super::{behind, queues};
 use crate::error::{CliError, Result};
 use crate::output::{Output, or_unknown, row, table};
+
+/// Longest wait for the share groups if a coordinator has not answered. They need a majority.
+const SHARE_GROUPS_WAIT: Duration = Duration::from_secs(2);
 
 pub(super) async fn list(client: &Client, output: &Output) -> Result<()> {
     let GroupLags { groups: lags, complete } = client.group_lags().await?;
     // A coordinator that has just been missed would delay the list until its timeout.
     let current = if complete { client.consumer_groups().await.ok() } else { None };
-    let complete = current.is_some();
+    let wait = if current.is_some() { Duration::MAX } else { SHARE_GROUPS_WAIT };
+    let shared = tokio::time::timeout(wait, client.share_groups()).await;
+    let shared = shared.ok().and_then(|found| queues::or_none(found).ok());
+    let complete = current.is_some() && shared.is_some();
     let measured =
         |GroupLag { name, state, members, .. }: GroupLag| ConsumerGroupSummary { name, state, members };
     let groups = current.unwrap_or_else(|| lags.iter().cloned().map(measured).collect());
@@ -29,7 +36,13 @@ pub(super) async fn list(client: &Client, output: &Output) -> Result<()> {
             json!({ "group": name, "state": state, "members": members, "lag": lag, "lag_seconds": seconds }),
         );
     }
-    let text = table(&["group", "state", "members", "lag", "behind"], rows);
-    output.show(&text, &json!({ "groups": listed, "complete": complete }));
+    let mut text = table(&["group", "state", "members", "lag", "behind"], rows);
+    if let Some(shared) = shared.as_ref().filter(|shared| !shared.is_empty()) {
+        let rows = shared.iter().map(|group| row(&[&group.name, &group.channels.join(", ")]));
+        text = format!("{text}\n\n{}", table(&["share group", "channels"], rows));
+    }
+    let view = |group: &ShareGroupSummary| json!({ "group": group.name, "channels": group.channels });
+    let shared = shared.map(|shared| shared.iter().map(view).collect::<Vec<_>>());
+    output.show(&text, &json!({ "groups": listed, "share_groups": shared, "complete": complete }));
     if complete { Ok(()) } else { Err(CliError::GroupsMissing) }
 }

@@ -1,4 +1,6 @@
-//! `group reset`: shows the new offsets of a consumer group, or sets them with `--apply`.
+//! `group reset`: shows the new offsets of a group, or sets them with `--apply`.
+//!
+//! The committed offset of a share group is that of its first unfinished record.
 
 use std::collections::BTreeMap;
 
@@ -7,17 +9,44 @@ use tidelog_client::{Client, Start};
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::OffsetSpec;
 
-use super::{Reset, channel_names, offsets_at};
+use super::{Reset, channel_names, offsets_at, queues};
 use crate::error::{CliError, Result};
 use crate::output::{Output, or_dash, row, table};
+
+enum Kind {
+    Consumer,
+    Share,
+}
+
+/// A group before its reset.
+struct Found {
+    kind: Kind,
+    members: usize,
+    committed: BTreeMap<LogId, Option<Offset>>,
+}
+
+/// A name without a group stands for a new consumer group.
+async fn find(client: &Client, name: &str) -> Result<Found> {
+    if let Some(group) = client.consumer_group(name).await? {
+        let committed = group.partitions.iter().map(|partition| (partition.log, partition.committed));
+        return Ok(Found {
+            kind: Kind::Consumer,
+            members: group.members.len(),
+            committed: committed.collect(),
+        });
+    }
+    let Some(group) = queues::find(client, name).await? else {
+        return Ok(Found { kind: Kind::Consumer, members: 0, committed: BTreeMap::new() });
+    };
+    let known = group.queues.iter().map(|queue| (queue.log, Some(queue.start)));
+    let committed = known.chain(group.unknown.iter().map(|log| (*log, None))).collect();
+    Ok(Found { kind: Kind::Share, members: group.members.len(), committed })
+}
 
 /// Plans the reset, and carries it out with `--apply`.
 pub(super) async fn reset(client: &Client, reset: Reset, output: &Output) -> Result<()> {
     let Reset { name, to, channel, partition, apply } = reset;
-    let group = client.consumer_group(&name).await?;
-    let (members, known) = group.map_or((0, Vec::new()), |group| (group.members.len(), group.partitions));
-    let committed: BTreeMap<LogId, Option<Offset>> =
-        known.into_iter().map(|partition| (partition.log, partition.committed)).collect();
+    let Found { kind, members, committed } = find(client, &name).await?;
     let mut chosen: Vec<(String, LogId)> = match channel {
         // The group may not exist yet.
         Some(channel) => {
@@ -28,7 +57,9 @@ pub(super) async fn reset(client: &Client, reset: Reset, output: &Output) -> Res
             };
             logs.into_iter().map(|log| (channel.clone(), log)).collect()
         }
-        None if committed.is_empty() => return Err(CliError::NoGroup { name }),
+        None if committed.is_empty() && matches!(kind, Kind::Consumer) => {
+            return Err(CliError::NoGroup { name });
+        }
         None => {
             let names = channel_names(client).await?;
             let named = committed.keys().map(|log| Some((names.get(&log.generation)?.clone(), *log)));
@@ -39,7 +70,10 @@ pub(super) async fn reset(client: &Client, reset: Reset, output: &Output) -> Res
     let offsets = targets(client, &chosen, to).await?;
     if apply {
         let offsets: Vec<(LogId, Offset)> = offsets.iter().map(|(log, to)| (*log, *to)).collect();
-        client.set_consumer_offsets(&name, &offsets).await?;
+        match kind {
+            Kind::Consumer => client.set_consumer_offsets(&name, &offsets).await?,
+            Kind::Share => client.reset_queues(&name, &offsets).await?,
+        }
     }
     let (mut rows, mut steps) = (Vec::new(), Vec::new());
     for (channel, log) in chosen {

@@ -4,8 +4,8 @@
 //! 2. It creates the channel. Its logs begin at the offsets and with the chains of the source.
 //! 3. It copies the batches with their offsets, so the chain after each one is that of the source
 //!    ([`copying`]).
-//! 4. It compares the chains of all replicas, and sets cursors and the offsets of consumer groups, if the
-//!    directories have them.
+//! 4. It compares the chains of all replicas, and sets cursors, the offsets of consumer groups and share groups,
+//!    if the directories have them.
 //!
 //! Damage in the source stops the import unless it may be skipped. Then the offsets of lost records stay free,
 //! so that no consumer takes another record for one of them. The chain differs from there on, so
@@ -20,7 +20,7 @@ use tokio::sync::mpsc;
 
 use super::reading::{Contents, Skipped, read_all};
 use super::source::{Begin, Source};
-use crate::commands::copying::{self, History, Of, Positioned, Target, Template, WINDOW};
+use crate::commands::copying::{self, Copied, History, Of, Positioned, Scope, Target, Template, WINDOW};
 use crate::commands::status::view::shown;
 use crate::error::{CliError, Result};
 use crate::output::{Answer, row, table};
@@ -69,10 +69,11 @@ impl Answer for ImportedChannel {
             records => format!("\nomitted: {records} records of aborted or unfinished transactions"),
         };
         format!(
-            "{}\nimported into channel {}, and verified by chain on all replicas; also {cursors} cursors and \
-             {consumer_groups} consumer groups{failed}{skipped}{aborted}",
+            "{}\nimported into channel {}, and verified by chain on all replicas; also {cursors} cursors, \
+             {consumer_groups} consumer groups and {} share groups{failed}{skipped}{aborted}",
             table(&head, rows),
-            self.channel
+            self.channel,
+            self.positions.queues.share_groups
         )
     }
 }
@@ -102,7 +103,7 @@ pub(super) async fn import(
         let compared = target.prove(copied.end, copied.chain, Of::All).await?;
         let start = start.min(copied.end);
         client.trim(&channel, log, start).await?;
-        logs.insert(from, (channel.clone(), log, copied.end));
+        logs.insert(from, Copied { channel: channel.clone(), log, offsets: start..copied.end });
         all.skipped.extend(contents.skipped);
         all.aborted += contents.aborted;
         partitions.push(ImportedLog {
@@ -116,8 +117,13 @@ pub(super) async fn import(
         });
     }
     bar.finish_and_clear();
-    let positions =
-        copying::set_positions(client, source.catalogue.as_ref(), &source.positions, &logs).await?;
+    let positions = copying::set_positions(
+        client,
+        source.catalogue.as_ref(),
+        &source.positions,
+        (&logs, Scope::default()),
+    )
+    .await?;
     let Contents { skipped, aborted } = all;
     Ok(ImportedChannel { channel, partitions, positions, skipped, aborted })
 }

@@ -105,7 +105,9 @@ impl Copier {
             });
         }
         let is_empty = !partitions.iter().any(Partition::has_records);
-        let differences = if is_new { Vec::new() } else { template.compare(client, is_empty).await? };
+        let is_copy = !(self.is_own && partitions.iter().any(|one| one.saved.log == one.target.log));
+        let differences =
+            if is_new { Vec::new() } else { template.compare(client, is_empty, is_copy).await? };
         Ok((partitions, differences))
     }
 

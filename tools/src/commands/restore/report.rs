@@ -5,7 +5,7 @@ use tidelog_archive::{ArchiveId, BackupName};
 use tidelog_wire::ids::{LogId, NodeId, Offset};
 
 use super::transactions::Ended;
-use crate::commands::copying::{Positioned, RestoredAccess};
+use crate::commands::copying::{Copied, Positioned, RestoredAccess};
 use crate::error::{CliError, Result};
 use crate::output::{Answer, Ranges, row, table};
 
@@ -21,6 +21,8 @@ pub(super) struct Restored {
     pub(super) left_out: Vec<String>,
     /// `None` if the archive shows no transaction.
     transactions: Option<Transactions>,
+    /// Why a record may be finished in its queue, and yet have no letter in the dead-letter channel.
+    may_lack_dead_letters: Option<&'static str>,
     #[serde(flatten)]
     positions: Positioned,
     #[serde(flatten)]
@@ -66,9 +68,9 @@ fn as_text<S: serde::Serializer>(log: &LogId, out: S) -> Result<S::Ok, S::Error>
 
 impl RestoredLog {
     /// Where the cursors and commits of its source go.
-    pub(super) fn position(&self) -> (LogId, (String, LogId, Offset)) {
-        let [_, end] = self.offsets;
-        (self.from, (self.channel.clone(), self.log, end))
+    pub(super) fn position(&self) -> (LogId, Copied) {
+        let [start, end] = self.offsets;
+        (self.from, Copied { channel: self.channel.clone(), log: self.log, offsets: start..end })
     }
 }
 
@@ -99,7 +101,8 @@ impl Restored {
         self.access.quotas = restored;
     }
 
-    /// Decides whether the restore is complete. `why_torn` is why even a complete one may have torn a transaction.
+    /// Decides whether the restore is complete. `why_torn` is why even a complete one may have torn a transaction,
+    /// or separated a record from its dead letter.
     pub(super) fn finish(&mut self, has_transactions: bool, why_torn: Option<&'static str>) -> Result<()> {
         self.partitions.sort_by_key(|log| log.from);
         let (gaps, others) = (self.partitions.iter().map(|log| log.lost.len()).sum(), self.missing.len());
@@ -111,6 +114,10 @@ impl Restored {
         // Users, permissions and quotas are no part of a transaction.
         let lacks_data = gaps > 0 || others > self.access.failed_access.len();
         let may_be_torn = why_torn.or(lacks_data.then_some("the restore is not complete"));
+        let queues = &self.positions.queues;
+        let removed =
+            queues.lacks_unfinished.then_some("records that were unfinished are no longer in the archive");
+        self.may_lack_dead_letters = may_be_torn.or(removed).filter(|_| queues.has_letters);
         let ended = ended.or(has_transactions.then(Ended::default));
         self.transactions = ended.map(|ended| Transactions { ended, may_be_torn });
         if self.complete { Ok(()) } else { Err(CliError::PartlyRestored { gaps, others }) }
@@ -139,12 +146,15 @@ impl Answer for Restored {
                     }),
             );
         }
+        lines.extend(self.may_lack_dead_letters.map(|why| format!("DEAD LETTERS MAY BE MISSING: {why}")));
+        lines.extend(self.positions.queues.queue_notes.iter().map(|note| format!("note: {note}")));
+        let share_groups = self.positions.queues.share_groups;
         let (Positioned { cursors, consumer_groups, .. }, RestoredAccess { users, rules, .. }) =
             (&self.positions, &self.access);
         let verdict =
             if self.complete { "restored, and verified by chain" } else { "NOT COMPLETE; restored the rest" };
         lines.push(format!(
-            "{verdict}; also {cursors} cursors, {consumer_groups} consumer groups, {users} users and {rules} permissions"
+            "{verdict}; also {cursors} cursors, {consumer_groups} consumer groups, {share_groups} share groups, {users} users and {rules} permissions"
         ));
         if self.access.quotas > 0 {
             lines.push(format!("{} quotas are in effect again", self.access.quotas));

@@ -18,7 +18,7 @@ use crate::admin::problem::Problem;
 const PREVIEW_ROWS: usize = 100;
 
 fn page(name: &str, title: &str) -> Page {
-    let above = [("Consumer groups", link("groups", &[])), (name, link("group", &[("name", name)]))];
+    let above = [("Groups", link("groups", &[])), (name, link("group", &[("name", name)]))];
     Page::new(format!("{title}: {name}")).fixed(heading(&above, title, &html! {}))
 }
 

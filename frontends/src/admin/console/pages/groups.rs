@@ -1,4 +1,4 @@
-//! The list of consumer groups, and one of them with its members and its lag.
+//! The list of all groups, and one consumer group with its members and its lag.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,7 +15,9 @@ use crate::admin::operations::{self, GroupDetail};
 use crate::admin::problem::Problem;
 
 pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
-    let GroupLags { mut groups, complete } = operations::groups(&visit.visitor).await?;
+    let (lags, queues) =
+        tokio::join!(operations::groups(&visit.visitor), operations::share_groups(&visit.visitor));
+    let GroupLags { mut groups, complete } = lags?;
     let matches = widgets::matcher(visit);
     groups.retain(|group| matches(&group.name));
     // An unknown lag may be the highest.
@@ -48,14 +50,16 @@ pub(super) async fn list(visit: &Visit) -> Result<Page, Problem> {
     let blank =
         if complete { "There is no consumer group that you may see." } else { "No consumer group is known." };
     let list = html! {
+        (section("Consumer groups", ""))
         @if !complete { (Tone::Warn.notice("Some coordinators did not answer, so consumer groups may be missing.")) }
         (table("Consumer groups", &columns, &rows, widgets::blank(visit, blank)))
         (pager.links())
     };
-    Ok(Page::new("Consumer groups")
-        .fixed(widgets::heading(&[], "Consumer groups", &html! {}))
-        .fixed(widgets::filter(visit, "Name of a consumer group", &html! {}))
-        .live("list", list))
+    Ok(Page::new("Groups")
+        .fixed(widgets::heading(&[], "Groups", &html! {}))
+        .fixed(widgets::filter(visit, "Name of a group", &html! {}))
+        .live("list", list)
+        .live("share-groups", super::share_groups::list(visit, queues?)))
 }
 
 pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
@@ -75,7 +79,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         a.button.danger href=(link("delete-group", &[("name", name)])) { "Delete" }
     };
     Ok(Page::new(name)
-        .fixed(widgets::heading(&[("Consumer groups", link("groups", &[]))], name, &actions))
+        .fixed(widgets::heading(&[("Groups", link("groups", &[]))], name, &actions))
         .live("facts", facts)
         .live("members", members(visit, &group.info))
         .live("partitions", partitions(visit, &group)))

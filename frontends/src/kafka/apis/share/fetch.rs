@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
-use tidelog_broker::{Broker, BrokerError, ChannelRef, Later, Parcel, TakeLimits, Worker};
+use tidelog_broker::{Broker, BrokerError, ChannelRef, Later, Parcel, TakeLimits, TakenRecords, Worker};
 use tidelog_wire::access::Operation;
 use tidelog_wire::fields::TEXT_BYTES_MAX;
 use tidelog_wire::ids::{ChannelUuid, LogId, Offset};
@@ -92,7 +92,13 @@ async fn fetch(
         };
         let logs = logs_of(broker, &places, &mut partitions);
         let all: Vec<LogId> = logs.keys().copied().collect();
-        let taken = broker.queues().take((group, &session.worker), &all, limits, budget).await;
+        let mut has_closed = client.has_closed.subscribe();
+        let taken = tokio::select! {
+            biased;
+            // The wait of a dead worker would keep its locks, and take further records along.
+            _ = has_closed.wait_for(|has_closed| *has_closed) => Ok(TakenRecords::default()),
+            taken = broker.queues().take((group, &session.worker), &all, limits, budget) => taken,
+        };
         let failed = |error: BrokerError| all.iter().map(|log| (*log, Err(error.clone()))).collect();
         for (log, result) in taken.map_or_else(failed, |taken| taken.logs) {
             if let Some(place) = logs.get(&log) {

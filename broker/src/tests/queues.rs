@@ -1,0 +1,460 @@
+//! Work queues on a real node. The simulation has them under faults.
+
+use std::collections::BTreeMap;
+
+use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::protocol::{
+    AccessRequest, AcknowledgeType, Acknowledgement, QueueInfo, QueueRequest, QueueStep,
+};
+use tidelog_wire::records::{DELIVER_AT, Record, Records};
+
+use super::*;
+use crate::test_node::{TIMEOUT, acl, begin_transaction, change_access};
+use AcknowledgeType::{Accept, Reject, Renew};
+
+const NAME: &str = "mail";
+const RELEASE: AcknowledgeType = AcknowledgeType::Release { delay_ms: None };
+const LETTERS: (&str, &str) = ("errors.deadletterqueue.topic.name", "letters");
+const COPIES: (&str, &str) = ("errors.deadletterqueue.copy.record.enable", "true");
+
+/// The channel `jobs`, and the group `mail`, which begins at its first record.
+struct Jobs {
+    node: TestNode,
+    broker: Arc<Broker>,
+    log: LogId,
+}
+
+impl Jobs {
+    async fn start(of_group: &[(&str, &str)]) -> Self {
+        Self::with(LIMITS, &[], of_group).await
+    }
+
+    async fn with(limits: Limits, of_channel: &[(&str, &str)], of_group: &[(&str, &str)]) -> Self {
+        let node = TestNode::start().await;
+        let broker = node.broker(limits);
+        let log = create(&broker, "jobs", of_channel).await;
+        let jobs = Self { node, broker, log };
+        jobs.configure(&[&[("share.auto.offset.reset", "earliest")], of_group].concat()).await.unwrap();
+        jobs.broker.queues().subscribe(NAME, "jobs", Vec::new()).await.unwrap();
+        jobs
+    }
+
+    async fn configure(&self, settings: &[(&str, &str)]) -> Result<(), BrokerError> {
+        let changes = settings.iter().map(|(name, value)| ((*name).to_owned(), Some((*value).to_owned())));
+        self.broker.queues().configure(NAME, changes.collect(), false).await
+    }
+
+    /// Continues with a broker that has nothing in memory, as the next leader does.
+    fn fail_over(&mut self) {
+        self.broker.begin_stop();
+        self.broker = self.node.broker(*self.broker.limits());
+    }
+
+    /// Appends one compressed batch of keys and delivery times.
+    async fn append(
+        &self,
+        records: impl IntoIterator<Item = (&str, Option<String>)>,
+    ) -> Result<(), BrokerError> {
+        let mut builder = BatchBuilder::new(Codec::Lz4, BuilderLimits::default());
+        for (key, time) in records {
+            let headers: Vec<_> =
+                time.iter().map(|time| (DELIVER_AT.as_bytes(), Some(time.as_bytes()))).collect();
+            assert_eq!(
+                builder.push(TimestampMs(0), Some(key.as_bytes()), Some(b"value"), &headers),
+                Ok(Pushed::Taken)
+            );
+        }
+        self.broker.produce(self.log, builder.build(None).unwrap().into_bytes()).await.map(drop)
+    }
+
+    async fn append_plain(&self, count: usize) {
+        self.append(std::iter::repeat_n(("key", None), count)).await.unwrap();
+    }
+
+    /// The offsets that `worker` gets, with their deliveries.
+    async fn take_within(&self, worker: &Worker, records_max: usize, wait: Duration) -> Vec<(u64, u32)> {
+        let limits = TakeLimits { records_max, bytes_max: 1 << 20, wait, asks_in_turn: false };
+        let taken = self
+            .broker
+            .queues()
+            .take((NAME, worker), &[self.log], limits, &mut Counted::default())
+            .await
+            .unwrap();
+        let Some((_, parcel)) = taken.logs.into_iter().next() else { return Vec::new() };
+        let Parcel { batches, acquired, .. } = parcel.unwrap();
+        let each = acquired.iter().flat_map(|range| {
+            (range.first.get()..=range.last.get()).map(|offset| (offset, range.deliveries))
+        });
+        let each: Vec<_> = each.collect();
+        assert!(
+            records(batches)
+                .iter()
+                .map(|record| record.offset.get())
+                .eq(each.iter().map(|(offset, _)| *offset))
+        );
+        each
+    }
+
+    async fn take(&self, worker: &Worker, records_max: usize) -> Vec<(u64, u32)> {
+        self.take_within(worker, records_max, PROMPT).await
+    }
+
+    async fn is_empty(&self) -> bool {
+        self.take_within(&worker(0), 1, Duration::ZERO).await.is_empty()
+    }
+
+    async fn acknowledge(
+        &self,
+        worker: &Worker,
+        (first, last): (u64, u64),
+        kind: AcknowledgeType,
+    ) -> Result<(), BrokerError> {
+        let all = vec![Acknowledgement { first: Offset(first), last: Offset(last), kind }];
+        self.broker.queues().acknowledge((NAME, worker), self.log, all).await
+    }
+
+    async fn until(&self, holds: impl Fn(&QueueInfo) -> bool) -> QueueInfo {
+        let (handle, deadline) = (self.node.handle(), self.broker.shared.effects.after(TIMEOUT));
+        loop {
+            let catalogue = handle.catalogue();
+            let queue = catalogue.share_groups().of_channel("jobs").next().unwrap();
+            let key = tidelog_consensus::entry::queues::QueueKey { log: self.log, queue };
+            let info = self.broker.queue_state(&handle, &catalogue, (key, GROUP)).unwrap().info;
+            if holds(&info) {
+                return info;
+            }
+            assert!(!self.broker.shared.effects.has_passed(deadline), "{info:?}");
+            self.broker.shared.effects.sleep(Duration::from_millis(5)).await;
+        }
+    }
+
+    async fn letters(&self, log: LogId) -> Vec<(Option<Bytes>, BTreeMap<String, String>)> {
+        let text = |bytes: &Bytes| String::from_utf8(bytes.to_vec()).unwrap();
+        let letter = |record: Record| {
+            (
+                record.value,
+                record
+                    .headers
+                    .iter()
+                    .map(|header| (text(&header.key), text(header.value.as_ref().unwrap())))
+                    .collect(),
+            )
+        };
+        records(fetched(&self.broker, fetch(log, 0)).await.unwrap().batches).into_iter().map(letter).collect()
+    }
+}
+
+async fn create(broker: &Broker, name: &str, settings: &[(&str, &str)]) -> LogId {
+    let settings = broker.new_settings(settings.iter().copied(), None).unwrap();
+    let created = broker.create_channels(vec![new(name)], ChannelStart::Continue, &settings).await.unwrap();
+    LogId { generation: created[0].as_ref().unwrap().generation, partition: Partition(0) }
+}
+
+fn records(batches: Vec<Bytes>) -> Vec<Record> {
+    let batches = batches.into_iter().map(|bytes| AnyBatch::parse(bytes, BatchLimits::CAP).unwrap());
+    batches.flat_map(|batch| Records::of(batch).unwrap().map(Result::unwrap)).collect()
+}
+
+fn worker(token: u64) -> Worker {
+    Worker::with_token(token)
+}
+
+fn is_lost(result: &Result<(), BrokerError>) -> bool {
+    matches!(result, Err(BrokerError::LockLost { .. }))
+}
+
+#[tokio::test]
+async fn one_record_stays_locked_while_100_000_behind_it_are_finished() {
+    let jobs = Jobs::start(&[("share.record.lock.duration.ms", "600000")]).await;
+    for _ in 0..11 {
+        jobs.append_plain(9_091).await;
+    }
+    assert_eq!(jobs.take(&worker(1), 1).await, [(0, 1)]);
+    let mut next = 1;
+    while next <= 100_000 {
+        let taken = jobs.take(&worker(2), 5_000).await;
+        assert!(taken.len() < 2_000 && taken[0] == (next, 1), "the group has 2,000 locks");
+        next += u64::try_from(taken.len()).unwrap();
+        jobs.acknowledge(&worker(2), (taken[0].0, next - 1), Accept).await.unwrap();
+    }
+    let info = jobs.until(|_| true).await;
+    assert_eq!((info.start, info.locked, info.unfinished()), (Offset(0), 1, 1));
+}
+
+#[tokio::test]
+async fn acknowledgements_succeed_or_fail_together_and_only_for_the_holder() {
+    let mut jobs = Jobs::start(&[]).await;
+    jobs.append_plain(5).await;
+    assert_eq!(jobs.take(&worker(1), 2).await, [(0, 1), (1, 1)]);
+    assert_eq!(jobs.take(&worker(2), 1).await, [(2, 1)]);
+    assert!(is_lost(&jobs.acknowledge(&worker(1), (0, 2), Accept).await), "the lock of another worker");
+    assert!(is_lost(&jobs.acknowledge(&worker(1), (3, 3), Accept).await), "a record that nobody has got");
+    let both = [Accept, RELEASE].map(|kind| Acknowledgement { first: Offset(0), last: Offset(0), kind });
+    let refused = jobs.broker.queues().acknowledge((NAME, &worker(1)), jobs.log, both.into()).await;
+    assert!(matches!(refused, Err(BrokerError::InvalidRequest { .. })));
+
+    jobs.fail_over();
+    jobs.acknowledge(&worker(1), (0, 0), Accept).await.unwrap();
+    jobs.acknowledge(&worker(1), (0, 0), Accept).await.expect("a repetition");
+    assert!(is_lost(&jobs.acknowledge(&worker(1), (0, 0), Renew).await));
+    jobs.acknowledge(&worker(1), (1, 1), RELEASE).await.unwrap();
+    assert_eq!(jobs.take(&worker(3), 10).await, [(1, 2), (3, 1), (4, 1)]);
+    assert!(is_lost(&jobs.acknowledge(&worker(1), (1, 1), RELEASE).await), "a late release");
+}
+
+#[tokio::test]
+async fn a_record_that_kills_its_workers_is_a_dead_letter_and_takes_no_neighbour_along() {
+    let jobs = Jobs::start(&[LETTERS, COPIES, ("share.delivery.count.limit", "2")]).await;
+    let letters = create(&jobs.broker, "letters", &[]).await;
+    jobs.append_plain(3).await;
+    // An earlier failure of its own does not make a neighbour the culprit.
+    jobs.take(&worker(1), 1).await;
+    jobs.acknowledge(&worker(1), (0, 0), RELEASE).await.unwrap();
+    let mut deliveries = Vec::new();
+    for _ in 0..4 {
+        let session = jobs.broker.queues().session(NAME).unwrap();
+        let taken = jobs.take(&session, 10).await;
+        if taken.iter().all(|(offset, _)| *offset != 1) {
+            jobs.acknowledge(&session, (taken[0].0, taken[0].0), Accept).await.unwrap();
+        }
+        deliveries.push(taken);
+    }
+    assert_eq!(deliveries, [vec![(0, 2), (1, 1), (2, 1)], vec![(0, 3)], vec![(1, 2)], vec![(2, 2)]]);
+    assert_eq!(jobs.until(|info| info.unfinished() == 0).await.given_up, 1);
+    let [(value, headers)] = &jobs.letters(letters).await[..] else { panic!("one letter") };
+    assert_eq!(value.as_deref(), Some(&b"value"[..]));
+    let header = |name: &str| headers[&format!("__dlq.errors.{name}")].as_str();
+    assert_eq!(
+        ["topic", "partition", "offset", "group", "delivery.count"].map(header),
+        ["jobs", "0", "1", NAME, "2"]
+    );
+}
+
+#[tokio::test]
+async fn dead_records_wait_for_their_channel_and_outlast_the_log() {
+    let mut jobs = Jobs::start(&[LETTERS, COPIES]).await;
+    jobs.append_plain(3).await;
+    jobs.broker.produce(jobs.log, batch_of(&[&"x".repeat(5_000)])).await.unwrap();
+    jobs.take(&worker(1), 4).await;
+    jobs.acknowledge(&worker(1), (0, 3), Reject).await.unwrap();
+    let waiting = jobs.until(|info| info.trouble.is_some()).await;
+    assert!(waiting.dead == 4 && waiting.trouble.unwrap().contains("`letters` does not exist"));
+    jobs.broker.trim(jobs.log, Offset(1)).await.unwrap();
+
+    jobs.fail_over();
+    let letters = create(&jobs.broker, "letters", &[("max.message.bytes", "800")]).await;
+    jobs.until(|info| info.given_up == 4).await;
+    let letters = jobs.letters(letters).await;
+    let found: Vec<_> = letters
+        .iter()
+        .map(|(value, headers)| (headers["__dlq.errors.offset"].as_str(), value.is_some()))
+        .collect();
+    assert_eq!(
+        found,
+        [("0", false), ("1", true), ("2", true), ("3", false)],
+        "removed, copied, copied, too large"
+    );
+
+    let missing = jobs.broker.queues().retry(NAME, jobs.log, vec![Offset(0), Offset(2), Offset(9)]).await;
+    assert_eq!(missing, Ok(vec![Offset(0)]));
+    assert_eq!(jobs.take(&worker(2), 10).await, [(2, 1)]);
+}
+
+#[tokio::test]
+async fn a_back_off_survives_a_failover_and_a_session_does_not() {
+    let mut jobs =
+        Jobs::start(&[("share.release.backoff.mode", "fixed"), ("share.release.backoff.ms", "3600000")])
+            .await;
+    jobs.append_plain(2).await;
+    let session = jobs.broker.queues().session(NAME).unwrap();
+    jobs.take(&session, 2).await;
+    jobs.acknowledge(&session, (0, 0), RELEASE).await.unwrap();
+    jobs.fail_over();
+    assert_eq!(jobs.take(&worker(1), 10).await, [(1, 2)], "at once, because a failover is no failure");
+    assert!(jobs.is_empty().await);
+}
+
+#[tokio::test]
+async fn a_lock_expires_without_any_request() {
+    let jobs = Jobs::start(&[("share.record.lock.duration.ms", "1000")]).await;
+    jobs.append_plain(1).await;
+    jobs.take(&worker(1), 1).await;
+    jobs.until(|info| info.waiting == 1).await;
+    assert!(is_lost(&jobs.acknowledge(&worker(1), (0, 0), Accept).await));
+}
+
+#[tokio::test]
+async fn delayed_records_come_once_and_in_order_although_the_cache_is_small() {
+    let mut jobs =
+        Jobs::with(Limits { delayed_cached: 8, ..LIMITS }, &[("delivery.delay.enable", "true")], &[]).await;
+    let later = jobs.node.handle().append_time().get() + 3_600_000;
+    // Times in the past with many ties, and each tenth one in an hour.
+    let time =
+        |offset: u64| if offset % 10 == 3 { later } else { i64::try_from(offset * 37 % 23).unwrap() + 1 };
+    jobs.append((0..200).map(|offset| ("key", Some(time(offset).to_string())))).await.unwrap();
+    let mut got = Vec::new();
+    while got.len() < 180 {
+        let taken = jobs.take(&worker(1), 25).await;
+        assert!(!taken.is_empty(), "{got:?}");
+        for (offset, deliveries) in taken {
+            jobs.acknowledge(&worker(1), (offset, offset), Accept).await.unwrap();
+            got.push((offset, deliveries));
+        }
+        jobs.fail_over();
+    }
+    got.sort_unstable();
+    assert!(got.into_iter().eq((0..200).filter(|offset| offset % 10 != 3).map(|offset| (offset, 1))));
+    assert!(jobs.is_empty().await);
+    assert_eq!(jobs.until(|info| info.ready == 0).await.delayed, 20);
+    assert!(is_lost(&jobs.acknowledge(&worker(1), (3, 3), Accept).await), "it will still be delivered");
+    jobs.acknowledge(&worker(1), (4, 4), Accept).await.expect("a repetition");
+}
+
+/// Kafka's Java client 4.3 sometimes fetches once more than its program polls. It then held two suspects, and the innocent one
+/// became a dead letter, too.
+#[tokio::test]
+async fn a_session_that_fetches_ahead_holds_a_suspect_alone() {
+    let jobs = Jobs::start(&[]).await;
+    jobs.append_plain(4).await;
+    let [crashed, busy, free] = [(); 3].map(|()| jobs.broker.queues().session(NAME).unwrap());
+    assert_eq!(jobs.take(&crashed, 2).await, [(0, 1), (1, 1)]);
+    assert_eq!(jobs.take(&busy, 1).await, [(2, 1)]);
+    drop(crashed);
+    jobs.until(|info| info.locked == 1).await;
+    assert_eq!(jobs.take(&free, 10).await, [(0, 2)]);
+    assert_eq!(jobs.take_within(&free, 10, Duration::ZERO).await, []);
+    assert_eq!(jobs.take(&busy, 10).await, [(3, 1)]);
+    jobs.acknowledge(&free, (0, 0), Accept).await.unwrap();
+    assert_eq!(jobs.take(&free, 10).await, [(1, 2)]);
+}
+
+#[tokio::test]
+async fn a_delivery_time_is_checked_and_its_setting_never_changes() {
+    let jobs =
+        Jobs::with(LIMITS, &[("delivery.delay.enable", "true"), ("retention.ms", "3600000")], &[]).await;
+    let now = jobs.node.handle().append_time().get();
+    for time in ["", "-1", "1.5", "soon", &"9".repeat(19), &(now + 7_200_000).to_string()] {
+        let refused = jobs.append([("key", None), ("key", Some(time.to_owned()))]).await;
+        assert!(matches!(refused, Err(BrokerError::InvalidDeliveryTime { .. })), "{time}: {refused:?}");
+    }
+    assert!(jobs.is_empty().await);
+    create(&jobs.broker, "plain", &[]).await;
+    let set = || SettingChange::Set("true".to_owned());
+    for (name, change) in [("jobs", SettingChange::Reset), ("plain", set()), ("j*", set())] {
+        let changes = [("delivery.delay.enable".to_owned(), change)].into();
+        assert!(jobs.broker.change_settings(name, &changes, false).await.is_err(), "{name}");
+    }
+    assert!(jobs.configure(&[("share.order", "key")]).await.is_err());
+}
+
+#[tokio::test]
+async fn a_record_waits_for_an_earlier_one_with_its_key_also_at_the_next_leader() {
+    let mut jobs = Jobs::start(&[("share.order", "key")]).await;
+    jobs.append(["a", "b", "a", "a", "c"].map(|key| (key, None))).await.unwrap();
+    assert_eq!(jobs.take(&worker(1), 10).await, [(0, 1), (1, 1), (4, 1)]);
+    jobs.fail_over();
+    assert!(jobs.is_empty().await);
+    jobs.acknowledge(&worker(1), (0, 0), RELEASE).await.unwrap();
+    assert_eq!(jobs.take(&worker(2), 10).await, [(0, 2)]);
+    jobs.acknowledge(&worker(2), (0, 0), Reject).await.unwrap();
+    assert_eq!(jobs.take(&worker(3), 10).await, [(2, 1)]);
+}
+
+#[tokio::test]
+async fn only_logs_that_exist_at_the_subscription_begin_at_their_end() {
+    let mut jobs = Jobs::start(&[]).await;
+    jobs.append_plain(3).await;
+    assert!(
+        jobs.broker.queues().delete(NAME, None).await.is_err(),
+        "a new coordinator does not know the members"
+    );
+    while jobs.broker.queues().delete(NAME, None).await.is_err() {
+        jobs.broker.shared.effects.sleep(Duration::from_millis(50)).await;
+    }
+    jobs.broker.queues().subscribe(NAME, "jobs", Vec::new()).await.unwrap();
+    assert!(jobs.is_empty().await);
+
+    jobs.broker.configure_channel("jobs", None, Some(3), &BTreeMap::new()).await.unwrap();
+    jobs.log.partition = Partition(2);
+    jobs.append_plain(1).await;
+    assert_eq!(jobs.take(&worker(1), 10).await, [(0, 1)], "an added partition");
+    let reset = jobs.broker.queues().reset(NAME, vec![(jobs.log, Offset(0))]).await;
+    assert!(matches!(reset, Err(BrokerError::QueuesInUse { .. })), "{reset:?}");
+
+    jobs.broker.delete_channel("jobs", None).await.unwrap();
+    jobs.log = create(&jobs.broker, "jobs", &[]).await;
+    jobs.append_plain(1).await;
+    assert_eq!(jobs.take(&worker(1), 10).await, [(3, 1)], "a recreated channel");
+    assert_eq!(jobs.node.handle().readers().queues(GROUP).unwrap().read(|queues| queues.all().len()), 1);
+}
+
+#[tokio::test]
+async fn a_trim_wins_and_its_unfinished_records_are_counted() {
+    let jobs = Jobs::start(&[]).await;
+    jobs.append_plain(10).await;
+    jobs.take(&worker(1), 3).await;
+    jobs.acknowledge(&worker(1), (0, 0), Accept).await.unwrap();
+    jobs.acknowledge(&worker(1), (1, 2), RELEASE).await.unwrap();
+    jobs.broker.trim(jobs.log, Offset(8)).await.unwrap();
+    assert_eq!(jobs.take(&worker(1), 10).await, [(8, 1), (9, 1)]);
+    assert_eq!(jobs.until(|_| true).await.removed, 7);
+}
+
+#[tokio::test]
+async fn a_committed_queue_stops_before_an_open_transaction() {
+    let jobs = Jobs::start(&[("share.isolation.level", "read_committed")]).await;
+    jobs.append_plain(1).await;
+    begin_transaction(&jobs.broker, "billing", "jobs", "open").await;
+    jobs.append_plain(1).await;
+    assert_eq!(jobs.take(&worker(1), 10).await, [(0, 1)]);
+    // A new producer aborts the transaction, and leaves its own one open.
+    begin_transaction(&jobs.broker, "billing", "jobs", "open").await;
+    assert_eq!(jobs.take(&worker(1), 10).await, [(2, 1)]);
+}
+
+#[tokio::test]
+async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
+    let jobs = Jobs::start(&[]).await;
+    let eve = jobs.broker.serve_as(Principal::User("eve".to_owned()));
+    let (group, log) = (|| NAME.to_owned(), jobs.log);
+    let letters = vec![(LETTERS.0.to_owned(), LETTERS.1.to_owned())];
+    let queue = jobs.node.handle().catalogue().share_groups().of_channel("jobs").next().unwrap();
+    let requests = [
+        QueueRequest::Subscribe { group: group(), channel: "jobs".to_owned(), starts: Vec::new() },
+        QueueRequest::Acknowledge { group: group(), log, holder: 1, acknowledgements: Vec::new() },
+        QueueRequest::Retry { group: group(), log, offsets: Vec::new() },
+        QueueRequest::Reset { group: group(), starts: vec![(log, Offset(0))] },
+        QueueRequest::Configure { group: group(), set: letters, reset: Vec::new(), only_new: false },
+        QueueRequest::Delete { group: group(), channel: None },
+        QueueRequest::Manage { queue, stored_by: GROUP, step: QueueStep::Reset(vec![(log, Offset(0))]) },
+    ];
+    let steps = [
+        ("describe", "cluster", 0),
+        ("read,alter-configs", "group:mail", 0),
+        ("read", "channel:jobs", 4),
+        ("write", "channel:letters", 5),
+    ];
+    for (operations, resource, allowed) in steps {
+        change_access(&jobs.broker, AccessRequest::Allow(acl("user:eve", operations, resource))).await;
+        for (place, request) in requests.iter().enumerate() {
+            let is_denied =
+                matches!(eve.queues().answer(request.clone()).await, Err(BrokerError::Denied { .. }));
+            assert_eq!(is_denied, place >= allowed, "{resource}: {request:?}");
+        }
+        let limits = TakeLimits { records_max: 1, bytes_max: 1, wait: Duration::ZERO, asks_in_turn: false };
+        let taken = eve.queues().take((NAME, &worker(1)), &[log], limits, &mut Counted::default()).await;
+        assert_eq!(taken.is_ok_and(|taken| taken.logs.is_empty()), allowed > 0, "{resource}");
+    }
+    // To see a group is not to see its settings.
+    let bob = jobs.broker.serve_as(Principal::User("bob".to_owned()));
+    for (operation, sees_settings) in [("describe", false), ("describe-configs", true)] {
+        change_access(&jobs.broker, AccessRequest::Allow(acl("user:bob", operation, "group:mail"))).await;
+        let described = loop {
+            match bob.queues().describe(NAME).await {
+                Err(BrokerError::NotReady { .. }) => bob.shared.effects.sleep(Duration::from_millis(50)).await,
+                described => break described.unwrap().unwrap(),
+            }
+        };
+        assert_eq!(!described.settings.is_empty(), sees_settings, "{operation}");
+    }
+}

@@ -1,0 +1,200 @@
+//! Requests about share groups and their work queues. `docs/queues.md` explains them.
+//!
+//! A node that does not coordinate a group names the one that does, so the client needs to know nothing about
+//! coordinators. Nodes of release 0.1 refuse all these requests: see [`crate::ErrorReply::is_undecodable`].
+//!
+//! Not here: taking and acknowledging records (`worker`).
+
+use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
+use tidelog_wire::protocol::{
+    Answer, ErrorCode, NewChannel, QueueAnswer, QueueRequest, Request, ShareGroupInfo, ShareGroupSummary,
+};
+
+use crate::admin::{ask, leader_of, unexpected};
+use crate::client::{Client, Target};
+use crate::error::ClientError;
+
+/// The setting of a share group that names its dead-letter channel.
+pub const DEAD_LETTER_CHANNEL: &str = "errors.deadletterqueue.topic.name";
+/// With these settings and a dead-letter channel, a group skips no record and drops none.
+const SAFE_SETTINGS: [(&str, &str); 4] = [
+    ("share.auto.offset.reset", "earliest"),
+    ("share.isolation.level", "read_committed"),
+    ("share.release.backoff.mode", "exponential"),
+    ("errors.deadletterqueue.copy.record.enable", "true"),
+];
+/// Most offsets or ranges in one request. A node accepts 64 KiB.
+pub(crate) const ITEMS_PER_REQUEST_MAX: usize = 2_048;
+/// How often the client tries to create a dead-letter channel while the outcome is unknown.
+const CREATIONS_MAX: u32 = 3;
+
+impl Client {
+    /// Returns the share groups that this client may see, ordered by name.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn share_groups(&self) -> Result<Vec<ShareGroupSummary>, ClientError> {
+        let request = Request::Queues(QueueRequest::List);
+        ask!(self, Target::Any, request, Answer::Queues(QueueAnswer::Listed(groups)) => groups)
+    }
+
+    /// Returns one share group with its settings and queues. `None` if it does not exist.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn share_group(&self, group: &str) -> Result<Option<ShareGroupInfo>, ClientError> {
+        let request = Request::Queues(QueueRequest::Describe { group: group.to_owned() });
+        ask!(self, Target::Any, request, Answer::Queues(QueueAnswer::Described(found)) => found.map(|found| *found))
+    }
+
+    /// Sets the values in `set`, and the defaults of the settings in `reset`. Creates a missing group with Kafka's
+    /// defaults: it starts at the end of a channel, and keeps no dead letters.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], for example for an unknown setting; [`ClientError::MayHaveCommitted`];
+    /// [`ClientError::Timeout`].
+    pub async fn configure_share_group(
+        &self,
+        group: &str,
+        set: Vec<(String, String)>,
+        reset: Vec<String>,
+    ) -> Result<(), ClientError> {
+        self.change_queues(QueueRequest::Configure { group: group.to_owned(), set, reset, only_new: false })
+            .await
+    }
+
+    /// Creates a share group with safe settings. A group that exists stays as it is, and the permission to read it
+    /// is enough.
+    ///
+    /// The new group starts at the first record, reads only committed records, backs off exponentially, and copies
+    /// dead records to the channel `dlq.GROUP`. `settings` replace these choices. Unless they name another
+    /// dead-letter channel or none, the client creates that channel first. So the group never exists without it.
+    ///
+    /// # Errors
+    /// - [`ClientError::NoDeadLetterName`]: nothing was created.
+    /// - [`ClientError::GroupNotCreated`]: the channel may exist. A repeated call completes the work.
+    /// - Those of [`Client::share_groups`].
+    pub async fn create_share_group(
+        &self,
+        group: &str,
+        settings: &[(String, String)],
+    ) -> Result<(), ClientError> {
+        // The group could never subscribe under the name of a consumer group. `subscribe` says so.
+        if self.share_groups().await?.iter().any(|found| found.name == group)
+            || matches!(self.consumer_group(group).await, Ok(Some(_)))
+        {
+            return Ok(());
+        }
+        let failed =
+            |source| ClientError::GroupNotCreated { group: group.to_owned(), source: Box::new(source) };
+        let mut set: Vec<_> = SAFE_SETTINGS.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+        if !settings.iter().any(|(name, _)| name == DEAD_LETTER_CHANNEL) {
+            let channel = dead_letter_channel(group)?;
+            self.ensure_channel(&channel).await.map_err(failed)?;
+            set.push((DEAD_LETTER_CHANNEL.to_owned(), channel));
+        }
+        set.retain(|(name, _)| !settings.iter().any(|(given, _)| given == name));
+        set.extend_from_slice(settings);
+        let request =
+            QueueRequest::Configure { group: group.to_owned(), set, reset: Vec::new(), only_new: true };
+        self.change_queues(request).await.map_err(failed)
+    }
+
+    /// Creates a channel with one partition, unless it exists.
+    async fn ensure_channel(&self, name: &str) -> Result<(), ClientError> {
+        match self.active_channel(name).await {
+            Err(ClientError::UnknownChannel { .. }) => {}
+            found => return found.map(drop),
+        }
+        let new = NewChannel { name: name.to_owned(), partitions: 1, replicas: None, segment_bytes: None };
+        let mut attempts = 1;
+        loop {
+            match self.create_channel(new.clone()).await {
+                Err(ClientError::Refused { reply, .. }) if reply.code == ErrorCode::ChannelExists => {
+                    return Ok(());
+                }
+                Err(ClientError::MayHaveCommitted { .. }) if attempts < CREATIONS_MAX => attempts += 1,
+                created => return created.map(drop),
+            }
+        }
+    }
+
+    /// Gives a share group a queue for each log of the name `channel`, now and later. Changes nothing if it has them.
+    ///
+    /// Without `starts`, the queues begin where `share.auto.offset.reset` says. With them, all other logs begin at
+    /// their first record. Starts must fit into one request of 64 KiB: 2,048 always do.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], for example for the name of a consumer group; [`ClientError::MayHaveCommitted`];
+    /// [`ClientError::Timeout`]. A repeated call completes the work.
+    pub async fn subscribe(
+        &self,
+        group: &str,
+        channel: &str,
+        starts: &[(LogId, Offset)],
+    ) -> Result<(), ClientError> {
+        let (group, channel) = (group.to_owned(), channel.to_owned());
+        self.change_queues(QueueRequest::Subscribe { group, channel, starts: starts.to_vec() }).await
+    }
+
+    /// Lets queues begin again at these offsets. They forget their waiting records and delivery counts.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`] if the group has members, or locked or dead records in these logs;
+    /// [`ClientError::MayHaveCommitted`]; [`ClientError::Timeout`]. Some queues may have been reset before the error.
+    pub async fn reset_queues(&self, group: &str, starts: &[(LogId, Offset)]) -> Result<(), ClientError> {
+        for starts in starts.chunks(ITEMS_PER_REQUEST_MAX) {
+            self.change_queues(QueueRequest::Reset { group: group.to_owned(), starts: starts.to_vec() })
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Puts finished records of one log back into their queue, with no deliveries and failures. Unfinished records
+    /// stay as they are. Returns the offsets below the start of the log, whose records are gone.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::ChannelChanged`], [`ClientError::MayHaveCommitted`],
+    /// [`ClientError::Timeout`]. With more than 2,048 offsets, some may be back before the error.
+    pub async fn retry_records(
+        &self,
+        group: &str,
+        channel: &str,
+        log: LogId,
+        offsets: &[Offset],
+    ) -> Result<Vec<Offset>, ClientError> {
+        let mut gone = Vec::new();
+        for offsets in offsets.chunks(ITEMS_PER_REQUEST_MAX) {
+            let (group, offsets) = (group.to_owned(), offsets.to_vec());
+            let request = Request::Queues(QueueRequest::Retry { group, log, offsets });
+            ask!(self, leader_of(channel, log), request, Answer::Queues(QueueAnswer::Retried(found)) => gone.extend(found))?;
+        }
+        Ok(gone)
+    }
+
+    /// Deletes a group's queues for one channel, or with `None` the whole group. Succeeds if they do not exist. The
+    /// dead-letter channel stays.
+    ///
+    /// # Errors
+    /// As [`Client::reset_queues`].
+    pub async fn delete_share_group(&self, group: &str, channel: Option<&str>) -> Result<(), ClientError> {
+        let (group, channel) = (group.to_owned(), channel.map(str::to_owned));
+        self.change_queues(QueueRequest::Delete { group, channel }).await
+    }
+
+    async fn change_queues(&self, request: QueueRequest) -> Result<(), ClientError> {
+        ask!(self, Target::Any, Request::Queues(request), Answer::Done => ())
+    }
+}
+
+/// The name of a new group's dead-letter channel. Other characters are not replaced, because two groups could then
+/// share a channel, and the readers of one would see the records of the other.
+fn dead_letter_channel(group: &str) -> Result<String, ClientError> {
+    let name = format!("dlq.{group}");
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
+    if !group.is_empty() && name.len() <= CHANNEL_NAME_BYTES_MAX && name.bytes().all(is_allowed) {
+        return Ok(name);
+    }
+    Err(ClientError::NoDeadLetterName { group: group.to_owned() })
+}

@@ -1,0 +1,143 @@
+//! Jobs, and how the answer to a take becomes jobs.
+//!
+//! The client checks the checksum of each batch, and that the batches have exactly the records that the node has
+//! locked. Otherwise a worker could acknowledge a record that it has never seen.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tidelog_wire::batch::{AnyBatch, BatchLimits};
+use tidelog_wire::ids::{LogId, NodeId, Offset};
+use tidelog_wire::protocol::{TakeRequest, Taken, TakenLog};
+use tidelog_wire::records::{Record, Records};
+
+use crate::error::ClientError;
+
+/// A record that a worker has locked.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Job {
+    /// The record, with its offset.
+    pub record: Record,
+    /// Its log: the generation of the channel, and the partition.
+    pub log: LogId,
+    /// How often the record was delivered, including this time.
+    pub deliveries: u32,
+    /// The token of the lock. All jobs of one take have the same one.
+    pub token: u64,
+    /// Whether the last lock of the record has expired, so that it may have killed a worker. It comes alone. Run no
+    /// other job beside it, or that one fails with it.
+    pub is_suspect: bool,
+    /// How long the lock lasts after the take, and after each renewal.
+    pub lock: Duration,
+}
+
+/// Checks the answer of `node` to `request`, and returns its jobs.
+pub(super) fn jobs_of(
+    node: NodeId,
+    request: &TakeRequest,
+    taken: &Taken,
+    mut payload: Bytes,
+) -> Result<Vec<Job>, ClientError> {
+    let wrong = |why: String| ClientError::WrongRecords { node, why };
+    let (mut jobs, lock) = (Vec::new(), Duration::from_millis(taken.lock_ms.into()));
+    let records_max = usize::try_from(request.records_max).unwrap_or(usize::MAX);
+    for TakenLog { log, bytes, acquired } in &taken.logs {
+        let (log, bytes) = (*log, usize::try_from(*bytes).unwrap_or(usize::MAX));
+        if log.generation != request.generation || bytes > payload.len() {
+            return Err(wrong(format!(
+                "log {log} is of another channel, or lacks some of its {bytes} bytes"
+            )));
+        }
+        let mut batches = payload.split_to(bytes);
+        let offsets = acquired.iter().map(|one| (one.first.get()..=one.last.get(), one.deliveries));
+        let mut locked = offsets.flat_map(|(all, count)| all.map(move |one| (Offset(one), count))).peekable();
+        while let Some(&(offset, _)) = locked.peek() {
+            let batch = AnyBatch::take_first(&mut batches, BatchLimits::CAP)
+                .map_err(|source| ClientError::BadBatch { log, offset, node, source })?
+                .ok_or_else(|| wrong(format!("offset {offset} of log {log} is locked, but has no record")))?;
+            let unreadable = |source| ClientError::BadRecords { log, offset, source };
+            for record in Records::of(&batch).map_err(unreadable)? {
+                let record = record.map_err(unreadable)?;
+                // A record of more than 16 MiB comes with its whole batch, which is compressed.
+                if record.offset != offset && batch.codec() != tidelog_wire::batch::Codec::None {
+                    continue;
+                }
+                let Some((_, deliveries)) = locked.next().filter(|(offset, _)| *offset == record.offset)
+                else {
+                    return Err(wrong(format!(
+                        "offset {} of log {log} is not the next locked one",
+                        record.offset
+                    )));
+                };
+                if jobs.len() == records_max {
+                    return Err(wrong(format!(
+                        "it has more than the {records_max} records that were asked for"
+                    )));
+                }
+                let (token, is_suspect) = (taken.holder, taken.is_suspect);
+                jobs.push(Job { record, log, deliveries, token, is_suspect, lock });
+            }
+        }
+        if !batches.is_empty() {
+            return Err(wrong(format!("log {log} has {} bytes after its locked records", batches.len())));
+        }
+    }
+    if !payload.is_empty() {
+        return Err(wrong(format!("{} bytes belong to no log", payload.len())));
+    }
+    Ok(jobs)
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_wire::batch::Codec;
+    use tidelog_wire::ids::{Generation, LeaderEpoch, Partition, TimestampMs};
+    use tidelog_wire::protocol::Acquired;
+    use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed};
+
+    use super::*;
+
+    /// A batch with the offsets 10, 11 and 12.
+    fn batch() -> Vec<u8> {
+        let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+        for _ in 0..3 {
+            assert_eq!(builder.push(TimestampMs(1), None, Some(b"value"), &[]).unwrap(), Pushed::Taken);
+        }
+        builder.build(None).unwrap().stamped_bytes(Offset(10), LeaderEpoch(1)).to_vec()
+    }
+
+    fn read(batch: Vec<u8>, locked: &[(u64, u64, u32)], records_max: u32) -> Result<Vec<Job>, ClientError> {
+        let log = LogId { generation: Generation(1), partition: Partition(0) };
+        let range =
+            |&(first, last, deliveries)| Acquired { first: Offset(first), last: Offset(last), deliveries };
+        let (bytes, acquired) = (batch.len().try_into().unwrap(), locked.iter().map(range).collect());
+        let taken = Taken { logs: vec![TakenLog { log, bytes, acquired }], ..Taken::default() };
+        let (group, generation) = ("g".to_owned(), log.generation);
+        let request = TakeRequest { group, generation, records_max, bytes_max: 1, wait_ms: 0 };
+        jobs_of(NodeId(0), &request, &taken, batch.into())
+    }
+
+    #[test]
+    fn each_job_has_the_delivery_count_of_its_range() {
+        let jobs = read(batch(), &[(10, 10, 4), (11, 12, 1)], 3).unwrap();
+        let found: Vec<_> = jobs.iter().map(|job| (job.record.offset.get(), job.deliveries)).collect();
+        assert_eq!(found, [(10, 4), (11, 1), (12, 1)]);
+    }
+
+    #[test]
+    fn records_that_differ_from_the_locks_or_exceed_the_request_are_an_error() {
+        for (first, last, records_max) in
+            [(10, 11, 9), (10, u64::MAX, 9), (11, 13, 9), (12, 10, 9), (10, 12, 2)]
+        {
+            let read = read(batch(), &[(first, last, 1)], records_max);
+            assert!(matches!(read, Err(ClientError::WrongRecords { .. })), "{first}..={last}: {read:?}");
+        }
+    }
+
+    #[test]
+    fn a_changed_byte_is_an_error() {
+        let mut batch = batch();
+        *batch.last_mut().unwrap() ^= 1;
+        assert!(matches!(read(batch, &[(10, 12, 1)], 3), Err(ClientError::BadBatch { .. })));
+    }
+}

@@ -1,0 +1,196 @@
+//! The share groups in the list of groups, and one of them with its work queues, members and settings.
+
+use maud::{Markup, html};
+use tidelog_wire::protocol::{ConsumerMemberInfo, QueueUsage, SettingInfo, StuckCause, SubscriptionUsage};
+
+use super::channels::setting_value;
+use crate::admin::console::visit::{Page, Visit, link};
+use crate::admin::console::widgets::Column::{self, Number, Text};
+use crate::admin::console::widgets::{self, Pager, ROWS, Tone, known, prose, section, table, unknown};
+use crate::admin::console::{contents, text};
+use crate::admin::operations::{self, NamedQueue};
+use crate::admin::problem::Problem;
+
+/// Most partitions that one notice names.
+const NAMED_MAX: usize = 10;
+
+/// The columns of a table of queues: `first`, the numbers of records, the age, and `last`.
+fn columns<'a>(first: &[Column<'a>], last: &[Column<'a>]) -> Vec<Column<'a>> {
+    [first, &["Ready", "Locked", "Waiting", "Delayed", "Dead", "Oldest"].map(Number), last].concat()
+}
+
+fn counts<const N: usize>(counts: Option<[u64; N]>) -> Markup {
+    let cells = counts.map_or([None; N], |counts| counts.map(Some));
+    html! { @for count in cells { td.number { (known(count, text::count)) } } }
+}
+
+/// The cells from "Ready" to "State".
+fn sums(SubscriptionUsage { totals, stuck, .. }: &SubscriptionUsage) -> Markup {
+    let records = totals.as_ref().map(|all| [all.ready, all.locked, all.waiting, all.delayed, all.dead]);
+    let is_empty = records == Some([0; 5]);
+    html! {
+        (counts(records))
+        td.number {
+            @if is_empty { span.faint { "none" } }
+            @else { (known(totals.as_ref().and_then(|all| all.oldest_seconds), text::seconds)) }
+        }
+        td {
+            @match stuck.first() {
+                Some(stuck) => { (Tone::Warn.state(cause_name(stuck.cause))) }
+                None if totals.as_ref().is_some_and(|all| all.stalled_seconds.is_some()) => { (Tone::Good.state("not stuck")) }
+                None => { (unknown()) }
+            }
+        }
+    }
+}
+
+const fn cause_name(cause: StuckCause) -> &'static str {
+    match cause {
+        StuckCause::DeadLetters => "dead letters wait",
+        StuckCause::Unreadable => "cannot read",
+        StuckCause::Full => "at its limit",
+        StuckCause::AllLocked => "all locks held",
+        StuckCause::NoWorker => "no worker",
+    }
+}
+
+fn channel_link(channel: &str) -> Markup {
+    html! { a href=(link("channel", &[("name", channel)])) { (channel) } }
+}
+
+/// The section of the list of groups. The stuck subscriptions come first.
+pub(super) fn list(visit: &Visit, QueueUsage { mut subscriptions, complete }: QueueUsage) -> Markup {
+    let matches = widgets::matcher(visit);
+    subscriptions.retain(|one| matches(&one.group));
+    subscriptions.sort_by_key(|one| one.stuck.is_empty());
+    let pager = Pager::new(visit, "shares", subscriptions.len(), ROWS);
+    let rows = html! {
+        @for one in pager.of(&subscriptions) {
+            tr data-key={ (one.channel) "/" (one.group) } {
+                th.name scope="row" { a href=(link("share-group", &[("name", &one.group)])) { (contents::name(&one.group)) } }
+                td.name { (channel_link(&one.channel)) }
+                (sums(one))
+            }
+        }
+    };
+    let columns = columns(&[Text("Share group"), Text("Channel")], &[Text("State")]);
+    html! {
+        (section("Share groups", "The unfinished records of their work queues."))
+        @if !complete { (Tone::Warn.notice("There are too many subscriptions to list them all.")) }
+        (table("Share groups", &columns, &rows, widgets::blank(visit, "No share group that you may see has a queue.")))
+        (pager.links())
+    }
+}
+
+pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
+    let name = visit.fields.text("name");
+    let group = operations::share_group(&visit.visitor, name).await?;
+    Ok(Page::new(name)
+        .fixed(widgets::heading(&[("Groups", link("groups", &[]))], name, &html! {}))
+        .live("channels", channels(visit, &group.subscriptions))
+        .live("queues", queues(visit, &group.queues))
+        .live("members", members(visit, &group.members))
+        .live("settings", settings(group.settings.as_deref())))
+}
+
+fn channels(visit: &Visit, all: &[SubscriptionUsage]) -> Markup {
+    let pager = Pager::new(visit, "channels", all.len(), ROWS);
+    let rows = html! {
+        @for one in pager.of(all) {
+            tr data-key=(one.channel) {
+                th.name scope="row" { (channel_link(&one.channel)) }
+                (sums(one))
+                (counts(one.totals.as_ref().map(|all| [all.given_up, all.removed])))
+            }
+        }
+    };
+    let columns = columns(&[Text("Channel")], &[Text("State"), Number("Given up"), Number("Removed")]);
+    html! {
+        (section("Channels", "Dead records wait for their dead letters. Then they count as given up."))
+        @for notice in all.iter().flat_map(troubles).take(NAMED_MAX) { (Tone::Warn.notice(&notice)) }
+        (table("Channels", &columns, &rows, "The group subscribes to no channel that you may see."))
+        (pager.links())
+    }
+}
+
+/// What is wrong with the queues of one channel.
+fn troubles(
+    SubscriptionUsage { channel, totals, stuck, .. }: &SubscriptionUsage,
+) -> impl Iterator<Item = String> {
+    let stuck = stuck.iter().map(move |stuck| {
+        let partitions = text::listed(stuck.partitions.iter().take(NAMED_MAX));
+        let more = if stuck.partitions.len() > NAMED_MAX { ", …" } else { "" };
+        format!("Stuck in `{channel}` ({partitions}{more}): {}.", stuck.reason)
+    });
+    stuck.chain(totals.iter().filter(|all| all.removed > 0).map(move |all| {
+        let records = text::counted(all.removed, "unfinished record");
+        format!("Retention, a trim or compaction has removed {records} of `{channel}`.")
+    }))
+}
+
+fn queues(visit: &Visit, all: &[NamedQueue]) -> Markup {
+    let (pager, now) = (Pager::new(visit, "page", all.len(), ROWS), text::now());
+    let rows = html! {
+        @for NamedQueue { channel, log, state } in pager.of(all) {
+            tr data-key=(log) {
+                th.name scope="row" { (channel_link(channel)) }
+                td.number { (log.partition) }
+                td.number {
+                    @if let Some(queue) = state {
+                        @let (partition, from) = (log.partition.to_string(), queue.start.to_string());
+                        a href=(link("records", &[("name", channel), ("partition", &partition), ("from", &from)])) { (text::count(queue.start.get())) }
+                    } @else { (unknown()) }
+                }
+                (counts(state.as_ref().map(|one| [one.ready, one.locked, one.waiting, one.delayed, one.dead])))
+                td.number {
+                    @if state.as_ref().is_some_and(|queue| queue.unfinished() == 0) { span.faint { "none" } }
+                    @else { (known(state.as_ref().and_then(|queue| queue.oldest), |oldest| text::between(oldest, now))) }
+                }
+                td.prose { @if let Some(trouble) = state.as_ref().and_then(|queue| queue.trouble.as_ref()) { (prose(trouble)) } }
+            }
+        }
+    };
+    let columns = columns(&[Text("Channel"), Number("Partition"), Number("Start")], &[Text("Trouble")]);
+    html! {
+        (section("Queues", "The start links to the oldest unfinished record."))
+        (table("Queues", &columns, &rows, "The group has no queue that you may see."))
+        (pager.links())
+    }
+}
+
+fn members(visit: &Visit, all: &[ConsumerMemberInfo]) -> Markup {
+    let pager = Pager::new(visit, "members", all.len(), ROWS);
+    let rows = html! {
+        @for ConsumerMemberInfo { id, client, host, .. } in pager.of(all) {
+            tr data-key=(id) {
+                th.name scope="row" { (contents::name(id)) }
+                td.name { (contents::name(client)) }
+                td { (contents::name(host)) }
+            }
+        }
+    };
+    html! {
+        (section("Members", "Only Kafka clients are members. Native workers, such as `tidelog work`, are not listed."))
+        (table("Members", &["Member", "Client", "Host"].map(Text), &rows, "No Kafka client is connected."))
+        (pager.links())
+    }
+}
+
+fn settings(all: Option<&[SettingInfo]>) -> Markup {
+    let mut all: Vec<&SettingInfo> = all.into_iter().flatten().collect();
+    all.sort_by_key(|setting| !setting.is_set);
+    let rows = html! {
+        @for SettingInfo { name, value, is_set, is_enforced, .. } in all {
+            tr data-key=(name) {
+                th scope="row" { code class=[(!is_set).then_some("faint")] { (name) } }
+                td { @if value.is_empty() { span.faint { "none" } } @else { (setting_value(name, value)) } }
+                td.faint { @if *is_set { "set" } @else { "default" } @if !is_enforced { ", no effect" } }
+            }
+        }
+    };
+    let blank = "Settings need the permission `describe-configs`.";
+    html! {
+        (section("Settings", "`tidelog group configure` changes them."))
+        (table("Settings", &["Name", "Value", "Source"].map(Text), &rows, blank))
+    }
+}

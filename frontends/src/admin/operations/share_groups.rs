@@ -1,0 +1,70 @@
+//! Share groups: list and describe.
+
+use tidelog_wire::ids::LogId;
+use tidelog_wire::protocol::{
+    Answer, ConsumerMemberInfo, QueueAnswer, QueueInfo, QueueRequest, QueueUsage, Request, SettingInfo,
+    SubscriptionUsage, UsageAnswer, UsageRequest,
+};
+
+use super::call;
+use super::groups::channel_names;
+use crate::admin::problem::Problem;
+use crate::admin::visitor::Visitor;
+
+/// One share group, as far as the visitor may see its channels.
+#[derive(Clone, Debug)]
+pub(crate) struct ShareGroupDetail {
+    /// Its sums and its stuck queues, by channel.
+    pub(crate) subscriptions: Vec<SubscriptionUsage>,
+    /// Ordered by channel and partition.
+    pub(crate) queues: Vec<NamedQueue>,
+    pub(crate) members: Vec<ConsumerMemberInfo>,
+    /// `None` without the permission to describe them.
+    pub(crate) settings: Option<Vec<SettingInfo>>,
+}
+
+/// The queue of a share group in one partition.
+#[derive(Clone, Debug)]
+pub(crate) struct NamedQueue {
+    pub(crate) channel: String,
+    pub(crate) log: LogId,
+    /// `None` if its leader has not answered.
+    pub(crate) state: Option<QueueInfo>,
+}
+
+/// The subscriptions of share groups that the visitor may see, with the sums of their queues.
+pub(crate) async fn share_groups(visitor: &Visitor) -> Result<QueueUsage, Problem> {
+    let answer = Box::pin(visitor.viewing()?.usage(UsageRequest::Queues)).await?;
+    let UsageAnswer::Queues(all) = answer else { return Err(Problem::unexpected(&Answer::Usage(answer))) };
+    Ok(all)
+}
+
+/// One share group with its queues, members and settings.
+pub(crate) async fn share_group(visitor: &Visitor, name: &str) -> Result<ShareGroupDetail, Problem> {
+    let broker = visitor.viewing()?;
+    let described = call(&broker, Request::Queues(QueueRequest::Describe { group: name.to_owned() }));
+    let (described, usage) = tokio::join!(described, share_groups(visitor));
+    let answer = described?;
+    let Answer::Queues(QueueAnswer::Described(info)) = answer else {
+        return Err(Problem::unexpected(&answer));
+    };
+    let info = *info.ok_or_else(|| Problem::missing(format!("share group `{name}`")))?;
+    let (all, names) = (usage?.subscriptions, channel_names(&broker)?);
+    let subscription = |channel: String| {
+        let found = all.iter().find(|one| one.group == name && one.channel == channel).cloned();
+        found.unwrap_or_else(|| SubscriptionUsage { group: name.to_owned(), channel, ..Default::default() })
+    };
+    let states = info.queues.into_iter().map(|queue| (queue.log, Some(queue)));
+    let states = states.chain(info.unknown.into_iter().map(|log| (log, None)));
+    let named = |(log, state): (LogId, _)| {
+        Some(NamedQueue { channel: names.get(&log.generation)?.clone(), log, state })
+    };
+    let mut queues: Vec<_> = states.filter_map(named).collect();
+    queues.sort_unstable_by(|one, other| (&one.channel, one.log).cmp(&(&other.channel, other.log)));
+    Ok(ShareGroupDetail {
+        subscriptions: info.channels.into_iter().map(subscription).collect(),
+        queues,
+        members: info.members,
+        settings: broker.queues().settings(name).ok(),
+    })
+}

@@ -1,0 +1,200 @@
+//! Share groups over real connections: what no real client sends. `cargo xtask kafka-clients queues` runs those.
+
+use tidelog_wire::ids::ChannelUuid;
+
+use super::administration::{create, topic};
+use super::kafka_client::share::{GROUP, Member};
+use super::*;
+
+const ACCEPT: &[i8] = &[1];
+const RELEASE: &[i8] = &[2];
+const OPEN: i32 = 0;
+const CLOSE: i32 = -1;
+const NOTHING: (i32, i32) = (0, 0);
+
+/// One node with a topic of one partition, which takes delayed records. [`GROUP`] has its first 10 records ready.
+struct Scene {
+    _node: cluster::Node,
+    _data: tempfile::TempDir,
+    address: SocketAddr,
+    topic: ChannelUuid,
+}
+
+impl Scene {
+    async fn start() -> Self {
+        let data = tempfile::tempdir().unwrap();
+        let node = cluster::alone_with(data.path(), &["--kafka-listen", "127.0.0.1:0"]).await;
+        let address = SocketAddr::new(node.native.ip(), node.native.port() + 2);
+        let settings = [("delivery.delay.enable", "true"), ("retention.ms", "3600000")];
+        let topic = create(&[address], vec![topic(TOPIC, 1, &settings)]).await[0].topic_id;
+        let scene = Self { _node: node, _data: data, address, topic };
+        let joined = scene.member("first").await.join(GROUP, TOPIC).await;
+        assert_eq!(joined.assignment.unwrap().topic_partitions[0].partitions, [0]);
+        assert_eq!(scene.produce(numbered(0..10)).await.error_code, ErrorCode::NONE);
+        scene
+    }
+
+    /// A member with a new connection.
+    async fn member(&self, id: &'static str) -> Member {
+        Member { client: Client::connect(self.address).await, id, topic: self.topic }
+    }
+
+    async fn produce(&self, batch: Bytes) -> PartitionProduceResponse {
+        produced(Client::connect(self.address).await.ask(9, Request::Produce(produce(0, batch, -1))).await)
+    }
+}
+
+/// Locks up to `count` records. Returns the offset and the delivery count of each.
+async fn lock(member: &mut Member, epoch: i32, count: i32) -> Vec<(i64, i16)> {
+    locked(&member.fetch(epoch, (count, 30_000), &[]).await)
+}
+
+fn locked(answer: &ShareFetchResponse) -> Vec<(i64, i16)> {
+    assert_eq!(answer.error_code, ErrorCode::NONE, "{answer:?}");
+    let found = &answer.responses[0].partitions[0];
+    assert_eq!((found.error_code, found.acknowledge_error_code), (ErrorCode::NONE, ErrorCode::NONE));
+    let each = |one: &AcquiredRecords| {
+        (one.first_offset..=one.last_offset).zip(std::iter::repeat(one.delivery_count))
+    };
+    let locked: Vec<_> = found.acquired_records.iter().flat_map(each).collect();
+    let sent = records(found.records.clone().joined()).into_iter().map(|(offset, _)| offset.cast_signed());
+    assert!(sent.eq(locked.iter().map(|(offset, _)| *offset)), "only the locked records are sent");
+    locked
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_share_session_counts_its_requests_on_all_connections_until_it_is_closed() {
+    let scene = Scene::start().await;
+    let (mut one, mut second) = (scene.member("a").await, scene.member("a").await);
+    assert_eq!(one.fetch(1, NOTHING, &[]).await.error_code, ErrorCode::SHARE_SESSION_NOT_FOUND);
+    assert_eq!(one.fetch(OPEN, NOTHING, &[(0, 0, ACCEPT)]).await.error_code, ErrorCode::INVALID_REQUEST);
+    assert_eq!(lock(&mut one, OPEN, 3).await, [(0, 1), (1, 1), (2, 1)]);
+
+    for wrong in [OPEN, 2, -2] {
+        assert_eq!(one.acknowledge(wrong, &[(1, 1, ACCEPT)]).await, ErrorCode::INVALID_SHARE_SESSION_EPOCH);
+    }
+    assert_eq!(second.acknowledge(1, &[(0, 0, ACCEPT)]).await, ErrorCode::NONE);
+    assert_eq!(one.fetch(1, NOTHING, &[]).await.error_code, ErrorCode::INVALID_SHARE_SESSION_EPOCH);
+
+    assert_eq!(locked(&one.fetch(OPEN, NOTHING, &[]).await), [], "a reopened session keeps its locks");
+    assert_eq!(locked(&one.fetch(CLOSE, (5, 0), &[(2, 2, ACCEPT)]).await), []);
+    assert_eq!(one.acknowledge(1, &[(1, 1, ACCEPT)]).await, ErrorCode::SHARE_SESSION_NOT_FOUND);
+    assert_eq!(lock(&mut one, OPEN, 1).await, [(1, 2)], "the only record that was not accepted");
+    assert_eq!(one.acknowledge(CLOSE, &[]).await, ErrorCode::NONE);
+    assert_eq!(lock(&mut second, OPEN, 1).await, [(1, 3)], "a session that was opened again ends, too");
+}
+
+/// Regression: the waiting fetch of a dead worker kept its session alive, and locked the next records for it.
+#[tokio::test(flavor = "multi_thread")]
+async fn locks_end_with_the_connection_that_has_opened_the_session() {
+    let scene = Scene::start().await;
+    let (mut opener, mut second) = (scene.member("a").await, scene.member("a").await);
+    let mut other = scene.member("b").await;
+    assert_eq!(lock(&mut opener, OPEN, 10).await.len(), 10);
+    assert_eq!(second.acknowledge(1, &[(1, 9, ACCEPT)]).await, ErrorCode::NONE);
+    drop(second);
+    assert_eq!(locked(&other.fetch(OPEN, (10, 200), &[]).await), []);
+
+    // A worker that dies usually waits for further records.
+    opener.client.send(2, &Request::ShareFetch(opener.request(2, (10, 30_000), &[]))).await;
+    drop(opener);
+    assert_eq!(locked(&other.fetch(1, (10, 20_000), &[]).await), [(0, 2)], "before the lock expires");
+    assert_eq!(scene.produce(numbered(10..11)).await.base_offset, 10);
+    assert_eq!(lock(&mut other, 2, 10).await, [(10, 1)]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn acknowledgements_with_a_foreign_record_or_a_malformed_range_change_nothing() {
+    let scene = Scene::start().await;
+    let (mut one, mut other) = (scene.member("a").await, scene.member("b").await);
+    assert_eq!(lock(&mut one, OPEN, 2).await, [(0, 1), (1, 1)]);
+    assert_eq!(lock(&mut other, OPEN, 1).await, [(2, 1)]);
+    let (foreign, malformed) = (ErrorCode::INVALID_RECORD_STATE, ErrorCode::INVALID_REQUEST);
+    let refused = [
+        ((2, 2, ACCEPT), foreign),
+        ((3, 3, ACCEPT), foreign),
+        ((99, 99, ACCEPT), foreign),
+        ((0, 1, RELEASE), malformed),
+        ((1, 0, ACCEPT), malformed),
+        ((-1, -1, ACCEPT), malformed),
+        ((1, i64::MAX, ACCEPT), malformed),
+        ((1, 1, &[]), malformed),
+        ((1, 1, &[1, 1]), malformed),
+        ((1, 1, &[5]), malformed),
+    ];
+    let mut epochs = 1..;
+    for ((range, code), epoch) in refused.into_iter().zip(&mut epochs) {
+        assert_eq!(one.acknowledge(epoch, &[(0, 0, ACCEPT), range]).await, code, "{range:?}");
+    }
+    assert_eq!(other.acknowledge(1, &[(2, 2, ACCEPT)]).await, ErrorCode::NONE);
+    let in_any_order = [(2, 2, RELEASE), (0, 1, &[2, 1])];
+    let again = one.fetch(epochs.start, (2, 30_000), &in_any_order).await;
+    assert_eq!(locked(&again), [(0, 2), (3, 1)], "a finished record is no error, and stays finished");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_batch_with_a_malformed_or_distant_delivery_time_is_refused() {
+    let scene = Scene::start().await;
+    let now = i64::try_from(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis()).unwrap();
+    let batch = |time: Option<&str>| {
+        let mut builder = BatchBuilder::new(Codec::Lz4, BuilderLimits::default());
+        for headers in [&[][..], &[(&b"tidelog-deliver-at"[..], time.map(str::as_bytes))]] {
+            assert_eq!(builder.push(TimestampMs(now), None, Some(b"job"), headers).unwrap(), Pushed::Taken);
+        }
+        builder.build(None).unwrap().into_bytes()
+    };
+    let [soon, distant] = [1_800_000, 7_200_000].map(|ms| (now + ms).to_string());
+    for time in [None, Some(""), Some("soon"), Some("-1"), Some("1.5"), Some(&"9".repeat(19)), Some(&distant)]
+    {
+        let refused = scene.produce(batch(time)).await;
+        assert_eq!(refused.error_code, ErrorCode::INVALID_RECORD, "{time:?}");
+        assert!(refused.error_message.unwrap().starts_with("E2432"));
+    }
+    assert_eq!(scene.produce(batch(Some(&soon))).await.base_offset, 10);
+    assert_eq!(lock(&mut scene.member("a").await, OPEN, 20).await.len(), 11, "all but the delayed record");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_name_belongs_to_a_share_group_or_to_a_consumer_group() {
+    let scene = Scene::start().await;
+    let mut member = scene.member("a").await;
+    let commit = async |group: &str| {
+        let topic = OffsetCommitRequestTopic {
+            name: TOPIC.to_owned(),
+            partitions: vec![OffsetCommitRequestPartition::default()],
+        };
+        let request =
+            OffsetCommitRequest { group_id: group.to_owned(), topics: vec![topic], ..Default::default() };
+        ask!(Client::connect(scene.address).await, 8, OffsetCommit, request).topics[0].partitions[0]
+            .error_code
+    };
+    until("a consumer group", || async { (commit("readers").await == ErrorCode::NONE).then_some(()) }).await;
+    let refused = member.join("readers", TOPIC).await;
+    assert_eq!(refused.error_code, ErrorCode::GROUP_ID_NOT_FOUND);
+    assert!(refused.error_message.unwrap().starts_with("E2433"));
+
+    assert_eq!(commit(GROUP).await, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+    let classic = JoinGroupRequest {
+        group_id: GROUP.to_owned(),
+        session_timeout_ms: 10_000,
+        protocol_type: "consumer".to_owned(),
+        protocols: vec![JoinGroupRequestProtocol { name: "range".to_owned(), metadata: Bytes::new() }],
+        ..Default::default()
+    };
+    assert_eq!(ask!(member.client, 5, JoinGroup, classic).error_code, ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+    let mut listed = ask!(member.client, 5, ListGroups, ListGroupsRequest::default()).groups;
+    listed.retain(|group| group.group_type == "Share");
+    assert_eq!(listed.iter().map(|group| &group.group_id).collect::<Vec<_>>(), [GROUP]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_share_fetch_counts_for_the_quota_of_consumers() {
+    let scene = Scene::start().await;
+    assert_eq!(scene.produce(numbered(10..1000)).await.error_code, ErrorCode::NONE);
+    let mut member = scene.member("a").await;
+    assert_eq!(member.fetch(OPEN, (1, 30_000), &[]).await.throttle_time_ms, 0);
+    quotas::set_rates(scene.address, Some(1.0)).await;
+    let throttled = member.fetch(1, (1000, 30_000), &[]).await;
+    assert!(throttled.throttle_time_ms > 0 && (1..999).contains(&locked(&throttled).len()), "{throttled:?}");
+    assert_eq!(member.acknowledge(2, &[(0, 0, ACCEPT)]).await, ErrorCode::NONE, "in spite of the debt");
+}

@@ -1,0 +1,182 @@
+//! Tells the checkers of work queues about committed entries, the requests of workers, and the queues of replicas.
+
+#![expect(clippy::wildcard_enum_match_arm, reason = "the checkers need only some commands and responses")]
+
+use tidelog_broker::BrokerError;
+use tidelog_consensus::core::Committed;
+use tidelog_consensus::entry::queues::{QueueCommand, ShareChange};
+use tidelog_consensus::entry::{Command, LogCommand, MetaCommand};
+use tidelog_consensus::outcome::{Outcome, QueueRefusal, Refusal};
+use tidelog_wire::ids::NodeId;
+
+use crate::clients::protocol::{Call, QueueRequest, Response};
+use crate::coverage::Seen;
+use crate::oracle::queues::Moment;
+use crate::oracle::{Oracles, Result, Violation};
+use crate::schedule::Micros;
+use crate::world::World;
+
+impl World {
+    /// The first replica has applied an entry.
+    pub(super) fn record_queues(
+        &mut self,
+        entry: &Committed,
+        command: &Command,
+        outcome: &Outcome,
+    ) -> Result<()> {
+        if !self.oracles.queues.is_used() {
+            return Ok(());
+        }
+        let (Oracles { queues, transactions, compaction, log_start, .. }, now) =
+            (&mut self.oracles, self.processes.wall());
+        let others = (&*transactions, &*compaction);
+        if let Command::Queues(command) = command {
+            self.trace
+                .explain(self.schedule.now(), || format!("entry {}: {command:?}: {outcome:?}", entry.index));
+        }
+        match (command, outcome) {
+            (Command::Queues(command), Outcome::QueuesChanged { .. }) => {
+                let latest = log_start.latest_time(now);
+                let at = Moment { index: entry.index, term: entry.term, now_ms: now.get(), latest };
+                queues.applied(command, at, others)?;
+                if let QueueCommand::Change { change, .. } = command
+                    && let Some(outbox) = change.outbox.as_ref().filter(|outbox| !outbox.offsets.is_empty())
+                {
+                    self.disturb_letters(outbox.target);
+                }
+            }
+            (Command::Queues(_), Outcome::Refused(Refusal::Queue { reason: QueueRefusal::Stale })) => {
+                self.coverage.note(Seen::StaleChange);
+            }
+            (Command::Queues(command), _) => {
+                return Err(Violation::of(
+                    "a change of a queue is valid",
+                    format!("{command:?}: {outcome:?}"),
+                ));
+            }
+            (
+                Command::Append { log, batch, .. }
+                | Command::Resume { log, batch, .. }
+                | Command::AppendInTransaction { log, batch, .. },
+                Outcome::Appended { base_offset, duplicate, .. },
+            ) => match (queues.has_letters(*log), duplicate) {
+                (true, true) => self.coverage.note(Seen::LettersRepeated),
+                (true, false) => queues.lettered(log.generation, batch, others)?,
+                (false, true) => {}
+                (false, false) => queues.appended(*log, *base_offset, batch),
+            },
+            (
+                Command::Log { log, command: LogCommand::SetLogStart { .. } },
+                Outcome::LogStartSet { start },
+            ) => {
+                if self.settings.queues.removes_finished && queues.has_finished(*log, *start, others) {
+                    self.coverage.add(Seen::FinishedRemoved, u64::from(!log_start.is_asked(*log, *start)));
+                    log_start.finished(*log, *start);
+                }
+                queues.trimmed(*log, *start);
+            }
+            (Command::CloseLogs { generations }, _) => queues.closed(generations),
+            (Command::Meta(meta), _) => self.record_share_catalogue(meta.plain(), outcome),
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Records new channels and subscriptions.
+    fn record_share_catalogue(&mut self, command: &MetaCommand, outcome: &Outcome) {
+        let queues = &mut self.oracles.queues;
+        match (command, outcome) {
+            (MetaCommand::CreateChannels { channels, .. }, Outcome::ChannelsCreated(created)) => {
+                for (new, generation) in channels.iter().zip(created) {
+                    generation.iter().for_each(|generation| queues.created(*generation, &new.name, new.uuid));
+                }
+            }
+            (_, Outcome::Refused(_)) => {}
+            (MetaCommand::ChangeShareGroup { name, change: ShareChange::Activate { .. } }, _) => {
+                queues.activated(name);
+            }
+            _ => {}
+        }
+    }
+
+    /// A node may propose entries: records its time of the cluster, and the subscriptions that it knows.
+    pub(super) fn record_proposer(&mut self, node: NodeId) {
+        let queues = &mut self.oracles.queues;
+        let Some(handle) =
+            self.nodes.get(&node).and_then(|state| state.handle()).filter(|_| queues.is_used())
+        else {
+            return;
+        };
+        let (time, now) =
+            (handle.cluster_time().unwrap_or_else(|| handle.append_time()), self.processes.wall());
+        queues.times.is_ahead(node, time.get() - now.get(), now.get());
+        for (name, group) in handle.catalogue().share_groups().iter() {
+            group.channels.values().for_each(|subscription| queues.numbered(subscription.queue, name));
+        }
+    }
+
+    /// Checks the queues that `node` stores.
+    pub(crate) fn record_stored_queues(&self, node: NodeId) -> Result<()> {
+        let queues = &self.oracles.queues;
+        let Some(handle) = self.handle(node).filter(|_| queues.is_used()) else { return Ok(()) };
+        handle.groups().into_iter().filter_map(|group| handle.readers().queues(group)).try_for_each(
+            |stored| {
+                stored.read(|all| {
+                    all.all().iter().try_for_each(|(key, queue)| queues.stored(node, *key, queue))
+                })
+            },
+        )
+    }
+
+    /// A node begins a request about queues.
+    pub(super) fn record_queue_request(&mut self, call: &Call, request: &QueueRequest) {
+        let holders = &mut self.oracles.queues.holders;
+        match request {
+            QueueRequest::Acknowledge { log, token, kinds } => {
+                if let Some(holder) = holders.of(*token, call.connection) {
+                    holders.says(holder, *log, kinds, self.processes.wall().get());
+                }
+            }
+            QueueRequest::EndSession => holders.ends_session(call.connection),
+            _ => {}
+        }
+    }
+
+    /// A node responds to a request about queues, which it began at `began`.
+    pub(super) fn record_queue_response(
+        &mut self,
+        (call, began): (&Call, Micros),
+        (group, request): (&str, &QueueRequest),
+        response: &Response,
+    ) -> Result<()> {
+        let (now, now_ms) = (self.schedule.now(), self.processes.wall().get());
+        let began_ms = now_ms - (now.0 / 1_000 - began.0 / 1_000).cast_signed();
+        self.trace.explain(now, || {
+            format!("node {}, {:?} at {began}: {request:?}: {response:?}", call.node, call.client)
+        });
+        let Oracles { queues, transactions, compaction, .. } = &mut self.oracles;
+        match (request, response) {
+            (QueueRequest::Take { request, .. }, Response::Taken(delivery)) => {
+                let take = (request.records_max, began_ms);
+                queues.delivered((group, call.connection), take, delivery, (transactions, compaction))
+            }
+            (QueueRequest::Acknowledge { log, token, kinds }, _) => {
+                let Some(holder) = queues.holders.of(*token, call.connection) else { return Ok(()) };
+                match response {
+                    Response::Done => queues.confirmed((group, *log, holder), kinds, (began_ms, now_ms)),
+                    Response::Failed(BrokerError::LockLost { offset, .. }) => {
+                        queues.refused((group, *log, holder), *offset)
+                    }
+                    _ => Ok(()),
+                }
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// At the end of a run: a record that a share group has not finished.
+    pub(crate) fn unfinished_record(&self) -> Option<Violation> {
+        let Oracles { queues, transactions, compaction, .. } = &self.oracles;
+        queues.unfinished((transactions, compaction))
+    }
+}

@@ -1,0 +1,296 @@
+//! The history of each record in one queue, from the committed entries. Each change of a record must have a reason.
+//!
+//! An entry has only the result of a round. So one entry may end a lock and begin the next one, or end a lock and drop
+//! the record because the log has lost it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_consensus::entry::queues::{Due, QueueChange, RecordState, Unfinished};
+use tidelog_wire::ids::{Generation, Offset, RaftIndex, TimestampMs};
+use tidelog_wire::records::TransactionEnd;
+
+use super::locks::{ClusterTimes, Effect, Holders, Lock};
+use super::records::{Log, due};
+use super::{BOUNDS, COUNTS, LETTERS, Moment, NEVER_AGAIN, NONE_LOST, ONE_HOLDER, SAME_BYTES};
+use crate::coverage::{Coverage, Seen};
+use crate::node::LIMITS;
+use crate::oracle::{Result, Violation, holds};
+use crate::settings::{Letters, ShareGroup};
+
+pub(super) const NOT_EARLY: &str = "no record is delivered before its time";
+pub(super) const KEY_ORDER: &str = "records with one key are delivered in order";
+
+/// One queue.
+#[derive(Debug, Default)]
+pub(super) struct Ledger {
+    /// Its last entry.
+    pub(super) revision: RaftIndex,
+    next: Offset,
+    pub(super) unfinished: BTreeMap<Offset, Unfinished>,
+    /// The delayed records that it has passed and not taken.
+    delayed: BTreeSet<Due>,
+    /// All records that it has taken.
+    pub(super) histories: BTreeMap<Offset, RecordHistory>,
+    pub(super) given_up: u64,
+}
+
+/// What has happened to one record.
+#[derive(Debug, Default)]
+pub(super) struct RecordHistory {
+    /// One for each delivery.
+    pub(super) locks: Vec<Lock>,
+    /// Its back-off ends no earlier than this time of the cluster.
+    resumes_ms: Option<i64>,
+    /// When a node first confirmed that it was accepted.
+    pub(super) confirmed_ms: Option<i64>,
+    pub(super) is_given_up: bool,
+    /// The channels that have a dead letter for it.
+    pub(super) letters: BTreeSet<Generation>,
+}
+
+/// The circumstances of one entry.
+#[derive(Debug)]
+pub(super) struct Entry<'a> {
+    pub(super) group: &'a ShareGroup,
+    pub(super) log: Log<'a>,
+    pub(super) holders: &'a Holders,
+    pub(super) times: &'a ClusterTimes,
+    pub(super) at: Moment,
+    pub(super) seen: &'a mut Coverage,
+}
+
+impl Entry<'_> {
+    fn holds(
+        &self,
+        property: &'static str,
+        it: bool,
+        offset: Offset,
+        seen: impl Fn() -> String,
+    ) -> Result<()> {
+        holds(property, it, || {
+            let (group, log, index) = (&self.group.name, self.log.id, self.at.index);
+            format!("group {group}, log {log}, offset {offset}, entry {index}: {}", seen())
+        })
+    }
+}
+
+/// Whether a group may finish a record without delivering it.
+fn may_skip(group: &ShareGroup, log: Log<'_>, offset: Offset) -> bool {
+    group.reads_committed && log.outcome(offset) == Some(TransactionEnd::Aborted) || log.may_lack(offset)
+}
+
+impl Ledger {
+    /// The queue is opened at `start`, unless it exists.
+    pub(super) fn opens(&mut self, start: Offset, entry: &Entry<'_>) -> Result<()> {
+        if self.revision != RaftIndex::ZERO {
+            return Ok(());
+        }
+        (self.revision, self.next) = (entry.at.index, start);
+        entry.log.records(Offset::ZERO..start).try_for_each(|record| {
+            let is_right = entry.group.starts_at_end || entry.log.may_lack(record.offset);
+            entry.holds(NONE_LOST, is_right, record.offset, || format!("the queue begins at {start}"))
+        })
+    }
+
+    /// The first record that the queue has not finished. Those that the log has lost count only if the queue stores them.
+    pub(super) fn first_unfinished(&self, group: &ShareGroup, log: Log<'_>) -> Option<Offset> {
+        let is_due = |offset: &Offset| !may_skip(group, log, *offset);
+        let new = log.records(self.next..Offset(u64::MAX)).map(|record| record.offset).find(is_due);
+        let delayed = self.delayed.iter().map(|(_, offset)| *offset).filter(is_due);
+        self.unfinished.keys().next().copied().into_iter().chain(new).chain(delayed).min()
+    }
+
+    /// An entry changes the queue.
+    pub(super) fn changes(&mut self, change: &QueueChange, entry: &mut Entry<'_>) -> Result<()> {
+        let mut locked = Vec::new();
+        for (range, after) in &change.records {
+            for offset in (range.start.get()..range.end.get()).map(Offset) {
+                locked.extend(self.changes_record(offset, *after, entry)?.then_some(offset));
+            }
+        }
+        self.moves(change, entry)?;
+        locked.iter().try_for_each(|offset| self.check_order(*offset, entry))?;
+        let locks = self.unfinished.values().filter(|record| matches!(record.state, RecordState::Locked(_)));
+        let locks = locks.count();
+        entry.holds(BOUNDS, locks <= entry.group.locks_max, self.next, || format!("{locks} locks"))?;
+        entry.seen.add(Seen::LocksAtLimit, u64::from(locks == entry.group.locks_max));
+        entry.seen.add(Seen::LaterLog, u64::from(self.revision == RaftIndex::ZERO));
+        let before = std::mem::replace(&mut self.revision, entry.at.index);
+        entry.holds(
+            "a queue changes only from its current state",
+            change.revision == before,
+            self.next,
+            || format!("it was decided after entry {}, but entry {before} came between", change.revision),
+        )
+    }
+
+    /// The position and the mark of the queue may pass only the records that it stores, or that are not for it.
+    fn moves(&mut self, change: &QueueChange, entry: &mut Entry<'_>) -> Result<()> {
+        let (next, mark) = (change.progress.next, change.progress.mark);
+        for record in
+            entry.log.records(self.next..next).filter(|new| !self.histories.contains_key(&new.offset))
+        {
+            let (offset, time) = (record.offset, due(record));
+            self.delayed.extend(time.map(|time| (time, offset)));
+            let is_right = time.is_some() || may_skip(entry.group, entry.log, offset);
+            entry.holds(NONE_LOST, is_right, offset, || {
+                format!("the queue has moved on to {next} without it")
+            })?;
+            if time.is_none() {
+                entry.seen.note(if entry.log.may_lack(offset) {
+                    Seen::RecordRemoved
+                } else {
+                    Seen::AbortedSkipped
+                });
+            }
+        }
+        self.next = next;
+        while let Some((_, offset)) = self.delayed.first().copied().filter(|first| *first <= mark) {
+            self.delayed.pop_first();
+            let is_right = may_skip(entry.group, entry.log, offset);
+            entry.holds(NONE_LOST, is_right, offset, || format!("the mark {mark:?} has passed it"))?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the record gets a new lock.
+    fn changes_record(
+        &mut self,
+        offset: Offset,
+        after: Option<Unfinished>,
+        entry: &mut Entry<'_>,
+    ) -> Result<bool> {
+        let before = match after {
+            Some(after) => self.unfinished.insert(offset, after),
+            None => self.unfinished.remove(&offset),
+        };
+        let seen = || format!("{before:?} becomes {after:?}");
+        if before.is_none() {
+            self.takes(offset, entry, seen)?;
+        }
+        let history = self.histories.entry(offset).or_default();
+        let (deliveries, failures) = before.map_or((0, 0), |before| (before.deliveries, before.failures));
+        let new_holder = after.and_then(|after| match after.state {
+            RecordState::Locked(holder) if before != Some(after) => Some(holder),
+            RecordState::Locked(_) | RecordState::Waiting(_) | RecordState::Dead(_) => None,
+        });
+        let is_counted =
+            after.is_none_or(|after| after.deliveries == deliveries + u32::from(new_holder.is_some()));
+        entry.holds(COUNTS, is_counted, offset, seen)?;
+        match (before.map(|before| before.state), after) {
+            _ if before.is_some() && before == after => {}
+            (Some(RecordState::Locked(_)), _) => history.ends_lock((offset, failures), after, entry)?,
+            (Some(RecordState::Dead(_)), _) => {
+                let is_written = entry.group.letters == Letters::None || !history.letters.is_empty();
+                entry.holds(LETTERS, after.is_none() && is_written, offset, || {
+                    format!("no letter, and {}", seen())
+                })?;
+                (history.is_given_up, self.given_up) = (true, self.given_up + 1);
+                entry.seen.note(Seen::RecordGivenUp);
+            }
+            (_, None) => {
+                entry.holds(NONE_LOST, entry.log.may_lack(offset), offset, seen)?;
+                entry.seen.note(Seen::RecordRemoved);
+            }
+            (_, Some(after)) => {
+                let is_right = after.failures == failures && !matches!(after.state, RecordState::Dead(_));
+                entry.holds(COUNTS, is_right, offset, seen)?;
+                entry.seen.add(Seen::KeyWaited, u64::from(entry.group.orders_by_key && new_holder.is_none()));
+            }
+        }
+        let Some((holder, after)) = new_holder.zip(after) else { return Ok(false) };
+        history.check_delivery(offset, entry)?;
+        history.locks.push(Lock {
+            holder,
+            term: entry.at.term,
+            is_suspect: after.is_suspect,
+            since_ms: None,
+        });
+        Ok(true)
+    }
+
+    /// The queue stores a record that it did not have. That must be a new or a delayed one.
+    fn takes(&mut self, offset: Offset, entry: &mut Entry<'_>, seen: impl Fn() -> String) -> Result<()> {
+        let (record, delayed) = (entry.log.record(offset), self.delayed.len());
+        entry.holds(SAME_BYTES, record.is_some(), offset, || "the log has no such record".to_owned())?;
+        let was_delayed = record.and_then(due).is_some_and(|time| self.delayed.remove(&(time, offset)));
+        entry.seen.add(Seen::DelayedTaken, u64::from(was_delayed));
+        entry.seen.add(Seen::DelayedSearched, u64::from(was_delayed && delayed > LIMITS.delayed_cached));
+        let is_first = !self.histories.contains_key(&offset) && (was_delayed || offset >= self.next);
+        entry.holds(NEVER_AGAIN, is_first, offset, || format!("it was finished, and {}", seen()))
+    }
+
+    fn check_order(&self, offset: Offset, entry: &Entry<'_>) -> Result<()> {
+        let key = |offset| entry.log.record(offset).and_then(|record| record.key.as_ref());
+        let Some(own) = key(offset).filter(|_| entry.group.orders_by_key) else { return Ok(()) };
+        let mut earlier = self.unfinished.range(..offset);
+        let first =
+            earlier.find(|(earlier, _)| key(**earlier) == Some(own) && !entry.log.may_lack(**earlier));
+        entry
+            .holds(KEY_ORDER, first.is_none(), offset, || format!("it is locked before the end of {first:?}"))
+    }
+}
+
+impl RecordHistory {
+    /// The lock of a record that had so many `failures` ends, and leaves it as `after`.
+    fn ends_lock(
+        &mut self,
+        (offset, failures): (Offset, u16),
+        after: Option<Unfinished>,
+        entry: &mut Entry<'_>,
+    ) -> Result<()> {
+        let (group, Moment { term, now_ms, .. }) = (entry.group, entry.at);
+        let lock = self
+            .locks
+            .last()
+            .copied()
+            .ok_or_else(|| Violation::of(COUNTS, format!("{offset} has no lock")))?;
+        let backoff = (group, group.backoff_ms(failures + 1));
+        let mut reasons = entry.holders.reasons((entry.log.id, offset, &lock), backoff, (term, now_ms));
+        let seen = format!("{lock:?} ends at {now_ms} with {after:?}, and its reasons are {reasons:?}");
+        let is_dead = after.is_some_and(|after| matches!(after.state, RecordState::Dead(_)));
+        reasons.retain(|(effect, _)| match (effect, after) {
+            (Effect::Accepts, _) => after.is_none(),
+            (Effect::Rejects, _) => is_dead,
+            (Effect::Fails { .. } | Effect::Returns, None) => entry.log.may_lack(offset),
+            (Effect::Fails { .. }, Some(after)) => {
+                after.failures == failures + 1 && (!is_dead || after.failures >= group.failures_max)
+            }
+            (Effect::Returns, Some(after)) => after.failures == failures && !is_dead,
+        });
+        entry.holds(
+            if after.is_none() { NONE_LOST } else { ONE_HOLDER },
+            !reasons.is_empty(),
+            offset,
+            || seen.clone(),
+        )?;
+        let is_bounded = is_dead || after.is_none_or(|after| after.failures <= group.failures_max);
+        entry.holds(BOUNDS, is_bounded, offset, || seen.clone())?;
+        reasons.first().into_iter().for_each(|(_, seen)| entry.seen.note(*seen));
+        let is_accepted = reasons.iter().any(|(effect, _)| *effect == Effect::Accepts);
+        entry.seen.add(Seen::AcceptedAtNewLeader, u64::from(is_accepted && term != lock.term));
+        let resumes = reasons.iter().map(|(effect, _)| match *effect {
+            Effect::Fails { from_ms, pause_ms: pause_ms @ 1.. } => {
+                Some(from_ms + entry.times.lowest(from_ms) + pause_ms)
+            }
+            Effect::Fails { .. } | Effect::Accepts | Effect::Rejects | Effect::Returns => None,
+        });
+        self.resumes_ms = resumes.min().flatten();
+        Ok(())
+    }
+
+    /// The record is locked now.
+    fn check_delivery(&mut self, offset: Offset, entry: &mut Entry<'_>) -> Result<()> {
+        let (time, resumes_ms) = (entry.log.record(offset).and_then(due), self.resumes_ms.take());
+        let latest = entry.at.latest;
+        entry.holds(NOT_EARLY, time.max(resumes_ms.map(TimestampMs)) <= Some(latest), offset, || {
+            format!("it is due at {time:?}, its back-off ends at {resumes_ms:?}, and it is at most {latest}")
+        })?;
+        entry.seen.add(Seen::BackedOff, u64::from(resumes_ms.is_some()));
+        let outcome = entry.log.outcome(offset);
+        let is_visible = !entry.group.reads_committed || outcome == Some(TransactionEnd::Committed);
+        entry.holds("a queue of committed records delivers no other", is_visible, offset, || {
+            format!("its transaction is {outcome:?}")
+        })
+    }
+}

@@ -1,0 +1,216 @@
+//! **A record is delivered until it is accepted or given up, and never after a confirmed accept** (docs/queues.md).
+//!
+//! | file | what it knows | what it checks |
+//! |---|---|---|
+//! | [`records`] | the records of each log, and which of them it may have lost | |
+//! | [`locks`] | what each holder has said, and when | the reasons for which a lock may end |
+//! | [`ledger`] | the committed entries of a queue | no record is skipped, dropped, early, out of order, or taken again |
+//! | [`responses`] | what nodes tell workers | each delivery and each confirmation is committed; the bytes of records |
+//! | [`letters`] | the batches of the dead-letter channel | one letter for each record that is given up |
+//!
+//! The checkers never compute a decision of a leader. They only demand a reason for each one.
+
+mod ledger;
+mod letters;
+pub(crate) mod locks;
+mod records;
+mod responses;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use tidelog_consensus::apply::Queue;
+use tidelog_consensus::entry::queues::{QueueCommand, QueueKey};
+use tidelog_wire::ids::{
+    ChannelUuid, Generation, LogId, NodeId, Offset, QueueId, RaftIndex, Term, TimestampMs,
+};
+
+use self::ledger::{Entry, Ledger};
+use self::locks::{ClusterTimes, Holders};
+use self::records::{Log, Written};
+use super::compaction::Compaction;
+use super::transactions::Transactions;
+use super::{Result, Violation, holds};
+use crate::clients::protocol::channel_name;
+use crate::coverage::Coverage;
+use crate::settings::ShareGroup;
+
+const NEVER_AGAIN: &str = "a finished record is never delivered again";
+const COUNTS: &str = "delivery counts rise strictly";
+const NONE_LOST: &str = "each record is accepted, given up or removed";
+const ONE_HOLDER: &str = "a record has one holder";
+const LETTERS: &str = "each record that is given up has one dead letter";
+const BOUNDS: &str = "a queue keeps its limits";
+const SAME_BYTES: &str = "a worker gets the records of the log";
+
+/// When an entry is applied for the first time.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Moment {
+    pub(crate) index: RaftIndex,
+    pub(crate) term: Term,
+    /// The time of a correct clock.
+    pub(crate) now_ms: i64,
+    /// No node may think that the time of the cluster is later.
+    pub(crate) latest: TimestampMs,
+}
+
+/// What the other checkers know of the logs.
+pub(crate) type Others<'a> = (&'a Transactions, &'a Compaction);
+
+/// The checkers of work queues.
+#[derive(Debug, Default)]
+pub(crate) struct Queues {
+    groups: BTreeMap<String, ShareGroup>,
+    /// The group of each subscription.
+    owners: BTreeMap<QueueId, String>,
+    /// The groups whose subscription is active.
+    subscribed: BTreeSet<String>,
+    /// The name and the id of each channel that was created.
+    channels: BTreeMap<Generation, (String, String)>,
+    closed: BTreeSet<Generation>,
+    logs: BTreeMap<LogId, Written>,
+    /// By log, and by the name of the group.
+    ledgers: BTreeMap<LogId, BTreeMap<String, Ledger>>,
+    pub(crate) holders: Holders,
+    pub(crate) times: ClusterTimes,
+    /// The events that the checkers have seen.
+    pub(crate) seen: Coverage,
+}
+
+impl Queues {
+    /// The run has these groups.
+    pub(crate) fn begin(&mut self, groups: &[ShareGroup]) {
+        self.groups = groups.iter().map(|group| (group.name.clone(), group.clone())).collect();
+    }
+
+    /// Whether the run has queues.
+    pub(crate) fn is_used(&self) -> bool {
+        !self.groups.is_empty()
+    }
+
+    /// A node knows the number of a group's subscription.
+    pub(crate) fn numbered(&mut self, queue: QueueId, group: &str) {
+        self.owners.entry(queue).or_insert_with(|| group.to_owned());
+    }
+
+    /// The subscription of a group is active.
+    pub(crate) fn activated(&mut self, group: &str) {
+        self.subscribed.insert(group.to_owned());
+    }
+
+    pub(crate) fn is_subscribed(&self, group: &str) -> bool {
+        self.subscribed.contains(group)
+    }
+
+    pub(crate) fn created(&mut self, generation: Generation, name: &str, id: ChannelUuid) {
+        self.channels.entry(generation).or_insert_with(|| (name.to_owned(), id.to_string()));
+    }
+
+    pub(crate) fn closed(&mut self, generations: &[Generation]) {
+        self.closed.extend(generations);
+    }
+
+    pub(crate) fn appended(&mut self, log: LogId, base: Offset, batch: &Bytes) {
+        self.logs.entry(log).or_default().appended(base, batch);
+    }
+
+    pub(crate) fn trimmed(&mut self, log: LogId, start: Offset) {
+        self.logs.entry(log).or_default().trimmed(start);
+    }
+
+    fn ledger(&self, group: &str, log: LogId) -> Option<&Ledger> {
+        self.ledgers.get(&log)?.get(group)
+    }
+
+    /// The number of records that a queue has given up.
+    pub(crate) fn given_up(&self, group: &str, log: LogId) -> u64 {
+        self.ledger(group, log).map_or(0, |ledger| ledger.given_up)
+    }
+
+    /// A command has changed queues.
+    ///
+    /// # Errors
+    /// A change has no reason.
+    pub(crate) fn applied(&mut self, command: &QueueCommand, at: Moment, others: Others<'_>) -> Result<()> {
+        match command {
+            QueueCommand::Open { queue, starts, .. } => starts.iter().try_for_each(|&(log, start)| {
+                self.with_ledger(QueueKey { log, queue: *queue }, (at, others), |ledger, entry| {
+                    ledger.opens(start, entry)
+                })
+            }),
+            QueueCommand::Change { key, change } => {
+                self.with_ledger(*key, (at, others), |ledger, entry| ledger.changes(change, entry))
+            }
+            QueueCommand::Delete { keys } => {
+                Err(Violation::of("a share group stays", format!("the queues {keys:?} are deleted")))
+            }
+        }
+    }
+
+    fn with_ledger(
+        &mut self,
+        key: QueueKey,
+        (at, (transactions, compaction)): (Moment, Others<'_>),
+        act: impl FnOnce(&mut Ledger, &mut Entry<'_>) -> Result<()>,
+    ) -> Result<()> {
+        let group = self.owners.get(&key.queue).and_then(|name| self.groups.get(name));
+        let group = group.ok_or_else(|| Violation::of("a queue has a share group", format!("{key:?}")))?;
+        let log =
+            Log { id: key.log, written: self.logs.entry(key.log).or_default(), transactions, compaction };
+        let ledger = self.ledgers.entry(key.log).or_default().entry(group.name.clone()).or_default();
+        act(
+            ledger,
+            &mut Entry { group, log, holders: &self.holders, times: &self.times, at, seen: &mut self.seen },
+        )
+    }
+
+    /// A replica has this state of a queue.
+    ///
+    /// # Errors
+    /// It has applied all entries of the queue, and has other records than they leave.
+    pub(crate) fn stored(&self, node: NodeId, key: QueueKey, queue: &Queue) -> Result<()> {
+        let ledger = self.owners.get(&key.queue).and_then(|group| self.ledger(group, key.log));
+        let Some(ledger) = ledger.filter(|ledger| ledger.revision == queue.revision) else { return Ok(()) };
+        holds("replicas have equal queues", *queue.records() == ledger.unfinished, || {
+            let offsets =
+                |all: &BTreeMap<Offset, _>| all.keys().map(|offset| offset.get()).collect::<Vec<_>>();
+            let (found, expected) = (offsets(queue.records()), offsets(&ledger.unfinished));
+            format!("node {node}, {key:?} after entry {}: {found:?}, expected {expected:?}", queue.revision)
+        })
+    }
+
+    /// For each group that has a queue for the log: the first record that it has not finished.
+    fn firsts(&self, id: LogId, (transactions, compaction): Others<'_>) -> Vec<(&str, Option<Offset>)> {
+        let Some(((name, _), written)) = self.channels.get(&id.generation).zip(self.logs.get(&id)) else {
+            return Vec::new();
+        };
+        let (log, new) = (Log { id, written, transactions, compaction }, Ledger::default());
+        let own = self.groups.values().filter(|group| channel_name(group.channel) == *name);
+        own.filter_map(|group| {
+            let ledger = self.ledger(&group.name, id).or(self.is_subscribed(&group.name).then_some(&new))?;
+            Some((group.name.as_str(), ledger.first_unfinished(group, log)))
+        })
+        .collect()
+    }
+
+    /// Whether the log has a queue, and all its queues have finished the records below `start`.
+    pub(crate) fn has_finished(&self, log: LogId, start: Offset, others: Others<'_>) -> bool {
+        let firsts = self.firsts(log, others);
+        !firsts.is_empty() && firsts.iter().all(|(_, first)| first.is_none_or(|first| first >= start))
+    }
+
+    /// At the end of a run: a record that a group has not finished.
+    pub(crate) fn unfinished(&self, others: Others<'_>) -> Option<Violation> {
+        self.logs.keys().filter(|log| !self.closed.contains(&log.generation)).find_map(|log| {
+            let (group, offset) =
+                self.firsts(*log, others).into_iter().find_map(|(group, first)| Some((group, first?)))?;
+            let state = self.ledger(group, *log).and_then(|ledger| ledger.unfinished.get(&offset));
+            Some(Violation::of(
+                NONE_LOST,
+                format!("group {group}, log {log}, offset {offset} stays {state:?}"),
+            ))
+        })
+    }
+}

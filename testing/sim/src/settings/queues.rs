@@ -1,0 +1,188 @@
+//! The runs with work queues: their share groups, their workers, and what their channels do.
+//!
+//! A third of these runs keeps the cluster, the faults and the operator of its seed. The others have three nodes whose
+//! leaders change often.
+//!
+//! Not here: the workers (`crate::clients`), and the checkers (`crate::oracle::queues`).
+
+use tidelog_wire::ids::NodeId;
+
+use super::{FaultKind, Focus, Settings, TransactionSettings};
+use crate::chance::Chance;
+
+/// The name of the channel for the dead letters of all groups.
+pub(crate) const DEAD_LETTERS: &str = "dead-letters";
+/// An exponential back-off ends after this time at the latest.
+const BACKOFF_MS_MAX: i64 = 800;
+
+/// The work queues of a run.
+#[derive(Clone, Debug, Default)]
+pub struct QueueSettings {
+    /// The share groups. None in most runs.
+    pub groups: Vec<ShareGroup>,
+    /// Number of workers in each group.
+    pub workers: u64,
+    /// A worker fails with one of so many records.
+    pub fail_one_in: u64,
+    /// A worker stalls or dies after one of so many takes.
+    pub stall_one_in: u64,
+    /// Whether records have delivery times.
+    pub has_delays: bool,
+    /// Whether the channels have `retention.finished`.
+    pub removes_finished: bool,
+    /// Channels are created with one partition, and get the others from this time on.
+    pub grows_from_micros: Option<u64>,
+    /// The channel for dead letters is missing until this time.
+    pub letters_from_micros: u64,
+    /// The clocks of the nodes from this one on are right. `None`: all are wrong.
+    pub right_clocks_from: Option<NodeId>,
+    /// Whether state machines hang, so that the leader of a queue stops waiting for its entry.
+    pub apply_hangs: bool,
+    /// The leader of the dead-letter log dies during one of so many batches. 0 disables that.
+    pub letters_fail_one_in: u64,
+}
+
+/// A share group, which subscribes to one channel name.
+#[derive(Clone, Debug)]
+pub struct ShareGroup {
+    pub(crate) name: String,
+    /// The number of its channel.
+    pub(crate) channel: u64,
+    pub(crate) starts_at_end: bool,
+    pub(crate) lock_ms: i64,
+    pub(crate) failures_max: u16,
+    pub(crate) locks_max: usize,
+    pub(crate) reads_committed: bool,
+    pub(crate) orders_by_key: bool,
+    pub(crate) backoff: Backoff,
+    pub(crate) letters: Letters,
+}
+
+/// How long a record waits after a failure, in milliseconds.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Backoff {
+    Off,
+    Fixed(i64),
+    Exponential(i64),
+}
+
+/// What a group writes for a record that it gives up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Letters {
+    None,
+    Notices,
+    Copies,
+}
+
+impl ShareGroup {
+    fn draw(number: u64, settings: &Settings, has_delays: bool, chance: &mut Chance) -> Self {
+        let backoff_ms = chance.between(50, 400).cast_signed();
+        let backoffs = [Backoff::Off, Backoff::Fixed(backoff_ms), Backoff::Exponential(backoff_ms)];
+        let letters = [Letters::None, Letters::Notices, Letters::Copies, Letters::Copies, Letters::Copies];
+        Self {
+            name: format!("share-{number}"),
+            channel: number % settings.channels,
+            starts_at_end: chance.one_in(4),
+            lock_ms: chance.between(1_000, 1_500).cast_signed(),
+            failures_max: chance.pick(&[1, 2, 3, 3, 5]).unwrap_or(3),
+            locks_max: chance.pick(&[8, 20, 30]).unwrap_or(20),
+            reads_committed: !chance.one_in(3),
+            orders_by_key: !has_delays && chance.one_in(2),
+            backoff: chance.pick(&backoffs).unwrap_or(Backoff::Off),
+            letters: chance.pick(&letters).unwrap_or(Letters::Copies),
+        }
+    }
+
+    /// The back-off after this number of failures.
+    pub(crate) fn backoff_ms(&self, failures: u16) -> i64 {
+        match self.backoff {
+            Backoff::Off => 0,
+            Backoff::Fixed(ms) => ms,
+            Backoff::Exponential(ms) => (ms << failures.saturating_sub(1).min(16)).min(BACKOFF_MS_MAX),
+        }
+    }
+
+    /// Its settings, as an operator writes them.
+    pub(crate) fn texts(&self) -> [(&'static str, String); 11] {
+        let word =
+            |is_first: bool, first: &str, second: &str| if is_first { first } else { second }.to_owned();
+        let (mode, backoff_ms) = match self.backoff {
+            Backoff::Off => ("off", 500),
+            Backoff::Fixed(ms) => ("fixed", ms),
+            Backoff::Exponential(ms) => ("exponential", ms),
+        };
+        [
+            ("share.auto.offset.reset", word(self.starts_at_end, "latest", "earliest")),
+            ("share.record.lock.duration.ms", self.lock_ms.to_string()),
+            ("share.delivery.count.limit", self.failures_max.to_string()),
+            ("share.partition.max.record.locks", self.locks_max.to_string()),
+            ("share.isolation.level", word(self.reads_committed, "read_committed", "read_uncommitted")),
+            ("share.release.backoff.mode", mode.to_owned()),
+            ("share.release.backoff.ms", backoff_ms.to_string()),
+            ("share.release.backoff.max.ms", BACKOFF_MS_MAX.to_string()),
+            ("errors.deadletterqueue.topic.name", word(self.letters == Letters::None, "", DEAD_LETTERS)),
+            ("errors.deadletterqueue.copy.record.enable", (self.letters == Letters::Copies).to_string()),
+            ("share.order", word(self.orders_by_key, "key", "none")),
+        ]
+    }
+}
+
+impl Settings {
+    /// Gives one of six runs without a focus the focus [`Focus::Queues`].
+    pub(super) fn with_queues(mut self, mut chance: Chance) -> Self {
+        if self.focus.is_some() || !chance.one_in(6) {
+            return self;
+        }
+        (self.focus, self.mixes_releases, self.lingers) = (Some(Focus::Queues), false, false);
+        (self.producers, self.readers, self.members, self.has_guest) = (2, 1, 0, false);
+        (self.channels, self.data_groups) = (chance.between(1, 2), self.data_groups.min(3));
+        (self.pause_micros, self.expiry_micros) = (chance.between(40_000, 100_000), 3_600_000_000);
+        self.admin_micros = if chance.one_in(2) { 0 } else { chance.between(800_000, 2_500_000) };
+        self.storm_micros = chance.between(7_000_000, 10_000_000);
+        let has_delays = chance.one_in(2);
+        // A channel refuses a delivery time beyond its retention.
+        self.kept.age_ms = self.kept.age_ms.filter(|_| !has_delays);
+        let groups = 0..chance.between(1, 2);
+        self.queues = QueueSettings {
+            groups: groups.map(|number| ShareGroup::draw(number, &self, has_delays, &mut chance)).collect(),
+            workers: chance.between(2, 4),
+            fail_one_in: chance.between(3, 8),
+            stall_one_in: chance.between(15, 60),
+            has_delays,
+            removes_finished: self.tombstones_ms.is_none() && chance.one_in(3),
+            grows_from_micros: chance.one_in(3).then(|| chance.between(2_000_000, 5_000_000)),
+            letters_from_micros: if chance.one_in(3) { chance.between(2_000_000, 6_000_000) } else { 0 },
+            right_clocks_from: chance.one_in(2).then_some(NodeId(0)),
+            apply_hangs: false,
+            letters_fail_one_in: 0,
+        };
+        if chance.one_in(4) {
+            self.transactions = TransactionSettings {
+                clients: 2,
+                pause_micros: 150_000,
+                abort_one_in: 3,
+                stall_one_in: 30,
+                clocks_race: false,
+            };
+        }
+        if !chance.one_in(3) {
+            self.change_leaders(&mut chance);
+        }
+        self
+    }
+
+    /// Three nodes, of which at most one has a wrong clock. So the time of the cluster is right.
+    fn change_leaders(&mut self, chance: &mut Chance) {
+        use FaultKind::{CutAllPower, CutLink, CutPower, Isolate, KillProcess, Pause, StopNode, Transfer};
+        (self.nodes, self.data_groups, self.operator_micros) = (3, chance.between(2, 3), 0);
+        (self.operator, self.entry_damage_micros) = (Vec::new(), 0);
+        self.faults = vec![(Transfer, 4), (Pause, 2), (Isolate, 2), (CutLink, 2), (KillProcess, 2)];
+        self.faults.extend([(CutPower, 1), (StopNode, 1), (CutAllPower, 1)]);
+        self.fault_micros = chance.between(600_000, 2_000_000);
+        self.network.loss_permille /= 2;
+        self.network.answer_loss_permille = if chance.one_in(2) { chance.between(5, 50) } else { 0 };
+        self.queues.right_clocks_from = Some(NodeId(chance.below(2)));
+        self.queues.apply_hangs = chance.one_in(2);
+        self.queues.letters_fail_one_in = if self.queues.apply_hangs { 0 } else { 6 };
+    }
+}

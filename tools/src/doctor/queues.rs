@@ -1,0 +1,162 @@
+//! Reports the work queues whose workers are missing or hang, and the unfinished records that were removed.
+//!
+//! The nodes judge each queue. The verdict has only the causes within the cluster, because it decides whether a node
+//! may be restarted. The doctor adds the causes in applications.
+
+use std::path::Path;
+use std::time::Duration;
+
+use tidelog_client::Client;
+use tidelog_wire::protocol::{Level, QueueUsage, StuckCause, SubscriptionUsage};
+
+use super::report::{Diagnosis, Kind, Report};
+use super::shell;
+use crate::times::rough_duration;
+
+/// Longest wait for the queues.
+const ANSWER_MAX: Duration = Duration::from_secs(3);
+/// Most subscriptions with a note of their own.
+const NOTES_MAX: usize = 10;
+
+/// A cause, its summary, and the task for a person.
+type Stall = (StuckCause, &'static str, &'static str);
+
+const STALLS: [Stall; 2] = [
+    (
+        StuckCause::AllLocked,
+        "workers hold all locks, and finish no record",
+        "Restart the workers that hang. If their jobs take so long, raise `share.partition.max.record.locks`.",
+    ),
+    (
+        StuckCause::NoWorker,
+        "no worker takes the records",
+        "Start the workers. If nobody needs the group, `tidelog group delete` removes it with its queues.",
+    ),
+];
+
+/// The queues of the cluster, or why they are unknown.
+pub(super) async fn ask(client: &Client) -> Result<QueueUsage, String> {
+    match tokio::time::timeout(ANSWER_MAX, Box::pin(client.queue_usage())).await {
+        Ok(Err(error)) if error.reply().is_some_and(|reply| reply.is_undecodable()) => {
+            Err("a node runs a release without them".to_owned())
+        }
+        Ok(answer) => answer.map_err(|error| error.to_string()),
+        Err(_) => Err(format!("no answer within {} s", ANSWER_MAX.as_secs())),
+    }
+}
+
+pub(super) fn check(usage: Result<QueueUsage, String>, profile: &Path, report: &mut Report) {
+    let QueueUsage { subscriptions, complete } = match usage {
+        Ok(usage) => usage,
+        Err(why) => return report.not_checked.push(format!("work queues: {why}")),
+    };
+    let is_known =
+        |one: &SubscriptionUsage| one.totals.as_ref().is_some_and(|all| all.stalled_seconds.is_some());
+    match subscriptions.iter().find(|one| !is_known(one)) {
+        Some(one) => report.not_checked.push(format!(
+            "some work queues, such as those of {}: a leader has not answered, or has not read the age of a record",
+            named(one)
+        )),
+        None if complete => report.checked.push("the work queues that this client may see"),
+        None => report.not_checked.push("some work queues, because they are too many".to_owned()),
+    }
+    for stall in STALLS {
+        stalled(&subscriptions, stall, profile).into_iter().for_each(|found| report.add(found));
+    }
+    let mut removed = subscriptions.iter().filter_map(|one| {
+        let records = one.totals.as_ref().map(|all| all.removed).filter(|removed| *removed > 0)?;
+        Some(format!(
+            "retention, a trim or compaction has removed unfinished records of {}: {records} since its start or its last \
+             reset; see `retention.finished` in docs/operations/retention.md",
+            named(one)
+        ))
+    });
+    report.notes.extend(removed.by_ref().take(NOTES_MAX));
+    let more = removed.count();
+    report
+        .notes
+        .extend((more > 0).then(|| format!("{more} more subscriptions have lost unfinished records")));
+}
+
+fn named(one: &SubscriptionUsage) -> String {
+    format!("share group `{}` in channel `{}`", one.group, one.channel)
+}
+
+/// The finding about all subscriptions with this cause, if there is one.
+fn stalled(all: &[SubscriptionUsage], (cause, what, task): Stall, profile: &Path) -> Option<Diagnosis> {
+    let all: Vec<_> = all
+        .iter()
+        .filter_map(|one| Some((one, one.stuck.iter().find(|stuck| stuck.cause == cause)?)))
+        .collect();
+    let (first, _) = all.first()?;
+    let more = if all.len() > 1 { format!(", and {} more", all.len() - 1) } else { String::new() };
+    let dashes = if first.group.starts_with('-') { "-- " } else { "" };
+    let describe = shell::with_profile("tidelog group describe", profile);
+    let next = shell::person(format!(
+        "{task} This shows each queue: {describe} {dashes}{}",
+        shell::quoted(&first.group)
+    ));
+    let evidence = all.iter().map(|(one, stuck)| {
+        let sums = one.totals.as_ref().and_then(|all| {
+            let (time, others) =
+                (rough_duration(all.stalled_seconds?), all.waiting.saturating_add(all.delayed));
+            Some(format!(
+                " for up to {time}; {} ready, {} locked, {others} waiting or delayed",
+                all.ready, all.locked
+            ))
+        });
+        format!(
+            "{}: no delivery in {} of its partitions{}",
+            named(one),
+            stuck.partitions.len(),
+            sums.unwrap_or_default()
+        )
+    });
+    let summary = format!("{} is stuck{more}: {what}", named(first));
+    Some(Diagnosis::new(Kind::QueueStalled, Level::Degraded, summary, next).because(evidence).risking(
+        "No record is lost yet. Retention may remove records before a worker gets them. With `retention.finished`, \
+         they fill the disks instead.",
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_wire::ids::Partition;
+    use tidelog_wire::protocol::{QueueTotals, StuckQueues};
+
+    use super::*;
+    use crate::output::Answer as _;
+
+    fn examined(totals: Option<QueueTotals>, causes: &[StuckCause]) -> Report {
+        let stuck = |&cause| StuckQueues { cause, partitions: vec![Partition(0)], reason: String::new() };
+        let (group, channel) = ("-a $(b)".to_owned(), "jobs".to_owned());
+        let subscriptions =
+            vec![SubscriptionUsage { group, channel, totals, stuck: causes.iter().map(stuck).collect() }];
+        let mut report = Report::of(String::new());
+        check(Ok(QueueUsage { subscriptions, complete: true }), Path::new("/p"), &mut report);
+        report
+    }
+
+    #[test]
+    fn a_queue_without_workers_is_a_finding_with_a_command_that_is_safe_in_a_shell() {
+        let totals = QueueTotals { ready: 7, stalled_seconds: Some(600), ..QueueTotals::default() };
+        let report = examined(Some(totals), &[StuckCause::DeadLetters, StuckCause::NoWorker]);
+        assert_eq!((report.level, report.diagnoses().count()), (Some(Level::Degraded), 1));
+        let text = report.text();
+        assert!(
+            text.contains("7 ready") && text.contains("--profile /p group describe -- '-a $(b)'"),
+            "{text}"
+        );
+    }
+
+    #[test]
+    fn removed_records_are_a_note_and_an_unknown_queue_is_not_called_checked() {
+        let report =
+            examined(Some(QueueTotals { removed: 3, stalled_seconds: Some(0), ..Default::default() }), &[]);
+        assert_eq!((report.level, report.notes.len(), report.checked.len()), (Some(Level::Healthy), 1, 1));
+        for unknown in [None, Some(QueueTotals::default())] {
+            let report = examined(unknown, &[]);
+            assert_eq!((report.checked.len(), report.not_checked.len()), (0, 1));
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! docs/operations/archive.md: work queues continue at their first unfinished record, and read from the archive.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tidelog_client::{Client, ClientOptions, CutStep, DEAD_LETTER_CHANNEL, Profile, WorkerOptions};
+use tidelog_wire::ids::Offset;
+use tidelog_wire::protocol::OffsetSpec;
+use tokio::time::Instant;
+
+use super::{incomplete, objects, records};
+use crate::cluster::Cluster;
+use crate::operations::restored_clients::archived_cluster;
+
+fn client_of(cluster: &Cluster) -> Client {
+    Client::new(Profile::load(&cluster.0).unwrap(), ClientOptions::default()).unwrap()
+}
+
+async fn subscribe(client: &Client, group: &str, channel: &str, start: u64) {
+    let log = client.log(channel, 0).await.unwrap();
+    client.subscribe(group, channel, &[(log, Offset(start))]).await.unwrap();
+}
+
+/// The first unfinished offset of a group in the only partition of a channel.
+async fn start(client: &Client, group: &str, channel: &str) -> Option<u64> {
+    let log = client.log(channel, 0).await.unwrap();
+    let queues = client.share_group(group).await.unwrap()?.queues;
+    queues.iter().find(|queue| queue.log == log).map(|queue| queue.start.get())
+}
+
+/// Takes and accepts so many records, and returns their offsets.
+async fn accept(client: &Client, group: &str, channel: &str, count: usize) -> Vec<u64> {
+    let (worker, mut offsets) =
+        (client.worker(channel, WorkerOptions::new(group)).await.unwrap(), Vec::new());
+    while offsets.len() < count {
+        let left = u32::try_from(count - offsets.len()).unwrap();
+        let jobs = worker.take_within(left, Duration::from_secs(60)).await.unwrap();
+        assert!(!jobs.is_empty(), "only {offsets:?} are delivered");
+        worker.accept(&jobs).await.unwrap();
+        offsets.extend(jobs.iter().map(|job| job.record.offset.get()));
+    }
+    offsets
+}
+
+async fn removes_finished(client: &Client, channel: &str) -> bool {
+    let settings = client.settings(channel).await.unwrap();
+    settings.iter().any(|setting| setting.name == "retention.finished" && setting.value == "true")
+}
+
+fn has_line(result: &Value, list: &str, parts: &[&str]) -> bool {
+    let has_all = |line: &Value| parts.iter().all(|part| line.as_str().unwrap().contains(part));
+    result.get(list).unwrap().as_array().unwrap().iter().any(has_all)
+}
+
+/// A backup `monday` with 10 jobs. `senders` has finished 6 and has dead letters, and `auditors` has finished 2.
+async fn backed_up_jobs() -> (Cluster, tempfile::TempDir, String) {
+    let (cluster, store, url) = archived_cluster();
+    let client = client_of(&cluster);
+    cluster.create("jobs", &["--set", "retention.finished=true", "--set", "delivery.delay.enable=true"]);
+    for job in 0..10 {
+        cluster.send("jobs", &records(job..job + 1));
+    }
+    subscribe(&client, "auditors", "jobs", 2).await;
+    client.subscribe("auditors", "reports", &[]).await.unwrap();
+    accept(&client, "senders", "jobs", 6).await;
+    cluster.json(&["backup", "--name", "monday"]);
+    (cluster, store, url)
+}
+
+#[tokio::test]
+async fn a_restore_returns_share_groups_and_names_those_that_it_cannot() {
+    let (old, _store, url) = backed_up_jobs().await;
+    drop(old);
+    let (new, monday) = (Cluster::of(1), ["--from", &url, "--backup", "monday"]);
+    let client = client_of(&new);
+
+    // A client has created the channel, which would deliver delayed records at once.
+    new.create("jobs", &[]);
+    assert!(has_line(&incomplete(&new, &monday), "missing", &["E3420"]));
+    assert!(new.consume(&["jobs", "--until-end"]).is_empty());
+    new.delete("jobs");
+
+    // A consumer group has taken a name, so nothing may remove the records that this share group needs.
+    client.delete_share_group("auditors", None).await.unwrap();
+    new.create("reports", &[]);
+    new.send("reports", &records(0..3));
+    new.json(&["group", "reset", "auditors", "--channel", "reports", "--to", "0", "--apply"]);
+    let partly = incomplete(&new, &monday);
+    assert!(has_line(&partly, "missing", &["share group auditors", "`jobs`"]), "{partly}");
+    assert!(!removes_finished(&client, "jobs").await, "{partly}");
+
+    client.delete_consumer_group("auditors").await.unwrap();
+    let whole = new.json(&[&["restore"], &monday[..]].concat());
+    assert_eq!(
+        (&whole["share_groups"], &whole["may_lack_dead_letters"]),
+        (&json!(2), &Value::Null),
+        "{whole}"
+    );
+    assert!(removes_finished(&client, "jobs").await, "{whole}");
+    assert_eq!(start(&client, "auditors", "jobs").await, Some(2));
+    assert_eq!(
+        start(&client, "auditors", "reports").await,
+        Some(0),
+        "a later channel begins at its first record"
+    );
+    let settings = client.share_group("senders").await.unwrap().unwrap().settings;
+    assert!(settings.iter().any(|own| own.name == DEAD_LETTER_CHANNEL && own.value == "dlq.senders"));
+    assert_eq!(accept(&client, "senders", "jobs", 4).await, [6, 7, 8, 9]);
+
+    // A worker has subscribed at the end of the channel, before the restore could.
+    client.delete_share_group("auditors", Some("jobs")).await.unwrap();
+    client.subscribe("auditors", "jobs", &[]).await.unwrap();
+    let skipped = incomplete(&new, &monday);
+    assert!(has_line(&skipped, "missing", &["auditors", "E3421", "offset 10", "source at 2"]), "{skipped}");
+}
+
+#[tokio::test]
+async fn queues_of_the_running_cluster_stay_and_those_of_restored_channels_begin_in_their_records() {
+    let (cluster, _store, _) = backed_up_jobs().await;
+    let (client, monday) = (client_of(&cluster), ["restore", "--backup", "monday", "--channel", "jobs"]);
+    accept(&client, "senders", "jobs", 2).await;
+    cluster.json(&monday);
+    assert_eq!(start(&client, "senders", "jobs").await, Some(8), "the original keeps its queue");
+
+    let early = cluster.json(&[&monday[..], &["--as", "early", "--until", "4"]].concat());
+    assert!(early["may_lack_dead_letters"].as_str().unwrap().contains("--until"), "{early}");
+    assert_eq!(start(&client, "auditors", "early").await, Some(2));
+    cluster.send("early", &records(100..101));
+    assert_eq!(accept(&client, "senders", "early", 1).await, [4], "a new record below the saved offset");
+
+    // The subscriptions outlive the channel, and would begin at its first record.
+    cluster.delete("jobs");
+    let returned = cluster.json(&monday);
+    assert_eq!(start(&client, "senders", "jobs").await, Some(6), "{returned}");
+    assert!(removes_finished(&client, "jobs").await, "{returned}");
+
+    // An operator wants all records again.
+    client.reset_queues("senders", &[(client.log("jobs", 0).await.unwrap(), Offset::ZERO)]).await.unwrap();
+    let repeated = cluster.json(&monday);
+    assert!(has_line(&repeated, "queue_notes", &["senders repeats"]), "{repeated}");
+    assert_eq!(start(&client, "senders", "jobs").await, Some(0));
+}
+
+/// Regression: `retention.finished` looked only at the segments on the nodes, so the archive kept finished ones.
+#[tokio::test]
+async fn a_queue_reads_from_the_archive_and_retention_removes_what_all_queues_have_finished() {
+    let (cluster, store, _) = archived_cluster();
+    let client = client_of(&cluster);
+    cluster.create("archived", &["--local-retention-age", "1s", "--set", "retention.finished=true"]);
+    cluster.create("local", &["--set", "retention.finished=true"]);
+    let channels = ["archived", "local"];
+    // Each backup ends a segment.
+    for numbers in [0..10, 10..20] {
+        for channel in channels {
+            cluster.send(channel, &records(numbers.clone()));
+        }
+        cluster.json(&["backup"]);
+    }
+    let is_removed =
+        |line: &str| line.contains("from the nodes; the archive has them") && line.contains("to=20");
+    cluster.wait_for(&["status"], "only the archive has the records", |_| {
+        cluster.log(0).lines().any(is_removed)
+    });
+
+    for channel in channels {
+        subscribe(&client, "auditors", channel, 15).await;
+        assert_eq!(accept(&client, "senders", channel, 20).await, Vec::from_iter(0..20));
+    }
+    let first_segments =
+        || ["1", "2"].map(|log| objects(store.path(), &format!("/logs/{log}/0/{:020}-", 0)).len());
+    assert!(!objects(store.path(), &format!("/logs/1/0/{:020}-", 10)).is_empty(), "the names of segments");
+    cluster.wait_for(&["status"], "the finished segments are removed", |_| first_segments() == [0, 0]);
+    for channel in channels {
+        assert!(cluster.consume(&[channel, "--until-end"]) == records(10..20), "{channel}");
+    }
+}
+
+/// Regression: a backup could copy the dead-letter channel before a letter, and the queue after it had finished the record.
+#[tokio::test]
+async fn a_rejected_record_stays_unfinished_while_a_backup_copies_the_raft_groups() {
+    let (cluster, _store, _) = archived_cluster();
+    let client = client_of(&cluster);
+    cluster.create("jobs", &[]);
+    let worker = client.worker("jobs", WorkerOptions::new("senders")).await.unwrap();
+    let (groups, letters) =
+        (client.archive().await.unwrap().groups, client.log("dlq.senders", 0).await.unwrap());
+    // On a busy machine, a hold may expire too early. Such a round proves nothing.
+    for token in 0..10 {
+        cluster.send("jobs", &records(0..2));
+        let deadline = Instant::now() + Duration::from_secs(60);
+        while start(&client, "senders", "jobs").await != Some(2 * token) {
+            assert!(Instant::now() < deadline, "the earlier records are not finished");
+        }
+        let jobs = worker.take(1).await.unwrap();
+        for group in &groups {
+            client.cut((token, *group), CutStep::Hold).await.unwrap();
+        }
+        worker.reject(&jobs).await.unwrap();
+        while client.offset_at("dlq.senders", letters, OffsetSpec::Latest).await.unwrap().get() <= token {
+            assert!(Instant::now() < deadline, "no letter is written");
+        }
+        worker.accept(&worker.take(1).await.unwrap()).await.unwrap();
+        let (during, mut has_lasted) = (start(&client, "senders", "jobs").await, true);
+        for group in &groups {
+            has_lasted &= client.cut((token, *group), CutStep::Release).await.is_ok();
+        }
+        if has_lasted {
+            assert_eq!(during, Some(2 * token));
+            while start(&client, "senders", "jobs").await != Some(2 * token + 2) {
+                assert!(Instant::now() < deadline, "the record is not finished after the backup");
+            }
+            return;
+        }
+    }
+    panic!("no hold has lasted");
+}

@@ -1,0 +1,131 @@
+//! One message of each kind about work queues.
+
+use super::frames;
+use crate::ids::{Generation, GroupId, LogId, Offset, Partition, QueueId, TimestampMs};
+use crate::protocol::*;
+
+const LOG: LogId = LogId { generation: Generation(3), partition: Partition(1) };
+
+pub(super) fn requests() -> Vec<Request> {
+    let (group, channel, starts) = (|| "mail".to_owned(), || "jobs".to_owned(), || vec![(LOG, Offset(7))]);
+    let kinds = [
+        AcknowledgeType::Accept,
+        AcknowledgeType::Release { delay_ms: Some(5) },
+        AcknowledgeType::Reject,
+        AcknowledgeType::Renew,
+        AcknowledgeType::Return,
+    ];
+    let acknowledgements =
+        kinds.map(|kind| Acknowledgement { first: Offset(7), last: Offset(8), kind }).into();
+    let manage = |step| QueueRequest::Manage { queue: QueueId(6), stored_by: GroupId(2), step };
+    let all = [
+        QueueRequest::Configure {
+            group: group(),
+            set: vec![("a".into(), "b".into())],
+            reset: vec!["c".into()],
+            only_new: true,
+        },
+        QueueRequest::Subscribe { group: group(), channel: channel(), starts: starts() },
+        QueueRequest::Take(TakeRequest {
+            group: group(),
+            generation: Generation(3),
+            records_max: 10,
+            bytes_max: 20,
+            wait_ms: 30,
+        }),
+        QueueRequest::Acknowledge { group: group(), log: LOG, holder: 77, acknowledgements },
+        QueueRequest::List,
+        QueueRequest::Describe { group: group() },
+        QueueRequest::Reset { group: group(), starts: starts() },
+        QueueRequest::Retry { group: group(), log: LOG, offsets: vec![Offset(7)] },
+        QueueRequest::Delete { group: group(), channel: Some(channel()) },
+        manage(QueueStep::Open(vec![
+            (LOG, QueueStart::Position(OffsetSpec::Latest)),
+            (LOG, QueueStart::Offset(Offset(7))),
+        ])),
+        manage(QueueStep::Reset(starts())),
+        manage(QueueStep::Describe(vec![LOG])),
+    ];
+    let usage = [UsageRequest::Queues, UsageRequest::NodeQueues { with_ages: true }];
+    all.map(Request::Queues).into_iter().chain(usage.map(Request::Usage)).collect()
+}
+
+pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
+    let acquired = vec![Acquired { first: Offset(7), last: Offset(8), deliveries: 2 }];
+    let taken = Taken {
+        holder: 77,
+        lock_ms: 30,
+        has_work: false,
+        is_suspect: true,
+        logs: vec![TakenLog { log: LOG, bytes: 0, acquired }],
+    };
+    let queue = QueueInfo {
+        log: LOG,
+        start: Offset(7),
+        ready: 1,
+        locked: 2,
+        waiting: 3,
+        delayed: 4,
+        dead: 5,
+        given_up: 6,
+        removed: 7,
+        oldest: Some(TimestampMs(8)),
+        delivered_at: TimestampMs(9),
+        due: None,
+        trouble: Some("why".to_owned()),
+    };
+    let channels = vec!["jobs".to_owned()];
+    let summary = ShareGroupSummary { name: "mail".to_owned(), channels: channels.clone() };
+    let info = ShareGroupInfo {
+        channels,
+        settings: Vec::new(),
+        members: Vec::new(),
+        queues: Vec::new(),
+        unknown: vec![LOG],
+    };
+    let all = [
+        QueueAnswer::Taken(taken),
+        QueueAnswer::Listed(vec![summary]),
+        QueueAnswer::Described(Some(Box::new(info))),
+        QueueAnswer::Retried(vec![Offset(7)]),
+        QueueAnswer::States(vec![queue]),
+    ];
+    let errors = [ErrorCode::LockLost, ErrorCode::NotSubscribed]
+        .map(|code| Err(ErrorReply { code, message: String::new(), retry: Retry::Never }));
+    all.into_iter().map(Answer::Queues).chain(usage().map(Answer::Usage)).map(Ok).chain(errors).collect()
+}
+
+fn usage() -> [UsageAnswer; 2] {
+    let stuck = |cause| StuckQueues { cause, partitions: vec![Partition(1)], reason: "why".to_owned() };
+    let totals = QueueTotals {
+        partitions: 1,
+        ready: 2,
+        locked: 3,
+        waiting: 4,
+        delayed: 5,
+        dead: 6,
+        given_up: 7,
+        removed: 8,
+        oldest_seconds: Some(9),
+        idle_seconds: 10,
+        stalled_seconds: Some(11),
+        stuck: StuckCause::ALL.map(stuck).into(),
+    };
+    let subscription = SubscriptionUsage {
+        group: "mail".to_owned(),
+        channel: "jobs".to_owned(),
+        totals: Some(totals.clone()),
+        stuck: vec![stuck(StuckCause::Full)],
+    };
+    [
+        UsageAnswer::Queues(QueueUsage { subscriptions: vec![subscription], complete: true }),
+        UsageAnswer::NodeQueues(vec![(QueueId(4), totals)]),
+    ]
+}
+
+#[test]
+fn version_1_bytes_of_queues_never_change() {
+    let found = frames(&requests(), &answers());
+    std::fs::write("/tmp/pq.bin", &found).unwrap(); // TEMP
+    assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-queues.bin").as_slice());
+}
