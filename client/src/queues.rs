@@ -154,6 +154,8 @@ impl Client {
     /// Puts finished records of one log back into their queue, with no deliveries and failures. Unfinished records
     /// stay as they are. Returns the offsets below the start of the log, whose records are gone.
     ///
+    /// The client does not repeat a request whose answer is lost. That would bring back what workers have accepted meanwhile.
+    ///
     /// # Errors
     /// [`ClientError::Refused`], [`ClientError::ChannelChanged`], [`ClientError::MayHaveCommitted`],
     /// [`ClientError::Timeout`]. With more than 2,048 offsets, some may be back before the error.

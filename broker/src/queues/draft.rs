@@ -97,8 +97,9 @@ pub(super) struct Draft {
     stored: Progress,
     touched: BTreeSet<Offset>,
     new_outbox: Option<Outbox>,
-    /// When each lock ends, by record and by time.
-    locks: BTreeMap<Offset, Duration>,
+    /// When each lock ends, and its duration.
+    locks: BTreeMap<Offset, (Duration, Duration)>,
+    /// The same ends by time.
     expiries: BTreeSet<(Duration, Offset)>,
     /// When to try the waiting records, except for those behind their key. An entry may be out of date.
     waiting: BTreeSet<Due>,
@@ -190,9 +191,11 @@ impl Draft {
     }
 
     fn start_lock(&mut self, offset: Offset, now: Now) {
+        // A worker renews at the pace of the duration that it was told. So a lower setting applies only to new locks.
+        let duration = self.locks.get(&offset).map_or(Duration::ZERO, |lock| lock.1).max(self.settings.lock);
         self.stop_lock(offset);
-        let end = now.clock.saturating_add(self.settings.lock);
-        self.locks.insert(offset, end);
+        let end = now.clock.saturating_add(duration);
+        self.locks.insert(offset, (end, duration));
         self.expiries.insert((end, offset));
         if self.record(offset).is_some_and(|record| record.is_suspect) {
             self.locked_suspects.insert(offset);
@@ -201,7 +204,7 @@ impl Draft {
 
     fn stop_lock(&mut self, offset: Offset) {
         self.locked_suspects.remove(&offset);
-        if let Some(end) = self.locks.remove(&offset) {
+        if let Some((end, _)) = self.locks.remove(&offset) {
             #[cfg(feature = "defects")]
             if plays(Defect::KeepOldTimer) {
                 return;
@@ -372,7 +375,9 @@ impl Draft {
 impl Draft {
     /// Kafka's Java client may fetch again before its program has seen the last records. A suspect must stay alone even so.
     pub(super) fn holding(&self, holder: Holder) -> Holding {
-        let holds = |offset: &Offset| self.record(*offset).is_some_and(|record| record.state == RecordState::Locked(holder));
+        let holds = |offset: &Offset| {
+            self.record(*offset).is_some_and(|record| record.state == RecordState::Locked(holder))
+        };
         if matches!(holder, Holder::Worker(_)) {
             Holding::Nothing
         } else if self.locked_suspects.iter().any(holds) {

@@ -41,7 +41,11 @@ impl Job {
         match self {
             Self::Take(_, to) => drop(to.send(Err(error.clone()))),
             Self::Acknowledge(_, _, to) | Self::Retry(_, to) => drop(to.send(Err(error.clone()))),
-            Self::EndSession { .. } | Self::Look { .. } | Self::Searched(..) | Self::ReadAhead(..) | Self::Lettered(..) => {}
+            Self::EndSession { .. }
+            | Self::Look { .. }
+            | Self::Searched(..)
+            | Self::ReadAhead(..)
+            | Self::Lettered(..) => {}
         }
     }
 }

@@ -223,7 +223,8 @@ impl Task {
     /// Waits for a turn to read much of the log, from `start` on.
     async fn turn_to_scan(&self, start: Option<Offset>) -> Option<SemaphorePermit<'_>> {
         let reader = self.broker.attached().ok().and_then(|handle| handle.reader(self.key.log));
-        let (is_local, table) = (reader.is_some_and(|reader| start >= Some(reader.start())), &self.broker.shared.queues);
+        let (is_local, table) =
+            (reader.is_some_and(|reader| start >= Some(reader.start())), &self.broker.shared.queues);
         if is_local { &table.searches } else { &table.archive_searches }.acquire().await.ok()
     }
 
@@ -412,14 +413,17 @@ impl Loaded {
         let reader = broker.attached()?.reader(self.task.key.log).ok_or_else(|| self.task.not_ready())?;
         let end = reader.seeing(self.draft.settings.isolation.visible()).end();
         let knows_keys = self.read_keys().await.unwrap_or_else(|error| failed.replace(error).is_some());
-        let (holding, start) = (self.draft.holding(ask.holder), broker.attached()?.log_start(self.task.key.log));
+        let (holding, start) =
+            (self.draft.holding(ask.holder), broker.attached()?.log_start(self.task.key.log));
         while knows_keys
             && holding != Holding::Suspect
             && !packing.is_full()
-            && let Some(source) = self.draft.source(now, end, packing.takes_suspect() && holding == Holding::Nothing)
+            && let Some(source) =
+                self.draft.source(now, end, packing.takes_suspect() && holding == Holding::Nothing)
         {
             let mark @ (_, offset) = self.draft.queue.progress.mark;
-            if let Some(batch) = self.ahead.take(mark).filter(|_| start.is_some_and(|start| offset >= start)) {
+            if let Some(batch) = self.ahead.take(mark).filter(|_| start.is_some_and(|start| offset >= start))
+            {
                 self.pages.put(offset, batch);
             }
             let found = match source {

@@ -1,8 +1,9 @@
 //! The members of share groups: Kafka clients that send heartbeats.
 //!
 //! There is no assignor. Each member gets all partitions of its topics, and locks decide who gets a record. So members matter
-//! only to tools, and the coordinator keeps them in memory. A new coordinator takes each member back at its next heartbeat.
-//! Until all have had the time for that, it does not claim to know them.
+//! only to tools, and the coordinator keeps them in memory. A new coordinator takes a member back at its next heartbeat,
+//! if that names its topics. A client that does not send them again, such as krafka, must join again. Until all have had the
+//! time for that, the coordinator does not claim to know them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,7 +17,7 @@ use tidelog_consensus::runtime::NodeHandle;
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{ChannelUuid, GroupId, Term};
 use tidelog_wire::kafka::{
-    Assignment, DescribedShareMember, NamedAssignment, NamedTopicPartitions, ShareGroupHeartbeatRequest,
+    Assignment, DescribedShareMember, NamedTopicPartitions, ShareGroupHeartbeatRequest,
     ShareGroupHeartbeatResponse, TopicPartitions,
 };
 use tidelog_wire::lengths::wide;
@@ -47,6 +48,9 @@ pub(crate) struct Members {
     leading: Mutex<BTreeMap<GroupId, (Term, Duration)>>,
     budget: Arc<Budget>,
 }
+
+/// A member's description without its topics, and the names of those.
+type Known = (DescribedShareMember, Arc<BTreeSet<String>>);
 
 #[derive(Debug)]
 struct Member {
@@ -109,7 +113,7 @@ impl WorkQueues<'_> {
     }
 
     /// The members of a group that this node coordinates. Fails for a few seconds after it has taken over.
-    pub fn members(self, name: &str) -> Result<Vec<DescribedShareMember>, BrokerError> {
+    pub(super) fn members(self, name: &str) -> Result<Vec<Known>, BrokerError> {
         let (group, term) = self.coordinate(Operation::Describe, name)?;
         let (all, now) = (&self.client.shared.share_members, self.client.shared.effects.now());
         let since = all.leading.lock().unwrap_or_else(PoisonError::into_inner).get(&group).copied();
@@ -120,26 +124,54 @@ impl WorkQueues<'_> {
                 what: "the list of members, which a new coordinator collects,".to_owned(),
             });
         }
-        let catalogue = self.client.attached()?.catalogue();
         let describe = |(id, member): (&String, &Member)| {
-            let names: Vec<String> =
-                member.names.iter().filter(|name| self.may_see_channel(name)).cloned().collect();
-            let topics = channels(&catalogue, &names).map(|channel| NamedTopicPartitions {
-                topic_id: channel.uuid,
-                topic_name: channel.name.clone(),
-                partitions: numbers(channel.partitions()),
-            });
-            DescribedShareMember {
+            let described = DescribedShareMember {
                 member_id: id.clone(),
                 rack_id: member.rack.clone(),
                 member_epoch: member.epoch,
                 client_id: member.client_id.clone(),
                 client_host: member.client_host.clone(),
-                assignment: NamedAssignment { topic_partitions: topics.collect() },
-                subscribed_topic_names: names,
-            }
+                ..DescribedShareMember::default()
+            };
+            (described, Arc::clone(&member.names))
         };
         Ok(all.groups().get(name).into_iter().flatten().map(describe).collect())
+    }
+
+    /// The members of a group with their topics and partitions. Takes the memory of those from `bytes_left`, and fails if that
+    /// is too little. Also fails for a few seconds after this node has become the coordinator.
+    pub fn assigned_members(
+        self,
+        name: &str,
+        bytes_left: &mut usize,
+    ) -> Result<Vec<DescribedShareMember>, BrokerError> {
+        let (members, catalogue) = (self.members(name)?, self.client.attached()?.catalogue());
+        let mut spend = |bytes: usize| {
+            *bytes_left = bytes_left.saturating_sub(bytes);
+            let reason = "the partitions of all members do not fit into one answer: describe fewer groups at once, or use \
+                          `tidelog group describe`";
+            (*bytes_left > 0)
+                .then_some(())
+                .ok_or_else(|| BrokerError::InvalidRequest { reason: reason.to_owned() })
+        };
+        let assign = |(mut member, names): Known| {
+            for name in names.iter().filter(|name| self.may_see_channel(name)) {
+                spend(TOPIC_BYTES + 2 * name.len())?;
+                member.subscribed_topic_names.push(name.clone());
+            }
+            for channel in channels(&catalogue, &member.subscribed_topic_names) {
+                let partitions = numbers(channel.partitions());
+                spend(size_of_val(partitions.as_slice()))?;
+                let (topic_id, topic_name) = (channel.uuid, channel.name.clone());
+                member.assignment.topic_partitions.push(NamedTopicPartitions {
+                    topic_id,
+                    topic_name,
+                    partitions,
+                });
+            }
+            Ok(member)
+        };
+        members.into_iter().map(assign).collect()
     }
 
     pub(super) fn may_see_channel(self, name: &str) -> bool {

@@ -19,6 +19,8 @@ pub(crate) struct QueueState {
     pub(crate) cause: Option<StuckCause>,
     /// The first offset that it has not reached.
     pub(crate) next: Offset,
+    /// So many of the ready offsets wait for the end of an open transaction.
+    pub(crate) held_back: u64,
     /// Most locks that its group allows.
     pub(crate) locks_max: u64,
 }
@@ -33,7 +35,8 @@ impl Broker {
         (key, group): (QueueKey, GroupId),
     ) -> Option<QueueState> {
         let settings = ShareSettings::of(&catalogue.share_groups().owner(key.queue)?.1.settings);
-        let end = handle.reader(key.log)?.seeing(settings.isolation.visible()).end();
+        let reader = handle.reader(key.log)?;
+        let (visible_end, end) = (reader.seeing(settings.isolation.visible()).end(), reader.end());
         let log_start = handle.log_start(key.log)?;
         let trouble = self.shared.queues.running().get(&key).and_then(|running| running.trouble.clone());
         let info = |queue: &Queue, weight| {
@@ -61,7 +64,8 @@ impl Broker {
                 due: Some(progress.wake).filter(|wake| *wake != NEVER),
                 trouble,
             };
-            QueueState { info, cause, next: progress.next, locks_max: wide(settings.locks_max) }
+            let held_back = end.get().saturating_sub(visible_end.get()).min(info.ready);
+            QueueState { info, cause, next: progress.next, held_back, locks_max: wide(settings.locks_max) }
         };
         let first = || catalogue.first_ever(key.log).unwrap_or_default();
         Some(handle.readers().queues(group)?.read(|queues| match queues.all().get(&key) {

@@ -30,7 +30,8 @@ impl WorkQueues<'_> {
     /// Gives the group a queue for each log of the name `channel`, now and later, unless it has them.
     ///
     /// Without `starts`, the queues of existing logs begin where the group's settings say. With them, the logs that they
-    /// do not name begin at their first record.
+    /// do not name begin at their first record. So do all logs with `retention.finished`, which would remove what a queue
+    /// has skipped.
     pub async fn subscribe(
         self,
         group: &str,
@@ -43,7 +44,10 @@ impl WorkQueues<'_> {
         if active(&before, group, channel).is_some() {
             return Ok(());
         }
-        check_channel(&before, &settings_of(&before, group), channel)?;
+        let mut checked = settings_of(&before, group);
+        // A restore has `starts`, and its channel with delays may be newer than the subscription that it copies.
+        checked.orders_by_key &= starts.is_empty();
+        check_channel(&before, &checked, channel)?;
         if !before.share_groups().has_queues(group) {
             self.check_no_consumers(group).await?;
         }
@@ -60,8 +64,9 @@ impl WorkQueues<'_> {
             .ok_or_else(deleted)?
             .queue;
         let (settings, starts) = (settings_of(&catalogue, group), BTreeMap::from_iter(starts));
+        let removes = catalogue.channel(channel).is_some_and(|found| found.settings.removes_finished());
         let position = match settings.start {
-            _ if !starts.is_empty() => OffsetSpec::Earliest,
+            _ if removes || !starts.is_empty() => OffsetSpec::Earliest,
             Start::Earliest => OffsetSpec::Earliest,
             Start::Latest if settings.isolation == Isolation::Committed => OffsetSpec::Stable,
             Start::Latest => OffsetSpec::Latest,

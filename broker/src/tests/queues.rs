@@ -388,6 +388,52 @@ async fn only_logs_that_exist_at_the_subscription_begin_at_their_end() {
     assert_eq!(jobs.node.handle().readers().queues(GROUP).unwrap().read(|queues| queues.all().len()), 1);
 }
 
+/// Regression: a new group began at the end, as its settings said. Retention then removed a backlog that nobody had got.
+#[tokio::test]
+async fn a_queue_begins_at_the_first_record_if_retention_removes_finished_ones() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let log = create(&broker, "jobs", &[("retention.finished", "true")]).await;
+    let jobs = Jobs { node, broker, log };
+    jobs.append_plain(2).await;
+    jobs.configure(&[("share.auto.offset.reset", "latest")]).await.unwrap();
+    jobs.broker.queues().subscribe(NAME, "jobs", Vec::new()).await.unwrap();
+    assert_eq!(jobs.take(&worker(1), 10).await, [(0, 1), (1, 1)]);
+}
+
+/// Regression: such a group could exist if its channel was newer than its subscription, but a restore could not create it.
+#[tokio::test]
+async fn only_a_subscription_with_starts_combines_an_order_with_delays() {
+    let jobs = Jobs::start(&[("share.order", "key")]).await;
+    let log = create(&jobs.broker, "later", &[("delivery.delay.enable", "true")]).await;
+    let refused = jobs.broker.queues().subscribe(NAME, "later", Vec::new()).await;
+    assert!(matches!(refused, Err(BrokerError::InvalidRequest { .. })), "{refused:?}");
+    jobs.broker.queues().subscribe(NAME, "later", vec![(log, Offset(0))]).await.unwrap();
+}
+
+/// Regression: a renewal got the new, short duration. Its worker renewed at the old pace, and lost the lock.
+#[tokio::test]
+async fn a_lower_lock_duration_applies_only_to_new_locks() {
+    let jobs = Jobs::start(&[("share.record.lock.duration.ms", "600000")]).await;
+    jobs.append_plain(2).await;
+    assert_eq!(jobs.take(&worker(1), 1).await, [(0, 1)]);
+    jobs.configure(&[("share.record.lock.duration.ms", "1000")]).await.unwrap();
+    jobs.acknowledge(&worker(1), (0, 0), Renew).await.unwrap();
+    assert_eq!(jobs.take(&worker(2), 1).await, [(1, 1)]);
+    assert_eq!(jobs.until(|info| info.waiting > 0).await.locked, 1);
+    jobs.acknowledge(&worker(1), (0, 0), Accept).await.unwrap();
+}
+
+/// Regression: these records did not count, so `work --until-empty` ended before them.
+#[tokio::test]
+async fn records_behind_an_open_transaction_are_unfinished() {
+    let jobs = Jobs::start(&[("share.isolation.level", "read_committed")]).await;
+    begin_transaction(&jobs.broker, "billing", "jobs", "open").await;
+    jobs.append_plain(1).await;
+    assert!(jobs.is_empty().await);
+    assert_eq!(jobs.until(|_| true).await.unfinished(), 2);
+}
+
 #[tokio::test]
 async fn a_trim_wins_and_its_unfinished_records_are_counted() {
     let jobs = Jobs::start(&[]).await;
@@ -451,7 +497,9 @@ async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
         change_access(&jobs.broker, AccessRequest::Allow(acl("user:bob", operation, "group:mail"))).await;
         let described = loop {
             match bob.queues().describe(NAME).await {
-                Err(BrokerError::NotReady { .. }) => bob.shared.effects.sleep(Duration::from_millis(50)).await,
+                Err(BrokerError::NotReady { .. }) => {
+                    bob.shared.effects.sleep(Duration::from_millis(50)).await
+                }
                 described => break described.unwrap().unwrap(),
             }
         };

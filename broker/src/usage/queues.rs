@@ -92,7 +92,7 @@ impl Measured {
 
     fn stalled_seconds(&self, now: TimestampMs) -> Option<u64> {
         let (info, idle) = (&self.state.info, self.idle_seconds(now));
-        let ready = match info.ready {
+        let ready = match info.ready.saturating_sub(self.state.held_back) {
             0 => Some(0),
             _ if idle < BUSY_SECONDS => Some(idle),
             _ => self.first_ready,
@@ -289,8 +289,9 @@ impl Broker {
         bounds.sort_by_key(|(bound, _)| bound.reached.map(|(_, time)| time));
         let at = |queue: &Measured, offset| ReadPosition { log: queue.key.log, committed: Some(offset) };
         let wanted = bounds.iter().flat_map(|(_, queue)| {
-            let QueueState { info, next, .. } = &queue.state;
-            let needs_next = info.ready > 0 && *next != info.start && queue.idle_seconds(now) >= BUSY_SECONDS;
+            let QueueState { info, next, held_back, .. } = &queue.state;
+            let needs_next =
+                info.ready > *held_back && *next != info.start && queue.idle_seconds(now) >= BUSY_SECONDS;
             let offsets = [(info.unfinished() > 0).then_some(info.start), needs_next.then_some(*next)];
             offsets.into_iter().flatten().map(|offset| at(queue, offset))
         });
@@ -372,7 +373,7 @@ mod tests {
             due: None,
             trouble: None,
         };
-        let state = QueueState { info, cause: None, next: Offset::ZERO, locks_max: 100 };
+        let state = QueueState { info, cause: None, next: Offset::ZERO, held_back: 0, locks_max: 100 };
         let key = QueueKey { log, queue: QueueId(1) };
         let mut queue = Measured { key, state, end: Offset(5), oldest: Some(HOUR), first_ready: Some(HOUR) };
         change(&mut queue);
@@ -398,6 +399,8 @@ mod tests {
         assert_eq!(causes(|queue| queue.first_ready = Some(299)), []);
         assert_eq!(causes(|queue| queue.state.info.delivered_at = ago(299)), []);
         assert_eq!(causes(|queue| queue.first_ready = None), []);
+        assert_eq!(causes(|queue| queue.state.held_back = 4), [StuckCause::NoWorker]);
+        assert_eq!(causes(|queue| queue.state.held_back = 5), [], "all wait for a transaction");
     }
 
     #[test]

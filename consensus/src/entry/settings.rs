@@ -125,6 +125,12 @@ impl Settings {
         self.get(Setting::DeliveryDelay) == Some(&Value::Number(1))
     }
 
+    /// Whether retention removes what all work queues have finished.
+    #[must_use]
+    pub fn removes_finished(&self) -> bool {
+        self.number(Setting::RetentionFinished) == 1
+    }
+
     /// Whether records get the time of their append.
     #[must_use]
     pub fn stamps_append_time(&self) -> bool {

@@ -74,7 +74,8 @@ mod transactions;
 fn golden() -> Vec<Golden> {
     let logs = [golden_of_logs(), golden_of_copies(), golden_of_consumers()].concat();
     let catalogue = [golden_of_nodes(), golden_of_groups(), golden_of_channels(), golden_of_changes()];
-    [logs, catalogue.concat(), golden_of_access(), events::golden(), transactions::golden(), queues::golden()].concat()
+    [logs, catalogue.concat(), golden_of_access(), events::golden(), transactions::golden(), queues::golden()]
+        .concat()
 }
 
 fn golden_of_access() -> Vec<Golden> {

@@ -98,7 +98,7 @@ impl Limits {
             bytes: value(Setting::RetentionBytes),
             // After a compaction, a log has fewer records than offsets.
             records: value(Setting::RetentionRecords).filter(|_| !settings.compacts()),
-            finished: settings.number(Setting::RetentionFinished) == 1,
+            finished: settings.removes_finished(),
             segment_ms,
             local_age_ms,
             local_bytes,

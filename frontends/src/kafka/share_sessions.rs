@@ -3,6 +3,9 @@
 //! Epoch 0 opens a session, each request adds 1, and -1 closes it. A request may come over any connection of the same
 //! principal, because franz-go uses two. The session ends with the connection that has opened it, and so do its locks. A member
 //! that opens its session again keeps them.
+//!
+//! A fetch has an error for each partition that fails, also if it names none. So a session with too many of them is closed.
+//! Its client then names all its partitions again. It would not notice if only the failed ones were dropped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -113,23 +116,40 @@ impl ShareSessions {
 }
 
 impl ShareSession {
-    /// Adds and removes partitions. Returns all of them, in order.
+    /// Adds and removes partitions.
     pub(super) fn update(
         &self,
         added: impl Iterator<Item = (ChannelUuid, i32)>,
         forgotten: impl Iterator<Item = (ChannelUuid, i32)>,
-    ) -> Result<Vec<(ChannelUuid, i32)>, Refused> {
+    ) -> Result<(), Refused> {
         let mut state = lock(&self.state);
         state.partitions.extend(added);
         forgotten.for_each(|partition| _ = state.partitions.remove(&partition));
         let count = wide(state.partitions.len());
         if state.share.resize(count).is_err() {
-            (state.epoch, state.partitions) = (None, BTreeSet::new());
+            state.close();
             let message =
                 "the client has its share of the partitions in share sessions: stop some of its consumers";
             return Err((ErrorCode::SHARE_SESSION_LIMIT_REACHED, message.to_owned()));
         }
-        Ok(state.partitions.iter().copied().collect())
+        Ok(())
+    }
+
+    /// All its partitions, in order.
+    pub(super) fn partitions(&self) -> Vec<(ChannelUuid, i32)> {
+        lock(&self.state).partitions.iter().copied().collect()
+    }
+
+    /// Makes the member open the session again. It keeps its locks.
+    pub(super) fn close(&self) {
+        lock(&self.state).close();
+    }
+}
+
+impl State {
+    fn close(&mut self) {
+        (self.epoch, self.partitions) = (None, BTreeSet::new());
+        _ = self.share.resize(0);
     }
 }
 

@@ -198,3 +198,20 @@ async fn a_share_fetch_counts_for_the_quota_of_consumers() {
     assert!(throttled.throttle_time_ms > 0 && (1..999).contains(&locked(&throttled).len()), "{throttled:?}");
     assert_eq!(member.acknowledge(2, &[(0, 0, ACCEPT)]).await, ErrorCode::NONE, "in spite of the debt");
 }
+
+/// Regression: a session kept any number of invented partitions, and each empty fetch got an error for all of them.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_session_with_too_many_failed_partitions_must_be_opened_again_and_keeps_its_locks() {
+    let scene = Scene::start().await;
+    let mut member = scene.member("a").await;
+    assert_eq!(lock(&mut member, OPEN, 1).await, [(0, 1)]);
+    for (epoch, invented) in [(1, 1..=1_000), (2, 1_001..=1_001)] {
+        let mut request = member.request(epoch, (1, 0), &[]);
+        let partition = |partition_index| SharePartition { partition_index, ..Default::default() };
+        request.topics[0].partitions.extend(invented.map(partition));
+        assert_eq!(ask!(member.client, 2, ShareFetch, request).error_code, ErrorCode::NONE);
+    }
+    assert_eq!(member.fetch(3, (1, 0), &[]).await.error_code, ErrorCode::SHARE_SESSION_NOT_FOUND);
+    assert_eq!(member.fetch(OPEN, (1, 0), &[]).await.responses[0].partitions.len(), 1);
+    assert_eq!(member.acknowledge(1, &[(0, 0, ACCEPT)]).await, ErrorCode::NONE);
+}

@@ -88,6 +88,24 @@ fn a_retry_reports_letters_whose_records_are_gone_forged_or_of_an_earlier_channe
     assert_eq!(worked(&cluster, &[], "cat"), "b");
 }
 
+/// Regression: without a cursor, a retry began at the log start. So it hid the letters that were removed, and exited with 0.
+#[test]
+fn the_first_retry_reports_removed_letters_but_not_those_of_an_earlier_channel() {
+    let cluster = Cluster::of(1);
+    cluster.create("jobs", &[]);
+    cluster.send_with(&["jobs"], b"removed\nkept\n");
+    worked(&cluster, &[], "exit 65");
+    cluster.json(&["channel", "trim", "dlq.jobs", "--to", "1"]);
+
+    let (text, exit_code) = cluster.printed(&["group", "retry", "jobs"]);
+    assert!(text.contains("up to offset 1 were removed") && exit_code == Some(1), "{text}");
+
+    cluster.delete("dlq.jobs");
+    cluster.create("dlq.jobs", &[]);
+    assert_eq!(worked(&cluster, &[], "cat; exit 65"), "kept");
+    assert_eq!(number(&cluster.json(&["group", "retry", "jobs"]), "/retried"), 1);
+}
+
 #[test]
 fn a_record_that_kills_its_worker_ends_as_a_dead_letter_and_takes_no_neighbour_along() {
     let cluster = Cluster::of(1);

@@ -191,7 +191,8 @@ pub struct QueueInfo {
     pub log: LogId,
     /// No record below this offset is unfinished.
     pub start: Offset,
-    /// The offsets that the queue has not reached yet. Some may have no record, or a delayed one.
+    /// The offsets that the queue has not reached yet. Some may have no record or a delayed one, or wait for an open
+    /// transaction.
     pub ready: u64,
     /// A worker has them.
     pub locked: u64,

@@ -295,7 +295,8 @@ impl Request {
             self,
             Self::CreateChannels { .. } | Self::DeleteChannel { .. } | Self::ConfigureChannel { .. }
         );
-        !changes_channel && !matches!(self, Self::Produce { .. })
+        // A second retry would bring back the records that workers have accepted since the first.
+        !changes_channel && !matches!(self, Self::Produce { .. } | Self::Queues(QueueRequest::Retry { .. }))
     }
 
     /// Whether the request or its answer may contain generations, which are valid in one cluster only.

@@ -449,8 +449,7 @@ mod tests {
     #[test]
     fn the_bytes_of_queues_in_a_checkpoint_never_change() {
         let (queues, golden) = (with_dead_records(), include_bytes!("../../../testdata/format-2/queues.bin"));
-        let mut state = DataState::default();
-        state.queues = queues;
+        let state = DataState { queues, ..DataState::default() };
         let bytes = state.encode();
         assert!(bytes.starts_with(&[3, 0]) && bytes.ends_with(golden));
         assert_eq!(DataState::decode(&bytes), Ok(state));

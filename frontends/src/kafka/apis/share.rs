@@ -27,6 +27,8 @@ pub(super) const APIS: &[ApiKey] = &[
 
 /// The answer to a request that has failed waits this long, because some clients repeat it at once.
 const ERROR_PAUSE: Duration = Duration::from_millis(100);
+/// Most bytes of topics and partitions in one description of groups. Each member has all partitions of its topics.
+const ASSIGNED_BYTES_MAX: usize = 16 << 20;
 
 /// Answers a request of [`APIS`] other than a fetch, or returns `None`.
 #[expect(clippy::wildcard_enum_match_arm, reason = "all other requests are not about share groups")]
@@ -70,8 +72,10 @@ async fn heartbeat(
 
 async fn describe(broker: &Broker, request: ShareGroupDescribeRequest) -> ShareGroupDescribeResponse {
     let is_current = broker.catch_up_catalogue().await;
+    let mut bytes_left = ASSIGNED_BYTES_MAX;
     let describe = |group_id: String| {
-        let members = broker.queues().members(&group_id).map_err(|error| of_share_group(&error));
+        let members = broker.queues().assigned_members(&group_id, &mut bytes_left);
+        let members = members.map_err(|error| of_share_group(&error));
         let members = members.and_then(|members| match broker.queues().exists(&group_id) {
             true => Ok(members),
             false if is_current => Err(unknown_group(&group_id)),

@@ -12,6 +12,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use clap::Args;
 use serde::Serialize;
@@ -20,7 +21,7 @@ use tidelog_client::{
 };
 use tidelog_wire::ids::{LogId, Offset, Partition};
 use tidelog_wire::murmur2::murmur2;
-use tidelog_wire::protocol::OffsetSpec;
+use tidelog_wire::protocol::{ErrorCode, ErrorReply, OffsetSpec};
 
 use super::queues;
 use crate::error::{CliError, Result};
@@ -150,7 +151,11 @@ impl Run<'_> {
     async fn partition(&mut self, log: LogId, end: Offset) -> Result<()> {
         let (client, channel) = (self.client, self.report.channel.clone());
         let first = client.offset_at(&channel, log, OffsetSpec::Earliest).await?;
-        let stored = client.cursor(&channel, log, &self.cursor).await?.unwrap_or(first);
+        let stored = match client.cursor(&channel, log, &self.cursor).await? {
+            Some(stored) => stored,
+            None if first > Offset::ZERO && self.has_lost_letters(log).await? => Offset::ZERO,
+            None => first,
+        };
         if stored >= end {
             return Ok(());
         }
@@ -194,6 +199,19 @@ impl Run<'_> {
             }
         }
         self.advance(bundle, log, end).await
+    }
+
+    /// Whether `log` may have had records below its start. A channel that was created again begins above 0 without any. Only
+    /// then does a node serve a read from 0.
+    async fn has_lost_letters(&self, log: LogId) -> Result<bool> {
+        let options = ConsumerOptions { max_wait: Duration::ZERO, ..ConsumerOptions::default() };
+        let (channel, start) = (&self.report.channel, Start::Offset(Offset::ZERO));
+        let is_removed = |reply: &ErrorReply| matches!(reply.code, ErrorCode::OffsetOutOfRange { .. });
+        match self.client.consumer_of_log(channel, log, start, options).await?.poll().await {
+            Ok(_) => Ok(false),
+            Err(error) if error.reply().is_some_and(is_removed) => Ok(true),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Retries the records of `bundle`, then moves the cursor of `log` to `next`.

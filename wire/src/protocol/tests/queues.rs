@@ -129,3 +129,10 @@ fn version_1_bytes_of_queues_never_change() {
     std::fs::write("/tmp/pq.bin", &found).unwrap(); // TEMP
     assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-queues.bin").as_slice());
 }
+
+/// Regression: after a lost answer, the client sent a retry again. That brought back records that were accepted meanwhile.
+#[test]
+fn a_retry_is_not_repeated() {
+    let retry = QueueRequest::Retry { group: "mail".to_owned(), log: LOG, offsets: vec![Offset(7)] };
+    assert!(!Request::Queues(retry).is_repeatable());
+}

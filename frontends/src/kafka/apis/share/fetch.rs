@@ -26,6 +26,7 @@ use crate::kafka::brokers::{endpoints, leader_hint};
 use crate::kafka::connection::Client;
 use crate::kafka::errors::{Refused, of_queue};
 use crate::kafka::partitions::offset;
+use crate::kafka::sessions::FAILED_MAX;
 use crate::kafka::share_sessions::{CLOSE, OPEN, ShareSession};
 
 /// The first version with the record limit. Some clients of earlier ones ask one node at a time, as all do with that limit.
@@ -80,7 +81,7 @@ async fn fetch(
         client.shared.share_sessions.resume(broker, (group, member), epoch)?
     };
     let mut partitions = named(&request.topics);
-    let places = update(&session, &partitions, request)?;
+    update(&session, &partitions, request)?;
     let acknowledging = begin(broker, (group, &session.worker), &request.topics);
     let size = |number: i32| usize::try_from(number).unwrap_or(0);
     if epoch != CLOSE && request.max_records > 0 && !request.is_renew_ack {
@@ -90,7 +91,9 @@ async fn fetch(
             wait: Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0)),
             asks_in_turn: version < RECORD_LIMIT_FROM || request.share_acquire_mode == RECORD_LIMIT,
         };
-        let logs = logs_of(broker, &places, &mut partitions);
+        let logs = logs_of(broker, &session.partitions(), &mut partitions);
+        // Already before the wait, during which other connections could repeat the work.
+        limit_failures(&session, &partitions);
         let all: Vec<LogId> = logs.keys().copied().collect();
         let mut has_closed = client.has_closed.subscribe();
         let taken = tokio::select! {
@@ -105,6 +108,7 @@ async fn fetch(
                 note(broker, entry(&mut partitions, *place), Some(log), result);
             }
         }
+        limit_failures(&session, &partitions);
     }
     end(broker, acknowledging, &mut partitions).await;
     if epoch == CLOSE {
@@ -167,12 +171,15 @@ fn named(topics: &[ShareTopic]) -> Partitions {
     partitions
 }
 
-/// Brings the session up to date, and returns all its partitions.
-fn update(
-    session: &ShareSession,
-    named: &Partitions,
-    request: &ShareFetchRequest,
-) -> Result<Vec<Place>, Refused> {
+/// Closes a session in which too many partitions have failed.
+fn limit_failures(session: &ShareSession, partitions: &Partitions) {
+    if partitions.values().filter(|found| found.error_code != ErrorCode::NONE).count() > FAILED_MAX {
+        session.close();
+    }
+}
+
+/// Brings the session up to date.
+fn update(session: &ShareSession, named: &Partitions, request: &ShareFetchRequest) -> Result<(), Refused> {
     let forgotten = request.forgotten_topics_data.iter();
     session.update(
         named.keys().copied(),
