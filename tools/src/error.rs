@@ -422,6 +422,11 @@ pub enum CliError {
     )]
     GroupSettingsHidden { name: String },
     #[error(
+        "E3408 the worker has stopped, because nothing reads its standard output any more; the other records stay in their \
+         queue: start it again with a reader, or write to a file"
+    )]
+    ReaderGone,
+    #[error(
         "E3405 {letters} dead letters were skipped, and the next run does not read them again; all others were retried: read \
          them with `tidelog consume {channel} --json`, and produce their records again"
     )]

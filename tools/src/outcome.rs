@@ -76,6 +76,7 @@ impl CliError {
             | Self::Runtime { .. }
             | Self::Interrupted
             | Self::JobsUnconfirmed { .. }
+            | Self::ReaderGone
             | Self::Archive(_)
             | Self::NotBackedUp { .. }
             | Self::NoCut { .. }

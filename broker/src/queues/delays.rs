@@ -213,7 +213,7 @@ impl Delays {
 }
 
 /// The span that has this offset, with its first offset.
-fn span_of(spans: &BTreeMap<Offset, Span>, offset: Offset) -> Option<(Offset, Span)> {
+pub(super) fn span_of(spans: &BTreeMap<Offset, Span>, offset: Offset) -> Option<(Offset, Span)> {
     spans
         .range(..=offset)
         .next_back()

@@ -22,7 +22,7 @@ use tidelog_wire::ids::{Offset, RaftIndex, TimestampMs};
 use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement};
 use tidelog_wire::records::EncodedRecord;
 
-use super::delays::Delays;
+use super::delays::{Delays, span_of};
 use super::keys::Keys;
 use super::settings::{BACKOFF_MS_MAX, ShareSettings};
 
@@ -442,6 +442,11 @@ impl Draft {
         if let Some(time) = delayed {
             self.delays.pass(&mut self.queue, (time, offset));
             self.queue.progress.next = offset.plus(1);
+            return false;
+        }
+        // An operator's retry has named a record that is still to come.
+        if !is_new && self.is_delayed(record) && span_of(&self.queue.spans, offset).is_some() {
+            self.set(offset, None);
             return false;
         }
         if !self.keys.as_ref().is_some_and(|keys| keys.blocks(offset, key_hash)) {

@@ -170,7 +170,7 @@ impl WorkQueues<'_> {
         if catalogue.share_groups().get(group).is_none() {
             return Ok(None);
         }
-        let members = self.members(group)?.into_iter().map(|(member, _)| ConsumerMemberInfo {
+        let members = self.await_members(group).await?.into_iter().map(|(member, _)| ConsumerMemberInfo {
             id: member.member_id,
             instance: None,
             client: member.client_id,

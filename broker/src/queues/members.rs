@@ -138,6 +138,22 @@ impl WorkQueues<'_> {
         Ok(all.groups().get(name).into_iter().flatten().map(describe).collect())
     }
 
+    /// As [`WorkQueues::members`], but a new coordinator waits until it knows them.
+    pub(super) async fn await_members(self, name: &str) -> Result<Vec<Known>, BrokerError> {
+        let effects = &self.client.shared.effects;
+        let deadline = effects.after(2 * KNOWN_AFTER).min(self.client.deadline());
+        loop {
+            match self.members(name) {
+                Err(BrokerError::NotReady { .. })
+                    if !self.client.is_cut_off() && !effects.has_passed(deadline) =>
+                {
+                    effects.sleep(KNOWN_AFTER / 30).await;
+                }
+                known => return known,
+            }
+        }
+    }
+
     /// The members of a group with their topics and partitions. Takes the memory of those from `bytes_left`, and fails if that
     /// is too little. Also fails for a few seconds after this node has become the coordinator.
     pub fn assigned_members(

@@ -328,6 +328,21 @@ async fn a_session_that_fetches_ahead_holds_a_suspect_alone() {
     assert_eq!(jobs.take(&free, 10).await, [(1, 2)]);
 }
 
+/// After a restore, an old dead letter named the offset of a new, delayed record. Its retry delivered that one an hour early.
+#[tokio::test]
+async fn a_retry_delivers_no_delayed_record_early() {
+    let jobs = Jobs::with(LIMITS, &[("delivery.delay.enable", "true")], &[]).await;
+    let later = jobs.node.handle().append_time().get() + 3_600_000;
+    jobs.append([("key", Some(later.to_string())), ("key", None)]).await.unwrap();
+    assert_eq!(jobs.take(&worker(1), 2).await, [(1, 1)]);
+    jobs.acknowledge(&worker(1), (1, 1), Accept).await.unwrap();
+    let (group, offsets) = (NAME.to_owned(), vec![Offset(0), Offset(1)]);
+    jobs.broker.queues().answer(QueueRequest::Retry { group, log: jobs.log, offsets }).await.unwrap();
+    assert_eq!(jobs.take(&worker(1), 2).await, [(1, 1)]);
+    let info = jobs.until(|_| true).await;
+    assert_eq!((info.delayed, info.unfinished()), (1, 2));
+}
+
 #[tokio::test]
 async fn a_delivery_time_is_checked_and_its_setting_never_changes() {
     let jobs =
@@ -495,14 +510,7 @@ async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
     let bob = jobs.broker.serve_as(Principal::User("bob".to_owned()));
     for (operation, sees_settings) in [("describe", false), ("describe-configs", true)] {
         change_access(&jobs.broker, AccessRequest::Allow(acl("user:bob", operation, "group:mail"))).await;
-        let described = loop {
-            match bob.queues().describe(NAME).await {
-                Err(BrokerError::NotReady { .. }) => {
-                    bob.shared.effects.sleep(Duration::from_millis(50)).await
-                }
-                described => break described.unwrap().unwrap(),
-            }
-        };
+        let described = bob.queues().describe(NAME).await.unwrap().unwrap();
         assert_eq!(!described.settings.is_empty(), sees_settings, "{operation}");
     }
 }

@@ -181,7 +181,7 @@ async fn a_topic_is_created_with_all_settings_of_kafka_and_described_with_them()
     let marked = described
         .iter()
         .filter(|config| config.documentation.as_ref().unwrap().starts_with("Stored without effect"));
-    assert_eq!(marked.count(), 18);
+    assert_eq!(marked.count(), 19);
 }
 
 /// Story: MirrorMaker resets each setting that its source does not set. The nodes refused the whole request for

@@ -100,7 +100,7 @@ async fn locks_end_with_the_connection_that_has_opened_the_session() {
     drop(opener);
     assert_eq!(locked(&other.fetch(1, (10, 20_000), &[]).await), [(0, 2)], "before the lock expires");
     assert_eq!(scene.produce(numbered(10..11)).await.base_offset, 10);
-    assert_eq!(lock(&mut other, 2, 10).await, [(10, 1)]);
+    assert_eq!(locked(&other.fetch(2, (10, 30_000), &[(0, 0, ACCEPT)]).await), [(10, 1)]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

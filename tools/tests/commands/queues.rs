@@ -141,6 +141,21 @@ fn a_command_that_cannot_start_is_no_failure_but_a_timeout_is_and_kills_all_its_
     assert!(cluster.refused(1, &["produce", "dlq.jobs", "--delay", "1h"]).contains("E3402"));
 }
 
+/// Behind `| head -1`, every further job died of SIGPIPE, and the whole backlog became dead letters.
+#[test]
+fn a_worker_stops_when_nothing_reads_its_output() {
+    let cluster = Cluster::of(1);
+    cluster.create("jobs", &[]);
+    cluster.send_with(&["jobs"], b"a\nb\nc\n");
+    configure(&cluster, &[NO_BACK_OFF]);
+    let (reader, unread) = std::io::pipe().unwrap();
+    drop(reader);
+    let stopped =
+        cluster.command(&["work", "jobs", "--until-empty", "--", "cat"]).stdout(unread).output().unwrap();
+    assert!(String::from_utf8_lossy(&stopped.stderr).contains("E3408") && !stopped.status.success());
+    assert_eq!(worked(&cluster, &[], "cat").len(), 3);
+}
+
 #[test]
 fn a_job_keeps_its_lock_across_a_failover_and_finishes_after_sigterm() {
     let cluster = Cluster::start();

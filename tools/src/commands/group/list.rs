@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::json;
-use tidelog_client::{Client, ConsumerGroupSummary, GroupLag, GroupLags, ShareGroupSummary};
+use tidelog_client::{Client, ConsumerGroupSummary, ErrorCode, GroupLag, GroupLags, ShareGroupSummary};
 
 use super::{behind, queues};
 use crate::error::{CliError, Result};
@@ -18,15 +18,16 @@ const SHARE_GROUPS_WAIT: Duration = Duration::from_secs(2);
 
 pub(super) async fn list(client: &Client, output: &Output) -> Result<()> {
     let GroupLags { groups: lags, complete } = client.group_lags().await?;
+    let measured =
+        |GroupLag { name, state, members, .. }: GroupLag| ConsumerGroupSummary { name, state, members };
+    let measured: Vec<_> = lags.iter().cloned().map(measured).collect();
     // A coordinator that has just been missed would delay the list until its timeout.
-    let current = if complete { client.consumer_groups().await.ok() } else { None };
+    let current = if complete { current_groups(client, &measured).await } else { None };
     let wait = if current.is_some() { Duration::MAX } else { SHARE_GROUPS_WAIT };
     let shared = tokio::time::timeout(wait, client.share_groups()).await;
     let shared = shared.ok().and_then(|found| queues::or_none(found).ok());
     let complete = current.is_some() && shared.is_some();
-    let measured =
-        |GroupLag { name, state, members, .. }: GroupLag| ConsumerGroupSummary { name, state, members };
-    let groups = current.unwrap_or_else(|| lags.iter().cloned().map(measured).collect());
+    let groups = current.unwrap_or(measured);
     let lags: BTreeMap<&str, &GroupLag> = lags.iter().map(|lag| (lag.name.as_str(), lag)).collect();
     let (mut rows, mut listed) = (Vec::new(), Vec::new());
     for ConsumerGroupSummary { name, state, members } in groups {
@@ -45,4 +46,17 @@ pub(super) async fn list(client: &Client, output: &Output) -> Result<()> {
     let shared = shared.map(|shared| shared.iter().map(view).collect::<Vec<_>>());
     output.show(&text, &json!({ "groups": listed, "share_groups": shared, "complete": complete }));
     if complete { Ok(()) } else { Err(CliError::GroupsMissing) }
+}
+
+/// Asks the coordinators. A client that may not see the cluster cannot name them, and gets the `measured` groups.
+async fn current_groups(
+    client: &Client,
+    measured: &[ConsumerGroupSummary],
+) -> Option<Vec<ConsumerGroupSummary>> {
+    match client.consumer_groups().await {
+        Err(error) if error.reply().is_some_and(|reply| reply.code == ErrorCode::Unauthorized) => {
+            Some(measured.to_vec())
+        }
+        found => found.ok(),
+    }
 }

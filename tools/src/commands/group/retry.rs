@@ -242,11 +242,13 @@ impl Run<'_> {
         };
         let Some(channel) = self.channels.get(name) else {
             return Ok(Meaning::Missing(format!(
-                "channel {name} does not exist, or the group has no queue for it"
+                "channel {name} does not exist, is hidden from this client, or has no queue of the group"
             )));
         };
         if !self.flags.restored && id != Some(&channel.uuid.to_string()) {
-            return Ok(Meaning::Missing(format!("channel {name} was created again or restored since")));
+            return Ok(Meaning::Missing(format!(
+                "channel {name} was created again or restored since, or the letter has no channel id"
+            )));
         }
         let Some(log) =
             channel.partitions.iter().map(|one| one.log).find(|log| log.partition.get() == partition)

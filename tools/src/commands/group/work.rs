@@ -4,12 +4,14 @@
 //! 2. Each record gets a process and a task, which renews the lock and acknowledges the result: see `job`.
 //! 3. A *suspect* may have killed a worker, so it runs alone. If it arrives while jobs run, the loop returns it, and runs
 //!    one job at a time until it comes again. If the loop kept the lock, a crash of those jobs would count against it.
-//! 4. The first signal ends the takes, and the running jobs finish. The second one kills them.
+//! 4. The first signal ends the takes, and the running jobs finish. The second one kills them. A closed standard output
+//!    acts as the first signal.
 //!
 //! The loop never cancels a take, because that could leave records locked.
 
 mod job;
 
+use std::convert::Infallible;
 use std::ffi::OsString;
 use std::time::Duration;
 
@@ -17,6 +19,8 @@ use clap::{Args, ValueHint};
 use serde::Serialize;
 use serde_json::json;
 use tidelog_client::{AcknowledgeType, Client, ClientError, ErrorCode, Job, Worker, WorkerOptions};
+use tokio::io::Interest;
+use tokio::io::unix::AsyncFd;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -123,20 +127,38 @@ pub(crate) async fn run(work: Work, client: &Client, output: &Output) -> Result<
         }
         taken
     };
+    let mut has_reader = true;
+    let watching = async {
+        reader_gone().await;
+        has_reader = false;
+        phases.send_modify(|phase| *phase = (*phase).max(Phase::Finishing));
+        std::future::pending::<Infallible>().await
+    };
     let result = tokio::select! {
         biased;
         source = follow_signals(&phases) => Err(CliError::Runtime { source }),
+        never = watching => match never {},
         result = Box::pin(working) => result,
     };
     let mut summary = shift.summary;
     let result = result.and(match (summary.unconfirmed, *phases.borrow()) {
         (0, Phase::Killing) => Err(CliError::Interrupted),
+        (0, Phase::Finishing) if !has_reader => Err(CliError::ReaderGone),
         (0, Phase::Working | Phase::Finishing) => Ok(()),
         (jobs, _) => Err(CliError::JobsUnconfirmed { jobs }),
     });
     summary.failure = result.as_ref().err().map(|error| Failure::new(error, error.outcome()));
     summary.print(output);
     result
+}
+
+/// Completes once standard output is a pipe that nothing reads. Every job that writes would then fail.
+async fn reader_gone() {
+    // A file cannot be watched, and has no reader.
+    match AsyncFd::with_interest(std::io::stdout(), Interest::ERROR) {
+        Ok(stdout) if stdout.ready(Interest::ERROR).await.is_ok() => {}
+        _ => std::future::pending().await,
+    }
 }
 
 /// Moves to the next phase with each signal. Ends only if signals cannot be handled.

@@ -126,7 +126,6 @@ fn usage() -> [UsageAnswer; 2] {
 #[test]
 fn version_1_bytes_of_queues_never_change() {
     let found = frames(&requests(), &answers());
-    std::fs::write("/tmp/pq.bin", &found).unwrap(); // TEMP
     assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-queues.bin").as_slice());
 }
 
