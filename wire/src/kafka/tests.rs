@@ -49,7 +49,12 @@ where
             let their_fields = fields(&theirs);
             for (field, count) in fields(&message) {
                 let found = their_fields.get(&field).copied().unwrap_or_default();
-                assert!(found >= count || unset.contains_key(&field), "{field:?}: {}, {theirs:?}", case());
+                let is_newer = is_of_share_groups && their_fields.keys().all(|(name, _)| *name != field.0);
+                assert!(
+                    found >= count || unset.contains_key(&field) || is_newer,
+                    "{field:?}: {}, {theirs:?}",
+                    case()
+                );
             }
             let mut again = BytesMut::new();
             theirs.encode(&mut again, version).unwrap_or_else(|error| panic!("{error}: {}", case()));

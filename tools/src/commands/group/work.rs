@@ -153,6 +153,7 @@ pub(crate) async fn run(work: Work, client: &Client, output: &Output) -> Result<
 }
 
 /// Completes once standard output is a pipe that nothing reads. Every job that writes would then fail.
+#[expect(deprecated, reason = "standard output stays open, and the successor needs `unsafe`")]
 async fn reader_gone() {
     // A file cannot be watched, and has no reader.
     match AsyncFd::with_interest(std::io::stdout(), Interest::ERROR) {

@@ -109,7 +109,8 @@ async fn a_restore_returns_share_groups_and_names_those_that_it_cannot() {
 
     // A worker has subscribed at the end of the channel, before the restore could.
     client.delete_share_group("auditors", Some("jobs")).await.unwrap();
-    client.subscribe("auditors", "jobs", &[]).await.unwrap();
+    let log = client.channel("jobs").await.unwrap().partitions[0].log;
+    client.subscribe("auditors", "jobs", &[(log, Offset(10))]).await.unwrap();
     let skipped = incomplete(&new, &monday);
     assert!(has_line(&skipped, "missing", &["auditors", "E3421", "offset 10", "source at 2"]), "{skipped}");
 }
