@@ -411,7 +411,8 @@ fn a_new_cluster_is_refused_if_the_kafka_port_of_a_node_is_in_use() {
     assert!(matches!(make(), Err(CliError::PortsTaken { node: 2, .. })));
     assert!(Layout::load(dir.path()).unwrap().is_none());
 
-    drop(taken);
+    // A process that another test is starting has a copy of the socket. Only a shutdown frees the port in that one, too.
+    std::net::TcpStream::from(std::os::fd::OwnedFd::from(taken)).shutdown(std::net::Shutdown::Read).unwrap();
     make().unwrap();
     let config = files::read(&dir.path().join("node-2/config.toml")).unwrap();
     assert!(config.contains("[kafka]\nlisten"), "{config}");
