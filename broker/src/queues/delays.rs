@@ -114,7 +114,8 @@ impl Delays {
     }
 
     fn merge_nearest(&mut self, queue: &mut Queue) {
-        let pairs = queue.spans.iter().zip(queue.spans.iter().skip(1));
+        // The last span must grow first. Otherwise it would be merged again for each record.
+        let pairs = queue.spans.iter().zip(queue.spans.iter().skip(1)).take(SPANS_MAX - 1);
         let nearest = pairs.min_by_key(|((start, _), (_, second))| second.end.get() - start.get());
         if let Some(((&start, &first), (&next, &second))) = nearest {
             self.set(queue, start, Some(merged(first, second)));
@@ -224,4 +225,25 @@ pub(super) fn span_of(spans: &BTreeMap<Offset, Span>, offset: Offset) -> Option<
 fn merged(first: Span, second: Span) -> Span {
     let (lowest, last) = (first.lowest.min(second.lowest), first.last.max(second.last));
     Span { end: second.end, lowest, last, count: first.count.saturating_add(second.count) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// From four million delayed records on, each further one began a span and merged it at once. That searched all spans.
+    #[test]
+    fn a_new_span_stays_open_when_there_are_too_many() {
+        let mut queue = Queue::at(Offset::ZERO, TimestampMs::ZERO);
+        let mut delays = Delays::of(&queue, 0);
+        let firsts = (0..).step_by(2 * 4096).take(SPANS_MAX);
+        let last = firsts
+            .inspect(|offset| delays.pass(&mut queue, (TimestampMs(1), Offset(*offset))))
+            .max()
+            .unwrap();
+        for offset in last + SPAN_OFFSETS..last + SPAN_OFFSETS + 3 {
+            delays.pass(&mut queue, (TimestampMs(1), Offset(offset)));
+        }
+        assert_eq!((queue.spans.len(), queue.spans.values().last().unwrap().count), (SPANS_MAX, 3));
+    }
 }

@@ -18,9 +18,12 @@ const LIMITS: [Setting; 3] = [Setting::RetentionRecords, Setting::RetentionMs, S
 impl World {
     /// Records a channel that the catalogue of a node contains.
     pub(crate) fn record_channel(&mut self, channel: &Channel) {
-        let Some(before) = self.oracles.continuation.seen(&channel.name, channel.generation) else { return };
+        self.oracles.continuation.seen(&channel.name, channel.generation);
+        // A partition may be added later, and the generation before may have lacked it.
         for (log, _) in channel.logs() {
-            self.oracles.cursors.continues(log, LogId { generation: before, ..log });
+            for generation in self.oracles.continuation.earlier(&channel.name, channel.generation) {
+                self.oracles.cursors.continues(log, LogId { generation, ..log });
+            }
         }
     }
 

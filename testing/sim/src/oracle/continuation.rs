@@ -42,6 +42,15 @@ impl Continuation {
         known.range(..generation).next_back().copied()
     }
 
+    /// The generations of a name before this one.
+    pub(crate) fn earlier(
+        &self,
+        name: &str,
+        generation: Generation,
+    ) -> impl Iterator<Item = Generation> + use<'_> {
+        self.names.get(name).into_iter().flat_map(move |known| known.range(..generation)).copied()
+    }
+
     /// The newest generation of a channel that any node has shown.
     pub(crate) fn newest(&self, name: &str) -> Option<Generation> {
         self.names.get(name)?.last().copied()

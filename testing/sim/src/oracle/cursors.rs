@@ -22,6 +22,8 @@ pub(crate) type Place = Option<Offset>;
 #[derive(Debug, Default)]
 pub(crate) struct Cursors {
     logs: BTreeMap<LogId, BTreeMap<String, Known>>,
+    /// The logs with those that they continue.
+    continued: BTreeSet<(LogId, LogId)>,
 }
 
 #[derive(Debug, Default)]
@@ -45,9 +47,12 @@ impl Cursors {
         known.ever.insert(place);
     }
 
-    /// Records that `log` may inherit the cursors of `before`, the same partition of the previous
+    /// Records that `log` may inherit the cursors of `before`, the same partition of an earlier
     /// generation.
     pub(crate) fn continues(&mut self, log: LogId, before: LogId) {
+        if !self.continued.insert((log, before)) {
+            return;
+        }
         let names: Vec<String> =
             self.logs.get(&before).into_iter().flatten().map(|(name, _)| name.clone()).collect();
         for name in names {
