@@ -6,7 +6,7 @@ use tidelog_sim::settings::{Focus, Settings};
 
 /// Seeds that once found a bug, oldest first. A change of the simulator gives each seed another run, so these do not
 /// repeat their stories any more.
-const REGRESSIONS: [u64; 11] = [
+const REGRESSIONS: [u64; 13] = [
     // A learner restarted within a running node while its group was hibernated. Nothing woke the group, so
     // the learner knew no leader until the next record.
     1377,
@@ -35,6 +35,9 @@ const REGRESSIONS: [u64; 11] = [
     778,
     // The simulated network answered a request on a connection whose earlier request it had refused.
     809,
+    // The checker did not know that an added partition inherits the cursors of an earlier generation.
+    619, // The checker took an answer of an earlier term for the acknowledgement of a lost entry.
+    1586,
 ];
 
 #[test]

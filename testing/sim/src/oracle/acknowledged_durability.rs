@@ -104,7 +104,10 @@ impl AcknowledgedDurability {
             return Ok(());
         }
         let durable = log.map_or(0, |log| log.durable.max(log.base));
-        holds(PROPERTY, message.index <= durable, || {
+        // An answer may wait so long for the disk that a later leader replaces its entries in the same write. Its own leader has
+        // then lost its quorum, so it is as harmless as one that the network delays.
+        let is_overtaken = log.and_then(|log| log.term(durable)).is_some_and(|term| term > message.term);
+        holds(PROPERTY, message.index <= durable || is_overtaken, || {
             format!(
                 "group {group}: replica {} acknowledged entry {}, but the raft log on the disk of node \
                  {node} ends at {durable}",
