@@ -51,6 +51,24 @@ use taking::Taker;
 /// }
 /// # }
 /// ```
+///
+/// That loop waits for two commits in each turn. If jobs are short, accept them while you take the next ones:
+///
+/// ```no_run
+/// # async fn example(worker: tidelog_client::Worker) -> Result<(), tidelog_client::ClientError> {
+/// let mut jobs = Vec::new();
+/// loop {
+///     let (accepted, taken) = tokio::join!(worker.accept(&jobs), worker.take(10));
+///     if let Err(error) = accepted {
+///         eprintln!("the last jobs may be delivered again: {error}");
+///     }
+///     jobs = taken?;
+///     for job in &jobs {
+///         println!("{:?}", job.record.value);
+///     }
+/// }
+/// # }
+/// ```
 #[derive(Clone, Debug)]
 pub struct Worker {
     subscription: Arc<Subscription>,

@@ -6,7 +6,8 @@ confirmation. tidelog syncs each lock and each acknowledgement on a quorum. nats
 1. Each system gets a backlog. Every round takes its first records with a new group or consumer, and ends before the
    backlog does. A round fails unless each record arrives once, and the server then counts it as finished.
 2. For each size of a fetch, short trials find the fastest variant of each system. Workers have a connection each, or
-   share one. The stream has the retention `limits` or `workqueue`.
+   share one. They fetch after the confirmation, or together with the acknowledgements; they then wait for both answers.
+   The stream has the retention `limits` or `workqueue`.
 3. These two variants run in pairs, in alternating order, the peer first. A row has the medians of the pairs.
 4. At the end, 16 producers append as many records at a time, for comparison.
 
@@ -33,6 +34,7 @@ from harness import WORKERS, Load, new_nodes, parser, row
 # The records of a fetch, and the lowest ratio to the peer.
 TARGETS = {1: 1.0, 10: 1.5, 100: 1.5}
 CONNECTIONS = [WORKERS, 1]
+PATTERNS = [{"connections": one, "overlaps": other} for one in CONNECTIONS for other in (False, True)]
 SERVERS = 3
 # A system is idle if its three processes together use less than this share of one core.
 IDLE = 0.1
@@ -68,7 +70,7 @@ class Tidelog:
 
     def __init__(self, nodes, load, backlog):
         self.nodes, self.load, self.backlog, self.pids = nodes, load, backlog, list(nodes.pids().values())
-        self.variants = [{"connections": connections} for connections in CONNECTIONS]
+        self.variants = PATTERNS
         nodes.administer("channel", "create", "backlog")
         load.run("fill", profile=nodes.profile, channel="backlog", records=backlog)
 
@@ -90,7 +92,7 @@ class Nats:
     def __init__(self, server, pids, load, backlog):
         self.server, self.pids, self.load, self.backlog = server, pids, load, backlog
         retentions = ["limits", "workqueue"]
-        self.variants = [{"retention": one, "connections": other} for one in retentions for other in CONNECTIONS]
+        self.variants = [{"retention": one} | pattern for one in retentions for pattern in PATTERNS]
         # The best records per second so far, by the records of a fetch.
         self.best = {}
         load.run("nats-fill", server=server, stream="backlog", retention="limits", records=backlog)
@@ -149,9 +151,9 @@ class Rounds:
     def __init__(self, systems, idle):
         self.systems, self.idle = systems, idle
 
-    def run(self, system, fetch, seconds, connections, **variant):
+    def run(self, system, fetch, seconds, connections, overlaps=False, **variant):
         """The records per second of one round that the other system has not disturbed."""
-        shape = {"workers": WORKERS, "connections": connections, "fetch": fetch, "seconds": seconds}
+        shape = {"workers": WORKERS, "connections": connections, "overlaps": overlaps, "fetch": fetch, "seconds": seconds}
         others = [other for other in self.systems if other is not system]
         for _ in range(REPEATS_MAX):
             with system.prepared(shape, **variant) as run:
@@ -207,7 +209,7 @@ def main():
         rounds = Rounds([peer, ours], options.idle)
         results = [rounds.compare(fetch, options) for fetch in options.fetch]
         for fetch in options.fetch:
-            rate = max(rounds.run(ours, fetch, options.seconds / 2, appends=True, **one) for one in ours.variants)
+            rate = max(rounds.run(ours, fetch, options.seconds / 2, one, appends=True) for one in CONNECTIONS)
             print(f"{fetch:>3} an append: tidelog {rate:,.0f} records/s", flush=True)
     sys.exit(0 if all(results) else 1)
 

@@ -55,7 +55,8 @@ pub(crate) async fn queue(client: &Client, group: &str) -> Result<QueueInfo> {
 pub(crate) async fn work(profile: &Path, channel: &str, group: &str, round: Round) -> Result<f64> {
     let mut workers = Vec::new();
     for client in clients(profile, round)? {
-        workers.push(client.worker(channel, WorkerOptions::new(group)).await?);
+        let worker = client.worker(channel, WorkerOptions::new(group)).await?;
+        workers.push(Working { worker, jobs: Vec::new() });
     }
     let (mut measured, client) = (round.run(workers).await?, connect(profile)?);
     rounds::confirm(measured.each_once()?, async || Ok(queue(&client, group).await?.start.get())).await?;
@@ -75,11 +76,21 @@ pub(crate) fn value_of(job: &Job) -> &[u8] {
     job.record.value.as_deref().unwrap_or_default()
 }
 
-impl Stepper for Worker {
+struct Working {
+    worker: Worker,
+    /// Taken, and not accepted yet.
+    jobs: Vec<Job>,
+}
+
+impl Stepper for Working {
     async fn step(&mut self, records: u32) -> Result<Vec<u64>> {
-        let jobs = self.take_within(records, WAIT_MAX).await?;
-        self.accept(&jobs).await?;
+        let Self { worker, jobs } = self;
+        ((), *jobs) = tokio::try_join!(worker.accept(jobs), worker.take_within(records, WAIT_MAX))?;
         jobs.iter().map(|job| rounds::number(value_of(job))).collect()
+    }
+
+    async fn finish(&mut self) -> Result<()> {
+        Ok(self.worker.accept(&std::mem::take(&mut self.jobs)).await?)
     }
 }
 
@@ -92,5 +103,9 @@ impl Stepper for Producer {
         }
         let delivered = try_join_all(sent.into_iter().map(Delivery::delivered)).await?;
         Ok(delivered.iter().map(|delivered| delivered.offset.get()).collect())
+    }
+
+    async fn finish(&mut self) -> Result<()> {
+        Ok(())
     }
 }

@@ -117,32 +117,37 @@ struct Worker {
     fetches: Subject,
     records: Inbox,
     confirmations: Inbox,
+    /// Where the acknowledgements of the last fetch go.
+    replies: Vec<Subject>,
 }
 
 impl Worker {
     async fn new(client: &Client, stream: &str) -> Result<Self> {
         let (records, confirmations) = (Inbox::new(client).await?, Inbox::new(client).await?);
         let fetches = format!("$JS.API.CONSUMER.MSG.NEXT.{stream}.{CONSUMER}").into();
-        Ok(Self { client: client.clone(), fetches, records, confirmations })
+        Ok(Self { client: client.clone(), fetches, records, confirmations, replies: Vec::new() })
     }
 
-    async fn fetch_and_accept(&mut self, records: u32) -> Result<Vec<u64>> {
-        let Self { client, fetches, records: inbox, confirmations } = self;
-        let expires = (WAIT_MAX - Duration::from_secs(1)).as_nanos();
-        let request = format!(r#"{{"batch":{records},"expires":{expires}}}"#);
-        client.publish_with_reply(fetches.clone(), inbox.subject.clone(), request.into()).await?;
-        let (mut numbers, mut replies) = (Vec::new(), Vec::new());
+    /// Acknowledges the records that it has, and fetches so many. Waits for all answers.
+    async fn accept_and_fetch(&mut self, records: u32) -> Result<Vec<u64>> {
+        let Self { client, fetches, records: inbox, confirmations, replies } = self;
+        let (accepted, mut numbers) = (replies.len(), Vec::new());
+        for reply in replies.drain(..) {
+            client
+                .publish_with_reply(reply, confirmations.subject.clone(), Bytes::from_static(b"+ACK"))
+                .await?;
+        }
+        if records > 0 {
+            let expires = (WAIT_MAX - Duration::from_secs(1)).as_nanos();
+            let request = format!(r#"{{"batch":{records},"expires":{expires}}}"#);
+            client.publish_with_reply(fetches.clone(), inbox.subject.clone(), request.into()).await?;
+        }
         for _ in 0..records {
             let message = inbox.next().await?;
             numbers.push(rounds::number(&message.payload)?);
             replies.push(message.reply.ok_or("a record has no subject for its acknowledgement")?);
         }
-        for reply in replies {
-            client
-                .publish_with_reply(reply, confirmations.subject.clone(), Bytes::from_static(b"+ACK"))
-                .await?;
-        }
-        for _ in 0..records {
+        for _ in 0..accepted {
             confirmations.next().await?;
         }
         Ok(numbers)
@@ -151,6 +156,10 @@ impl Worker {
 
 impl Stepper for Worker {
     async fn step(&mut self, records: u32) -> Result<Vec<u64>> {
-        tokio::time::timeout(WAIT_MAX, self.fetch_and_accept(records)).await?
+        tokio::time::timeout(WAIT_MAX, self.accept_and_fetch(records)).await?
+    }
+
+    async fn finish(&mut self) -> Result<()> {
+        self.step(0).await.map(drop)
     }
 }

@@ -27,6 +27,9 @@ pub(crate) struct Round {
     pub(crate) connections: usize,
     /// Records in each step.
     pub(crate) fetch: u32,
+    /// Whether a worker sends its acknowledgements together with its next fetch, as Kafka's share consumers do.
+    #[serde(default)]
+    overlaps: bool,
     seconds: f64,
     /// The workers ask for at most so many records.
     backlog: u64,
@@ -34,8 +37,11 @@ pub(crate) struct Round {
 
 /// A worker, or a producer.
 pub(crate) trait Stepper: Send + 'static {
-    /// Handles up to `records`, and returns their numbers once the server has confirmed all of them.
+    /// Gets up to `records`, and returns their numbers. Meanwhile it does what [`Stepper::finish`] does.
     fn step(&mut self, records: u32) -> impl Future<Output = Result<Vec<u64>>> + Send;
+
+    /// Acknowledges the records of the last step, and waits for the confirmation.
+    fn finish(&mut self) -> impl Future<Output = Result<()>> + Send;
 }
 
 /// The result of a round.
@@ -48,12 +54,13 @@ pub(crate) struct Measured {
 
 impl Round {
     pub(crate) async fn run(self, mut workers: Vec<impl Stepper>) -> Result<Measured> {
-        let Self { fetch, seconds, backlog, .. } = self;
+        let Self { fetch, overlaps, seconds, backlog, .. } = self;
         let first = workers.len() as u64 * u64::from(fetch);
         if backlog < 2 * first {
             return Err(format!("the backlog has {backlog} records; this round needs {}", 2 * first).into());
         }
         let mut numbers = try_join_all(workers.iter_mut().map(|worker| worker.step(fetch))).await?.concat();
+        try_join_all(workers.iter_mut().map(Stepper::finish)).await?;
         let (asked, start) = (Arc::new(AtomicU64::new(first)), Instant::now());
         let tasks = workers.into_iter().map(|mut worker| {
             let asked = Arc::clone(&asked);
@@ -67,7 +74,11 @@ impl Round {
                         return Err("a fetch got no record, although the backlog should have some".into());
                     }
                     numbers.extend(got);
+                    if !overlaps {
+                        worker.finish().await?;
+                    }
                 }
+                worker.finish().await?;
                 Result::Ok((numbers, start.elapsed()))
             })
         });
