@@ -31,15 +31,11 @@ impl Continuation {
         self.ends.get(&log).copied().unwrap_or_default()
     }
 
-    /// Records a generation of a channel. If it is new to the checker, returns the known generation
-    /// before it.
-    pub(crate) fn seen(&mut self, name: &str, generation: Generation) -> Option<Generation> {
-        let known = self.names.entry(name.to_owned()).or_default();
-        if !known.insert(generation) {
-            return None;
+    /// Records a generation of a channel.
+    pub(crate) fn seen(&mut self, name: &str, generation: Generation) {
+        if self.names.entry(name.to_owned()).or_default().insert(generation) {
+            self.name_of.insert(generation, name.to_owned());
         }
-        self.name_of.insert(generation, name.to_owned());
-        known.range(..generation).next_back().copied()
     }
 
     /// The generations of a name before this one.
@@ -92,11 +88,11 @@ mod tests {
     #[test]
     fn a_log_that_starts_below_the_end_of_its_predecessor_is_a_violation() {
         let mut checker = Continuation::default();
-        assert_eq!(checker.seen("a", Generation(1)), None);
+        checker.seen("a", Generation(1));
         checker.appended(log(1), Offset(100));
-        assert_eq!(checker.seen("b", Generation(2)), None);
-        assert_eq!(checker.seen("a", Generation(3)), Some(Generation(1)));
-        assert_eq!(checker.seen("a", Generation(4)), Some(Generation(3)), "generation 3 stayed empty");
+        checker.seen("b", Generation(2));
+        checker.seen("a", Generation(3));
+        checker.seen("a", Generation(4));
         assert_eq!(checker.first(log(4)), Some(Offset(100)));
         assert_eq!(checker.starts(NodeId(0), log(4), Offset(100)), Ok(()));
         assert!(checker.starts(NodeId(0), log(4), Offset(0)).is_err());

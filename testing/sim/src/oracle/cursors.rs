@@ -37,6 +37,8 @@ struct Known {
     /// The cursor may be at the first offset of the log, because an earlier generation may have had
     /// it.
     inherited: bool,
+    /// Whether a request was confirmed. The inherited position is then no longer possible.
+    is_confirmed: bool,
 }
 
 impl Cursors {
@@ -68,7 +70,7 @@ impl Cursors {
     pub(crate) fn confirmed(&mut self, log: LogId, name: &str, place: Place) {
         let known = self.logs.entry(log).or_default().entry(name.to_owned()).or_default();
         known.last = place;
-        known.inherited = false;
+        known.is_confirmed = true;
         if let Some(at) = known.open.iter().position(|open| *open == place) {
             known.open.remove(at);
         }
@@ -98,7 +100,7 @@ impl Cursors {
             let here = found.get(name).copied();
             let possible = match all {
                 true => {
-                    let inherited = known.inherited && here == Some(start);
+                    let inherited = known.inherited && !known.is_confirmed && here == Some(start);
                     shown(&known.last) == here
                         || inherited
                         || known.open.iter().any(|open| shown(open) == here)
@@ -160,6 +162,11 @@ mod tests {
         checker.confirmed(next, "a", Some(Offset(6)));
         assert_eq!(found(&checker, 6), Ok(()));
         assert!(found(&checker, 5).is_err());
+
+        let oldest = LogId { generation: Generation(0), ..LOG };
+        checker.tried(oldest, "a", Some(Offset(1)));
+        checker.continues(next, oldest);
+        assert!(found(&checker, 5).is_err(), "a generation that the checker sees late excuses nothing");
     }
 
     #[test]
