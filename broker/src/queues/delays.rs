@@ -110,7 +110,10 @@ impl Delays {
         if queue.spans.len() > SPANS_MAX {
             self.merge_nearest(queue);
         }
-        self.cache_one(due);
+        if due < self.cutoff {
+            self.cache.insert(due);
+        }
+        self.shrink();
     }
 
     fn merge_nearest(&mut self, queue: &mut Queue) {
@@ -121,13 +124,6 @@ impl Delays {
             self.set(queue, start, Some(merged(first, second)));
             self.set(queue, next, None);
         }
-    }
-
-    fn cache_one(&mut self, due: Due) {
-        if due < self.cutoff {
-            self.cache.insert(due);
-        }
-        self.shrink();
     }
 
     fn shrink(&mut self) {
@@ -206,10 +202,11 @@ impl Delays {
     pub(super) fn end_search(&mut self, search: Option<Search>) {
         let Some(from) = self.searching_from.take() else { return };
         self.cutoff = self.cutoff.min(search.as_ref().map_or(from, |search| search.cutoff));
+        // Single inserts in ascending order would leave each node of the tree half empty.
+        let found = search.map(|search| search.found.into_sorted_vec()).unwrap_or_default();
+        self.cache.append(&mut found.into_iter().collect());
         self.cache.split_off(&self.cutoff);
-        for due in search.map(|search| search.found.into_sorted_vec()).unwrap_or_default() {
-            self.cache_one(due);
-        }
+        self.shrink();
     }
 }
 
