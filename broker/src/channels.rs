@@ -18,6 +18,7 @@ use tidelog_consensus::entry::{
     self, Beginning, ChannelChange, Command, LOGS_PER_ENTRY_MAX, LogCommand, MetaCommand, TEXT_BYTES_MAX,
 };
 use tidelog_consensus::outcome::{Outcome, Refusal};
+use tidelog_consensus::runtime::NodeHandle;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{ChannelUuid, Generation, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::lengths::wide;
@@ -457,12 +458,21 @@ impl Broker {
     /// Returns the cursors of `log`, or only the one called `name`. Includes every change that was
     /// acknowledged before the call.
     pub async fn cursors(&self, log: LogId, name: Option<&str>) -> Result<Vec<CursorInfo>, BrokerError> {
+        self.read_cursors(log, name, |handle| handle.cursors(log)).await
+    }
+
+    /// As [`Broker::cursors`], with the positions that `read` returns.
+    pub(crate) async fn read_cursors(
+        &self,
+        log: LogId,
+        name: Option<&str>,
+        read: impl FnOnce(&NodeHandle) -> Option<BTreeMap<String, Offset>>,
+    ) -> Result<Vec<CursorInfo>, BrokerError> {
         self.check_log(Operation::Describe, log)?;
         let handle = self.open()?;
         let group = self.led_group(handle, log)?;
         read_barrier(handle, group, self.shared.limits.request).await?;
-        let cursors = handle.cursors(log);
-        let cursors = cursors.ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?;
+        let cursors = read(handle).ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?;
         let wanted = cursors.into_iter().filter(|(found, _)| name.is_none_or(|name| name == found));
         Ok(wanted.map(|(name, offset)| CursorInfo { name, offset }).collect())
     }

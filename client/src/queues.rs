@@ -175,6 +175,21 @@ impl Client {
         Ok(gone)
     }
 
+    /// As [`Client::cursor`], but returns the position as it was set. If that is below the log start, the reader has missed
+    /// records, such as dead letters.
+    ///
+    /// # Errors
+    /// As [`Client::cursor`].
+    pub async fn stored_cursor(
+        &self,
+        channel: &str,
+        log: LogId,
+        name: &str,
+    ) -> Result<Option<Offset>, ClientError> {
+        let request = Request::Queues(QueueRequest::StoredCursor { log, name: name.to_owned() });
+        ask!(self, leader_of(channel, log), request, Answer::Cursors(found) => found.first().map(|cursor| cursor.offset))
+    }
+
     /// Deletes a group's queues for one channel, or with `None` the whole group. Succeeds if they do not exist. The
     /// dead-letter channel stays.
     ///

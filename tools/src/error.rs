@@ -422,10 +422,20 @@ pub enum CliError {
     )]
     GroupSettingsHidden { name: String },
     #[error(
-        "E3408 the worker has stopped, because nothing reads its standard output any more; the other records stay in their \
+        "E3408 the worker has stopped, because nothing reads its output any more; the other records stay in their \
          queue: start it again with a reader, or write to a file"
     )]
     ReaderGone,
+    #[error(
+        "E3409 the command has done its work, but cannot write its result to standard output: {source}; check where the output \
+         goes, and repeat only a command that changes nothing"
+    )]
+    ResultUnwritten { source: io::Error },
+    #[error(
+        "E3410 the records of channel `{channel}` are imported, but not all of its groups; the result says why: remove the cause, \
+         and repeat the import before you start consumers or workers"
+    )]
+    PartlyImported { channel: String },
     #[error(
         "E3405 {letters} dead letters were skipped, and the next run does not read them again; all others were retried: read \
          them with `tidelog consume {channel} --json`, and produce their records again"

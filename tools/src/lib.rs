@@ -56,7 +56,7 @@ pub fn main() -> ExitCode {
     let result = runtime.block_on(Box::pin(run(arguments, &output)));
     // A blocked read of standard input cannot be interrupted, so the process does not wait for it.
     runtime.shutdown_background();
-    match result {
+    match result.and_then(|()| output.check_written()) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             output.fail(&error);

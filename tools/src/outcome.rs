@@ -63,7 +63,9 @@ impl CliError {
             Self::NotCommitted { source, .. } => source.outcome(),
             // The cluster continues with the change. Or the records were appended, and some
             // replicas are behind.
-            Self::NotSettled { .. } | Self::NotCaughtUp { .. } => Outcome::Committed,
+            Self::NotSettled { .. } | Self::NotCaughtUp { .. } | Self::ResultUnwritten { .. } => {
+                Outcome::Committed
+            }
             // A new node may have joined before its process or files caused the error.
             Self::File { .. }
             | Self::Layout { .. }
@@ -81,6 +83,7 @@ impl CliError {
             | Self::NotBackedUp { .. }
             | Self::NoCut { .. }
             | Self::PartlyRestored { .. }
+            | Self::PartlyImported { .. }
             | Self::RecordsMissing { .. }
             | Self::Recover(_)
             | Self::Offline(_)

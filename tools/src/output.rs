@@ -23,6 +23,8 @@ pub(crate) struct Output {
     json: bool,
     changes: bool,
     answered: Cell<bool>,
+    /// Why a result could not be written.
+    unwritten: Cell<Option<io::Error>>,
 }
 
 #[derive(Debug, Serialize)]
@@ -53,7 +55,7 @@ pub(crate) trait Answer: Serialize {
 impl Output {
     /// `changes`: the command changes something, so its errors include the outcome.
     pub(crate) fn new(json: bool, changes: bool) -> Self {
-        Self { json, changes, answered: Cell::new(false) }
+        Self { json, changes, answered: Cell::new(false), unwritten: Cell::new(None) }
     }
 
     pub(crate) fn is_json(&self) -> bool {
@@ -72,14 +74,14 @@ impl Output {
     /// Prints one of many results. Returns whether anything still reads the output.
     pub(crate) fn stream(&self, answer: &impl Answer) -> bool {
         self.answered.set(true);
-        line(&if self.json { to_json(answer) } else { answer.text() })
+        self.line(&if self.json { to_json(answer) } else { answer.text() })
     }
 
     /// Prints a result that has no type of its own, in one of its two forms.
     pub(crate) fn show(&self, text: &str, json: &Value) {
         self.answered.set(true);
         let json = self.json.then(|| to_json(json));
-        line(json.as_deref().unwrap_or(text));
+        self.line(json.as_deref().unwrap_or(text));
     }
 
     /// As [`Output::show`]. A warning is the last line of the text, and the field `warning` in JSON.
@@ -88,12 +90,27 @@ impl Output {
         self.show(&format!("{text}{last}"), &with(json, "warning", warning));
     }
 
+    /// Prints a line. Returns whether it was written.
+    fn line(&self, text: &str) -> bool {
+        let mut out = io::stdout().lock();
+        let Err(error) = writeln!(out, "{text}").and_then(|()| out.flush()) else { return true };
+        if error.kind() != io::ErrorKind::BrokenPipe {
+            self.unwritten.set(Some(error));
+        }
+        false
+    }
+
+    /// Fails if a result is lost. A reader that has ended, such as `head`, did not want it.
+    pub(crate) fn check_written(&self) -> Result<(), CliError> {
+        self.unwritten.take().map_or(Ok(()), |source| Err(CliError::ResultUnwritten { source }))
+    }
+
     pub(crate) fn fail(&self, error: &CliError) {
         if self.json && !self.answered.get() {
             let outcome = self.changes.then(|| error.outcome().name());
-            line(&to_json(&Failure { error: error.to_string(), outcome }));
+            self.line(&to_json(&Failure { error: error.to_string(), outcome }));
         }
-        eprintln!("error: {error}");
+        drop(writeln!(io::stderr(), "error: {error}"));
     }
 }
 
@@ -134,18 +151,6 @@ pub(crate) fn to_json(answer: &impl Serialize) -> String {
         false => character.to_string(),
     };
     json.chars().map(escaped).collect()
-}
-
-/// Prints a line. Returns whether it was written.
-fn line(text: &str) -> bool {
-    let mut out = io::stdout().lock();
-    let written = writeln!(out, "{text}").and_then(|()| out.flush());
-    if let Err(error) = &written
-        && error.kind() != io::ErrorKind::BrokenPipe
-    {
-        eprintln!("error: cannot write the result: {error}");
-    }
-    written.is_ok()
 }
 
 /// Prints a warning to standard error. The command goes on even if nothing reads that.

@@ -52,6 +52,11 @@ impl WorkQueues<'_> {
             QueueRequest::Manage { queue, stored_by, step } => {
                 return self.manage(queue, stored_by, step).await;
             }
+            QueueRequest::StoredCursor { log, name } => {
+                let found =
+                    self.client.read_cursors(log, Some(&name), |handle| handle.readers().stored_cursors(log));
+                return found.await.map(Answer::Cursors);
+            }
             QueueRequest::Take(_) => {
                 Err(BrokerError::InvalidRequest { reason: "Take cannot be forwarded".to_owned() })
             }

@@ -484,6 +484,7 @@ async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
         QueueRequest::Subscribe { group: group(), channel: "jobs".to_owned(), starts: Vec::new() },
         QueueRequest::Acknowledge { group: group(), log, holder: 1, acknowledgements: Vec::new() },
         QueueRequest::Retry { group: group(), log, offsets: Vec::new() },
+        QueueRequest::StoredCursor { log, name: group() },
         QueueRequest::Reset { group: group(), starts: vec![(log, Offset(0))] },
         QueueRequest::Configure { group: group(), set: letters, reset: Vec::new(), only_new: false },
         QueueRequest::Delete { group: group(), channel: None },
@@ -492,8 +493,8 @@ async fn work_needs_group_and_channel_and_dead_letters_need_their_target() {
     let steps = [
         ("describe", "cluster", 0),
         ("read,alter-configs", "group:mail", 0),
-        ("read", "channel:jobs", 4),
-        ("write", "channel:letters", 5),
+        ("read", "channel:jobs", 5),
+        ("write", "channel:letters", 6),
     ];
     for (operations, resource, allowed) in steps {
         change_access(&jobs.broker, AccessRequest::Allow(acl("user:eve", operations, resource))).await;

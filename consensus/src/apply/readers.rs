@@ -79,9 +79,14 @@ impl LogReaders {
     /// current positions, ask the leader after a read barrier.
     #[must_use]
     pub fn cursors(&self, log: LogId) -> Option<BTreeMap<String, Offset>> {
-        let cursors = self.open(log)?.marks.read(|marks| marks.cursors.clone());
-        let start = self.log_start(log)?;
+        let (cursors, start) = (self.stored_cursors(log)?, self.log_start(log)?);
         Some(cursors.into_iter().map(|(name, offset)| (name, offset.max(start))).collect())
+    }
+
+    /// As [`Self::cursors`], but as they were set. So a position may be below the log start.
+    #[must_use]
+    pub fn stored_cursors(&self, log: LogId) -> Option<BTreeMap<String, Offset>> {
+        self.open(log).map(|open| open.marks.read(|marks| marks.cursors.clone()))
     }
 
     /// The producers of a log, as this node has applied them. `None` if the log is not open here.

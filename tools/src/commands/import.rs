@@ -69,6 +69,7 @@ pub(crate) async fn run(import: Import, client: &Client, output: &Output) -> Res
         return Ok(());
     }
     let source = (Source::open(&data_dirs)?, generation.map(Generation));
-    output.print(&Box::pin(directory::import(client, channel, source, skip_damaged)).await?);
-    Ok(())
+    let imported = Box::pin(directory::import(client, channel, source, skip_damaged)).await?;
+    output.print(&imported);
+    imported.verdict()
 }

@@ -103,10 +103,10 @@ impl Cluster {
         cluster
     }
 
-    /// Adds `keys` to the configuration of each of three stopped nodes.
+    /// Adds `keys` to the configuration of each node. The nodes must be stopped.
     pub(crate) fn configure(&self, keys: &str) {
-        for node in 0..3 {
-            let path = self.dir().join(format!("node-{node}/config.toml"));
+        let paths = (0..).map(|node| self.dir().join(format!("node-{node}/config.toml")));
+        for path in paths.take_while(|path| path.exists()) {
             let config = std::fs::read_to_string(&path).unwrap();
             std::fs::write(&path, format!("{config}\n{keys}")).unwrap();
         }

@@ -64,6 +64,15 @@ fn wrong_commands_fail_with_a_code_and_harm_nothing() {
     assert_eq!(cluster.consume(&["wrong", "--until-end"]), line("still here").as_bytes());
 }
 
+/// Regression: with its output on a full disk, a command printed an error and exited with 0.
+#[test]
+fn a_result_that_cannot_be_written_is_a_failure() {
+    let cluster = Cluster::shared();
+    let full = rustix::fs::open("/dev/full", rustix::fs::OFlags::WRONLY, rustix::fs::Mode::empty()).unwrap();
+    let listed = cluster.command(&["channel", "list"]).stdout(full).output().unwrap();
+    assert!(listed.stderr.starts_with(b"error: E3409") && listed.status.code() == Some(1), "{listed:?}");
+}
+
 #[test]
 fn without_a_profile_commands_explain_how_to_name_one() {
     let output = output(tidelog().args(["status", "--json"]));

@@ -1,5 +1,7 @@
 //! `work`, `produce --delay`, and `group` for share groups.
 
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
 use std::process::Output;
 
 use rustix::process::Signal;
@@ -106,6 +108,99 @@ fn the_first_retry_reports_removed_letters_but_not_those_of_an_earlier_channel()
     assert_eq!(number(&cluster.json(&["group", "retry", "jobs"]), "/retried"), 1);
 }
 
+/// Regression: a node shows no cursor below the log start. So a later retry hid removed letters too, and exited with 0.
+#[test]
+fn a_later_retry_reports_removed_letters_unless_it_has_retried_them() {
+    let cluster = Cluster::of(1);
+    cluster.create("jobs", &[]);
+    cluster.send_with(&["jobs"], b"a\nb\n");
+    for retried in ["0", "2"] {
+        worked(&cluster, &[], "exit 65");
+        cluster.json(&["channel", "trim", "dlq.jobs", "--to", retried]);
+        assert_eq!(number(&cluster.json(&["group", "retry", "jobs"]), "/retried"), 2);
+    }
+    worked(&cluster, &[], "exit 65");
+    cluster.json(&["channel", "trim", "dlq.jobs", "--to", "6"]);
+
+    let (text, exit_code) = cluster.printed(&["group", "retry", "jobs"]);
+    assert!(text.contains("up to offset 6 were removed") && exit_code == Some(1), "{text}");
+    assert_eq!(number(&cluster.json(&["group", "retry", "jobs"]), "/skipped"), 0, "it says so once");
+}
+
+/// A stopped node whose group has accepted `done`, and given up `dead`. `open` is ready, and `later` is delayed.
+fn stopped_with_jobs() -> (Cluster, String) {
+    let cluster = Cluster::of(1);
+    cluster.create("jobs", &["--set", "delivery.delay.enable=true"]);
+    cluster.send_with(&["jobs"], b"done\ndead\n");
+    worked(&cluster, &[], r#"[ "$(cat)" = done ] || exit 65"#);
+    cluster.send_with(&["jobs", "--delay", "1h"], b"later\n");
+    cluster.send_with(&["jobs"], b"open\n");
+    cluster.down();
+    let data = format!("{}/node-0/data", cluster.text());
+    (cluster, data)
+}
+
+#[test]
+fn an_import_brings_the_queue_along_and_delayed_records_still_wait() {
+    let ((_old, data), new) = (stopped_with_jobs(), Cluster::of(1));
+
+    let (text, exit_code) = new.printed(&["import", "jobs", "--data-dir", &data]);
+
+    assert!(text.contains("1 share groups") && exit_code == Some(0), "{text}");
+    assert!(text.contains("`group retry` may be lost") && !text.contains("no settings"), "{text}");
+    assert_eq!(worked(&new, &["--max", "1"], "cat"), "open");
+    assert_eq!(number(&new.json(&["group", "describe", "jobs"]), "/delayed"), 1);
+}
+
+/// Regression: an import listed a group that it had not copied, and exited with 0.
+#[test]
+fn an_import_fails_while_a_consumer_group_has_the_name_of_its_share_group() {
+    let ((_old, data), new) = (stopped_with_jobs(), Cluster::of(1));
+    let import = ["import", "jobs", "--data-dir", &data];
+    new.create("other", &[]);
+    new.json(&["group", "reset", "jobs", "--channel", "other", "--to", "0", "--apply"]);
+    assert!(new.refused(1, &import).contains("E3410"));
+
+    new.json(&["group", "delete", "jobs"]);
+    assert_eq!(number(&new.json(&import), "/share_groups"), 1);
+}
+
+/// Regression: the import of a killed node silently gave a channel the default settings, so its delayed records came at once.
+#[test]
+fn an_import_warns_if_no_checkpoint_has_the_settings_of_its_channel() {
+    let ((old, data), new) = (stopped_with_jobs(), Cluster::of(1));
+    old.configure("[checkpoint]\nseconds = 3600\n");
+    old.up();
+    old.create("young", &["--set", "delivery.delay.enable=true"]);
+    old.send_with(&["young", "--delay", "1h"], b"later\n");
+    let generation = number(&old.json(&["channel", "describe", "young"]), "/generation").to_string();
+    old.kill(0);
+
+    let imported = new.json(&["import", "young", "--data-dir", &data, "--generation", &generation]);
+
+    assert!(imported["warnings"].to_string().contains("no settings"), "{imported}");
+}
+
+#[test]
+fn after_an_unsafe_recovery_a_queue_skips_no_record_and_writes_dead_letters() {
+    let (cluster, data) = stopped_with_jobs();
+    cluster.configure("[checkpoint]\nseconds = 3600\n");
+    cluster.up();
+    assert_eq!(worked(&cluster, &["--max", "1"], "cat"), "open");
+    cluster.kill(0);
+    cluster.lose_raft_log();
+    cluster.down();
+    cluster.json(&["cluster", "recover", "--data-dir", &data, "--accept-loss", "--yes"]);
+    cluster.up();
+    cluster.send_with(&["jobs"], b"new\n");
+
+    assert_eq!(worked(&cluster, &["--max", "2"], "cat; exit 65"), "opennew", "only the last accept is lost");
+    cluster.wait_for(&["group", "describe", "jobs"], "three letters", |group| {
+        group["given_up"] == 3 && group["delayed"] == 1
+    });
+    assert_eq!(cluster.consume(&["dlq.jobs"]), b"dead\nopen\nnew\n");
+}
+
 #[test]
 fn a_record_that_kills_its_worker_ends_as_a_dead_letter_and_takes_no_neighbour_along() {
     let cluster = Cluster::of(1);
@@ -141,7 +236,8 @@ fn a_command_that_cannot_start_is_no_failure_but_a_timeout_is_and_kills_all_its_
     assert!(cluster.refused(1, &["produce", "dlq.jobs", "--delay", "1h"]).contains("E3402"));
 }
 
-/// Behind `| head -1`, every further job died of SIGPIPE, and the whole backlog became dead letters.
+/// Regression: behind `| head -1`, every further job died of SIGPIPE, and the whole backlog became dead letters. The first fix
+/// missed standard error, to which jobs write with `--json`, and sockets, such as that of journald.
 #[test]
 fn a_worker_stops_when_nothing_reads_its_output() {
     let cluster = Cluster::of(1);
@@ -150,6 +246,10 @@ fn a_worker_stops_when_nothing_reads_its_output() {
     configure(&cluster, &[NO_BACK_OFF]);
     let (reader, unread) = std::io::pipe().unwrap();
     drop(reader);
+    let mut with_json = cluster.command(&["work", "jobs", "--until-empty", "--json", "--", "cat"]);
+    let socket = OwnedFd::from(UnixStream::pair().unwrap().0);
+    let stopped = with_json.stderr(socket).output().unwrap();
+    assert!(String::from_utf8_lossy(&stopped.stdout).contains("E3408") && stopped.status.code() == Some(1));
     let stopped =
         cluster.command(&["work", "jobs", "--until-empty", "--", "cat"]).stdout(unread).output().unwrap();
     assert!(String::from_utf8_lossy(&stopped.stderr).contains("E3408") && !stopped.status.success());

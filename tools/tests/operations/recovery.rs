@@ -16,6 +16,25 @@ fn generation(cluster: &Cluster) -> u64 {
     number(&cluster.json(&["channel", "describe", "flights"]), "/generation")
 }
 
+impl Cluster {
+    /// Overwrites the raft log of the only node, which must be down. Starts it, and waits until it asks for a recovery.
+    pub(crate) fn lose_raft_log(&self) {
+        for file in std::fs::read_dir(self.dir().join("node-0/data/raft")).unwrap() {
+            let file = file.unwrap();
+            if file.file_type().unwrap().is_file() {
+                let len = usize::try_from(file.metadata().unwrap().len()).unwrap();
+                std::fs::write(file.path(), vec![0xa5; len]).unwrap();
+            }
+        }
+
+        // The command can be repeated, so each attempt waits only a short time.
+        let up = ["up", "--dir", self.text(), "--wait-seconds", "1"];
+        self.wait_for(&up, "the node says what to do", |answer| {
+            failed_with(answer, "cluster recover --accept-loss")
+        });
+    }
+}
+
 /// A single node whose raft log cannot be read serves its records, but accepts none. It continues
 /// after an operator has accepted the loss, and reuses no ids.
 #[test]
@@ -32,19 +51,7 @@ fn a_single_node_continues_without_its_raft_log_after_a_confirmation() {
     cluster.send("flights", split_lines(rest, 500).0);
     cluster.kill(0);
     let data = cluster.dir().join("node-0/data");
-    for file in std::fs::read_dir(data.join("raft")).unwrap() {
-        let file = file.unwrap();
-        if file.file_type().unwrap().is_file() {
-            let len = usize::try_from(file.metadata().unwrap().len()).unwrap();
-            std::fs::write(file.path(), vec![0xa5; len]).unwrap();
-        }
-    }
-
-    // The command can be repeated, so each attempt waits only a short time.
-    let up = ["up", "--dir", cluster.text(), "--wait-seconds", "1"];
-    cluster.wait_for(&up, "the node says what to do", |answer| {
-        failed_with(answer, "cluster recover --accept-loss")
-    });
+    cluster.lose_raft_log();
     let kept = cluster.consume_from(0);
     assert!(kept.len() >= first.len() && input.starts_with(&kept), "it serves its records, but accepts none");
     cluster.wait_for(&["cluster", "status"], "no group accepts records", |status| {

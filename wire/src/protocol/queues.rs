@@ -42,6 +42,9 @@ pub enum QueueRequest {
     Delete { group: String, channel: Option<String> },
     /// The part of a coordinator's work that the leader of the raft group `stored_by` does.
     Manage { queue: QueueId, stored_by: GroupId, step: QueueStep },
+    /// As [`Request::Cursors`](super::Request::Cursors) for one name, but with the position as it was set. If that is
+    /// below the log start, a retry has missed dead letters.
+    StoredCursor { log: LogId, name: String },
 }
 
 /// The parameters of [`QueueRequest::Take`].
@@ -241,6 +244,7 @@ impl QueueRequest {
             Self::Retry { .. } => "RetryRecords",
             Self::Delete { .. } => "DeleteShareGroup",
             Self::Manage { .. } => "ManageQueues",
+            Self::StoredCursor { .. } => "StoredCursor",
         }
     }
 
@@ -251,6 +255,7 @@ impl QueueRequest {
             self,
             Self::Take(_)
                 | Self::List
+                | Self::StoredCursor { .. }
                 | Self::Describe { .. }
                 | Self::Manage { step: QueueStep::Describe(_), .. }
         )

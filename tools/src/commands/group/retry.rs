@@ -151,7 +151,7 @@ impl Run<'_> {
     async fn partition(&mut self, log: LogId, end: Offset) -> Result<()> {
         let (client, channel) = (self.client, self.report.channel.clone());
         let first = client.offset_at(&channel, log, OffsetSpec::Earliest).await?;
-        let stored = match client.cursor(&channel, log, &self.cursor).await? {
+        let stored = match client.stored_cursor(&channel, log, &self.cursor).await? {
             Some(stored) => stored,
             None if first > Offset::ZERO && self.has_lost_letters(log).await? => Offset::ZERO,
             None => first,

@@ -13,6 +13,8 @@ mod job;
 
 use std::convert::Infallible;
 use std::ffi::OsString;
+use std::io::Write as _;
+use std::os::fd::AsRawFd;
 use std::time::Duration;
 
 use clap::{Args, ValueHint};
@@ -129,7 +131,10 @@ pub(crate) async fn run(work: Work, client: &Client, output: &Output) -> Result<
     };
     let mut has_reader = true;
     let watching = async {
-        reader_gone().await;
+        tokio::select! {
+            () = reader_gone(std::io::stdout()) => {}
+            () = reader_gone(std::io::stderr()) => {}
+        }
         has_reader = false;
         phases.send_modify(|phase| *phase = (*phase).max(Phase::Finishing));
         std::future::pending::<Infallible>().await
@@ -152,14 +157,20 @@ pub(crate) async fn run(work: Work, client: &Client, output: &Output) -> Result<
     result
 }
 
-/// Completes once standard output is a pipe that nothing reads. Every job that writes would then fail.
-#[expect(deprecated, reason = "standard output stays open, and the successor needs `unsafe`")]
-async fn reader_gone() {
+/// Completes once a standard `stream` is a pipe or socket that nothing reads. Every job that writes would then fail.
+#[expect(deprecated, reason = "standard streams stay open, and the successor needs `unsafe`")]
+async fn reader_gone(stream: impl AsRawFd) {
+    let interest = Interest::WRITABLE | Interest::ERROR;
     // A file cannot be watched, and has no reader.
-    match AsyncFd::with_interest(std::io::stdout(), Interest::ERROR) {
-        Ok(stdout) if stdout.ready(Interest::ERROR).await.is_ok() => {}
-        _ => std::future::pending().await,
+    if let Ok(stream) = AsyncFd::with_interest(stream, interest) {
+        while let Ok(mut event) = stream.ready(interest).await {
+            if event.ready().is_write_closed() || event.ready().is_error() {
+                return;
+            }
+            event.clear_ready();
+        }
     }
+    std::future::pending().await
 }
 
 /// Moves to the next phase with each signal. Ends only if signals cannot be handled.
@@ -333,6 +344,9 @@ impl Summary {
         let rare = [("returned", returned), ("lost", lost), ("unconfirmed", unconfirmed)].into_iter();
         let rare: String =
             rare.filter(|(_, count)| **count > 0).map(|(name, count)| format!(", {name} {count}")).collect();
-        eprintln!("jobs: accepted {accepted}, released {released}, rejected {rejected}{rare}");
+        drop(writeln!(
+            std::io::stderr(),
+            "jobs: accepted {accepted}, released {released}, rejected {rejected}{rare}"
+        ));
     }
 }

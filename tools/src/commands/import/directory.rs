@@ -26,6 +26,12 @@ use crate::error::{CliError, Result};
 use crate::output::{Answer, row, table};
 use crate::progress;
 
+/// An import reads checkpoints, and no raft log. It cannot tell whether they are current.
+const WITHOUT_SETTINGS: &str = "the source has no settings of this channel, so none are copied, and no share group. If it is a \
+     node that was killed, they may be only in its raft log: queues would then deliver delayed records at once";
+const WITH_LETTERS: &str = "unless the source was stopped cleanly, a queue and its dead-letter channel may be of different \
+     moments: recent letters may be missing, and a recent `group retry` may be lost; see docs/queues.md";
+
 #[derive(Debug, Serialize)]
 pub(super) struct ImportedChannel {
     channel: String,
@@ -36,6 +42,8 @@ pub(super) struct ImportedChannel {
     skipped: Vec<Skipped>,
     /// Records of aborted and unfinished transactions, which were omitted.
     aborted: u64,
+    /// What the copy may lack, besides records.
+    warnings: Vec<&'static str>,
 }
 
 /// An imported partition.
@@ -54,6 +62,14 @@ struct ImportedLog {
     compared: Vec<NodeId>,
 }
 
+impl ImportedChannel {
+    /// Fails if a group was not copied.
+    pub(super) fn verdict(self) -> Result<()> {
+        let Self { channel, positions, .. } = self;
+        if positions.failed_groups.is_empty() { Ok(()) } else { Err(CliError::PartlyImported { channel }) }
+    }
+}
+
 impl Answer for ImportedChannel {
     fn text(&self) -> String {
         let rows = self.partitions.iter().map(|log| {
@@ -68,9 +84,10 @@ impl Answer for ImportedChannel {
             0 => String::new(),
             records => format!("\nomitted: {records} records of aborted or unfinished transactions"),
         };
+        let warnings: String = self.warnings.iter().flat_map(|text| ["\nwarning: ", text]).collect();
         format!(
             "{}\nimported into channel {}, and verified by chain on all replicas; also {cursors} cursors, \
-             {consumer_groups} consumer groups and {} share groups{failed}{skipped}{aborted}",
+             {consumer_groups} consumer groups and {} share groups{failed}{skipped}{aborted}{warnings}",
             table(&head, rows),
             self.channel,
             self.positions.queues.share_groups
@@ -125,7 +142,11 @@ pub(super) async fn import(
     )
     .await?;
     let Contents { skipped, aborted } = all;
-    Ok(ImportedChannel { channel, partitions, positions, skipped, aborted })
+    let is_unknown = source.catalogue.as_ref().is_none_or(|known| known.channel_of(generation).is_none());
+    let warnings =
+        [is_unknown.then_some(WITHOUT_SETTINGS), positions.queues.has_letters.then_some(WITH_LETTERS)];
+    let warnings = warnings.into_iter().flatten().collect();
+    Ok(ImportedChannel { channel, partitions, positions, skipped, aborted, warnings })
 }
 
 /// Copies the log after the records that the partition has already. Returns where it began to copy, the end and

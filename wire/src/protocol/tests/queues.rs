@@ -47,7 +47,8 @@ pub(super) fn requests() -> Vec<Request> {
         manage(QueueStep::Describe(vec![LOG])),
     ];
     let usage = [UsageRequest::Queues, UsageRequest::NodeQueues { with_ages: true }];
-    all.map(Request::Queues).into_iter().chain(usage.map(Request::Usage)).collect()
+    let cursor = Request::Queues(QueueRequest::StoredCursor { log: LOG, name: group() });
+    all.map(Request::Queues).into_iter().chain(usage.map(Request::Usage)).chain([cursor]).collect()
 }
 
 pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
