@@ -284,13 +284,13 @@ async fn a_lock_expires_without_any_request() {
 }
 
 #[tokio::test]
-async fn delayed_records_come_once_and_in_order_although_the_cache_is_small() {
+async fn delayed_records_come_once_although_the_cache_is_small() {
     let mut jobs =
         Jobs::with(Limits { delayed_cached: 8, ..LIMITS }, &[("delivery.delay.enable", "true")], &[]).await;
-    let later = jobs.node.handle().append_time().get() + 3_600_000;
-    // Times in the past with many ties, and each tenth one in an hour.
+    let [soon, later] = [1_000, 3_600_000].map(|ms| jobs.node.handle().append_time().get() + ms);
+    // Times with many ties, and each tenth one in an hour. Records that are due already would not fill the cache.
     let time =
-        |offset: u64| if offset % 10 == 3 { later } else { i64::try_from(offset * 37 % 23).unwrap() + 1 };
+        |offset: u64| if offset % 10 == 3 { later } else { i64::try_from(offset * 37 % 23).unwrap() + soon };
     jobs.append((0..200).map(|offset| ("key", Some(time(offset).to_string())))).await.unwrap();
     let mut got = Vec::new();
     while got.len() < 180 {
@@ -368,6 +368,7 @@ async fn a_record_waits_for_an_earlier_one_with_its_key_also_at_the_next_leader(
     jobs.append(["a", "b", "a", "a", "c"].map(|key| (key, None))).await.unwrap();
     assert_eq!(jobs.take(&worker(1), 10).await, [(0, 1), (1, 1), (4, 1)]);
     jobs.fail_over();
+    jobs.append([("a", None)]).await.unwrap();
     assert!(jobs.is_empty().await);
     jobs.acknowledge(&worker(1), (0, 0), RELEASE).await.unwrap();
     assert_eq!(jobs.take(&worker(2), 10).await, [(0, 2)]);
@@ -378,6 +379,7 @@ async fn a_record_waits_for_an_earlier_one_with_its_key_also_at_the_next_leader(
 #[tokio::test]
 async fn only_logs_that_exist_at_the_subscription_begin_at_their_end() {
     let mut jobs = Jobs::start(&[]).await;
+    assert!(jobs.configure(&[("share.auto.offset.reset", "by_duration:PT1H30")]).await.is_err(), "no unit");
     jobs.append_plain(3).await;
     assert!(
         jobs.broker.queues().delete(NAME, None).await.is_err(),

@@ -104,6 +104,7 @@ fn the_first_retry_reports_removed_letters_but_not_those_of_an_earlier_channel()
 
     cluster.delete("dlq.jobs");
     cluster.create("dlq.jobs", &[]);
+    cluster.json(&["cursor", "delete", "dlq.jobs", "retry.jobs"]);
     assert_eq!(worked(&cluster, &[], "cat; exit 65"), "kept");
     assert_eq!(number(&cluster.json(&["group", "retry", "jobs"]), "/retried"), 1);
 }

@@ -170,7 +170,7 @@ async fn reader_gone(stream: impl AsRawFd) {
             event.clear_ready();
         }
     }
-    std::future::pending().await
+    std::future::pending::<()>().await;
 }
 
 /// Moves to the next phase with each signal. Ends only if signals cannot be handled.
