@@ -1,14 +1,15 @@
 //! `health`, `status` and `events`, and what other commands say while nodes are down.
 
-#![expect(clippy::disallowed_methods, reason = "a test removes the disk of its own node")]
+#![expect(clippy::disallowed_methods, reason = "tests wait for real nodes, and one removes a disk")]
 
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
+use std::time::Instant;
 
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::cluster::{Cluster, number, output, replicas_agree};
+use crate::cluster::{Cluster, PATIENCE, number, output, replicas_agree};
 
 /// Waits until the verdict has this level.
 #[track_caller]
@@ -23,8 +24,8 @@ fn the_exit_codes_follow_the_verdict_while_one_node_after_the_other_fails() {
     let cluster = Cluster::start();
     cluster.create("flights", &[]);
     cluster.wait_until("equal replicas", |status| replicas_agree(status, 0));
-    let exit_codes =
-        || [&["health"][..], &["status"], &["cluster", "status"]].map(|line| cluster.printed(line).1);
+    // With their exit codes for a degraded cluster, and for an unavailable one.
+    let commands = [(&["health"][..], 4, 5), (&["status"], 0, 1), (&["cluster", "status"], 0, 1)];
     assert_eq!(cluster.json(&["health", "--wait", "60"])["level"], "healthy");
 
     cluster.kill(1);
@@ -32,11 +33,20 @@ fn the_exit_codes_follow_the_verdict_while_one_node_after_the_other_fails() {
         let has_leader = |group: &Value| group["leader"].as_u64().is_some_and(|leader| leader != 1);
         health["level"] == "degraded" && health["groups"].as_array().unwrap().iter().all(has_leader)
     });
-    assert_eq!(exit_codes(), [Some(4), Some(0), Some(0)]);
+    // No node is spare. So on a busy machine, the cluster is unavailable whenever one of the two gets no processor.
+    let deadline = Instant::now() + PATIENCE;
+    for (line, degraded, unavailable) in commands {
+        let runs = std::iter::repeat_with(|| cluster.printed(line));
+        for (text, exit_code) in runs.take_while(|(_, exit_code)| *exit_code != Some(degraded)) {
+            assert!(exit_code == Some(unavailable) && Instant::now() < deadline, "{exit_code:?}: {text}");
+        }
+    }
 
     cluster.signal(2, Signal::STOP);
     until_level(&cluster, "unavailable");
-    assert_eq!(exit_codes(), [Some(5), Some(1), Some(1)]);
+    for (line, _, unavailable) in commands {
+        assert_eq!(cluster.printed(line).1, Some(unavailable), "{line:?}");
+    }
     let (text, _) = cluster.printed(&["status"]);
     assert!(
         text.starts_with("health: unavailable") && text.contains("not compared: 1 of 3 answered"),
