@@ -260,7 +260,8 @@ def wait_until_healthy(cluster):
 def roll(cluster, builds, load, ledger, queues):
     runs = dict.fromkeys(range(3), "old")
     wait_until_healthy(cluster)
-    version = cluster.json("cluster", "status")["nodes"][0]["apply_version"]
+    # The exit code follows the verdict, which is `unavailable` for a moment while a new cluster spreads its leaders.
+    version = cluster.json("cluster", "status", check=False)["nodes"][0]["apply_version"]
     had_transactions = version >= TRANSACTIONS_VERSION
     for node, name in STEPS:
         wait_until_healthy(cluster)
