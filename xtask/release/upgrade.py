@@ -217,8 +217,14 @@ class Queues:
             done = self.cluster.run(*change, check=False)
             is_clear = any(text in done.stdout for text in (self.ADVICE, "there is no setting"))
             assert done.returncode != 0 and is_clear, f"{change} before the last node was upgraded: {done.stdout}"
-        errors = [self.configure(group) for group in self.GROUPS]
-        assert all(errors) and any(self.ADVICE in str(error) for error in errors), f"settings of share groups: {errors}"
+
+        def gives_advice():
+            error = self.configure(self.GROUPS[0])
+            assert error, "a share group has got a setting before the last node was upgraded"
+            return self.ADVICE in str(error)
+
+        # Settings go to the controller. After its restart, node 0 takes that role back.
+        wait("the advice of an upgraded controller", gives_advice)
         workers = [self.worker(group) for group in self.GROUPS]
         errors = wait("a refused share consumer", lambda: set(map(self.error_of, workers)) - {None})
         print(f"a share consumer is refused: {errors}", flush=True)
