@@ -25,7 +25,7 @@ use tidelog_consensus::outcome::{Outcome, QueueRefusal, Refusal};
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_wire::ids::{GroupId, Offset, Term, TimestampMs};
 use tidelog_wire::protocol::{AcknowledgeType, Acknowledgement, StuckCause};
-use tokio::sync::{SemaphorePermit, mpsc, oneshot};
+use tokio::sync::{SemaphorePermit, mpsc, oneshot, watch};
 
 use super::ahead::{AHEAD_BYTES_MAX, Ahead};
 use super::delays::Search;
@@ -100,6 +100,8 @@ struct Loaded {
     draft: Draft,
     pages: Pages,
     ahead: Ahead,
+    /// Dropping it ends the draft's searches, reads and letters.
+    alive: watch::Sender<()>,
     /// The number of its delayed records, as the table knows it.
     delayed: u64,
     /// When a worker last asked for records.
@@ -207,6 +209,7 @@ impl Task {
                     draft: Draft::of(queue, (settings.clone(), channel.settings.delays()), now, exists),
                     pages: Pages::new(key.log, settings.isolation),
                     ahead: Ahead::default(),
+                    alive: watch::Sender::default(),
                     delayed: 0,
                     asked_at: now.clock,
                     passed_to: None,
@@ -237,22 +240,6 @@ impl Task {
             kind,
         });
         drop(self.inbox.try_send(Job::Acknowledge(holder, all.collect(), oneshot::channel().0)));
-    }
-
-    /// Runs `work` beside the rounds, and passes its result on as a job. After a failure, it pauses first.
-    fn spawn(&self, work: impl Future<Output = Job> + Send + 'static) {
-        let (inbox, effects) = (self.inbox.clone(), self.broker.shared.effects.clone());
-        self.broker.shared.effects.executor.spawn(Box::pin(async move {
-            let job = tokio::select! {
-                biased;
-                () = inbox.closed() => return,
-                job = work => job,
-            };
-            if matches!(job, Job::Searched(_, Err(_)) | Job::Lettered(_, Err(_))) {
-                effects.sleep(TICK).await;
-            }
-            drop(inbox.send(job).await);
-        }));
     }
 }
 
@@ -464,12 +451,29 @@ impl Loaded {
         Ok(true)
     }
 
+    /// Runs `work` beside the rounds of this draft, and passes its result on as a job. After a failure, it pauses first.
+    fn spawn(&self, work: impl Future<Output = Job> + Send + 'static) {
+        let (inbox, effects) = (self.task.inbox.clone(), self.task.broker.shared.effects.clone());
+        let mut alive = self.alive.subscribe();
+        self.task.broker.shared.effects.executor.spawn(Box::pin(async move {
+            let job = tokio::select! {
+                biased;
+                _ = alive.changed() => return,
+                job = work => job,
+            };
+            if matches!(job, Job::Searched(_, Err(_)) | Job::Lettered(_, Err(_))) {
+                effects.sleep(TICK).await;
+            }
+            drop(inbox.send(job).await);
+        }));
+    }
+
     fn begin_search(&mut self, now: Now) {
         let Some(search) = self.draft.delays.begin_search(&self.draft.queue, now.wall) else { return };
         let (task, number, settings) = (self.task.clone(), self.number, self.draft.settings.clone());
-        self.task.spawn(async move {
-            Job::Searched(number, Box::pin(read_spans(&task, &settings, search)).await)
-        });
+        self.spawn(
+            async move { Job::Searched(number, Box::pin(read_spans(&task, &settings, search)).await) },
+        );
     }
 
     fn begin_read_ahead(&mut self, now: Now) {
@@ -477,7 +481,7 @@ impl Loaded {
         let bytes_max = AHEAD_BYTES_MAX / cached_max * self.draft.delays.capacity;
         let Some(mut pass) = self.ahead.begin(&self.draft.delays, now.wall, bytes_max) else { return };
         let (task, number, isolation) = (self.task.clone(), self.number, self.draft.settings.isolation);
-        self.task.spawn(async move {
+        self.spawn(async move {
             let _turn = task.turn_to_scan(pass.start()).await;
             Box::pin(pass.read(&task.broker, (task.key.log, isolation))).await;
             Job::ReadAhead(number, Box::new(pass))
@@ -501,7 +505,7 @@ impl Loaded {
         let (Task { broker, key, .. }, number, outbox) =
             (self.task.clone(), self.number, queue.outbox.clone());
         self.is_lettering = true;
-        self.task.spawn(async move {
+        self.spawn(async move {
             Job::Lettered(number, Box::pin(letters::advance(&broker, key, outbox, dead)).await)
         });
     }

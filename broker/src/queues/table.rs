@@ -40,7 +40,7 @@ pub(crate) struct QueueTable {
     targets: Mutex<BTreeMap<Generation, Arc<Semaphore>>>,
     /// Bytes of kept pages.
     pub(super) pages: Arc<Semaphore>,
-    pub(super) searches: Semaphore,
+    pub(crate) searches: Semaphore,
     pub(super) archive_searches: Semaphore,
     letters: Semaphore,
     pub(super) groups: Arc<Budget>,

@@ -260,6 +260,24 @@ async fn dead_records_wait_for_their_channel_and_outlast_the_log() {
     assert_eq!(jobs.take(&worker(2), 10).await, [(2, 1)]);
 }
 
+/// A full disk refuses letters in the same way.
+#[tokio::test]
+async fn a_dead_record_waits_while_its_channel_refuses_the_letter() {
+    let jobs = Jobs::start(&[LETTERS]).await;
+    // A compacted channel takes no record without a key.
+    let letters = create(&jobs.broker, "letters", &[("cleanup.policy", "compact")]).await;
+    jobs.append_plain(1).await;
+    jobs.take(&worker(1), 1).await;
+    jobs.acknowledge(&worker(1), (0, 0), Reject).await.unwrap();
+    let waiting = jobs.until(|info| info.trouble.is_some() || info.dead == 0).await;
+    assert!(waiting.dead == 1 && waiting.trouble.unwrap().contains("`letters` takes no letter"));
+
+    let policy = [("cleanup.policy".to_owned(), SettingChange::Set("delete".to_owned()))].into();
+    jobs.broker.change_settings("letters", &policy, false).await.unwrap();
+    jobs.until(|info| info.given_up == 1).await;
+    assert_eq!(jobs.letters(letters).await.len(), 1);
+}
+
 #[tokio::test]
 async fn a_back_off_survives_a_failover_and_a_session_does_not() {
     let mut jobs =
@@ -308,6 +326,29 @@ async fn delayed_records_come_once_although_the_cache_is_small() {
     assert_eq!(jobs.until(|info| info.ready == 0).await.delayed, 20);
     assert!(is_lost(&jobs.acknowledge(&worker(1), (3, 3), Accept).await), "it will still be delivered");
     jobs.acknowledge(&worker(1), (4, 4), Accept).await.expect("a repetition");
+}
+
+/// Regression: a leader that had to copy its queue again left the scans of the old copy running. Each one read the whole
+/// backlog for nothing, while the new scan and those of other queues waited for a turn.
+#[tokio::test]
+async fn a_scan_for_delayed_records_ends_with_the_draft_that_began_it() {
+    let jobs = Jobs::with(LIMITS, &[("delivery.delay.enable", "true")], &[]).await;
+    let searches = &jobs.broker.shared.queues.searches;
+    let both_turns = searches.try_acquire_many(2).unwrap();
+    let soon = jobs.node.handle().append_time().get() + 50_000;
+    jobs.append([("key", Some(soon.to_string()))]).await.unwrap();
+    jobs.until(|info| info.delayed == 1).await;
+
+    for level in ["read_committed", "read_uncommitted"] {
+        jobs.configure(&[("share.isolation.level", level)]).await.unwrap();
+        // The first round makes a new draft, whose scan waits for a turn by the end of the second one.
+        for _ in 0..2 {
+            assert!(is_lost(&jobs.acknowledge(&worker(1), (0, 0), Accept).await));
+        }
+    }
+
+    drop(both_turns);
+    assert_eq!(searches.available_permits(), 1, "only the newest scan takes a turn");
 }
 
 /// Kafka's Java client 4.3 sometimes fetches once more than its program polls. It then held two suspects, and the innocent one

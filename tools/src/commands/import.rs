@@ -69,7 +69,5 @@ pub(crate) async fn run(import: Import, client: &Client, output: &Output) -> Res
         return Ok(());
     }
     let source = (Source::open(&data_dirs)?, generation.map(Generation));
-    let imported = Box::pin(directory::import(client, channel, source, skip_damaged)).await?;
-    output.print(&imported);
-    imported.verdict()
+    Box::pin(directory::import(client, channel, source, skip_damaged)).await?.report(output)
 }

@@ -2,7 +2,8 @@
 
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
-use std::process::Output;
+use std::path::Path;
+use std::process::{Command, Output};
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -153,14 +154,16 @@ fn an_import_brings_the_queue_along_and_delayed_records_still_wait() {
     assert_eq!(number(&new.json(&["group", "describe", "jobs"]), "/delayed"), 1);
 }
 
-/// Regression: an import listed a group that it had not copied, and exited with 0.
+/// Regression: an import listed a group that it had not copied, and exited with 0. Later its JSON lacked the error.
 #[test]
 fn an_import_fails_while_a_consumer_group_has_the_name_of_its_share_group() {
     let ((_old, data), new) = (stopped_with_jobs(), Cluster::of(1));
     let import = ["import", "jobs", "--data-dir", &data];
     new.create("other", &[]);
     new.json(&["group", "reset", "jobs", "--channel", "other", "--to", "0", "--apply"]);
-    assert!(new.refused(1, &import).contains("E3410"));
+    let (json, exit_code) = new.printed(&[import.as_slice(), &["--json"]].concat());
+    assert!(json.contains(r#""error":"E3410"#) && json.contains(r#""outcome":"#), "{json}");
+    assert_eq!(exit_code, Some(1));
 
     new.json(&["group", "delete", "jobs"]);
     assert_eq!(number(&new.json(&import), "/share_groups"), 1);
@@ -286,4 +289,25 @@ fn a_job_keeps_its_lock_across_a_failover_and_finishes_after_sigterm() {
     let summary = next_json(&worker);
     assert_eq!((&summary["accepted"], &summary["error"]), (&json!(1), &Value::Null), "{summary}");
     assert_eq!(worked(&cluster, &[], "cat"), "next");
+}
+
+#[test]
+fn the_example_accepts_retries_and_rejects() {
+    let (cluster, example) =
+        (Cluster::of(1), Path::new(env!("CARGO_BIN_EXE_tidelog")).with_file_name("queue"));
+    assert!(example.exists(), "build the examples first: cargo build --workspace --bins");
+    cluster.create("mails", &[]);
+
+    let ran = output(Command::new(example).arg(cluster.dir().join("client.toml")).arg("mails"));
+
+    assert!(ran.status.success(), "{}", String::from_utf8_lossy(&ran.stderr));
+    let mut lines: Vec<_> = str::from_utf8(&ran.stdout).unwrap().lines().collect();
+    lines.sort_unstable();
+    let expected = [
+        "ada@example.com, delivery 1: accepted",
+        "busy@example.com, delivery 1: released for a second",
+        "busy@example.com, delivery 2: accepted",
+        "no address, delivery 1: rejected",
+    ];
+    assert_eq!(lines, expected);
 }

@@ -23,7 +23,7 @@ use super::source::{Begin, Source};
 use crate::commands::copying::{self, Copied, History, Of, Positioned, Scope, Target, Template, WINDOW};
 use crate::commands::status::view::shown;
 use crate::error::{CliError, Result};
-use crate::output::{Answer, row, table};
+use crate::output::{Answer, Failure, Output, row, table};
 use crate::progress;
 
 /// An import reads checkpoints, and no raft log. It cannot tell whether they are current.
@@ -44,6 +44,8 @@ pub(super) struct ImportedChannel {
     aborted: u64,
     /// What the copy may lack, besides records.
     warnings: Vec<&'static str>,
+    #[serde(flatten)]
+    failure: Option<Failure>,
 }
 
 /// An imported partition.
@@ -63,10 +65,13 @@ struct ImportedLog {
 }
 
 impl ImportedChannel {
-    /// Fails if a group was not copied.
-    pub(super) fn verdict(self) -> Result<()> {
-        let Self { channel, positions, .. } = self;
-        if positions.failed_groups.is_empty() { Ok(()) } else { Err(CliError::PartlyImported { channel }) }
+    /// Prints the result. Fails if a group was not copied.
+    pub(super) fn report(mut self, output: &Output) -> Result<()> {
+        let is_partial = !self.positions.failed_groups.is_empty();
+        let error = is_partial.then(|| CliError::PartlyImported { channel: self.channel.clone() });
+        self.failure = error.as_ref().map(|error| Failure::new(error, error.outcome()));
+        output.print(&self);
+        error.map_or(Ok(()), Err)
     }
 }
 
@@ -146,7 +151,7 @@ pub(super) async fn import(
     let warnings =
         [is_unknown.then_some(WITHOUT_SETTINGS), positions.queues.has_letters.then_some(WITH_LETTERS)];
     let warnings = warnings.into_iter().flatten().collect();
-    Ok(ImportedChannel { channel, partitions, positions, skipped, aborted, warnings })
+    Ok(ImportedChannel { channel, partitions, positions, skipped, aborted, warnings, failure: None })
 }
 
 /// Copies the log after the records that the partition has already. Returns where it began to copy, the end and
