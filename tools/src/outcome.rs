@@ -66,6 +66,8 @@ impl CliError {
             Self::NotSettled { .. } | Self::NotCaughtUp { .. } | Self::ResultUnwritten { .. } => {
                 Outcome::Committed
             }
+            // The cursor has passed these letters, so a repetition would succeed without their records.
+            Self::LettersSkipped { .. } => Outcome::Committed,
             // A new node may have joined before its process or files caused the error.
             Self::File { .. }
             | Self::Layout { .. }
@@ -150,7 +152,6 @@ impl CliError {
             | Self::NoShareGroup { .. }
             | Self::NoDeadLetters { .. }
             | Self::GroupSettingsHidden { .. }
-            | Self::LettersSkipped { .. }
             | Self::LetterWithoutChannel { .. }
             | Self::NoTransactionalId { .. }
             | Self::NothingOpen { .. }

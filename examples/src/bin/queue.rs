@@ -27,9 +27,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
 
     // The group has the name of the channel. All workers of a group share its records.
     let worker = client.worker(channel, WorkerOptions::new(channel)).await?;
-    loop {
-        let jobs = worker.take_within(1, Duration::from_secs(3)).await?;
-        let Some(job) = jobs.first() else { break };
+    // Three jobs and one retry. A real worker would go on for ever.
+    for _ in 0..4 {
+        let jobs = worker.take_within(1, Duration::from_secs(30)).await?;
+        let job = jobs.first().ok_or("no job has arrived within 30 s")?;
         let address = String::from_utf8_lossy(job.record.value.as_deref().unwrap_or_default());
         let result = if !address.contains('@') {
             worker.reject(&jobs).await?;

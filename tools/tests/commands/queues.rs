@@ -111,6 +111,7 @@ fn the_first_retry_reports_removed_letters_but_not_those_of_an_earlier_channel()
 }
 
 /// Regression: a node shows no cursor below the log start. So a later retry hid removed letters too, and exited with 0.
+/// Then it reported them as `not_committed`, so a script repeated the command and got 0 after all.
 #[test]
 fn a_later_retry_reports_removed_letters_unless_it_has_retried_them() {
     let cluster = Cluster::of(1);
@@ -124,8 +125,9 @@ fn a_later_retry_reports_removed_letters_unless_it_has_retried_them() {
     worked(&cluster, &[], "exit 65");
     cluster.json(&["channel", "trim", "dlq.jobs", "--to", "6"]);
 
-    let (text, exit_code) = cluster.printed(&["group", "retry", "jobs"]);
-    assert!(text.contains("up to offset 6 were removed") && exit_code == Some(1), "{text}");
+    let (json, exit_code) = cluster.printed(&["group", "retry", "jobs", "--json"]);
+    assert!(json.contains("up to offset 6 were removed") && exit_code == Some(1), "{json}");
+    assert!(json.contains(r#""outcome":"committed""#), "{json}");
     assert_eq!(number(&cluster.json(&["group", "retry", "jobs"]), "/skipped"), 0, "it says so once");
 }
 
@@ -310,4 +312,5 @@ fn the_example_accepts_retries_and_rejects() {
         "no address, delivery 1: rejected",
     ];
     assert_eq!(lines, expected);
+    cluster.wait_for(&["group", "describe", "mails"], "one dead letter", |group| group["given_up"] == 1);
 }
