@@ -316,9 +316,13 @@ async fn a_user_gets_three_quarters_of_the_open_transactions_of_a_raft_group() {
         let produced = pipeline.produce_in(Some((&id, Protocol::New)), request, LIMITS.request).await;
         produced.await.remove(0).result.unwrap()
     };
-    for round in 0..PARTS_MAX / 4 * 3 / 16 {
+    for round in 1..PARTS_MAX / 4 * 3 / 16 {
         let opened = (0..16).map(|partition| open(&eve, format!("eve-{round}-{partition}"), partition));
         assert_eq!(join_all(opened).await.into_iter().find_map(Result::err), None, "round {round}");
+    }
+    // A transaction counts twice from its entry until its request ends. So the last ones that fit come one at a time.
+    for partition in 0..16 {
+        open(&eve, format!("eve-0-{partition}"), partition).await.unwrap();
     }
     assert!(open(&eve, "eve-last".to_owned(), 0).await.unwrap_err().to_string().contains("E2410"));
     open(&bob, "bob-0".to_owned(), 0).await.unwrap();
