@@ -26,8 +26,12 @@ const REPORTED: Duration = Duration::from_secs(60);
 
 /// A principal that holds its share only for a moment is not reported.
 const HELD_MIN: Duration = Duration::from_secs(2);
-/// Refusals that are further apart are peaks, not a full queue.
-const QUEUED_PAUSE_MAX: Duration = Duration::from_millis(500);
+/// A principal that fills its share of a queue so often is reported. A queue empties with each sync, also under a flood.
+const PEAKS_REPORTED: u8 = 5;
+/// Refusals within this time are one peak.
+const PEAK: Duration = Duration::from_millis(500);
+/// After a longer pause, the count of peaks begins again.
+const PEAK_PAUSE_MAX: Duration = Duration::from_secs(20);
 /// After a refusal, what a principal has stored is not counted again for this long.
 const COUNTED: Duration = Duration::from_secs(1);
 
@@ -73,7 +77,7 @@ impl Refusal {
             && match self.need {
                 Need::Stored => true,
                 Need::Held(since) => now.saturating_sub(since) >= HELD_MIN,
-                Need::Queued(since) => self.time.saturating_sub(since) >= HELD_MIN,
+                Need::Queued { peaks, .. } => peaks >= PEAKS_REPORTED,
             }
     }
 }
@@ -85,8 +89,8 @@ enum Need {
     Stored,
     /// It holds it. The time is that of its first refusal since it held less than half of its share.
     Held(Duration),
-    /// It keeps a queue full. The time is that of its first refusal after a pause.
-    Queued(Duration),
+    /// It has filled a queue so many times. The last of these peaks began at `since`.
+    Queued { peaks: u8, since: Duration },
 }
 
 /// The part of a budget that the cluster stores, and that no [`Share`] holds.
@@ -142,20 +146,32 @@ impl Budget {
         Ok(share)
     }
 
-    /// Takes `amount` for `owner` in a queue that has space for `space` at the moment, and at most for the total. A
-    /// refusal is noted for the principal with the largest part of the queue: a flood makes the shares of its victims small.
+    /// Takes `amount` for `owner` in a queue that has space for `space` at the moment, and at most for the total.
     pub(crate) fn enqueue(
         self: &Arc<Self>,
         (owner, amount): (&Principal, u64),
         space: u64,
     ) -> Result<Share, InUse> {
         let (mut share, missing) = (self.share(Some(owner)), self.total.saturating_sub(space));
-        share.resize_beside(amount, Stored { own: 0, all: missing }).inspect_err(|_| {
-            if let Some(largest) = self.largest(amount, space) {
-                self.note(&largest, amount, Need::Queued);
-            }
-        })?;
+        share
+            .resize_beside(amount, Stored { own: 0, all: missing })
+            .inspect_err(|_| self.note_full(amount, space))?;
         Ok(share)
+    }
+
+    /// What `owner` has in a queue with `space`, and its share of that.
+    pub(crate) fn queued(&self, owner: &Principal, space: u64) -> (u64, u64) {
+        let state = self.state();
+        let own = state.used_by.get(&Some(owner.clone())).copied().unwrap_or(0);
+        (own, share_of(space.min(self.total).saturating_sub(state.used - own)))
+    }
+
+    /// Notes that `amount` found no place in a queue with `space`. That counts for the principal with the largest part of the
+    /// queue: a flood makes the shares of its victims small.
+    pub(crate) fn note_full(&self, amount: u64, space: u64) {
+        if let Some(largest) = self.largest(amount, space) {
+            self.note(&largest, amount, |since| Need::Queued { peaks: 1, since });
+        }
     }
 
     /// The largest part of a queue with `space`, if it had `amount` more.
@@ -209,12 +225,15 @@ impl Budget {
         state.refused.retain(|_, refusal| time.saturating_sub(refusal.time) < REPORTED);
         let held = state.used_by.get(&in_use.owner).copied().unwrap_or(0);
         let last = state.refused.get(&in_use.owner).map(|last| {
-            (last.need, time.saturating_sub(last.time) <= QUEUED_PAUSE_MAX || last.is_reported(time))
+            (last.need, time.saturating_sub(last.time) <= PEAK_PAUSE_MAX || last.is_reported(time))
         });
         let need = match (need(time), last) {
-            (Need::Held(_) | Need::Queued(_), _) if held < in_use.max / 2 => return,
+            (Need::Held(_) | Need::Queued { .. }, _) if held < in_use.max / 2 => return,
             (Need::Held(_), Some((earlier @ Need::Held(_), _))) => earlier,
-            (Need::Queued(_), Some((earlier @ Need::Queued(_), goes_on))) if goes_on => earlier,
+            (Need::Queued { .. }, Some((earlier @ Need::Queued { peaks, since }, true))) => {
+                let next = Need::Queued { peaks: peaks.saturating_add(1), since: time };
+                if time.saturating_sub(since) < PEAK { earlier } else { next }
+            }
             (new, _) => new,
         };
         if in_use.owner.is_some() {

@@ -295,14 +295,26 @@ pub fn replace_file(storage: &dyn Storage, path: &Path, bytes: &[u8]) -> io::Res
 /// `InvalidInput` if `dir` is not below `base`. `NotFound` if `base` does not exist, so that a
 /// deleted data directory is not created again. Otherwise those of the file operations used.
 pub fn create_dir_durably(storage: &dyn Storage, base: &Path, dir: &Path) -> io::Result<()> {
-    let below = dir.strip_prefix(base).map_err(|_| ErrorKind::InvalidInput)?;
+    create_dir_below(storage, base, dir)?;
+    sync_parents(storage, base, dir)
+}
+
+/// As [`create_dir_durably`], but a power cut may remove `dir` with all its files until [`sync_parents`] has returned.
+pub(crate) fn create_dir_below(storage: &dyn Storage, base: &Path, dir: &Path) -> io::Result<()> {
+    dir.strip_prefix(base).map_err(|_| ErrorKind::InvalidInput)?;
     match storage.facts(base) {
-        Err(error) if is_gone(&error) => return Err(error),
-        Ok(_) | Err(_) => {}
+        Err(error) if is_gone(&error) => Err(error),
+        Ok(_) | Err(_) => storage.create_dir(dir),
     }
-    storage.create_dir(dir)?;
+}
+
+/// Makes the name of `dir` durable, and those of its parents below `base`.
+///
+/// # Errors
+/// `InvalidInput` if `dir` is not below `base`. Otherwise those of [`Storage::sync_dir`].
+pub(crate) fn sync_parents(storage: &dyn Storage, base: &Path, dir: &Path) -> io::Result<()> {
     let mut holder = base.to_path_buf();
-    for name in below.components() {
+    for name in dir.strip_prefix(base).map_err(|_| ErrorKind::InvalidInput)?.components() {
         storage.sync_dir(&holder)?;
         holder.push(name);
     }

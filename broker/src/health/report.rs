@@ -7,7 +7,7 @@ use std::sync::PoisonError;
 use tidelog_consensus::apply::catalogue::{ACLS_MAX, CHANNELS_MAX, PARTITIONS_MAX, USERS_MAX};
 use tidelog_consensus::apply::{
     CONSUMER_BYTES_MAX, CONSUMER_GROUPS_MAX, Catalogue, ConsumerGroup, ConsumerState, HOME_BYTES_MAX,
-    PARTS_MAX,
+    PARTS_MAX, TransactionState,
 };
 use tidelog_consensus::core::{GroupStatus, HaltReason, PeerStatus};
 use tidelog_consensus::entry::events::quoted;
@@ -132,19 +132,26 @@ fn consumer_use(state: &ConsumerState) -> (u64, u64) {
 /// The limits at which the fullest of the `led` groups refuses new transactions. Idle ids do not count, because they make
 /// way.
 fn of_transactions(handle: &NodeHandle, led: &[GroupId]) -> impl Iterator<Item = LimitUse> {
-    let states = led.iter().filter_map(|group| handle.readers().transactions(*group));
-    let used: Vec<(usize, usize)> = states
-        .map(|state| state.read(|state| (state.home.busy_bytes(), state.participant.parts().len())))
-        .collect();
-    let fullest = [
-        ("bytes of open transactions in one home", used.iter().map(|one| one.0).max(), HOME_BYTES_MAX),
-        ("open transactions in one raft group", used.iter().map(|one| one.1).max(), PARTS_MAX),
-    ];
+    let limits = |TransactionState { home, participant }: &TransactionState| {
+        let of_principal = home.busiest().map(|(owner, used, max)| {
+            (format!("bytes of open transactions of {} in one home", quoted(&owner.to_string())), used, max)
+        });
+        [
+            Some(("bytes of open transactions in one home".to_owned(), home.busy_bytes(), HOME_BYTES_MAX)),
+            of_principal,
+            Some(("open transactions in one raft group".to_owned(), participant.parts().len(), PARTS_MAX)),
+        ]
+    };
+    let mut fullest: [Option<(String, usize, usize)>; 3] = Default::default();
+    for state in led.iter().filter_map(|group| handle.readers().transactions(*group)) {
+        for (fullest, next) in fullest.iter_mut().zip(state.read(limits)) {
+            let all = fullest.take().into_iter().chain(next).filter(|(_, used, _)| *used > 0);
+            *fullest = all.min_by_key(|(_, used, max)| max.saturating_sub(*used));
+        }
+    }
     let task = "Find the application that abandons transactions with `tidelog transaction list`, and lower its \
                 `transaction.timeout.ms`.";
-    fullest.into_iter().filter_map(move |(what, used, max)| {
-        Some(in_use(what.to_owned(), (wide(used.filter(|used| *used > 0)?), wide(max)), task))
-    })
+    fullest.into_iter().flatten().map(move |(what, used, max)| in_use(what, (wide(used), wide(max)), task))
 }
 
 fn of_catalogue(catalogue: &Catalogue) -> [LimitUse; 4] {

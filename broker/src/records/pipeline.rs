@@ -1,6 +1,7 @@
 //! Produce requests with batches for many partitions, on a connection that may have several of them in flight.
 //!
-//! 1. All batches of a request are verified, and then proposed together. Only a limit of bytes refuses a part of them.
+//! 1. All batches of a request are verified, and then proposed as fast as the client's share allows ([`super::shares`]).
+//!    Once one is admitted, only a limit of bytes refuses others.
 //! 2. They share one deadline, and one wait for the name of a new leader.
 //! 3. If the sequence number of a batch does not fit, the result depends on the batches before it
 //!    ([`super::retries`]):
@@ -22,7 +23,6 @@ use futures_util::FutureExt as _;
 use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::{Joined, Permit};
 use tidelog_consensus::outcome::TransactionRefusal;
-use tidelog_consensus::runtime::Admission;
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{LogId, ProducerEpoch, ProducerId};
@@ -30,6 +30,7 @@ use tidelog_wire::ids::{LogId, ProducerEpoch, ProducerId};
 use super::batches::Checked;
 use super::produce::Acknowledged;
 use super::retries::{Attempt, Order, Retries};
+use super::shares::Progress;
 use crate::effects::Deadline;
 use crate::transactions::Protocol;
 use crate::transactions::coordinator::Writer;
@@ -106,6 +107,7 @@ impl ProducePipeline {
     /// Verifies and proposes the batches of a request. The returned future gives a result for each, in order, after
     /// `within` at the latest. The limit of the node applies, too.
     ///
+    /// The call itself waits while the client's share of the node's queue has no space for the next batch.
     /// Complete each call before the next one, and the returned futures in the same order.
     pub async fn produce(
         self: &Arc<Self>,
@@ -141,8 +143,9 @@ impl ProducePipeline {
                 (checked, self.permits(transaction, stamps, deadline).await)
             }
         };
-        let (mut checked, mut admission) = (checked.into_iter(), Admission::default());
-        let pending = batches.into_iter().zip(routes).map(|(batch, route)| {
+        let (mut checked, mut progress) = (checked.into_iter(), Progress::default());
+        let mut pending = Vec::with_capacity(batches.len());
+        for (batch, route) in batches.into_iter().zip(routes) {
             let checked = route.to_verify().and_then(|_| checked.next());
             let (log, permit) = match route {
                 Route::Verify(log) | Route::Skip(log) => {
@@ -161,15 +164,16 @@ impl ProducePipeline {
                 self.late_batches.unchecked(attempt.stream(), attempt.epoch, attempt.sequence);
             }
             let (permit, result): (_, Later<_>) = match permit {
-                Ok((log, permit)) => {
-                    (permit.clone(), self.propose(&mut admission, (log, checked), (None, permit), deadline))
-                }
+                Ok((log, permit)) => (
+                    permit.clone(),
+                    self.propose(&mut progress, (log, checked), (None, permit), deadline).await,
+                ),
                 Err(error) => (None, Box::pin(std::future::ready(Some(Err(error))))),
             };
-            Pending { log, records: batch.records, attempt, permit, result, is_behind: false }
-        });
+            pending.push(Pending { log, records: batch.records, attempt, permit, result, is_behind: false });
+        }
         let protocol = transaction.map(|(_, protocol)| protocol);
-        let completed = Arc::clone(self).complete(pending.collect(), protocol, deadline);
+        let completed = Arc::clone(self).complete(pending, protocol, deadline);
         Box::pin(completed.inspect(|_| drop(shares)))
     }
 
@@ -190,7 +194,7 @@ impl ProducePipeline {
         let led = groups.iter().filter_map(|(log, group)| Some((*log, *group.as_ref().ok()?)));
         let led = Joined { logs: led.collect(), ..Joined::default() };
         let admitted = self.broker.check_transaction(Operation::Write, id).and_then(|coordinator| {
-            Ok((coordinator, self.broker.admit_write(coordinator, (id, producer.id), &led)?))
+            Ok((coordinator, self.broker.admit_write(coordinator, producer.id, &led)?))
         });
         let (coordinator, shares) = match admitted {
             Ok(admitted) => admitted,
@@ -242,15 +246,20 @@ impl ProducePipeline {
         }
     }
 
-    fn propose(
+    /// Waits for space, and proposes the batch. The result is `None` if the deadline comes first.
+    async fn propose(
         &self,
-        admission: &mut Admission,
+        progress: &mut Progress,
         (log, batch): (LogId, Option<Checked>),
         resuming_and_permit: (Option<ProducerId>, Option<Permit>),
         deadline: Deadline,
     ) -> Later<Option<Result<Acknowledged, BrokerError>>> {
+        if batch.is_some() && !self.broker.wait_for_space(progress, deadline).await {
+            return Box::pin(std::future::ready(None));
+        }
         let (broker, batch) = (Arc::clone(&self.broker), batch.unwrap_or_else(Checked::skipped));
-        let appended = broker.appended(log, broker.submit_batch(admission, log, batch, resuming_and_permit));
+        let appended = broker
+            .appended(log, broker.submit_batch(&mut progress.admission, log, batch, resuming_and_permit));
         Box::pin(async move { broker.shared.effects.by(deadline, appended).await })
     }
 
@@ -260,10 +269,10 @@ impl ProducePipeline {
         protocol: Option<Protocol>,
         deadline: Deadline,
     ) -> Vec<Produced> {
-        // All partitions resume at the same time.
-        let mut admission = Admission::default();
+        // No partition waits for the outcome of another one before it resumes.
+        let mut progress = Progress::default();
         for batch in &mut batches {
-            self.settle(batch, &mut admission, protocol, deadline).await;
+            self.settle(batch, &mut progress, protocol, deadline).await;
         }
         let (mut produced, mut leader_by) = (Vec::with_capacity(batches.len()), None);
         for Pending { log, attempt, result, is_behind, .. } in batches {
@@ -287,7 +296,7 @@ impl ProducePipeline {
     async fn settle(
         &self,
         batch: &mut Pending,
-        admission: &mut Admission,
+        progress: &mut Progress,
         protocol: Option<Protocol>,
         deadline: Deadline,
     ) {
@@ -316,11 +325,12 @@ impl ProducePipeline {
             (Some(Err(BrokerError::UnknownProducer { .. })), Some(Order::Oldest), Some(log)) => {
                 let checked = self.broker.check_transactional(vec![batch.records.clone()]).await.pop();
                 self.propose(
-                    admission,
+                    progress,
                     (log, checked),
                     (Some(attempt.producer), batch.permit.take()),
                     deadline,
                 )
+                .await
             }
             (result, _, _) => Box::pin(std::future::ready(result)),
         };

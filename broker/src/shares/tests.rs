@@ -55,7 +55,7 @@ async fn what_was_never_stored_does_not_count_after_a_refusal() {
     admit(10).unwrap();
 }
 
-/// A queue empties whenever the disk has synced, also under a flood.
+/// Regression: a flood was never named if it paused for a second now and then.
 #[tokio::test(start_paused = true)]
 async fn a_principal_is_named_if_it_fills_a_queue_again_and_again() {
     let (budget, eve) = (Budget::new(1_000, Effects::paused().clock), user("eve"));
@@ -64,11 +64,11 @@ async fn a_principal_is_named_if_it_fills_a_queue_again_and_again() {
         let taken: Vec<_> = std::iter::from_fn(|| budget.enqueue((&eve, 1), 100).ok()).collect();
         assert_eq!(taken.len(), 75);
     };
-    for pause in [0, 1_000, 1_000, 1_000, 500, 500, 500] {
+    for pause in [0, 100, 100, 100, 100, 100, 500, 500, 21_000, 500, 10_000, 10_000] {
         burst(Duration::from_millis(pause)).await;
-        assert_eq!(budget.recently_refused(), None, "a peak is normal");
+        assert_eq!(budget.recently_refused(), None, "a few peaks are normal");
     }
-    for pause in [QUEUED_PAUSE_MAX, REPORTED / 2] {
+    for pause in [PEAK_PAUSE_MAX, REPORTED / 2] {
         burst(pause).await;
         assert_eq!(budget.recently_refused(), Some(InUse { owner: Some(eve.clone()), used: 76, max: 75 }));
     }
@@ -81,7 +81,7 @@ async fn the_principal_that_fills_a_queue_is_named_and_not_its_victim() {
     let _held = (budget.overdraw(&eve, 400), budget.overdraw(&bob, 16));
     for _ in 0..5 {
         budget.enqueue((&bob, 1), 100).unwrap_err();
-        tokio::time::advance(QUEUED_PAUSE_MAX).await;
+        tokio::time::advance(PEAK).await;
     }
     assert_eq!(budget.recently_refused(), Some(InUse { owner: Some(eve), used: 401, max: 63 }));
 }

@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use tidelog_consensus::apply::PARTS_MAX;
 use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::entry::METADATA_BYTES_MAX;
-use tidelog_consensus::runtime::Admission;
+use tidelog_consensus::runtime::{Admission, Reservation};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LogId, Partition};
 use tidelog_wire::kafka::{
@@ -274,6 +274,82 @@ async fn a_wide_request_passes_as_a_whole_and_stops_no_other_user_or_administrat
     own.produce(log, batch_of(&["administrator"])).await.unwrap();
     for produced in [single.await, wide.await].concat() {
         produced.result.unwrap().unwrap();
+    }
+}
+
+/// Takes places in the queue, as the appends for a raft group that makes no progress do.
+fn stalled(own: &Broker, client: &Broker, count: usize) -> Vec<Option<Reservation>> {
+    let admit =
+        |_| client.admit_append((own.open().unwrap(), &mut Admission::Admitted), GroupId(1), 1).unwrap();
+    (0..count).map(admit).collect()
+}
+
+/// Regression: all batches of a request entered the queue at once. Beside first writes to thousands of partitions, the append
+/// of another user timed out.
+#[tokio::test]
+async fn the_batches_of_a_wide_request_wait_for_space_and_its_producer_can_retry_the_late_ones() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    own.create_channel(NewChannel { partitions: 100, ..new("orders") }).await.unwrap();
+    let [eve, _] = tenants(&own).await;
+    let producer = eve.transactions().init("eve-0", 600_000, None).await.unwrap();
+    let pipeline = ProducePipeline::new(Arc::clone(&eve));
+    let send = async |partitions, within| {
+        let request = request_for(partitions, &transactional_batch_of(producer, "eve"));
+        pipeline.produce_in(Some(("eve-0", Protocol::New)), request, within).await.await
+    };
+    let log = |partition| own.find_log(ChannelRef::Name("orders"), partition, Operation::Write).unwrap();
+    let end = |partition| own.open().unwrap().reader(log(partition)).unwrap().end().get();
+
+    // One place is left.
+    let _stalled = stalled(&own, &eve, 257);
+    let plain = ProducePipeline::new(Arc::clone(&eve));
+    let late = plain.produce(request_for(0..100, &batch_of(&["late"])), Duration::ZERO).await.await;
+    assert_eq!(late.last().unwrap().result, None);
+    own.produce(log(0), batch_of(&["behind all proposals"])).await.unwrap();
+    assert_eq!([0, 99].map(end), [2, 0]);
+
+    send(50..100, Duration::from_millis(20)).await;
+    for produced in send(50..100, LIMITS.request).await {
+        produced.result.unwrap().unwrap();
+    }
+    assert_eq!([50, 75, 99].map(end), [1, 1, 1]);
+}
+
+#[tokio::test]
+async fn a_wide_request_of_an_administrator_waits_for_space_too() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    own.create_channel(NewChannel { partitions: 1_000, ..new("orders") }).await.unwrap();
+    let (pipeline, request) = (ProducePipeline::new(own), || request_for(0..1_000, &batch_of(&["x"])));
+    drop(pipeline.produce(request(), Duration::ZERO).await);
+    while !node.handle().has_space_for_append() {
+        tokio::task::yield_now().await;
+    }
+    let produced = pipeline.produce(request(), LIMITS.request).await.await;
+    assert_eq!(produced.last().unwrap().result.clone().unwrap().unwrap().base_offset.get(), 0);
+}
+
+/// Such a user is never refused.
+#[tokio::test]
+async fn a_user_is_named_if_its_wide_request_fills_its_share_for_seconds() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    own.create_channel(NewChannel { partitions: 100, ..new("orders") }).await.unwrap();
+    let [eve, _] = tenants(&own).await;
+    let pipeline = ProducePipeline::new(Arc::clone(&eve));
+    let mut held = stalled(&own, &eve, 257);
+    let waiting = pipeline.produce(request_for(0..100, &batch_of(&["eve"])), LIMITS.request);
+    let named = async {
+        held.extend(stalled(&own, &eve, 1));
+        while !is_named(&own, "waiting appends").await {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = waiting => panic!("the request has found space, or its time has ended"),
+        () = named => {}
     }
 }
 

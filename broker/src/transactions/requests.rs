@@ -114,8 +114,8 @@ impl<'a> Transactions<'a> {
         self.client.check_leads(&coordinator.node, home)?;
         let is_known = coordinator.read(home, |state| state.home.get(id).is_some()) == Some(true);
         let spare = if is_known { None } else { Some(coordinator.mint(deadline).await?) };
-        let time = coordinator.node.append_time();
-        let init = TransactionCommand::Init { id: id.to_owned(), named, timeout_ms, spare, time };
+        let (owner, time) = (self.client.limited_client().cloned(), coordinator.node.append_time());
+        let init = TransactionCommand::Init { id: id.to_owned(), owner, named, timeout_ms, spare, time };
         let (producer, _) = coordinator.decide((home, id), (init, Cause::Fenced), deadline).await?;
         coordinator.settle(home, id, deadline).await.map(|()| producer)
     }
@@ -197,7 +197,6 @@ impl<'a> Transactions<'a> {
         }
         let deadline = self.client.deadline();
         let (coordinator, home) = self.locate(Operation::Write, id, deadline).await?;
-        let _share = self.client.admit_join(coordinator, id, &joined)?;
         let time = coordinator.node.append_time();
         let join = TransactionCommand::Join { id: id.to_owned(), producer, joined, time };
         let (_, open) = coordinator.change((home, id), join, deadline).await?;

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_wire::access::Principal;
 use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId, RaftIndex, TimestampMs};
 use tidelog_wire::records::TransactionEnd;
 use tidelog_wire::{encode_enum, encode_struct};
@@ -21,9 +22,11 @@ encode_enum! {
     #[expect(missing_docs, reason = "the comments of the commands explain the fields")]
     pub enum TransactionCommand {
         /// Begins a new run of the producer of `id`: aborts its open transaction, and raises the epoch. `named` must be
-        /// the current or the previous run. Without it, the previous run can no longer learn the new epoch.
+        /// the current or the previous run. Without it, the previous run can no longer learn the new epoch. The id
+        /// then counts for the share of `owner`, which is `None` for an administrator.
         1 = Init {
             id: String,
+            owner: Option<Principal>,
             named: Option<ProducerEpoch>,
             timeout_ms: u32,
             spare: Option<ProducerId>,

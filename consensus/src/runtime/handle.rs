@@ -174,7 +174,7 @@ impl NodeHandle {
     }
 
     /// As [`NodeHandle::submit`], for one of several commands that share `admission`. If one append is admitted, the
-    /// number of waiting ones refuses none of the rest. So a request is never too wide for an idle node.
+    /// number of waiting ones refuses none of the rest. The caller must wait for space between them.
     ///
     /// # Errors
     /// As [`NodeHandle::submit`].
@@ -245,6 +245,12 @@ impl NodeHandle {
     #[must_use]
     pub fn appends_max(&self) -> u64 {
         self.shared.waiters.capacity(self.shared.clock.now())
+    }
+
+    /// Whether the node would admit an append without a reservation at the moment.
+    #[must_use]
+    pub fn has_space_for_append(&self) -> bool {
+        self.shared.waiters.has_space(self.shared.clock.now())
     }
 
     /// Counts an append that the caller refuses for lack of space. Returns [`ProposeError::Busy`] with the current delay.

@@ -20,6 +20,7 @@ use crate::invariants::{BrokenLog, Contradiction};
 use crate::locks::atomic::{AtomicBool, Ordering};
 use crate::locks::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use crate::segment::LogTag;
+use crate::storage::{create_dir_below, create_dir_durably, sync_parents};
 use crate::transactions::LogTransactions;
 
 /// The extent of a log.
@@ -103,6 +104,8 @@ impl Drop for LogShared {
 struct DirSync {
     created: u64,
     durable: u64,
+    /// The name of the directory itself may not be durable.
+    is_new: bool,
 }
 
 impl LogShared {
@@ -219,6 +222,19 @@ impl LogShared {
         self.mending.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Creates the directory of the log. Under consensus, the next [`LogShared::sync_dir`] syncs its parents: all groups of
+    /// the node would wait for a sync here, and the raft log has the records until a checkpoint.
+    pub(crate) fn create_dir(&self) -> io::Result<()> {
+        let (storage, base) = (self.core.storage.as_ref(), &self.core.data_dir);
+        match self.core.mode {
+            Mode::Embedded => create_dir_durably(storage, base, &self.path),
+            Mode::Consensus => {
+                self.dir.lock().unwrap_or_else(PoisonError::into_inner).is_new = true;
+                create_dir_below(storage, base, &self.path)
+            }
+        }
+    }
+
     /// Registers a new file. Its name is durable only after a sync of the directory.
     pub(crate) fn file_created(&self) {
         let mut dir = self.dir.lock().unwrap_or_else(PoisonError::into_inner);
@@ -231,18 +247,19 @@ impl LogShared {
         dir.created != dir.durable
     }
 
-    /// Syncs the directory if it has new names.
+    /// Syncs the directory if it has new names, and its parents if it is new itself.
     pub(crate) fn sync_dir(&self) -> io::Result<()> {
-        let created = {
-            let dir = self.dir.lock().unwrap_or_else(PoisonError::into_inner);
-            if dir.created == dir.durable {
-                return Ok(());
-            }
-            dir.created
-        };
+        let DirSync { created, durable, is_new } = *self.dir.lock().unwrap_or_else(PoisonError::into_inner);
+        if created == durable {
+            return Ok(());
+        }
         self.core.storage.sync_dir(&self.path)?;
+        if is_new {
+            sync_parents(self.core.storage.as_ref(), &self.core.data_dir, &self.path)?;
+        }
         let mut dir = self.dir.lock().unwrap_or_else(PoisonError::into_inner);
-        dir.durable = dir.durable.max(created);
+        // The directory is created once, before its first file.
+        (dir.durable, dir.is_new) = (dir.durable.max(created), false);
         Ok(())
     }
 

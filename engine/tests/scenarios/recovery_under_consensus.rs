@@ -2,7 +2,7 @@ use tidelog_engine::log::recovery::table::{Seen, Verdict};
 use tidelog_engine::log::{Limit, LogError, OldSegments, ReadError};
 use tidelog_engine::replica::{LogState, ProducerStamp, ProducerVerdict};
 use tidelog_engine::segment::parse_file_name;
-use tidelog_engine::storage::sim_disk::{Crash, SimDisk};
+use tidelog_engine::storage::sim_disk::{Crash, Operation, SimDisk};
 use tidelog_engine::storage::{OpenMode, Position};
 use tidelog_wire::batch::{Codec, ProducerStamp as Claim};
 use tidelog_wire::ids::{LeaderEpoch, Offset, ProducerId, RaftIndex, TimestampMs};
@@ -64,6 +64,31 @@ fn after_any_power_cut_replay_ends_in_the_same_bytes() {
         writer.sync_target().run().unwrap();
         assert_eq!(log_files(&disk), expected, "seed {seed}");
         assert_eq!(read_all(&writer.reader(), Offset(0)).unwrap().len(), 60);
+    }
+}
+
+/// Regression: the first append to a log synced three directories, and all groups of the node waited for that. Now the
+/// checkpoint syncs them, or the recovery if the process is killed before.
+#[test]
+fn the_directory_of_a_new_log_is_synced_before_its_checkpoint_and_not_by_its_first_append() {
+    for is_killed in [false, true] {
+        let disk = formatted(1);
+        let mut running = engine(&disk);
+        let (mut writer, _) = open(&running, None);
+        disk.note_calls();
+        append(&mut writer, 1..=3);
+        assert!(disk.calls().iter().all(|call| call.operation != Operation::SyncDir));
+        if is_killed {
+            disk.crash(Crash::ProcessOnly);
+            running = engine(&disk);
+            (writer, _) = open(&running, None);
+            append(&mut writer, 1..=3);
+        }
+        let state = make_checkpoint(&running, 3, &writer);
+        disk.crash(Crash::LoseUnsynced);
+        let (writer, recovery) = open(&engine(&disk), Some(&state));
+        assert!(recovery.is_clean(), "killed: {is_killed}");
+        assert_eq!(read_all(&writer.reader(), Offset(0)).unwrap().len(), 3);
     }
 }
 

@@ -84,7 +84,7 @@ impl ConsumerGroups<'_> {
         let coordinator = self.client.check_transaction(Operation::Write, writer.id).map_err(code_of)?;
         let wanted =
             Joined { consumers: [(located.name.to_owned(), located.group)].into(), ..Joined::default() };
-        let shares = self.client.admit_write(coordinator, (writer.id, writer.producer.id), &wanted);
+        let shares = self.client.admit_write(coordinator, writer.producer.id, &wanted);
         let _shares = shares.map_err(code_of)?;
         let permit =
             coordinator.permit_for_offsets(writer, (located.name, located.group), self.client.deadline());

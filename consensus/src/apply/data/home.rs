@@ -10,13 +10,16 @@
 //! A command first computes the next state of its id, and the machine stores that afterwards. In between, it writes
 //! control batches. If that fails, the home has not changed, and the entry can be applied again.
 //!
-//! **Ids are cheap.** An idle id expires by counted hours, as a consumer group does. A full home evicts the ids that
-//! have been idle longest.
+//! **Ids are cheap.** An idle id expires by counted hours, as a consumer group does. A full home evicts the id that has
+//! been idle longest among those of the owner with the most idle bytes. So a principal with ever new ids evicts its own.
+//!
+//! **Open transactions cannot be evicted.** So those of a principal get three quarters of the space that the others leave.
 //!
 //! Not here: what participants do ([`super::participant`]), and timers (the broker).
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use tidelog_wire::access::Principal;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId, RaftIndex, TimestampMs};
 use tidelog_wire::records::TransactionEnd;
@@ -27,7 +30,7 @@ use crate::outcome::TransactionRefusal;
 
 /// Maximum size of the transactional ids of one raft group. Each counts its name twice, 256 bytes, and its logs.
 pub const HOME_BYTES_MAX: usize = 16 << 20;
-/// The size that an id counts besides its name.
+/// The size that an id counts besides its name. It covers the name of its owner.
 const ID_BYTES: usize = 256;
 /// The size that a log or a consumer group of a transaction counts besides its name.
 const LOG_BYTES: usize = 48;
@@ -39,6 +42,8 @@ const HOLDS_MAX: usize = 16;
 /// The state of one transactional id.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Transactional {
+    /// The principal that has begun the current run. `None` for administrators, which count as one.
+    pub owner: Option<Principal>,
     /// The current run of its producer.
     pub producer: ProducerEpoch,
     /// The run before, if it may still learn the current one: its request may have had no answer.
@@ -69,7 +74,7 @@ encode_enum! {
     }
 }
 
-encode_struct!(Transactional { producer, previous, timeout_ms, phase, last, aborted_in, active });
+encode_struct!(Transactional { owner, producer, previous, timeout_ms, phase, last, aborted_in, active });
 
 /// The next state of an id, or the reason why it keeps its state.
 pub(super) type Next = Result<Transactional, TransactionRefusal>;
@@ -120,12 +125,17 @@ impl Transactional {
     pub(super) fn new(spare: Option<ProducerId>, timeout_ms: u32) -> Next {
         let producer = ProducerEpoch { id: spare.ok_or(TransactionRefusal::NeedsProducerId)?, epoch: 0 };
         let (aborted_in, active) = (Some(BTreeSet::new()), (0, RaftIndex::ZERO));
-        Ok(Self { producer, previous: None, timeout_ms, phase: Phase::Idle, last: None, aborted_in, active })
+        let phase = Phase::Idle;
+        Ok(Self { owner: None, producer, previous: None, timeout_ms, phase, last: None, aborted_in, active })
     }
 
     /// A new id whose producer has named its run from before the id expired. It may repeat that request.
     pub(super) fn after(self, named: Option<ProducerEpoch>) -> Self {
         Self { previous: named, ..self }
+    }
+
+    pub(super) fn owned_by(self, owner: Option<Principal>) -> Self {
+        Self { owner, ..self }
     }
 
     pub(super) fn init(
@@ -260,19 +270,6 @@ impl Transactional {
         Ok(Self { producer, previous: Some(self.producer), aborted_in: Some(BTreeSet::new()), ..self })
     }
 
-    /// By how much [`Transactional::bytes`] grows at most if `wanted` joins its transaction. 0 if that has joined.
-    #[must_use]
-    pub fn growth(&self, id: &str, wanted: &Joined) -> usize {
-        let joined =
-            self.phase.transaction().filter(|_| self.phase.open().is_some()).map(|(_, joined)| joined);
-        let logs =
-            wanted.logs.keys().filter(|log| joined.is_none_or(|joined| !joined.logs.contains_key(log)));
-        let names = wanted.consumers.keys();
-        let names = names.filter(|name| joined.is_none_or(|joined| !joined.consumers.contains_key(*name)));
-        let opening = if joined.is_some() { 0 } else { self.bytes(id) + ID_BYTES + id.len() };
-        opening + 2 * LOG_BYTES * logs.count() + names.map(|name| 2 * LOG_BYTES + name.len()).sum::<usize>()
-    }
-
     /// The size that it counts. No end raises it: until then, each log of a transaction counts for `aborted_in` too.
     #[must_use]
     pub fn bytes(&self, id: &str) -> usize {
@@ -286,18 +283,27 @@ impl Transactional {
     }
 }
 
+/// The ids of one owner.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct Owned {
+    /// The idle ones by their last change.
+    idle: BTreeMap<(u64, RaftIndex), String>,
+    /// The size of all, and of those that are not idle.
+    bytes: usize,
+    busy_bytes: usize,
+}
+
 /// The transactional ids of one raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Home {
     hour: u64,
     holds: BTreeSet<u64>,
     ids: BTreeMap<String, Transactional>,
-    /// The idle ids by their last change.
-    idle: BTreeMap<(u64, RaftIndex), String>,
-    /// All other ids.
+    owners: BTreeMap<Option<Principal>, Owned>,
+    /// The ids that are not idle.
     busy: BTreeSet<String>,
-    /// The sizes of the idle ids, and of the others.
-    idle_bytes: usize,
+    /// The sums over all owners.
+    bytes: usize,
     busy_bytes: usize,
 }
 
@@ -334,7 +340,7 @@ impl Home {
     /// The size of all ids, as counted for [`HOME_BYTES_MAX`].
     #[must_use]
     pub const fn bytes(&self) -> usize {
-        self.idle_bytes + self.busy_bytes
+        self.bytes
     }
 
     /// The size of the ids whose transaction is open or ending. The home cannot evict those.
@@ -343,13 +349,31 @@ impl Home {
         self.busy_bytes
     }
 
-    /// Checks that the home can store `next`, once it has evicted all idle ids.
+    /// The principal with the largest part of [`Home::busy_bytes`], that part, and its share.
+    #[must_use]
+    pub fn busiest(&self) -> Option<(&Principal, usize, usize)> {
+        let used = self.owners.iter().filter_map(|(owner, owned)| Some((owner.as_ref()?, owned.busy_bytes)));
+        let (owner, used) = used.max_by_key(|(_, used)| *used)?;
+        Some((owner, used, self.share_beside(used)))
+    }
+
+    /// The limit for a principal that has `own` of the busy bytes.
+    const fn share_beside(&self, own: usize) -> usize {
+        let left = HOME_BYTES_MAX.saturating_sub(self.busy_bytes - own);
+        left - left / 4
+    }
+
+    /// Checks that the home can store `next`, once it has evicted all idle ids, and that it fits the share of its owner.
     pub(super) fn admit(&self, id: &str, next: Transactional) -> Next {
         let known = self.ids.get(id);
         let before = known.map_or(0, |known| known.bytes(id));
         let replaced = if self.busy.contains(id) { before } else { 0 };
         let after = next.bytes(id);
-        if after > before && self.busy_bytes - replaced + after > HOME_BYTES_MAX {
+        let own = self.owners.get(&next.owner).map_or(0, |owned| owned.busy_bytes);
+        let exceeds_share = next.owner.is_some()
+            && next.phase.open().is_some()
+            && own.saturating_sub(replaced) + after > self.share_beside(own);
+        if after > before && (exceeds_share || self.busy_bytes - replaced + after > HOME_BYTES_MAX) {
             return Err(TransactionRefusal::Full);
         }
         let commits =
@@ -364,17 +388,23 @@ impl Home {
     pub(super) fn put(&mut self, at: RaftIndex, id: String, next: Transactional) {
         self.remove(&id);
         while self.bytes() + next.bytes(&id) > HOME_BYTES_MAX
-            && let Some((_, oldest)) = self.idle.pop_first()
+            && let Some(oldest) = self.next_to_evict()
         {
             self.remove(&oldest);
         }
         self.insert(id, Transactional { active: (self.hour, at), ..next });
     }
 
+    fn next_to_evict(&self) -> Option<String> {
+        let largest = self.owners.values().max_by_key(|owned| owned.bytes - owned.busy_bytes)?;
+        largest.idle.values().next().cloned()
+    }
+
     pub(super) fn age(&mut self, hour: u64, hours_kept: u32) {
         self.hour = self.hour.max(hour);
-        let kept = self.idle.split_off(&(self.hour.saturating_sub(hours_kept.into()), RaftIndex::ZERO));
-        for id in std::mem::replace(&mut self.idle, kept).into_values() {
+        let kept = (self.hour.saturating_sub(hours_kept.into()), RaftIndex::ZERO);
+        let expired = self.owners.values().flat_map(|owned| owned.idle.range(..kept));
+        for id in expired.map(|(_, id)| id.clone()).collect::<Vec<_>>() {
             self.remove(&id);
         }
     }
@@ -399,11 +429,12 @@ impl Home {
     }
 
     fn insert(&mut self, id: String, state: Transactional) {
+        let (owned, bytes) = (self.owners.entry(state.owner.clone()).or_default(), state.bytes(&id));
+        (self.bytes, owned.bytes) = (self.bytes + bytes, owned.bytes + bytes);
         if state.phase == Phase::Idle {
-            self.idle_bytes += state.bytes(&id);
-            self.idle.insert(state.active, id.clone());
+            owned.idle.insert(state.active, id.clone());
         } else {
-            self.busy_bytes += state.bytes(&id);
+            (self.busy_bytes, owned.busy_bytes) = (self.busy_bytes + bytes, owned.busy_bytes + bytes);
             self.busy.insert(id.clone());
         }
         self.ids.insert(id, state);
@@ -411,11 +442,16 @@ impl Home {
 
     fn remove(&mut self, id: &str) {
         let Some(state) = self.ids.remove(id) else { return };
+        let Some(owned) = self.owners.get_mut(&state.owner) else { return };
+        let bytes = state.bytes(id);
+        (self.bytes, owned.bytes) = (self.bytes - bytes, owned.bytes - bytes);
         if self.busy.remove(id) {
-            self.busy_bytes -= state.bytes(id);
+            (self.busy_bytes, owned.busy_bytes) = (self.busy_bytes - bytes, owned.busy_bytes - bytes);
         } else {
-            self.idle_bytes -= state.bytes(id);
-            self.idle.remove(&state.active);
+            owned.idle.remove(&state.active);
+        }
+        if owned.bytes == 0 {
+            self.owners.remove(&state.owner);
         }
     }
 }

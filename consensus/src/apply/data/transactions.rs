@@ -32,10 +32,13 @@ impl DataMachine {
         let changed =
             |result: Result<(), _>| result.map_or_else(Outcome::from, |()| Outcome::TransactionsChanged);
         let (next, id) = match command {
-            TransactionCommand::Init { id, named, timeout_ms, spare, time } => match known(&id) {
-                Ok(known) => (known.init(named, timeout_ms, (spare, time)), id),
-                Err(_) => (Transactional::new(spare, timeout_ms).map(|new| new.after(named)), id),
-            },
+            TransactionCommand::Init { id, owner, named, timeout_ms, spare, time } => {
+                let next = match known(&id) {
+                    Ok(known) => known.init(named, timeout_ms, (spare, time)),
+                    Err(_) => Transactional::new(spare, timeout_ms).map(|new| new.after(named)),
+                };
+                (next.map(|next| next.owned_by(owner)), id)
+            }
             TransactionCommand::Join { id, producer, joined, time } => {
                 let opening = opening((self.group, at.index), &id, producer, time);
                 (known(&id).and_then(|known| known.join(opening, joined)), id)

@@ -1,5 +1,6 @@
 //! A group as the home of transactional ids: epochs, decisions, limits, and their bytes in a checkpoint.
 
+use tidelog_wire::access::Principal;
 use tidelog_wire::ids::{ProducerEpoch, Term};
 use tidelog_wire::records::TransactionEnd::{self, Aborted, Committed as Commit};
 
@@ -12,8 +13,20 @@ use crate::test_transactions::{ELSEWHERE, TIME, append, finish, permit, run};
 const ID: &str = "billing-1";
 
 fn init(id: &str, named: Option<ProducerEpoch>, spare: i64) -> Command {
+    init_as(None, id, named, spare)
+}
+
+fn init_as(user: Option<&str>, id: &str, named: Option<ProducerEpoch>, spare: i64) -> Command {
+    let owner = user.map(|name| Principal::User(name.to_owned()));
     let (id, spare) = (id.to_owned(), Some(ProducerId(spare)));
-    Command::Transactions(TransactionCommand::Init { id, named, timeout_ms: 60_000, spare, time: TIME })
+    Command::Transactions(TransactionCommand::Init {
+        id,
+        owner,
+        named,
+        timeout_ms: 60_000,
+        spare,
+        time: TIME,
+    })
 }
 
 fn end(producer: ProducerEpoch, end: TransactionEnd, rule: EndRule) -> Command {
@@ -135,6 +148,45 @@ fn idle_ids_are_evicted_and_expire_and_an_open_one_stays() {
     assert_eq!(world.transactions().home.ids().keys().collect::<Vec<_>>(), [ID]);
 }
 
+/// Regression: a user with ever new ids evicted the idle ids of all others, whose producers then had to start again.
+#[test]
+fn a_user_with_ever_new_ids_evicts_its_own_and_leaves_half_to_a_second_one() {
+    let mut world = World::with_logs(1);
+    world.apply(init(ID, None, 7));
+    world.apply(init_as(Some("bob"), "bob-0", None, 8));
+    for user in ["eve", "mal"] {
+        let inits =
+            (100..22_100).map(|number| init_as(Some(user), &format!("{user}{number:0252}"), None, number));
+        assert!(world.try_task(world.task_of(DATA_GROUP, inits.collect())).stopped.is_none());
+    }
+    let home = world.transactions().home;
+    let count = |user| home.ids().keys().filter(|id| id.starts_with(user)).count();
+    assert_eq!([ID, "bob"].map(count), [1, 1]);
+    assert!(count("eve").abs_diff(count("mal")) <= 2 && home.bytes() > HOME_BYTES_MAX - 1_000);
+
+    world.transact(TransactionCommand::Age { hour: 169, hours_kept: 168 });
+    let home = world.transactions().home;
+    assert_eq!((home.ids().len(), home.bytes(), home.busiest()), (0, 0, None));
+}
+
+/// Regression: only nodes with a replica of the home checked this share. Through any other node, a user filled the home.
+#[test]
+fn the_open_transactions_of_a_user_get_three_quarters_of_what_the_others_leave() {
+    let mut world = World::with_logs(1);
+    let joined =
+        Joined { logs: (0..4_000).map(|number| (log(number), ELSEWHERE)).collect(), ..Joined::default() };
+    let mut open = |user: Option<&str>, number: i64| {
+        let id = format!("{user:?}-{number}");
+        world.apply(init_as(user, &id, None, number));
+        let join =
+            TransactionCommand::Join { id, producer: run(number, 0), joined: joined.clone(), time: TIME };
+        world.transact(join) != TransactionRefusal::Full.into()
+    };
+    let opened =
+        [Some("eve"), Some("bob"), None].map(|user| (0..).take_while(|number| open(user, *number)).count());
+    assert_eq!(opened, [32, 8, 3], "an administrator gets the rest");
+}
+
 /// Logs of other groups may have seen epochs that the recovered home has lost.
 #[test]
 fn after_an_unsafe_recovery_an_id_continues_with_a_new_producer_id() {
@@ -155,7 +207,7 @@ fn after_an_unsafe_recovery_an_id_continues_with_a_new_producer_id() {
 fn format_2_data_machine_bytes_never_change() {
     let (mut world, _) = World::with_open(ELSEWHERE);
     world.apply(end(run(7, 0), Aborted, EndRule::ByEpoch));
-    world.apply(init("idle", None, 3));
+    world.apply(init_as(Some("bob"), "idle", None, 3));
     world.apply(init("open", None, 4));
     let joined =
         Joined { logs: [(log(2), ELSEWHERE)].into(), consumers: [("audit".to_owned(), ELSEWHERE)].into() };

@@ -23,7 +23,7 @@ use crate::segment::header::SegmentHeader;
 use crate::segment::sealed::load_sealed;
 use crate::segment::walk::Walked;
 use crate::storage::salvage::Salvage;
-use crate::storage::{File, Position, is_zeros};
+use crate::storage::{File, Position, is_zeros, sync_parents};
 
 /// Bytes per read or write.
 const STEP: u64 = 64 << 10;
@@ -295,6 +295,15 @@ impl<'a> Recovery<'a> {
             self.core.storage.sync_dir(&dir).map_err(|source| failed(&dir, "sync the directory", source))?;
             self.stopwatch.enter(before);
         }
+        Ok(())
+    }
+
+    /// Makes the name of the log's directory durable.
+    pub(crate) fn sync_kept_dir(&mut self) -> Result<(), LogError> {
+        let (dir, before) = (self.core.log_dir(self.id), self.stopwatch.enter(Phase::Sync));
+        sync_parents(self.core.storage.as_ref(), &self.core.data_dir, &dir)
+            .map_err(|source| failed(&dir, "sync the parents of", source))?;
+        self.stopwatch.enter(before);
         Ok(())
     }
 

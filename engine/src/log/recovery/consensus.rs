@@ -75,6 +75,10 @@ impl Recovery<'_> {
         if above {
             self.sync_kept_names()?;
         }
+        // The directory may be newer than the checkpoint, too.
+        if above && !has_active {
+            self.sync_kept_dir()?;
+        }
         let standing = Standing {
             start: state.start,
             end: state.end,

@@ -35,7 +35,7 @@ use crate::segment::header::{FIRST_FRAME, SEGMENT_HEADER_BYTES, SegmentHeader};
 use crate::segment::state::SegmentState;
 use crate::segment::summary::Summary;
 use crate::storage::io_errors::{is_full, is_out_of_handles};
-use crate::storage::{File, Position, create_dir_durably};
+use crate::storage::{File, Position};
 use crate::transactions::LogTransactions;
 
 /// Up to this number of frames, the writer reuses its buffer.
@@ -320,11 +320,8 @@ impl LogWriter {
                 digest: None,
             };
             if !self.dir_made {
-                let core = &self.shared.core;
-                let make = || create_dir_durably(storage.as_ref(), &core.data_dir, &self.shared.path);
-                core.reserve
-                    .with_reserve(make, is_full)
-                    .map_err(|e| self.failed(&path, "make the directory of", e))?;
+                let made = self.shared.core.reserve.with_reserve(|| self.shared.create_dir(), is_full);
+                made.map_err(|e| self.failed(&path, "make the directory of", e))?;
                 self.dir_made = true;
             }
             let created = self.shared.core.reserve.with_reserve(|| file.create(), is_full);
