@@ -55,6 +55,7 @@ use crate::entrance::{Entrance, Place};
 use crate::listeners::{ListenerName, Security};
 use crate::log_lines::Lines;
 use crate::native::NativeLimits;
+use crate::thread_shares::ThreadShares;
 use crate::{FrontEnd, StartError};
 use tidelog_broker::{AUTO_COPIES, Broker};
 
@@ -119,6 +120,7 @@ struct Shared {
     /// Memory for requests.
     request_budget: Arc<RequestBudget>,
     connections: Connections,
+    threads: ThreadShares,
     /// Places for clients that have to log in first. Half of all places, so that they cannot keep clients
     /// of other listeners out.
     entrance: Arc<Entrance>,
@@ -170,6 +172,7 @@ impl KafkaFrontEnd {
         let connections = settings.limits.connections;
         let shared = Arc::new(Shared {
             connections: Connections::new(&broker, "Kafka connections", connections),
+            threads: ThreadShares::new(&broker, "places for Kafka requests in line for a processor"),
             budget: TotalBudget::new(&broker, "bytes of Kafka responses", settings.limits.all_answer_bytes),
             sessions: Sessions::new(&broker),
             share_sessions: ShareSessions::new(&broker),

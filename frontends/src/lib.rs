@@ -61,6 +61,7 @@
 //! - Call [`Broker::produce`] in the order in which the batches arrive, each after
 //!   [`Broker::check_batches`]. The call proposes the batch. The future only waits.
 //! - Take the memory of each request from the node's [`RequestBudget`](budget::RequestBudget).
+//! - Run each request in the [`ThreadShare`](thread_shares::ThreadShare) of its principal.
 //! - Answer everything that is under way when [`FrontEnd::stop`] is called.
 //!
 //! [`server`] starts and stops the whole node.
@@ -85,6 +86,7 @@ mod log_lines;
 mod native;
 mod refusal;
 mod server;
+mod thread_shares;
 
 use std::io;
 use std::path::Path;

@@ -42,6 +42,7 @@ use tokio::task::JoinHandle;
 
 use crate::budget::{RequestBudget, TotalBudget};
 use crate::connections::Connections;
+use crate::thread_shares::ThreadShares;
 use crate::{FrontEnd, StartError};
 use tidelog_broker::Broker;
 
@@ -135,6 +136,7 @@ struct Shared {
     /// True once the streams accept no more requests.
     finishing: watch::Sender<bool>,
     connections: Connections,
+    threads: ThreadShares,
     /// Memory for responses.
     budget: Arc<TotalBudget>,
     /// Memory for requests.
@@ -161,6 +163,7 @@ impl NativeFrontEnd {
             open(socket, credentials).map_err(|source| StartError { front_end: "native", source })?;
         let shared = Arc::new(Shared {
             connections: Connections::new(&broker, "native connections", limits.connections),
+            threads: ThreadShares::new(&broker, "places for native requests in line for a processor"),
             budget: TotalBudget::new(&broker, "bytes of native responses", limits.all_answer_bytes),
             broker,
             credentials: credentials.clone(),

@@ -143,7 +143,7 @@ impl ProducePipeline {
                 (checked, self.permits(transaction, stamps, deadline).await)
             }
         };
-        let (mut checked, mut progress) = (checked.into_iter(), Progress::default());
+        let (mut checked, mut progress) = (checked.into_iter(), Progress::new(batches.len()));
         let mut pending = Vec::with_capacity(batches.len());
         for (batch, route) in batches.into_iter().zip(routes) {
             let checked = route.to_verify().and_then(|_| checked.next());
@@ -270,7 +270,7 @@ impl ProducePipeline {
         deadline: Deadline,
     ) -> Vec<Produced> {
         // No partition waits for the outcome of another one before it resumes.
-        let mut progress = Progress::default();
+        let mut progress = Progress::new(batches.len());
         for batch in &mut batches {
             self.settle(batch, &mut progress, protocol, deadline).await;
         }

@@ -4,7 +4,7 @@
 //! The node holds the shares and frees them at the outcome. So a client that does not read its answers keeps none, and
 //! one that gives up early frees none.
 //!
-//! A request may have more batches than the share. Once its first batch is admitted, their number refuses none of the others:
+//! A request may have more batches than the share. Once it is admitted, their number refuses none of them:
 //! each waits for space in the share. So a request is never too wide, and the queue stays short for other principals.
 
 use std::sync::Arc;
@@ -76,11 +76,20 @@ impl Broker {
 }
 
 /// How far the batches of one request have come.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(super) struct Progress {
     pub(super) admission: Admission,
     /// When the first of them found no space.
     waits_since: Option<Duration>,
+}
+
+impl Progress {
+    /// For a request with so many `batches`. A wide one is never refused for their number, because it may fill the share
+    /// alone. Two such producers would refuse each other all the time.
+    pub(super) const fn new(batches: usize) -> Self {
+        let admission = if batches > APPENDS_ASSURED { Admission::Admitted } else { Admission::Open };
+        Self { admission, waits_since: None }
+    }
 }
 
 impl Broker {

@@ -316,6 +316,7 @@ async fn the_batches_of_a_wide_request_wait_for_space_and_its_producer_can_retry
     assert_eq!([50, 75, 99].map(end), [1, 1, 1]);
 }
 
+/// Regression: the second of two wide requests was refused, and a producer with `acks=0` lost its records.
 #[tokio::test]
 async fn a_wide_request_of_an_administrator_waits_for_space_too() {
     let node = TestNode::start().await;
@@ -323,9 +324,6 @@ async fn a_wide_request_of_an_administrator_waits_for_space_too() {
     own.create_channel(NewChannel { partitions: 1_000, ..new("orders") }).await.unwrap();
     let (pipeline, request) = (ProducePipeline::new(own), || request_for(0..1_000, &batch_of(&["x"])));
     drop(pipeline.produce(request(), Duration::ZERO).await);
-    while !node.handle().has_space_for_append() {
-        tokio::task::yield_now().await;
-    }
     let produced = pipeline.produce(request(), LIMITS.request).await.await;
     assert_eq!(produced.last().unwrap().result.clone().unwrap().unwrap().base_offset.get(), 0);
 }
@@ -338,12 +336,11 @@ async fn a_user_is_named_if_its_wide_request_fills_its_share_for_seconds() {
     own.create_channel(NewChannel { partitions: 100, ..new("orders") }).await.unwrap();
     let [eve, _] = tenants(&own).await;
     let pipeline = ProducePipeline::new(Arc::clone(&eve));
-    let mut held = stalled(&own, &eve, 257);
+    let _stalled = stalled(&own, &eve, 258);
     let waiting = pipeline.produce(request_for(0..100, &batch_of(&["eve"])), LIMITS.request);
     let named = async {
-        held.extend(stalled(&own, &eve, 1));
         while !is_named(&own, "waiting appends").await {
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            tokio::task::yield_now().await;
         }
     };
     tokio::select! {

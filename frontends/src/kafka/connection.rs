@@ -23,9 +23,10 @@
 //! | has a produce request that waits too long for its quota | closes the connection, and counts it as broken |
 //! | holds a part of that memory without progress | closes the connection, and counts it as broken |
 
-use std::future::{pending, ready};
+use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
@@ -328,7 +329,7 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     client.introduce(&software);
     let (queue, unanswered) = mpsc::channel(limits.requests);
     let reading = read_requests(&client, &memory, read, queue);
-    let mut writing = std::pin::pin!(write_answers(&client.broker, out, unanswered));
+    let mut writing = pin!(write_answers(&client.broker, out, unanswered));
     tokio::select! {
         read = reading => match read {
             // Everything that arrived is answered.
@@ -353,6 +354,7 @@ async fn read_requests<R: AsyncRead + Unpin>(
 ) -> Result<(), End> {
     let limits = client.shared.settings.limits;
     let mut finishing = client.shared.finishing.subscribe();
+    let threads = client.shared.threads.of(client.broker.limited_client());
     loop {
         // Fails if the answers have ended, which reports the reason.
         let Ok(slot) = queue.reserve().await else { return Ok(()) };
@@ -378,8 +380,8 @@ async fn read_requests<R: AsyncRead + Unpin>(
         let frame = read.body(bytes, Some(&share)).await?;
         client.broker.counts().kafka_requests.inc();
         let received = Instant::now();
-        let (api, reply) = apis::begin(client, frame, admission).await?;
-        slot.send(Pending { reply, api, received, _share: share });
+        let (api, reply) = threads.run(pin!(apis::begin(client, frame, admission))).await?;
+        slot.send(Pending { reply: threads.run_later(reply), api, received, _share: share });
     }
 }
 
@@ -390,7 +392,7 @@ async fn write_answers<W: AsyncWrite + Unpin>(
     mut pending: mpsc::Receiver<Pending>,
 ) -> Result<(), End> {
     loop {
-        let mut next = match pending.try_recv() {
+        let next = match pending.try_recv() {
             Ok(next) => next,
             Err(_) => {
                 out.flush().await?;
@@ -398,15 +400,7 @@ async fn write_answers<W: AsyncWrite + Unpin>(
                 next
             }
         };
-        let reply = tokio::select! {
-            biased;
-            reply = &mut next.reply => reply,
-            // The client may wait for the answers so far.
-            () = ready(()), if !out.is_empty() => {
-                out.flush().await?;
-                next.reply.await
-            }
-        };
+        let reply = out.flush_unless_ready(next.reply).await?;
         broker.counts().observe_request("kafka", next.api.name(), next.received.elapsed());
         // After a pause of the process, a request may be faster than the timer that ends the connection.
         if broker.is_cut_off() {

@@ -3,10 +3,14 @@
 //! Both work on any stream. So plain TCP keeps its vectored writes, and costs nothing for TLS.
 
 use std::collections::VecDeque;
+use std::future::ready;
 use std::io::{self, IoSlice};
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
+use futures_util::FutureExt as _;
+use futures_util::future::try_join;
 use tidelog_wire::kafka::frame_bytes;
 use tokio::io::{
     AsyncBufReadExt as _, AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, BufReader,
@@ -95,9 +99,15 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
         Self { write, limits, collected: BytesMut::new() }
     }
 
-    /// Whether [`Outbox::flush`] has nothing to send.
-    pub(super) fn is_empty(&self) -> bool {
-        self.collected.is_empty()
+    /// Waits for the `next` answer. If that is not ready at once, sends the earlier ones, because the client may wait for them.
+    /// `next` continues meanwhile: it may have a turn that other connections wait for.
+    pub(super) async fn flush_unless_ready<T>(&mut self, next: impl Future<Output = T>) -> Result<T, End> {
+        let mut next = pin!(next);
+        tokio::select! {
+            biased;
+            answer = &mut next => Ok(answer),
+            () = ready(()) => Ok(try_join(self.flush(), next.map(Ok)).await?.1),
+        }
     }
 
     /// Adds an answer, and sends it unless it is small.
@@ -158,5 +168,30 @@ impl Buf for Parts {
             bytes -= part.len();
             self.0.pop_front();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: the next request of a client that did not read stood still, and kept its principal's turn.
+    #[tokio::test(start_paused = true)]
+    async fn the_next_request_continues_while_the_client_does_not_read() {
+        let limits = NativeLimits {
+            connections: 1,
+            requests: 2,
+            bytes: 100,
+            all_answer_bytes: 100,
+            stall: Duration::from_secs(30),
+            hello: Duration::ZERO,
+            answer_bytes_per_second_min: 1,
+        };
+        let ((write, _client), mut has_ended) = (tokio::io::duplex(1), false);
+        let mut out = Outbox::new(write, limits);
+        out.put(vec![Bytes::from_static(b"an earlier answer")]).await.unwrap();
+        let next = tokio::task::yield_now().map(|()| has_ended = true);
+        assert!(matches!(out.flush_unless_ready(next).await, Err(End::Broken(Broken::Stalled))));
+        assert!(has_ended);
     }
 }

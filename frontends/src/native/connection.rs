@@ -29,6 +29,7 @@ use tokio::time::timeout;
 use super::stream::{self, FrameReader, StreamEnd};
 use super::{CloseCode, FRAME_BYTES_MAX, Shared, WRITER_WINDOW_BYTES};
 use crate::budget::{ConnectionBudget, ConnectionRequests};
+use crate::thread_shares::ThreadShare;
 use tidelog_broker::{Broker, Meter, Principal};
 
 /// Longest TLS handshake.
@@ -51,6 +52,8 @@ pub(super) struct Peer {
     pub(super) requests: Arc<Semaphore>,
     /// Memory for unanswered requests.
     pub(super) memory: ConnectionRequests,
+    /// Its share of the network threads.
+    pub(super) threads: ThreadShare,
     /// Whether the connection has the receive window of a writer.
     is_writer: AtomicBool,
     /// Memory for responses that are read and sent.
@@ -76,7 +79,8 @@ impl Peer {
         let memory = ConnectionRequests::new(&shared.request_budget, Principal::Client(client), bytes);
         let (origin, is_writer) = (broker.origin(), AtomicBool::new(false));
         let meter = Meter::new(Arc::clone(&broker));
-        Self { connection, shared, broker, meter, requests, memory, is_writer, budget, origin }
+        let threads = shared.threads.of(broker.limited_client());
+        Self { connection, shared, broker, meter, requests, memory, threads, is_writer, budget, origin }
     }
 
     /// Widens the receive window once the client may write.

@@ -15,6 +15,7 @@
 #[cfg(test)]
 mod tests;
 
+use std::pin::pin;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
@@ -426,7 +427,8 @@ async fn take(
     };
     let (api, received) = (request.name(), Instant::now());
     // Verifies and proposes a batch before the next frame is read.
-    let answer = requests::begin(peer, request, payload).await;
+    let answer = peer.threads.run(pin!(requests::begin(peer, request, payload))).await;
+    let answer = peer.threads.run_later(answer);
     let answers = Arc::clone(answers);
     tokio::spawn(async move {
         tokio::select! {
