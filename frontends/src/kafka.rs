@@ -172,7 +172,7 @@ impl KafkaFrontEnd {
         let connections = settings.limits.connections;
         let shared = Arc::new(Shared {
             connections: Connections::new(&broker, "Kafka connections", connections),
-            threads: ThreadShares::new(&broker, "places for Kafka requests in line for a processor"),
+            threads: ThreadShares::new(&broker, "Kafka requests in line for a processor"),
             budget: TotalBudget::new(&broker, "bytes of Kafka responses", settings.limits.all_answer_bytes),
             sessions: Sessions::new(&broker),
             share_sessions: ShareSessions::new(&broker),

@@ -163,7 +163,7 @@ impl NativeFrontEnd {
             open(socket, credentials).map_err(|source| StartError { front_end: "native", source })?;
         let shared = Arc::new(Shared {
             connections: Connections::new(&broker, "native connections", limits.connections),
-            threads: ThreadShares::new(&broker, "places for native requests in line for a processor"),
+            threads: ThreadShares::new(&broker, "native requests in line for a processor"),
             budget: TotalBudget::new(&broker, "bytes of native responses", limits.all_answer_bytes),
             broker,
             credentials: credentials.clone(),

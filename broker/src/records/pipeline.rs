@@ -107,7 +107,7 @@ impl ProducePipeline {
     /// Verifies and proposes the batches of a request. The returned future gives a result for each, in order, after
     /// `within` at the latest. The limit of the node applies, too.
     ///
-    /// The call itself waits while the client's share of the node's queue has no space for the next batch.
+    /// With more than 16 batches, the call itself waits for space in the client's share of the node's queue.
     /// Complete each call before the next one, and the returned futures in the same order.
     pub async fn produce(
         self: &Arc<Self>,

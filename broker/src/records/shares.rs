@@ -4,14 +4,16 @@
 //! The node holds the shares and frees them at the outcome. So a client that does not read its answers keeps none, and
 //! one that gives up early frees none.
 //!
-//! A request may have more batches than the share. Once it is admitted, their number refuses none of them:
-//! each waits for space in the share. So a request is never too wide, and the queue stays short for other principals.
+//! A wide request may have more batches than the share. Their number refuses none of them: each waits for
+//! space. So a request is never too wide, and the queue stays short for other principals.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tidelog_consensus::core::{CoreLimits, ProposeError};
 use tidelog_consensus::runtime::{APPENDS_ASSURED, Admission, NodeHandle, Reservation};
+use tidelog_wire::access::Principal;
 use tidelog_wire::ids::GroupId;
 use tidelog_wire::lengths::wide;
 
@@ -22,15 +24,17 @@ use crate::shares::{Budget, Turns};
 
 /// How often a waiting request looks for space. The share also grows without any outcome, with the speed of the node.
 const SPACE_INTERVAL: Duration = Duration::from_millis(1);
-/// A request that still finds no space after this time counts like a refused one for the health verdict.
-const WAIT_NOTED: Duration = Duration::from_millis(500);
+/// So many of these intervals count like one refusal for the health verdict. A short wait after a quiet time is normal.
+const INTERVALS_NOTED: u32 = 250;
 
 #[derive(Debug)]
 pub(crate) struct AppendShares {
     appends: Arc<Budget>,
     bytes: Arc<Budget>,
     /// One request of each principal looks for space. Its others wait in line.
-    waiting: Turns,
+    line: Turns,
+    /// The intervals for which each principal has waited since that was last noted.
+    waited: Mutex<BTreeMap<Principal, u32>>,
 }
 
 impl AppendShares {
@@ -44,7 +48,20 @@ impl AppendShares {
                 CoreLimits::default().uncommitted_bytes_max,
                 task,
             ),
-            waiting: Turns::with_share(tokio::sync::Semaphore::MAX_PERMITS, 1),
+            line: Turns::with_share(tokio::sync::Semaphore::MAX_PERMITS, 1),
+            waited: Mutex::default(),
+        }
+    }
+
+    /// Counts an interval in which `client` waits for a queue with `space`.
+    fn count_wait(&self, client: &Principal, space: u64) {
+        let mut waited = self.waited.lock().unwrap_or_else(PoisonError::into_inner);
+        match waited.remove(client).unwrap_or(0) + 1 {
+            INTERVALS_NOTED => {
+                let (own, share) = self.appends.queued(client, space);
+                self.appends.note_full(share.saturating_sub(own) + 1, space);
+            }
+            intervals => drop(waited.insert(client.clone(), intervals)),
         }
     }
 }
@@ -79,43 +96,62 @@ impl Broker {
 #[derive(Debug)]
 pub(super) struct Progress {
     pub(super) admission: Admission,
-    /// When the first of them found no space.
-    waits_since: Option<Duration>,
+    pace: Pace,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Pace {
+    /// They are few, and are admitted or refused at once.
+    Together,
+    /// Each waits for space.
+    Waiting,
+    /// One has waited in vain. None of the rest is proposed.
+    Late,
 }
 
 impl Progress {
-    /// For a request with so many `batches`. A wide one is never refused for their number, because it may fill the share
-    /// alone. Two such producers would refuse each other all the time.
+    /// For a request with so many `batches`.
     pub(super) const fn new(batches: usize) -> Self {
-        let admission = if batches > APPENDS_ASSURED { Admission::Admitted } else { Admission::Open };
-        Self { admission, waits_since: None }
+        match batches > APPENDS_ASSURED {
+            true => Self { admission: Admission::Admitted, pace: Pace::Waiting },
+            false => Self { admission: Admission::Open, pace: Pace::Together },
+        }
     }
 }
 
 impl Broker {
-    /// Waits until the client has space for the next batch of an admitted request. False if the `deadline` comes first.
+    /// Waits until the client may propose the next batch of its request. False if the `deadline` comes first.
     pub(super) async fn wait_for_space(&self, progress: &mut Progress, deadline: Deadline) -> bool {
-        let (Ok(node), Admission::Admitted) = (self.attached(), progress.admission) else { return true };
-        if self.has_space(node) {
-            return true;
+        if let (Ok(node), Pace::Waiting) = (self.attached(), progress.pace)
+            && !self.has_space(node)
+            && self.shared.effects.by(deadline, Box::pin(self.space(node))).await.is_none()
+        {
+            progress.pace = Pace::Late;
         }
-        let (shares, effects) = (&self.shared.append_shares, &self.shared.effects);
-        let since = *progress.waits_since.get_or_insert_with(|| effects.now());
-        let space = async {
-            let _turn = shares.waiting.take(&self.limited_client().cloned()).await;
-            while !self.has_space(node) {
-                if self.limited_client().is_some() && effects.now().saturating_sub(since) >= WAIT_NOTED {
-                    shares.appends.note_full(1, node.appends_max());
-                }
-                effects.sleep(SPACE_INTERVAL).await;
-            }
-        };
-        effects.by(deadline, Box::pin(space)).await.is_some()
+        progress.pace != Pace::Late
     }
 
+    async fn space(&self, node: &NodeHandle) {
+        let (shares, effects) = (&self.shared.append_shares, &self.shared.effects);
+        let _turn = shares.line.take(&self.limited_client().cloned()).await;
+        while !self.has_space(node) {
+            if let Some(client) = self.limited_client() {
+                shares.count_wait(client, node.appends_max());
+            }
+            effects.sleep(SPACE_INTERVAL).await;
+        }
+    }
+
+    /// Wide requests leave a quarter of the share to the narrow ones of their principal, which do not wait.
     fn has_space(&self, node: &NodeHandle) -> bool {
-        let Some(client) = self.limited_client() else { return node.has_space_for_append() };
-        let (own, share) = self.shared.append_shares.appends.queued(client, node.appends_max());
-        own < share.max(wide(APPENDS_ASSURED))
+        let (appends, space) = (&self.shared.append_shares.appends, node.appends_max());
+        let (own, share) = self.limited_client().map_or_else(
+            || {
+                let of_users = appends.used();
+                (wide(node.waiting()).saturating_sub(of_users), space.saturating_sub(of_users))
+            },
+            |client| appends.queued(client, space),
+        );
+        own < (share - share / 4).max(wide(APPENDS_ASSURED))
     }
 }

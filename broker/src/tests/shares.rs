@@ -301,8 +301,8 @@ async fn the_batches_of_a_wide_request_wait_for_space_and_its_producer_can_retry
     let log = |partition| own.find_log(ChannelRef::Name("orders"), partition, Operation::Write).unwrap();
     let end = |partition| own.open().unwrap().reader(log(partition)).unwrap().end().get();
 
-    // One place is left.
-    let _stalled = stalled(&own, &eve, 257);
+    // One place is left for wide requests.
+    let _stalled = stalled(&own, &eve, 193);
     let plain = ProducePipeline::new(Arc::clone(&eve));
     let late = plain.produce(request_for(0..100, &batch_of(&["late"])), Duration::ZERO).await.await;
     assert_eq!(late.last().unwrap().result, None);
@@ -336,9 +336,11 @@ async fn a_user_is_named_if_its_wide_request_fills_its_share_for_seconds() {
     own.create_channel(NewChannel { partitions: 100, ..new("orders") }).await.unwrap();
     let [eve, _] = tenants(&own).await;
     let pipeline = ProducePipeline::new(Arc::clone(&eve));
-    let _stalled = stalled(&own, &eve, 258);
+    let (log, _stalled) =
+        (own.find_log(ChannelRef::Name("orders"), 0, Operation::Write), stalled(&own, &eve, 194));
     let waiting = pipeline.produce(request_for(0..100, &batch_of(&["eve"])), LIMITS.request);
     let named = async {
+        eve.produce(log.unwrap(), batch_of(&["a narrow request still has space"])).await.unwrap();
         while !is_named(&own, "waiting appends").await {
             tokio::task::yield_now().await;
         }

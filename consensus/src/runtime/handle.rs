@@ -247,12 +247,6 @@ impl NodeHandle {
         self.shared.waiters.capacity(self.shared.clock.now())
     }
 
-    /// Whether the node would admit an append without a reservation at the moment.
-    #[must_use]
-    pub fn has_space_for_append(&self) -> bool {
-        self.shared.waiters.has_space(self.shared.clock.now())
-    }
-
     /// Counts an append that the caller refuses for lack of space. Returns [`ProposeError::Busy`] with the current delay.
     #[must_use]
     pub fn refuse_append(&self, group: GroupId) -> ProposeError {

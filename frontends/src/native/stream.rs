@@ -415,7 +415,8 @@ async fn take(
     let under_way = UnderWay::new(peer, slot, share);
     let counts = peer.shared.broker.counts();
     counts.requests.inc();
-    let RequestFrame { correlation, request, payload } = match RequestFrame::decode(frame) {
+    let decoded = peer.threads.run(pin!(async { RequestFrame::decode(frame) })).await;
+    let RequestFrame { correlation, request, payload } = match decoded {
         Ok(request) => request,
         Err(error) => {
             // Without a correlation id the node cannot answer.

@@ -55,7 +55,7 @@ struct State {
 
 /// This many callers may always wait. One principal gets three quarters, which covers a connection with 256 in flight.
 const ALWAYS_MAX: usize = 344;
-/// A principal with fewer waiting appends is not refused for their number. Others may have filled the queue.
+/// A principal with fewer waiting appends is not refused for their number. One wide request of another can fill the queue.
 pub const APPENDS_ASSURED: usize = 16;
 /// More may wait if they should get their outcome within this time.
 const WAIT_MAX_MS: u64 = 500;
@@ -79,7 +79,7 @@ impl State {
         (self.per_second.saturating_mul(WAIT_MAX_MS) / 1000).max(wide(ALWAYS_MAX))
     }
 
-    fn has_space(&mut self, now: Duration) -> bool {
+    fn admit(&mut self, group: GroupId, now: Duration) -> Result<(), ProposeError> {
         let waiting = wide(self.waiting.len());
         // Administrators have no reservations, and count as one principal.
         let has_few = |state: &Self| {
@@ -90,7 +90,10 @@ impl State {
                 .nth(APPENDS_ASSURED - 1)
                 .is_none()
         };
-        waiting < wide(ALWAYS_MAX) || waiting < self.capacity(now) || has_few(self)
+        if waiting < wide(ALWAYS_MAX) || waiting < self.capacity(now) || has_few(self) {
+            return Ok(());
+        }
+        Err(self.busy(group))
     }
 
     fn busy(&self, group: GroupId) -> ProposeError {
@@ -110,13 +113,7 @@ impl Waiters {
     /// # Errors
     /// [`ProposeError::Busy`]: too many are waiting. The error has the delay before a retry.
     pub(in crate::runtime) fn admit(&self, group: GroupId, now: Duration) -> Result<(), ProposeError> {
-        let mut state = self.locked();
-        if state.has_space(now) { Ok(()) } else { Err(state.busy(group)) }
-    }
-
-    /// Whether [`Waiters::admit`] would succeed.
-    pub(in crate::runtime) fn has_space(&self, now: Duration) -> bool {
-        self.locked().has_space(now)
+        self.locked().admit(group, now)
     }
 
     /// The error for an append that finds no space.

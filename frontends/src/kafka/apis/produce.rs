@@ -169,7 +169,8 @@ fn codec(records: &[u8]) -> Option<u16> {
 pub(super) fn first_error(response: &ProduceResponse) -> Option<String> {
     let partitions = response.responses.iter().flat_map(|topic| &topic.partition_responses);
     let mut failed = partitions.filter(|partition| partition.error_code != ErrorCode::NONE);
-    failed.next().map(|partition| partition.error_message.clone().unwrap_or_default())
+    let PartitionProduceResponse { error_code, error_message, .. } = failed.next()?;
+    Some(error_message.clone().unwrap_or_else(|| format!("{error_code:?}")))
 }
 
 fn refused(topics: Vec<TopicProduceData>, error_code: ErrorCode) -> ProduceResponse {
