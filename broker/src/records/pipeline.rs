@@ -44,6 +44,7 @@ pub struct ProducePipeline {
     retries: Retries,
     late_batches: LateBatches,
     reuses_sequences: AtomicBool,
+    cannot_retry: AtomicBool,
 }
 
 /// The transactional id of a request, and its protocol.
@@ -94,14 +95,23 @@ impl ProducePipeline {
     /// Begins a connection whose client has the permissions of `broker`.
     #[must_use]
     pub fn new(broker: Arc<Broker>) -> Arc<Self> {
-        let (retries, late_batches, reuses_sequences) = Default::default();
-        Arc::new(Self { broker, retries, late_batches, reuses_sequences })
+        let (retries, late_batches, reuses_sequences, cannot_retry) = Default::default();
+        Arc::new(Self { broker, retries, late_batches, reuses_sequences, cannot_retry })
     }
 
     /// Notes that the client never skips a sequence number within an epoch, and never commits after a failed send. It then
     /// need not repeat its first batch after an abort.
     pub fn client_reuses_sequences(&self) {
         self.reuses_sequences.store(true, Ordering::Relaxed);
+    }
+
+    /// Notes that the client takes no answers, so a refusal would lose its records. All its batches then wait for space.
+    pub fn client_cannot_retry(&self) {
+        self.cannot_retry.store(true, Ordering::Relaxed);
+    }
+
+    fn progress(&self, batches: usize) -> Progress {
+        Progress::new(batches, self.cannot_retry.load(Ordering::Relaxed))
     }
 
     /// Verifies and proposes the batches of a request. The returned future gives a result for each, in order, after
@@ -143,7 +153,7 @@ impl ProducePipeline {
                 (checked, self.permits(transaction, stamps, deadline).await)
             }
         };
-        let (mut checked, mut progress) = (checked.into_iter(), Progress::new(batches.len()));
+        let (mut checked, mut progress) = (checked.into_iter(), self.progress(batches.len()));
         let mut pending = Vec::with_capacity(batches.len());
         for (batch, route) in batches.into_iter().zip(routes) {
             let checked = route.to_verify().and_then(|_| checked.next());
@@ -270,7 +280,7 @@ impl ProducePipeline {
         deadline: Deadline,
     ) -> Vec<Produced> {
         // No partition waits for the outcome of another one before it resumes.
-        let mut progress = Progress::new(batches.len());
+        let mut progress = self.progress(batches.len());
         for batch in &mut batches {
             self.settle(batch, &mut progress, protocol, deadline).await;
         }

@@ -110,9 +110,9 @@ enum Pace {
 }
 
 impl Progress {
-    /// For a request with so many `batches`.
-    pub(super) const fn new(batches: usize) -> Self {
-        match batches > APPENDS_ASSURED {
+    /// For a request with so many `batches`. If its client `cannot_retry`, even a narrow one waits.
+    pub(super) const fn new(batches: usize, cannot_retry: bool) -> Self {
+        match batches > APPENDS_ASSURED || cannot_retry {
             true => Self { admission: Admission::Admitted, pace: Pace::Waiting },
             false => Self { admission: Admission::Open, pace: Pace::Together },
         }

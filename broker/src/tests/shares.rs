@@ -316,7 +316,20 @@ async fn the_batches_of_a_wide_request_wait_for_space_and_its_producer_can_retry
     assert_eq!([50, 75, 99].map(end), [1, 1, 1]);
 }
 
-/// Regression: the second of two wide requests was refused, and a producer with `acks=0` lost its records.
+/// Regression: three producers of librdkafka with `acks=0` filled their share for a moment, and lost records on a healthy node.
+#[tokio::test]
+async fn a_client_that_cannot_retry_waits_for_space_where_another_one_is_refused() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let (_, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
+    let (pipeline, full) = (ProducePipeline::new(Arc::clone(&eve)), stalled(&own, &eve, 258));
+    let send = async || pipeline.produce(request_for(0..1, &batch_of(&["x"])), LIMITS.request).await.await;
+    assert!(matches!(send().await[0].result, Some(Err(BrokerError::Propose(ProposeError::Busy { .. })))));
+    pipeline.client_cannot_retry();
+    let (produced, ()) = tokio::join!(send(), async { drop(full) });
+    produced[0].result.clone().unwrap().unwrap();
+}
+
 #[tokio::test]
 async fn a_wide_request_of_an_administrator_waits_for_space_too() {
     let node = TestNode::start().await;

@@ -106,7 +106,7 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
         tokio::select! {
             biased;
             answer = &mut next => Ok(answer),
-            () = ready(()) => Ok(try_join(self.flush(), next.map(Ok)).await?.1),
+            () = ready(()), if !self.collected.is_empty() => Ok(try_join(self.flush(), next.map(Ok)).await?.1),
         }
     }
 

@@ -45,6 +45,9 @@ pub(super) async fn begin(
     request: ProduceRequest,
 ) -> Later<ProduceResponse> {
     let ProduceRequest { transactional_id, acks, timeout_ms, topic_data } = request;
+    if acks == ACKS_NONE {
+        client.pipeline.client_cannot_retry();
+    }
     // The pipeline must know of these batches too, so that no later one overtakes them.
     let bad_acks = (!(-1..=1).contains(&acks)).then_some("`acks` must be -1, 0 or 1");
     // `acks=1` asks for the leader alone, which has no timeout in Kafka.
