@@ -24,7 +24,7 @@ use crate::shares::{Budget, Turns};
 
 /// How often a waiting request looks for space. The share also grows without any outcome, with the speed of the node.
 const SPACE_INTERVAL: Duration = Duration::from_millis(1);
-/// So many of these intervals count like one refusal for the health verdict. A short wait after a quiet time is normal.
+/// So many of these intervals count like one refusal for the health verdict. A short wait on an idle node is normal.
 const INTERVALS_NOTED: u32 = 250;
 
 #[derive(Debug)]
