@@ -82,6 +82,8 @@ pub(super) struct MessageCheck<'a> {
     pub(super) limits: &'a CoreLimits,
     /// What the other replicas of the node hold.
     pub(super) others: Memory,
+    /// Bytes that this replica has given to apply, and that are not applied.
+    pub(super) applying_bytes: u64,
     /// Term and vote on disk.
     pub(super) durable_vote: (u64, u64),
     /// Whether a snapshot is being installed.
@@ -241,17 +243,27 @@ impl MessageCheck<'_> {
         self.check_agreement(message)?;
         let waiting = self.raft.store().tail.bytes();
         let reserve = if bytes <= SMALL_APPEND_BYTES { TAIL_RESERVE_BYTES } else { 0 };
-        // Durable entries that are not committed may need further ones for their commit. So the other replicas hold a
-        // replica back only while its memory gets free by itself.
-        let log = &self.raft.raft_log;
-        let is_draining = log.persisted < log.last_index() || log.applied < log.committed;
-        let taken = if is_draining { self.others.tail } else { 0 };
-        let max = self.limits.left(self.limits.tail_bytes_max, taken).saturating_add(reserve);
+        let max = self.tail_bytes_max().saturating_add(reserve);
         if !message.entries.is_empty() && waiting >= max {
             let group = self.group;
             return Err(MessageRefusal::TailFull { group, bytes: waiting, max }.into());
         }
         Ok(())
+    }
+
+    /// Bytes of entries in memory at which this replica takes no more.
+    ///
+    /// Durable entries that are not committed may need further ones for their commit. So the limit is lower only while
+    /// memory gets free by itself.
+    fn tail_bytes_max(&self) -> u64 {
+        let (limits, log) = (self.limits, &self.raft.raft_log);
+        let is_draining = log.persisted < log.last_index() || log.applied < log.committed;
+        let max = limits.left(limits.tail_bytes_max, if is_draining { self.others.tail } else { 0 });
+        // The leader cannot see that apply is slow, because the entries are durable.
+        let for_apply = limits.left(limits.applying_bytes_max, self.others.applying);
+        // After a refusal the leader waits for a heartbeat. Apply needs enough work for that time.
+        let while_full = for_apply.max(limits.inflight_bytes_max);
+        if self.applying_bytes >= for_apply { max.min(while_full) } else { max }
     }
 
     /// A leader has every committed entry, so its entries must equal those committed here.

@@ -130,18 +130,21 @@ pub struct CoreLimits {
     pub message_bytes_max: u64,
     /// Unacknowledged append messages per follower.
     pub inflight_max: usize,
+    /// Bytes of those messages, per follower and group. An entry that is larger than a message counts as one message.
+    pub inflight_bytes_max: u64,
     /// Bytes that are proposed and not committed, on the node.
     pub uncommitted_bytes_max: u64,
     /// Bytes of committed entries in one ready.
     pub committed_bytes_per_ready_max: u64,
-    /// Bytes that apply has not finished, on the node. Beyond it apply gets one entry of a group at a time.
+    /// Bytes that apply has not finished, on the node. Beyond it apply gets one entry of a group at a time, and a
+    /// follower takes no more entries.
     pub applying_bytes_max: u64,
     /// Bytes of entries that must stay in memory, on the node.
     pub tail_bytes_max: u64,
     /// Bytes of entries kept in memory for followers that lag but respond, on the node.
     pub tail_bytes_kept: u64,
-    /// Bytes per tick read from the raft log for lagging followers, per group. One message is
-    /// always allowed.
+    /// Bytes per tick read from the raft log for lagging followers, per group, beyond the bytes of
+    /// new entries. One message is always allowed.
     pub read_bytes_per_tick_max: u64,
     /// Open proposals, per group.
     pub tokens_max: usize,
@@ -158,6 +161,7 @@ impl Default for CoreLimits {
             entry_bytes_max: 16 * MIB + 64 * 1024,
             message_bytes_max: MIB,
             inflight_max: 256,
+            inflight_bytes_max: 8 * MIB,
             uncommitted_bytes_max: 64 * MIB,
             committed_bytes_per_ready_max: 8 * MIB,
             applying_bytes_max: 32 * MIB,

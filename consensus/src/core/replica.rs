@@ -11,6 +11,7 @@
 //! | `raft_node` | raft, with members, clock and settings; changes of the members |
 //! | `timeouts` | the only place that sets election timeouts |
 //! | `proposals`, `tokens`, `reads` | proposals for raft; open proposals and reads |
+//! | `flow_control` | bytes in flight to a follower |
 //! | `ready` | turns raft's output into effects; **decides which message may leave when** |
 //! | `incoming`, `exports` | installation of a snapshot; snapshots for followers |
 //! | `damage` | damaged entries in the raft log |
@@ -19,6 +20,7 @@
 
 mod damage;
 mod exports;
+mod flow_control;
 mod hibernation;
 mod incoming;
 mod leader_transfer;
@@ -253,6 +255,7 @@ impl Replica {
             raft: self.raft.state(),
             limits: &self.raft.limits,
             others: self.raft.others,
+            applying_bytes: self.applying_bytes,
             durable_vote: self.durable_vote,
             installing: self.is_switching(),
         };
@@ -264,7 +267,7 @@ impl Replica {
         if kind == MessageType::MsgSnapshot && incoming::replaces_log(&self.raft, &message) {
             self.incoming.stage(self.raft.group, from, message, effects);
         } else {
-            self.raft.step(message);
+            flow_control::step(&mut self.raft, message);
         }
         if self.hibernation.awaits(kind) {
             if self.is_idle() {

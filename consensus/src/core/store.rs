@@ -55,6 +55,8 @@ pub(super) struct ReplicaStore {
     members_since: RaftIndex,
     failure: RefCell<Option<HaltReason>>,
     backlog: RefCell<Backlog>,
+    /// While it is set, an append for a follower gets no entries.
+    pub(super) withholds_entries: bool,
 }
 
 impl ReplicaStore {
@@ -79,6 +81,7 @@ impl ReplicaStore {
             members_since,
             failure: RefCell::new(None),
             backlog: RefCell::default(),
+            withholds_entries: false,
         }
     }
 
@@ -92,6 +95,7 @@ impl ReplicaStore {
             .map_err(|found| found.of(self.group, last))?;
         self.terms.replace(entries);
         self.tail.replace(entries);
+        self.backlog().raise_budget(entries.iter().map(entry_bytes).sum());
         Ok(())
     }
 
@@ -208,6 +212,9 @@ impl Storage for ReplicaStore {
     ) -> raft::Result<Vec<Entry>> {
         if low < self.first() {
             return Err(StorageError::Compacted.into());
+        }
+        if self.withholds_entries && context.can_async() {
+            return Ok(Vec::new());
         }
         let bytes_max = max_size.into().unwrap_or(u64::MAX);
         if let Some(entries) = self.tail.slice(low, high, bytes_max) {

@@ -3,6 +3,7 @@
 mod backlog;
 mod changes;
 mod cluster;
+mod flow_control;
 mod hibernation;
 mod hostile;
 mod leader_transfer;

@@ -454,12 +454,14 @@ fn limits(little_memory: bool) -> CoreLimits {
     let some = CoreLimits {
         message_bytes_max: 8 << 10,
         inflight_max: 16,
+        inflight_bytes_max: 16 << 10,
         tail_bytes_kept: 4 << 10,
         ..CoreLimits::default()
     };
     let little = CoreLimits {
         entry_bytes_max: 3 << 10,
         message_bytes_max: 2 << 10,
+        inflight_bytes_max: 2 << 10,
         uncommitted_bytes_max: 2 << 10,
         committed_bytes_per_ready_max: 2 << 10,
         applying_bytes_max: 4 << 10,

@@ -24,6 +24,10 @@ impl Proposals {
         self.waiting.is_empty()
     }
 
+    pub(super) const fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
     /// Whether a membership change waits.
     pub(super) fn has_change(&self) -> bool {
         self.waiting.iter().any(is_change)

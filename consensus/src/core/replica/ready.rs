@@ -25,7 +25,7 @@ use raft::{Ready, SoftState};
 use tidelog_engine::replica::EntryId;
 use tidelog_wire::ids::{LogId, RaftIndex, ReplicaId, Term};
 
-use super::{Held, Replica};
+use super::{Held, Replica, flow_control};
 use crate::core::error::HaltReason;
 use crate::core::io::{
     Answer, ApplyTask, Committed, Effects, InstallSnapshot, LeaderChange, Outgoing, Reply, WriteAhead,
@@ -112,6 +112,7 @@ impl Replica {
         draft: &mut Draft,
         effects: &mut Effects,
     ) -> Result<(), HaltReason> {
+        flow_control::limit_followers(&mut self.raft, self.proposals.bytes());
         self.proposals.flush(&mut self.raft, &mut self.tokens, effects);
         self.begin_reads();
         self.broadcast_commit();

@@ -3,7 +3,8 @@
 //!
 //! 1. raft asks for entries to send. The store records the request and tells raft to wait.
 //! 2. The core emits the requests as [`LogRead`]s until the budget of a tick is used up. The budget
-//!    keeps disk and network free for followers that are up to date.
+//!    keeps disk and network free for followers that are up to date. New entries add their size to it,
+//!    so that a follower can catch up under any load.
 //! 3. A result arrives, and the core notifies raft. raft asks for the same entries again and gets
 //!    them. The result is kept only during that call.
 //!
@@ -58,6 +59,11 @@ impl Backlog {
     /// Renews the budget, once per tick.
     pub(in crate::core) const fn renew_budget(&mut self, bytes: u64) {
         self.budget = bytes;
+    }
+
+    /// Adds the `bytes` of new entries to the budget of this tick.
+    pub(super) const fn raise_budget(&mut self, bytes: u64) {
+        self.budget = self.budget.saturating_add(bytes);
     }
 
     /// Records that raft waits for the entries from `low` to `high` (exclusive).

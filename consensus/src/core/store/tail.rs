@@ -26,14 +26,16 @@ pub(in crate::core) fn entry_bytes(entry: &Entry) -> u64 {
 #[derive(Debug)]
 pub(in crate::core) struct Tail {
     first: u64,
-    entries: VecDeque<Entry>,
-    bytes: u64,
+    /// Each entry, and the value of `end` before it was added.
+    entries: VecDeque<(Entry, u64)>,
+    /// Bytes of the entries here and of the evicted ones.
+    end: u64,
 }
 
 impl Tail {
     /// An empty tail. The next entry has the index `next`.
     pub(super) const fn new(next: u64) -> Self {
-        Self { first: next, entries: VecDeque::new(), bytes: 0 }
+        Self { first: next, entries: VecDeque::new(), end: 0 }
     }
 
     /// Index of the oldest entry here, or of the next one if the tail is empty.
@@ -41,8 +43,14 @@ impl Tail {
         self.first
     }
 
-    pub(in crate::core) const fn bytes(&self) -> u64 {
-        self.bytes
+    pub(in crate::core) fn bytes(&self) -> u64 {
+        self.entries.front().map_or(0, |(_, start)| self.end - start)
+    }
+
+    /// The lowest index here from which all entries together have at most `bytes_max`.
+    pub(in crate::core) fn first_within(&self, bytes_max: u64) -> u64 {
+        let before = self.entries.partition_point(|(_, start)| self.end - start > bytes_max);
+        self.entries.get(before).map_or(self.next(), |(entry, _)| entry.index)
     }
 
     /// Adds `entries`. They replace everything from the index of the first one. There must be no gap
@@ -51,17 +59,15 @@ impl Tail {
         let Some(head) = entries.first() else { return };
         if head.index <= self.first {
             self.entries.clear();
-            self.bytes = 0;
             self.first = head.index;
         }
-        while self.next() > head.index {
-            let Some(dropped) = self.entries.pop_back() else { break };
-            self.uncount(&dropped);
+        while let Some((_, start)) = self.entries.pop_back_if(|(entry, _)| entry.index >= head.index) {
+            self.end = start;
         }
         debug_assert_eq!(self.next(), head.index, "the new entries leave no gap");
         for entry in entries {
-            self.bytes += entry_bytes(entry);
-            self.entries.push_back(entry.clone());
+            self.entries.push_back((entry.clone(), self.end));
+            self.end += entry_bytes(entry);
         }
     }
 
@@ -75,7 +81,7 @@ impl Tail {
         let count = usize::try_from(high.checked_sub(low)?).ok()?;
         let mut out = Vec::new();
         let mut bytes = 0u64;
-        for entry in self.entries.iter().skip(skip).take(count) {
+        for (entry, _) in self.entries.iter().skip(skip).take(count) {
             bytes += entry_bytes(entry);
             if !out.is_empty() && bytes > bytes_max {
                 break;
@@ -87,24 +93,13 @@ impl Tail {
 
     /// Evicts the oldest entries up to `up_to`, while the tail is larger than `keep_bytes`.
     pub(in crate::core) fn evict(&mut self, up_to: u64, keep_bytes: u64) {
-        while self.bytes > keep_bytes && self.first <= up_to {
-            let Some(entry) = self.entries.pop_front() else { break };
-            self.uncount(&entry);
+        while self.bytes() > keep_bytes && self.first <= up_to {
+            self.entries.pop_front();
             self.first = self.first.saturating_add(1);
         }
         if self.entries.is_empty() {
             self.entries.shrink_to(ENTRIES_SPARE);
         }
-    }
-
-    /// Subtracts the size of an entry that was just removed.
-    fn uncount(&mut self, removed: &Entry) {
-        let left = self.bytes.checked_sub(entry_bytes(removed));
-        debug_assert!(
-            left.is_some_and(|left| left == 0 || !self.entries.is_empty()),
-            "each entry is counted once"
-        );
-        self.bytes = left.unwrap_or(0);
     }
 
     /// Index after the newest entry.
@@ -141,6 +136,16 @@ mod tests {
         assert_eq!(tail.first(), 5);
         tail.evict(20, entry_bytes(&entries(1, 2, 1)[0]) * 2);
         assert_eq!(tail.first(), 9);
+    }
+
+    #[test]
+    fn sizes_follow_replacement_and_eviction() {
+        let (mut tail, one) = (Tail::new(1), entry_bytes(&entries(1, 2, 1)[0]));
+        tail.replace(&entries(1, 11, 1));
+        tail.replace(&entries(7, 9, 2));
+        tail.evict(2, 0);
+        assert_eq!(tail.bytes(), 6 * one);
+        assert_eq!([0, 2 * one - 1, 2 * one, u64::MAX].map(|bytes| tail.first_within(bytes)), [9, 8, 7, 3]);
     }
 
     #[test]

@@ -69,6 +69,22 @@ fn a_lagging_follower_catches_up_from_the_raft_log_within_the_budget() {
     assert_eq!(cluster.status(leader).role, Role::Leader);
 }
 
+/// Regression: the budget was fixed. Under a higher load, a follower that had paused once fell back until it needed a snapshot.
+#[test]
+fn a_lagging_follower_catches_up_while_the_load_exceeds_the_budget() {
+    let (mut cluster, leader, lagging) = Cluster::with_lagging_follower();
+    cluster.start(lagging);
+    for tick in 10..70 {
+        cluster.tick_all();
+        for number in tick * 20..(tick + 1) * 20 {
+            cluster.propose(leader, number, &"y".repeat(200));
+            cluster.settle();
+        }
+    }
+    let lag = cluster.acked.len() - cluster.texts(lagging).len();
+    assert!(lag < 20, "{lag}");
+}
+
 /// Regression: the core executed these reads itself. While a follower that had been away for an
 /// hour caught up, all heartbeats and appends of all groups waited for the leader's disk.
 #[test]

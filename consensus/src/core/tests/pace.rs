@@ -62,6 +62,20 @@ impl Alone {
         }
     }
 
+    /// Another node leads, and sends the entry at `index`. Returns the reason if it is refused.
+    fn append(&mut self, index: u64, bytes: usize, commit: u64) -> Option<MessageRefusal> {
+        let (before, term) = (index - 1, 2);
+        let log_term = if before == 1 { 1 } else { term };
+        let mut message =
+            Message { from: 2, to: 1, term, index: before, log_term, commit, ..Message::default() };
+        message.set_msg_type(MessageType::MsgAppend);
+        message.entries.push(Entry { index, term, data: vec![7; bytes].into(), ..Entry::default() });
+        let (from, group) = (NodeId(1), GroupId(0));
+        self.core.step(Input::Message { from, group, message: Box::new(message) }, &mut self.effects);
+        self.persist();
+        self.effects.refusals.pop().map(|refusal| refusal.reason)
+    }
+
     fn feed(&mut self, group: u64, token: u64, text: &str) {
         let input = Input::Propose { group: GroupId(group), token: Token(token), entry: proposal(text) };
         self.core.feed(input, &mut self.effects);
@@ -133,25 +147,22 @@ fn a_slow_apply_is_not_flooded() {
 fn a_follower_at_its_memory_limit_accepts_a_new_leaders_empty_entry() {
     let limits = CoreLimits { entry_bytes_max: 4_000, tail_bytes_max: 10_000, ..CoreLimits::default() };
     let mut follower = Alone::of_members(3, 1, limits);
-    let mut last = 1;
-    let mut append = |bytes: usize| {
-        let (before, term) = (last, 2);
-        let entry = Entry { index: before + 1, term, data: vec![7; bytes].into(), ..Entry::default() };
-        let log_term = if before == 1 { 1 } else { term };
-        let mut message =
-            Message { from: 2, to: 1, term, index: before, log_term, commit: 1, ..Message::default() };
-        message.set_msg_type(MessageType::MsgAppend);
-        message.entries.push(entry);
-        let (from, group) = (NodeId(1), GroupId(0));
-        follower.core.step(Input::Message { from, group, message: Box::new(message) }, &mut follower.effects);
-        follower.persist();
-        let refused = follower.effects.refusals.pop();
-        last += u64::from(refused.is_none());
-        refused.map(|refusal| refusal.reason)
-    };
-    assert_eq!([append(3_900), append(3_900), append(3_900)], [None, None, None]);
-    assert!(matches!(append(3_900), Some(MessageRefusal::TailFull { .. })));
-    assert_eq!(append(0), None);
+    let mut append = |index, bytes| follower.append(index, bytes, 1);
+    assert_eq!([append(2, 3_900), append(3, 3_900), append(4, 3_900)], [None, None, None]);
+    assert!(matches!(append(5, 3_900), Some(MessageRefusal::TailFull { .. })));
+    assert_eq!(append(5, 0), None);
+}
+
+/// Regression: a follower acknowledged large batches faster than it applied them, and used 298 MiB.
+#[test]
+fn a_follower_takes_no_entries_while_apply_is_full() {
+    let limits =
+        CoreLimits { applying_bytes_max: 10_000, inflight_bytes_max: 4_000, ..CoreLimits::default() };
+    let mut follower = Alone::of_members(3, 1, limits);
+    assert_eq!([2, 3, 4].map(|index| follower.append(index, 3_900, index)), [None, None, None]);
+    assert!(matches!(follower.append(5, 3_900, 5), Some(MessageRefusal::TailFull { .. })));
+    follower.core.step(Input::Applied { group: GroupId(0), index: RaftIndex(2) }, &mut follower.effects);
+    assert_eq!(follower.append(5, 3_900, 5), None);
 }
 
 /// Regression: every second message between busy nodes contained only the commit index, which the

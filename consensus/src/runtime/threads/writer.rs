@@ -1,6 +1,6 @@
 //! The log writer: the only thread that writes the raft log and the votes.
 //!
-//! 1. It takes all queued persists and writes them to the raft log, as one batch with one sync.
+//! 1. It takes the queued persists, up to [`BATCH_BYTES`], and writes them to the raft log with one sync.
 //! 2. **Then** it writes the votes, with one sync.
 //! 3. Only then it reports the last number.
 //!
@@ -39,10 +39,15 @@ const BUSY_PAUSE: Duration = Duration::from_micros(250);
 /// After this many pauses, the raft log gets the batches. So a slow apply delays no vote for long.
 const BUSY_PAUSES_MAX: u32 = 80;
 
+/// A batch with this many bytes of entries takes no more inputs. The raft log copies a whole batch into memory.
+const BATCH_BYTES: usize = 8 << 20;
+
 /// Inputs that are written together.
 #[derive(Default)]
 pub(in crate::runtime) struct Batch {
     writes: Vec<GroupWrite>,
+    /// Bytes of the data of their entries.
+    bytes: usize,
     votes: Vec<Vote>,
     sync: bool,
     /// Number of the last persist.
@@ -55,12 +60,16 @@ pub(in crate::runtime) struct Batch {
 }
 
 impl Batch {
-    /// Takes all inputs. Returns `None` if there are none and all senders are gone.
+    /// Takes the next inputs. Returns `None` if there are none and all senders are gone.
     fn take_from(queue: &WriterInputs) -> Option<Self> {
         // Checked first, because the last sender may add inputs before it is gone.
         let open = queue.wakes().try_recv() != Err(mpsc::TryRecvError::Disconnected);
         let mut batch = Self::default();
-        queue.inputs.try_iter().for_each(|input| batch.add(input));
+        while batch.bytes < BATCH_BYTES
+            && let Ok(input) = queue.inputs.try_recv()
+        {
+            batch.add(input);
+        }
         (open || !batch.is_empty()).then_some(batch)
     }
 
@@ -69,6 +78,8 @@ impl Batch {
             WriterInput::Persist(persist) => {
                 self.sync |= persist.sync || !persist.votes.is_empty();
                 self.number = Some(persist.number);
+                let entries = persist.writes.iter().flat_map(|write| &write.entries);
+                self.bytes += entries.map(|entry| entry.data.len()).sum::<usize>();
                 self.writes.extend(persist.writes);
                 self.votes.extend(persist.votes);
                 self.ahead.extend(persist.ahead);
@@ -283,6 +294,27 @@ mod tests {
         run(&mut writer);
         assert_eq!(metrics.raft_log_writes.get(), 1);
         assert!(matches!(raft.taken().as_slice(), [Input::Persisted { number: 64 }]));
+    }
+
+    /// Regression: after a pause of its disk, a follower wrote all waiting entries as one batch. That doubled their memory.
+    #[test]
+    fn a_long_queue_is_written_in_several_batches() {
+        let disk = SimDisk::new(1);
+        let log = SimLog::open(disk.storage(), Path::new("/raft"), SimLogOptions::default()).unwrap();
+        let (mut writer, to_writer, _end) = writer(&disk, Arc::new(log));
+        let raft = Arc::clone(&writer.raft);
+        for number in 1..=3 {
+            let entry =
+                Entry { index: number, term: 1, data: vec![7; BATCH_BYTES / 2].into(), ..Entry::default() };
+            let writes = vec![GroupWrite { entries: vec![entry], ..GroupWrite::new(GroupId(1)) }];
+            let persist = Persist { number, writes, votes: Vec::new(), sync: true, ahead: Vec::new() };
+            to_writer.put(WriterInput::Persist(persist));
+        }
+        to_writer.wake();
+        drop(to_writer);
+        run(&mut writer);
+        let reported = raft.taken();
+        assert!(matches!(reported[..], [Input::Persisted { number: 2 }, Input::Persisted { number: 3 }]));
     }
 
     /// Regression: a node with a full disk got the replica of a new group. The votes file could not grow, and the node

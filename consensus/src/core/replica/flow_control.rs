@@ -1,0 +1,50 @@
+//! Limits the bytes that a leader has sent to a follower, and that are not durable there.
+//!
+//! A quorum commits without a slow follower, so clients do not wait for it. What it cannot take must stay in the leader's raft
+//! log, and not in the memory of either node. raft counts only messages, so this file turns bytes into messages:
+//!
+//! 1. A follower that lacks at most `inflight_bytes_max` may have `inflight_max` messages in flight.
+//! 2. Any other follower may have as many full messages in flight as fit into these bytes.
+//! 3. A follower at its limit gets an append without entries for each heartbeat response. raft itself would send one more
+//!    full message each time. etcd's raft has the same rule, and calls the limit `MaxInflightBytes`.
+//!
+//! Nothing here decides which entries a follower has. If appends were lost, it rejects the empty one, and raft repeats them.
+//! If responses were lost, it acknowledges the empty one, and with it all earlier entries.
+
+use raft::ProgressState;
+use raft::eraftpb::{Message, MessageType};
+
+use super::raft_node::RaftNode;
+
+/// Sets the limit of each follower. Call it before raft gets `proposed` bytes of new entries.
+pub(super) fn limit_followers(raft: &mut RaftNode, proposed: u64) {
+    if !raft.is_leader() {
+        return;
+    }
+    let limits = raft.limits;
+    let full_messages = usize::try_from(limits.inflight_bytes_max / limits.message_bytes_max.max(1));
+    let full_messages = full_messages.unwrap_or(usize::MAX).clamp(1, limits.inflight_max);
+    let left = limits.inflight_bytes_max.checked_sub(proposed);
+    let near_from = left.map(|left| raft.raw.store().tail.first_within(left));
+    for (_, progress) in raft.raw.raft.mut_prs().iter_mut() {
+        let is_near = near_from.is_some_and(|first| progress.matched.saturating_add(1) >= first);
+        progress.ins.set_cap(if is_near { limits.inflight_max } else { full_messages });
+    }
+}
+
+/// Steps a message of a peer. The heartbeat response of a follower at its limit releases no entries.
+pub(super) fn step(raft: &mut RaftNode, message: Message) {
+    let follower = message.from;
+    let is_heartbeat = raft.is_leader() && message.get_msg_type() == MessageType::MsgHeartbeatResponse;
+    let at_limit =
+        raft.state().prs().get(follower).filter(|progress| {
+            is_heartbeat && progress.state == ProgressState::Replicate && progress.ins.full()
+        });
+    let Some(in_flight) = at_limit.map(|progress| progress.ins.count()) else { return raft.step(message) };
+    // With a free place, raft forgets no message in flight.
+    raft.raw.raft.adjust_max_inflight_msgs(follower, in_flight.saturating_add(1));
+    raft.raw.mut_store().withholds_entries = true;
+    raft.step(message);
+    raft.raw.mut_store().withholds_entries = false;
+    limit_followers(raft, 0);
+}
