@@ -49,6 +49,8 @@ pub(super) struct Now {
     pub(super) agreed: Option<TimestampMs>,
     /// The agreed time, or else that of this node.
     pub(super) wall: TimestampMs,
+    /// The start of a back-off.
+    pub(super) pause: TimestampMs,
 }
 
 impl Now {
@@ -57,7 +59,7 @@ impl Now {
     }
 
     fn after(self, ms: u64) -> TimestampMs {
-        if ms == 0 { TimestampMs::ZERO } else { TimestampMs(self.wall.get().saturating_add_unsigned(ms)) }
+        if ms == 0 { TimestampMs::ZERO } else { TimestampMs(self.pause.get().saturating_add_unsigned(ms)) }
     }
 }
 

@@ -415,6 +415,12 @@ impl NodeHandle {
         self.shared.time.of_append()
     }
 
+    /// The start of a pause that begins now and ends by [`Self::cluster_time`]. It is at most 1 s after that time.
+    #[must_use]
+    pub fn pause_time(&self) -> TimestampMs {
+        self.shared.time.of_pause()
+    }
+
     /// The median of the nodes' clocks. `None` before half of the nodes have told their time.
     #[must_use]
     pub fn cluster_time(&self) -> Option<TimestampMs> {

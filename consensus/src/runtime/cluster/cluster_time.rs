@@ -19,6 +19,13 @@ use tidelog_wire::ids::TimestampMs;
 /// No node has been asked yet.
 const UNKNOWN: i64 = i64::MIN;
 
+/// A clock that is ahead makes a pause longer by at most this many ms.
+const LAG_MS_MAX: i64 = 1_000;
+
+/// The time of a node when the monotonic clock here was zero, in ms. So it does not age while other answers are missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Reading(i64);
+
 /// The last agreed time.
 #[derive(Debug)]
 pub(in crate::runtime) struct ClusterTime {
@@ -44,17 +51,26 @@ impl ClusterTime {
         self.now().map_or(own, |now| now.max(own))
     }
 
-    /// Takes the `times` that some of the `nodes` have told.
-    pub(super) fn update(&self, times: Vec<TimestampMs>, nodes: usize) {
-        if let Some(now) = agreed(times, nodes) {
-            self.set(now);
-        }
+    /// When a pause begins that must not end early.
+    ///
+    /// The agreed time lags by the delay of the last answers, and steps forward with faster ones. So the own clock counts
+    /// if it is a little later.
+    pub(in crate::runtime) fn of_pause(&self) -> TimestampMs {
+        let own = self.clock.wall();
+        self.now().map_or(own, |now| own.clamp(now, TimestampMs(now.get().saturating_add(LAG_MS_MAX))))
     }
 
-    fn set(&self, now: TimestampMs) {
+    /// The reading of a clock that has just told its `time`.
+    pub(super) fn reading(&self, time: TimestampMs) -> Reading {
         // Both are rounded down, so the difference could be too large by 1 ms.
-        let at_zero = now.get().saturating_sub(self.since_zero()).saturating_sub(1);
-        self.at_zero.store(at_zero, Ordering::Relaxed);
+        Reading(time.get().saturating_sub(self.since_zero()).saturating_sub(1))
+    }
+
+    /// Takes the `readings` of some of the `nodes`.
+    pub(super) fn update(&self, readings: Vec<Reading>, nodes: usize) {
+        if let Some(Reading(at_zero)) = agreed(readings, nodes) {
+            self.at_zero.store(at_zero, Ordering::Relaxed);
+        }
     }
 
     fn since_zero(&self) -> i64 {
@@ -64,7 +80,7 @@ impl ClusterTime {
 
 /// The latest time that half of the clocks in `times` have reached. `None` if they are fewer than half of
 /// the `nodes`. Of two clocks, the lower one counts.
-fn agreed(mut times: Vec<TimestampMs>, nodes: usize) -> Option<TimestampMs> {
+fn agreed(mut times: Vec<Reading>, nodes: usize) -> Option<Reading> {
     if times.len().saturating_mul(2) < nodes {
         return None;
     }
@@ -92,10 +108,40 @@ mod tests {
         }
     }
 
+    fn cluster_time() -> (ClusterTime, impl Fn(u64, i64)) {
+        let clock = Arc::new(TestClock::default());
+        let shared: Arc<dyn Clock> = Arc::<TestClock>::clone(&clock);
+        (ClusterTime::new(shared), move |monotonic, wall| *clock.0.lock().unwrap() = (monotonic, wall))
+    }
+
+    /// Regression: a node waited 2 s for the time of a silent one, and then took the earlier answers for the present.
+    #[test]
+    fn a_missing_answer_does_not_put_the_time_back() {
+        let (time, set_clock) = cluster_time();
+        set_clock(100, 50_000);
+        let readings = vec![time.reading(TimestampMs(50_000)); 2];
+        set_clock(2_100, 52_000);
+        time.update(readings, 3);
+        assert_eq!(time.now(), Some(TimestampMs(51_999)));
+    }
+
+    /// Regression: on busy nodes, the back-off of a work queue began at an agreed time that lagged. The next answers were
+    /// faster, and a worker of confluent-kafka got its record too early.
+    #[test]
+    fn slow_answers_do_not_shorten_a_pause() {
+        let (time, set_clock) = cluster_time();
+        set_clock(100, 50_000);
+        time.update(vec![time.reading(TimestampMs(49_701))], 1);
+        for (own, begins) in [(50_000, 50_000), (5, 49_700), (900_000, 50_700)] {
+            set_clock(100, own);
+            assert_eq!(time.of_pause(), TimestampMs(begins));
+        }
+    }
+
     #[test]
     fn one_wrong_clock_does_not_count() {
         let agreed = |times: &[i64], nodes| {
-            agreed(times.iter().copied().map(TimestampMs).collect(), nodes).map(TimestampMs::get)
+            agreed(times.iter().copied().map(Reading).collect(), nodes).map(|agreed| agreed.0)
         };
         assert_eq!(agreed(&[7], 1), Some(7));
         assert_eq!(agreed(&[7, 900], 2), Some(7));
@@ -110,15 +156,13 @@ mod tests {
     /// removed them seconds after their acknowledgement.
     #[test]
     fn a_leader_whose_clock_is_behind_appends_no_old_records() {
-        let clock = Arc::new(TestClock::default());
-        let shared: Arc<dyn Clock> = Arc::<TestClock>::clone(&clock);
-        let time = ClusterTime::new(shared);
-        *clock.0.lock().unwrap() = (100, 5);
+        let (time, set_clock) = cluster_time();
+        set_clock(100, 5);
         assert_eq!((time.now(), time.of_append()), (None, TimestampMs(5)));
-        time.set(TimestampMs(900_000));
-        *clock.0.lock().unwrap() = (350, 255);
+        time.update(vec![time.reading(TimestampMs(900_000))], 1);
+        set_clock(350, 255);
         assert_eq!(time.of_append(), TimestampMs(900_249), "the time continues without an answer");
-        *clock.0.lock().unwrap() = (350, 950_000);
+        set_clock(350, 950_000);
         assert_eq!(time.of_append(), TimestampMs(950_000), "its own time is later");
         assert_eq!(time.now(), Some(TimestampMs(900_249)), "and no record expires earlier");
     }

@@ -37,15 +37,16 @@ impl NodeHandle {
         }
         let question = |other: NodeId| {
             let node = self.clone();
-            self.shared
-                .executor
-                .start(async move { node.ask::<TimestampMs>(other, Question::Time, ANSWER_MAX).await })
+            self.shared.executor.start(async move {
+                let told = node.ask::<TimestampMs>(other, Question::Time, ANSWER_MAX).await;
+                told.map(|time| node.shared.time.reading(time))
+            })
         };
         let asked: Vec<_> = members.iter().filter(|id| **id != here).map(|id| question(*id)).collect();
-        let mut times = vec![self.clock().wall()];
+        let mut readings = vec![self.shared.time.reading(self.clock().wall())];
         for answer in asked {
-            times.extend(answer.await.ok().flatten());
+            readings.extend(answer.await.ok().flatten());
         }
-        self.shared.time.update(times, members.len());
+        self.shared.time.update(readings, members.len());
     }
 }
