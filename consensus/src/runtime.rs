@@ -79,7 +79,7 @@ mod tests;
 mod threads;
 
 pub(crate) use archive_link::{ArchiveLink, BackupRequest};
-pub use cluster::confirmation::Confirmation;
+pub use cluster::confirmation::{ApplyHangs, Confirmation};
 pub use cluster::lost_replicas::succession;
 pub use cluster::member_state::{BrokerService, Readiness};
 pub use cluster::membership::directory;

@@ -138,6 +138,7 @@ impl Broker {
         let groups = handle.map(runtime::NodeHandle::group_status).unwrap_or_default();
         let waiting_for_leader: Vec<_> =
             groups.iter().filter(|status| status.leader.is_none()).map(|status| status.group).collect();
+        let hangs = handle.and_then(runtime::NodeHandle::apply_hangs);
         let waiting_for: Vec<_> = found.replicas.iter().filter_map(waiting).collect();
         let stage = if self.is_stopping() {
             Stage::Stopping
@@ -160,7 +161,7 @@ impl Broker {
             replicas_ready: found.replicas.len() - waiting_for.len(),
             waiting_for: waiting_for.into_iter().take(WAITING_MAX).collect(),
             snapshot_bytes: fetched.get().saturating_add(reused.get()),
-            halted: groups.iter().filter_map(|status| halted(status)).collect(),
+            halted: groups.iter().filter_map(|status| halted(status, hangs)).collect(),
             registered: found.registered,
             unregistered_because: handle
                 .and_then(|handle| handle.unknown_because())
@@ -190,7 +191,7 @@ fn lag(status: &GroupStatus) -> u64 {
     status.committed.get().saturating_sub(status.applied.get())
 }
 
-fn halted(status: &GroupStatus) -> Option<HaltedReplica> {
-    let reason = status.halted.as_ref()?.to_string();
+fn halted(status: &GroupStatus, hangs: Option<runtime::ApplyHangs>) -> Option<HaltedReplica> {
+    let reason = status.halted.as_ref().map(ToString::to_string).or_else(|| Some(hangs?.to_string()))?;
     Some(HaltedReplica { group: status.group, replica: status.replica, reason })
 }

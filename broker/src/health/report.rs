@@ -11,7 +11,7 @@ use tidelog_consensus::apply::{
 };
 use tidelog_consensus::core::{GroupStatus, HaltReason, PeerStatus};
 use tidelog_consensus::entry::events::quoted;
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_consensus::runtime::{ApplyHangs, NodeHandle};
 use tidelog_tls::HostCredentials;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 use tidelog_wire::lengths::wide;
@@ -42,7 +42,7 @@ const RAFT_VOLUME_FREE_BYTES_MIN: u64 = 256 << 20;
 impl Broker {
     pub(super) fn report(&self, handle: &NodeHandle) -> NodeReport {
         let (node, connected, statuses) = (self.node(), handle.connected(), handle.group_status());
-        let absences = handle.absences().into_iter();
+        let (absences, hangs) = (handle.absences().into_iter(), handle.apply_hangs());
         let led: Vec<GroupId> = statuses.iter().filter(|one| one.serves).map(|one| one.group).collect();
         NodeReport {
             node,
@@ -52,7 +52,7 @@ impl Broker {
             absent_ms: absences
                 .map(|(node, time)| (node, time.as_millis().try_into().unwrap_or(0)))
                 .collect(),
-            replicas: statuses.iter().map(|status| replica(status, &connected)).collect(),
+            replicas: statuses.iter().map(|status| replica(status, &connected, hangs)).collect(),
             connected: connected.into_iter().filter(|other| *other != node).collect(),
             damaged: ranges_of(handle.readers().damaged_logs(), |log| Some(handle.reader(log)?.damage())),
             unreadable: ranges_of(handle.readers().refused_logs(), |log| {
@@ -175,15 +175,17 @@ fn in_use(what: String, (used, max): (u64, u64), task: &str) -> LimitUse {
     LimitUse { what, used, max, next: NextStep::Person { task: task.to_owned() } }
 }
 
-fn replica(status: &GroupStatus, connected: &BTreeSet<NodeId>) -> ReplicaReport {
+fn replica(status: &GroupStatus, connected: &BTreeSet<NodeId>, hangs: Option<ApplyHangs>) -> ReplicaReport {
     // The clock of a hibernated group stands still, so its peers look active after their connection has ended.
     let is_heard = |peer: &PeerStatus| !peer.learner && peer.active && connected.contains(&peer.node);
     let heard = || status.peers.iter().filter(|peer| is_heard(peer));
     let has_majority = |voters: &[_]| {
         voters.is_empty() || heard().filter(|peer| voters.contains(&peer.replica)).count() * 2 > voters.len()
     };
-    let serves =
-        status.serves && has_majority(&status.members.voters) && has_majority(&status.members.outgoing);
+    let serves = status.serves
+        && hangs.is_none()
+        && has_majority(&status.members.voters)
+        && has_majority(&status.members.outgoing);
     let nodes = |wanted: &dyn Fn(&PeerStatus) -> bool| {
         let peers = status.peers.iter().filter(|peer| serves && wanted(peer));
         peers.map(|peer| peer.node).collect::<BTreeSet<_>>().into_iter().collect()
@@ -198,7 +200,7 @@ fn replica(status: &GroupStatus, connected: &BTreeSet<NodeId>) -> ReplicaReport 
         term: status.term,
         voters: nodes(&|peer| !peer.learner),
         in_sync: nodes(&|peer| is_heard(peer) && has_all(peer)),
-        halted: status.halted.as_ref().map(ToString::to_string),
+        halted: status.halted.as_ref().map(ToString::to_string).or_else(|| Some(hangs?.to_string())),
         lost_state: status.halted.as_ref().is_some_and(HaltReason::lost_state),
     }
 }

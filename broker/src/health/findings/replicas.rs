@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{
-    Finding, FindingKind, GroupHealth, GroupState, Level, NextStep, NodeReport, Presence,
+    Finding, FindingKind, GroupHealth, GroupState, Level, NextStep, NodeReport, Presence, ReplicaReport,
 };
 
 use super::draft::{LISTED_MAX, counted, finding, named, person, wait};
@@ -91,6 +91,7 @@ enum Missing {
     /// Its data directory was replaced, or its replica has lost entries or votes.
     LostState,
     Halted,
+    ApplyHangs,
     Behind,
 }
 
@@ -100,6 +101,7 @@ impl std::fmt::Display for Missing {
             Self::NoReport => "does not answer",
             Self::LostState => "has lost its replica",
             Self::Halted => "has a halted replica",
+            Self::ApplyHangs => "applies nothing",
             Self::Behind => "lacks records",
         })
     }
@@ -119,6 +121,8 @@ fn missing(survey: &Survey<'_>, group: &GroupHealth) -> Vec<(NodeId, Missing)> {
             Some(Missing::LostState)
         } else if !survey.reports.contains_key(&node) {
             Some(Missing::NoReport)
+        } else if replica.is_some_and(apply_hangs) {
+            Some(Missing::ApplyHangs)
         } else if replica.is_some_and(|replica| replica.halted.is_some()) {
             Some(Missing::Halted)
         } else {
@@ -144,9 +148,16 @@ fn way_back(survey: &Survey<'_>, groups: &[&GroupHealth]) -> NextStep {
         )
     } else if lacks_majority(&[Missing::LostState, Missing::NoReport, Missing::Halted]) {
         wait("the missing nodes run again. If their disks are lost, see docs/operations/lost-quorum.md")
+    } else if lacks_majority(&[Missing::LostState, Missing::NoReport, Missing::Halted, Missing::ApplyHangs]) {
+        wait("the nodes apply entries again. Check their disks")
     } else {
         wait("the voters have elected a leader, which takes about a second if they reach each other")
     }
+}
+
+/// Such a replica still votes, and continues by itself.
+fn apply_hangs(replica: &ReplicaReport) -> bool {
+    replica.halted.as_ref().is_some_and(|reason| reason.starts_with("E1274"))
 }
 
 fn halted(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
@@ -155,7 +166,10 @@ fn halted(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
     let halted: Vec<_> = needed.filter(|replica| replica.halted.is_some()).collect();
     let groups: BTreeSet<GroupId> = halted.iter().map(|replica| replica.group).collect();
     let node = report.node;
-    let next = if !halted.iter().all(|replica| replica.lost_state) {
+    let only_hangs = halted.iter().all(|replica| apply_hangs(replica));
+    let next = if only_hangs {
+        person(format!("Check the disk of node {node}. It continues by itself once the disk has finished."))
+    } else if !halted.iter().all(|replica| replica.lost_state) {
         person(format!(
             "Remove the cause that the error names, then restart node {node}. Keep its data directory."
         ))
@@ -166,8 +180,16 @@ fn halted(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
             "its group has a leader again. Keep the data directory: it may have the only copy of some records",
         )
     };
-    let summary = format!("node {node} has stopped its replica of {}", named("raft group", &groups));
-    let risk = "The replica neither votes nor takes records, so its group has one copy less.";
+    let (summary, risk) = match only_hangs {
+        true => (
+            format!("node {node} applies nothing"),
+            "No record is lost. Its replicas acknowledge no records.",
+        ),
+        false => (
+            format!("node {node} has stopped its replica of {}", named("raft group", &groups)),
+            "The replica neither votes nor takes records, so its group has one copy less.",
+        ),
+    };
     (!halted.is_empty()).then(|| Finding {
         nodes: vec![node],
         affected: survey.affected(&survey.logs_on(&groups)),

@@ -12,11 +12,13 @@
 //! A node confirms nothing before the catalogue lists its current start. The only node of a cluster
 //! needs no confirmation after that, because no other node can change its catalogue.
 //!
-//! Not here: the transfer of leadership (`super::membership`), what nodes know of each other
-//! (`super::peer_views`), and what clients notice (the front-ends).
+//! A node whose apply hangs is cut off too, also while its catalogue is current. It can acknowledge nothing.
+//!
+//! A node that is cut off transfers its leadership from this task, because the membership task may wait for apply.
+//!
+//! Not here: what nodes know of each other (`super::peer_views`), and what clients notice (the front-ends).
 
 use std::collections::VecDeque;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tidelog_wire::ids::{GroupId, RaftIndex};
@@ -25,6 +27,7 @@ use super::member_state::RECENT;
 use super::question::Question;
 use crate::apply::Catalogue;
 use crate::apply::catalogue::node_state::NodeState;
+use crate::core::{Input, Role};
 use crate::runtime::handle::NodeHandle;
 
 /// A confirmation expires after this time. It is ten times as long as an election may take.
@@ -52,7 +55,22 @@ pub enum Confirmation {
     Missing,
 }
 
+/// Apply has not finished one step for as long as a confirmation is valid.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "E1274 this node has applied nothing for {} s, so it acknowledges no records: check the disk of its data directory",
+    .0.as_secs()
+)]
+pub struct ApplyHangs(Duration);
+
 impl NodeHandle {
+    /// Whether apply hangs now. The node continues by itself once that ends.
+    #[must_use]
+    pub fn apply_hangs(&self) -> Option<ApplyHangs> {
+        let pause = self.shared.published.apply_pause(self.shared.clock.now());
+        (pause >= VALID).then_some(ApplyHangs(pause))
+    }
+
     /// How far this node can rely on its catalogue now. Call it before [`NodeHandle::catalogue`].
     #[must_use]
     pub fn confirmation(&self) -> Confirmation {
@@ -89,8 +107,8 @@ impl NodeHandle {
     }
 
     fn confirmation_age(&self) -> Option<Duration> {
-        let at = self.shared.confirmed.at()?;
-        Some(self.shared.clock.now().saturating_sub(at))
+        let age = self.shared.clock.now().saturating_sub(self.shared.confirmed.at()?);
+        Some(self.apply_hangs().map_or(age, |ApplyHangs(pause)| pause.max(age)))
     }
 
     fn note_confirmation(&self, at: Duration) {
@@ -157,6 +175,7 @@ impl NodeHandle {
         // Indexes that are not applied yet, with the times of their questions. On a busy node, apply
         // may always be a few questions behind.
         let mut awaited: VecDeque<(Duration, RaftIndex)> = VecDeque::new();
+        let mut is_reported = false;
         loop {
             let asked = clock.now();
             awaited.retain(|(at, _)| asked.saturating_sub(*at) < VALID);
@@ -168,30 +187,45 @@ impl NodeHandle {
             while let Some((at, _)) = awaited.pop_front_if(|(_, index)| *index <= applied) {
                 self.note_confirmation(at);
             }
-            self.report_confirmation(started);
+            if self.report_confirmation(started, &mut is_reported) {
+                self.give_up_leadership();
+            }
             let is_new = self.shared.confirmed.at().is_none() && asked.saturating_sub(started) < VALID;
             executor.sleep(if is_new { PAUSE } else { INTERVAL }).await;
         }
     }
 
-    /// Updates the metric, and decides whether the node gives up its leadership. A node that has just
-    /// started keeps it.
-    fn report_confirmation(&self, started: Duration) {
+    /// Updates the metric, and logs when the node stops or resumes its service. Returns whether it is cut off. A node that
+    /// has just started is not.
+    fn report_confirmation(&self, started: Duration, is_reported: &mut bool) -> bool {
         let age = self.confirmation_age().unwrap_or_else(|| self.clock().now().saturating_sub(started));
         let age = if self.is_only_node() { Duration::ZERO } else { age };
         self.shared.metrics.catalogue_age_s.set(age.as_secs());
-        let is_cut_off = age >= VALID;
-        match (self.shared.confirmed.gives_up_leadership.swap(is_cut_off, Ordering::Relaxed), is_cut_off) {
-            (false, true) => tracing::warn!(
+        let (is_cut_off, hangs) = (age >= VALID, self.apply_hangs());
+        let was_reported = std::mem::replace(is_reported, is_cut_off || hangs.is_some());
+        match (was_reported, *is_reported, hangs) {
+            (false, true, Some(hangs)) => tracing::error!("{hangs}"),
+            (false, true, None) => tracing::warn!(
                 "E1273 this node is cut off: it could not confirm its catalogue for {} s, so it transfers its \
                  leadership and serves only native administrators: start a majority of the nodes, and check \
                  the network between them",
                 age.as_secs()
             ),
-            (true, false) => {
+            (true, false, _) => {
                 tracing::info!("this node has confirmed its catalogue, and serves clients again");
             }
-            (false, false) | (true, true) => {}
+            (false, false, _) | (true, true, _) => {}
+        }
+        is_cut_off
+    }
+
+    /// Includes the groups that it does not serve yet. If apply hangs, it never will.
+    fn give_up_leadership(&self) {
+        for status in self.group_status().iter().filter(|status| status.role == Role::Leader) {
+            if let (group, Some(to)) = (status.group, self.serving_successor(status)) {
+                tracing::warn!(%group, %to, "this node is cut off: transferring leadership");
+                self.push_input(Input::TransferLeader { group, to: Some(to) });
+            }
         }
     }
 }

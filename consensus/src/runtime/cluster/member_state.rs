@@ -4,7 +4,7 @@
 //! Not here: how the node finds that out (`super::confirmation`, `super::peer_views`, `super::readiness`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -30,8 +30,6 @@ pub type BrokerService = dyn Fn(Bytes) -> Later<'static, Bytes> + Send + Sync;
 pub(in crate::runtime) struct Confirmed {
     /// Its time on the node's clock in microseconds, plus one. 0 before the first one.
     at: AtomicU64,
-    /// Whether the node has run without a confirmation for so long that it is cut off.
-    pub(super) gives_up_leadership: AtomicBool,
 }
 
 impl Confirmed {
@@ -43,10 +41,6 @@ impl Confirmed {
     pub(super) fn raise(&self, at: Duration) {
         let micros = u64::try_from(at.as_micros()).unwrap_or(u64::MAX);
         self.at.fetch_max(micros.saturating_add(1), Ordering::AcqRel);
-    }
-
-    pub(super) fn gives_up_leadership(&self) -> bool {
-        self.gives_up_leadership.load(Ordering::Relaxed)
     }
 }
 

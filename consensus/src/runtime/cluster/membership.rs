@@ -7,10 +7,10 @@
 //! 3. It restarts replicas that a disk error has halted (`crate::runtime::replicas::resuming`),
 //!    requests a replacement for those that have lost state (`super::lost_replicas`), and repairs
 //!    damaged segments (`crate::runtime::replicas::repair`).
-//! 4. For each group that this node leads, it takes the next step. If this node is cut off
-//!    (`super::confirmation`) or its disk is full (`crate::runtime::full_disks`), it transfers the
-//!    leadership. Otherwise it changes members or sends a report. At last it transfers the
-//!    leadership to the preferred leader, once that node has served and kept up for a while.
+//! 4. For each group that this node leads, it takes the next step. If its disk is full
+//!    (`crate::runtime::full_disks`), it transfers the leadership. Otherwise it changes members or
+//!    sends a report. At last it transfers the leadership to the preferred leader, once that node has
+//!    served and kept up for a while.
 //! 5. If this node leads the meta group, it proposes the next changes of the intent.
 //!
 //! Every step can be repeated, and is repeated until it has an effect. So the task stores no
@@ -321,9 +321,9 @@ impl Membership {
         let (mut handed, mut preferred) = (0, None);
         for status in statuses.iter().filter(|status| status.role == Role::Leader && status.serves) {
             let group = status.group;
-            if let Some((to, why)) = self.must_hand_over(status) {
+            if let Some(to) = self.node.shared.full_disks.transfer_target(status) {
                 if self.take_step(status, &Step::HandOver(to)) {
-                    tracing::warn!(%group, %to, "{why}: transferring leadership");
+                    tracing::warn!(%group, %to, "the disk of this node is full: transferring leadership");
                     self.node.push_input(Input::TransferLeader { group, to: Some(to) });
                 }
                 continue;
@@ -348,13 +348,6 @@ impl Membership {
                 }
             }
         }
-    }
-
-    /// The node that must lead the group because this one cannot serve its clients, and the reason.
-    fn must_hand_over(&self, status: &GroupStatus) -> Option<(NodeId, &'static str)> {
-        let cut_off = self.node.serving_successor(status).map(|to| (to, "this node is cut off"));
-        let full = || self.node.shared.full_disks.transfer_target(status);
-        cut_off.or_else(|| full().map(|to| (to, "the disk of this node is full")))
     }
 
     /// Whether another node should lead the group. Transfers the leadership once that node has kept

@@ -78,9 +78,6 @@ impl NodeHandle {
     /// voter that serves, a transfer would gain nothing.
     pub(super) fn serving_successor(&self, status: &GroupStatus) -> Option<NodeId> {
         let shared = &self.shared;
-        if !shared.confirmed.gives_up_leadership() {
-            return None;
-        }
         let able = status.peers.iter().filter(|peer| peer.active && peer.caught_up && !peer.learner);
         able.map(|peer| peer.node)
             .find(|node| shared.peer_views.serves(*node) == Some(true) && !shared.full_disks.is_full(*node))

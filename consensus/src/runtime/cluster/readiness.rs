@@ -112,7 +112,9 @@ impl NodeHandle {
         let complete = !replicas.is_empty() && replicas.iter().all(|replica| replica.missing.is_none());
         // A client that connects after this answer must not find a node that is cut off.
         let serves = async {
-            self.confirmation() != Confirmation::Missing || self.confirm_catalogue(CATCH_UP_MAX).await
+            self.apply_hangs().is_none()
+                && (self.confirmation() != Confirmation::Missing
+                    || self.confirm_catalogue(CATCH_UP_MAX).await)
         };
         Readiness {
             ready: complete && registered && serves.await && !self.shared.published.is_stopping(),

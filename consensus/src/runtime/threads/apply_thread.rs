@@ -185,6 +185,7 @@ impl Worker<ApplyInput> for ApplyThread {
         let begun = self.clock.now();
         let round = inputs.iter().any(|input| matches!(input, ApplyInput::Round));
         for input in inputs.drain(..) {
+            self.published.set_apply_began(self.clock.now());
             self.take(input);
         }
         let slow = self.clock.now().saturating_sub(begun) >= SLOW;

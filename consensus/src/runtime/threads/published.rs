@@ -7,7 +7,9 @@
 //! Not here: what the published values mean (`crate::core`, `crate::apply`).
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex};
 use tokio::sync::watch;
@@ -26,6 +28,8 @@ pub(in crate::runtime) struct Published {
     /// The number of the newest event in the catalogue.
     pub(in crate::runtime) last_event: watch::Sender<u64>,
     applied: Mutex<BTreeMap<GroupId, watch::Sender<RaftIndex>>>,
+    /// When apply began its last input, in milliseconds of the node's clock. `u64::MAX` before the first one.
+    apply_began_ms: AtomicU64,
     /// True once the node begins to stop.
     pub(in crate::runtime) stopping: watch::Sender<bool>,
     /// Why the catalogue does not list this start of the node yet.
@@ -40,6 +44,7 @@ impl Published {
             last_event: watch::Sender::new(catalogue.last_event()),
             catalogue: watch::Sender::new(catalogue),
             applied: Mutex::default(),
+            apply_began_ms: AtomicU64::new(u64::MAX),
             stopping: watch::Sender::new(false),
             unknown: watch::Sender::new(None),
         };
@@ -102,6 +107,16 @@ impl Published {
     /// Publishes the index up to which the group is applied here. Adds the group if it is new.
     pub(in crate::runtime) fn set_applied(&self, group: GroupId, index: RaftIndex) {
         self.applied().entry(group).or_default().send_replace(index);
+    }
+
+    /// Publishes that apply begins an input `now`. Without work, it gets one for each of its rounds.
+    pub(super) fn set_apply_began(&self, now: Duration) {
+        self.apply_began_ms.store(u64::try_from(now.as_millis()).unwrap_or(u64::MAX), Ordering::Relaxed);
+    }
+
+    /// For how long apply has begun no input.
+    pub(in crate::runtime) fn apply_pause(&self, now: Duration) -> Duration {
+        now.saturating_sub(Duration::from_millis(self.apply_began_ms.load(Ordering::Relaxed)))
     }
 
     /// Removes the group. This ends all watches of its applied index.

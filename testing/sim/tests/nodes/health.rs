@@ -48,6 +48,40 @@ fn the_verdict_follows_the_deaths_of_nodes_also_without_a_majority() {
     });
 }
 
+/// Regression: the apply thread of a leader hung while the catalogue did not change. Its partition took no records, and the
+/// verdict stayed healthy. A node that got its group back during the hang never gave it up again.
+#[test]
+fn a_leader_whose_apply_hangs_is_named_and_replaced() {
+    use FindingKind::{NodeCutOff, ReplicaHalted, UnderReplicated};
+    for (seed, is_elected_later) in [(4, false), (5, true)] {
+        Cluster::new(seed).play(async |cluster| {
+            let group = cluster.begin_settled().await;
+            let (log, _) = cluster.node(0).catalogue().channel("orders").unwrap().logs().next().unwrap();
+            let process = cluster.nodes[1].running.as_ref().unwrap().process.number;
+            cluster.processes.hang(process, "apply", 40_000_000);
+            if is_elected_later {
+                cluster.node(1).transfer(group, Some(NodeId(2)), PATIENCE).await.unwrap();
+                cluster
+                    .wait("it leads again, but does not serve", |cluster| {
+                        let status = cluster.node(1).status(group).unwrap();
+                        status.leader == Some(NodeId(1)) && !status.serves
+                    })
+                    .await;
+            }
+            cluster.pause(Duration::from_secs(13)).await;
+            assert!(cluster.node(0).leader(group).is_some_and(|leader| leader != NodeId(1)));
+            cluster.append(group, log, 3).await;
+            let health = cluster.verdict(0, &[NodeCutOff, UnderReplicated, ReplicaHalted]).await;
+            assert!(health.findings[2].evidence[0].starts_with("E1274"), "{:?}", health.findings);
+            assert_eq!(health.findings[2].summary, "node 1 applies nothing");
+            assert!(!cluster.node(1).readiness().await.ready);
+
+            cluster.pause(Duration::from_secs(27)).await;
+            cluster.verdict(0, &[]).await;
+        });
+    }
+}
+
 /// Node 2 cannot reach the leader of the data group. That group is served all the same, and node 1 is not down.
 #[test]
 fn a_node_behind_a_dead_link_reports_through_a_peer() {
