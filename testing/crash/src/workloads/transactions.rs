@@ -69,7 +69,8 @@ fn command(index: u64) -> Result<Command> {
 
 /// Opens the machine, and applies the entries from its checkpoint up to `last`.
 fn start(storage: &Arc<dyn Storage>, last: u64) -> Result<Machines> {
-    let options = Options { reserve_bytes: 0, ..Options::new(TIME) };
+    // One thread recovers both logs, so that each run has the same order of operations.
+    let options = Options { reserve_bytes: 0, open_threads: 1, ..Options::new(TIME) };
     let engine = Engine::open(Arc::clone(storage), data(), options).map_err(Broken::by("open the engine"))?;
     if engine.load_checkpoint(GROUP).map_err(Broken::by("load the checkpoint"))?.is_none() {
         let genesis = genesis_checkpoint(GROUP, &[NodeId(0)], &[GROUP]);
