@@ -48,7 +48,9 @@ class Driver:
         finally:
             watch.cancel()
         if not line:
-            raise ClientError(f"`{name}` ended the client, or took more than {self.seconds_max} s")
+            status = self.process.wait()
+            is_late = status == -signal.SIGKILL
+            raise ClientError(f"`{name}` " + (f"took more than {self.seconds_max} s" if is_late else f"ended the client with {status}"))
         answer = json.loads(line)
         if "error" in answer:
             raise ClientError(f"`{name}`: {answer['error']}")
