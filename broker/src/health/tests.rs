@@ -146,6 +146,31 @@ fn a_node_without_a_report_is_never_taken_for_healthy() {
     assert_eq!(world.judge().0.loss_budget, budget(Some(0), Some(1)));
 }
 
+/// Regression: while the apply of an only node hung, the verdict said that nodes refuse clients. That node keeps them.
+#[test]
+fn the_only_node_is_not_said_to_refuse_clients_while_its_apply_hangs() {
+    let mut world = World::new(None);
+    let hung = ReplicaReport {
+        voters: Vec::new(),
+        in_sync: Vec::new(),
+        halted: Some("E1274 this node has applied nothing".to_owned()),
+        ..world.node(0).replicas[0].clone()
+    };
+    world.node(0).replicas = vec![hung];
+    assert!(world.judge().0.findings[0].summary.contains("nodes refuse clients"));
+
+    world.catalogue = Catalogue::genesis(&[], &[NodeId(0)]);
+    world.catalogue.apply(MetaCommand::RegisterNode(record(NodeId(0), 1)));
+    world.reports.retain(|node, _| *node == NodeId(0));
+    let (health, _) = world.judge();
+    let summaries: Vec<_> = health.findings.iter().map(|finding| finding.summary.as_str()).collect();
+    assert_eq!(
+        summaries,
+        ["the meta group has no leader, so nothing can be changed", "node 0 applies nothing"]
+    );
+    assert_eq!(health.level, Level::Unavailable);
+}
+
 /// Regression: a node with the only replica of a partition joined with an empty disk, and all tools said "ready".
 #[test]
 fn the_lost_disk_of_an_only_replica_is_a_loss_and_names_its_partitions() {

@@ -6,6 +6,7 @@
 //!   error of one log ends the wait.
 //! - The logs are read in the order of the request. The caller changes that order from fetch to
 //!   fetch, so that no log starves behind a busy one.
+//! - The caller's thread never waits for the disk. It reads only a few new batches that the page cache has.
 //! - A request may name thousands of idle logs. So the permission is checked once for the logs of a
 //!   channel, and the leader once for each group.
 //!
@@ -29,7 +30,7 @@ use tidelog_consensus::core::ProposeError;
 #[cfg(feature = "defects")]
 use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::runtime::NodeHandle;
-use tidelog_engine::log::{LogReader, ReadError};
+use tidelog_engine::log::{LogReader, ReadBatches, ReadError};
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Generation, GroupId, LogId, Offset};
@@ -48,6 +49,8 @@ pub const RESPONSE_BYTES_OWN: usize = (1 << 20) + (4 << 10);
 pub(super) const CACHE_WAIT: Duration = Duration::from_millis(100);
 /// Longest search for the outcomes of old transactions in one fetch. The next fetch continues it.
 const SEARCH_MAX: Duration = Duration::from_secs(2);
+/// Most logs that a fetch reads on the caller's thread.
+const CACHED_LOGS_MAX: usize = 16;
 
 /// What a fetch has read from one log.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -426,17 +429,29 @@ impl Broker {
         if gathering.bytes_max > bytes && !has_at_once(budget, gathering.bytes_max) {
             gathering.bytes_max = bytes;
         }
-        let (count, bytes_max) = (gathering.parts.len(), gathering.bytes_max);
-        // One task reads all logs, because a change of the thread costs more than a small read.
-        let read =
-            self.shared.effects.blocking(async move { gathering.read() }).await.unwrap_or_else(|error| {
-                let lost = || Err(BrokerError::NotReady { what: format!("a thread for reading ({error})") });
-                let parts = std::iter::repeat_with(lost).take(count).collect();
-                Gathering { parts, bytes: 0, bytes_max, full: true }
-            });
+        let read = self.read_local(gathering).await;
         budget.shrink(read.bytes.max(bytes));
         self.read_archived(read, deadline, |wanted| if has_at_once(budget, wanted) { wanted } else { bytes })
             .await
+    }
+
+    /// Reads the segments. A change of the thread costs more than a small read. So this thread takes the newest batches of a
+    /// few logs from the page cache, and one task reads all the rest.
+    async fn read_local(&self, mut gathering: Gathering) -> Gathering {
+        let (count, bytes_max) = (gathering.parts.len(), gathering.bytes_max);
+        if count <= CACHED_LOGS_MAX && gathering.read(|log, from, bytes| log.read_cached(from, bytes).map(Ok))
+        {
+            return gathering;
+        }
+        let reading = async move {
+            gathering.read(|log, from, bytes| Some(log.read(from, bytes)));
+            gathering
+        };
+        self.shared.effects.blocking(reading).await.unwrap_or_else(|error| {
+            let lost = || Err(BrokerError::NotReady { what: format!("a thread for reading ({error})") });
+            let parts = std::iter::repeat_with(lost).take(count).collect();
+            Gathering { parts, bytes: 0, bytes_max, full: true }
+        })
     }
 }
 
@@ -513,7 +528,11 @@ impl Gathering {
         advanced(self.parts.iter().flatten().filter(|part| !part.is_archived()))
     }
 
-    fn read(mut self) -> Self {
+    /// Continues each log with `read`. Returns `false` at the first one for which that has no result.
+    fn read(
+        &mut self,
+        read: impl Fn(&LogReader, Offset, usize) -> Option<Result<ReadBatches, ReadError>>,
+    ) -> bool {
         for slot in &mut self.parts {
             let Ok(part) = slot else { continue };
             let left = part.bytes_left.min(self.bytes_max.saturating_sub(self.bytes));
@@ -521,7 +540,9 @@ impl Gathering {
                 self.full |= part.is_behind();
                 continue;
             }
-            match part.read(left, self.bytes == 0) {
+            let was_behind = part.is_behind();
+            let Some(read) = read(&part.visible, part.next, left) else { return false };
+            match part.accept(read, was_behind, left, self.bytes == 0) {
                 Ok((read, fits)) => {
                     self.bytes += read;
                     self.full |= !fits;
@@ -531,7 +552,7 @@ impl Gathering {
                 Err(error) => *slot = Err(error),
             }
         }
-        self
+        true
     }
 }
 
@@ -558,11 +579,17 @@ impl Part {
         self.next < self.visible.end()
     }
 
-    /// Reads at most `left` bytes, or one larger batch if it is the `first` of the response.
+    /// Takes at most `left` bytes of a read, or one larger batch if it is the `first` of the response.
     /// Returns the number of bytes, and whether everything fitted.
-    fn read(&mut self, left: usize, first: bool) -> Result<(usize, bool), BrokerError> {
-        let (log, was_behind) = (self.log, self.is_behind());
-        let read = match self.visible.read(self.next, left) {
+    fn accept(
+        &mut self,
+        read: Result<ReadBatches, ReadError>,
+        was_behind: bool,
+        left: usize,
+        first: bool,
+    ) -> Result<(usize, bool), BrokerError> {
+        let log = self.log;
+        let read = match read {
             // The rest of the log has no records any more.
             Ok(read) if read.batches.is_empty() && read.next > self.next => {
                 (self.next, self.gap_to) = (read.next, read.next);

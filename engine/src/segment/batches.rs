@@ -70,7 +70,7 @@ pub(crate) fn read_batches(
 
 /// Takes verified batches from `bytes`, which were read at `position`, until the limit, the budget
 /// or the bytes end.
-fn take_batches(bytes: &Bytes, position: Position, tag: LogTag, span: Span) -> Taken {
+pub(crate) fn take_batches(bytes: &Bytes, position: Position, tag: LogTag, span: Span) -> Taken {
     let Span { from, limit, max_bytes } = span;
     let mut taken = Taken { batches: Vec::new(), next: None, position, faulty: false, longer: None };
     let mut at = 0;

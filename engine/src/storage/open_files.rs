@@ -88,6 +88,11 @@ impl OpenFiles {
         Ok(open)
     }
 
+    /// The file, if this session of the log has it open.
+    pub(crate) fn get(&self, (log, base): SegmentKey, session: u64) -> Option<Arc<OpenSegment>> {
+        self.hit((log, base, session))
+    }
+
     fn changes(&self) -> u64 {
         self.lru.lock().unwrap_or_else(PoisonError::into_inner).changes
     }

@@ -15,7 +15,7 @@
 
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::{self, ErrorKind, IoSlice};
+use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
 use std::os::unix::fs::{DirBuilderExt as _, FileExt, MetadataExt, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::thread;
@@ -23,6 +23,7 @@ use std::time::Duration;
 
 use rustix::buffer::spare_capacity;
 use rustix::fs::{Advice, FlockOperation};
+use rustix::io::ReadWriteFlags;
 use rustix::process::{Resource, getrlimit};
 
 use super::{
@@ -183,6 +184,13 @@ impl File for OsFile {
         // The allocator may have returned a larger buffer than requested.
         bytes.truncate(len);
         Ok(bytes)
+    }
+
+    fn read_cached(&self, position: Position, len: usize) -> Option<Vec<u8>> {
+        let mut bytes = vec![0; len];
+        let into = &mut [IoSliceMut::new(&mut bytes)];
+        let read = rustix::io::preadv2(&self.file, into, position.get(), ReadWriteFlags::NOWAIT);
+        (read == Ok(len)).then_some(bytes)
     }
 
     fn write_at(&self, position: Position, parts: &[&[u8]]) -> io::Result<()> {

@@ -51,6 +51,9 @@ fn a_read_beyond_the_end_fails_as_unexpected_eof() {
         file.write_at(Position(0), &[b"abc"]).unwrap();
         let error = file.read_at(Position(1), &mut [0; 3]).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::UnexpectedEof);
+        assert_eq!(file.read_cached(Position(1), 3), None);
+        // Some file systems cannot read without waiting.
+        assert!(file.read_cached(Position(1), 2).is_none_or(|bytes| bytes == b"bc"));
     });
 }
 

@@ -126,7 +126,8 @@ pub(super) async fn begin(
             response.throttle_time_ms = throttling::settle(&client.meter, &mut admission, batches);
             return reply(&header, &Response::ShareFetch(response), budget);
         }
-        match answer(&client, &header, request).await {
+        // Boxed, so that each fetch need not copy the largest state of any request.
+        match Box::pin(answer(&client, &header, request)).await {
             Some(response) => reply(&header, &response, None),
             None => Reply::Close(DecodeError::Unsupported { api: api.number(), version }.into()),
         }

@@ -21,8 +21,9 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
 }
 
 fn no_majority(survey: &Survey<'_>, meta: &[&GroupHealth]) -> Option<Finding> {
-    let summary =
-        "the meta group has no leader, so nodes refuse clients and nothing can be changed".to_owned();
+    // The only node of a cluster is never cut off.
+    let refusal = if survey.nodes.len() > 1 { "nodes refuse clients and " } else { "" };
+    let summary = format!("the meta group has no leader, so {refusal}nothing can be changed");
     let risk = "Waiting loses no record. Records are at risk only if the disks of a majority are gone.";
     let draft = finding(FindingKind::NoMajority, Level::Unavailable, summary, risk, way_back(survey, meta));
     about(survey, meta, draft)

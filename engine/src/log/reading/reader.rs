@@ -24,7 +24,8 @@ use crate::log::segments::Segment;
 use crate::log::sessions::Session as _;
 use crate::log::shared::{LogShared, View};
 use crate::segment;
-use crate::segment::batches::{Span, Taken, read_batches};
+use crate::segment::batches::{Span, Taken, read_batches, take_batches};
+use crate::segment::state::SegmentState;
 use crate::segment::stored::StoredBatch;
 use crate::storage::io_errors::is_refusal;
 use crate::storage::open_files::OpenSegment;
@@ -33,6 +34,8 @@ use crate::transactions::{LogTransactions, Outcomes};
 
 /// Limit of bytes returned by one read, unless a single batch is larger.
 const READ_BYTES_MAX: usize = 32 << 20;
+/// Limit of bytes for [`LogReader::read_cached`]. Verifying them takes about as long as waking another thread.
+const CACHED_BYTES_MAX: usize = 64 << 10;
 
 /// A handle for reading a log. Clones are cheap, and any thread may use them.
 #[derive(Clone, Debug)]
@@ -187,6 +190,54 @@ impl LogReader {
     /// - [`ReadError::Io`]: another file operation failed.
     pub fn read(&self, from: Offset, max_bytes: usize) -> Result<ReadBatches, ReadError> {
         self.noted(from, self.read_above(|view| view.start, from, max_bytes))
+    }
+
+    /// As [`LogReader::read`], for a thread that must not wait for the disk.
+    ///
+    /// It serves a reader that follows the log: an earlier read has ended at `from`, at most 64 KiB of the active segment come
+    /// after that, and the page cache has them. In all other cases, and after any problem, it returns `None` and has
+    /// changed nothing. Call [`LogReader::read`] then.
+    #[must_use]
+    pub fn read_cached(&self, from: Offset, max_bytes: usize) -> Option<ReadBatches> {
+        let (segment, limit) = {
+            let mut view = self.shared.view();
+            self.shared.not_ended(&view).ok()?;
+            let limit = view.end_for(self.visible);
+            if from == limit && from >= view.start {
+                return Some(ReadBatches { batches: Vec::new(), next: from });
+            }
+            (view.segment_for(from).filter(|_| (view.start..limit).contains(&from))?, limit)
+        };
+        let position = self.shared.hints.take(from, segment.base)?;
+        let taken = self.take_cached(&segment, position, Span { from, limit, max_bytes });
+        let read = taken.and_then(|taken| {
+            let next = taken.next.filter(|_| !taken.batches.is_empty())?;
+            Some(self.taken(&segment, taken, next))
+        });
+        match &read {
+            Some(read) => self.shared.refusals.end(&(from..read.next)),
+            None => self.shared.hints.put(Hint { offset: from, base: segment.base, position }),
+        }
+        read
+    }
+
+    /// As [`LogReader::take`]. Nothing replaces or deletes an active segment, so this thread will hardly be the one that closes
+    /// a deleted file.
+    fn take_cached(&self, segment: &Segment, position: Position, span: Span) -> Option<Taken> {
+        let (state, end, end_position) = {
+            let facts = segment.facts();
+            (facts.state, facts.end, facts.end_position)
+        };
+        let len = narrow(end_position.get().checked_sub(position.get())?);
+        if state != SegmentState::Active
+            || len > CACHED_BYTES_MAX
+            || self.shared.damage_at(span.from).is_some()
+        {
+            return None;
+        }
+        let open = self.shared.core.open_files.get((self.shared.id, segment.base), self.shared.session)?;
+        let bytes = Bytes::from(open.file.read_cached(position, len)?);
+        Some(take_batches(&bytes, position, self.shared.tag, Span { limit: span.limit.min(end), ..span }))
     }
 
     /// As [`LogReader::read`], also before the log start if a segment still has `from`.

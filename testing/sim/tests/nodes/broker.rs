@@ -358,6 +358,29 @@ fn from(log: LogId, offset: Offset, isolation: Isolation) -> LogFetch {
 
 const SOON: FetchLimits = FetchLimits { bytes_min: 1, bytes_max: 4 << 20, wait: Duration::from_millis(100) };
 
+/// Story: each fetch of new records changed the thread twice, and waited behind the reads of consumers that lag.
+#[test]
+fn a_consumer_at_the_end_of_a_log_needs_no_thread_for_its_reads() {
+    Cluster::new(1).play(async |cluster| {
+        let (group, broker) = (cluster.begin_settled().await, cluster.broker(1));
+        let log = broker.find_log(ChannelRef::Name("orders"), 0, Operation::Read).unwrap();
+        let fetch = async |offsets: &[u64]| {
+            let logs: Vec<_> =
+                offsets.iter().map(|at| from(log, Offset(*at), Isolation::Uncommitted)).collect();
+            let found = broker.fetch_many(&logs, SOON, &mut Unlimited).await;
+            found.into_iter().map(|found| found.unwrap().batches.len()).collect::<Vec<_>>()
+        };
+        assert_eq!(fetch(&[0]).await, [3]);
+        cluster.append(group, log, 3).await;
+        let at_once = pin!(fetch(&[3])).poll(&mut Context::from_waker(Waker::noop()));
+        assert_eq!(at_once, Poll::Ready(vec![1]));
+
+        // No read has ended at offset 1. So another thread continues what this one has begun.
+        cluster.append(group, log, 4).await;
+        assert_eq!(fetch(&[4, 1]).await, [1, 4]);
+    });
+}
+
 /// Story: questions to a silent store kept all turns. So nobody got the records that the node had in its cache.
 #[test]
 fn the_cache_of_the_archive_answers_while_a_silent_store_keeps_all_turns() {
