@@ -180,7 +180,8 @@ pub trait File: fmt::Debug + Send + Sync + 'static {
         self.read_at(position, &mut bytes)?;
         Ok(bytes)
     }
-    /// As [`File::read`], if the page cache has all the bytes. Never waits for the disk. `None` also stands for each error.
+    /// As [`File::read`], if the file is open only for reading and the page cache has all the bytes. Does not wait for the disk.
+    /// `None` also stands for each error.
     fn read_cached(&self, _position: Position, _len: usize) -> Option<Vec<u8>> {
         None
     }

@@ -90,7 +90,7 @@ fn a_leaving_leader_removes_no_voter_before_its_replacement_votes() {
             for group in [GroupId(1), GroupId(2), GroupId(3)] {
                 let Some(mut status) = model.status(group) else { continue };
                 status.peers.iter_mut().for_each(|peer| peer.caught_up = false);
-                let Step::Change(change) = next_step(&model.catalogue, &status) else { continue };
+                let Step::Change(change) = next_step(&model.catalogue, &status, |_| false) else { continue };
                 let voters = &status.members.voters;
                 let stay = voters.iter().filter(|voter| !change.remove.contains(voter)).count();
                 assert!(
@@ -187,9 +187,9 @@ fn a_drain_can_be_cancelled_until_the_node_is_empty() {
 fn members_are_reported_once_a_majority_has_persisted_them() {
     let mut model = Model::new(3, 1, 1);
     let mut status = model.status(GroupId(1)).unwrap();
-    assert!(matches!(next_step(&model.catalogue, &status), Step::Report(_)));
+    assert!(matches!(next_step(&model.catalogue, &status, |_| false), Step::Report(_)));
     status.members_kept = false;
-    assert_eq!(next_step(&model.catalogue, &status), Step::Wait);
+    assert_eq!(next_step(&model.catalogue, &status, |_| false), Step::Wait);
 }
 
 /// A failed node is not replaced, however many other nodes there are. A removed node is.
@@ -343,7 +343,7 @@ fn a_replica_from_a_newer_catalogue_stays() {
     model.step_group(GroupId(1));
     let status = model.status(GroupId(1)).unwrap();
     assert!(status.members.learners.len() == 1, "the new replica was added");
-    let step = next_step(&stale, &status);
+    let step = next_step(&stale, &status, |_| false);
     assert!(matches!(step, Step::Report(_)), "{step:?}");
 }
 

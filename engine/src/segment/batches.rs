@@ -20,7 +20,7 @@ use crate::storage::{File, Position};
 const BATCHES_FORESEEN: usize = 1024;
 
 /// Smallest read. Reading the neighbors of a searched frame costs nothing extra.
-const READ_BYTES_MIN: usize = 4 << 10;
+pub(crate) const READ_BYTES_MIN: usize = 4 << 10;
 
 /// The batches to read, starting with the one at `from`.
 #[derive(Clone, Copy)]

@@ -77,14 +77,17 @@ impl OpenFiles {
         if lru.changes != changes {
             return Ok(open);
         }
-        lru.forget(key);
+        let mut closed = Vec::from_iter(lru.forget(key));
         lru.uses = lru.uses.wrapping_add(1);
         lru.files.insert(key, (Arc::clone(&open), lru.uses));
         lru.by_use.insert(lru.uses, key);
         while lru.files.len() > self.budget {
             let Some((_, oldest)) = lru.by_use.pop_first() else { break };
-            lru.files.remove(&oldest);
+            closed.extend(lru.files.remove(&oldest).map(|(file, _)| file));
         }
+        // Outside the lock, as in `close_between`.
+        drop(guard);
+        drop(closed);
         Ok(open)
     }
 

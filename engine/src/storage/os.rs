@@ -22,7 +22,7 @@ use std::thread;
 use std::time::Duration;
 
 use rustix::buffer::spare_capacity;
-use rustix::fs::{Advice, FlockOperation};
+use rustix::fs::{Advice, FlockOperation, OFlags};
 use rustix::io::ReadWriteFlags;
 use rustix::process::{Resource, getrlimit};
 
@@ -64,7 +64,9 @@ impl Storage for OsStorage {
         if !file.metadata()?.is_file() {
             return Err(io::Error::new(ErrorKind::IsADirectory, "not a regular file"));
         }
-        Ok(Arc::new(OsFile { file }))
+        // Only the owner of a file may ask for that.
+        let keeps_atime = mode == OpenMode::Read && rustix::fs::fcntl_setfl(&file, OFlags::NOATIME).is_ok();
+        Ok(Arc::new(OsFile { file, keeps_atime }))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<DirEntry>> {
@@ -158,6 +160,8 @@ fn or_here(dir: &Path) -> &Path {
 #[derive(Debug)]
 struct OsFile {
     file: fs::File,
+    /// Whether reads leave the access time alone. An update of it may wait for the journal, even with `RWF_NOWAIT`.
+    keeps_atime: bool,
 }
 
 impl File for OsFile {
@@ -187,7 +191,7 @@ impl File for OsFile {
     }
 
     fn read_cached(&self, position: Position, len: usize) -> Option<Vec<u8>> {
-        let mut bytes = vec![0; len];
+        let mut bytes = self.keeps_atime.then(|| vec![0; len])?;
         let into = &mut [IoSliceMut::new(&mut bytes)];
         let read = rustix::io::preadv2(&self.file, into, position.get(), ReadWriteFlags::NOWAIT);
         (read == Ok(len)).then_some(bytes)

@@ -1,8 +1,12 @@
 //! Behavior that every storage must have. Runs on the operating system's files and on the simulated
 //! disk.
 
-use std::io::ErrorKind;
+use std::fs::FileTimes;
+use std::io::{ErrorKind, IoSliceMut};
 use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use rustix::io::{ReadWriteFlags, preadv2};
 
 use crate::storage::os::OsStorage;
 use crate::storage::sim_disk::SimDisk;
@@ -51,10 +55,24 @@ fn a_read_beyond_the_end_fails_as_unexpected_eof() {
         file.write_at(Position(0), &[b"abc"]).unwrap();
         let error = file.read_at(Position(1), &mut [0; 3]).unwrap_err();
         assert_eq!(error.kind(), ErrorKind::UnexpectedEof);
-        assert_eq!(file.read_cached(Position(1), 3), None);
-        // Some file systems cannot read without waiting.
-        assert!(file.read_cached(Position(1), 2).is_none_or(|bytes| bytes == b"bc"));
     });
+}
+
+/// Story: on ext4 with `relatime`, a read with `RWF_NOWAIT` changed the access time, which goes through the journal.
+#[test]
+#[expect(clippy::disallowed_methods, reason = "asks the operating system itself")]
+fn a_cached_read_is_whole_and_changes_nothing_on_the_disk() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("a");
+    std::fs::write(&path, b"abc").unwrap();
+    let plain = std::fs::File::open(&path).unwrap();
+    let is_supported = preadv2(&plain, &mut [IoSliceMut::new(&mut [0])], 0, ReadWriteFlags::NOWAIT).is_ok();
+    plain.set_times(FileTimes::new().set_accessed(UNIX_EPOCH)).unwrap();
+
+    let file = OsStorage.open(&path, OpenMode::Read).unwrap();
+    assert_eq!(file.read_cached(Position(1), 2), is_supported.then(|| b"bc".to_vec()));
+    assert_eq!(file.read_cached(Position(1), 3), None);
+    assert_eq!(plain.metadata().unwrap().accessed().unwrap(), UNIX_EPOCH);
 }
 
 #[test]

@@ -62,6 +62,20 @@ fn a_cached_read_gives_what_an_ordinary_one_gives() {
     assert!((1..=2 * log_files(&disk).len()).contains(&missed), "{missed} reads needed the disk");
 }
 
+/// The thread that reads also serves other clients.
+#[test]
+fn a_reader_that_lags_gets_no_cached_read() {
+    for (segment_bytes, batches) in [(4 << 10, 20), (1 << 20, 300)] {
+        let disk = formatted(1);
+        let engine = engine(&disk);
+        let (mut writer, _) = engine.open_log(LOG, LogConfig { segment_bytes, ..CONFIG }, None).unwrap();
+        append(&mut writer, 1..=batches);
+        let reader = writer.reader();
+        let next = reader.read(Offset::ZERO, 1).unwrap().next;
+        assert!(reader.read_cached(next, 1).is_none(), "segments of {segment_bytes} bytes");
+    }
+}
+
 #[test]
 fn a_cached_read_leaves_each_problem_to_an_ordinary_one() {
     type Cause = fn(&SimDisk, &Engine, LogWriter);
@@ -84,7 +98,8 @@ fn a_cached_read_leaves_each_problem_to_an_ordinary_one() {
         let (mut writer, _) = open(&engine, None);
         append(&mut writer, 1..=3);
         let reader = writer.reader();
-        let next = reader.read(Offset::ZERO, 1).unwrap().next;
+        let [_, next] = [(); 2].map(|()| reader.read(Offset::ZERO, 1).unwrap().next);
+        assert!(reader.read_cached(next, 1 << 20).is_some(), "the first of two readers");
         cause(&disk, &engine, writer);
         assert!(reader.read_cached(next, 1 << 20).is_none(), "{name}");
         assert!(reader.read(next, 1 << 20).is_err(), "{name}");

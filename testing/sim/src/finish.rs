@@ -219,7 +219,7 @@ impl World {
                 ));
             }
             for status in statuses.iter().filter(|status| status.serves) {
-                let step = next_step(&catalogue, status);
+                let step = next_step(&catalogue, status, |_| false);
                 if step != Step::Settled {
                     steps.push(format!("node {node}, group {}: {step:?}, {:?}", status.group, status.peers));
                 }

@@ -184,7 +184,7 @@ fn halted(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
     let (summary, risk) = match only_hangs {
         true => (
             format!("node {node} applies nothing"),
-            "No record is lost. Its replicas acknowledge no records.",
+            "No record is lost. The node acknowledges no records to clients. Its raft log still counts for a majority, so keep it.",
         ),
         false => (
             format!("node {node} has stopped its replica of {}", named("raft group", &groups)),

@@ -277,7 +277,7 @@ impl Model {
         // Entries reach a random member.
         let all: Vec<ReplicaId> = status.members.all().collect();
         let lucky = all[self.draw(all.len())];
-        let step = next_step(&self.catalogue, &status);
+        let step = next_step(&self.catalogue, &status, |_| false);
         let of = self.groups.get_mut(&group).unwrap();
         of.caught_up.insert(lucky);
         of.index += 1;

@@ -331,7 +331,8 @@ impl Membership {
             if self.state.settled.get(&group).is_some_and(|then| Arc::ptr_eq(then, status)) {
                 continue;
             }
-            let step = placement::next_step(catalogue, status);
+            let is_cut_off = |node| self.node.shared.peer_views.serves(node) == Some(false);
+            let step = placement::next_step(catalogue, status, is_cut_off);
             let is_due = !matches!(step, Step::Wait | Step::Settled) && self.take_step(status, &step);
             match step {
                 Step::Change(change) if is_due => self.change_members(status, change),

@@ -24,7 +24,7 @@ use crate::log::segments::Segment;
 use crate::log::sessions::Session as _;
 use crate::log::shared::{LogShared, View};
 use crate::segment;
-use crate::segment::batches::{Span, Taken, read_batches, take_batches};
+use crate::segment::batches::{READ_BYTES_MIN, Span, Taken, read_batches, take_batches};
 use crate::segment::state::SegmentState;
 use crate::segment::stored::StoredBatch;
 use crate::storage::io_errors::is_refusal;
@@ -236,7 +236,8 @@ impl LogReader {
             return None;
         }
         let open = self.shared.core.open_files.get((self.shared.id, segment.base), self.shared.session)?;
-        let bytes = Bytes::from(open.file.read_cached(position, len)?);
+        let bytes =
+            Bytes::from(open.file.read_cached(position, len.min(span.max_bytes.max(READ_BYTES_MIN)))?);
         Some(take_batches(&bytes, position, self.shared.tag, Span { limit: span.limit.min(end), ..span }))
     }
 

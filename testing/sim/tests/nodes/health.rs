@@ -1,6 +1,7 @@
 //! The health verdict while nodes and links fail, and requests that one node passes to another.
 
 use tidelog_broker::Principal;
+use tidelog_consensus::apply::catalogue::node_state::NodeState;
 use tidelog_wire::protocol::{Answer, ErrorCode, FindingKind, Health, Level, OffsetSpec, Request};
 
 use super::*;
@@ -78,6 +79,31 @@ fn a_leader_whose_apply_hangs_is_named_and_replaced() {
 
             cluster.pause(Duration::from_secs(27)).await;
             cluster.verdict(0, &[]).await;
+        });
+    }
+}
+
+/// Regression: a node was drained while the apply of another one hung. The two passed a group back and forth.
+#[test]
+fn a_leader_that_leaves_gives_its_group_to_no_node_whose_apply_hangs() {
+    for (hung, other) in [(0, 2), (2, 0)] {
+        Cluster::new(6).play(async |cluster| {
+            let group = cluster.begin_settled().await;
+            let process = cluster.nodes[hung].running.as_ref().unwrap().process.number;
+            cluster.processes.hang(process, "apply", 60_000_000);
+            cluster.pause(Duration::from_secs(15)).await;
+            let term = || cluster.node(other).status(group).unwrap().term.get();
+            let before = term();
+            let meta_leader = cluster.node(other).leader(GroupId::META).unwrap().get();
+            cluster.broker(usize::try_from(meta_leader).unwrap()).drain_node(NodeId(1), true).await.unwrap();
+            cluster.pause(Duration::from_secs(20)).await;
+            assert!(term() - before <= 1, "{} elections while node {hung} hung", term() - before);
+
+            let is_removed = |cluster: &Cluster| {
+                cluster.node(other).catalogue().node_state(NodeId(1)) == Some(NodeState::Removed)
+            };
+            cluster.pause(Duration::from_secs(25)).await;
+            cluster.wait("the drain ends after the hang", is_removed).await;
         });
     }
 }
