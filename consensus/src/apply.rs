@@ -127,6 +127,8 @@ struct GroupMachine {
     members: Members,
     /// The newest checkpoint on disk.
     checkpointed: EntryId,
+    /// The damaged logs when the last checkpoint was due.
+    damage: ClosedLogs,
     has_stopped: bool,
     machine: Machine,
 }
@@ -238,6 +240,7 @@ impl Machines {
             members: restored_from.members.clone(),
             restored_from,
             checkpointed: applied,
+            damage: ClosedLogs::new(),
             has_stopped: false,
             machine,
         })

@@ -188,10 +188,23 @@ impl Machines {
     }
 
     /// Makes the next checkpoint of the group necessary even if nothing is applied until then. The raft log
-    /// is not compacted after it, because an older checkpoint is damaged and may be one of the two kept.
+    /// is not compacted after it, because it may replace the newest checkpoint, and so keep the older one.
     pub fn distrust_checkpoints(&mut self, group: GroupId) {
         if let Some(state) = self.groups.get_mut(&group) {
             state.checkpointed = EntryId::default();
+        }
+    }
+
+    /// Makes the checkpoint of an idle group necessary if its damage has changed. Otherwise a restart would forget that damage.
+    /// Call it before [`Machines::checkpoint_job`].
+    pub fn note_damage(&mut self, group: GroupId) {
+        let Some(state) = self.groups.get_mut(&group) else { return };
+        let Machine::Logs(machine) = &state.machine else { return };
+        let mut damage = machine.all_logs();
+        damage.retain(|_, ranges| !ranges.is_empty());
+        let has_changed = std::mem::replace(&mut state.damage, damage) != state.damage;
+        if has_changed && state.applied == state.checkpointed {
+            self.distrust_checkpoints(group);
         }
     }
 

@@ -47,7 +47,7 @@ pub(in crate::runtime) enum ApplyInput {
     CheckpointFailed(GroupId, Option<Box<ApplyError>>),
     /// The raft log cannot delete old files until these groups have new checkpoints.
     CheckpointSoon(Vec<GroupId>),
-    /// A kept checkpoint of the group is damaged: write a new one.
+    /// Write a checkpoint of the group, even if it has applied nothing since its last one.
     RenewCheckpoint(GroupId),
     /// Copy the state of the group for a backup.
     Note(GroupId, oneshot::Sender<Option<Checkpoint>>),

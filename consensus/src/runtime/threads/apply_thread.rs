@@ -86,6 +86,8 @@ pub(in crate::runtime) struct ApplyState {
     removals: Removals,
     /// Snapshots that wait for a running checkpoint of their group, which could count as newer.
     installs: BTreeMap<GroupId, InstallSnapshot>,
+    /// Groups that need a checkpoint even without new entries. One that has already begun does not count.
+    renewals: BTreeSet<GroupId>,
     /// Groups that install a snapshot, and the requests to close them afterwards.
     switching: BTreeMap<GroupId, Vec<oneshot::Sender<Vec<LogId>>>>,
     /// The request for the last checkpoints.
@@ -112,6 +114,7 @@ impl ApplyState {
             expiries: Expiries::after(tuning.producer_expiry_delay),
             removals: Removals::default(),
             installs: BTreeMap::new(),
+            renewals: BTreeSet::new(),
             switching: BTreeMap::new(),
             finish: None,
         }
@@ -233,7 +236,7 @@ impl ApplyThread {
                 groups.into_iter().for_each(|group| self.state.pacer.soon(group));
             }
             ApplyInput::RenewCheckpoint(group) => {
-                self.machines.distrust_checkpoints(group);
+                self.state.renewals.insert(group);
                 self.state.pacer.soon(group);
             }
             ApplyInput::Note(group, done) => answer(done, self.machines.unsynced_checkpoint(group)),
@@ -437,7 +440,15 @@ impl ApplyThread {
     /// Starts due checkpoints, and answers the request for the last ones once they are done.
     fn checkpoint(&mut self) {
         for group in self.state.pacer.due(self.clock.now()) {
-            let durable = self.published.status(group).map(|status| status.durable).unwrap_or_default();
+            let status = self.published.status(group);
+            // A halted replica knows no durable entry. Its checkpoint may be the only proof that it has lost some.
+            if status.as_ref().is_some_and(|status| status.halted.is_none()) {
+                if self.state.renewals.remove(&group) {
+                    self.machines.distrust_checkpoints(group);
+                }
+                self.machines.note_damage(group);
+            }
+            let durable = status.map(|status| status.durable).unwrap_or_default();
             if let Some(job) = self.machines.checkpoint_job(group, durable) {
                 self.state.pacer.began(group);
                 self.checkpointer.send(CheckpointerInput::Checkpoint(Box::new(job))).unwrap_or_default();

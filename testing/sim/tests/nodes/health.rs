@@ -2,6 +2,8 @@
 
 use tidelog_broker::Principal;
 use tidelog_consensus::apply::catalogue::node_state::NodeState;
+use tidelog_engine::storage::{Position, read_whole};
+use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{Answer, ErrorCode, FindingKind, Health, Level, OffsetSpec, Request};
 
 use super::*;
@@ -104,6 +106,38 @@ fn a_leader_that_leaves_gives_its_group_to_no_node_whose_apply_hangs() {
             };
             cluster.pause(Duration::from_secs(25)).await;
             cluster.wait("the drain ends after the hang", is_removed).await;
+        });
+    }
+}
+
+/// Regression: `cluster compare --deep` found damage in idle logs, and the node was restarted before their repair. An idle group
+/// took no checkpoint, so the node forgot the damage, and the verdict was healthy.
+#[test]
+fn damage_in_an_idle_log_is_still_known_after_a_restart() {
+    for is_killed in [true, false] {
+        Cluster::new(7).play(async |cluster| {
+            let (_, log) = cluster.begin().await;
+            cluster.pause(Duration::from_secs(120)).await;
+            // Nobody can repair it.
+            cluster.kill(1);
+            cluster.kill(2);
+            let (disk, first) = (&cluster.nodes[0].disk, batch(0));
+            let path = cluster.node(0).reader(log).unwrap().segment_path(Offset::ZERO);
+            let bytes = read_whole(disk.storage().as_ref(), &path, 1 << 20).unwrap();
+            let record = &first[first.len() - 16..];
+            let position = bytes.windows(record.len()).position(|found| found == record).unwrap();
+            disk.flip_bit(&path, Position(wide(position)), 0).unwrap();
+            cluster.node(0).reader(log).unwrap().read(Offset::ZERO, 1).unwrap_err();
+            let found = cluster.node(0).reader(log).unwrap().damage();
+
+            match is_killed {
+                true => cluster.pause(Duration::from_secs(35)).await,
+                false => cluster.node(0).stop().await,
+            }
+            cluster.kill(0);
+            cluster.start(0).await;
+            cluster.wait("the log is open", |cluster| cluster.node(0).reader(log).is_some()).await;
+            assert_eq!(cluster.node(0).reader(log).unwrap().damage(), found, "killed: {is_killed}");
         });
     }
 }

@@ -9,8 +9,8 @@ use tidelog_wire::ids::{NodeId, Offset, RaftIndex, ReplicaId, TimestampMs};
 
 use super::super::waiters::Reply;
 use super::*;
-use crate::apply::{Catalogue, EarlySync};
-use crate::core::{Members, ProposeError};
+use crate::apply::{Catalogue, CheckpointJob, EarlySync};
+use crate::core::{GroupStatus, HaltReason, Members, ProposeError};
 use crate::entry::{self, Command, LogCommand};
 use crate::raft_log::InstallMark;
 use crate::runtime::config::NodeTuning;
@@ -80,6 +80,27 @@ impl World {
     fn later(&mut self) {
         *self.clock.0.lock().unwrap() += STALL_RETRY_INTERVAL;
         self.thread.try_stalled();
+    }
+
+    fn set_halted(&self, is_halted: bool) {
+        let reason = HaltReason::InstallUnfinished { group: GROUP, index: RaftIndex(4) };
+        let mut status = GroupStatus::halted(GROUP, ReplicaId(1), reason);
+        status.halted.take_if(|_| !is_halted);
+        self.thread.published.publish([status]);
+    }
+
+    fn renew(&mut self) -> Option<Box<CheckpointJob>> {
+        self.thread.take(ApplyInput::RenewCheckpoint(GROUP));
+        self.begin_checkpoint()
+    }
+
+    /// Begins a checkpoint, if one is due.
+    fn begin_checkpoint(&mut self) -> Option<Box<CheckpointJob>> {
+        self.thread.checkpoint();
+        self.kept().into_iter().find_map(|input| {
+            let CheckpointerInput::Checkpoint(job) = input else { return None };
+            Some(job)
+        })
     }
 
     fn applied(&self) -> RaftIndex {
@@ -281,6 +302,33 @@ fn a_checkpoint_is_taken_as_soon_as_another_node_votes() {
     };
     assert_eq!(due(&mut world, 4, &[1]), 0);
     assert_eq!(due(&mut world, 5, &[1, 2, 3]), 1);
+}
+
+/// Regression: the end of the running checkpoint cancelled the request, although that checkpoint had an older state.
+#[test]
+fn a_checkpoint_that_has_begun_does_not_count_as_its_renewal() {
+    let mut world = World::new();
+    world.set_halted(false);
+    let running = world.renew().unwrap();
+    assert!(world.renew().is_none());
+    world.thread.take(ApplyInput::Checkpointed(running.run().unwrap()));
+    assert!(world.begin_checkpoint().is_some());
+}
+
+/// Regression: a halted replica does not know its last durable entry. So a renewal erased the proof that its raft log had lost
+/// entries, and it could vote again after the next start.
+#[test]
+fn a_halted_replica_keeps_its_checkpoint_until_it_runs_again() {
+    let mut world = World::new();
+    world.set_halted(false);
+    let done = world.renew().unwrap().run().unwrap();
+    world.thread.take(ApplyInput::Checkpointed(done));
+    world.set_halted(true);
+    assert!(world.renew().is_none());
+
+    world.set_halted(false);
+    world.thread.take(ApplyInput::CheckpointSoon(vec![GROUP]));
+    assert!(world.begin_checkpoint().is_some());
 }
 
 /// Regression: the state of inactive producers expired only when the catalogue or a leader changed.
