@@ -68,15 +68,20 @@ fn seeds_that_once_found_a_bug_have_no_violation() {
     }
 }
 
+/// A change of the timing gives each seed another run. So the test does not rely on one seed for a rare event.
 #[test]
 fn queues_of_a_run_with_faults_finish_each_record() {
-    let seed = (1..).find(|seed| Settings::of(*seed).focus == Some(Focus::Queues)).unwrap();
-    let (report, again) = (play(seed, None, false), play(seed, None, false));
-    assert_eq!(report.violation, None, "seed {seed}");
-    assert_eq!(report.trace_hash, again.trace_hash, "seed {seed}");
-    for seen in [Seen::RecordAccepted, Seen::Redelivered, Seen::RecordReleased, Seen::RecordGivenUp] {
-        assert!(report.counts.coverage.of(seen) > 0, "seed {seed}: {seen:?}");
+    let mut unseen = vec![Seen::RecordAccepted, Seen::Redelivered, Seen::RecordReleased, Seen::RecordGivenUp];
+    for seed in (1..).filter(|seed| Settings::of(*seed).focus == Some(Focus::Queues)).take(8) {
+        let (report, again) = (play(seed, None, false), play(seed, None, false));
+        assert_eq!(report.violation, None, "seed {seed}");
+        assert_eq!(report.trace_hash, again.trace_hash, "seed {seed}");
+        unseen.retain(|seen| report.counts.coverage.of(*seen) == 0);
+        if unseen.is_empty() {
+            return;
+        }
     }
+    panic!("no run had {unseen:?}");
 }
 
 #[test]
