@@ -22,7 +22,7 @@ use std::thread;
 use std::time::Duration;
 
 use rustix::buffer::spare_capacity;
-use rustix::fs::{Advice, FlockOperation, OFlags};
+use rustix::fs::{Advice, AtFlags, CWD, FlockOperation, OFlags, StatxFlags, makedev};
 use rustix::io::ReadWriteFlags;
 use rustix::process::{Resource, getrlimit};
 
@@ -122,9 +122,25 @@ impl Storage for OsStorage {
     }
 
     fn facts(&self, path: &Path) -> io::Result<FileFacts> {
-        let known = fs::metadata(or_here(path))?;
-        let disk_bytes = known.blocks().saturating_mul(BLOCK_BYTES);
-        Ok(FileFacts { device: known.dev(), inode: known.ino(), len: known.len(), disk_bytes })
+        // Not the times. Once they were read, Linux 6.13 and later give the next write an exact time. Its sync may then have to
+        // write the inode too, and the raft log asks for these facts after each sync.
+        let wanted = StatxFlags::INO | StatxFlags::SIZE | StatxFlags::BLOCKS;
+        let (device, inode, len, blocks) =
+            match rustix::fs::statx(CWD, or_here(path), AtFlags::empty(), wanted) {
+                Ok(known) => (
+                    makedev(known.stx_dev_major, known.stx_dev_minor),
+                    known.stx_ino,
+                    known.stx_size,
+                    known.stx_blocks,
+                ),
+                // Some sandboxes lack this call.
+                Err(rustix::io::Errno::NOSYS) => {
+                    let known = fs::metadata(or_here(path))?;
+                    (known.dev(), known.ino(), known.len(), known.blocks())
+                }
+                Err(error) => return Err(error.into()),
+            };
+        Ok(FileFacts { device, inode, len, disk_bytes: blocks.saturating_mul(BLOCK_BYTES) })
     }
 
     fn handles_max(&self) -> Option<usize> {
