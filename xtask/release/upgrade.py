@@ -225,11 +225,15 @@ class Queues:
 
         # Settings go to the controller. After its restart, node 0 takes that role back.
         wait("the advice of an upgraded controller", gives_advice)
+        print(f"a share consumer is refused: {wait('a refused share consumer', self.refusals)}", flush=True)
+
+    def refusals(self):
+        """The errors of new workers. Just after a restart, the older node may coordinate all groups, and its workers keep waiting."""
         workers = [self.worker(group) for group in self.GROUPS]
-        errors = wait("a refused share consumer", lambda: set(map(self.error_of, workers)) - {None})
-        print(f"a share consumer is refused: {errors}", flush=True)
+        errors = {self.error_of(worker) for worker in workers * 3} - {None}
         for worker in workers:
             worker.close()
+        return errors
 
     def check_working(self, values):
         """A group that was refused gets `values`, which the older nodes have stored in part."""
