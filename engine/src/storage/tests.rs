@@ -220,3 +220,26 @@ fn prefill_extends_with_zeros_and_free_bytes_answers() {
         assert_eq!(storage.list(&dir.join("x")).unwrap().len(), 1);
     });
 }
+
+/// The facts are put together from the fields of `statx`. A wrong one would hide that a file of the raft log was replaced or cut,
+/// or that a volume is not mounted.
+#[test]
+fn the_facts_of_a_file_a_directory_and_a_link_are_those_of_the_standard_library() {
+    use std::os::unix::fs::{MetadataExt as _, symlink};
+    let dir = tempfile::tempdir().unwrap();
+    let (path, link) = (dir.path().join("file"), dir.path().join("link"));
+    let file = OsStorage.open(&path, OpenMode::CreateNew).unwrap();
+    file.write_at(Position(1 << 20), &[b"after a hole"]).unwrap();
+    file.sync().unwrap();
+    symlink(&path, &link).unwrap();
+
+    for path in [&path, dir.path(), &link] {
+        let (facts, known) = (OsStorage.facts(path).unwrap(), path.metadata().unwrap());
+        assert_eq!(
+            (facts.device, facts.inode, facts.len, facts.disk_bytes),
+            (known.dev(), known.ino(), known.len(), known.blocks() * 512),
+            "{}",
+            path.display()
+        );
+    }
+}

@@ -34,7 +34,7 @@ use crate::transactions::{LogTransactions, Outcomes};
 
 /// Limit of bytes returned by one read, unless a single batch is larger.
 const READ_BYTES_MAX: usize = 32 << 20;
-/// Limit of bytes for [`LogReader::read_cached`]. Verifying them takes about as long as waking another thread.
+/// Limit of bytes for [`LogReader::read_cached`]. It bounds the time for which the calling thread copies and verifies.
 const CACHED_BYTES_MAX: usize = 64 << 10;
 
 /// A handle for reading a log. Clones are cheap, and any thread may use them.
