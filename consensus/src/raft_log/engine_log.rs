@@ -43,6 +43,7 @@ use tidelog_wire::ids::{GroupId, RaftIndex, ReplicaId, Term};
 use self::left_files::{remove_passed_over, remove_unbegun};
 use super::engine_error::{disk_error, engine_error, opening_panic};
 use super::engine_options::EngineLogOptions;
+use super::placed::marked_damage;
 use super::torn_tail::{FileNumber, Queue, SummaryMark};
 use super::values::{
     decode_entry_ids, decode_hard_state, decode_index, decode_install_mark, decode_replica, encode_entry_ids,
@@ -145,6 +146,9 @@ impl<F: FileSystem + 'static> EngineLog<F> {
     ) -> Result<Self, RaftLogError> {
         let at = |action| move |source| disk_error(dir, action, source);
         create_dir_durably(storage.as_ref(), parent(dir), dir).map_err(at("make the directory"))?;
+        if let Some(damage) = marked_damage(storage.as_ref(), dir).map_err(at("look for a mark of damage"))? {
+            return Err(damage);
+        }
         remove_unbegun(storage.as_ref(), dir).map_err(at("read the newest files"))?;
         // After a killed process, a file's name may exist in the cache only. Make it durable before
         // anything is written to the file and acknowledged.

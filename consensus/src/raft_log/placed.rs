@@ -1,17 +1,27 @@
-//! Checks that the files of the raft log are still where they were opened.
+//! Checks that the files of the raft log are still where they were opened, and not cut short.
 //!
 //! A file can be deleted while it is open. Linux still accepts writes and syncs, and frees the data
 //! with the last file descriptor. So a successful sync is not enough: the file must still be
 //! reachable. After each sync the path is looked up, and must lead to the opened file. This costs
 //! one system call per sync.
 //!
+//! Another program can also truncate the file. Later writes then land behind a hole, where no start
+//! reads them. So the same lookup must find at least the length of the last one. The log's own
+//! truncations reset that length, and a lock keeps them apart from the lookups. A start would take
+//! the hole for a torn tail, so the file [`TRUNCATED`] is left in the directory, and the log counts as damaged.
+//!
 //! Not here: a data directory that is deleted while nothing is written (`crate::runtime`).
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use tidelog_engine::storage::{FileFacts, Storage, is_gone};
+use tidelog_engine::storage::{FileFacts, OpenMode, Storage, is_gone, parent};
+
+use super::RaftLogError;
+
+/// Name of an empty file beside the files of the log. It says that one of them was truncated.
+const TRUNCATED: &str = "truncated";
 
 /// A file or directory is no longer where it was opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -38,32 +48,93 @@ impl NotInPlace {
     }
 }
 
+/// Another program has truncated a file.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "E1108 {path}: expected at least {expected} bytes, found {found}: another program has truncated this \
+     file of the raft log; further writes would be lost, so this process stops: keep that program away \
+     from the directory, then restart the node"
+)]
+pub(super) struct Truncated {
+    path: PathBuf,
+    expected: u64,
+    found: u64,
+}
+
+impl Truncated {
+    /// The [`Truncated`] inside an I/O error, if any.
+    pub(super) fn within(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+}
+
 /// An open file and its path.
 pub(super) struct Placed {
     storage: Arc<dyn Storage>,
     path: PathBuf,
     /// Device and inode. `None` if the system could not return them.
     opened: Option<FileFacts>,
+    /// The length at the last check. 0 before the first one, and after a truncation by the log.
+    len_min: Mutex<u64>,
 }
 
 impl Placed {
     /// The file that was just opened at `path`.
     pub(super) fn at(storage: &Arc<dyn Storage>, path: &Path) -> Self {
         let opened = storage.facts(path).ok();
-        Self { storage: Arc::clone(storage), path: path.to_path_buf(), opened }
+        Self { storage: Arc::clone(storage), path: path.to_path_buf(), opened, len_min: Mutex::new(0) }
     }
 
-    /// Fails if the path leads to nothing, or to another file. Any other error of the lookup proves
-    /// nothing.
+    /// Runs `truncate`, which may shorten the file.
+    pub(super) fn truncating(&self, truncate: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let mut len_min = self.len_min.lock().unwrap_or_else(PoisonError::into_inner);
+        *len_min = 0;
+        truncate()
+    }
+
+    /// Fails if the path leads to nothing or to another file, or if the file has become shorter. Any
+    /// other error of the lookup proves nothing.
     pub(super) fn check(&self) -> io::Result<()> {
         let same = |found: &FileFacts| {
             self.opened.is_none_or(|opened| (opened.device, opened.inode) == (found.device, found.inode))
         };
+        let mut len_min = self.len_min.lock().unwrap_or_else(PoisonError::into_inner);
         match self.storage.facts(&self.path) {
             Ok(found) if !same(&found) => Err(NotInPlace { path: self.path.clone() }.into()),
             Err(error) if is_gone(&error) => Err(NotInPlace { path: self.path.clone() }.into()),
-            Ok(_) | Err(_) => Ok(()),
+            Err(_) => Ok(()),
+            Ok(found) if found.len < *len_min => {
+                if let Err(error) = self.mark_as_truncated() {
+                    tracing::error!(%error, "cannot mark the raft log as truncated: a start may miss the loss");
+                }
+                let (path, expected, found) = (self.path.clone(), *len_min, found.len);
+                Err(io::Error::other(Truncated { path, expected, found }))
+            }
+            Ok(found) => {
+                *len_min = found.len;
+                Ok(())
+            }
         }
+    }
+
+    fn mark_as_truncated(&self) -> io::Result<()> {
+        let dir = parent(&self.path);
+        self.storage.open(&dir.join(TRUNCATED), OpenMode::CreateNew)?.sync()?;
+        self.storage.sync_dir(dir)
+    }
+}
+
+/// The damage of the log in `dir`, if a check has found one of its files truncated.
+pub(super) fn marked_damage(storage: &dyn Storage, dir: &Path) -> io::Result<Option<RaftLogError>> {
+    match storage.facts(&dir.join(TRUNCATED)) {
+        Ok(_) => Ok(Some(RaftLogError::Damaged {
+            path: dir.to_path_buf(),
+            place: "open the raft log".to_owned(),
+            expected: "data that was synced".to_owned(),
+            found: "another program truncated a file while the node ran".to_owned(),
+        })),
+        Err(error) if is_gone(&error) => Ok(None),
+        Err(error) => Err(error),
     }
 }
 
@@ -71,16 +142,16 @@ impl Placed {
 mod tests {
     use std::mem::ManuallyDrop;
 
-    use tidelog_engine::storage::replace_file;
+    use tidelog_engine::storage::{read_whole, replace_file};
     use tidelog_wire::ids::GroupId;
 
-    use super::super::tests::{append, entry, open_engine_with};
+    use super::super::tests::{SMALL, append, entry, open_engine_with};
     use super::*;
-    use crate::raft_log::{RaftLog, SyncPolicy, sync_failed};
+    use crate::raft_log::{EngineLog, RaftLog, SyncPolicy, sync_failed};
 
     /// Records the messages of failed syncs.
     #[derive(Debug, Default)]
-    struct Told(std::sync::Mutex<Vec<String>>);
+    struct Told(Mutex<Vec<String>>);
 
     impl SyncPolicy for Told {
         fn run(&self, path: &Path, sync: &mut dyn FnMut() -> io::Result<()>) -> io::Result<()> {
@@ -110,6 +181,37 @@ mod tests {
         assert_eq!(log.groups(), [GroupId(1)]);
     }
 
+    /// Regression: the newest file of a running node's raft log was truncated, as one does with other
+    /// logs when a disk fills. The node stayed healthy and acknowledged 285 records that no start could read.
+    #[test]
+    fn a_write_into_a_truncated_file_is_not_taken_for_durable() {
+        let dir = tempfile::tempdir().unwrap();
+        let told = Arc::<Told>::default();
+        // Not dropped: raft-engine panics if its last sync fails.
+        let log = ManuallyDrop::new(open_engine_with(dir.path(), Arc::<Told>::clone(&told)));
+        log.write(&[append(1, vec![entry(1, 1, b"destroyed")])], true).unwrap();
+        let raft = dir.path().join("raft");
+        let storage = tidelog_engine::storage::os::OsStorage;
+        for file in storage.list(&raft).unwrap().iter().filter(|file| file.name.ends_with(".raftlog")) {
+            let file = storage.open(&raft.join(&file.name), OpenMode::ReadWrite);
+            file.unwrap().truncate(0).unwrap();
+        }
+        let write = || log.write(&[append(1, vec![entry(2, 1, b"behind a hole")])], true);
+        let written = std::panic::catch_unwind(std::panic::AssertUnwindSafe(write));
+        assert!(!matches!(written, Ok(Ok(()))), "nobody may acknowledge this");
+        assert!(told.0.lock().unwrap().iter().any(|said| said.starts_with("E1108 ")));
+
+        // One batch behind a hole looks like a torn tail. The copy stands for a restart: this log still has the lock.
+        let copy = dir.path().join("copy");
+        storage.create_dir(&copy).unwrap();
+        for file in storage.list(&raft).unwrap() {
+            let bytes = read_whole(&storage, &raft.join(&file.name), 1 << 20).unwrap();
+            replace_file(&storage, &copy.join(&file.name), &bytes).unwrap();
+        }
+        let reopened = EngineLog::open(Arc::new(storage), &copy, SMALL, told);
+        assert!(matches!(reopened, Err(RaftLogError::Damaged { .. })), "the loss is hidden");
+    }
+
     /// Regression: a backup was restored over the directory of a running node. The names existed,
     /// but led to other files.
     #[test]
@@ -118,7 +220,7 @@ mod tests {
         let (storage, path): (Arc<dyn Storage>, _) =
             (Arc::new(tidelog_engine::storage::os::OsStorage), dir.path().join("file"));
         replace_file(storage.as_ref(), &path, b"opened").unwrap();
-        let held = storage.open(&path, tidelog_engine::storage::OpenMode::Read).unwrap();
+        let held = storage.open(&path, OpenMode::Read).unwrap();
         let placed = Placed::at(&storage, &path);
         placed.check().unwrap();
         replace_file(storage.as_ref(), &path, b"put back").unwrap();

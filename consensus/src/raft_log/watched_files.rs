@@ -10,7 +10,7 @@
 //! 5. Each batch in the rewrite queue is synced. raft-engine syncs once after several batches, but
 //!    checks only the entries of the last one at a start. A power cut could leave torn batches
 //!    before it.
-//! 6. A sync succeeds only if the file is still at its path (`super::placed`).
+//! 6. A sync succeeds only if the file is still at its path, and not cut short (`super::placed`).
 //! 7. If the process has no free file descriptor, it closes idle segment files and retries.
 //! 8. Long writes are split ([`PIECE_BYTES_MAX`]). Otherwise later short writes would be several
 //!    times slower.
@@ -28,7 +28,7 @@ use raft_engine::env::{FileSystem, Handle, Permission, WriteExt};
 use tidelog_engine::storage::{Storage, is_gone, parent, with_handle};
 
 use super::early_syncs::{self, EarlySyncs};
-use super::placed::{NotInPlace, Placed};
+use super::placed::{NotInPlace, Placed, Truncated};
 use super::torn_tail::{FileNumber, Queue, SummaryMark, TAIL_BYTES_MAX, empty_batch_behind, was_synced};
 
 /// Runs the syncs of the raft log, and handles failures.
@@ -63,6 +63,9 @@ impl SyncPolicy for AbortOnSyncFailure {
 pub fn sync_failed(path: &Path, error: &io::Error) -> String {
     if let Some(lost) = NotInPlace::within(error) {
         return lost.to_string();
+    }
+    if let Some(cut) = Truncated::within(error) {
+        return cut.to_string();
     }
     format!(
         "E1106 {}: sync failed: {error}; the content of the raft log on disk is unknown, so this process \
@@ -162,7 +165,7 @@ impl<F: FileSystem> WatchedFiles<F> {
     fn handle(&self, path: &Path, inner: F::Handle) -> WatchedHandle<F> {
         let refusal = Refusal { opening: Arc::clone(&self.opening), said: Arc::default() };
         let (files, inner, policy) = (Arc::clone(&self.files), Arc::new(inner), Arc::clone(&self.policy));
-        let placed = Placed::at(&self.storage, path);
+        let placed = Arc::new(Placed::at(&self.storage, path));
         WatchedHandle { files, inner, path: path.to_path_buf(), placed, policy, refusal }
     }
 
@@ -182,7 +185,7 @@ pub(super) struct WatchedHandle<F: FileSystem> {
     files: Arc<F>,
     inner: Arc<F::Handle>,
     path: PathBuf,
-    placed: Placed,
+    placed: Arc<Placed>,
     policy: Arc<dyn SyncPolicy>,
     refusal: Refusal,
 }
@@ -234,7 +237,7 @@ impl<F: FileSystem> Handle for WatchedHandle<F> {
             self.refusal.check()?;
             self.refusal.opening.check_cut(&self.path, offset, &self.tail(offset)?)?;
         }
-        self.inner.truncate(offset)
+        self.placed.truncating(|| self.inner.truncate(offset))
     }
 
     fn file_size(&self) -> io::Result<usize> {
@@ -278,6 +281,7 @@ const PIECE_BYTES_MAX: usize = 64 << 10;
 /// Writes to one file in pieces.
 pub(super) struct PieceWriter<W, H> {
     inner: W,
+    placed: Arc<Placed>,
     /// The file, if each write to it must be synced.
     synced: Option<Arc<H>>,
     early_syncs: EarlySyncs,
@@ -314,7 +318,7 @@ impl<W: Seek, H> Seek for PieceWriter<W, H> {
 
 impl<W: WriteExt, H> WriteExt for PieceWriter<W, H> {
     fn truncate(&mut self, offset: usize) -> io::Result<()> {
-        self.inner.truncate(offset)
+        self.placed.truncating(|| self.inner.truncate(offset))
     }
 
     fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
@@ -371,6 +375,7 @@ impl<F: FileSystem> FileSystem for WatchedFiles<F> {
         let is_rewritten = FileNumber::of(name_of(&handle.path), Queue::Rewrite).is_some();
         Ok(PieceWriter {
             inner,
+            placed: Arc::clone(&handle.placed),
             synced: is_rewritten.then_some(handle),
             early_syncs,
             policy: Arc::clone(&self.policy),
@@ -410,10 +415,12 @@ mod tests {
         let (disk, path) = (SimDisk::new(1), PathBuf::from("/file"));
         let file = disk.storage().open(&path, OpenMode::CreateNew).unwrap();
         let (requests, due) = crossbeam_channel::bounded(1);
+        let placed = Arc::new(Placed::at(&disk.storage(), &path));
         let early_syncs = EarlySyncs { storage: disk.storage(), path, requests, file: Some(file) };
         (
             PieceWriter {
                 inner: Calls::default(),
+                placed,
                 synced: None,
                 early_syncs,
                 policy: Arc::new(AbortOnSyncFailure),
