@@ -4,7 +4,7 @@ use super::{Report, numbered};
 use crate::tree::Tree;
 
 /// The folder of each crate, and the folders of our crates that it may depend on.
-const LAYERS: [(&str, &[&str]); 14] = [
+const LAYERS: [(&str, &[&str]); 15] = [
     ("wire", &[]),
     ("tls", &["wire"]),
     ("engine", &["wire"]),
@@ -14,9 +14,10 @@ const LAYERS: [(&str, &[&str]); 14] = [
     ("frontends", &["archive", "broker", "consensus", "engine", "tls", "wire"]),
     ("client", &["tls", "wire"]),
     ("tools", &["archive", "client", "consensus", "engine", "tls", "wire"]),
-    ("testing/sim", &["archive", "broker", "consensus", "engine", "tls", "wire"]),
+    ("testing/sim", &["archive", "broker", "consensus", "engine", "pairs", "tls", "wire"]),
     ("testing/crash", &["archive", "consensus", "engine", "wire"]),
-    ("testing/chaos", &["client", "engine", "tls", "tools", "wire"]),
+    ("testing/chaos", &["client", "engine", "pairs", "tls", "tools", "wire"]),
+    ("testing/pairs", &[]),
     ("benches", &["client", "consensus", "engine", "frontends", "tls", "tools", "wire"]),
     ("xtask", &[]),
 ];
