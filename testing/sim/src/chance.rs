@@ -4,6 +4,8 @@
 //! simulation has its own stream. So a change in one part does not change the random choices of the
 //! others.
 
+use std::ops::RangeInclusive;
+
 /// A stream of random numbers.
 #[derive(Clone, Debug)]
 pub struct Chance {
@@ -50,6 +52,11 @@ impl Chance {
     /// True with a probability of 1 in `count`.
     pub fn one_in(&mut self, count: u64) -> bool {
         self.below(count) == 0
+    }
+
+    /// A random number in `range`, with a probability of 1 in `count`.
+    pub fn sometimes(&mut self, count: u64, range: RangeInclusive<u64>) -> Option<u64> {
+        self.one_in(count).then(|| self.between(*range.start(), *range.end()))
     }
 
     /// A random element of `choices`. `None` if there are none.

@@ -28,7 +28,7 @@ use crate::evidence::FILE_BYTES_MAX;
 use crate::node::SimNode;
 use crate::oracle::full_redundancy::{Comparison, Intent, Look, Wanted, missing};
 use crate::oracle::{Violation, offset_density};
-use crate::settings::{Kept, OperatorKind};
+use crate::settings::OperatorKind;
 use crate::world::{Event, World};
 
 /// Time between two checks.
@@ -144,14 +144,7 @@ impl World {
     /// the difference is returned, and must disappear.
     fn difference(&mut self) -> Result<Option<String>, Violation> {
         match self.compare() {
-            Err(found)
-                if self.settings.kept != Kept::default()
-                    || self.settings.queues.removes_finished
-                    || self.settings.archived_beyond.is_some()
-                    || self.settings.tombstones_ms.is_some() =>
-            {
-                Ok(Some(found.to_string()))
-            }
+            Err(found) if self.settings.removes_records() => Ok(Some(found.to_string())),
             compared => compared.map(|()| None),
         }
     }
@@ -377,7 +370,8 @@ impl World {
                 let cursors = handle.cursors(log).unwrap_or_default();
                 self.oracles.cursors.found(node, log, start, &cursors, true)?;
                 self.oracles.chain_agreement.is(log, end, chain, || format!("node {node} at the end"))?;
-                let (mut at, mut all) = (self.read_archived(&handle, log, start)?, Vec::new());
+                let local = self.read_archived(&handle, log, start)?;
+                let (mut at, mut all) = (local, Vec::new());
                 while at < end {
                     let read = reader.read(at, READ_BYTES).map_err(|error| {
                         Violation::of(
@@ -394,7 +388,7 @@ impl World {
                 }
                 let oracles = &self.oracles;
                 if oracles.compaction.may_lack(log) > start {
-                    oracles.compaction.left(node, log, start, &all)?;
+                    oracles.compaction.left(node, log, local, &all)?;
                     self.coverage.note(Seen::CompactedRead);
                 } else {
                     oracles.acknowledged_durability.all_read(log, start, end, &oracles.history)?;

@@ -18,6 +18,7 @@ mod faults;
 mod finish;
 pub mod node;
 mod oracle;
+mod pairs;
 pub mod run;
 pub mod schedule;
 pub mod settings;

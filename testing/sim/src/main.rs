@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::Parser;
 use tidelog_sim::defects::{self, Defect};
 use tidelog_sim::run::{Summary, play, play_all};
-use tidelog_sim::settings::Focus;
+use tidelog_sim::settings::{Focus, Settings};
 
 /// In a run with this many seeds or more, every counted event must occur.
 const FULL_RUN_SEEDS: u64 = 2_000;
@@ -102,6 +102,7 @@ fn one(seed: u64, arguments: &Arguments, out: &mut impl Write) -> io::Result<End
     if arguments.log {
         tracing_subscriber::fmt().without_time().with_ansi(false).with_writer(io::stderr).init();
     }
+    writeln!(out, "{:?}", Settings::of(seed))?;
     let report = play(seed, arguments.defect, arguments.trace);
     for line in &report.lines {
         writeln!(out, "{line}")?;
@@ -154,6 +155,7 @@ fn print(summary: &Summary, seconds: f64, out: &mut impl Write) -> io::Result<()
     for (name, count) in summary.coverage.by_name() {
         writeln!(out, "{name:32} {count}")?;
     }
+    write!(out, "{}", summary.pairs)?;
     let Summary { first, last, played, events, crashes, .. } = summary;
     let rate = summary.rate(seconds);
     writeln!(out, "seeds {first}..{last}: {played} simulated in {seconds:.1} s, {rate:.1} seeds per second")?;

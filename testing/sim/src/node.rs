@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_broker::{Broker, Effects, GroupSettings, Limits, Random};
+use tidelog_broker::{Broker, Effects, GroupSettings, Limits, Principal, Random};
 use tidelog_consensus::Node;
 use tidelog_consensus::apply::versions::TEST_APPLY_VERSION;
 use tidelog_consensus::apply::{Catalogue, Machines};
@@ -37,7 +37,7 @@ use tidelog_wire::ids::{ClusterId, GroupId, Incarnation, LogId, NodeId, Offset, 
 use tokio::sync::mpsc::UnboundedSender;
 
 use crate::chance::Chance;
-use crate::clients::protocol::{Call, Response};
+use crate::clients::protocol::{Call, METERED, Response};
 use crate::environment::network::{Link, Links};
 use crate::environment::observer::{Demands, Steps};
 use crate::environment::processes::{Process, Processes};
@@ -127,6 +127,8 @@ pub enum Report {
         /// The node that serves it.
         from: NodeId,
     },
+    /// A request of a client has waited for its quota.
+    Throttled,
     /// The node begins a request of a client.
     Serves(Arc<Call>),
     /// The node responds to it.
@@ -265,7 +267,8 @@ impl SimNode {
             random: Arc::new(Seeded(Mutex::new(Chance::new(settings.seed).fork(process.number)))),
             processors: 1,
         };
-        let broker = Arc::new(Broker::new(self.id, LIMITS, BTreeSet::new(), Arc::clone(&metrics), effects));
+        let admins = BTreeSet::from([Principal::User(METERED.to_owned())]);
+        let broker = Arc::new(Broker::new(self.id, LIMITS, admins, Arc::clone(&metrics), effects));
         let (starting, attaching) = (process.clone(), Arc::clone(&broker));
         process.spawn(Box::pin(async move {
             match Node::start(config).await {

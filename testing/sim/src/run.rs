@@ -6,9 +6,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 
+use tidelog_pairs::Pairs;
+
 use crate::coverage::Coverage;
 use crate::defects::{self, Defect};
 use crate::oracle::Violation;
+use crate::pairs;
 use crate::settings::{Focus, Settings};
 use crate::world::{Counts, World};
 
@@ -63,6 +66,8 @@ pub struct Summary {
     pub events: u64,
     /// How often each expected event occurred.
     pub coverage: Coverage,
+    /// The features and faults that have met in a seed.
+    pub pairs: Pairs,
     /// Combined hash of the traces of all seeds.
     pub trace_hash: u64,
     /// The violated property of each failing seed.
@@ -76,6 +81,7 @@ impl Summary {
         self.crashes = self.crashes.saturating_add(counts.crashes);
         self.events = self.events.saturating_add(counts.events);
         self.coverage.merge(&counts.coverage);
+        self.pairs.add(pairs::happened(&counts.coverage));
         // The result does not depend on the order in which the threads finish the seeds.
         self.trace_hash ^= report.trace_hash.rotate_left(u32::try_from(report.seed % 64).unwrap_or(0));
         if let Some(violation) = &report.violation {
@@ -104,6 +110,7 @@ impl Summary {
             "events": self.events,
             "coverage": self.coverage.by_name(),
             "never": self.coverage.never(),
+            "never_met": self.pairs.never(),
             "trace_hash": format!("{:016x}", self.trace_hash),
             "violations": violations,
         })
@@ -122,7 +129,8 @@ pub fn play_all(
     let is_chosen = |seed| focus.is_none_or(|focus| Settings::of(seed).focus == Some(focus));
     let next = AtomicU64::new(*seeds.start());
     let stop = AtomicBool::new(false);
-    let summary = Mutex::new(Summary { first: *seeds.start(), last: *seeds.end(), ..Summary::default() });
+    let (first, last) = (*seeds.start(), *seeds.end());
+    let summary = Mutex::new(Summary { first, last, pairs: pairs::none_met(), ..Summary::default() });
     std::thread::scope(|scope| {
         for _ in 0..threads.max(1) {
             scope.spawn(|| {

@@ -3,6 +3,8 @@
 //! Each kind of fault is active in some seeds only, because a permanent fault hides the cases that
 //! need its absence. With constant crashes, no follower lags far enough to need a snapshot. With
 //! constant message loss, no leader pipelines its entries.
+//!
+//! Each feature has its own random numbers, and none excludes another. Records are lost where features meet.
 
 use tidelog_wire::ids::NodeId;
 
@@ -10,9 +12,11 @@ use crate::chance::Chance;
 use crate::coverage::Seen;
 use crate::faults::operator::NODES_MAX;
 
+mod channels;
 mod focus;
 mod queues;
 
+pub use channels::Kept;
 pub use focus::Focus;
 #[cfg(test)]
 pub(crate) use queues::Backoff;
@@ -32,17 +36,6 @@ pub struct NetworkSettings {
     pub late_one_in: u64,
     /// RPCs per thousand whose connection ends after the server has executed them.
     pub answer_loss_permille: u64,
-}
-
-/// What the channels of a run keep. `None`: no limit.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Kept {
-    /// This many of the newest records.
-    pub records: Option<u64>,
-    /// The records that were appended within this time.
-    pub age_ms: Option<i64>,
-    /// The newest segments with this many bytes.
-    pub bytes: Option<u64>,
 }
 
 /// Longest timeout of a transaction, in milliseconds.
@@ -94,6 +87,8 @@ pub struct Settings {
     pub queues: QueueSettings,
     /// Whether a user reads whose permission comes and goes.
     pub has_guest: bool,
+    /// The quota of all producers together, on each node. `None` in most runs.
+    pub quota_bytes_per_second: Option<u64>,
     /// A client waits this long for a response.
     pub request_micros: u64,
     /// One of so many reads of the object store fails.
@@ -346,6 +341,7 @@ impl Settings {
             transactions: TransactionSettings::default(),
             queues: QueueSettings::default(),
             has_guest: chance.one_in(4),
+            quota_bytes_per_second: Chance::new(seed).fork(170).sometimes(5, 4_000..=30_000),
             // Longer than the broker's own limit, or much shorter.
             request_micros: if chance.one_in(4) { 2_500_000 } else { 400_000 },
             late_request_one_in: if chance.one_in(2) { 2_000 } else { chance.between(50, 300) },
@@ -405,14 +401,9 @@ impl Settings {
             .with_founding()
     }
 
-    /// Some runs have a few transactions beside their other clients, unless their focus destroys a group.
+    /// A quarter of the runs has a few transactions beside its other clients.
     fn with_transactions(mut self, mut chance: Chance) -> Self {
-        use Focus::{FullDisks, Installations, LateApply, Recreation, Repairs, Snapshots};
-        let fits = matches!(
-            self.focus,
-            None | Some(FullDisks | Installations | LateApply | Recreation | Repairs | Snapshots)
-        );
-        if fits && chance.one_in(5) {
+        if self.focus != Some(Focus::Transactions) && chance.one_in(4) {
             let (clients, pause_micros) = (chance.between(2, 4), chance.between(50_000, 300_000));
             self.transactions = TransactionSettings {
                 clients,
@@ -448,14 +439,6 @@ impl Settings {
         self.zones.chars().cycle().nth(usize::try_from(node.get()).ok()?).filter(|zone| *zone != '-')
     }
 
-    /// Draws what the channels keep.
-    fn with_limits(mut self) -> Self {
-        self.kept = self.kept(Chance::new(self.seed).fork(3));
-        self.archived_beyond = self.archived_beyond(Chance::new(self.seed).fork(4));
-        self.tombstones_ms = self.tombstones_ms(Chance::new(self.seed).fork(5));
-        self
-    }
-
     /// A quarter of the clusters follows the founding rule, unless their focus has nothing to do with empty disks. A
     /// single host would found a new cluster on each of them.
     fn with_founding(self) -> Self {
@@ -469,31 +452,40 @@ impl Settings {
         let fills = self.faults.iter().any(|(kind, _)| *kind == FaultKind::FillDisk);
         Self { reserve_bytes: if fills { 64 << 10 } else { 0 }, ..self }
     }
+}
 
-    /// A quarter of the runs has an archive.
-    fn archived_beyond(&self, mut chance: Chance) -> Option<i64> {
-        let has_archive = !self.mixes_releases && chance.one_in(4);
-        let segments = chance.between(1, 3);
-        i64::try_from(self.segment_bytes.saturating_mul(segments)).ok().filter(|_| has_archive)
-    }
+#[cfg(test)]
+mod tests {
+    use tidelog_pairs::Pairs;
 
-    /// Half of the runs without retention and archive have compacted channels.
-    fn tombstones_ms(&self, mut chance: Chance) -> Option<i64> {
-        let may_compact =
-            !self.mixes_releases && self.kept == Kept::default() && self.archived_beyond.is_none();
-        let tombstones_ms = i64::try_from(chance.between(500, 3_000)).ok();
-        tombstones_ms.filter(|_| may_compact && chance.one_in(2))
-    }
+    use super::*;
 
-    /// What some channels keep in half of the runs.
-    fn kept(&self, mut chance: Chance) -> Kept {
-        if self.mixes_releases || chance.one_in(2) {
-            return Kept::default();
+    /// Regression: no seed had compaction together with retention or an archive, queues together with consumer groups
+    /// or permissions, or delays together with a limit of age.
+    #[test]
+    fn no_feature_excludes_another_one_or_a_fault() {
+        let mut pairs = Pairs::default();
+        for settings in (1..=3_000).map(Settings::of) {
+            let features = [
+                ("changes", settings.kept.change_micros.is_some()),
+                ("consumer groups", settings.members > 0),
+                ("defaults", !settings.kept.by_prefix.is_empty()),
+                ("delays", settings.queues.has_delays),
+                ("founding", settings.founds_by_rule),
+                ("little memory", settings.little_memory),
+                ("more partitions", settings.queues.grows_from_micros.is_some()),
+                ("permissions", settings.has_guest),
+                ("queues", !settings.queues.groups.is_empty()),
+                ("quotas", settings.quota_bytes_per_second.is_some()),
+                ("recreation", settings.admin_micros > 0),
+                ("releases", settings.mixes_releases),
+                ("transactions", settings.transactions.clients > 0),
+                ("write once", settings.write_ahead_bytes.is_some()),
+            ];
+            let features = features.into_iter().filter_map(|(name, is_drawn)| is_drawn.then_some(name));
+            let limits = settings.limits().into_iter().map(|(setting, _)| setting.name());
+            pairs.add(features.chain(limits).chain(settings.faults.iter().map(|(kind, _)| kind.name())));
         }
-        let records = chance.one_in(2).then(|| chance.between(5, 300));
-        let age_ms = chance.between(1_000, 6_000);
-        let has_age = records.is_none() || chance.one_in(2);
-        let bytes = chance.one_in(3).then(|| self.segment_bytes.saturating_mul(chance.between(1, 5)));
-        Kept { records, age_ms: i64::try_from(age_ms).ok().filter(|_| has_age), bytes }
+        assert!(pairs.never().is_empty(), "{pairs}");
     }
 }

@@ -34,7 +34,7 @@ use crate::faults::{FaultEnd, clock_error};
 use crate::node::{Report, Running, SimNode};
 use crate::oracle::{Oracles, Violation};
 use crate::schedule::{Micros, Schedule};
-use crate::settings::{Focus, OperatorKind, Settings};
+use crate::settings::{Focus, Settings};
 use crate::trace::Trace;
 
 /// A run with more events and reports than this is stuck in a loop.
@@ -207,10 +207,6 @@ impl World {
 
     /// Tells the checkers what the settings allow.
     fn instruct_checkers(&mut self) {
-        let leaves = [OperatorKind::RemoveNode, OperatorKind::RemoveFailed];
-        let is_small =
-            self.settings.nodes < 3 || leaves.iter().any(|kind| self.settings.operator.contains(kind));
-        self.oracles.log_start.keeping(self.settings.kept, is_small);
         self.oracles.compaction.keeping(self.settings.tombstones_ms);
         self.oracles.queues.begin(&self.settings.queues.groups);
     }
@@ -346,6 +342,10 @@ impl World {
                 Ok(())
             }
             Report::IsReady(readiness) => self.is_ready(node, &readiness),
+            Report::Throttled => {
+                self.coverage.note(Seen::Throttled);
+                Ok(())
+            }
             Report::Serves(call) => {
                 self.record_served(call);
                 Ok(())
@@ -478,6 +478,8 @@ impl World {
             return self.throw_away(node);
         }
         if self.calm || self.chance.one_in(4) {
+            let is_upgrade = state.sessions > 0 && state.apply_version_max < TEST_APPLY_VERSION;
+            self.coverage.add(Seen::Upgraded, u64::from(is_upgrade));
             state.apply_version_max = TEST_APPLY_VERSION;
         }
         state.start(&self.settings, &self.processes, &self.links, &self.store);
@@ -506,6 +508,7 @@ impl World {
         let network = self.links.counts();
         let mut coverage = self.coverage.clone();
         coverage.merge(&self.oracles.queues.seen);
+        coverage.merge(&self.oracles.log_start.seen);
         coverage.add(Seen::MessageLost, network.lost);
         coverage.add(Seen::MessageRepeated, network.repeated);
         coverage.add(Seen::UnknownSessionIgnored, network.of_guests);

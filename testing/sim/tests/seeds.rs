@@ -1,7 +1,7 @@
 //! Runs the simulator: a seed determines its run, and some seeds have no violation.
 
 use tidelog_sim::coverage::Seen;
-use tidelog_sim::run::{play, play_all};
+use tidelog_sim::run::{SeedReport, play, play_all};
 use tidelog_sim::settings::{Focus, Settings};
 
 /// Seeds that once found a bug, oldest first. A change of the simulator gives each seed another run, so these do not
@@ -59,6 +59,7 @@ fn the_first_seeds_have_no_violation() {
     let acknowledged = summary.coverage.of(Seen::Acknowledged);
     assert!(acknowledged > 500, "{acknowledged}");
     assert!(summary.crashes > 20, "{}", summary.crashes);
+    assert!(!summary.pairs.never().contains(&("cursors", "network.message_lost")), "{}", summary.pairs);
 }
 
 #[test]
@@ -68,28 +69,35 @@ fn seeds_that_once_found_a_bug_have_no_violation() {
     }
 }
 
-/// A change of the timing gives each seed another run. So the test does not rely on one seed for a rare event.
-#[test]
-fn queues_of_a_run_with_faults_finish_each_record() {
-    let mut unseen = vec![Seen::RecordAccepted, Seen::Redelivered, Seen::RecordReleased, Seen::RecordGivenUp];
-    for seed in (1..).filter(|seed| Settings::of(*seed).focus == Some(Focus::Queues)).take(8) {
-        let (report, again) = (play(seed, None, false), play(seed, None, false));
-        assert_eq!(report.violation, None, "seed {seed}");
-        assert_eq!(report.trace_hash, again.trace_hash, "seed {seed}");
+/// Simulates the seeds with a focus until all events have occurred, and returns the last one. A change of the timing
+/// gives each seed another run, so no test relies on one seed for an event.
+fn play_until(focus: Focus, events: &[Seen]) -> SeedReport {
+    let mut unseen = events.to_vec();
+    let mut seeds = (1..).filter(|seed| Settings::of(*seed).focus == Some(focus));
+    let mut played = Vec::new();
+    loop {
+        assert!(played.len() < 8, "none of the seeds {played:?} had {unseen:?}");
+        let report = play(seeds.next().unwrap_or_default(), None, false);
+        assert_eq!(report.violation, None, "seed {}", report.seed);
         unseen.retain(|seen| report.counts.coverage.of(*seen) == 0);
         if unseen.is_empty() {
-            return;
+            return report;
         }
+        played.push(report.seed);
     }
-    panic!("no run had {unseen:?}");
+}
+
+#[test]
+fn queues_of_a_run_with_faults_finish_each_record() {
+    let events = [Seen::RecordAccepted, Seen::Redelivered, Seen::RecordReleased, Seen::RecordGivenUp];
+    let last = play_until(Focus::Queues, &events);
+    assert_eq!(play(last.seed, None, false).trace_hash, last.trace_hash, "seed {}", last.seed);
 }
 
 #[test]
 fn transactions_of_a_run_with_faults_are_atomic() {
-    let seed = (1..).find(|seed| Settings::of(*seed).focus == Some(Focus::Transactions)).unwrap();
-    let report = play(seed, None, false);
-    assert_eq!(report.violation, None, "seed {seed}");
-    for seen in [Seen::TransactionCommitted, Seen::TransactionAborted, Seen::AbortedHidden] {
-        assert!(report.counts.coverage.of(seen) > 0, "seed {seed}: {seen:?}");
-    }
+    play_until(
+        Focus::Transactions,
+        &[Seen::TransactionCommitted, Seen::TransactionAborted, Seen::AbortedHidden],
+    );
 }

@@ -1,5 +1,5 @@
 //! The admin: creates all missing channels. Now and then it also deletes a channel, trims or purges
-//! a log, or changes a user or a permission. In some runs with work queues it adds partitions.
+//! a log, or changes a user or a permission. In some runs it adds partitions.
 
 use std::collections::BTreeSet;
 
@@ -15,7 +15,7 @@ use crate::chance::Chance;
 use crate::coverage::Seen;
 use crate::node::CLUSTER;
 use crate::oracle::Violation;
-use crate::settings::{Kept, Settings};
+use crate::settings::Settings;
 
 /// The longest pause between two lookups of channels.
 const MOST_PAUSE_MICROS: u64 = 3_000_000;
@@ -26,9 +26,6 @@ const COPIES: [u32; 2] = [2, 3];
 
 /// The broker accepts only keys with this number of iterations.
 const ITERATIONS: u32 = 8192;
-
-/// Compacted channels are compacted again once 20 % of a log is new.
-const DIRTY_RATIO: &str = "0.2";
 
 #[derive(Debug)]
 pub(super) struct Admin {
@@ -124,7 +121,6 @@ impl Admin {
                 let purge = context.chance.one_in(3);
                 let start = Offset(if purge { end } else { context.chance.between(0, end) });
                 context.coverage.add(Seen::Purged, u64::from(purge && end > 0));
-                context.oracles.log_start.asked(log, start);
                 context.send(leader, Request::Trim { log, start });
             }
             5 => {
@@ -147,27 +143,11 @@ fn creation(name: String, context: &mut Context<'_>) -> Request {
     }
     let (queues, segment_bytes) = (&settings.queues, Some(settings.segment_bytes));
     let partitions = if queues.grows_from_micros.is_some() { 1 } else { settings.partitions };
-    let Kept { records, age_ms, bytes } = settings.kept;
-    let limits = [
-        (Setting::RetentionRecords, records.map(|records| records.to_string())),
-        (Setting::RetentionMs, age_ms.map(|age| age.to_string())),
-        (Setting::RetentionBytes, bytes.map(|bytes| bytes.to_string())),
-        (Setting::LocalRetentionBytes, settings.archived_beyond.map(|bytes| bytes.to_string())),
-        (Setting::CleanupPolicy, settings.tombstones_ms.map(|_| "compact".to_owned())),
-        (Setting::DeleteRetentionMs, settings.tombstones_ms.map(|age| age.to_string())),
-        (Setting::DirtyRatio, settings.tombstones_ms.map(|_| DIRTY_RATIO.to_owned())),
-    ];
-    let has_limits = !context.calm && !context.chance.one_in(3);
-    let limits =
-        limits.into_iter().filter_map(|(setting, limit)| Some((setting, limit.filter(|_| has_limits)?)));
-    let flags =
-        [(Setting::DeliveryDelay, queues.has_delays), (Setting::RetentionFinished, queues.removes_finished)];
-    let flags =
-        flags.into_iter().filter(|(_, is_set)| *is_set).map(|(setting, _)| (setting, "true".to_owned()));
-    Request::Create {
-        channel: NewChannel { name, partitions, replicas, segment_bytes },
-        settings: limits.chain(flags).collect(),
-    }
+    let has_limits = !context.calm && !context.chance.one_in(4);
+    let mut own = settings.limits();
+    own.retain(|(setting, _)| has_limits && !settings.kept.by_prefix.contains(setting));
+    own.extend(queues.has_delays.then(|| (Setting::DeliveryDelay, "true".to_owned())));
+    Request::Create { channel: NewChannel { name, partitions, replicas, segment_bytes }, settings: own }
 }
 
 /// A random change of a user, or of a permission for a channel.

@@ -19,7 +19,7 @@ pub(super) struct Shape {
     /// Each record has one of a few keys. Some of these records have no value: they delete their key.
     has_keys: bool,
     /// Most records have a delivery time near this one.
-    due_near: Option<TimestampMs>,
+    pub(super) due_near: Option<TimestampMs>,
 }
 
 impl Shape {

@@ -15,6 +15,7 @@
 //! | `worker` | a worker of a share group, native or with sessions |
 //! | `queue_admin` | configures, subscribes and describes a share group |
 //! | `admin` | creates, deletes and trims channels; changes users |
+//! | `configurator` | sets defaults by prefix and a quota; changes settings |
 //! | `bookmarks` | sets cursors |
 //! | `guest` | a user whose permission comes and goes |
 
@@ -22,6 +23,7 @@ mod admin;
 mod auditor;
 mod batches;
 mod bookmarks;
+mod configurator;
 pub(crate) mod connections;
 mod group_tool;
 mod guest;
@@ -53,6 +55,7 @@ use crate::world::{Event, World};
 use admin::Admin;
 use auditor::Auditor;
 use bookmarks::Bookmarks;
+use configurator::Configurator;
 use group_tool::GroupTool;
 use guest::Guest;
 use member::{Member, Protocol};
@@ -164,9 +167,9 @@ impl Clients {
         }
         for number in 0..settings.transactions.clients {
             // The offset of a deleted channel changes without a commit.
-            let role = match (number, settings.admin_micros) {
-                (1, 0) => Role::Pipeline,
-                (3, 0) => Role::Rival,
+            let role = match (number, settings.deletes_channels()) {
+                (1, false) => Role::Pipeline,
+                (3, false) => Role::Rival,
                 (_, _) => Role::Writer,
             };
             all.push(Box::new(Transactor::new(role, chance)));
@@ -180,6 +183,7 @@ impl Clients {
                 all.push(Box::new(Worker::new(group, number % 2 == 1)));
             }
         }
+        all.push(Box::new(Configurator::new(settings)));
         let numbered = all.into_iter().zip(0..).map(|(client, id)| (ClientId(id), (client, chance.fork(id))));
         Self { all: numbered.collect() }
     }

@@ -58,6 +58,8 @@ pub(super) struct Producer {
     needs_metadata: bool,
     /// When it may ask for metadata or an id again. `None` while it waits for the response.
     may_ask: Option<Micros>,
+    /// After a refused delivery time, its records have none until this time.
+    delays_from: Micros,
     acknowledged_in_calm: u64,
 }
 
@@ -179,6 +181,7 @@ impl Producer {
             queues: (0..settings.partitions).map(|partition| (partition, Queue::default())).collect(),
             needs_metadata: true,
             may_ask: Some(Micros(0)),
+            delays_from: Micros(0),
             acknowledged_in_calm: 0,
         }
     }
@@ -188,6 +191,13 @@ impl Producer {
         self.queues.values_mut().for_each(|queue| *queue = Queue::default());
         (self.id, self.needs_metadata) = (None, true);
         context.coverage.note(Seen::GivenUp);
+    }
+
+    /// A delivery time is beyond the retention of the channel, at least by the time of the leader.
+    fn give_up_delays(&mut self, context: &mut Context<'_>) {
+        self.give_up(context);
+        self.delays_from = context.now.after(2_000_000);
+        context.coverage.note(Seen::DelayRefused);
     }
 
     fn update(&mut self, channel: &ChannelInfo) {
@@ -209,12 +219,14 @@ impl Producer {
         let settings = context.settings;
         let (is_for_all, chosen) =
             (context.chance.one_in(5), context.chance.below(settings.partitions.into()));
+        let mut shape = Shape::of(context);
+        shape.due_near.take_if(|_| context.now < self.delays_from);
         for (partition, queue) in &mut self.queues {
             if queue.batches.len() >= settings.in_flight || !is_for_all && u64::from(*partition) != chosen {
                 continue;
             }
             let sequence = queue.next_sequence;
-            let Some(batch) = batch(producer, sequence, Shape::of(context), context.chance) else { continue };
+            let Some(batch) = batch(producer, sequence, shape, context.chance) else { continue };
             queue.next_sequence += batch.count().cast_signed();
             let (name, made) = (BatchName { producer, sequence }, context.now);
             queue.batches.push_back(Pending { batch, name, made, state: State::New, may_be_stored: false });
@@ -304,6 +316,9 @@ impl Producer {
             }
             Some(BrokerError::CorruptBatch { .. }) if pending.batch.bytes() != bytes => {
                 context.coverage.note(Seen::CorruptRefused);
+            }
+            Some(BrokerError::InvalidDeliveryTime { .. }) if context.settings.kept.age_ms.is_some() => {
+                self.give_up_delays(context);
             }
             Some(error) if is_gone(error) => {
                 context.coverage.note(Seen::ClosedRefused);

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use tidelog_broker::{BrokerError, Fetched, Produced, Protocol, Setting};
+use tidelog_broker::{BrokerError, Fetched, Produced, Protocol, Setting, SettingChange};
 use tidelog_wire::batch::Batch;
 use tidelog_wire::ids::{ChannelUuid, Generation, LogId, NodeId, Offset, ProducerEpoch, ProducerId};
 use tidelog_wire::kafka::{
@@ -17,6 +17,8 @@ use tidelog_wire::records::TransactionEnd;
 
 /// The user whose permission comes and goes. All other clients are administrators.
 pub(crate) const GUEST: &str = "guest";
+/// The user whose quota counts for all producers.
+pub(crate) const METERED: &str = "metered";
 
 /// The name of a channel.
 pub(crate) fn channel_name(number: u64) -> String {
@@ -66,6 +68,11 @@ pub(crate) enum Request {
     Delete {
         name: String,
         generation: Generation,
+    },
+    /// Changes settings of a channel, or of a prefix with `*` at its end.
+    Configure {
+        name: String,
+        changes: BTreeMap<String, SettingChange>,
     },
     AddPartitions {
         name: String,

@@ -11,9 +11,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_broker::{
-    Broker, BrokerError, ChannelRef, ClientInfo, ConsumerGroups, Isolation, JoinOptions, Later, OffsetQuery,
-    PartitionBatch, Principal, ProducePipeline, ResponseBudget, TransactionSession,
+    Broker, BrokerError, ChannelRef, ClientInfo, ConsumerGroups, Isolation, JoinOptions, Later, Meter,
+    OffsetQuery, PartitionBatch, Principal, ProducePipeline, ResponseBudget, TransactionSession,
 };
+use tidelog_consensus::runtime::Clock;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::kafka::{
@@ -24,7 +25,7 @@ use tidelog_wire::protocol::{ChannelStart, FetchRequest, OffsetSpec};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 use super::protocol::{
-    Call, GUEST, GroupRequest, Position, Request, Response, Sender, Share, Topic, TransactionRequest,
+    Call, GUEST, GroupRequest, METERED, Position, Request, Response, Sender, Share, Topic, TransactionRequest,
 };
 use super::serve_queues::{self, ShareSession};
 use super::serve_transactions;
@@ -44,9 +45,18 @@ pub(super) async fn serve(
     let pipeline = ProducePipeline::new(Arc::clone(&broker));
     let session = Arc::<(TransactionSession, ShareSession)>::default();
     let guest = broker.serve_as(Principal::User(GUEST.to_owned()));
+    let meter = Meter::new(broker.serve_as(Principal::User(METERED.to_owned())));
     let (to_respond, mut begun) = unbounded_channel();
     let receiving = async {
         while let Some(call) = calls.recv().await {
+            let arrived = Clock::now(process);
+            wait_for_quota(&meter, &call.request).await;
+            if Clock::now(process) > arrived {
+                process.report(Report::Throttled);
+                if calls.is_closed() {
+                    return;
+                }
+            }
             process.report(Report::Serves(Arc::clone(&call)));
             let response = if let Request::Produce { topic, batches } = &call.request {
                 produce(&pipeline, topic, batches).await
@@ -72,6 +82,22 @@ pub(super) async fn serve(
         biased;
         () = receiving => {}
         () = responding => {}
+    }
+}
+
+/// Waits until the quota allows the batches of a request.
+async fn wait_for_quota(meter: &Meter, request: &Request) {
+    let bytes = if let Request::Produce { batches, .. } = request {
+        batches.iter().map(|(_, batch)| batch.len()).sum()
+    } else if let Request::Transaction(TransactionRequest::Produce(_, writes)) = request {
+        writes.iter().map(|write| write.batch.bytes().len()).sum()
+    } else {
+        return;
+    };
+    if meter.has_quotas()
+        && let Some(mut admitted) = meter.admit_produce(None, bytes).await
+    {
+        admitted.settle_produce();
     }
 }
 
@@ -124,6 +150,7 @@ async fn execute(
             created.await?.pop().transpose()?;
         }
         Request::Delete { name, generation } => drop(broker.delete_channel(name, Some(*generation)).await?),
+        Request::Configure { name, changes } => broker.change_settings(name, changes, false).await?,
         Request::AddPartitions { name, partitions } => broker.set_partitions(name, *partitions).await?,
         Request::Trim { log, start } => drop(broker.trim(*log, *start).await?),
         Request::Cursor { log, name, place } => broker.set_cursor(*log, name.clone(), *place).await?,
@@ -202,9 +229,12 @@ async fn of_group(
         GroupRequest::Commit { sender, topic, partitions, position } => {
             let request = commit_request(group_id, sender, (topic, partitions), position);
             let topics = groups.commit_offsets(request).await.topics;
-            // All partitions of a channel exist together, so they have the same result.
-            let mut results = topics.iter().flat_map(|topic| &topic.partitions);
-            unless(results.next().map_or(ErrorCode::NONE, |first| first.error_code), Response::Done)
+            let mut results =
+                topics.iter().flat_map(|topic| &topic.partitions).map(|result| result.error_code);
+            let first = results.next().unwrap_or(ErrorCode::NONE);
+            // Some partitions may not be added yet. The checkers know one result for all, so it is unknown then.
+            let is_partial = results.any(|other| other != first);
+            unless(if is_partial { ErrorCode::COORDINATOR_NOT_AVAILABLE } else { first }, Response::Done)
         }
         GroupRequest::FetchOffsets { .. } => {
             let all = OffsetFetchRequestGroup { group_id, ..OffsetFetchRequestGroup::default() };

@@ -443,6 +443,11 @@ impl Transactor {
                 self.recover();
             }
             Response::Failed(BrokerError::OutOfOrderSequence { .. }) if is_doubtful => self.recover(),
+            Response::Failed(BrokerError::InvalidDeliveryTime { .. })
+                if context.settings.kept.age_ms.is_some() =>
+            {
+                self.retry(step, context);
+            }
             // The log has expired the producer.
             Response::Failed(BrokerError::UnknownProducer { .. }) => self.recover(),
             Response::Failed(error) if is_gone(error) => {

@@ -2,7 +2,7 @@
 
 use tidelog_consensus::apply::catalogue::channel::Channel;
 use tidelog_consensus::core::Committed;
-use tidelog_consensus::entry::{Command, LogCommand, MetaCommand, Setting, decode};
+use tidelog_consensus::entry::{Command, LogCommand, decode};
 use tidelog_consensus::outcome::Outcome;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, ProducerId};
@@ -11,9 +11,6 @@ use super::requests::content;
 use crate::coverage::Seen;
 use crate::oracle::Result;
 use crate::world::World;
-
-/// The settings that limit what a channel keeps, whatever its queues do.
-const LIMITS: [Setting; 3] = [Setting::RetentionRecords, Setting::RetentionMs, Setting::RetentionBytes];
 
 impl World {
     /// Records a channel that the catalogue of a node contains.
@@ -30,14 +27,12 @@ impl World {
     /// The log starts at this offset on a node.
     pub(crate) fn record_log_start(&mut self, node: NodeId, log: LogId, start: Offset) -> Result<()> {
         self.oracles.continuation.starts(node, log, start)?;
-        let first = self.oracles.continuation.first(log).unwrap_or(start);
-        let now = self.processes.wall();
-        self.oracles.log_start.is(node, log, start, first, now)
+        self.oracles.log_start.starts(log, start, self.processes.wall())
     }
 
-    /// An entry was applied: records which log it extended or trimmed, and which channels have limits.
+    /// An entry was applied: records which log it extended.
     pub(super) fn record_logs(&mut self, group: GroupId, committed: &Committed, outcome: &Outcome) {
-        if let Outcome::Appended { last_offset, append_time, duplicate, .. } = outcome
+        if let Outcome::Appended { last_offset, .. } = outcome
             && let Ok(Some(
                 Command::Append { log, .. }
                 | Command::Resume { log, .. }
@@ -45,28 +40,8 @@ impl World {
             )) = decode(group, &committed.entry)
         {
             self.oracles.continuation.appended(log, last_offset.plus(1));
-            if !duplicate {
-                self.oracles.log_start.appended(
-                    log,
-                    last_offset.plus(1),
-                    *append_time,
-                    committed.entry.data.len(),
-                );
-            }
-        } else if let Outcome::ChannelsCreated(created) = outcome
-            && let Ok(Some(Command::Meta(command))) = decode(group, &committed.entry)
-            && let MetaCommand::CreateChannels { settings, .. } = command.plain()
-            && LIMITS.iter().any(|limit| settings.get(*limit).is_some())
-        {
-            created.iter().flatten().for_each(|generation| self.oracles.log_start.limited(*generation));
         } else if *outcome == Outcome::SegmentEnded {
             self.coverage.note(Seen::SegmentEnded);
-        } else if let Outcome::LogStartSet { start } = outcome
-            && let Ok(Some(Command::Log { log, command: LogCommand::SetLogStart { .. } })) =
-                decode(group, &committed.entry)
-        {
-            let expired = !self.oracles.log_start.is_asked(log, *start);
-            self.coverage.add(Seen::RecordsExpired, u64::from(expired));
         }
     }
 
@@ -101,7 +76,6 @@ impl World {
                 Some(Command::Log { log, command: LogCommand::Compact { .. } }),
                 Outcome::CompactionGoalSet(goal),
             ) => {
-                self.coverage.note(Seen::CompactionBegun);
                 self.coverage.add(Seen::TombstonesRemoved, u64::from(goal.tombstones > Offset::ZERO));
                 let words = format!(
                     "log {log}: compacted up to {}, without tombstones up to {}",

@@ -7,6 +7,7 @@
 mod coverage;
 mod generations;
 mod queues;
+mod removals;
 mod requests;
 mod segments;
 mod transactions;
@@ -415,6 +416,7 @@ impl World {
                 self.record_logs(group, committed, outcome);
                 self.record_compaction(command.as_ref(), outcome)?;
                 if let Some(command) = command.as_ref().filter(|_| is_first) {
+                    self.record_removals(command, outcome)?;
                     self.record_transactions(group, command, outcome)?;
                     self.record_queues(committed, command, outcome)?;
                 }

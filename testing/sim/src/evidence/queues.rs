@@ -69,10 +69,6 @@ impl World {
                 Command::Log { log, command: LogCommand::SetLogStart { .. } },
                 Outcome::LogStartSet { start },
             ) => {
-                if self.settings.queues.removes_finished && queues.has_finished(*log, *start, others) {
-                    self.coverage.add(Seen::FinishedRemoved, u64::from(!log_start.is_asked(*log, *start)));
-                    log_start.finished(*log, *start);
-                }
                 queues.trimmed(*log, *start);
             }
             (Command::CloseLogs { generations }, _) => queues.closed(generations),

@@ -43,6 +43,7 @@ impl World {
     /// A node begins a request.
     pub(crate) fn record_served(&mut self, call: Arc<Call>) {
         let (began, mut generation) = (self.schedule.now(), None);
+        self.record_arrival(&call.request);
         match &call.request {
             Request::Produce { topic, batches } => {
                 let generation = match topic {
@@ -170,6 +171,7 @@ impl World {
     /// Checks the batches of a fetch, and what else the node has of their log.
     fn record_fetched(&mut self, node: NodeId, log: LogId, from: Offset, fetched: &Fetched) -> Result<()> {
         self.oracles.read(node, log, from, &fetched.batches)?;
+        self.oracles.log_start.used(log.generation, self.processes.wall());
         let Some(handle) = self.handle(node).cloned() else { return Ok(()) };
         let Some(reader) = handle.reader(log) else { return Ok(()) };
         let (start, (end, chain)) = (handle.log_start(log).unwrap_or(reader.start()), reader.end_and_chain());

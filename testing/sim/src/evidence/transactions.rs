@@ -8,7 +8,7 @@ use tidelog_broker::Fetched;
 use tidelog_consensus::entry::{Command, ConsumerCommand, LogCommand, Transaction, TransactionCommand};
 use tidelog_consensus::outcome::{Outcome, Refusal, TransactionRefusal};
 use tidelog_wire::batch::BatchHeader;
-use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, TimestampMs};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
 use tidelog_wire::records::TransactionEnd;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -20,8 +20,6 @@ use crate::oracle::{Result, Violation, history, offset_density};
 use crate::settings::TRANSACTION_MS_MAX;
 use crate::world::World;
 
-/// Bytes of a control batch.
-const CONTROL_BYTES: usize = 94;
 /// Time in which the last late request has arrived, and timers have acted on its transaction after the timeout.
 const SLACK_MICROS: u64 = 7_000_000;
 
@@ -146,8 +144,7 @@ impl World {
                 oracles.compaction.aborted(log, &batches);
             }
             oracles.continuation.appended(log, at.plus(1));
-            // It has no records to keep, so it may expire with the batch before it.
-            oracles.log_start.appended(log, at.plus(1), TimestampMs(0), CONTROL_BYTES);
+            oracles.log_start.ended_transaction(log, at);
         }
     }
 

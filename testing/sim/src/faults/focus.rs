@@ -119,7 +119,7 @@ impl World {
     /// After the faults of a run with queues and wrong clocks, all clocks show the latest time that any of them has shown.
     /// Otherwise records could wait for weeks.
     pub(crate) fn align_clocks(&mut self) {
-        if self.settings.focus != Some(Focus::Queues) || self.settings.queues.right_clocks_from.is_some() {
+        if self.settings.queues.groups.is_empty() || self.settings.queues.right_clocks_from.is_some() {
             return;
         }
         let ahead_ms = self.oracles.log_start.highest_error_ms().max(0);

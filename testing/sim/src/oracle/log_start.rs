@@ -1,200 +1,322 @@
-//! **Records are deleted only on request**: the start of a log never rises above the highest
-//! requested start, or above the records that the retention of its channel keeps.
+//! **A record is gone only if a client or a setting allowed that, by the true time.**
 //!
-//! The checker gets all trim requests and appends, and the start of each log that a node shows. It knows
-//! the error of each clock. A record is old enough only if a second node could think so too.
+//! | what removes records | what allows it |
+//! |---|---|
+//! | a higher log start | a trim, `retention.ms`, `retention.bytes`, `retention.records` or `retention.finished` |
+//! | a goal of compaction | `compact` in `cleanup.policy`, after `min.compaction.lag.ms` |
+//! | the deletion of a channel | a request, or `delete.unused.ms` |
+//!
+//! 1. The checker gets the requests of clients, the committed appends, and the committed changes of settings.
+//! 2. It works out the settings of each channel itself ([`policies`]), and measures ages in virtual time.
+//! 3. It checks each committed removal, and the start of each log that a node shows.
+//!
+//! A proposal may be committed long after its decision. So what a setting has allowed stays allowed after the setting
+//! has changed, but nothing more.
+//!
+//! Not here: which records compaction keeps below its goal ([`super::compaction`]).
+
+mod policies;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
+use tidelog_consensus::entry::{Setting, Settings};
 use tidelog_wire::ids::{Generation, LogId, NodeId, Offset, TimestampMs};
 
+use self::policies::Policies;
+pub(crate) use self::policies::Subject;
 use super::{Result, holds};
-use crate::settings::Kept;
+use crate::coverage::{Coverage, Seen};
 
+const PROPERTY: &str = "a record is gone only if a client or a setting allowed that";
 /// Most bytes that a segment has for a batch besides the batch: the headers of segment and frame, an entry
 /// of the index, and the footer.
 const OVERHEAD_BYTES: u64 = 80 + 48 + 24 + 64;
+/// Bytes of a control batch.
+const CONTROL_BYTES: u64 = 94;
+/// A leader with a wrong clock learns the time from the answers of others. So its append times may lag this much.
+const LAG_MS_MAX: i64 = 3_100;
+/// A use may come too late to prevent the deletion of an unused channel within this time.
+const LATE_USE_MS: i64 = 5_000;
 
-/// The highest requested start of each log, and its appends.
+/// What the clients and the settings have allowed.
 #[derive(Debug, Default)]
 pub(crate) struct LogStart {
-    asked: BTreeMap<LogId, Offset>,
-    /// The queues of a log with `retention.finished` have finished the records below this offset.
-    finished: BTreeMap<LogId, Offset>,
-    kept: Kept,
-    /// The generations whose channel has these limits.
-    limited: BTreeSet<Generation>,
-    /// The append time and the bytes of each batch, by the offset after it.
-    appended: BTreeMap<LogId, BTreeMap<Offset, (TimestampMs, u64)>>,
-    /// The highest error of each clock in milliseconds.
-    ahead_ms: BTreeMap<NodeId, i64>,
-    /// The cluster may have only one or two nodes. Then one clock may decide.
-    is_small: bool,
+    policies: Policies,
+    logs: BTreeMap<LogId, Log>,
+    /// When a node first got each batch, by the hash of its content.
+    arrivals: BTreeMap<u64, i64>,
+    /// When each channel was created, written or read.
+    uses: BTreeMap<Generation, BTreeSet<i64>>,
+    /// The channels whose deletion is allowed.
+    deletable: BTreeSet<Generation>,
+    /// The lowest and the highest error of each clock in milliseconds.
+    errors_ms: BTreeMap<NodeId, (i64, i64)>,
+    /// The events that the checker has seen.
+    pub(crate) seen: Coverage,
+}
+
+/// The batches of one log, and the offsets below which its records may be gone.
+#[derive(Debug, Default)]
+struct Log {
+    batches: Vec<Batch>,
+    /// By trims.
+    asked: Offset,
+    /// By `retention.finished`.
+    finished: Offset,
+    /// By earlier limits.
+    expired: Offset,
+    /// By compaction under earlier settings.
+    compactable: Offset,
+}
+
+#[derive(Debug)]
+struct Batch {
+    offsets: Range<Offset>,
+    /// Its age counts from this true time.
+    since_ms: i64,
+    bytes: u64,
+}
+
+impl Log {
+    fn end(&self) -> Offset {
+        self.batches.last().map_or(Offset::ZERO, |last| last.offsets.end)
+    }
+
+    /// The end of the first batches, as far as none of them is newer than `time_ms`.
+    fn older_than(&self, time_ms: i64) -> Offset {
+        let old = self.batches.iter().take_while(|batch| batch.since_ms <= time_ms);
+        old.last().map_or(Offset::ZERO, |batch| batch.offsets.end)
+    }
+
+    /// The highest start that leaves `bytes`.
+    fn leaving(&self, bytes: u64) -> Offset {
+        let mut newer = 0;
+        let removable = self.batches.iter().rev().find(|batch| {
+            let is_removable = newer >= bytes;
+            newer += batch.bytes + OVERHEAD_BYTES;
+            is_removable
+        });
+        removable.map_or(Offset::ZERO, |batch| batch.offsets.end)
+    }
 }
 
 impl LogStart {
-    /// Channels with limits keep this.
-    pub(crate) const fn keeping(&mut self, kept: Kept, is_small: bool) {
-        (self.kept, self.is_small) = (kept, is_small);
-    }
-
-    /// A channel of this generation has limits.
-    pub(crate) fn limited(&mut self, generation: Generation) {
-        self.limited.insert(generation);
-    }
-
-    /// The clock of `node` is ahead by this time.
+    /// The clock of `node` is ahead by this time, and the cluster may believe it.
     pub(crate) fn clock(&mut self, node: NodeId, ahead_ms: i64) {
-        let highest = self.ahead_ms.entry(node).or_insert(ahead_ms);
-        *highest = ahead_ms.max(*highest);
+        let (lowest, highest) = self.errors_ms.entry(node).or_insert((ahead_ms, ahead_ms));
+        (*lowest, *highest) = (ahead_ms.min(*lowest), ahead_ms.max(*highest));
     }
 
-    /// The highest error that any clock has had.
+    /// The highest error that any such clock has had.
     pub(crate) fn highest_error_ms(&self) -> i64 {
-        self.ahead_ms.values().copied().max().unwrap_or(0)
+        self.errors_ms.values().map(|(_, highest)| *highest).max().unwrap_or(0)
     }
 
     /// The latest time that the cluster may have agreed on, if a correct clock shows `now`.
     pub(crate) fn latest_time(&self, now: TimestampMs) -> TimestampMs {
-        let mut errors: Vec<i64> = self.ahead_ms.values().copied().collect();
-        errors.sort_unstable();
-        let ahead = errors.iter().rev().nth(usize::from(!self.is_small));
-        ahead.map_or(TimestampMs(i64::MIN), |ahead| TimestampMs(now.get().saturating_add(*ahead)))
+        TimestampMs(now.get() + self.highest_error_ms())
     }
 
-    /// The queues of `log` have finished the records below `start`, and its channel does not keep such records.
-    pub(crate) fn finished(&mut self, log: LogId, start: Offset) {
-        self.finished.insert(log, start);
+    /// The latest true time that may seem to be `age_ms` before `now`.
+    fn before(&self, now: TimestampMs, age_ms: i64) -> i64 {
+        let lowest = self.errors_ms.values().map(|(lowest, _)| *lowest).min().unwrap_or(0);
+        now.get() - age_ms + (self.highest_error_ms() - lowest)
     }
 
-    /// Records an append up to offset `end`.
-    pub(crate) fn appended(&mut self, log: LogId, end: Offset, time: TimestampMs, bytes: usize) {
-        if self.kept != Kept::default() {
-            let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
-            self.appended.entry(log).or_default().entry(end).or_insert((time, bytes));
+    /// A channel was created with its `own` settings.
+    pub(crate) fn created(&mut self, generation: Generation, name: &str, own: &Settings, now: TimestampMs) {
+        self.policies.created(generation, name, own);
+        self.used(generation, now);
+    }
+
+    /// Settings have changed.
+    pub(crate) fn configured(
+        &mut self,
+        subject: Subject,
+        set: &Settings,
+        reset: &[Setting],
+        now: TimestampMs,
+    ) {
+        for id in self.logs() {
+            let expired = self.expired(id, now).into_iter().map(|(.., start)| start).max();
+            let compactable = self.compactable(id, now);
+            let log = self.logs.entry(id).or_default();
+            (log.expired, log.compactable) = (log.expired.max(expired.unwrap_or_default()), compactable);
+        }
+        let unused: Vec<_> = self.uses.keys().copied().filter(|known| self.is_unused(*known, now)).collect();
+        self.deletable.extend(unused);
+        let before = self.policies.clone();
+        self.policies.change(subject, set, reset);
+        let differs = |id: &LogId| before.of(id.generation) != self.policies.of(id.generation);
+        self.seen.add(Seen::SettingChanged, u64::from(self.logs.keys().any(differs)));
+    }
+
+    /// The logs that have got a batch or a trim.
+    pub(crate) fn logs(&self) -> Vec<LogId> {
+        self.logs.keys().copied().collect()
+    }
+
+    /// A node has got a batch with this content.
+    pub(crate) fn arrived(&mut self, content: u64, now: TimestampMs) {
+        self.arrivals.entry(content).or_insert(now.get());
+    }
+
+    /// A batch was appended. A `stamp` in the past makes it older by at most [`LAG_MS_MAX`].
+    pub(crate) fn appended(
+        &mut self,
+        (log, offsets): (LogId, Range<Offset>),
+        (content, bytes): (u64, u64),
+        stamp: TimestampMs,
+        now: TimestampMs,
+    ) {
+        let arrived = self.arrivals.get(&content).copied().unwrap_or(now.get());
+        let since_ms = (stamp.get() - self.highest_error_ms()).clamp(arrived - LAG_MS_MAX, arrived);
+        self.logs.entry(log).or_default().batches.push(Batch { offsets, since_ms, bytes });
+        self.used(log.generation, TimestampMs(arrived));
+    }
+
+    /// A control batch was appended. It has no records to keep, so it may expire with the batch before it.
+    pub(crate) fn ended_transaction(&mut self, log: LogId, at: Offset) {
+        let batch = Batch { offsets: at..at.plus(1), since_ms: i64::MIN, bytes: CONTROL_BYTES };
+        self.logs.entry(log).or_default().batches.push(batch);
+    }
+
+    /// A client has used a channel.
+    pub(crate) fn used(&mut self, generation: Generation, now: TimestampMs) {
+        self.uses.entry(generation).or_default().insert(now.get());
+    }
+
+    /// All queues of a log have finished the records below `start`.
+    pub(crate) fn finished(&mut self, id: LogId, start: Offset) {
+        if self.policies.of(id.generation).retention(Setting::RetentionFinished) == Some(1) {
+            let log = self.logs.entry(id).or_default();
+            log.finished = log.finished.max(start.min(log.end()));
         }
     }
 
-    /// Records a request to raise the start of `log` to `start`. It may take effect at any later
-    /// time.
+    /// Records a request to raise the start of `log` to `start`. It may take effect at any later time.
     pub(crate) fn asked(&mut self, log: LogId, start: Offset) {
-        let highest = self.asked.entry(log).or_insert(start);
-        *highest = start.max(*highest);
+        let log = self.logs.entry(log).or_default();
+        log.asked = log.asked.max(start);
     }
 
     /// Whether somebody has requested a start that high.
     pub(crate) fn is_asked(&self, log: LogId, start: Offset) -> bool {
-        self.asked.get(&log).is_some_and(|highest| start <= *highest)
+        self.logs.get(&log).is_some_and(|log| start <= log.asked)
     }
 
-    /// Checks the start of `log` on `node` at the time `now`. `first` is the offset at which the log
-    /// began.
+    /// Records a request to delete a channel.
+    pub(crate) fn asked_to_delete(&mut self, generation: Generation) {
+        self.deletable.insert(generation);
+    }
+
+    /// Checks the start of a log at the true time `now`.
     ///
     /// # Errors
-    /// No client has requested a start that high, and the channel keeps more.
-    pub(crate) fn is(
-        &self,
-        node: NodeId,
-        log: LogId,
-        start: Offset,
-        first: Offset,
-        now: TimestampMs,
-    ) -> Result<()> {
-        let highest = self.asked.get(&log).copied().unwrap_or(first).max(first);
-        let may_expire =
-            start <= highest || Some(&start) <= self.finished.get(&log) || start <= self.expired(log, now);
-        holds("records are deleted only on request", may_expire, || {
+    /// No client has requested a start that high, and the channel has always kept more.
+    pub(crate) fn starts(&mut self, id: LogId, start: Offset, now: TimestampMs) -> Result<()> {
+        let is_new = |log: &&Log| {
+            log.asked.max(log.expired) < start
+                && log.batches.first().is_some_and(|first| first.offsets.start < start)
+        };
+        let Some(log) = self.logs.get(&id).filter(is_new) else { return Ok(()) };
+        let mut reasons = self.expired(id, now);
+        reasons.push((Setting::RetentionFinished, Seen::FinishedRemoved, log.finished));
+        holds(PROPERTY, reasons.iter().any(|(.., allowed)| start <= *allowed), || {
+            let last = log.batches.iter().rfind(|batch| batch.offsets.start < start);
             format!(
-                "log {log} on node {node} starts at {start}, but the highest requested start is {highest}, and \
-                 its channel keeps all records from {} on",
-                self.expired(log, now)
+                "log {id} starts at {start} at the time {now}, after {last:?}. Trims allow {}, earlier settings {}, \
+                 and {:?} allows {reasons:?}",
+                log.asked,
+                log.expired,
+                self.policies.of(id.generation)
+            )
+        })?;
+        for (setting, seen, _) in reasons.into_iter().filter(|(.., allowed)| start <= *allowed) {
+            self.count(id.generation, setting, seen);
+        }
+        self.logs.entry(id).or_default().expired = start;
+        Ok(())
+    }
+
+    /// Checks a goal of compaction.
+    ///
+    /// # Errors
+    /// The channel was never compacted with these records, or they are too young.
+    pub(crate) fn compacts(&mut self, id: LogId, end: Offset, now: TimestampMs) -> Result<()> {
+        // Nobody reads the records below the log start.
+        let gone = self
+            .logs
+            .get(&id)
+            .and_then(|log| Some(log.batches.first()?.offsets.start.max(log.asked).max(log.expired)));
+        let allowed = self.compactable(id, now).max(gone.unwrap_or(end));
+        self.count(id.generation, Setting::CleanupPolicy, Seen::CompactionBegun);
+        holds(PROPERTY, end <= allowed, || {
+            format!(
+                "log {id} is compacted up to {end}, but {:?} allows {allowed}",
+                self.policies.of(id.generation)
             )
         })
     }
 
-    /// The highest start with which a log has all records that its channel keeps.
-    fn expired(&self, log: LogId, now: TimestampMs) -> Offset {
-        let appended = self.appended.get(&log).filter(|_| self.limited.contains(&log.generation));
-        let Some(appended) = appended else { return Offset::ZERO };
-        let end = appended.keys().next_back().copied().unwrap_or_default();
-        let by_count = self.kept.records.map(|kept| Offset(end.get().saturating_sub(kept)));
-        let by_age = self.kept.age_ms.and_then(|kept| {
-            let time = self.latest_time(now).get().saturating_sub(kept);
-            // Append times never fall.
-            appended.iter().take_while(|(_, (at, _))| at.get() < time).last().map(|(end, _)| *end)
-        });
-        let by_size = self.kept.bytes.and_then(|kept| {
-            let mut newer = 0_u64;
-            let removable = appended.iter().rev().find(|(_, (_, bytes))| {
-                let is_removable = newer >= kept;
-                newer = newer.saturating_add(*bytes).saturating_add(OVERHEAD_BYTES);
-                is_removable
-            });
-            removable.map(|(end, _)| *end)
-        });
-        by_count.max(by_age).max(by_size).unwrap_or_default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use tidelog_wire::ids::Partition;
-
-    use super::*;
-
-    const LOG: LogId = LogId { generation: Generation(1), partition: Partition(0) };
-
-    fn is(checker: &LogStart, start: u64, first: u64, now: i64) -> bool {
-        checker.is(NodeId(0), LOG, Offset(start), Offset(first), TimestampMs(now)).is_ok()
-    }
-
-    #[test]
-    fn a_start_above_the_requested_one_is_a_violation() {
-        let mut checker = LogStart::default();
-        assert!(!is(&checker, 1, 0, 0));
-        checker.asked(LOG, Offset(4));
-        checker.asked(LOG, Offset(2));
-        assert!(is(&checker, 4, 0, 0));
-        assert!(!is(&checker, 5, 0, 0));
-        assert!(is(&checker, 5, 5, 0), "the log began at offset 5");
-    }
-
-    #[test]
-    fn retention_may_remove_only_what_the_channel_does_not_keep() {
-        let mut checker = LogStart::default();
-        checker.keeping(Kept { records: Some(10), ..Kept::default() }, false);
-        checker.appended(LOG, Offset(15), TimestampMs(0), 1);
-        assert!(!is(&checker, 5, 0, 0), "this channel has no limit");
-        checker.limited(LOG.generation);
-        assert!(is(&checker, 5, 0, 0));
-        assert!(!is(&checker, 6, 0, 0));
-    }
-
-    #[test]
-    fn a_limit_in_bytes_keeps_the_newest_batches() {
-        let mut checker = LogStart::default();
-        checker.keeping(Kept { bytes: Some(2_000), ..Kept::default() }, false);
-        checker.limited(LOG.generation);
-        for end in 1..=5 {
-            checker.appended(LOG, Offset(end), TimestampMs(0), 1_000);
+    /// Checks the deletion of a channel.
+    ///
+    /// # Errors
+    /// No client has requested it, and the channel was not unused for long enough.
+    pub(crate) fn deleted(&mut self, generation: Generation, now: TimestampMs) -> Result<()> {
+        if !self.deletable.insert(generation) {
+            return Ok(());
         }
-        assert!(is(&checker, 3, 0, 0));
-        assert!(!is(&checker, 4, 0, 0));
+        self.count(generation, Setting::DeleteUnusedMs, Seen::UnusedDeleted);
+        holds(PROPERTY, self.is_unused(generation, now), || {
+            let (policy, used) =
+                (self.policies.of(generation), self.uses.get(&generation).and_then(BTreeSet::last));
+            format!("generation {generation} with {policy:?} is deleted at {now}, and was used at {used:?}")
+        })
     }
 
-    #[test]
-    fn one_wrong_clock_may_not_remove_young_records() {
-        let mut checker = LogStart::default();
-        checker.keeping(Kept { age_ms: Some(1_000), ..Kept::default() }, false);
-        checker.limited(LOG.generation);
-        checker.appended(LOG, Offset(5), TimestampMs(0), 1);
-        checker.appended(LOG, Offset(9), TimestampMs(500), 1);
-        for (node, ahead_ms) in [(0, 90_000), (1, 100), (2, -50)] {
-            checker.clock(NodeId(node), ahead_ms);
-        }
-        assert!(!is(&checker, 5, 0, 900));
-        assert!(is(&checker, 5, 0, 901));
-        assert!(!is(&checker, 9, 0, 1_400));
-        assert!(is(&checker, 9, 0, 1_401));
+    fn count(&mut self, generation: Generation, setting: Setting, seen: Seen) {
+        self.seen.note(seen);
+        self.seen.add(Seen::RemovedByDefault, u64::from(self.policies.is_inherited(generation, setting)));
+    }
+
+    /// The highest start that each limit of the channel allows now.
+    fn expired(&self, id: LogId, now: TimestampMs) -> Vec<(Setting, Seen, Offset)> {
+        let (Some(log), policy) = (self.logs.get(&id), self.policies.of(id.generation)) else {
+            return Vec::new();
+        };
+        let by = |setting, seen, start: &dyn Fn(i64) -> Offset| {
+            Some((setting, seen, start(policy.retention(setting)?)))
+        };
+        let starts = [
+            by(Setting::RetentionMs, Seen::ExpiredByAge, &|ms| log.older_than(self.before(now, ms))),
+            by(Setting::RetentionBytes, Seen::ExpiredBySize, &|bytes| log.leaving(bytes.unsigned_abs())),
+            by(Setting::RetentionRecords, Seen::ExpiredByCount, &|records| {
+                Offset(log.end().get().saturating_sub(records.unsigned_abs()))
+            }),
+        ];
+        starts.into_iter().flatten().collect()
+    }
+
+    fn compactable(&self, id: LogId, now: TimestampMs) -> Offset {
+        let (Some(log), policy) = (self.logs.get(&id), self.policies.of(id.generation)) else {
+            return Offset::ZERO;
+        };
+        let old = log.older_than(self.before(now, policy.limit(Setting::MinCompactionLagMs).unwrap_or(0)));
+        if policy.compacts() { old.max(log.compactable) } else { log.compactable }
+    }
+
+    fn is_unused(&self, generation: Generation, now: TimestampMs) -> bool {
+        let Some(limit_ms) = self.policies.of(generation).limit(Setting::DeleteUnusedMs) else {
+            return false;
+        };
+        let last = self
+            .uses
+            .get(&generation)
+            .and_then(|uses| uses.range(..now.get() - LATE_USE_MS).next_back().or(uses.first()));
+        last.is_some_and(|last| *last <= self.before(now, limit_ms))
     }
 }

@@ -29,7 +29,7 @@
 //! | [`zone_spread`] | no zone has a majority of the voters of a group |
 //! | [`continuation`] | a channel that is created again continues its offsets |
 //! | [`cursors`] | a cursor keeps its position, and belongs to one generation of its channel |
-//! | [`log_start`] | records are deleted only on request |
+//! | [`log_start`] | a record is gone only if a client or a setting allowed that, by the true time |
 //! | [`compaction`] | a compacted log has the last record of each key |
 //! | [`transactions`] | a transaction is visible completely and once, or not at all |
 //! | [`queues`] | a record is delivered until it is accepted or given up, and never after a confirmed accept |

@@ -2,11 +2,12 @@
 //!
 //! Some failures matter only in a certain moment, such as a power failure between two steps of a new
 //! group. In a run with all kinds of faults, the moment is rare, and other faults hide the effect. So
-//! most seeds have a [`Focus`]: it repeats one kind of trouble, and leaves out most others.
+//! most seeds have a [`Focus`]: it repeats one kind of trouble, and leaves out most others. It may add
+//! features, and keeps those that the seed has drawn.
 //!
 //! Not here: the trouble itself (`crate::faults`).
 
-use super::{FaultKind, Kept, OperatorKind, Settings, TransactionSettings};
+use super::{FaultKind, OperatorKind, Settings, TransactionSettings};
 use crate::chance::Chance;
 
 /// The one kind of trouble that a run is about.
@@ -215,7 +216,7 @@ impl Settings {
     /// Many transactions in a few logs, so that these have more aborts than they list. Other clients do little.
     fn run_transactions(&mut self, chance: &mut Chance) {
         use FaultKind::{CutAllPower, CutLink, CutPower, Isolate, KillProcess, Pause, SlowDisk, Transfer};
-        (self.producers, self.readers, self.members, self.has_guest) = (1, 1, 0, false);
+        (self.producers, self.readers) = (1, 1);
         (self.pause_micros, self.expiry_micros, self.request_micros) = (60_000, 3_600_000_000, 400_000);
         (self.data_groups, self.channels) = (chance.between(2, 3), chance.between(1, 2));
         self.admin_micros = if chance.one_in(4) { chance.between(500_000, 2_000_000) } else { 0 };
@@ -236,9 +237,9 @@ impl Settings {
             clocks_race: false,
         };
         match chance.below(5) {
-            0 => (self.kept, self.archived_beyond, self.tombstones_ms) = (Kept::default(), None, Some(1_000)),
+            0 => self.tombstones_ms = Some(1_000),
             1 => {
-                (self.kept, self.archived_beyond, self.tombstones_ms) = (Kept::default(), Some(4096), None);
+                self.archived_beyond = Some(4096);
                 (self.channels, self.partitions, self.segment_bytes) = (1, 2, 4096);
                 (self.late_request_one_in, self.faults) = (2_000, vec![(Transfer, 1)]);
                 (self.transactions.abort_one_in, self.transactions.stall_one_in) = (2, 200);
@@ -246,7 +247,6 @@ impl Settings {
                 (self.store_read_fails_one_in, self.archive_cache_bytes) = (4, 0);
             }
             2 if chance.one_in(2) => {
-                (self.kept, self.archived_beyond, self.tombstones_ms) = (Kept::default(), None, None);
                 (self.expiry_micros, self.faults) = (1_500_000, Vec::new());
                 (self.transactions.clocks_race, self.transactions.stall_one_in) = (true, 15);
             }

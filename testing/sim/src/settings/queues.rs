@@ -1,13 +1,12 @@
 //! The runs with work queues: their share groups, their workers, and what their channels do.
 //!
-//! A third of these runs keeps the cluster, the faults and the operator of its seed. The others have three nodes whose
-//! leaders change often.
+//! A run with any focus may have queues. Those with the focus on queues have three nodes whose leaders change often.
 //!
 //! Not here: the workers (`crate::clients`), and the checkers (`crate::oracle::queues`).
 
 use tidelog_wire::ids::NodeId;
 
-use super::{FaultKind, Focus, Settings, TransactionSettings};
+use super::{FaultKind, Focus, Settings};
 use crate::chance::Chance;
 
 /// The name of the channel for the dead letters of all groups.
@@ -128,20 +127,22 @@ impl ShareGroup {
 }
 
 impl Settings {
-    /// Gives one of six runs without a focus the focus [`Focus::Queues`].
+    /// Gives one of eight runs without a focus the focus [`Focus::Queues`], and a fifth of all others queues, too.
     pub(super) fn with_queues(mut self, mut chance: Chance) -> Self {
-        if self.focus.is_some() || !chance.one_in(6) {
+        let is_focus = chance.one_in(8) && self.focus.is_none();
+        // Without a queue, `retention.finished` must remove nothing.
+        self.queues.removes_finished = chance.one_in(3);
+        self.queues.grows_from_micros = chance.sometimes(4, 2_000_000..=5_000_000);
+        if !is_focus && !chance.one_in(5) {
             return self;
         }
-        (self.focus, self.mixes_releases, self.lingers) = (Some(Focus::Queues), false, false);
-        (self.producers, self.readers, self.members, self.has_guest) = (2, 1, 0, false);
-        (self.channels, self.data_groups) = (chance.between(1, 2), self.data_groups.min(3));
-        (self.pause_micros, self.expiry_micros) = (chance.between(40_000, 100_000), 3_600_000_000);
-        self.admin_micros = if chance.one_in(2) { 0 } else { chance.between(800_000, 2_500_000) };
-        self.storm_micros = chance.between(7_000_000, 10_000_000);
+        // The workers must keep up with the producers.
+        self.pause_micros = self.pause_micros.max(self.producers * chance.between(15_000, 50_000));
+        if !self.transactions.clocks_race {
+            // A leader repeats a batch of dead letters for as long as it takes.
+            self.expiry_micros = 3_600_000_000;
+        }
         let has_delays = chance.one_in(2);
-        // A channel refuses a delivery time beyond its retention.
-        self.kept.age_ms = self.kept.age_ms.filter(|_| !has_delays);
         let groups = 0..chance.between(1, 2);
         self.queues = QueueSettings {
             groups: groups.map(|number| ShareGroup::draw(number, &self, has_delays, &mut chance)).collect(),
@@ -149,23 +150,13 @@ impl Settings {
             fail_one_in: chance.between(3, 8),
             stall_one_in: chance.between(15, 60),
             has_delays,
-            removes_finished: self.tombstones_ms.is_none() && chance.one_in(3),
-            grows_from_micros: chance.one_in(3).then(|| chance.between(2_000_000, 5_000_000)),
             letters_from_micros: if chance.one_in(3) { chance.between(2_000_000, 6_000_000) } else { 0 },
-            right_clocks_from: chance.one_in(2).then_some(NodeId(0)),
-            apply_hangs: false,
-            letters_fail_one_in: 0,
+            right_clocks_from: (chance.one_in(2) && !self.transactions.clocks_race).then_some(NodeId(0)),
+            ..self.queues
         };
-        if chance.one_in(4) {
-            self.transactions = TransactionSettings {
-                clients: 2,
-                pause_micros: 150_000,
-                abort_one_in: 3,
-                stall_one_in: 30,
-                clocks_race: false,
-            };
-        }
-        if !chance.one_in(3) {
+        if is_focus {
+            (self.focus, self.mixes_releases, self.lingers) = (Some(Focus::Queues), false, false);
+            self.admin_micros *= 2;
             self.change_leaders(&mut chance);
         }
         self

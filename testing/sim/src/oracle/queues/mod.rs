@@ -195,10 +195,9 @@ impl Queues {
         .collect()
     }
 
-    /// Whether the log has a queue, and all its queues have finished the records below `start`.
-    pub(crate) fn has_finished(&self, log: LogId, start: Offset, others: Others<'_>) -> bool {
-        let firsts = self.firsts(log, others);
-        !firsts.is_empty() && firsts.iter().all(|(_, first)| first.is_none_or(|first| first >= start))
+    /// All queues of the log have finished the records below this offset. `None` if it has no queue.
+    pub(crate) fn first_unfinished(&self, log: LogId, others: Others<'_>) -> Option<Offset> {
+        self.firsts(log, others).into_iter().map(|(_, first)| first.unwrap_or(Offset(u64::MAX))).min()
     }
 
     /// At the end of a run: a record that a group has not finished.

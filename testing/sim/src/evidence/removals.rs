@@ -1,0 +1,101 @@
+//! Tells the checker of removals what clients have sent, which settings are committed, and what the cluster removes.
+
+#![expect(clippy::wildcard_enum_match_arm, reason = "the checker needs only some requests and commands")]
+
+use tidelog_consensus::entry::{ChannelChange, Command, LogCommand, MetaCommand};
+use tidelog_consensus::outcome::Outcome;
+use tidelog_wire::ids::LogId;
+use tidelog_wire::lengths::wide;
+
+use super::requests::content;
+use crate::clients::protocol::{Request, TransactionRequest};
+use crate::coverage::Seen;
+use crate::oracle::log_start::Subject;
+use crate::oracle::{Oracles, Result};
+use crate::world::World;
+
+impl World {
+    /// A node begins a request.
+    pub(super) fn record_arrival(&mut self, request: &Request) {
+        let (checker, now) = (&mut self.oracles.log_start, self.processes.wall());
+        match request {
+            Request::Produce { batches, .. } => {
+                batches.iter().for_each(|(_, batch)| checker.arrived(content(batch), now));
+            }
+            Request::Transaction(TransactionRequest::Produce(_, writes)) => {
+                writes.iter().for_each(|write| checker.arrived(content(write.batch.bytes()), now));
+            }
+            Request::Trim { log, start } => checker.asked(*log, *start),
+            Request::Delete { generation, .. } => checker.asked_to_delete(*generation),
+            _ => {}
+        }
+    }
+
+    /// The first replica has applied an entry. The checkers of queues do not know it yet.
+    pub(super) fn record_removals(&mut self, command: &Command, outcome: &Outcome) -> Result<()> {
+        let (checker, now) = (&mut self.oracles.log_start, self.processes.wall());
+        match (command, outcome) {
+            (
+                Command::Append { log, batch, .. }
+                | Command::Resume { log, batch, .. }
+                | Command::AppendInTransaction { log, batch, .. },
+                Outcome::Appended { base_offset, last_offset, append_time, duplicate: false, .. },
+            ) => {
+                let place = (*log, *base_offset..last_offset.plus(1));
+                checker.appended(place, (content(batch), wide(batch.len())), *append_time, now);
+            }
+            (Command::Log { command: LogCommand::SetLocalStart { .. }, .. }, Outcome::LogStartSet { .. }) => {
+                self.coverage.note(Seen::OnlyArchived);
+            }
+            (Command::Log { log, .. }, Outcome::LogStartSet { start }) => {
+                self.trace.explain(self.schedule.now(), || format!("log {log} starts at {start}"));
+                self.record_finished(*log);
+                self.oracles.log_start.starts(*log, *start, now)?;
+            }
+            (Command::Log { log, .. }, Outcome::CompactionGoalSet(goal)) => {
+                checker.compacts(*log, goal.keys, now)?
+            }
+            (Command::Meta(command), _) => self.record_settings(command.plain(), outcome)?,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn record_settings(&mut self, command: &MetaCommand, outcome: &Outcome) -> Result<()> {
+        let (checker, now) = (&mut self.oracles.log_start, self.processes.wall());
+        let (subject, set, reset) = match (command, outcome) {
+            (MetaCommand::CreateChannels { channels, settings, .. }, Outcome::ChannelsCreated(created)) => {
+                self.trace.explain(self.schedule.now(), || format!("{command:?}: {created:?}"));
+                for (new, generation) in channels.iter().zip(created) {
+                    generation
+                        .iter()
+                        .for_each(|generation| checker.created(*generation, &new.name, settings, now));
+                }
+                return Ok(());
+            }
+            (MetaCommand::DeleteChannels(generations), Outcome::ChannelsDeleted(results)) => {
+                let mut deleted = generations.iter().zip(results).filter(|(_, result)| result.is_ok());
+                return deleted.try_for_each(|(generation, _)| checker.deleted(*generation, now));
+            }
+            (
+                MetaCommand::ChangeChannel { generation, change: ChannelChange::Settings { set, reset } },
+                Outcome::Noted,
+            ) => (Subject::Channel(*generation), set, reset),
+            (MetaCommand::ChangeDefaults { prefix, set, reset }, Outcome::Noted) => {
+                (Subject::Prefix(prefix.clone()), set, reset)
+            }
+            _ => return Ok(()),
+        };
+        self.trace.explain(self.schedule.now(), || format!("{command:?}"));
+        checker.logs().into_iter().for_each(|log| self.record_finished(log));
+        self.oracles.log_start.configured(subject, set, reset, now);
+        Ok(())
+    }
+
+    fn record_finished(&mut self, log: LogId) {
+        let Oracles { queues, transactions, compaction, log_start, .. } = &mut self.oracles;
+        if let Some(start) = queues.first_unfinished(log, (transactions, compaction)) {
+            log_start.finished(log, start);
+        }
+    }
+}
