@@ -140,7 +140,44 @@ impl Archive {
     /// # Errors
     /// [`ArchiveError::Object`]. [`ArchiveError::Manifest`]: it is damaged, or of a newer format.
     pub async fn manifest(&self, segment: &ArchivedSegment) -> Result<Manifest, ArchiveError> {
-        let object = self.names.manifest(segment);
+        self.manifest_in(self.names.manifest(segment), segment).await
+    }
+
+    /// Keeps a copy readable that a compacted one is about to replace. An upload deletes no piece, so the manifest
+    /// is enough.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Object`], [`ArchiveError::Damaged`]: repeat the call before the upload.
+    pub async fn keep_replaced(&self, manifest: &Manifest) -> Result<(), ArchiveError> {
+        let compacted_to = manifest.frames.map_or(Offset::ZERO, |_| manifest.compacted_to);
+        self.store(&self.names.replaced(&manifest.segment, compacted_to), &manifest.encode()).await
+    }
+
+    /// The manifest of a segment for a backup that ends at `end`: that of the newest copy in which no later record has
+    /// replaced one. If there is no such copy, the current manifest.
+    ///
+    /// # Errors
+    /// As [`Archive::manifest`].
+    pub async fn manifest_as_of(
+        &self,
+        segment: &ArchivedSegment,
+        end: Offset,
+    ) -> Result<Manifest, ArchiveError> {
+        let current = self.manifest(segment).await?;
+        if current.frames.is_none() || current.compacted_to <= end {
+            return Ok(current);
+        }
+        let (stored, last) =
+            (self.objects.list(&self.names.pieces(segment)).await?, self.names.replaced(segment, end));
+        let found = stored.into_iter().rfind(|object| object.name.ends_with(".json") && object.name <= last);
+        let Some(found) = found else { return Ok(current) };
+        match self.manifest_in(found.name, segment).await {
+            Err(error) if error.is_loss() => Ok(current),
+            replaced => replaced,
+        }
+    }
+
+    async fn manifest_in(&self, object: String, segment: &ArchivedSegment) -> Result<Manifest, ArchiveError> {
         let bytes = self.objects.get(&object, MANIFEST_BYTES_MAX).await?;
         Manifest::decode(&bytes, segment).map_err(|fault| ArchiveError::Manifest { object, fault })
     }

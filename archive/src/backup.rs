@@ -4,9 +4,9 @@
 //! rest of the archive. The manifest comes last, so it proves that the backup was complete. It repeats where each
 //! log ends. So a damaged checkpoint costs no record, and the checkpoints can replace a damaged manifest.
 //!
-//! Not here: taking a backup, and the content of checkpoints (`tidelog-consensus`).
+//! Not here: taking a backup, keeping its segments, and the content of checkpoints (`tidelog-consensus`).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use tidelog_wire::ids::{Chain, GroupId, LogId, Offset, RaftIndex, Term, TimestampMs};
@@ -15,17 +15,32 @@ use crate::archive::Archive;
 use crate::digest::Digest;
 use crate::error::ArchiveError;
 use crate::manifest::{FORMAT, ManifestFault, parse, text};
-use crate::names::BackupName;
+use crate::names::{BackupName, StoredCheckpoint};
 use crate::objects::ObjectError;
 
 /// Longest manifest of a backup. That of a cluster with the most partitions has half of this length.
 const BACKUP_BYTES_MAX: u64 = 64 << 20;
+
+/// The format of a manifest with `keep_ms`. All others have format 1, which release 0.1 reads, too.
+const EXPIRING_FORMAT: u16 = 2;
+
+/// The objects of a backup, as the store lists them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StoredBackup {
+    /// Length of its manifest. `None`: it is running, has failed, or has lost its manifest.
+    pub manifest_bytes: Option<u64>,
+    /// Its checkpoints.
+    pub checkpoints: Vec<StoredCheckpoint>,
+}
 
 /// The manifest of a backup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backup {
     /// When it was complete.
     pub created: TimestampMs,
+    /// The age at which its cluster deletes it. `None`: never.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keep_ms: Option<u64>,
     /// Random number of the command that took it. It tells a repeated request from another one with the
     /// same name.
     pub token: u64,
@@ -65,12 +80,19 @@ struct Stored<B> {
 }
 
 impl Backup {
+    /// The earliest time at which its cluster deletes it. `None`: never.
+    #[must_use]
+    pub fn expires(&self) -> Option<TimestampMs> {
+        Some(TimestampMs(self.created.get().saturating_add_unsigned(self.keep_ms?)))
+    }
+
     fn encode(&self) -> Vec<u8> {
-        text(&Stored { format: FORMAT, backup: self, sha256: Digest::of(&text(self)) })
+        let format = if self.keep_ms.is_some() { EXPIRING_FORMAT } else { FORMAT };
+        text(&Stored { format, backup: self, sha256: Digest::of(&text(self)) })
     }
 
     fn decode(bytes: &[u8]) -> Result<Self, ManifestFault> {
-        let Stored::<Self> { backup, .. } = parse(bytes)?;
+        let Stored::<Self> { backup, .. } = parse(bytes, EXPIRING_FORMAT)?;
         if backup.encode() == bytes { Ok(backup) } else { Err(ManifestFault::Changed) }
     }
 }
@@ -81,8 +103,23 @@ impl Archive {
     /// # Errors
     /// [`ArchiveError::Object`].
     pub async fn backups(&self) -> Result<BTreeSet<BackupName>, ArchiveError> {
-        let objects = self.objects.list(&self.names.backups()).await?;
-        Ok(objects.iter().filter_map(|object| Some(self.names.parse_backup(&object.name)?.0)).collect())
+        Ok(self.stored_backups().await?.into_keys().collect())
+    }
+
+    /// The objects of all backups.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Object`].
+    pub async fn stored_backups(&self) -> Result<BTreeMap<BackupName, StoredBackup>, ArchiveError> {
+        let mut all = BTreeMap::<BackupName, StoredBackup>::new();
+        for object in self.objects.list(&self.names.backups()).await? {
+            let Some((name, _)) = self.names.parse_backup(&object.name) else { continue };
+            let is_manifest = object.name == self.names.backup_manifest(&name);
+            let stored = all.entry(name).or_default();
+            stored.manifest_bytes = stored.manifest_bytes.or(is_manifest.then_some(object.len));
+            stored.checkpoints.extend(self.names.parse_checkpoint(&object.name));
+        }
+        Ok(all)
     }
 
     /// The manifest of a backup. `None` if there is none: the backup is unknown or unfinished.
@@ -108,12 +145,13 @@ impl Archive {
         self.store(&self.names.backup_manifest(name), &backup.encode().into()).await
     }
 
-    /// Deletes the manifest and the checkpoints of a backup, but no segment. Succeeds if there is none.
+    /// Deletes the manifest and the checkpoints of a backup, but no segment: the nodes remove those. Succeeds if
+    /// there is none.
     ///
     /// # Errors
-    /// [`ArchiveError::Object`]: the backup may be left as an unfinished one. Repeat the call.
+    /// [`ArchiveError::Object`]: the backup may be left without some checkpoints. Repeat the call.
     pub async fn remove_backup(&self, name: &BackupName) -> Result<(), ArchiveError> {
-        self.objects.delete(&self.names.backup_manifest(name)).await?;
+        // The manifest is last in the listing, so an expired backup still shows that after an interruption.
         self.delete_all(&self.names.backup(name)).await
     }
 }
@@ -138,6 +176,7 @@ mod tests {
         let checkpoints = vec![(GroupId(0), Term(1), RaftIndex(12)), (GroupId(1), Term(2), RaftIndex(9))];
         Backup {
             created: TimestampMs(1_790_000_000_000),
+            keep_ms: None,
             token: 5,
             is_partial: false,
             checkpoints,
@@ -149,6 +188,14 @@ mod tests {
     fn bytes_of_format_1_never_change() {
         assert_eq!(String::from_utf8(backup().encode()).unwrap().as_bytes(), GOLDEN);
         assert_eq!(Backup::decode(GOLDEN), Ok(backup()));
+    }
+
+    #[test]
+    fn bytes_of_format_2_never_change() {
+        let golden = include_str!("../testdata/format-2/backup.json");
+        let expiring = Backup { keep_ms: Some(86_400_000), ..backup() };
+        assert_eq!(String::from_utf8(expiring.encode()).unwrap(), golden);
+        assert_eq!(Backup::decode(golden.as_bytes()), Ok(expiring));
     }
 
     #[test]

@@ -102,7 +102,11 @@ impl Archive {
         Ok(FoundCheckpoint { whole: None, loss: lost.map(|(_, error)| error) })
     }
 
-    async fn checkpoint(&self, stored: &StoredCheckpoint) -> Result<Bytes, ArchiveError> {
+    /// The bytes of a checkpoint, verified with its digest.
+    ///
+    /// # Errors
+    /// [`ArchiveError::Object`], [`ArchiveError::Damaged`].
+    pub async fn checkpoint(&self, stored: &StoredCheckpoint) -> Result<Bytes, ArchiveError> {
         let name = self.names.checkpoint(stored);
         let bytes = self.objects.get(&name, CHECKPOINT_BYTES_MAX).await?;
         same("its SHA-256", &name, &stored.digest, &Digest::of(&bytes).half())?;

@@ -1,8 +1,8 @@
 //! What the archive has of its logs, by the names of the objects alone.
 //!
 //! **Removed is not lost.** Before a node removes segments, it records the new start of the log here. So a
-//! restore can tell records that retention or a trim removed from records that the store lost. If that object
-//! is lost, too, the records count as lost: the mistake is on the safe side.
+//! restore of the newest state can tell records that retention or a trim removed from records that the store lost.
+//! If that object is lost, too, the records count as lost: the mistake is on the safe side.
 //!
 //! Not here: whether the objects are whole ([`Archive::verify`]).
 
@@ -45,6 +45,12 @@ impl StoredLog {
     #[must_use]
     pub fn start(&self) -> Offset {
         self.starts.last().copied().unwrap_or_default()
+    }
+
+    /// The log as a backup sees it. A backup keeps its segments, so no start explains an absent record.
+    #[must_use]
+    pub fn for_backup(self) -> Self {
+        Self { starts: Vec::new(), ..self }
     }
 
     /// Explains the offsets of `wanted` that are in none of the ranges `present`, which are in order.

@@ -40,7 +40,7 @@ mod reading;
 pub mod remote;
 
 pub use archive::{Archive, Check};
-pub use backup::{Backup, BackupLog};
+pub use backup::{Backup, BackupLog, StoredBackup};
 pub use checkpoints::{CHECKPOINTS_KEPT, FoundCheckpoint};
 pub use digest::Digest;
 pub use download::{download, salvage};

@@ -63,7 +63,7 @@ pub enum ManifestFault {
     #[error("it is not a manifest: {said}")]
     Malformed { said: String },
     /// A newer release wrote it.
-    #[error("its format is {found}, this version reads {FORMAT}: use the release that wrote it")]
+    #[error("its format is {found}, which this version cannot read: use the release that wrote it")]
     UnknownFormat { found: u16 },
     /// Its bytes are not those that its own digest covers.
     #[error("it was changed after it was written")]
@@ -157,7 +157,7 @@ impl Manifest {
 
     /// Decodes the manifest of `segment`.
     pub(crate) fn decode(bytes: &[u8], segment: &ArchivedSegment) -> Result<Self, ManifestFault> {
-        let stored: Stored = parse(bytes)?;
+        let stored: Stored = parse(bytes, FORMAT)?;
         let chain =
             |digits: &str| u64::from_str_radix(digits, 16).map(Chain).map_err(|_| ManifestFault::Changed);
         let manifest = Self {
@@ -191,11 +191,11 @@ impl Manifest {
     }
 }
 
-/// Reads JSON of the known format.
-pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, ManifestFault> {
+/// Reads JSON of a format up to `newest`.
+pub(crate) fn parse<T: DeserializeOwned>(bytes: &[u8], newest: u16) -> Result<T, ManifestFault> {
     let malformed = |error: serde_json::Error| ManifestFault::Malformed { said: error.to_string() };
     let Head { format } = serde_json::from_slice(bytes).map_err(malformed)?;
-    if format != FORMAT {
+    if !(FORMAT..=newest).contains(&format) {
         return Err(ManifestFault::UnknownFormat { found: format });
     }
     serde_json::from_slice(bytes).map_err(malformed)

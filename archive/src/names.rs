@@ -6,6 +6,7 @@
 //! | `<id>/logs/<generation>/<partition>/<segment>.json` | manifest of a segment |
 //! | `<id>/logs/<generation>/<partition>/<offset>-<digest>.start` | the records below were removed on purpose |
 //! | `<id>/pieces/<generation>/<partition>/<base>-<chain_end>/<number>-<digest>` | piece of a segment |
+//! | `<id>/pieces/<generation>/<partition>/<base>-<chain_end>/<offset>.json` | manifest of a replaced copy |
 //! | `<id>/groups/<group>/<raft term>-<raft index>-<digest>.checkpoint` | checkpoint of a raft group |
 //! | `<id>/backups/<name>/<group>/<raft term>-<raft index>-<digest>.checkpoint` | checkpoint of a backup |
 //! | `<id>/backups/<name>/manifest.json` | manifest of a backup |
@@ -196,6 +197,11 @@ impl Names {
 
     pub(crate) fn piece(self, segment: &ArchivedSegment, number: u32, digest: Digest) -> String {
         format!("{}{number:04}-{}", self.pieces(segment), digest.half())
+    }
+
+    /// It is among the pieces, so it is removed with them.
+    pub(crate) fn replaced(self, segment: &ArchivedSegment, compacted_to: Offset) -> String {
+        format!("{}{:020}.json", self.pieces(segment), compacted_to.get())
     }
 
     /// The folder of the checkpoints that belong to no backup.

@@ -282,6 +282,7 @@ impl Broker {
         self.check_log(Operation::Delete, log)?;
         let handle = self.open()?;
         let group = self.led_group(handle, log)?;
+        handle.wait_for_trim(log, to).await;
         let before = handle.log_start(log).unwrap_or_default();
         let submitted = handle.submit(
             group,

@@ -36,6 +36,9 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::CreateChannels { channels, options } => create(broker, channels, options).await,
         Request::Archive => broker.archive().await.map(Answer::Archive),
         Request::Backup(step) => broker.back_up(step).await.map(Answer::Backup),
+        Request::ExpiringBackup { step, keep_ms } => {
+            broker.back_up_for(step, Some(keep_ms)).await.map(Answer::Backup)
+        }
         Request::Cut { token, group, step } => {
             broker.cut((token, group), step).await.map(|noted| Answer::Cut { noted })
         }

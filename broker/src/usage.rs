@@ -14,6 +14,7 @@
 //! | `unread` | what lies behind a position in a log, and how old it is |
 //! | `lag` | the lag of consumer groups, and its trend |
 //! | `queues` | the sums of work queues, and which of them are stuck |
+//! | `starts` | what holds the start of each log |
 //! | `history` | the last hour |
 //! | `cache` | shares results, and limits their cost |
 //!
@@ -24,6 +25,7 @@ mod channels;
 mod history;
 mod lag;
 pub(crate) mod queues;
+mod starts;
 mod traffic;
 mod unread;
 
@@ -95,6 +97,10 @@ impl Broker {
                 found.iter_mut().for_each(|found| found.partitions.retain(|one| may_see(&one.channel)));
                 UsageAnswer::Group(found.map(Box::new))
             }
+            UsageRequest::Starts { channel } => {
+                UsageAnswer::Starts(Box::pin(self.log_starts(&channel)).await?)
+            }
+            UsageRequest::NodeStarts(generation) => UsageAnswer::Starts(handle.log_starts(generation).await),
             UsageRequest::History => UsageAnswer::History(own.history().await.to_vec()),
             UsageRequest::NodeChannels => {
                 let sizes = own.replica_sizes(handle).await.1.clone();
@@ -140,7 +146,11 @@ impl Broker {
             UsageRequest::Group { name } => {
                 self.check(Operation::Describe, ResourceKind::ConsumerGroup, name)
             }
+            UsageRequest::Starts { channel } => {
+                self.check(Operation::Describe, ResourceKind::Channel, channel)
+            }
             UsageRequest::History
+            | UsageRequest::NodeStarts(_)
             | UsageRequest::NodeChannels
             | UsageRequest::NodeGroups { .. }
             | UsageRequest::NodeUnread(_)

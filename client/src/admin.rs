@@ -1,17 +1,19 @@
 //! Requests that read or change the cluster. Each method sends one request of the native protocol.
 
+mod backups;
+
 use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_wire::access::{Acl, UserKeys};
 use tidelog_wire::ids::{
-    Chain, ChannelUuid, ClusterId, Generation, GroupId, LogId, NodeId, Offset, ProducerId, RaftIndex, Term,
+    Chain, ChannelUuid, ClusterId, Generation, GroupId, LogId, NodeId, Offset, ProducerId,
 };
 use tidelog_wire::protocol::{
-    AccessRequest, Answer, AnswerFrame, ArchiveInfo, BackupProgress, BackupStep, CHANNELS_PER_REQUEST_MAX,
-    ChannelOptions, ClusterInfo, Commit, ConsumerGroupInfo, ConsumerGroupSummary, ConsumerRequest,
-    CreatedChannel, CursorInfo, CutStep, DELETIONS_PER_REQUEST_MAX, ErrorReply, NewChannel, NodeStatus,
-    OFFSETS_PER_REQUEST_MAX, OffsetSpec, Request, Retry, SettingInfo, VerifiedPart,
+    AccessRequest, Answer, AnswerFrame, CHANNELS_PER_REQUEST_MAX, ChannelOptions, ClusterInfo, Commit,
+    ConsumerGroupInfo, ConsumerGroupSummary, ConsumerRequest, CreatedChannel, CursorInfo,
+    DELETIONS_PER_REQUEST_MAX, ErrorReply, NewChannel, NodeStatus, OFFSETS_PER_REQUEST_MAX, OffsetSpec,
+    Request, Retry, SettingInfo, VerifiedPart,
 };
 use tokio::task::JoinSet;
 use tokio::time::Instant;
@@ -140,35 +142,6 @@ impl Client {
     pub async fn trim(&self, channel: &str, log: LogId, to: Offset) -> Result<Offset, ClientError> {
         let request = Request::Trim { log, to };
         ask!(self, leader_of(channel, log), request, Answer::Trimmed { log_start } => log_start)
-    }
-
-    /// Returns the name and the URL of the cluster's archive, and the groups that a backup must save.
-    ///
-    /// # Errors
-    /// [`ClientError::Refused`], [`ClientError::Timeout`].
-    pub async fn archive(&self) -> Result<ArchiveInfo, ClientError> {
-        ask!(self, Target::Any, Request::Archive, Answer::Archive(info) => info)
-    }
-
-    /// Begins or continues the part of one group in a backup. Repeat the call while the group is working. A
-    /// node gives the step up after a minute without a call.
-    ///
-    /// # Errors
-    /// [`ClientError::Refused`], for example because the nodes have no archive; [`ClientError::Timeout`].
-    pub async fn back_up(&self, step: BackupStep) -> Result<BackupProgress, ClientError> {
-        ask!(self, Target::Any, Request::Backup(step), Answer::Backup(progress) => progress)
-    }
-
-    /// Takes a step of the cut of a backup in one group. For [`CutStep::Note`], returns the last entry in the copy.
-    ///
-    /// # Errors
-    /// [`ClientError::Refused`], for example because the hold has ended; [`ClientError::Timeout`].
-    pub async fn cut(
-        &self,
-        (token, group): (u64, GroupId),
-        step: CutStep,
-    ) -> Result<Option<(Term, RaftIndex)>, ClientError> {
-        ask!(self, Target::Any, Request::Cut { token, group, step }, Answer::Cut { noted } => noted)
     }
 
     /// Returns the offset of a position in a partition, as its leader knows it.

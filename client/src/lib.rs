@@ -81,7 +81,8 @@ pub use tidelog_wire::protocol::{
 };
 pub use tidelog_wire::protocol::{
     ChannelUsage, Event, EventKind, EventPage, EventsRequest, Finding, GroupLag, GroupLagDetail, GroupLags,
-    Health, Level, OpenRecords, Owner, PartitionLag, TransactionInfo, TransactionStatus, TransactionSummary,
+    Health, HeldStart, Holder, Level, LogStarts, OpenRecords, Owner, PartitionLag, TransactionInfo,
+    TransactionStatus, TransactionSummary,
 };
 pub use tidelog_wire::records::{DELIVER_AT, Record, RecordHeader};
 pub use worker::{Job, Worker};

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{
     Answer, ChannelUsage, EventPage, EventsRequest, GroupLagDetail, GroupLags, Health, HealthRequest,
-    QueueUsage, Request, Retry, UsageAnswer, UsageRequest,
+    LogStarts, QueueUsage, Request, Retry, UsageAnswer, UsageRequest,
 };
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
@@ -113,6 +113,16 @@ impl Client {
     pub async fn channel_usage(&self) -> Result<Vec<ChannelUsage>, ClientError> {
         let request = Request::Usage(UsageRequest::Channels);
         ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Channels(channels)) => channels)
+    }
+
+    /// Returns where the partitions of a channel start, and what holds each start. Leaves out a partition whose
+    /// leader does not answer.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], also by a node of release 0.1; [`ClientError::Timeout`].
+    pub async fn log_starts(&self, channel: &str) -> Result<Vec<LogStarts>, ClientError> {
+        let request = Request::Usage(UsageRequest::Starts { channel: channel.to_owned() });
+        ask!(self, Target::Any, request, Answer::Usage(UsageAnswer::Starts(starts)) => starts)
     }
 
     /// Returns the lag of all consumer groups that the client may see.

@@ -45,7 +45,7 @@ pub use meta::{
     Replication, Want,
 };
 use queues::QueueCommand;
-pub use settings::{Setting, Settings};
+pub use settings::{EffectiveSettings, Setting, Settings};
 pub use transactions::{
     Decision, EndRule, Joined, Permit, TRANSACTION_LOGS_MAX, Transaction, TransactionCommand,
 };

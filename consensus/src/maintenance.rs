@@ -10,7 +10,9 @@
 //! | `archiving` | leaders | copies segments and checkpoints to an object store, and makes backups |
 //! | `scrubbing` | all nodes | verifies all data once per interval |
 //!
-//! One `scheduler` runs them, each as a task of its own. So a slow store or a long compaction delays no other
+//! Each task that removes records asks [`NodeHandle::holds`] first. `starts` shows the answers to operators.
+//!
+//! One `scheduler` runs the tasks, each as a task of its own. So a slow store or a long compaction delays no other
 //! kind of work.
 //!
 //! Maintenance uses a node only through the methods of [`NodeHandle`]. The state behind them is private to the
@@ -25,6 +27,7 @@ mod retention;
 mod scheduler;
 mod scrubbing;
 mod segment_sizes;
+mod starts;
 #[cfg(test)]
 mod test_catalogue;
 #[cfg(test)]
@@ -53,9 +56,9 @@ pub(crate) fn start(node: &NodeHandle, config: &NodeConfig, backups: Option<mpsc
     });
     let pause = tuning.retention_pause;
     scheduler.repeat(pause, SegmentSizes::new(scheduler.clone()));
-    scheduler.repeat(pause, Retention::new(scheduler.clone(), archive, archived.clone()));
+    scheduler.repeat(pause, Retention::new(scheduler.clone(), archive, archived));
     scheduler.repeat(pause, UnusedChannels::new(node.clone()));
-    scheduler.repeat(pause, CompactionGoals::new(scheduler.clone(), pause, archived));
+    scheduler.repeat(pause, CompactionGoals::new(scheduler.clone(), pause));
     scheduler.repeat(pause, Compactor::new(node.clone(), tuning));
     if !tuning.scrub_interval.is_zero() && !node.needs_rejoin() {
         node.spawn(RegularScrubs::new(node.clone(), tuning).run());

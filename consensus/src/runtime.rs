@@ -78,7 +78,7 @@ mod stop;
 mod tests;
 mod threads;
 
-pub(crate) use archive_link::{ArchiveLink, BackupRequest};
+pub(crate) use archive_link::{ABANDONED_AFTER, ArchiveContents, ArchiveLink, BackupRequest, InBackup};
 pub use cluster::confirmation::{ApplyHangs, Confirmation};
 pub use cluster::lost_replicas::succession;
 pub use cluster::member_state::{BrokerService, Readiness};
@@ -92,6 +92,7 @@ pub use config::{
 pub use executor::{Executor, Job, NextStep, NodeThread, TimedOut, TokioExecutor};
 pub use fatal::Fatal;
 pub use founding::{FoundingError, FoundingPlan, Waiting};
+pub(crate) use handle::removable::{Holds, Removable, Remover};
 pub use handle::{Admission, NodeHandle};
 pub use observer::Observer;
 pub use replicas::beginning::{Beginning, Held};

@@ -77,9 +77,10 @@ pub use transactions::{
     TransactionRequest, TransactionStatus, TransactionSummary,
 };
 pub use usage::{
-    ChannelUsage, CoordinatedGroups, GroupLag, GroupLagDetail, GroupLags, POSITIONS_PER_REQUEST_MAX,
-    PartitionLag, QueueTotals, QueueUsage, ReadPosition, ReplicaSize, SAMPLE_SECONDS, Sample, StuckCause,
-    StuckQueues, SubscriptionUsage, TREND_SECONDS, Traffic, Unread, UsageAnswer, UsageRequest,
+    ChannelUsage, CoordinatedGroups, GroupLag, GroupLagDetail, GroupLags, HeldStart, Holder, LogStarts,
+    POSITIONS_PER_REQUEST_MAX, PartitionLag, QueueTotals, QueueUsage, ReadPosition, ReplicaSize,
+    SAMPLE_SECONDS, Sample, StuckCause, StuckQueues, SubscriptionUsage, TREND_SECONDS, Traffic, Unread,
+    UsageAnswer, UsageRequest,
 };
 
 /// The QUIC code with which a node closes a connection because it no longer accepts the client's certificate.

@@ -88,7 +88,7 @@ class Run:
         for _ in range(8):
             self.produce("logs", records(60, 1000))
             self.produce("tiered", records(60, 1000))
-        self.do("backup")
+        self.do("backup", "--keep", "1s")
         assert not any("probes/" in name for name in self.server.names())
 
     def remove(self):

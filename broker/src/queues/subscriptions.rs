@@ -64,7 +64,8 @@ impl WorkQueues<'_> {
             .ok_or_else(deleted)?
             .queue;
         let (settings, starts) = (settings_of(&catalogue, group), BTreeMap::from_iter(starts));
-        let removes = catalogue.channel(channel).is_some_and(|found| found.settings.removes_finished());
+        let removes =
+            catalogue.channel(channel).is_some_and(|found| catalogue.settings(found).removes_finished());
         let position = match settings.start {
             _ if removes || !starts.is_empty() => OffsetSpec::Earliest,
             Start::Earliest => OffsetSpec::Earliest,

@@ -40,10 +40,24 @@ impl Broker {
 
     /// Begins or continues the part of a group that this node leads in a backup.
     pub async fn back_up(&self, step: BackupStep) -> Result<BackupProgress, BrokerError> {
+        self.back_up_for(step, None).await
+    }
+
+    /// As [`Broker::back_up`]. If the step completes the backup, that expires at the age `keep_ms`.
+    pub(crate) async fn back_up_for(
+        &self,
+        step: BackupStep,
+        keep_ms: Option<u64>,
+    ) -> Result<BackupProgress, BrokerError> {
         self.check_cluster(Operation::Alter)?;
         let handle = self.open()?;
         self.check_leads(handle, step.group)?;
-        handle.back_up(step, self.actor()).await.ok_or_else(BrokerError::no_archive)
+        // Release 0.1 cannot read such a manifest.
+        if keep_ms.is_some() && !handle.catalogue().has_transactions() {
+            let reason = "a backup can expire only after all nodes are upgraded: omit --keep".to_owned();
+            return Err(BrokerError::InvalidRequest { reason });
+        }
+        handle.back_up_for(step, keep_ms, self.actor()).await.ok_or_else(BrokerError::no_archive)
     }
 
     /// The oldest offset that clients can read.

@@ -12,7 +12,7 @@
 //! verified within the request limit is refused, and its client sends it again.
 
 use bytes::Bytes;
-use tidelog_consensus::entry::{Setting, Settings};
+use tidelog_consensus::entry::{EffectiveSettings, Setting};
 use tidelog_wire::batch::{
     AnyBatch, Batch, BatchError, BatchHeader, BatchLimits, Codec, HEADER_BYTES, ProducerStamp,
 };
@@ -185,7 +185,7 @@ fn take_turn(batches: &mut impl Iterator<Item = Bytes>, rules: Rules) -> Vec<Che
 pub(super) fn validated(
     checked: Checked,
     bytes_max: usize,
-    settings: &Settings,
+    settings: &EffectiveSettings<'_>,
     append_time: TimestampMs,
 ) -> Result<(Bytes, u64), BrokerError> {
     let (mut batch, Summary { earliest, latest, keyless, latest_delivery, malformed_delivery, .. }) =
@@ -220,7 +220,7 @@ pub(super) fn validated(
 fn check_delivery(
     (latest, malformed): (Option<TimestampMs>, Option<u32>),
     now: TimestampMs,
-    settings: &Settings,
+    settings: &EffectiveSettings<'_>,
 ) -> Result<(), BrokerError> {
     let kept_ms = settings.limit(Setting::RetentionMs).filter(|_| settings.deletes());
     let max_ms = kept_ms.unwrap_or(DELAY_MS_MAX).min(DELAY_MS_MAX);
@@ -240,7 +240,7 @@ fn check_delivery(
 fn check_time(
     time: Option<TimestampMs>,
     now: TimestampMs,
-    settings: &Settings,
+    settings: &EffectiveSettings<'_>,
     setting: Setting,
 ) -> Result<(), BrokerError> {
     match time.zip(settings.limit(setting)) {

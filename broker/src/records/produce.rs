@@ -1,12 +1,11 @@
 //! Appends: the broker validates a batch once and proposes it before the call returns. The answer
 //! comes once a quorum has persisted the batch.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_consensus::core::{GroupStatus, ProposeError};
-use tidelog_consensus::entry::{Command, Permit, Settings};
+use tidelog_consensus::entry::{Command, EffectiveSettings, Permit};
 use tidelog_consensus::outcome::Outcome;
 use tidelog_consensus::runtime::Admission;
 use tidelog_wire::access::Operation;
@@ -157,9 +156,9 @@ impl Broker {
         let group = self.led_group(handle, log)?;
         let (bytes, append_time) = (batch.len(), handle.append_time());
         let (batch, records) = {
-            let (catalogue, defaults) = (handle.catalogue(), Settings::new());
+            let catalogue = handle.catalogue();
             let channel = catalogue.channel_of(log.generation);
-            let settings = channel.map_or(Cow::Borrowed(&defaults), |channel| catalogue.settings(channel));
+            let settings = channel.map(|channel| catalogue.settings(channel)).unwrap_or_default();
             validated(batch, self.shared.limits.batch_bytes, &settings, append_time)?
         };
         let resumes = resuming.map(|producer| handle.catalogue().inherits(log.generation, producer));
@@ -202,7 +201,7 @@ impl Broker {
         // The settings of the channel held for the source, too, or they were different there.
         let (batch, records) = match after {
             Some(_) => compacted(batch)?,
-            None => validated(batch, BATCH_BYTES_CAP, &Settings::new(), append_time)?,
+            None => validated(batch, BATCH_BYTES_CAP, &EffectiveSettings::default(), append_time)?,
         };
         let command = Command::Copy { log, append_time, base, chain, after, batch };
         self.submit(&mut Admission::default(), (group, command), (records, bytes))

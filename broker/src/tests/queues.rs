@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use tidelog_wire::batch::{AnyBatch, BatchLimits};
 use tidelog_wire::protocol::{
-    AccessRequest, AcknowledgeType, Acknowledgement, QueueInfo, QueueRequest, QueueStep,
+    AccessRequest, AcknowledgeType, Acknowledgement, QueueInfo, QueueRequest, QueueStep, UsageAnswer,
+    UsageRequest,
 };
 use tidelog_wire::records::{DELIVER_AT, Record, Records};
 
@@ -457,6 +458,36 @@ async fn a_queue_begins_at_the_first_record_if_retention_removes_finished_ones()
     jobs.configure(&[("share.auto.offset.reset", "latest")]).await.unwrap();
     jobs.broker.queues().subscribe(NAME, "jobs", Vec::new()).await.unwrap();
     assert_eq!(jobs.take(&worker(1), 10).await, [(0, 1), (1, 1)]);
+}
+
+/// Regression: the subscription read only the channel's own settings, and retention also those of its prefix.
+#[tokio::test]
+async fn a_queue_begins_at_the_first_record_also_if_a_prefix_removes_finished_ones() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let change = [("retention.finished".to_owned(), crate::SettingChange::Set("true".to_owned()))];
+    broker.change_settings("jo*", &change.into(), false).await.unwrap();
+    let log = create(&broker, "jobs", &[]).await;
+    let jobs = Jobs { node, broker, log };
+    jobs.append_plain(2).await;
+    jobs.configure(&[("share.auto.offset.reset", "latest")]).await.unwrap();
+    jobs.broker.queues().subscribe(NAME, "jobs", Vec::new()).await.unwrap();
+    assert_eq!(jobs.take(&worker(1), 10).await, [(0, 1), (1, 1)]);
+}
+
+#[tokio::test]
+async fn only_a_client_that_may_see_a_share_group_learns_its_name_from_the_log_start() {
+    let Jobs { broker, node: _node, .. } = Jobs::with(LIMITS, &[("retention.finished", "true")], &[]).await;
+    let held_by = async |client: &Broker| {
+        let answer = client.usage(UsageRequest::Starts { channel: "jobs".to_owned() }).await;
+        let Ok(UsageAnswer::Starts(starts)) = answer else { return None };
+        Some(starts[0].log.to_string())
+    };
+    assert_eq!(held_by(&broker).await.unwrap(), "queue: mail");
+    let alice = broker.serve_as(tidelog_wire::access::Principal::User("alice".to_owned()));
+    assert_eq!(held_by(&alice).await, None);
+    change_access(&broker, AccessRequest::Allow(acl("user:alice", "describe", "channel:jobs"))).await;
+    assert_eq!(held_by(&alice).await.unwrap(), "queue");
 }
 
 /// Regression: such a group could exist if its channel was newer than its subscription, but a restore could not create it.

@@ -347,6 +347,7 @@ impl Node {
             | Request::Copy { .. }
             | Request::Archive
             | Request::Backup(_)
+            | Request::ExpiringBackup { .. }
             | Request::Cut { .. }
             | Request::Queues(_)
             | Request::Settings { .. }

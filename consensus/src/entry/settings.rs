@@ -12,7 +12,9 @@ mod table;
 mod tests;
 mod values;
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::ops::Deref;
 
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 
@@ -100,6 +102,27 @@ impl Settings {
         number.unwrap_or(-1)
     }
 
+    /// Whether work queues wait for the delivery times of records. No prefix can have this setting.
+    #[must_use]
+    pub fn delays(&self) -> bool {
+        self.get(Setting::DeliveryDelay) == Some(&Value::Number(1))
+    }
+}
+
+/// The settings that count for a channel: its own, and the defaults of its prefixes. Only the catalogue makes them,
+/// and only they answer what a channel keeps. So no decision overlooks a default.
+#[derive(Clone, Debug, Default)]
+pub struct EffectiveSettings<'a>(pub(crate) Cow<'a, Settings>);
+
+impl Deref for EffectiveSettings<'_> {
+    type Target = Settings;
+
+    fn deref(&self) -> &Settings {
+        &self.0
+    }
+}
+
+impl EffectiveSettings<'_> {
     /// The value of `setting` as a limit. `None`: there is none, which Kafka writes as a negative number
     /// or as the largest one.
     #[must_use]
@@ -117,12 +140,6 @@ impl Settings {
     #[must_use]
     pub fn compacts(&self) -> bool {
         self.number(Setting::CleanupPolicy) & COMPACT != 0
-    }
-
-    /// Whether work queues wait for the delivery times of records.
-    #[must_use]
-    pub fn delays(&self) -> bool {
-        self.get(Setting::DeliveryDelay) == Some(&Value::Number(1))
     }
 
     /// Whether retention removes what all work queues have finished.

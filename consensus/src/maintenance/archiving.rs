@@ -3,13 +3,14 @@
 //!
 //! The leader of each group does this for its logs, in each pass:
 //! 1. It lists what the archive has: once in each term, and then a few logs in turn, to find lost objects.
-//! 2. It removes archived segments below the log start. If only the archive has the oldest records, it raises
+//! 2. It records the log start in the archive. If only the archive has the oldest records, it raises
 //!    the log start, within the settings of the channel ([`expiry`]).
 //! 3. It copies the sealed segments that are missing, the oldest first ([`uploading`]).
 //! 4. It reads back the segments that the local limits no longer keep, and removes them from the nodes
 //!    ([`removal`]).
 //! 5. It copies the newest checkpoint of the group. A restore takes settings, cursors and offsets of
 //!    consumer groups from it.
+//! 6. It deletes the archived segments below the log start that no backup keeps ([`sweeping`]).
 //!
 //! At regular intervals it also restores a segment, to prove that this works ([`drill`]). On request, it takes
 //! part in a backup ([`backups`]).
@@ -29,8 +30,11 @@ mod backups;
 mod drill;
 mod expiry;
 mod failures;
+mod kept_backups;
+mod overtaking;
 mod removal;
 mod saving;
+mod sweeping;
 mod uploading;
 
 use std::collections::BTreeMap;
@@ -42,7 +46,7 @@ use tidelog_archive::{Archive, ArchiveError, ArchivedSegment, Check, history_up_
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::EntryId;
 use tidelog_engine::storage::Storage;
-use tidelog_wire::ids::{GroupId, LogId, Offset};
+use tidelog_wire::ids::{GroupId, LogId, Offset, Term};
 use tidelog_wire::protocol::EVENT_TEXT_BYTES_MAX;
 use tokio::sync::mpsc;
 
@@ -74,6 +78,7 @@ pub(super) fn start(
     requests: mpsc::Receiver<BackupRequest>,
 ) -> Arc<ArchivedLogs> {
     let archived = Arc::new(ArchivedLogs::default());
+    scheduler.node.set_archive_contents(Arc::<ArchivedLogs>::clone(&archived));
     let (tasks, logs) = (scheduler.clone(), Arc::clone(&archived));
     scheduler.node.spawn(async move {
         let mut catalogue = tasks.node.watch_catalogue();
@@ -100,6 +105,10 @@ struct Archiving {
     checkpoints: BTreeMap<GroupId, (EntryId, Duration)>,
     /// Sizes and times of archived segments.
     details: BTreeMap<ArchivedSegment, Details>,
+    /// The logs whose old segments were all held by the listed backups, with the term and the log start of that time.
+    swept: BTreeMap<LogId, (Term, Offset)>,
+    /// When the next listing of the backups is due.
+    backups_at: Duration,
     /// When the next restore drill is due.
     drill_at: Option<Duration>,
     /// When a failed read may cause the next one.
@@ -124,6 +133,8 @@ impl Archiving {
             scheduler,
             checkpoints: BTreeMap::new(),
             details: BTreeMap::new(),
+            swept: BTreeMap::new(),
+            backups_at: Duration::ZERO,
             drill_at: None,
             doubt_at: Duration::ZERO,
             served: None,
@@ -192,6 +203,7 @@ impl Archiving {
                 }
             }
         }
+        Box::pin(self.sweep(&listed)).await?;
         if self.may_try(Part::Drill) {
             let drilled = self.drill_if_due(&led).await;
             self.note(Part::Drill, drilled).await?;
@@ -265,6 +277,7 @@ impl Archiving {
     async fn list_again(&mut self) -> Result<(), ReplicaError> {
         let now = self.node.clock().now();
         for log in self.archived.next_to_list(now, CHECK_EVERY, LISTINGS_MAX) {
+            self.swept.remove(&log);
             let listed = async {
                 let (stored, pieces) =
                     (self.archive.stored_log(log).await?, self.archive.piece_bytes(Some(log)).await?);

@@ -20,14 +20,13 @@
 //! Not here: the work on the segments of each replica (`super::compactor`).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use tidelog_engine::log::compaction::CompactionGoal;
 use tidelog_engine::log::{Limit, LogReader, OldSegments};
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
+use tidelog_wire::protocol::Holder;
 
-use super::archiving::archived_logs::ArchivedLogs;
 use super::scheduler::{Led, Rotation, Scheduler, Selection, Task};
 use crate::apply::Catalogue;
 use crate::apply::catalogue::channel::Channel;
@@ -35,6 +34,7 @@ use crate::apply::catalogue::channel::Channel;
 use crate::defects::{Defect, plays};
 use crate::entry::settings::RATIO_MAX;
 use crate::entry::{LogCommand, Setting};
+use crate::runtime::{Holds, Remover};
 
 /// Number of passes before the second proposal of a goal.
 const REST: u32 = 12;
@@ -42,7 +42,6 @@ const REST: u32 = 12;
 /// The task and its memory.
 pub(super) struct CompactionGoals {
     scheduler: Scheduler,
-    archived: Option<Arc<ArchivedLogs>>,
     /// Time between two passes.
     pause: Duration,
     compacted: Selection<Rules>,
@@ -82,8 +81,8 @@ impl Task for CompactionGoals {
             self.stalled.clear();
             return;
         }
-        let (scheduler, archived) = (self.scheduler.clone(), self.archived.clone());
-        let scanned = node.with_files(move |_, _| scan(&logs, &scheduler, archived.as_deref(), now));
+        let scheduler = self.scheduler.clone();
+        let scanned = node.with_files(move |_, _| scan(&logs, &scheduler, now));
         let Ok((mut goals, stalled)) = scanned.await else { return };
         self.request_checkpoints(stalled);
         let clock_now = node.clock().now();
@@ -107,10 +106,9 @@ impl Task for CompactionGoals {
 }
 
 impl CompactionGoals {
-    pub(super) fn new(scheduler: Scheduler, pause: Duration, archived: Option<Arc<ArchivedLogs>>) -> Self {
+    pub(super) fn new(scheduler: Scheduler, pause: Duration) -> Self {
         Self {
             scheduler,
-            archived,
             pause,
             compacted: Selection::new(),
             rotation: Rotation::default(),
@@ -167,13 +165,10 @@ impl Rules {
         reader: &LogReader,
         segments: &mut OldSegments,
         goal: CompactionGoal,
-        (now, archived, log_start): (TimestampMs, Option<Offset>, Offset),
+        (now, holds, log_start): (TimestampMs, &Holds, Offset),
     ) -> (Option<CompactionGoal>, Option<Offset>) {
         let before = |ms: i64| TimestampMs(now.get().saturating_sub(ms));
-        let stable = reader.stable_end();
-        #[cfg(feature = "defects")]
-        let stable = if plays(Defect::CompactOpen) { reader.end() } else { stable };
-        let mut end = archived.map_or(stable, |archived| archived.min(stable));
+        let mut end = holds.removable(Remover::Compaction, reader.start()..reader.end()).end;
         if self.lag_min_ms > 0 {
             let old = segments.first_kept(reader, Limit::AppendedSince(before(self.lag_min_ms)));
             end = end.min(old.unwrap_or_default());
@@ -192,7 +187,8 @@ impl Rules {
         let due = done.tombstones_due(self.tombstones_ms);
         #[cfg(feature = "defects")]
         let due = if plays(Defect::RemoveTombstonesEarly) { done.keys } else { due };
-        let needs_tombstones = archived.is_some() && self.keeps_tombstones || log_start < reader.start();
+        let needs_tombstones =
+            holds.first(Holder::Archive).is_some() && self.keeps_tombstones || log_start < reader.start();
         let due = if needs_tombstones { Offset::ZERO } else { due };
         let tombstones = due.min(done.keys).max(goal.tombstones);
         let new = CompactionGoal { keys, tombstones: tombstones.min(keys) };
@@ -201,19 +197,14 @@ impl Rules {
 }
 
 /// The goals of all logs, and the logs that wait for checkpoints. May block on files.
-fn scan(
-    logs: &[(Led, Rules)],
-    scheduler: &Scheduler,
-    archived: Option<&ArchivedLogs>,
-    now: TimestampMs,
-) -> (Vec<Goal>, Vec<Stalled>) {
+fn scan(logs: &[(Led, Rules)], scheduler: &Scheduler, now: TimestampMs) -> (Vec<Goal>, Vec<Stalled>) {
     let (node, mut all_due, mut all_stalled) = (&scheduler.node, Vec::new(), Vec::new());
     for &(led @ Led { group, log, .. }, rules) in logs {
         let (Some(reader), Some(goal)) = (node.reader(log), node.compaction_goal(log)) else { continue };
-        let archived = archived.map(|known| known.safe_until(log, reader.start()));
+        let holds = node.holds(&reader);
         let log_start = node.log_start(log).unwrap_or_default();
         let (due, stalled) = scheduler
-            .with_segments(log, |segments| rules.due(&reader, segments, goal, (now, archived, log_start)));
+            .with_segments(log, |segments| rules.due(&reader, segments, goal, (now, &holds, log_start)));
         all_due.extend(due.map(|due| (led, rules, due)));
         all_stalled.extend(stalled.map(|end| (group, log, end)));
     }
@@ -232,7 +223,8 @@ mod tests {
         let rules =
             Rules { dirty_ratio: 0, tombstones_ms: 0, keeps_tombstones: false, lag_min_ms: 0, lag_max_ms: 0 };
         for archived in [None, Some(Offset(10))] {
-            let (goal, known) = (CompactionGoal::default(), (TIME, archived, Offset::ZERO));
+            let holds = Holds::of(&writer.reader(), archived);
+            let (goal, known) = (CompactionGoal::default(), (TIME, &holds, Offset::ZERO));
             let due = rules.due(&writer.reader(), &mut OldSegments::default(), goal, known);
             assert_eq!(due, (None, Some(Offset(4))), "the goal only waits for checkpoints");
         }

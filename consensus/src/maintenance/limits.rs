@@ -1,20 +1,17 @@
 //! The retention limits of a channel, and what they make due in one of its logs.
 //!
-//! Not here: proposing it (`super::retention`, `super::archiving`).
-
-use std::ops::Range;
+//! Not here: what else holds records ([`Holds`]), and proposing a removal (`super::retention`, `super::archiving`).
 
 use tidelog_engine::log::{Limit, LogReader, OldSegments};
-use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::ids::{LogId, Offset, TimestampMs};
+use tidelog_wire::protocol::Holder;
 
+use crate::apply::Catalogue;
 use crate::apply::catalogue::channel::Channel;
-use crate::apply::{Catalogue, Queue};
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
-use crate::entry::queues::QueueKey;
 use crate::entry::{LogCommand, Setting};
-use crate::runtime::NodeHandle;
+use crate::runtime::{Holds, NodeHandle, Removable, Remover};
 
 /// A segment ends after this part of the time, or of the records, that the log keeps.
 const SEGMENTS_KEPT: u64 = 8;
@@ -44,6 +41,12 @@ pub(super) struct Removal {
 }
 
 impl Removal {
+    /// Whether nothing holds the records now. A share group or a backup may be newer than this plan.
+    pub(super) fn is_allowed(self, node: &NodeHandle, log: LogId) -> bool {
+        node.reader(log)
+            .is_some_and(|reader| node.holds(&reader).allow(remover(self.setting), self.from..self.to))
+    }
+
     /// Reports the removed records in the log of the node and in its metrics.
     pub(super) fn report(self, node: &NodeHandle, log: LogId, place: &str) {
         let (Self { from, to, setting, bytes }, catalogue) = (self, node.catalogue());
@@ -54,6 +57,22 @@ impl Removal {
             removed.records.inc_by(records);
             removed.bytes.inc_by(bytes);
         }
+    }
+}
+
+/// What one setting wants to remove from a log, and may.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Decision<'a> {
+    pub(super) setting: Setting,
+    /// The first offset that it keeps.
+    wanted: Offset,
+    /// In whole segments.
+    pub(super) removable: Removable<'a>,
+}
+
+impl Decision<'_> {
+    pub(super) fn is_local(&self) -> bool {
+        remover(self.setting) == Remover::LocalLimit
     }
 }
 
@@ -115,33 +134,72 @@ impl Limits {
         (self.local_age_ms, self.local_bytes) == (other.local_age_ms, other.local_bytes)
     }
 
-    /// The removal that the log needs at the time `now`. Without a time, no record is too old. `archived`: the
-    /// records on this node may begin there, or anywhere with `skips_archive`.
+    /// One decision for each limit of the channel. `before` returns the time before which records have an age. If it
+    /// returns none, no record is too old.
+    pub(super) fn decide<'a>(
+        &self,
+        (reader, segments): (&LogReader, &mut OldSegments),
+        holds: &'a Holds,
+        before: impl Fn(u64) -> Option<TimestampMs>,
+    ) -> Vec<Decision<'a>> {
+        let (since, has_archive) =
+            (|ms| before(ms).map(Limit::AppendedSince), holds.first(Holder::Archive).is_some());
+        let (local_age_ms, local_bytes) =
+            if has_archive { (self.local_age_ms, self.local_bytes) } else { (None, None) };
+        let limits = [
+            self.age_ms.map(|ms| (Setting::RetentionMs, since(ms))),
+            self.bytes.map(|bytes| (Setting::RetentionBytes, Some(Limit::Bytes(bytes)))),
+            self.records.map(|records| (Setting::RetentionRecords, Some(Limit::Records(records)))),
+            local_age_ms.map(|ms| (Setting::LocalRetentionMs, since(ms))),
+            local_bytes.map(|bytes| (Setting::LocalRetentionBytes, Some(Limit::Bytes(bytes)))),
+        ];
+        let targets = limits.into_iter().flatten().map(|(setting, limit)| {
+            #[cfg(feature = "defects")]
+            if limit.is_some() && remover(setting) == Remover::Limit && plays(Defect::RemoveYoungSegment) {
+                return (setting, reader.end());
+            }
+            (setting, limit.and_then(|limit| segments.first_kept(reader, limit)).unwrap_or_default())
+        });
+        // This setting wants everything, and the queues hold their records.
+        let finished = self.finished.then_some((Setting::RetentionFinished, Offset(u64::MAX)));
+        let decide = |(setting, wanted)| Decision {
+            setting,
+            wanted,
+            removable: whole_segments(reader, holds, remover(setting), wanted),
+        };
+        targets.chain(finished).map(decide).collect()
+    }
+
+    /// The removal that the log needs. The records on the nodes must not begin below `tombstones`. With
+    /// `skips_archive`, the local limits do not wait for the archive.
     pub(super) fn removal(
         &self,
-        reader: &LogReader,
-        segments: &mut OldSegments,
-        now: Option<TimestampMs>,
-        (archived, skips_archive): (Option<Range<Offset>>, bool),
+        (reader, segments): (&LogReader, &mut OldSegments),
+        holds: &Holds,
+        before: impl Fn(u64) -> Option<TimestampMs>,
+        (tombstones, skips_archive): (Offset, bool),
     ) -> Option<Due> {
-        let before = |ms| earlier(now, ms);
-        let limits = [
-            (Setting::RetentionMs, self.age_ms.and_then(before).map(Limit::AppendedSince)),
-            (Setting::RetentionBytes, self.bytes.map(Limit::Bytes)),
-            (Setting::RetentionRecords, self.records.map(Limit::Records)),
-        ];
-        let from = reader.start();
-        let starts = limits.into_iter().filter_map(|(setting, limit)| {
-            let to = segments.first_kept(reader, limit?).map(|to| before_transactions(reader, to));
-            #[cfg(feature = "defects")]
-            let to = if plays(Defect::RemoveYoungSegment) { Some(reader.end()) } else { to };
-            to.filter(|to| *to > from).map(|to| (to, setting))
-        });
-        if let Some((to, setting)) = starts.max() {
-            let bytes = segments.bytes_below(reader, to);
-            return Some(Due::Start(Removal { from, to, setting, bytes }));
+        let (decisions, from) = (self.decide((reader, &mut *segments), holds, before), reader.start());
+        let furthest = |is_local| {
+            let of_kind = decisions.iter().filter(|one| one.is_local() == is_local);
+            of_kind.max_by_key(|one| (one.removable.end, one.wanted)).copied()
+        };
+        let mut removal = |Decision { setting, removable: Removable { end: to, .. }, .. }: Decision<'_>| {
+            (to > from).then(|| Removal { from, to, setting, bytes: segments.bytes_below(reader, to) })
+        };
+        if let Some(removal) = furthest(false).and_then(&mut removal) {
+            return Some(Due::Start(removal));
         }
-        self.local_due(reader, segments, before, (archived?, skips_archive))
+        let local = furthest(true)?;
+        // Otherwise clients would read a deleted key from the archive, although its tombstone is gone.
+        if let Some(removal) = removal(local).filter(|removal| removal.to >= tombstones) {
+            return Some(Due::LocalStart(removal));
+        }
+        let archived = holds.first(Holder::Archive).filter(|_| skips_archive)?.max(from);
+        // No archive could have the active segment yet.
+        let wanted = segments.active(reader).map_or(local.wanted, |(base, _)| base.min(local.wanted));
+        let to = whole_segments(reader, holds, Remover::FullDisk, wanted).end;
+        (to > archived).then_some(Due::Gap { from: archived, to })
     }
 
     /// The end of the active segment, if it is due at the time `now`.
@@ -160,75 +218,32 @@ impl Limits {
         let is_long = self.records.is_some_and(|kept| records > kept / SEGMENTS_KEPT);
         (is_old || is_long).then_some(Due::SegmentEnd { base })
     }
+}
 
-    /// What the limits for the records on the nodes make due.
-    fn local_due(
-        &self,
-        reader: &LogReader,
-        segments: &mut OldSegments,
-        before: impl Fn(u64) -> Option<TimestampMs>,
-        (archived, skips_archive): (Range<Offset>, bool),
-    ) -> Option<Due> {
-        let from = reader.start();
-        #[cfg(feature = "defects")]
-        let archived = if plays(Defect::RemoveUnarchived) { archived.start..reader.end() } else { archived };
-        let limits = [
-            (Setting::LocalRetentionMs, self.local_age_ms.and_then(before).map(Limit::AppendedSince)),
-            (Setting::LocalRetentionBytes, self.local_bytes.map(Limit::Bytes)),
-        ];
-        let start = |(setting, limit): (Setting, Option<Limit>)| {
-            Some((segments.first_kept(reader, limit?)?, setting))
-        };
-        let (wanted, setting) = limits.into_iter().filter_map(start).max()?;
-        let wanted = before_transactions(reader, wanted);
-        let to = wanted.min(archived.end);
-        // Otherwise clients would read a deleted key from the archive, although its tombstone is gone.
-        if to > from && to >= archived.start {
-            return Some(Due::LocalStart(Removal {
-                from,
-                to,
-                setting,
-                bytes: segments.bytes_below(reader, to),
-            }));
-        }
-        // No archive could have the active segment yet.
-        let wanted = segments.active(reader).map_or(wanted, |(base, _)| base.min(wanted));
-        (skips_archive && wanted > archived.end).then_some(Due::Gap { from: archived.end, to: wanted })
+/// The remover that acts for one of the limits.
+pub(super) fn remover(setting: Setting) -> Remover {
+    if setting == Setting::RetentionFinished {
+        Remover::Finished
+    } else if matches!(setting, Setting::LocalRetentionMs | Setting::LocalRetentionBytes) {
+        Remover::LocalLimit
+    } else {
+        Remover::Limit
     }
 }
 
-/// The removal of the segments that all work queues of the log have finished. `None` if it has no queue.
-pub(super) fn finished(
-    node: &NodeHandle,
-    catalogue: &Catalogue,
-    (reader, segments): (&LogReader, &mut OldSegments),
-) -> Option<Due> {
-    let (from, unfinished) = (reader.start(), first_unfinished(node, catalogue, reader.log())?);
-    let to = before_transactions(reader, reader.complete_end(unfinished));
-    let setting = Setting::RetentionFinished;
-    (to > from).then(|| Due::Start(Removal { from, to, setting, bytes: segments.bytes_below(reader, to) }))
-}
-
-/// The first offset that a work queue of the log has not finished. One that is not stored has finished nothing.
-pub(super) fn first_unfinished(node: &NodeHandle, catalogue: &Catalogue, log: LogId) -> Option<Offset> {
-    let channel = catalogue.channel_of(log.generation)?;
-    node.readers().queues(channel.group(log.partition)?)?.read(|queues| {
-        let start = |queue| queues.all().get(&QueueKey { log, queue }).map_or(Offset::ZERO, Queue::start);
-        catalogue.share_groups().of_channel(&channel.name).map(start).min()
-    })
-}
-
-/// Lowers a new start to the segment in which the oldest open transaction begins. No reader of committed records could
-/// read that far yet.
-fn before_transactions(reader: &LogReader, start: Offset) -> Offset {
-    match reader.transactions(LogTransactions::oldest) {
-        Some(oldest) if oldest < start => reader.complete_end(oldest),
-        Some(_) | None => start,
-    }
+/// The segments on the nodes below `wanted` that `remover` may remove.
+fn whole_segments<'a>(
+    reader: &LogReader,
+    holds: &'a Holds,
+    remover: Remover,
+    wanted: Offset,
+) -> Removable<'a> {
+    let Removable { end, hold } = holds.removable(remover, reader.start()..wanted);
+    Removable { end: if end < wanted { reader.complete_end(end) } else { wanted }, hold }
 }
 
 /// The time `ms` before `now`.
-fn earlier(now: Option<TimestampMs>, ms: u64) -> Option<TimestampMs> {
+pub(super) fn earlier(now: Option<TimestampMs>, ms: u64) -> Option<TimestampMs> {
     Some(TimestampMs(now?.get().saturating_sub(i64::try_from(ms).ok()?)))
 }
 
@@ -241,9 +256,14 @@ mod tests {
     fn no_limit_removes_the_segment_of_an_open_transaction() {
         let (_engine, writer) = held_back();
         let due = |limits: Limits, archived_to, skips_archive| {
-            let archived = (Some(Offset::ZERO..Offset(archived_to)), skips_archive);
+            let holds = Holds::of(&writer.reader(), Some(Offset(archived_to)));
             limits
-                .removal(&writer.reader(), &mut OldSegments::default(), None, archived)
+                .removal(
+                    (&writer.reader(), &mut OldSegments::default()),
+                    &holds,
+                    |_| None,
+                    (Offset::ZERO, skips_archive),
+                )
                 .map(|due| due.command())
         };
         let (all, start) = (Limits { records: Some(1), ..Limits::default() }, Offset(4));

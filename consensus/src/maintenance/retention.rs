@@ -16,7 +16,7 @@
 //! 3. It proposes the end of a segment that is not full, but has an eighth of the time or of the records
 //!    to keep, or has reached `segment.ms`. So records expire even if nobody appends more.
 //!
-//! No limit removes a record of an open transaction, or a later one.
+//! [`NodeHandle::holds`] says which records a limit must leave, such as those of an open transaction.
 //!
 //! A proposal names offsets, not ages. If it is late or repeated, it removes nothing more. The task
 //! keeps no state that a new leader would need.
@@ -40,13 +40,12 @@ use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 
 use super::archiving::archived_logs::ArchivedLogs;
 use super::full_groups::FullGroups;
-use super::limits::{Due, Limits, Removal, finished, first_unfinished};
+use super::limits::{Due, Limits, earlier};
 use super::scheduler::{Led, Rotation, Scheduler, Selection, Task};
 use crate::apply::Catalogue;
 use crate::apply::catalogue::channel::Channel;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
-use crate::entry::Setting;
 use crate::outcome::Outcome;
 use crate::runtime::{ArchiveConfig, NodeHandle, WhenDiskFull};
 
@@ -160,9 +159,8 @@ impl Retention {
             let current = channel.and_then(|channel| limits(catalogue, channel, self.archive_ms));
             // The end of a segment needs disk space, and the removals behind it would wait.
             let must_wait = ends_segment(due) && self.scheduler.node.is_out_of_space(limited.group);
-            // A share group may have subscribed since the scan.
-            let is_needed = matches!(due, Due::Start(Removal { to, setting: Setting::RetentionFinished, .. })
-                if first_unfinished(&self.scheduler.node, catalogue, limited.log) < Some(*to));
+            let is_needed =
+                matches!(due, Due::Start(removal) if !removal.is_allowed(&self.scheduler.node, limited.log));
             current == Some(limited.limits) && !must_wait && !is_needed
         });
         self.rotation.limit(&mut due, |(limited, due)| (ends_segment(due), limited.log));
@@ -250,21 +248,23 @@ impl Limited {
         now: Option<TimestampMs>,
     ) -> Option<Due> {
         let Self { log, limits, skips_archive, .. } = *self;
-        let until = archived.map(|known| known.safe_until(log, reader.start()));
         let tombstones = node.compaction_goal(log).unwrap_or_default().tombstones;
-        let kept = (until.map(|until| tombstones..until), skips_archive);
+        let removal = limits.removal(
+            (reader, &mut *segments),
+            &node.holds(reader),
+            |ms| earlier(now, ms),
+            (tombstones, skips_archive),
+        );
         let reads_back = !skips_archive;
         #[cfg(feature = "defects")]
         let reads_back = reads_back && !plays(Defect::RemoveUnarchived);
-        let due = match (limits.removal(reader, segments, now, kept), archived) {
+        let due = match (removal, archived) {
             (Some(Due::LocalStart(removal)), Some(archived)) if reads_back => {
                 archived.ask_removal(log, limits, removal);
                 None
             }
             (due, _) => due,
         };
-        let due =
-            due.or_else(|| limits.finished.then(|| finished(node, &node.catalogue(), (reader, segments)))?);
         due.or_else(|| limits.segment_end(reader, segments, now))
     }
 }

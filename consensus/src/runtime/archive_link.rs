@@ -3,13 +3,15 @@
 //! Not here: these tasks (`crate::maintenance`).
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Mutex, OnceLock};
+use std::fmt::Debug;
+use std::ops::Range;
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use tidelog_archive::ArchiveReader;
+use tidelog_archive::{ArchiveReader, BackupName};
 use tidelog_engine::replica::{Checkpoint, EntryId};
 use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
-use tidelog_wire::protocol::{BackupProgress, BackupStep, Drill};
+use tidelog_wire::protocol::{BackupProgress, BackupStep, Drill, HOLD_MAX};
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// Requests for backups that wait for their task. Further callers wait.
@@ -20,10 +22,15 @@ const UPLOAD_TIME: Duration = Duration::from_secs(120);
 const NOTED_MAX: usize = 4;
 const NOTED_KEPT: Duration = Duration::from_secs(3600);
 
+/// A step of a backup and its lease end after this time without a request.
+pub(crate) const ABANDONED_AFTER: Duration = Duration::from_secs(60);
+
 /// Begins or continues a step of a backup.
 #[derive(Debug)]
 pub(crate) struct BackupRequest {
     pub(crate) step: BackupStep,
+    /// The age at which the backup expires.
+    pub(crate) keep_ms: Option<u64>,
     /// Who asks for the backup.
     pub(crate) actor: Option<String>,
     /// Gets the progress of the step. It is dropped if the step cannot begin now.
@@ -41,6 +48,85 @@ pub(crate) struct ArchiveLink {
     pub(super) lag_max: Duration,
     pub(super) state: Mutex<ArchiveState>,
     pub(super) noted: Mutex<Noted>,
+    pub(super) leases: Mutex<Leases>,
+    /// Set when the tasks start.
+    pub(super) contents: OnceLock<Arc<dyn ArchiveContents>>,
+}
+
+/// What the tasks have last seen in the store, for the logs that this node leads.
+pub(crate) trait ArchiveContents: Debug + Send + Sync {
+    /// The offset up to which the archive had all records of a log from `start` on.
+    fn safe_until(&self, log: LogId, start: Offset) -> Offset;
+
+    /// The backups that may have records of a log. `None` before the first listing.
+    fn backups_of(&self, log: LogId) -> Option<Vec<InBackup>>;
+}
+
+/// A backup, and its offsets of one log. `None`: they are unknown.
+pub(crate) type InBackup = (BackupName, Option<Range<Offset>>);
+
+/// The backups that run on this node, by group and token. A lease protects the records of a backup from before the
+/// copy of the group's state, until the store has that copy.
+#[derive(Debug, Default)]
+pub(crate) struct Leases(BTreeMap<(GroupId, u64), Lease>);
+
+#[derive(Debug)]
+struct Lease {
+    begun_at: Duration,
+    renewed_at: Duration,
+    /// The logs of the backup, and where they end in it. `None`: not known yet.
+    ends: Option<BTreeMap<LogId, Offset>>,
+}
+
+impl Lease {
+    fn is_valid(&self, now: Duration) -> bool {
+        now.saturating_sub(self.renewed_at) < ABANDONED_AFTER
+    }
+}
+
+impl Leases {
+    /// Protects all records of the group.
+    pub(crate) fn begin(&mut self, of: (GroupId, u64), now: Duration) {
+        self.0.retain(|_, lease| lease.is_valid(now));
+        self.0.insert(of, Lease { begun_at: now, renewed_at: now, ends: None });
+    }
+
+    /// Protects only the records below `ends` from now on.
+    pub(crate) fn narrow(&mut self, of: (GroupId, u64), ends: BTreeMap<LogId, Offset>) {
+        self.0.entry(of).and_modify(|lease| lease.ends = Some(ends));
+    }
+
+    /// Renews the valid leases of a backup, also those of groups that wait for their turn.
+    pub(super) fn renew(&mut self, token: u64, now: Duration) {
+        self.0.retain(|_, lease| lease.is_valid(now));
+        self.0.iter_mut().filter(|((_, of), _)| *of == token).for_each(|(_, lease)| lease.renewed_at = now);
+    }
+
+    pub(crate) fn end(&mut self, of: (GroupId, u64)) {
+        self.0.remove(&of);
+    }
+
+    /// Whether the lease has lasted since it began.
+    pub(crate) fn is_valid(&self, of: (GroupId, u64), now: Duration) -> bool {
+        self.0.get(&of).is_some_and(|lease| lease.is_valid(now))
+    }
+
+    /// Whether a backup may have copied the positions of the group's readers, but not its logs yet.
+    pub(super) fn is_cutting(&self, group: GroupId, now: Duration) -> bool {
+        self.of(group).any(|lease| lease.ends.is_none() && now.saturating_sub(lease.begun_at) < HOLD_MAX)
+    }
+
+    fn of(&self, group: GroupId) -> impl Iterator<Item = &Lease> {
+        self.0.range((group, 0)..=(group, u64::MAX)).map(|(_, lease)| lease)
+    }
+
+    /// The offset below which running backups need the records of a log.
+    pub(super) fn needed_until(&self, group: GroupId, log: LogId, now: Duration) -> Option<Offset> {
+        let end = |lease: &Lease| {
+            lease.ends.as_ref().map_or(Some(Offset(u64::MAX)), |ends| ends.get(&log).copied())
+        };
+        self.of(group).filter(|lease| lease.is_valid(now)).filter_map(end).max()
+    }
 }
 
 /// The states that the cuts of backups have copied: for each group the oldest first, with token and time.
@@ -91,7 +177,7 @@ impl ArchiveLink {
     pub(crate) fn new(url: String, segment_age: Duration) -> (Self, mpsc::Receiver<BackupRequest>) {
         let (backups, requests) = mpsc::channel(REQUESTS_MAX);
         let lag_max = segment_age.saturating_add(UPLOAD_TIME.max(segment_age / 4));
-        let (state, noted) = Default::default();
-        (Self { url, reader: OnceLock::new(), backups, lag_max, state, noted }, requests)
+        let (state, noted, leases, contents) = Default::default();
+        (Self { url, reader: OnceLock::new(), backups, lag_max, state, noted, leases, contents }, requests)
     }
 }

@@ -11,6 +11,7 @@
 
 mod archive;
 mod files;
+pub(super) mod removable;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

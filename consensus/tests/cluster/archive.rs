@@ -1,5 +1,6 @@
 //! A node whose archive is slow, unavailable or damaged.
 
+mod backups;
 mod losses;
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -150,16 +151,22 @@ impl Archived {
 
     /// Does the step of a backup for the group of the log.
     async fn try_backup(&self) -> Result<(), String> {
-        let (node, group) = (self.cluster.node(0), self.cluster.group_of(self.log));
+        let group = self.cluster.group_of(self.log);
         let token = self.backups.fetch_add(1, Ordering::Relaxed);
         let (name, channels, saved) = (token.to_string(), vec!["flights".to_owned()], Vec::new());
         let step = BackupStep { name, token, channels, reads_back: true, group, saved };
+        self.take_step(step, None).await.map(drop)
+    }
+
+    async fn take_step(&self, step: BackupStep, keep_ms: Option<u64>) -> Result<BackupProgress, String> {
         let ended = async {
             loop {
-                match node.back_up(step.clone(), None).await.unwrap() {
+                match self.cluster.node(0).back_up_for(step.clone(), keep_ms, None).await.unwrap() {
                     BackupProgress::Working { .. } => {}
                     BackupProgress::Failed { reason } => return Err(reason),
-                    BackupProgress::Saved { .. } | BackupProgress::Complete { .. } => return Ok(()),
+                    done @ (BackupProgress::Saved { .. } | BackupProgress::Complete { .. }) => {
+                        return Ok(done);
+                    }
                 }
             }
         };
@@ -247,6 +254,9 @@ async fn a_reported_gap_leaves_the_older_records_in_the_archive_until_they_expir
     archived.back_up().await;
     assert_eq!(archived.oldest_archived().await, Some(Offset(0)));
 
+    for name in archived.archive().backups().await.unwrap() {
+        archived.archive().remove_backup(&name).await.unwrap();
+    }
     // This keeps the records from 15 on, so only some of those before the gap expire.
     let kept = i64::try_from(end.get() - 15).unwrap();
     archived.configure(log, Setting::RetentionRecords, kept).await;

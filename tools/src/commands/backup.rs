@@ -29,7 +29,7 @@ use crate::concurrently::each;
 use crate::error::{CliError, Result};
 use crate::online::{self, Patience};
 use crate::output::{Output, row, table};
-use crate::values::channel_name;
+use crate::values::{channel_name, positive_duration};
 use crate::{progress, times};
 pub(super) use place::Place;
 
@@ -52,9 +52,9 @@ pub(crate) struct Backup {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Lists the backups, and which of their records the archive no longer has.
+    /// Lists the backups, the bytes that they hold in the archive, and which of their records are missing.
     List(Place),
-    /// Deletes a backup. Its records stay in the archive until retention removes them.
+    /// Deletes a backup. The nodes then remove the archived records that no channel and no other backup keeps.
     Delete {
         /// Name of the backup.
         name: BackupName,
@@ -71,6 +71,10 @@ struct Take {
     /// Only this channel, with its cursors and offsets. Can be repeated. Default: the whole cluster.
     #[arg(long = "channel", value_name = "NAME", value_parser = channel_name)]
     channels: Vec<String>,
+    /// The cluster deletes the backup at this age, such as 12h or 30d. Until then the archive keeps its records,
+    /// whatever retention and trims remove. Default: until you delete it.
+    #[arg(long, value_name = "AGE", value_parser = positive_duration)]
+    keep: Option<Duration>,
     /// Checks only the manifests and lengths of segments that were archived before. That finds lost
     /// objects, but not changed bytes.
     #[arg(long)]
@@ -103,11 +107,15 @@ pub(crate) async fn run(backup: Backup, profile: Option<&Path>, output: &Output)
 }
 
 async fn take(
-    Take { name, channels, quick, wait_seconds }: Take,
+    Take { name, channels, keep, quick, wait_seconds }: Take,
     client: &Client,
     output: &Output,
 ) -> Result<()> {
     let info = client.archive().await?;
+    if keep.is_some() && !cut::is_needed(client).await? {
+        let why = "--keep works only after all nodes are upgraded from release 0.1".to_owned();
+        return Err(CliError::NotBackedUp { why });
+    }
     for channel in &channels {
         client.channel(channel).await?;
     }
@@ -117,7 +125,7 @@ async fn take(
     let step = BackupStep { name: name.clone(), token, channels, reads_back: !quick, group, saved };
     let bar = progress::steps(info.groups.len() + 1, "saving groups");
     let (limit, progressed) = (Duration::from_secs(wait_seconds), Mutex::new(Instant::now()));
-    let asking = Arc::new(Asking { client: client.clone(), limit, progressed, bar });
+    let asking = Arc::new(Asking { client: client.clone(), keep, limit, progressed, bar });
     let last = save_data_groups(&asking, step).await?;
     let BackupProgress::Complete { channels } = asking.until_done(last).await? else {
         return Err(unexpected(GroupId::META));
@@ -179,7 +187,7 @@ async fn save_data_groups(asking: &Arc<Asking>, mut step: BackupStep) -> Result<
         if is_whole {
             return Ok(BackupStep { saved, ..step });
         }
-        "a leader has changed, or an upgrade has ended".clone_into(&mut why);
+        "a leader has changed, a trim has removed records, or an upgrade has ended".clone_into(&mut why);
         // This round has checked the older segments, and each upload reads its segment back.
         step.reads_back = false;
     }
@@ -205,6 +213,8 @@ fn stalled(group: GroupId, limit: Duration, cause: &str) -> CliError {
 /// Asks leaders for their steps.
 struct Asking {
     client: Client,
+    /// The age at which the backup expires.
+    keep: Option<Duration>,
     /// Longest time without progress in any group. The groups of one node share its uploads.
     limit: Duration,
     progressed: Mutex<Instant>,
@@ -220,7 +230,7 @@ impl Asking {
             if left.is_zero() {
                 return Err(stalled(step.group, self.limit, &cause));
             }
-            match tokio::time::timeout(left, self.client.back_up(step.clone())).await {
+            match tokio::time::timeout(left, self.client.back_up_for(step.clone(), self.keep)).await {
                 Ok(Ok(BackupProgress::Working { segments, waits_for })) => {
                     if std::mem::replace(&mut verified, segments) < segments {
                         *self.progressed() = Instant::now();

@@ -6,11 +6,11 @@ use indicatif::HumanBytes;
 use serde::Serialize;
 use serde_json::json;
 use tidelog_client::{
-    ChannelInfo, ChannelOptions, ChannelStart, ChannelState, ChannelUsage, Client, ClientError, NewChannel,
-    Outcome, SettingInfo, channel_portions,
+    ChannelInfo, ChannelOptions, ChannelStart, ChannelState, ChannelUsage, Client, ClientError, LogStarts,
+    NewChannel, Outcome, SettingInfo, channel_portions,
 };
 use tidelog_wire::ids::{Generation, Offset};
-use tokio::time::Instant;
+use tokio::time::{Duration, Instant};
 
 use crate::arguments::Channel;
 use crate::commands::status::view::partition_table;
@@ -18,6 +18,9 @@ use crate::commands::{status, transaction};
 use crate::error::{CliError, Result};
 use crate::output::{Failure, Output, or_unknown, row, table, with};
 use crate::progress;
+
+/// After this time, `describe` shows the starts of the logs as unknown.
+const STARTS_WITHIN: Duration = Duration::from_secs(3);
 
 pub(super) fn setting_row(setting: &SettingInfo) -> Vec<String> {
     let note = match (setting.is_enforced, setting.is_set) {
@@ -96,13 +99,18 @@ async fn describe(client: &Client, name: &str, output: &Output) -> Result<()> {
     let (partitions, json, warning) = if name.ends_with('*') {
         (String::new(), json!({ "name": name }), None)
     } else {
-        let (channel, held) =
-            tokio::join!(Box::pin(status::channel(client, name)), Box::pin(transaction::held(client, name)));
-        let channel = channel?;
-        let text = format!("\n\n{}", partition_table(std::slice::from_ref(&channel), true));
+        let (channel, held, starts) = tokio::join!(
+            Box::pin(status::channel(client, name)),
+            Box::pin(transaction::held(client, name)),
+            Box::pin(tokio::time::timeout(STARTS_WITHIN, client.log_starts(name)))
+        );
+        let (channel, starts) = (channel?, starts.ok().and_then(|answer| answer.ok()).unwrap_or_default());
+        let partitions = partition_table(std::slice::from_ref(&channel), true);
+        let text = format!("\n\n{partitions}\n\n{}", starts_table(channel.partitions.len(), &starts));
+        let json = with(json!(channel), "starts", json!(starts));
         match held {
-            Ok((held, views)) => (format!("{text}{held}"), with(json!(channel), "held", views), None),
-            Err(cause) => (text, json!(channel), Some(format!("open transactions are unknown: {cause}"))),
+            Ok((held, views)) => (format!("{text}{held}"), with(json, "held", views), None),
+            Err(cause) => (text, json, Some(format!("open transactions are unknown: {cause}"))),
         }
     };
     let settings = client.settings(name).await?;
@@ -110,6 +118,23 @@ async fn describe(client: &Client, name: &str, output: &Output) -> Result<()> {
     let json = with(json, "settings", json!(settings));
     output.show_with_warning(&format!("{text}{partitions}"), json, warning.as_deref());
     Ok(())
+}
+
+/// Where each of so many `partitions` starts, and what holds that start.
+fn starts_table(partitions: usize, starts: &[LogStarts]) -> String {
+    let (mut rows, mut starts) = (Vec::new(), starts.iter().peekable());
+    for partition in (0_u32..).take(partitions) {
+        let Some(LogStarts { log, nodes, archive, .. }) =
+            starts.next_if(|one| one.partition.get() == partition)
+        else {
+            rows.push(row(&[&partition, &"log", &"unknown", &"unknown"]));
+            continue;
+        };
+        for (place, held) in [("log", Some(log)), ("nodes", nodes.as_ref()), ("archive", archive.as_ref())] {
+            rows.extend(held.map(|held| row(&[&partition, &place, &held.offset, held])));
+        }
+    }
+    table(&["partition", "start of", "offset", "held by"], rows)
 }
 
 #[derive(Serialize)]

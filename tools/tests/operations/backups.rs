@@ -113,29 +113,46 @@ fn each_backup_returns_the_whole_state_of_its_moment() {
     }
 }
 
+/// Regression: a trim took records out of older backups, and their restore printed "verified".
 #[test]
-fn the_list_and_a_restore_tell_removed_records_from_lost_ones() {
-    let (cluster, store, _) = archived_cluster();
+fn a_backup_keeps_trimmed_records_and_is_not_verified_without_them() {
+    let (cluster, store, url) = archived_cluster();
     cluster.create("orders", &[]);
-    for (name, numbers) in [("a", 0..100), ("b", 100..200), ("c", 200..300)] {
+    for (name, numbers) in [("a", 0..100), ("b", 100..200)] {
         cluster.send("orders", &records(numbers));
-        cluster.json(&["backup", "--name", name]);
+        cluster.json(&["backup", "--name", name, "--keep", "30d"]);
     }
-    cluster.json(&["channel", "trim", "orders", "--to", "100"]);
-    let removed =
-        |listed: &Value| listed.pointer("/backups/2/partitions/0/removed") == Some(&json!([[0, 100]]));
-    cluster.wait_for(&["backup", "list"], "the trim reaches the archive", removed);
-    let restored = cluster.json(&["restore", "--backup", "b", "--channel", "orders", "--as", "copy"]);
-    assert_eq!(restored["partitions"][0]["removed"], json!([[0, 100]]), "{restored}");
-    assert!(cluster.consume(&["copy", "--until-end"]) == records(100..200));
-    let refused = incomplete(&cluster, &["--backup", "b", "--channel", "orders"]);
+    cluster.json(&["backup", "delete", "b"]);
+    cluster.json(&["channel", "trim", "orders", "--to", "200"]);
+    cluster.send("orders", &records(200..300));
+    cluster.json(&["backup", "--name", "c"]);
+    let manifests = |base: u64| objects(store.path(), &format!("/logs/1/0/{base:020}-0000"));
+    cluster.wait_for(&["status"], "the trim reaches the archive", |_| manifests(100).is_empty());
+
+    cluster.json(&["restore", "--backup", "a", "--channel", "orders", "--as", "copy"]);
+    assert!(cluster.consume(&["copy", "--until-end"]) == records(0..100));
+    cluster.json(&["restore", "--channel", "orders", "--as", "newest"]);
+    assert!(cluster.consume(&["newest", "--until-end"]) == records(200..300));
+    let starts = cluster.json(&["channel", "describe", "orders"])["starts"][0].clone();
+    assert_eq!(starts["log"], json!({ "offset": 200, "held_by": "retention", "name": null }));
+    assert_eq!(starts["archive"], json!({ "offset": 0, "held_by": "backup", "name": "a" }));
+    let listed = cluster.json(&["backup", "list"]);
+    let (a, c) = (&listed["backups"][0], &listed["backups"][1]);
+    let bytes = std::fs::read(&objects(store.path(), "/pieces/1/0/")[0]).unwrap().len();
+    assert!(a["bytes"] == bytes && a["exclusive_bytes"] == bytes && a["expires"].is_string(), "{a}");
+    assert!(c["bytes"] != 0 && c["exclusive_bytes"] == 0 && c["expires"].is_null(), "{c}");
+    cluster.send("orders", &records(300..301));
+    let refused = incomplete(&cluster, &["--backup", "c", "--channel", "orders"]);
     assert!(refused["missing"][0].as_str().unwrap().contains("E3279"), "the original has more: {refused}");
 
+    // As the retention of release 0.1 did.
+    std::fs::remove_file(&manifests(0)[0]).unwrap();
+    let restored = incomplete(&cluster, &["--backup", "a", "--channel", "orders", "--as", "empty"]);
+    assert_eq!(restored["partitions"][0]["lost"], json!([[0, 100]]), "{restored}");
     cluster.down();
-    std::fs::remove_file(&objects(store.path(), "/logs/1/0/00000000000000000200-")[0]).unwrap();
-    let listed = cluster.json(&["backup", "list", "--from", &format!("file://{}", store.path().display())]);
+    let listed = cluster.json(&["backup", "list", "--from", &url]);
     let missing = |backup: usize| &listed["backups"][backup]["partitions"][0]["missing"];
-    assert_eq!((missing(1), missing(2)), (&json!([]), &json!([[200, 300]])), "{listed}");
+    assert_eq!((missing(0), missing(1)), (&json!([[0, 100]]), &json!([])), "{listed}");
 }
 
 /// Regression: one damaged object ended the restore. A missing one cost all older records, and the command succeeded.

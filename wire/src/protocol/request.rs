@@ -120,6 +120,8 @@ pub enum Request {
     Transactions(TransactionRequest),
     /// Takes or acknowledges records of work queues, or reads or changes share groups.
     Queues(QueueRequest),
+    /// As `Backup`. If the step completes the backup, the cluster deletes that at the age `keep_ms`.
+    ExpiringBackup { step: BackupStep, keep_ms: u64 },
 }
 
 /// Most channels in one request.
@@ -227,7 +229,7 @@ impl Request {
             Self::Access(request) => request.name(),
             Self::Copy { .. } => "Copy",
             Self::Archive => "Archive",
-            Self::Backup(_) => "Backup",
+            Self::Backup(_) | Self::ExpiringBackup { .. } => "Backup",
             Self::Cut { .. } => "Cut",
             Self::Health(_) => "Health",
             Self::Events(_) => "Events",
@@ -260,6 +262,7 @@ impl Request {
             | Self::SetCursor { .. }
             | Self::Copy { .. }
             | Self::Cut { .. }
+            | Self::ExpiringBackup { .. }
             | Self::Backup(_) => true,
             Self::Rebalance { dry_run } => !*dry_run,
             Self::Health(request) => matches!(request, HealthRequest::Acknowledge { .. }),

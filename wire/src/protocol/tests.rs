@@ -5,6 +5,7 @@ mod cut;
 mod monitoring;
 mod queues;
 mod quotas;
+mod removal;
 mod samples;
 mod transactions;
 
@@ -38,6 +39,7 @@ fn requests() -> Vec<Request> {
         monitoring::requests(),
         queues::requests(),
         quotas::requests(),
+        removal::requests(),
         transactions::requests(),
     ]
     .concat()
@@ -51,6 +53,7 @@ fn answers() -> Vec<Result<Answer, ErrorReply>> {
         monitoring::answers(),
         queues::answers(),
         quotas::answers(),
+        removal::answers(),
         transactions::answers(),
     ]
     .concat()

@@ -6,6 +6,8 @@
 //! The requests whose names begin with `Node` return one node's part. The node that a client has asked
 //! collects these parts. They need the permission to describe the cluster.
 
+use std::fmt;
+
 use bincode::{Decode, Encode};
 use serde::Serialize;
 
@@ -42,6 +44,71 @@ pub enum UsageRequest {
     Queues,
     /// The work queues of the logs that the node leads. Without `with_ages`, it reads no record.
     NodeQueues { with_ages: bool },
+    /// What holds the start of each log of a channel.
+    Starts { channel: String },
+    /// The same for the logs that the node leads.
+    NodeStarts(Generation),
+}
+
+/// Where a log starts, and why the cluster removes no more of it.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct LogStarts {
+    /// The partition.
+    pub partition: Partition,
+    /// The first offset that clients can read.
+    pub log: HeldStart,
+    /// The first offset on the nodes. Only with an archive and a local limit.
+    pub nodes: Option<HeldStart>,
+    /// The first offset that a backup keeps in the archive. Only if a backup may have records of the log.
+    pub archive: Option<HeldStart>,
+}
+
+/// A first offset, and what holds it.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+pub struct HeldStart {
+    /// The offset.
+    pub offset: Offset,
+    /// The reason.
+    pub held_by: Holder,
+    /// The settings, the share group or the backup, if there is one and the client may see it.
+    pub name: Option<String>,
+}
+
+/// A reason to keep records. Add new variants at the end only.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Encode, Decode, Serialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Holder {
+    /// The limits of the channel keep them, or it has none.
+    Retention,
+    /// An open transaction begins there.
+    Transaction,
+    /// A work queue has not finished them.
+    Queue,
+    /// The archive has no copy yet.
+    Archive,
+    /// A backup is saving them.
+    RunningBackup,
+    /// A backup has them.
+    Backup,
+    /// A backup may have them: the node has not been able to read it.
+    UnknownBackup,
+}
+
+impl fmt::Display for HeldStart {
+    /// The reason, without the offset.
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        out.write_str(match self.held_by {
+            Holder::Retention if self.name.is_none() => "retention: no limit",
+            Holder::Retention => "retention",
+            Holder::Transaction => "open transaction",
+            Holder::Queue => "queue",
+            Holder::Archive => "not archived yet",
+            Holder::RunningBackup => "running backup",
+            Holder::Backup => "backup",
+            Holder::UnknownBackup => "backup of unknown contents",
+        })?;
+        self.name.iter().try_for_each(|name| write!(out, ": {}", name.escape_debug()))
+    }
 }
 
 /// The answer to the [`UsageRequest`] of the same name.
@@ -68,6 +135,8 @@ pub enum UsageAnswer {
     Queues(QueueUsage),
     /// By subscription; as many as fit into one answer.
     NodeQueues(Vec<(QueueId, QueueTotals)>),
+    /// Also to `NodeStarts`. Ordered by partition, without those whose leader has not answered.
+    Starts(Vec<LogStarts>),
 }
 
 /// Size and rates of a channel. A rate is the mean of the last 15 s or so, rounded up.

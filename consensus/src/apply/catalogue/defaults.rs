@@ -12,7 +12,7 @@ use tidelog_wire::limits::CHANNEL_NAME_BYTES_MAX;
 use super::changes::check_settings;
 use super::channel::{Channel, check_name};
 use super::{Catalogue, count};
-use crate::entry::{Setting, Settings};
+use crate::entry::{EffectiveSettings, Setting, Settings};
 use crate::outcome::{NameProblem, Outcome, Refusal};
 
 /// Maximum number of prefixes with defaults.
@@ -21,7 +21,7 @@ pub const DEFAULTS_MAX: u32 = 256;
 impl Catalogue {
     /// The settings that count for `channel`: its own, and the defaults for its name.
     #[must_use]
-    pub fn settings<'a>(&self, channel: &'a Channel) -> Cow<'a, Settings> {
+    pub fn settings<'a>(&self, channel: &'a Channel) -> EffectiveSettings<'a> {
         self.settings_with(&channel.name, &channel.settings)
     }
 
@@ -33,14 +33,14 @@ impl Catalogue {
 
     /// The settings that count for a channel with this name and its `own` values.
     #[must_use]
-    pub fn settings_with<'a>(&self, name: &str, own: &'a Settings) -> Cow<'a, Settings> {
+    pub fn settings_with<'a>(&self, name: &str, own: &'a Settings) -> EffectiveSettings<'a> {
         let mut all = Cow::Borrowed(own);
         // The prefixes of a name are in order among themselves, so the longest one comes first.
         let up_to_name = self.defaults.range::<str, _>((Bound::Unbounded, Bound::Included(name))).rev();
         for (_, defaults) in up_to_name.filter(|(prefix, _)| name.starts_with(prefix.as_str())) {
             all.to_mut().inherit(defaults);
         }
-        all
+        EffectiveSettings(all)
     }
 
     /// The defaults that belong to exactly this name prefix.

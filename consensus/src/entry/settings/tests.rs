@@ -114,7 +114,8 @@ fn other_values_are_refused() {
 
 #[test]
 fn segments_fit_the_size_limit_unless_their_size_is_set() {
-    let bytes = |values: &[(&str, &str)]| settings(values).segment_bytes(1 << 20);
+    let bytes =
+        |values: &[(&str, &str)]| EffectiveSettings(Cow::Owned(settings(values))).segment_bytes(1 << 20);
     assert_eq!(bytes(&[]), 1 << 20);
     assert_eq!(bytes(&[("retention.bytes", "100000000")]), 1 << 20);
     assert_eq!(bytes(&[("retention.bytes", "2000000"), ("local.retention.bytes", "1000000")]), 125_000);

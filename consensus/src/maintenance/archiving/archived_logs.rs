@@ -8,7 +8,7 @@
 //! the term in which this node leads it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tidelog_archive::{ArchivedSegment, PieceBytes, StoredLog};
@@ -16,13 +16,17 @@ use tidelog_engine::log::{LogReader, OldSegments};
 use tidelog_wire::ids::{LogId, Offset, Term, TimestampMs};
 use tokio::sync::Notify;
 
+use super::kept_backups::KeptBackups;
 use crate::maintenance::limits::{Limits, Removal};
+use crate::runtime::{ArchiveContents, InBackup};
 
 /// The archived segments of each log. Shared by the task that archives and the one that removes old
 /// records.
 #[derive(Debug, Default)]
 pub(in crate::maintenance) struct ArchivedLogs {
     logs: Mutex<BTreeMap<LogId, Known>>,
+    /// `None` before the first listing.
+    backups: Mutex<Option<Arc<KeptBackups>>>,
     asked: Notify,
 }
 
@@ -201,8 +205,21 @@ impl ArchivedLogs {
         segments.appended_at(reader, self.safe_until(reader.log(), reader.start()))
     }
 
-    /// The offset up to which the archive had all records of a log from `start` on.
-    pub(in crate::maintenance) fn safe_until(&self, log: LogId, start: Offset) -> Offset {
+    pub(super) fn backups(&self) -> Option<Arc<KeptBackups>> {
+        self.backups.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(super) fn set_backups(&self, backups: Arc<KeptBackups>) {
+        *self.backups.lock().unwrap_or_else(PoisonError::into_inner) = Some(backups);
+    }
+}
+
+impl ArchiveContents for ArchivedLogs {
+    fn backups_of(&self, log: LogId) -> Option<Vec<InBackup>> {
+        Some(self.backups()?.of(log))
+    }
+
+    fn safe_until(&self, log: LogId, start: Offset) -> Offset {
         let logs = self.logs();
         let Some(known) = logs.get(&log) else { return start };
         let first = known.copied.range(..=start).next_back().map_or(start, |(base, _)| *base);

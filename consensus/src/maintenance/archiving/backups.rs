@@ -16,10 +16,8 @@ use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use super::saving::Saving;
 use super::uploading::Uploader;
 use crate::entry::events::quoted;
-use crate::runtime::BackupRequest;
+use crate::runtime::{ABANDONED_AFTER, BackupRequest};
 
-/// A step ends after this time without a request.
-const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 /// Steps that a node remembers. Further ones wait.
 const STEPS_MAX: usize = 4096;
 
@@ -56,9 +54,9 @@ impl Backups {
             self.end_abandoned(now);
             self.uploader.node.noted(|noted| noted.expire(now));
             match request {
-                Ok(Some(BackupRequest { step, actor, reply })) => {
+                Ok(Some(BackupRequest { step, keep_ms, actor, reply })) => {
                     // The caller may have stopped waiting. It asks again.
-                    drop(self.watch(step, actor, now).map(|progress| reply.send(progress)));
+                    drop(self.watch((step, keep_ms), actor, now).map(|progress| reply.send(progress)));
                 }
                 Ok(None) => return,
                 Err(_) => {}
@@ -82,7 +80,7 @@ impl Backups {
     /// The progress of a step. Begins it if it is new. `None` if there are too many.
     fn watch(
         &mut self,
-        step: BackupStep,
+        (step, keep_ms): (BackupStep, Option<u64>),
         actor: Option<String>,
         asked_at: Duration,
     ) -> Option<watch::Receiver<BackupProgress>> {
@@ -96,8 +94,12 @@ impl Backups {
         }
         let (shown, progress) = watch::channel(BackupProgress::Working { segments: 0, waits_for: None });
         let name = step.name.clone();
-        let saving =
-            Saving::run(self.uploader.clone(), Arc::clone(&self.completing), (step, actor.clone()), shown);
+        let saving = Saving::run(
+            self.uploader.clone(),
+            Arc::clone(&self.completing),
+            (step, keep_ms, actor.clone()),
+            shown,
+        );
         let task = self.uploader.node.executor().start(Box::pin(saving));
         self.steps.insert(key, Step { name, actor, progress: progress.clone(), asked_at, _task: task });
         Some(progress)

@@ -4,7 +4,8 @@
 //! (`crate::maintenance::retention`). Here the same limits count for the archived segments below them,
 //! the oldest first. The proposal names an offset, so the log start rises on all replicas.
 //!
-//! Whatever has raised the log start, the leader records it in the archive, and then removes the objects below it.
+//! Whatever has raised the log start, the leader records it in the archive. Then `super::sweeping` removes the objects
+//! below it.
 //!
 //! After an unsafe recovery, the archive may have two histories of a log. Only the segments that lead to the
 //! records on the nodes count, and those that the archive keeps before a gap.
@@ -15,13 +16,13 @@ use tidelog_wire::ids::Offset;
 use super::Archiving;
 use super::archived_logs::Details;
 use crate::entry::{LogCommand, Setting};
-use crate::maintenance::limits::{Limits, Removal, first_unfinished};
+use crate::maintenance::limits::{Limits, Removal, remover};
 use crate::maintenance::scheduler::Led;
 use crate::outcome::Outcome;
 use crate::runtime::ReplicaError;
 
 impl Archiving {
-    /// Removes the expired records of a log from the archive.
+    /// Raises the start of a log beyond its expired records, and records it in the archive.
     pub(super) async fn expire(&mut self, led: Led) -> Result<(), ReplicaError> {
         self.raise_start(led).await?;
         let Led { group, term, log } = led;
@@ -40,10 +41,6 @@ impl Archiving {
             }
             self.archive.record_start(log, start, &replaced).await?;
             self.archived.set_start(log, start);
-        }
-        for old in self.archived.below(log, start) {
-            self.archive.remove(&old).await?;
-            self.archived.discard(&old);
         }
         Ok(())
     }
@@ -68,25 +65,29 @@ impl Archiving {
         old.extend(readable.into_iter().filter(|segment| segment.end > start));
         old.retain(|segment| segment.end > first);
         let on_nodes = self.scheduler.with_segments(log, |segments| segments.bytes_below(&reader, end));
-        let unfinished = limits.finished.then(|| first_unfinished(&self.node, &catalogue, log)).flatten();
-        let finished = old.iter().take_while(|segment| Some(segment.end) <= unfinished).last();
-        let finished = finished.map(|segment| (segment.end, Setting::RetentionFinished));
-        let kept = self.first_kept(&old, limits, (on_nodes, end)).await?.max(finished);
-        let Some((to, setting)) = kept.filter(|(to, _)| *to > first) else { return Ok(()) };
+        let finished = limits.finished.then_some((local, Setting::RetentionFinished));
+        let targets = [self.first_kept(&old, limits, (on_nodes, end)).await?, finished];
+        let holds = self.node.holds(&reader);
+        let allowed = |(wanted, setting): (Offset, Setting)| {
+            let removable = holds.removable(remover(setting), first..wanted).end;
+            Some((old.iter().map(|segment| segment.end).filter(|end| *end <= removable).max()?, setting))
+        };
+        let Some((to, setting)) = targets.into_iter().flatten().filter_map(allowed).max() else {
+            return Ok(());
+        };
         let mut bytes = 0_u64;
         for segment in old.iter().filter(|segment| segment.end <= to) {
             bytes = bytes.saturating_add(self.details(segment).await?.bytes);
         }
         // The limits may have changed a moment ago.
         let Some(catalogue) = self.scheduler.current_catalogue().await else { return Ok(()) };
-        // A share group may have subscribed, too.
-        let is_needed =
-            setting == Setting::RetentionFinished && first_unfinished(&self.node, &catalogue, log) < Some(to);
+        let removal = Removal { from: first, to, setting, bytes };
         let is_current = |now| Limits::of(&catalogue, now) == limits;
-        if !is_needed && catalogue.channel_of(log.generation).is_some_and(is_current) {
+        if removal.is_allowed(&self.node, log) && catalogue.channel_of(log.generation).is_some_and(is_current)
+        {
             let raised = self.scheduler.propose(group, log, LogCommand::SetLogStart { start: to }).await;
             if let Some(Outcome::LogStartSet { .. }) = raised {
-                Removal { from: first, to, setting, bytes }.report(&self.node, log, "from the archive");
+                removal.report(&self.node, log, "from the archive");
             }
         }
         Ok(())

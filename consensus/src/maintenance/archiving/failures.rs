@@ -21,6 +21,8 @@ pub(super) enum Part {
     /// From the archive.
     Expiry(LogId),
     Checkpoint(GroupId),
+    /// Reading the backups, and deleting the expired ones.
+    Backups,
     Drill,
 }
 

@@ -76,6 +76,7 @@ impl Archiving {
         let channel = catalogue.channel_of(log.generation);
         if channel.is_some_and(|channel| Limits::of(&catalogue, channel).is_locally_like(&limits))
             && removal.to >= least()
+            && removal.is_allowed(&self.node, log)
             && let Some(Outcome::LogStartSet { .. }) = self.scheduler.propose(group, log, command).await
         {
             removal.report(&self.node, log, "from the nodes; the archive has them");

@@ -6,7 +6,8 @@
 //! 2. ends the segments that are active in it,
 //! 3. checks each segment from the log start to the end in the checkpoint against the store, and uploads those
 //!    that are missing or damaged,
-//! 4. stores the checkpoint in the backup.
+//! 4. stores the checkpoint in the backup,
+//! 5. begins again with a later state if a removal has cost it records (`super::overtaking`). The tool then cuts again.
 //!
 //! The meta group comes last. So a channel that is deleted meanwhile is not in the backup, and one that is
 //! created meanwhile has no record that was acknowledged before. It:
@@ -25,7 +26,7 @@ use std::time::Duration;
 use tidelog_archive::{Archive, ArchiveError, Backup, BackupLog, BackupName, Check, ObjectError};
 use tidelog_engine::log::LogReader;
 use tidelog_engine::replica::{Checkpoint, EntryId, LogCheckpoint};
-use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
+use tidelog_wire::ids::{GroupId, LogId, Offset, Term, TimestampMs};
 use tidelog_wire::protocol::{BackupProgress, BackupStep, EventKind};
 use tokio::sync::watch;
 
@@ -39,6 +40,8 @@ use crate::runtime::ReplicaError;
 /// Pause before the second attempt. It doubles up to [`PAUSE_MAX`].
 const PAUSE: Duration = Duration::from_millis(10);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// States that one step tries to save before their records are removed.
+const STATES_MAX: u32 = 8;
 
 /// Why a step did not get further.
 #[derive(Debug, thiserror::Error)]
@@ -64,6 +67,11 @@ enum Setback {
         log.partition
     )]
     Abandoned { channel: String, log: LogId },
+    #[error(
+        "E1289 {of}: records were removed before the backup could copy them, in each of {STATES_MAX} attempts: pause the \
+         trims, or correct what `tidelog health` finds, and repeat the backup"
+    )]
+    Overtaken { of: String },
     #[error(transparent)]
     Checkpoint(#[from] UnknownCheckpoint),
     #[error(transparent)]
@@ -100,6 +108,7 @@ pub(super) struct Saving {
     /// Held while a backup is completed.
     completing: Arc<tokio::sync::Mutex<()>>,
     step: BackupStep,
+    keep_ms: Option<u64>,
     name: BackupName,
     shown: watch::Sender<BackupProgress>,
 }
@@ -109,14 +118,16 @@ impl Saving {
     pub(super) async fn run(
         uploader: Uploader,
         completing: Arc<tokio::sync::Mutex<()>>,
-        (step, actor): (BackupStep, Option<String>),
+        (step, keep_ms, actor): (BackupStep, Option<u64>, Option<String>),
         shown: watch::Sender<BackupProgress>,
     ) {
         let (node, name) = (uploader.node.clone(), quoted(&step.name));
+        let lease = (step.group, step.token);
         let ended = match step.name.parse() {
-            Ok(name) => Self { uploader, completing, step, name, shown: shown.clone() }.save().await,
+            Ok(name) => Self { uploader, completing, step, keep_ms, name, shown: shown.clone() }.save().await,
             Err(why) => Err(Setback::Name { name: step.name, why }),
         };
+        node.leases(|leases, _| leases.end(lease));
         let result = match &ended {
             Ok(BackupProgress::Complete { channels }) if channels.len() == 1 => {
                 Some("is complete, with 1 channel".to_owned())
@@ -134,12 +145,25 @@ impl Saving {
             .send_replace(ended.unwrap_or_else(|error| BackupProgress::Failed { reason: error.to_string() }));
     }
 
-    async fn save(&self) -> Result<BackupProgress, Setback> {
+    async fn save(mut self) -> Result<BackupProgress, Setback> {
+        for _ in 1..STATES_MAX {
+            let saved = Box::pin(self.save_state()).await;
+            match saved {
+                // This attempt has checked the older segments, and each upload reads its segment back.
+                Err(Setback::Overtaken { .. }) => self.step.reads_back = false,
+                ended => return ended,
+            }
+        }
+        Box::pin(self.save_state()).await
+    }
+
+    async fn save_state(&self) -> Result<BackupProgress, Setback> {
         let (node, group) = (&self.uploader.node, self.step.group);
         self.retry(|| own_backup(&self.uploader.archive, &self.name, self.step.token)).await?;
         if let Some(noted) = node.noted(|noted| noted.take(self.step.token, group)).flatten() {
             return self.save_group(&noted).await;
         }
+        node.leases(|leases, now| leases.begin((group, self.step.token), now));
         let index = self
             .retry(|| async { node.read_index(group, ANSWER_MAX).await.map_err(Setback::waiting) })
             .await?;
@@ -200,6 +224,8 @@ impl Saving {
         .await?;
         let logs: Vec<&LogCheckpoint> =
             checkpoint.logs.iter().filter(|log| self.name_of(log.log).is_some()).collect();
+        let ends = logs.iter().map(|log| (log.log, log.state.end)).collect();
+        node.leases(|leases, _| leases.narrow((self.step.group, self.step.token), ends));
         let active: Vec<_> =
             logs.iter().copied().filter(|log| log.state.sealed_end() < log.state.end).collect();
         for some in active.chunks(PROPOSALS_MAX) {
@@ -231,7 +257,26 @@ impl Saving {
             Ok(self.uploader.blocking(store).await?)
         })
         .await?;
+        self.retry(|| self.check_kept(&state, at.term)).await?;
         Ok(BackupProgress::Saved { term: at.term, index: at.index })
+    }
+
+    /// Checks that no removal has overtaken the backup of `state`, which the store has now.
+    async fn check_kept(&self, state: &ArchivedState, term: Term) -> Result<(), Setback> {
+        let (node, lease @ (group, _)) = (&self.uploader.node, (self.step.group, self.step.token));
+        let index = node.read_index(group, ANSWER_MAX).await.map_err(Setback::waiting)?;
+        node.wait_applied(group, index, ANSWER_MAX).await.map_err(Setback::waiting)?;
+        if node.leader(group) != Some(node.identity().node) {
+            return Err(Setback::waiting(format_args!("another node leads group {group}")));
+        }
+        for log in state.logs.keys() {
+            if self.name_of(*log).is_some()
+                && self.uploader.is_overtaken((state, term), lease, *log, self.check()).await?
+            {
+                return Err(Setback::Overtaken { of: node.describe_log(*log) });
+            }
+        }
+        Ok(())
     }
 
     /// The name of a log's channel. `None` if the backup leaves it out, or it is deleted.
@@ -293,7 +338,7 @@ impl Saving {
             // A segment is sealed once a checkpoint has synced it.
             return Err(self.needs_checkpoint());
         }
-        // Retention may have removed records since the checkpoint, and a restore must not take them for lost.
+        // Retention may have removed records since the checkpoint, and the newest state must not show them as lost.
         let start = node.readers().archive_start(log).unwrap_or_default();
         Ok(self.uploader.archive.record_start(log, start, &[]).await?)
     }
@@ -351,9 +396,10 @@ impl Saving {
             .retry(|| async {
                 let (archive, name, step) =
                     (self.uploader.archive.clone(), self.name.clone(), self.step.clone());
-                let (catalogue, now) = (catalogue.clone(), self.uploader.node.append_time());
+                let (catalogue, expiry) =
+                    (catalogue.clone(), (self.uploader.node.append_time(), self.keep_ms));
                 self.uploader
-                    .blocking(async move { Ok(complete(&archive, (&name, &step), &catalogue, now).await) })
+                    .blocking(async move { Ok(complete(&archive, (&name, &step), &catalogue, expiry).await) })
                     .await?
             })
             .await?;
@@ -405,7 +451,7 @@ async fn complete(
     archive: &Archive,
     (name, step): (&BackupName, &BackupStep),
     catalogue: &Checkpoint,
-    created: TimestampMs,
+    (created, keep_ms): (TimestampMs, Option<u64>),
 ) -> Result<Backup, Setback> {
     if let Some(backup) = own_backup(archive, name, step.token).await? {
         return Ok(backup);
@@ -425,8 +471,10 @@ async fn complete(
     let mut stored = archive.stored_logs().await?;
     let logs = state.backup_logs((archive, &stored), &step.channels).await?;
     for BackupLog { channel, log, end, segment_end, .. } in &logs {
-        let (stored, start) =
-            (stored.remove(log).unwrap_or_default(), state.extent(*log).unwrap_or_default().log_start);
+        let (stored, start) = (
+            stored.remove(log).unwrap_or_default().for_backup(),
+            state.extent(*log).unwrap_or_default().log_start,
+        );
         let present = state.history(archive, stored.segments.clone(), Some(*segment_end)).await?;
         let absent = stored.absent(start..*end, present.iter().map(|segment| segment.base..segment.end));
         if let Some(Range { start, end }) = absent.lost.first() {
@@ -437,8 +485,14 @@ async fn complete(
     }
     let checkpoints =
         std::iter::once((GroupId::META, at.term, at.index)).chain(step.saved.iter().copied()).collect();
-    let backup =
-        Backup { created, token: step.token, is_partial: !step.channels.is_empty(), checkpoints, logs };
+    let backup = Backup {
+        created,
+        keep_ms,
+        token: step.token,
+        is_partial: !step.channels.is_empty(),
+        checkpoints,
+        logs,
+    };
     store_twice(archive, name, catalogue).await?;
     archive.store_backup(name, &backup).await?;
     Ok(backup)

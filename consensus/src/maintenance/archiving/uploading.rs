@@ -6,7 +6,7 @@
 //! **A compacted segment may lack tombstones.** If an older segment in the archive still had their keys, a
 //! restore would bring these back. So the older copies are replaced by their compacted form first. That happens
 //! only if a copy was lost, or the archive was switched off for a while: usually a segment is copied before
-//! its compaction.
+//! its compaction. The replaced copies stay readable for older backups.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -228,6 +228,7 @@ impl Uploader {
         };
         let is_stable = base >= self.first_stable(&reader);
         let here = if is_stable && base < goal.keys { goal.keys } else { Offset::ZERO };
+        let mut replaced = None;
         match self.archive.isolating().verify(&segment, check).await {
             Ok(found) => {
                 let like_here = if found.frames == file.digest { here } else { Offset::ZERO };
@@ -235,6 +236,7 @@ impl Uploader {
                 if compacted_to >= needed {
                     return Ok(Inspected::Archived(Copied { segment, bytes: found.len, compacted_to }));
                 }
+                replaced = Some(found);
             }
             Err(loss) if loss.is_loss() => {
                 if self.archived.discard(&segment) {
@@ -248,6 +250,9 @@ impl Uploader {
         }
         if file.digest.is_some() && base < goal.tombstones && needed < goal.tombstones {
             return Ok(Inspected::OlderFirst(goal.tombstones));
+        }
+        if let Some(replaced) = &replaced {
+            self.archive.keep_replaced(replaced).await?;
         }
         let read = |range| self.read(Arc::clone(&bytes), range);
         Box::pin(self.archive.upload(&file, here, read)).await?;

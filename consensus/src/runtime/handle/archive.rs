@@ -2,7 +2,7 @@
 //!
 //! Not here: the work on the archive (`crate::maintenance`).
 
-use std::sync::PoisonError;
+use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use tidelog_archive::{ArchiveId, ArchiveReader};
@@ -13,7 +13,7 @@ use tokio::sync::oneshot;
 
 use super::NodeHandle;
 use crate::apply::catalogue::FailedDrill;
-use crate::runtime::archive_link::{ArchiveState, BackupRequest, Noted};
+use crate::runtime::archive_link::{ArchiveContents, ArchiveState, BackupRequest, Leases, Noted};
 use crate::runtime::threads::apply_queue::ApplyInput;
 
 /// How long a request waits for the end of its step.
@@ -82,6 +82,19 @@ impl NodeHandle {
         catalogue.failed_drills().filter(counts).map(|(log, drill)| (log, drill.clone())).collect()
     }
 
+    /// Lets [`NodeHandle::holds`] know what the archive has.
+    pub(crate) fn set_archive_contents(&self, contents: Arc<dyn ArchiveContents>) {
+        let is_first =
+            self.shared.archive.as_ref().is_some_and(|archive| archive.contents.set(contents).is_ok());
+        debug_assert!(is_first, "a node starts to archive once");
+    }
+
+    /// Reads or changes the leases of running backups, at the time of the monotonic clock. `None` without an archive.
+    pub(crate) fn leases<T>(&self, visit: impl FnOnce(&mut Leases, Duration) -> T) -> Option<T> {
+        let mut leases = self.shared.archive.as_ref()?.leases.lock().unwrap_or_else(PoisonError::into_inner);
+        Some(visit(&mut leases, self.clock().now()))
+    }
+
     /// Lets clients read from the archive.
     pub(crate) fn set_archive_reader(&self, reader: ArchiveReader) {
         let is_first = self.shared.archive.as_ref().is_some_and(|archive| archive.reader.set(reader).is_ok());
@@ -91,6 +104,7 @@ impl NodeHandle {
     /// Copies the state of `group`, as this node has applied it, and returns its last entry. The step of the backup
     /// `token` saves this copy. `None` without an archive or a running replica, and if apply takes too long.
     pub async fn note_for_backup(&self, token: u64, group: GroupId) -> Option<EntryId> {
+        self.leases(|leases, now| leases.begin((group, token), now));
         let (done, copied) = oneshot::channel();
         self.shared.apply.push(ApplyInput::Note(group, done));
         let state = self.shared.executor.timeout(HOLD_MAX, copied).await.ok()?.ok()??;
@@ -106,10 +120,21 @@ impl NodeHandle {
     /// the group. Repeat the call while the step is working. `None` if the node has no archive. `actor` is
     /// for the event of the result.
     pub async fn back_up(&self, step: BackupStep, actor: Option<String>) -> Option<BackupProgress> {
+        self.back_up_for(step, None, actor).await
+    }
+
+    /// As [`NodeHandle::back_up`]. If the step completes the backup, that expires at the age `keep_ms`.
+    pub async fn back_up_for(
+        &self,
+        step: BackupStep,
+        keep_ms: Option<u64>,
+        actor: Option<String>,
+    ) -> Option<BackupProgress> {
+        self.leases(|leases, now| leases.renew(step.token, now));
         let (archive, executor) = (self.shared.archive.as_ref()?, &self.shared.executor);
         let (reply, replied) = oneshot::channel();
         let begun = async {
-            archive.backups.send(BackupRequest { step, actor, reply }).await.ok()?;
+            archive.backups.send(BackupRequest { step, keep_ms, actor, reply }).await.ok()?;
             replied.await.ok()
         };
         let Ok(Some(mut progress)) = executor.timeout(ANSWER_AFTER, begun).await else {

@@ -20,7 +20,7 @@ impl Archived {
     }
 
     /// Deletes each object whose name has this part.
-    async fn lose(&self, part: &str) {
+    pub(super) async fn lose(&self, part: &str) {
         for object in
             self.store.objects.list("").await.unwrap().iter().filter(|object| object.name.contains(part))
         {
@@ -150,6 +150,10 @@ async fn a_compacted_segment_is_uploaded_only_after_the_older_ones_are_compacted
     for segment in [with_key, with_tombstone] {
         assert_eq!(archive.manifest(&segment).await.unwrap().compacted_to, Offset(2));
     }
+    // Regression: that also took the key out of the first backup, of which the store had lost nothing.
+    let of_first_backup = archive.manifest_as_of(&with_key, Offset(1)).await.unwrap();
+    assert!(archive.piece(&of_first_backup, 0).await.unwrap().windows(6).any(|bytes| bytes == b"secret"));
+    assert_eq!(archive.manifest_as_of(&with_key, Offset(3)).await.unwrap().compacted_to, Offset(2));
 }
 
 /// Regression: a read passed two segments without records and failed in the third. The drill restored the first two, and

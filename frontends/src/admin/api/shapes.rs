@@ -214,6 +214,23 @@ pub(super) const SETTING: Schema = Object(&[
     field("is_enforced", Boolean, "Whether the nodes act on the value."),
 ]);
 
+const HELD_START: Schema = Object(&[
+    number("offset"),
+    field(
+        "held_by",
+        Word(&["retention", "transaction", "queue", "archive", "running_backup", "backup", "unknown_backup"]),
+        "",
+    ),
+    field("name", MAYBE_TEXT, "The settings, the share group or the backup, if you may see it."),
+]);
+
+const LOG_STARTS: Schema = Object(&[
+    number("partition"),
+    field("log", HELD_START, "The first offset that clients can read."),
+    field("nodes", Nullable(&HELD_START), "The first offset on the nodes. null without a local limit."),
+    field("archive", Nullable(&HELD_START), "The first offset that a backup keeps. null if none does."),
+]);
+
 pub(super) const CHANNEL: Schema = Named(
     "Channel",
     &Object(&[
@@ -226,6 +243,7 @@ pub(super) const CHANNEL: Schema = Named(
         BATCH_BYTES,
         PARTITIONS,
         USAGE,
+        field("starts", List(&LOG_STARTS), "Without the partitions whose leader has not answered."),
         field("settings", Nullable(&List(&SETTING)), "null without the permission describe-configs."),
     ]),
 );
@@ -444,6 +462,7 @@ pub(super) const QUOTAS: Schema = Object(&[field("quotas", List(&QUOTA), "")]);
 
 const BACKUP_CONTENTS: Schema = Object(&[
     field("created", TIME, MS),
+    field("expires", Nullable(&TIME), "Milliseconds since 1970. null: never."),
     field("partial", Boolean, "Whether it has only some channels."),
     number("channels"),
     number("partitions"),

@@ -62,6 +62,8 @@ pub(crate) enum BackupState {
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct BackupContents {
     pub(crate) created: TimestampMs,
+    /// `None`: never.
+    pub(crate) expires: Option<TimestampMs>,
     /// Whether it has only some channels.
     pub(crate) partial: bool,
     pub(crate) channels: usize,
@@ -155,9 +157,10 @@ impl Known {
     }
 }
 
-fn contents(Backup { created, is_partial, logs, .. }: &Backup) -> BackupContents {
+fn contents(backup @ Backup { created, is_partial, logs, .. }: &Backup) -> BackupContents {
     BackupContents {
         created: *created,
+        expires: backup.expires(),
         partial: *is_partial,
         channels: logs.iter().map(|log| log.log.generation).collect::<BTreeSet<_>>().len(),
         partitions: logs.len(),

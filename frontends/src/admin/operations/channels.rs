@@ -7,8 +7,8 @@ use tidelog_broker::{Broker, BrokerError, SettingChange};
 use tidelog_wire::access::{Operation, ResourceKind};
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 use tidelog_wire::protocol::{
-    Answer, ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, NewChannel, Request, SettingInfo,
-    UsageAnswer, UsageRequest,
+    Answer, ChannelInfo, ChannelOptions, ChannelStart, ChannelUsage, LogStarts, NewChannel, Request,
+    SettingInfo, UsageAnswer, UsageRequest,
 };
 
 use super::call;
@@ -31,6 +31,8 @@ pub(crate) struct ChannelDetail {
     pub(crate) usage: ChannelUsage,
     /// `None` without the permission `describe-configs`.
     pub(crate) settings: Option<Vec<SettingInfo>>,
+    /// Without the partitions whose leader has not answered.
+    pub(crate) starts: Vec<LogStarts>,
 }
 
 /// A channel to create.
@@ -78,8 +80,10 @@ pub(crate) async fn channel(visitor: &Visitor, name: &str) -> Result<ChannelDeta
         let Answer::Settings(settings) = answer else { return Err(Problem::unexpected(&answer)) };
         Ok(Some(settings))
     };
-    let (settings, mut usage) = tokio::join!(settings, usage(&broker));
-    Ok(ChannelDetail { info, usage: take_usage(&mut usage, name), settings: settings? })
+    let starts = Box::pin(broker.usage(UsageRequest::Starts { channel: name.to_owned() }));
+    let (settings, mut usage, starts) = tokio::join!(settings, usage(&broker), starts);
+    let starts = if let Ok(UsageAnswer::Starts(starts)) = starts { starts } else { Vec::new() };
+    Ok(ChannelDetail { info, usage: take_usage(&mut usage, name), settings: settings?, starts })
 }
 
 /// Creates a channel, and returns its generation once it takes records.

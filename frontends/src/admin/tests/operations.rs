@@ -208,6 +208,7 @@ async fn backups_are_listed_from_the_store_also_if_one_is_damaged() {
             segment_end: (end, chain),
         };
         let backup = Backup {
+            keep_ms: None,
             created: TimestampMs(created),
             token: 1,
             is_partial: false,

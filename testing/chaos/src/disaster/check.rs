@@ -7,7 +7,7 @@
 //! | a record may be absent if | and the restore must list it |
 //! |---|---|
 //! | compaction: a later record has its key | no |
-//! | a trim or retention may have removed it | if a named backup certainly had it |
+//! | a trim or retention may have removed it, and before the end of a named backup | no |
 //! | the store has harmed its object since the backup | yes, as lost |
 //! | it is newer than the backup | if a later record is there |
 //!
@@ -62,6 +62,8 @@ pub(super) struct Expected<'a> {
     harms: &'a [Harm],
     /// The backup to restore. `None`: the newest state.
     named: Option<&'a str>,
+    /// The number of moments up to its end.
+    moments: usize,
     /// Whether any backup has succeeded.
     has_backup: bool,
     /// Whether the restore may lack anything.
@@ -82,6 +84,7 @@ impl<'a> Expected<'a> {
             window,
             harms,
             named: backup.map(|backup| backup.name.as_str()),
+            moments: end,
             has_backup: since.is_some(),
             is_excused: false,
             is_repeated: false,
@@ -248,6 +251,7 @@ pub(super) fn check_running(
         window: &[],
         harms: &[],
         named: None,
+        moments: model.moments.len(),
         has_backup: true,
         is_excused: false,
         is_repeated: false,
@@ -321,15 +325,13 @@ impl LogCheck<'_> {
 
     /// The violation if the record at `offset` is absent. `first` are the offsets at the first moment.
     fn absent(&self, offset: u64, first: &Range<u64>, log: &Log) -> Option<&'static str> {
-        let Expected { harms, named, is_excused, .. } = *self.expected;
+        let Expected { harms, named, moments, is_excused, .. } = *self.expected;
         let is_named = named.is_some();
-        let has = |ranges: &[[u64; 2]]| ranges.iter().any(|[from, to]| (*from..*to).contains(&offset));
-        let (is_lost, is_removed) = (has(&self.reported.lost), has(&self.reported.removed));
-        if offset < self.written.removable {
-            let was_kept = |version: &Option<&Log>| version.is_some_and(|version| version.start <= offset);
-            let was_in_backup = is_named && self.written.kept.is_none() && self.versions.iter().all(was_kept);
-            let is_silent = was_in_backup && offset < first.end && !is_lost && !is_removed;
-            return is_silent.then_some("removed since the backup, but not listed");
+        let is_lost = self.reported.lost.iter().any(|[from, to]| (*from..*to).contains(&offset));
+        let removable = self.written.removable_at.range(..moments).next_back().map_or(0, |(_, below)| *below);
+        // If a backup lists the record as lost, nothing had removed it before.
+        if offset < removable && !(is_named && is_lost) {
+            return None;
         }
         let is_harmed = harms.iter().any(|harm| {
             matches!(harm, Harm::Records { log, offsets, .. } if *log == self.id && offsets.contains(&offset))

@@ -95,6 +95,8 @@ pub(super) struct Written {
     pub(super) inherited: Records,
     /// A trim or retention may have removed the records below this offset.
     pub(super) removable: u64,
+    /// Its value at each moment.
+    pub(super) removable_at: BTreeMap<usize, u64>,
     /// The fewest records that retention ever had to keep. A removed limit still counts, because the
     /// leader may act on it a moment later.
     pub(super) kept: Option<u64>,
@@ -170,6 +172,9 @@ impl Model {
         }
         if self.moments.last() != Some(&self.now) {
             self.moments.push(self.now.clone());
+        }
+        for written in self.logs.values_mut() {
+            written.removable_at.insert(self.moments.len() - 1, written.removable);
         }
     }
 

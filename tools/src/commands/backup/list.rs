@@ -1,10 +1,11 @@
-//! `tidelog backup list`: the backups in an archive, and which of their records it no longer has.
+//! `tidelog backup list`: the backups in an archive, the bytes that they hold, and which of their records are missing.
 //!
 //! It compares the manifests of backups and segments with the names and lengths in the store. It reads no piece,
 //! so it does not see changed bytes. It chooses the segments of a backup as a restore does.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
+use indicatif::HumanBytes;
 use serde::Serialize;
 use tidelog_archive::{
     Absent, Archive, ArchivedSegment, Backup, BackupLog, StoredCheckpoint, StoredLog, history_up_to,
@@ -36,6 +37,12 @@ pub(super) struct Listed {
 struct ListedBackup {
     name: String,
     created: String,
+    /// `None`: never.
+    expires: Option<String>,
+    /// Of its segments, which the logs and other backups may share.
+    bytes: u64,
+    /// Of those that the nodes remove if only this backup is deleted.
+    exclusive_bytes: u64,
     /// Whether it has only some channels.
     partial: bool,
     /// Groups whose checkpoint is gone.
@@ -48,7 +55,7 @@ struct ListedPartition {
     channel: String,
     partition: Partition,
     offsets: [u64; 2],
-    /// By retention or a trim.
+    /// Empty, because retention and trims remove nothing from a backup. Scripts for release 0.1 read it.
     removed: Ranges,
     missing: Ranges,
 }
@@ -62,27 +69,37 @@ impl Answer for Listed {
                 .map(|ListedPartition { offsets: [start, end], .. }| end.saturating_sub(*start))
                 .sum();
             let of = if backup.partial { "some channels" } else { "the cluster" };
-            row(&[&backup.name, &backup.created, &of, &backup.partitions.len(), &offsets, &backup.state()])
+            let (bytes, exclusive) = (HumanBytes(backup.bytes), HumanBytes(backup.exclusive_bytes));
+            let (expires, partitions) =
+                (backup.expires.as_deref().unwrap_or("never"), backup.partitions.len());
+            row(&[
+                &backup.name,
+                &backup.created,
+                &expires,
+                &of,
+                &partitions,
+                &offsets,
+                &bytes,
+                &exclusive,
+                &backup.state(),
+            ])
         });
-        let others = [(&self.unfinished, "unfinished"), (&self.damaged, "damaged manifest")].into_iter();
+        let others =
+            [(&self.unfinished, "unfinished"), (&self.damaged, "damaged manifest; holds all segments")]
+                .into_iter();
         let others = others.flat_map(|(names, state)| {
-            names.iter().map(move |name| row(&[name, &"-", &"-", &"-", &"-", &state]))
+            names.iter().map(move |name| row(&[name, &"-", &"-", &"-", &"-", &"-", &"-", &"-", &state]))
         });
-        let head = ["backup", "created", "of", "partitions", "offsets", "state"];
+        let head =
+            ["backup", "created", "expires", "of", "partitions", "offsets", "bytes", "exclusive", "state"];
         let mut text = format!("cluster {}\n{}", self.cluster, table(&head, backups.chain(others)));
         let mut gaps = Vec::new();
         for ListedBackup { name, partitions, .. } in &self.backups {
-            let with_gaps =
-                partitions.iter().filter(|log| !log.removed.is_empty() || !log.missing.is_empty());
-            gaps.extend(
-                with_gaps.map(|log| row(&[name, &log.channel, &log.partition, &log.removed, &log.missing])),
-            );
+            let with_gaps = partitions.iter().filter(|log| !log.missing.is_empty());
+            gaps.extend(with_gaps.map(|log| row(&[name, &log.channel, &log.partition, &log.missing])));
         }
         if !gaps.is_empty() {
-            text += &format!(
-                "\n\n{}",
-                table(&["backup", "channel", "partition", "removed by retention", "missing"], gaps)
-            );
+            text += &format!("\n\n{}", table(&["backup", "channel", "partition", "missing"], gaps));
         }
         text
     }
@@ -92,16 +109,14 @@ impl ListedBackup {
     fn state(&self) -> &'static str {
         if self.missing_checkpoints > 0 || self.partitions.iter().any(|log| !log.missing.is_empty()) {
             "objects are missing"
-        } else if self.partitions.iter().any(|log| !log.removed.is_empty()) {
-            "retention has removed records"
         } else {
             "listed in the store"
         }
     }
 }
 
-/// The segments with a valid manifest, and with pieces of its length.
-async fn whole_segments(archive: &Archive) -> Result<BTreeSet<ArchivedSegment>> {
+/// The segments with a valid manifest, and with pieces of its length. Each has the bytes of its pieces.
+async fn whole_segments(archive: &Archive) -> Result<BTreeMap<ArchivedSegment, u64>> {
     let segments = archive.stored_logs().await?.into_values().flat_map(|stored| stored.segments);
     let pieces = archive.piece_bytes(None).await?;
     let check = |segment: ArchivedSegment| {
@@ -110,7 +125,7 @@ async fn whole_segments(archive: &Archive) -> Result<BTreeSet<ArchivedSegment>> 
         async move {
             match archive.manifest(&segment).await {
                 Err(error) if error.is_loss() => Ok(None),
-                manifest => Ok((bytes >= Some(manifest?.len)).then_some(segment)),
+                manifest => Ok((bytes >= Some(manifest?.len)).then_some((segment, bytes.unwrap_or(0)))),
             }
         }
     };
@@ -121,7 +136,7 @@ async fn whole_segments(archive: &Archive) -> Result<BTreeSet<ArchivedSegment>> 
 struct Store {
     archive: Archive,
     checkpoints: Vec<StoredCheckpoint>,
-    whole: BTreeSet<ArchivedSegment>,
+    whole: BTreeMap<ArchivedSegment, u64>,
     stored: BTreeMap<LogId, StoredLog>,
 }
 
@@ -140,9 +155,9 @@ impl Store {
         }
         let mut partitions = Vec::new();
         for BackupLog { channel, log, start, end, segment_end, .. } in &backup.logs {
-            let stored = self.stored.get(log).cloned().unwrap_or_default();
+            let stored = self.stored.get(log).cloned().unwrap_or_default().for_backup();
             let segments = state.history(&self.archive, stored.segments.clone(), Some(*segment_end)).await?;
-            let present = segments.into_iter().filter(|segment| self.whole.contains(segment));
+            let present = segments.into_iter().filter(|segment| self.whole.contains_key(segment));
             let Absent { removed, lost } =
                 stored.absent(*start..*end, present.map(|segment| segment.base..segment.end));
             partitions.push(ListedPartition {
@@ -156,12 +171,30 @@ impl Store {
         Ok(partitions)
     }
 
+    /// The segments that a backup holds.
+    fn held_by<'a>(&'a self, backup: &'a Backup) -> impl Iterator<Item = &'a ArchivedSegment> {
+        backup.logs.iter().flat_map(move |log| {
+            let segments = self.stored.get(&log.log).into_iter().flat_map(|stored| &stored.segments);
+            segments.filter(move |segment| segment.base.max(log.start) < segment.end.min(log.end))
+        })
+    }
+
+    /// The bytes that a backup holds, and those that nothing else holds. `holders` counts the backups of each segment.
+    fn bytes(&self, backup: &Backup, holders: &BTreeMap<ArchivedSegment, usize>) -> (u64, u64) {
+        self.held_by(backup).fold((0_u64, 0_u64), |(all, exclusive), segment| {
+            let bytes = self.whole.get(segment).copied().unwrap_or(0);
+            let is_exclusive = holders.get(segment) == Some(&1)
+                && self.stored.get(&segment.log).is_some_and(|stored| segment.end <= stored.start());
+            (all.saturating_add(bytes), exclusive.saturating_add(if is_exclusive { bytes } else { 0 }))
+        })
+    }
+
     /// Whether the store has older segments than those that chains link to the end of the backup.
-    fn has_gap(&self, BackupLog { log, segment_end, .. }: &BackupLog) -> bool {
+    fn has_gap(&self, BackupLog { log, start, segment_end, .. }: &BackupLog) -> bool {
         self.stored.get(log).is_some_and(|StoredLog { segments, .. }| {
             let linked = history_up_to(segments.clone(), *segment_end);
             let from = linked.first().map_or(segment_end.0, |first| first.base);
-            segments.iter().any(|segment| segment.end < from)
+            segments.iter().any(|segment| *start < segment.end && segment.end < from)
         })
     }
 }
@@ -178,17 +211,24 @@ pub(super) async fn list(archive: &Archive) -> Result<Listed> {
     }
     found.sort_by_key(|(_, backup)| backup.created);
     let (checkpoints, whole) = (archive.checkpoints().await?, whole_segments(archive).await?);
-    // The starts last, so that a removal in between is not shown as a loss.
     let stored = archive.stored_logs().await?;
     let (store, mut backups) =
         (Store { archive: archive.isolating(), checkpoints, whole, stored }, Vec::new());
+    let mut holders = BTreeMap::new();
+    for segment in found.iter().flat_map(|(_, backup)| store.held_by(backup)) {
+        *holders.entry(*segment).or_insert(0_usize) += 1;
+    }
     for (name, backup) in found {
+        let (bytes, exclusive_bytes) = store.bytes(&backup, &holders);
         let is_listed = |wanted| {
             store.checkpoints.binary_search_by_key(wanted, |of| (of.group, of.term, of.index)).is_ok()
         };
         backups.push(ListedBackup {
             name: name.to_string(),
             created: times::rfc3339(backup.created),
+            expires: backup.expires().map(times::rfc3339),
+            bytes,
+            exclusive_bytes,
             partial: backup.is_partial,
             missing_checkpoints: backup.checkpoints.iter().filter(|wanted| !is_listed(*wanted)).count(),
             partitions: store.partitions(&backup).await?,

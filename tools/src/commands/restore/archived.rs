@@ -131,8 +131,13 @@ impl Copier {
         let is_empty = *found_start == end && *resumed_at == end;
         let start =
             if is_empty { end } else { self.client.trim(&channel, target.log, first).await?.min(end) };
-        // The cluster of the archive may still run, and its retention may have removed segments meanwhile.
-        let now = if missing.is_empty() { None } else { Some(self.archive.stored_log(saved.log).await?) };
+        // The cluster of the archive may still run, and its retention may have removed segments meanwhile, but
+        // none of a backup.
+        let now = if missing.is_empty() || saved.ends_at_known {
+            None
+        } else {
+            Some(self.archive.stored_log(saved.log).await?)
+        };
         let Absent { mut removed, lost } = now
             .as_ref()
             .unwrap_or(&saved.stored)
@@ -168,12 +173,14 @@ impl Copier {
         let Partition { target, saved, resumed_at, .. } = partition;
         let (reading, zero) = (Reading::new(saved, self.until), Offset::ZERO);
         let mut pass = Pass { reading, losses: Vec::new(), compacted_to: zero, copied_end: zero };
+        let backup_end = || saved.recorded.transactions.oldest().unwrap_or_else(|| saved.end());
+        let as_of = if saved.ends_at_known { backup_end() } else { Offset(u64::MAX) };
         for segment in &saved.segments {
             self.bar.inc(u64::from(skips));
             if !pass.reading.wants_more() {
                 continue;
             }
-            let manifest = match self.archive.manifest(segment).await {
+            let manifest = match self.archive.manifest_as_of(segment, as_of).await {
                 Err(loss) if loss.is_loss() => {
                     pass.losses.push(loss.to_string());
                     continue;

@@ -184,7 +184,7 @@ impl Source {
 
     async fn of_backup(&self, saved: &BackupLog) -> Result<SavedLog> {
         let BackupLog { log, start, end, chain, segment_end, .. } = *saved;
-        let stored = self.stored.get(&log).cloned().unwrap_or_default();
+        let stored = self.stored.get(&log).cloned().unwrap_or_default().for_backup();
         let mut segments =
             self.state.history(&self.archive, stored.segments.clone(), Some(segment_end)).await?;
         segments.retain(|segment| segment.end > start && segment.base < end && start < end);
@@ -206,11 +206,12 @@ impl Source {
         let (known, closed_at) =
             (extent.map(|Extent { end, chain, .. }| (end, chain)), self.state.closed_ends.get(&log).copied());
         let mut segments = self.state.history(&self.archive, stored.segments.clone(), None).await?;
-        // A recorded start only explains absent records. One beyond the end may be that of a discarded history.
+        // A recorded start beyond the end may be that of a discarded history.
         let end = segments.last().map(|last| last.end).max(known.map(|(end, _)| end)).max(closed_at);
         stored.starts.retain(|start| end.is_none_or(|end| *start <= end));
         let start = extent.map_or(stored.start(), |extent| extent.start);
-        segments.retain(|segment| segment.end > start);
+        // Older segments are there only for backups, and have gaps between them.
+        segments.retain(|segment| segment.end > start.max(stored.start()));
         let recorded = self.recorded(log);
         Ok(SavedLog { log, segments, start, known, ends_at_known: false, closed_at, stored, recorded })
     }
@@ -268,11 +269,9 @@ fn choose(found: &BTreeMap<Generation, Found>, wanted: &Wanted) -> Result<BTreeS
 /// Names the archived records of a log that are not in its chosen history.
 fn note_unused(channel: &str, saved: &SavedLog, pieces: &PieceBytes, restored: &mut Restored) {
     let (log, place) = (saved.log, format!("channel `{channel}`, partition {}", saved.log.partition));
-    let others = saved
-        .stored
-        .segments
-        .iter()
-        .filter(|other| other.end > saved.start && saved.segments.binary_search(other).is_err());
+    let others = saved.stored.segments.iter().filter(|other| {
+        other.end > saved.start.max(saved.stored.start()) && saved.segments.binary_search(other).is_err()
+    });
     restored.left_out.extend(others.map(|ArchivedSegment { base, end, .. }| {
         format!("{place}: a segment {base}..{end} of a history that an unsafe recovery has ended")
     }));

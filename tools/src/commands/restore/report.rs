@@ -55,7 +55,7 @@ pub(super) struct RestoredLog {
     pub(super) compared: Vec<NodeId>,
     /// Offsets that the cluster had, and the archive cannot deliver.
     pub(super) lost: Ranges,
-    /// Offsets that retention or a trim has removed since.
+    /// Offsets that retention or a trim has removed since. For a backup: only from the copy, during the restore.
     pub(super) removed: Ranges,
     /// `None` if the command has read no batch of a transaction.
     #[serde(skip)]

@@ -107,6 +107,7 @@ impl Source {
         let logs = self.state.backup_logs((&self.archive, &self.stored), &[]).await?;
         self.backup = Some(Backup {
             created: times::now(),
+            keep_ms: None,
             token: 0,
             is_partial: false,
             checkpoints: Vec::new(),

@@ -155,7 +155,7 @@ async fn a_queue_reads_from_the_archive_and_retention_removes_what_all_queues_ha
         for channel in channels {
             cluster.send(channel, &records(numbers.clone()));
         }
-        cluster.json(&["backup"]);
+        cluster.json(&["backup", "--keep", "1s"]);
     }
     let is_removed =
         |line: &str| line.contains("from the nodes; the archive has them") && line.contains("to=20");

@@ -87,7 +87,7 @@ fn the_longest_beginning_of_a_name_decides() {
     }
     let generation = active(&mut catalogue, "logs.app", 1);
     let counting = |catalogue: &Catalogue| {
-        let settings = catalogue.settings(catalogue.channel("logs.app").unwrap()).into_owned();
+        let settings = catalogue.settings(catalogue.channel("logs.app").unwrap());
         [age, bytes].map(|setting| settings.limit(setting))
     };
     assert_eq!(counting(&catalogue), [Some(2), Some(1)]);

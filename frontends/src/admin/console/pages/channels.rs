@@ -5,7 +5,9 @@ use std::cmp::Reverse;
 use maud::{Markup, html};
 use tidelog_broker::Setting;
 use tidelog_wire::lengths::wide;
-use tidelog_wire::protocol::{ChannelInfo, ChannelState, GroupState, Health, PartitionInfo, SettingInfo};
+use tidelog_wire::protocol::{
+    ChannelInfo, ChannelState, GroupState, Health, HeldStart, LogStarts, PartitionInfo, SettingInfo,
+};
 
 use crate::admin::console::text;
 use crate::admin::console::visit::{Page, Visit, link};
@@ -99,7 +101,7 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
     let name = visit.fields.text("name");
     let (channel, health) =
         tokio::join!(operations::channel(&visit.visitor, name), operations::verdict(&visit.visitor));
-    let (ChannelDetail { info, usage, settings }, health) = (channel?, health.ok());
+    let (ChannelDetail { info, usage, settings, starts }, health) = (channel?, health.ok());
     let pager = Pager::new(visit, "page", info.partitions.len(), PARTITION_ROWS);
     let [first, count] =
         [pager.rows.start, pager.rows.len()].map(|number| u32::try_from(number).unwrap_or(u32::MAX));
@@ -129,7 +131,30 @@ pub(super) async fn one(visit: &Visit) -> Result<Page, Problem> {
         .fixed(widgets::heading(&[("Channels", link("channels", &[]))], name, &actions))
         .live("facts", facts)
         .live("partitions", partitions)
+        .live("starts", starts_table(pager.of(&info.partitions), &starts))
         .live("settings", html! { (section("Settings", "")) (settings_table(settings.as_deref())) }))
+}
+
+fn starts_table(partitions: &[PartitionInfo], starts: &[LogStarts]) -> Markup {
+    let held = |held: Option<&HeldStart>| {
+        held.map_or("-".to_owned(), |held| format!("{} ({held})", text::count(held.offset.get())))
+    };
+    let rows = html! {
+        @for PartitionInfo { log, .. } in partitions {
+            @let found = starts.iter().find(|one| one.partition == log.partition);
+            tr data-key=(log.partition) {
+                th scope="row" { (log.partition) }
+                td.name { (known(found, |one| held(Some(&one.log)))) }
+                td.name { (known(found, |one| held(one.nodes.as_ref()))) }
+                td.name { (known(found, |one| held(one.archive.as_ref()))) }
+            }
+        }
+    };
+    let columns = ["Partition", "Log start", "On the nodes", "In backups"].map(Text);
+    html! {
+        (section("Oldest records", "The first offsets, and what holds them."))
+        (table("Oldest records", &columns, &rows, "The channel has no partitions yet."))
+    }
 }
 
 fn partitions(

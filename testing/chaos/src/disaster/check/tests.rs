@@ -147,14 +147,15 @@ fn a_later_compaction_needs_a_harmed_object_and_must_be_listed() {
 }
 
 #[test]
-fn records_that_a_trim_took_out_of_a_backup_must_be_listed() {
+fn a_later_trim_excuses_no_record_of_a_backup() {
     let mut model = backed_up("delete");
     let mut restored = Restored::of(&model).without(0..4);
     model.log_mut(LOG).unwrap().start = 4;
     model.record_moment();
-    assert!(restored.as_backup(&model).contains("removed since the backup"));
     restored.report.partitions[0].removed = vec![[0, 4]];
-    assert_eq!(restored.as_backup(&model), "");
+    assert_eq!(restored.as_newest(&model, 4..10), "");
+    assert!(restored.as_backup(&model).contains("4 records from 0 to 3 are missing"));
+    assert!(restored.listing_as_lost([0, 4]).as_backup(&model).contains("no object of them was harmed"));
 }
 
 #[test]

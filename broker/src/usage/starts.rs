@@ -1,0 +1,44 @@
+//! What holds the start of each log of a channel. The leader of each log knows that.
+
+use tidelog_wire::access::{Operation, ResourceKind};
+use tidelog_wire::protocol::{Answer, HeldStart, Holder, LogStarts, Request, UsageAnswer, UsageRequest};
+
+use super::cache::ANSWER_WITHIN;
+use crate::channels::settings::existing;
+use crate::{Broker, BrokerError};
+
+impl Broker {
+    /// Collects the starts from all nodes. Leaves out the names that the client may not see.
+    pub(super) async fn log_starts(&self, channel: &str) -> Result<Vec<LogStarts>, BrokerError> {
+        let (own, handle) = (self.own(), self.open()?);
+        if existing(&handle.catalogue(), channel).is_err() {
+            self.catch_up_catalogue().await;
+        }
+        let request = UsageRequest::NodeStarts(existing(&handle.catalogue(), channel)?.generation);
+        let mut all = Vec::new();
+        for (_, answer) in own.call_all(Request::Usage(request), ANSWER_WITHIN).await {
+            if let Answer::Usage(UsageAnswer::Starts(part)) = answer {
+                all.extend(part);
+            }
+        }
+        // A deposed leader may answer, too.
+        all.sort_by_key(|one| (one.partition, std::cmp::Reverse(one.log.offset)));
+        all.dedup_by_key(|one| one.partition);
+        for LogStarts { log, archive, .. } in &mut all {
+            for HeldStart { held_by, name, .. } in archive.iter_mut().chain([log]) {
+                *name = name.take().filter(|name| self.may_see_holder(*held_by, name));
+            }
+        }
+        Ok(all)
+    }
+
+    fn may_see_holder(&self, holder: Holder, name: &str) -> bool {
+        match holder {
+            Holder::Retention | Holder::Transaction | Holder::Archive => true,
+            Holder::Queue => self.consumer_groups().may_see(name),
+            Holder::RunningBackup | Holder::Backup | Holder::UnknownBackup => {
+                self.may(Operation::Describe, ResourceKind::Cluster, "")
+            }
+        }
+    }
+}

@@ -1,0 +1,57 @@
+//! The requests with which `tidelog backup` takes a backup.
+
+use std::time::Duration;
+
+use tidelog_wire::ids::{GroupId, RaftIndex, Term};
+use tidelog_wire::protocol::{Answer, ArchiveInfo, BackupProgress, BackupStep, CutStep, Request};
+
+use super::{ask, unexpected};
+use crate::client::{Client, Target};
+use crate::error::ClientError;
+
+impl Client {
+    /// Returns the name and the URL of the cluster's archive, and the groups that a backup must save.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], [`ClientError::Timeout`].
+    pub async fn archive(&self) -> Result<ArchiveInfo, ClientError> {
+        ask!(self, Target::Any, Request::Archive, Answer::Archive(info) => info)
+    }
+
+    /// Begins or continues the part of one group in a backup. Repeat the call while the group is working. A
+    /// node gives the step up after a minute without a call.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], for example because the nodes have no archive; [`ClientError::Timeout`].
+    pub async fn back_up(&self, step: BackupStep) -> Result<BackupProgress, ClientError> {
+        self.back_up_for(step, None).await
+    }
+
+    /// As [`Client::back_up`]. If the step completes the backup, the cluster deletes it after the time `keep`.
+    ///
+    /// # Errors
+    /// As [`Client::back_up`]. The nodes refuse `keep` until an upgrade from release 0.1 is finished.
+    pub async fn back_up_for(
+        &self,
+        step: BackupStep,
+        keep: Option<Duration>,
+    ) -> Result<BackupProgress, ClientError> {
+        let request = match keep.map(|keep| u64::try_from(keep.as_millis()).unwrap_or(u64::MAX)) {
+            Some(keep_ms) => Request::ExpiringBackup { step, keep_ms },
+            None => Request::Backup(step),
+        };
+        ask!(self, Target::Any, request, Answer::Backup(progress) => progress)
+    }
+
+    /// Takes a step of the cut of a backup in one group. For [`CutStep::Note`], returns the last entry in the copy.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], for example because the hold has ended; [`ClientError::Timeout`].
+    pub async fn cut(
+        &self,
+        (token, group): (u64, GroupId),
+        step: CutStep,
+    ) -> Result<Option<(Term, RaftIndex)>, ClientError> {
+        ask!(self, Target::Any, Request::Cut { token, group, step }, Answer::Cut { noted } => noted)
+    }
+}

@@ -1,0 +1,136 @@
+//! Deletes expired backups, and the archived segments that neither a log nor a backup needs.
+//!
+//! For segments, the order of the steps matters:
+//! 1. Read the log start, and check that this node still leads in the same term.
+//! 2. Choose the segments below it that nothing holds.
+//! 3. List the backups again.
+//! 4. Delete the chosen segments that still nothing holds.
+//!
+//! A backup takes a lease on the leader before it copies the state of a group, and ends it after the store has that
+//! copy. So step 2 sees the lease, or step 3 sees the copy, or the backup begins later and has no record below the start.
+//!
+//! Not here: what a backup keeps (`super::kept_backups`), and how it notices a change of leaders (`super::overtaking`).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use tidelog_archive::ArchivedSegment;
+use tidelog_wire::ids::{GroupId, Offset};
+use tidelog_wire::protocol::{EventKind, Holder};
+
+use super::Archiving;
+use super::failures::Part;
+use super::kept_backups::KeptBackups;
+use crate::maintenance::limits::earlier;
+use crate::maintenance::scheduler::{Led, LedLogs};
+use crate::runtime::{Holds, Remover, ReplicaError};
+
+/// The regular listing of the backups leaves out one pass for so many of their objects.
+const OBJECTS_PER_PASS: usize = 500;
+/// Backups that one pass deletes.
+const DELETIONS_MAX: usize = 16;
+
+impl Archiving {
+    /// Does both for the groups of `led`. Deletes nothing unless the store has just listed the backups.
+    pub(super) async fn sweep(&mut self, led: &LedLogs) -> Result<(), ReplicaError> {
+        if led.groups.is_empty() || !self.may_try(Part::Backups) {
+            return Ok(());
+        }
+        if self.node.clock().now() >= self.backups_at {
+            let expired = self.expire_backups(led).await;
+            if self.note(Part::Backups, expired).await?.is_none() {
+                return Ok(());
+            }
+        }
+        self.swept.retain(|log, _| led.contains(*log));
+        let chosen: Vec<_> = led.logs.iter().filter_map(|led| Some((led.log, self.choose(*led)?))).collect();
+        if chosen.is_empty() {
+            return Ok(());
+        }
+        let listed = self.list_backups(led).await;
+        if self.note(Part::Backups, listed).await?.is_none() {
+            return Ok(());
+        }
+        for (log, segments) in chosen {
+            let removed = self.delete(unheld(&self.node.holds_in_archive(log), segments)).await;
+            self.note(Part::Expiry(log), removed).await?;
+        }
+        Ok(())
+    }
+
+    /// The segments below the recorded start of a log that nothing holds. `None` if there is none.
+    fn choose(&mut self, Led { group, term, log }: Led) -> Option<Vec<ArchivedSegment>> {
+        let start = self.node.readers().archive_start(log)?;
+        let is_due = self.swept.get(&log) != Some(&(term, start)) && self.may_try(Part::Expiry(log));
+        let is_recorded =
+            || self.archived.knows(log, term) && self.archived.other_starts(log, start).is_none();
+        if !is_due || !is_recorded() || self.node.status(group)?.term != term {
+            return None;
+        }
+        let old = Some(self.archived.below(log, start)).filter(|old| !old.is_empty())?;
+        let holds = self.node.holds_in_archive(log);
+        let chosen = Some(unheld(&holds, old)).filter(|chosen| !chosen.is_empty());
+        if chosen.is_none() && holds.first(Holder::RunningBackup).is_none() {
+            self.swept.insert(log, (term, start));
+        }
+        chosen
+    }
+
+    async fn delete(&self, segments: Vec<ArchivedSegment>) -> Result<(), ReplicaError> {
+        for segment in segments {
+            self.archive.remove(&segment).await?;
+            self.archived.discard(&segment);
+        }
+        Ok(())
+    }
+
+    /// Lists the backups. The leader of the meta group deletes those that have expired.
+    async fn expire_backups(&mut self, led: &LedLogs) -> Result<(), ReplicaError> {
+        for _ in 0..DELETIONS_MAX {
+            let (backups, node) = (self.list_backups(led).await?, &self.node);
+            let (now, passes) = (node.clock().now(), u32::try_from(1 + backups.objects() / OBJECTS_PER_PASS));
+            self.backups_at =
+                now.saturating_add(self.config.pause.saturating_mul(passes.unwrap_or(u32::MAX)));
+            let expired = backups.expired(now, |ms| earlier(node.cluster_time(), ms));
+            let Some((name, why)) = expired.filter(|_| led.groups.contains_key(&GroupId::META)) else {
+                break;
+            };
+            self.archive.remove_backup(&name).await?;
+            node.note_event(EventKind::Backup, None, format!("backup `{name}` {why}, and is deleted"));
+        }
+        Ok(())
+    }
+
+    async fn list_backups(&mut self, led: &LedLogs) -> Result<Arc<KeptBackups>, ReplicaError> {
+        let (before, now) = (self.archived.backups().unwrap_or_default(), self.node.clock().now());
+        let groups: BTreeSet<GroupId> = led.groups.keys().copied().collect();
+        let (known, archive) = (Arc::clone(&before), self.archive.clone());
+        let renewed = async move { Ok(known.renewed(&archive, &groups, now).await?) };
+        let backups = Arc::new(self.uploader.blocking(renewed).await?);
+        if backups != before {
+            self.swept.clear();
+        }
+        let reported = before.unknown();
+        for (name, why) in backups.unknown().into_iter().filter(|(name, _)| !reported.contains_key(name)) {
+            tracing::warn!(%name, %why, "a backup cannot be read, so the archive keeps all segments: repair or delete it");
+            let text = format!("backup `{name}` cannot be read, so the archive keeps all segments");
+            self.node.note_event(EventKind::Backup, None, text);
+        }
+        self.archived.set_backups(Arc::clone(&backups));
+        Ok(backups)
+    }
+}
+
+/// Those of the sorted `segments` that have no held record.
+fn unheld(holds: &Holds, mut segments: Vec<ArchivedSegment>) -> Vec<ArchivedSegment> {
+    let mut held_until = Offset::ZERO;
+    segments.retain(|segment| {
+        if segment.base >= held_until
+            && let Some(hold) = holds.removable(Remover::Archive, segment.base..segment.end).hold
+        {
+            held_until = hold.offsets.end;
+        }
+        segment.base >= held_until
+    });
+    segments
+}

@@ -1,0 +1,51 @@
+//! Shows what holds the start of each log. It makes the decisions of a pass of retention, and proposes nothing.
+
+use tidelog_engine::log::OldSegments;
+use tidelog_wire::ids::{Generation, LogId, Offset};
+use tidelog_wire::protocol::{HeldStart, Holder, LogStarts};
+
+use super::limits::{Decision, Limits, earlier};
+use crate::runtime::{NodeHandle, Removable, Remover};
+
+impl NodeHandle {
+    /// The starts of the logs of a channel that this node leads, by partition. Empty while the node stops.
+    pub async fn log_starts(&self, generation: Generation) -> Vec<LogStarts> {
+        let (node, catalogue, here) = (self.clone(), self.catalogue(), Some(self.identity().node));
+        let described = self.with_files(move |_, _| {
+            let Some(channel) = catalogue.channel_of(generation) else { return Vec::new() };
+            let limits = Limits::of(&catalogue, channel);
+            let led = channel.logs().filter(|(_, group)| node.leader(*group) == here);
+            led.filter_map(|(log, _)| starts(&node, log, &limits)).collect()
+        });
+        described.await.unwrap_or_default()
+    }
+}
+
+/// May block on files.
+fn starts(node: &NodeHandle, log: LogId, limits: &Limits) -> Option<LogStarts> {
+    let reader = node.reader(log)?;
+    let (holds, in_archive) = (node.holds(&reader), node.holds_in_archive(log));
+    let decisions =
+        limits.decide((&reader, &mut OldSegments::default()), &holds, |ms| earlier(node.cluster_time(), ms));
+    let (local, others): (Vec<_>, Vec<_>) = decisions.into_iter().partition(Decision::is_local);
+    let Removable { end, hold } = in_archive.removable(Remover::Archive, Offset::ZERO..reader.end());
+    Some(LogStarts {
+        partition: log.partition,
+        log: held(node.log_start(log)?, &others),
+        nodes: (!local.is_empty()).then(|| held(reader.start(), &local)),
+        archive: hold.map(|hold| HeldStart { offset: end, held_by: hold.holder, name: hold.name.clone() }),
+    })
+}
+
+/// Names the first hold that stops one of the limits, or else the limits.
+fn held(offset: Offset, decisions: &[Decision<'_>]) -> HeldStart {
+    if let Some(hold) = decisions.iter().find_map(|decision| decision.removable.hold) {
+        return HeldStart { offset, held_by: hold.holder, name: hold.name.clone() };
+    }
+    let settings: Vec<_> = decisions.iter().map(|decision| decision.setting.name()).collect();
+    HeldStart {
+        offset,
+        held_by: Holder::Retention,
+        name: (!settings.is_empty()).then(|| settings.join(", ")),
+    }
+}

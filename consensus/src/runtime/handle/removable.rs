@@ -1,0 +1,241 @@
+//! What may be removed from a log, and why no more. Every remover asks [`Holds::removable`].
+//!
+//! A remover names the offsets that it wants to remove. It gets those below the first hold that binds it:
+//!
+//! | remover | open transaction | queue | not archived | running backup | backup |
+//! |---|---|---|---|---|---|
+//! | limits of age, size and records | yes | | | yes | |
+//! | `retention.finished` | yes | yes | | yes | |
+//! | local limits, compaction | yes | | yes | | |
+//! | full disks | yes | | | | |
+//! | a trim | | | | yes | |
+//! | removal from the archive | | | | yes | yes |
+//!
+//! On the nodes, a running backup holds the log start during its cut, for at most 5 s. After that it holds only records
+//! that it has yet to upload, and none while the store fails or the disks are full. It notices if it has lost a record
+//! in this way, and begins again.
+//!
+//! Not here: what the limits of a channel want to remove, and the removal itself (`crate::maintenance`).
+
+use std::ops::Range;
+use std::time::Duration;
+
+use tidelog_engine::log::LogReader;
+use tidelog_engine::transactions::LogTransactions;
+use tidelog_wire::ids::{LogId, Offset};
+use tidelog_wire::protocol::Holder;
+
+use super::NodeHandle;
+use crate::apply::Queue;
+#[cfg(feature = "defects")]
+use crate::defects::{Defect, plays};
+use crate::entry::queues::QueueKey;
+
+/// Beyond the end of every log.
+const ENDLESS: Offset = Offset(u64::MAX);
+/// A trim asks this often, with this pause. Then it no longer waits for a running backup.
+const TRIM_ATTEMPTS: u32 = 100;
+const TRIM_PAUSE: Duration = Duration::from_millis(20);
+
+/// A row of the table above.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Remover {
+    Limit,
+    Finished,
+    LocalLimit,
+    Compaction,
+    FullDisk,
+    Trim,
+    Archive,
+}
+
+impl Remover {
+    fn waits_for(self) -> &'static [Holder] {
+        use Holder::{Archive, Backup, Queue, RunningBackup, Transaction, UnknownBackup};
+        match self {
+            #[cfg(feature = "defects")]
+            Self::LocalLimit if plays(Defect::RemoveUnarchived) => &[Transaction],
+            #[cfg(feature = "defects")]
+            Self::Compaction if plays(Defect::CompactOpen) => &[Archive],
+            Self::Limit => &[Transaction, RunningBackup],
+            Self::Finished => &[Transaction, Queue, RunningBackup],
+            Self::LocalLimit | Self::Compaction => &[Transaction, Archive],
+            Self::FullDisk => &[Transaction],
+            Self::Trim => &[RunningBackup],
+            Self::Archive => &[RunningBackup, Backup, UnknownBackup],
+        }
+    }
+}
+
+/// A reason to keep some offsets of a log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Hold {
+    pub(crate) holder: Holder,
+    /// The share group or the backup.
+    pub(crate) name: Option<String>,
+    pub(crate) offsets: Range<Offset>,
+}
+
+/// The holds on one log at one moment.
+#[derive(Clone, Debug)]
+pub(crate) struct Holds {
+    all: Vec<Hold>,
+    /// The log end before they were read. A later record may belong to a newer transaction.
+    end: Offset,
+}
+
+/// The answer to a remover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Removable<'a> {
+    /// It may remove the wanted offsets below this one.
+    pub(crate) end: Offset,
+    /// Why no more. `None`: only the settings of the channel keep the next record.
+    pub(crate) hold: Option<&'a Hold>,
+}
+
+impl Holds {
+    /// The holds that the log itself shows. With an archive, that has the records below `archived`.
+    pub(crate) fn of(reader: &LogReader, archived: Option<Offset>) -> Self {
+        let mut holds = Self { all: Vec::new(), end: reader.end() };
+        if let Some(oldest) = reader.transactions(LogTransactions::oldest) {
+            holds.add(Holder::Transaction, None, oldest..ENDLESS);
+        }
+        if let Some(archived) = archived {
+            holds.add(Holder::Archive, None, archived..ENDLESS);
+        }
+        holds
+    }
+
+    fn add(&mut self, holder: Holder, name: Option<String>, offsets: Range<Offset>) {
+        self.all.push(Hold { holder, name, offsets });
+    }
+
+    /// How many of the `wanted` offsets `remover` may remove, from the first one on.
+    pub(crate) fn removable(&self, remover: Remover, wanted: Range<Offset>) -> Removable<'_> {
+        // Without a queue, nothing is finished.
+        if remover == Remover::Finished && self.first(Holder::Queue).is_none() {
+            return Removable { end: wanted.start, hold: None };
+        }
+        let binding = self.all.iter().filter(|Hold { holder, offsets, .. }| {
+            offsets.start.max(wanted.start) < offsets.end.min(wanted.end)
+                && remover.waits_for().contains(holder)
+        });
+        let hold = binding.min_by_key(|hold| hold.offsets.start);
+        let end = hold.map_or(wanted.end, |hold| hold.offsets.start);
+        Removable { end: end.min(self.end).max(wanted.start), hold }
+    }
+
+    /// Whether `remover` may remove all `wanted` offsets.
+    pub(crate) fn allow(&self, remover: Remover, wanted: Range<Offset>) -> bool {
+        wanted.end <= self.removable(remover, wanted.clone()).end
+    }
+
+    /// The first offset that `holder` holds. `None` if the log has no such holder.
+    pub(crate) fn first(&self, holder: Holder) -> Option<Offset> {
+        self.all.iter().filter(|hold| hold.holder == holder).map(|hold| hold.offsets.start).min()
+    }
+}
+
+impl NodeHandle {
+    /// The holds on the records of a log that this node leads.
+    pub(crate) fn holds(&self, reader: &LogReader) -> Holds {
+        let (log, start) = (reader.log(), reader.start());
+        let contents = self.shared.archive.as_ref().map(|archive| archive.contents.get());
+        let archived = contents.map(|known| known.map_or(start, |known| known.safe_until(log, start)));
+        let mut holds = Holds::of(reader, archived);
+        if let Some((unfinished, group)) = self.slowest_queue(log) {
+            holds.add(Holder::Queue, group, unfinished..ENDLESS);
+        }
+        let Some(group) = self.group_of(log) else { return holds };
+        if self.leases(|leases, now| leases.is_cutting(group, now)) == Some(true) {
+            holds.add(Holder::RunningBackup, None, Offset::ZERO..ENDLESS);
+        } else if let Some((archived, needed)) = archived.zip(self.needed_by_running_backups(log))
+            && self.archive_state(|state| state.failing.is_none()) == Some(true)
+            && !self.is_out_of_space(group)
+        {
+            holds.add(Holder::RunningBackup, None, archived..needed);
+        }
+        holds
+    }
+
+    /// The holds on the archived segments of a log that this node leads, by the last listing of the backups.
+    pub(crate) fn holds_in_archive(&self, log: LogId) -> Holds {
+        let mut holds = Holds { all: Vec::new(), end: ENDLESS };
+        let Some(archive) = &self.shared.archive else { return holds };
+        let backups = archive.contents.get().and_then(|known| known.backups_of(log));
+        if backups.is_none() {
+            holds.add(Holder::UnknownBackup, None, Offset::ZERO..ENDLESS);
+        }
+        for (name, offsets) in backups.into_iter().flatten() {
+            let holder = if offsets.is_some() { Holder::Backup } else { Holder::UnknownBackup };
+            holds.add(holder, Some(name.to_string()), offsets.unwrap_or(Offset::ZERO..ENDLESS));
+        }
+        if let Some(needed) = self.needed_by_running_backups(log) {
+            holds.add(Holder::RunningBackup, None, Offset::ZERO..needed);
+        }
+        holds
+    }
+
+    /// Waits until nothing holds the records of a log below `to` against a trim, but for at most 2 s.
+    pub async fn wait_for_trim(&self, log: LogId, to: Offset) {
+        let is_held = |reader: LogReader| {
+            self.holds(&reader).removable(Remover::Trim, reader.start()..to).hold.is_some()
+        };
+        for _ in 0..TRIM_ATTEMPTS {
+            if !self.reader(log).is_some_and(is_held) {
+                return;
+            }
+            self.shared.executor.sleep(TRIM_PAUSE).await;
+        }
+    }
+
+    fn needed_by_running_backups(&self, log: LogId) -> Option<Offset> {
+        let group = self.group_of(log)?;
+        self.leases(|leases, now| leases.needed_until(group, log, now))?
+    }
+
+    /// The first offset that a queue of the log has not finished, and its share group. A queue that is not stored has
+    /// finished nothing.
+    fn slowest_queue(&self, log: LogId) -> Option<(Offset, Option<String>)> {
+        let catalogue = self.catalogue();
+        let (channel, groups) = (catalogue.channel_of(log.generation)?, catalogue.share_groups());
+        let (start, queue) = self.readers().queues(channel.group(log.partition)?)?.read(|queues| {
+            let start = |queue| queues.all().get(&QueueKey { log, queue }).map_or(Offset::ZERO, Queue::start);
+            groups.of_channel(&channel.name).map(|queue| (start(queue), queue)).min()
+        })?;
+        Some((start, groups.owner(queue).map(|(name, _)| name.to_owned())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The answer in a log of 100 records.
+    fn ask(all: &[(Holder, Range<u64>)], remover: Remover, wanted: Range<u64>) -> (u64, Option<Holder>) {
+        let mut holds = Holds { all: Vec::new(), end: Offset(100) };
+        for (holder, offsets) in all {
+            holds.add(*holder, None, Offset(offsets.start)..Offset(offsets.end));
+        }
+        let Removable { end, hold } = holds.removable(remover, Offset(wanted.start)..Offset(wanted.end));
+        (end.get(), hold.map(|hold| hold.holder))
+    }
+
+    #[test]
+    fn a_queue_holds_records_against_no_limit_of_age_or_size() {
+        let holds = [(Holder::Queue, 10..100), (Holder::Archive, 30..100), (Holder::Transaction, 60..100)];
+        assert_eq!(ask(&holds, Remover::Finished, 0..90), (10, Some(Holder::Queue)));
+        assert_eq!(ask(&holds, Remover::LocalLimit, 0..90), (30, Some(Holder::Archive)));
+        assert_eq!(ask(&holds, Remover::Limit, 0..90), (60, Some(Holder::Transaction)));
+        assert_eq!(ask(&holds, Remover::Limit, 0..50), (50, None));
+        assert_eq!(ask(&[], Remover::Finished, 5..90), (5, None), "no queue has finished them");
+    }
+
+    #[test]
+    fn backups_hold_only_their_own_offsets_and_only_in_the_archive() {
+        let holds = [(Holder::Backup, 0..15), (Holder::Backup, 40..50)];
+        assert_eq!(ask(&holds, Remover::Archive, 10..20), (10, Some(Holder::Backup)));
+        assert_eq!(ask(&holds, Remover::Archive, 20..40), (40, None));
+        assert_eq!(ask(&holds, Remover::Limit, 0..90), (90, None));
+    }
+}
