@@ -4,6 +4,9 @@
 //! The groups take their checkpoints at different moments. So a checkpoint of a data group may have logs that
 //! the catalogue does not know yet, and the catalogue may have logs that no checkpoint has.
 //!
+//! A backup has two checkpoints of each data group. The positions of readers are those of the first, and the logs those
+//! of the second. So no reader is ahead of its results.
+//!
 //! Not here: writing the checkpoints (`crate::maintenance`), and the objects (`tidelog-archive`).
 
 use std::collections::BTreeMap;
@@ -30,13 +33,15 @@ pub struct UnknownCheckpoint {
     why: String,
 }
 
-/// The contents of one checkpoint of each group.
+/// The contents of the checkpoints of all groups.
 #[derive(Debug, Default)]
 pub struct ArchivedState {
     /// `None` without a checkpoint of the meta group.
     pub catalogue: Option<Catalogue>,
     /// Cursors and consumer groups, of each data group.
     pub positions: Vec<Positions>,
+    /// The index of each data group in `positions`.
+    groups: BTreeMap<GroupId, usize>,
     /// The logs in the checkpoints of the data groups.
     pub logs: BTreeMap<LogId, Extent>,
     /// The ends of the logs of recently deleted channels.
@@ -68,7 +73,7 @@ impl Extent {
 }
 
 impl ArchivedState {
-    /// Adds the checkpoint of a group.
+    /// Adds a checkpoint of a group. A second one of a data group must not be older, and moves no reader.
     ///
     /// # Errors
     /// [`UnknownCheckpoint`]: nothing was added.
@@ -92,13 +97,28 @@ impl ArchivedState {
         let positions = Positions::decode(&state).map_err(|fault| unknown(fault.to_string()))?;
         self.logs.extend(logs.iter().map(|log| (log.log, Extent::of(log.log, &log.state, Some(&positions)))));
         self.closed_ends.extend(&positions.closed_ends);
-        self.positions.push(positions);
+        match self.groups.get(&group).and_then(|index| self.positions.get_mut(*index)) {
+            Some(first) => first.advance_logs(positions),
+            None => self.add_first(group, positions),
+        }
         let term = i32::try_from(applied.term.get()).unwrap_or(i32::MAX);
         for LogCheckpoint { log, config, mut state, .. } in logs {
             state.epochs.push((LeaderEpoch(config.epoch_base.saturating_add(term)), state.end));
             self.epochs.insert(log, state.epochs);
         }
         Ok(())
+    }
+
+    /// Notes that a checkpoint of a group is lost. If it was the first one, the group has no readers.
+    pub fn add_lost(&mut self, group: GroupId) {
+        if group != GroupId::META && !self.groups.contains_key(&group) {
+            self.add_first(group, Positions::default());
+        }
+    }
+
+    fn add_first(&mut self, group: GroupId, positions: Positions) {
+        self.groups.insert(group, self.positions.len());
+        self.positions.push(positions);
     }
 
     /// The channels that nobody has deleted.

@@ -48,10 +48,7 @@ impl<'a> Survey<'a> {
                 NodeHealth { info: member.info, membership: member.state, presence, report }
             })
             .collect();
-        // A group without partitions may have no leader for good, for example after the loss of its only node.
-        let mut needed: BTreeSet<GroupId> =
-            survey.channels().flat_map(|one| one.groups.iter().copied()).collect();
-        needed.extend(catalogue.data_groups().filter(|group| catalogue.may_coordinate(*group)));
+        let mut needed = catalogue.groups_in_use();
         needed.insert(GroupId::META);
         survey.groups = needed.into_iter().map(|group| survey.group_health(group)).collect();
         survey

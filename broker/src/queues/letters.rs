@@ -4,13 +4,10 @@
 //! 2. The leader appends the batch as an idempotent producer. A new leader sends the same one, and the target knows it.
 //! 3. Only after the acknowledgement does an entry finish the records.
 //!
-//! A backup copies the raft groups one after the other, while each has its hold. Step 3 waits for the end of a hold. So a
-//! record that is finished in one copy had its letter before the first copy was taken.
+//! A backup notes all queues before any log end. So it has the letter of each record that it shows as finished.
 //!
 //! While the target is missing or takes no batch, the records stay dead. A record is finished without a letter only if
 //! a majority has confirmed that the group has no target.
-
-use std::time::Duration;
 
 use bytes::Bytes;
 use tidelog_consensus::apply::Catalogue;
@@ -22,18 +19,16 @@ use tidelog_consensus::entry::queues::{Failure, LETTERS_MAX, Outbox, QueueKey};
 use tidelog_wire::batch::{Codec, HEADER_BYTES, ProducerStamp};
 use tidelog_wire::ids::{LogId, Offset, Partition, ProducerId};
 use tidelog_wire::limits::{BATCH_BYTES_CAP, RECORD_HEADERS_MAX};
-use tidelog_wire::protocol::{ErrorCode, HOLD_MAX, Request, Retry};
+use tidelog_wire::protocol::{ErrorCode, Request, Retry};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, DELIVER_AT, Pushed, Record, Records, with_records};
 
 use super::pages::{Access, Found, Pages};
 use super::settings::ShareSettings;
 use crate::requests::forwarding::PAYLOAD_BYTES_MAX;
-use crate::{Broker, Isolation, read_barrier};
+use crate::{Broker, Isolation};
 
 /// More bytes than a record needs besides its key, value and headers, and than a header needs besides its own.
 const FRAMING_BYTES: usize = 24;
-/// Time between two looks at the holds of backups.
-const HOLD_PAUSE: Duration = Duration::from_millis(20);
 
 /// A record that waits for its letter.
 #[derive(Clone, Copy, Debug)]
@@ -157,7 +152,7 @@ impl Origin<'_> {
         }
         let sent = Box::pin(self.broker.call(Request::Produce { log: target }, batch)).await;
         drop(turn);
-        let Err(error) = sent else { return self.outlast_backups().await.map(|()| stored) };
+        let Err(error) = sent else { return Ok(stored) };
         #[cfg(feature = "defects")]
         if plays(Defect::NewSequenceForLetter) {
             return Ok(abandoned);
@@ -172,24 +167,6 @@ impl Origin<'_> {
             return Ok(abandoned);
         }
         Err(format!("the dead-letter channel `{}` takes no letter: {error}", channel.name))
-    }
-
-    /// Completes once no backup holds the raft group of the queue. A hold that begins later finds all earlier letters.
-    async fn outlast_backups(&self) -> Result<(), String> {
-        let (handle, shared) = (self.broker.open().map_err(|error| error.to_string())?, &self.broker.shared);
-        let group = self.channel.group(self.log.partition).ok_or("the queue is being deleted")?;
-        // An earlier leader may have confirmed a hold.
-        read_barrier(handle, group, shared.limits.request).await.map_err(|error| error.to_string())?;
-        let state =
-            handle.readers().transactions(group).ok_or("this node has lost the raft group of the queue")?;
-        let deadline = shared.effects.after(2 * HOLD_MAX);
-        while state.read(|state| !state.home.holds().is_empty()) {
-            if shared.effects.has_passed(deadline) {
-                return Err("backups keep holding the raft group of the queue".to_owned());
-            }
-            shared.effects.sleep(HOLD_PAUSE).await;
-        }
-        Ok(())
     }
 
     /// One letter for each record. A record for which there is no `space` loses its value, or else everything.

@@ -26,7 +26,7 @@ impl BrokerError {
 }
 
 impl Broker {
-    /// The archive of the cluster, and the data groups that existed at the call and still have a replica.
+    /// The archive of the cluster, and the data groups that were in use at the call and still have a replica.
     pub async fn archive(&self) -> Result<ArchiveInfo, BrokerError> {
         self.check_cluster(Operation::Describe)?;
         let handle = self.open()?;
@@ -34,7 +34,11 @@ impl Broker {
         let not_ready = || BrokerError::NotReady { what: "the catalogue".to_owned() };
         let ArchiveId { cluster, origin } = handle.archive_id().ok_or_else(not_ready)?;
         let (url, catalogue) = (handle.archive_url().map(str::to_owned), handle.catalogue());
-        let groups = catalogue.data_groups().filter(|group| !catalogue.is_group_abandoned(*group)).collect();
+        let groups = catalogue
+            .groups_in_use()
+            .into_iter()
+            .filter(|group| !catalogue.is_group_abandoned(*group))
+            .collect();
         Ok(ArchiveInfo { cluster, origin, url, groups })
     }
 

@@ -1,7 +1,7 @@
 //! The cut of a backup: a state of each data group, such that each transaction is committed in all of them or in none.
 //!
 //! 1. Every home stops deciding commits, and waits until the participants have finished those that it has decided.
-//! 2. The leader of every group copies its state in memory: offsets, log ends and open transactions.
+//! 2. The leader of every group copies its state in memory, twice: for the positions of readers, and for the logs.
 //! 3. Every home continues.
 //!
 //! So each commit is either finished everywhere before the first copy, or decided after the last one. Appends and aborts

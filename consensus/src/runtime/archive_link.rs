@@ -18,8 +18,8 @@ use tokio::sync::{mpsc, oneshot, watch};
 const REQUESTS_MAX: usize = 64;
 /// The least time that a segment may take from its end into the archive.
 const UPLOAD_TIME: Duration = Duration::from_secs(120);
-/// Copies of one group's state that wait for their backups, and for how long. A backup without its copy cuts again.
-const NOTED_MAX: usize = 4;
+/// Copies of one group's state that wait for their backups, and for how long. A backup needs two, or cuts again.
+const NOTED_MAX: usize = 8;
 const NOTED_KEPT: Duration = Duration::from_secs(3600);
 
 /// A step of a backup and its lease end after this time without a request.

@@ -1,10 +1,14 @@
 //! `tidelog backup`: takes, lists and deletes backups.
 //!
 //! The nodes do the work of a backup, so this command needs no access to the store for it:
-//! 1. It asks which data groups there are, and has their leaders copy a state that tears no transaction ([`cut`]).
-//! 2. It asks the leader of each to save its group, again and again until that is done. A new leader has no copy, and
-//!    saves a later state. Then the command begins again, and the second round finds most segments in the store.
+//! 1. It asks which data groups are in use. Their leaders copy the positions of all readers, and then the ends of all
+//!    logs ([`cut`]).
+//! 2. It asks each leader to save the first copy, and then the second one with its segments. A new leader has no copy,
+//!    and saves a later state. Then the command begins again, and finds most segments in the store.
 //! 3. It gives their results to the leader of the meta group, which completes the backup.
+//!
+//! Nodes of release 0.1 make no copies, and save their current state. The order of step 2 is enough for them, because
+//! they have no transactions.
 //!
 //! Listing and deleting use the store directly, so they also work after the cluster is lost.
 //!
@@ -22,7 +26,7 @@ use indicatif::ProgressBar;
 use serde_json::json;
 use tidelog_archive::{ArchiveId, BackupName};
 use tidelog_client::{BackupProgress, BackupStep, Client, ClientError};
-use tidelog_wire::ids::{GroupId, LogId, Partition};
+use tidelog_wire::ids::{GroupId, LogId, Partition, RaftIndex, Term};
 use tokio::time::{Duration, Instant};
 
 use crate::concurrently::each;
@@ -39,6 +43,18 @@ const GROUPS_AT_ONCE: usize = 64;
 const CUTS_MAX: u32 = 8;
 /// Pause after a request without an answer.
 const PAUSE: Duration = Duration::from_millis(250);
+/// No channel has this name. So a step that names only this one saves a checkpoint, and no segment.
+const NO_CHANNEL: &str = "";
+
+/// The last entry in the state of each data group.
+type Entries = Vec<(GroupId, Term, RaftIndex)>;
+
+/// A value for each of the two copies of a cut.
+#[derive(Debug, PartialEq, Eq)]
+struct Cut<T> {
+    positions: T,
+    ends: T,
+}
 
 /// The flags of `tidelog backup`.
 #[derive(Debug, Args)]
@@ -153,12 +169,12 @@ async fn take(
 async fn save_data_groups(asking: &Arc<Asking>, mut step: BackupStep) -> Result<BackupStep> {
     let (client, mut why) = (&asking.client, String::new());
     for _ in 0..CUTS_MAX {
-        step.token = fastrand::u64(..);
+        let tokens = Cut { positions: fastrand::u64(..), ends: fastrand::u64(..) };
         let (groups, mut noted) = (client.archive().await?.groups, None);
         if cut::is_needed(client).await? {
             cut::probe(client, &groups, asking.limit).await?;
             let began = Instant::now();
-            match cut::make(client, step.token, &groups).await {
+            match cut::make(client, &tokens, &groups).await {
                 Ok(entries) => noted = Some(entries),
                 Err(reason) => {
                     why = reason;
@@ -168,23 +184,25 @@ async fn save_data_groups(asking: &Arc<Asking>, mut step: BackupStep) -> Result<
                 }
             }
         }
-        *asking.progressed() = Instant::now();
-        asking.bar.set_position(0);
-        let save = |group| {
-            let (asking, step) = (Arc::clone(asking), BackupStep { group, ..step.clone() });
-            async move {
-                let BackupProgress::Saved { term, index } = asking.until_done(step).await? else {
-                    return Err(unexpected(group));
-                };
-                Ok((group, term, index))
-            }
-        };
-        let saved = each(groups, GROUPS_AT_ONCE, save).await?;
+        let channels = vec![NO_CHANNEL.to_owned()];
+        let first = BackupStep { token: tokens.positions, channels, ..step.clone() };
+        let positions = asking.save(&groups, &first).await?;
+        // Such a group may have results of the readers, or may have decided a commit.
+        if let Some(new) = client.archive().await?.groups.iter().find(|group| !groups.contains(group)) {
+            why = format!("the cluster has begun to use group {new}");
+            continue;
+        }
+        step.token = tokens.ends;
+        let saved = Cut { positions, ends: asking.save(&groups, &step).await? };
         let is_whole = match noted {
             Some(noted) => noted == saved,
             None => !cut::is_needed(client).await?,
         };
         if is_whole {
+            let mut saved = [saved.positions, saved.ends].concat();
+            saved.sort_unstable();
+            // An idle group has the same state in both.
+            saved.dedup();
             return Ok(BackupStep { saved, ..step });
         }
         "a leader has changed, a trim has removed records, or an upgrade has ended".clone_into(&mut why);
@@ -222,6 +240,22 @@ struct Asking {
 }
 
 impl Asking {
+    /// Carries out `step` in all `groups`.
+    async fn save(self: &Arc<Self>, groups: &[GroupId], step: &BackupStep) -> Result<Entries> {
+        *self.progressed() = Instant::now();
+        self.bar.set_position(0);
+        let save = |group| {
+            let (asking, step) = (Arc::clone(self), BackupStep { group, ..step.clone() });
+            async move {
+                let BackupProgress::Saved { term, index } = asking.until_done(step).await? else {
+                    return Err(unexpected(group));
+                };
+                Ok((group, term, index))
+            }
+        };
+        each(groups.iter().copied(), GROUPS_AT_ONCE, save).await
+    }
+
     /// Repeats a step until it has ended well.
     async fn until_done(&self, step: BackupStep) -> Result<BackupProgress> {
         let (mut verified, mut cause) = (0, "no leader has answered".to_owned());

@@ -1,6 +1,6 @@
 //! `tidelog restore`: copies a backup, or the newest state in an archive, into a running cluster.
 //!
-//! 1. It reads one checkpoint of each group: channels, settings, cursors, offsets of consumer groups, users
+//! 1. It reads the checkpoints of all groups: channels, settings, cursors, offsets of consumer groups, users
 //!    and permissions ([`source`]). Then it chooses the channels and their segments ([`plan`]).
 //! 2. It creates all channels with the first offsets and chains of their archived logs.
 //! 3. It downloads and verifies one segment after the other, and appends the batches unchanged ([`archived`]).

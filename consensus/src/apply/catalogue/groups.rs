@@ -55,6 +55,17 @@ impl Catalogue {
         self.groups.keys().copied().filter(|group| *group != GroupId::META)
     }
 
+    /// The data groups that can hold anything that a client may ask for. Records, cursors and queues are stored with the
+    /// logs of live channels. Offsets and transactional ids are stored in the groups that may coordinate.
+    ///
+    /// Nothing must wait for any other group. It may have no leader for good, for example after the loss of its only node.
+    #[must_use]
+    pub fn groups_in_use(&self) -> BTreeSet<GroupId> {
+        let live = self.channels().filter(|channel| channel.is_live());
+        let with_logs = live.flat_map(|channel| channel.groups.iter().copied());
+        with_logs.chain(self.data_groups().filter(|group| self.may_coordinate(*group))).collect()
+    }
+
     /// Whether this replica id was ever assigned. If it was and no group knows it, the replica has
     /// left.
     #[must_use]

@@ -28,7 +28,7 @@ const WITH_TRANSACTIONS: u16 = 2;
 const WITH_QUEUES: u16 = 3;
 
 /// The named positions in a checkpoint of a data group, for a restore from the archive.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Positions {
     /// The marks of each log that has any.
     pub marks: BTreeMap<LogId, Marks>,
@@ -63,6 +63,18 @@ impl Positions {
             let (closed_ends, holds) = (closed_ends.collect(), home.holds().clone());
             Self { marks, consumers, closed_ends, in_logs, holds, has_transactions, queues }
         })
+    }
+
+    /// Takes what describes the logs from a `later` state of the group. The readers stay where they are.
+    pub(crate) fn advance_logs(&mut self, later: Self) {
+        let Self { marks, closed_ends, in_logs, holds, has_transactions, consumers: _, queues: _ } = later;
+        for (log, marks) in marks {
+            let known = self.marks.entry(log).or_default();
+            *known = Marks { cursors: std::mem::take(&mut known.cursors), ..marks };
+        }
+        (self.closed_ends, self.in_logs) = (closed_ends, in_logs);
+        self.holds.retain(|token| holds.contains(token));
+        self.has_transactions |= has_transactions;
     }
 }
 

@@ -326,6 +326,10 @@ impl Saving {
         for base in sealed.into_iter().skip(first).take_while(|base| *base < end) {
             let copied = self.uploader.secure(log, base, check).await?.filter(|_| base <= reached());
             let Some(copied) = copied else {
+                // The repair needs a checkpoint of another node that is as new as the one here.
+                if reader.file_damage().iter().any(|bad| bad.end > base && bad.start < end) {
+                    return Err(waiting("a damaged segment waits for its repair"));
+                }
                 self.request_checkpoint();
                 return Err(waiting("a segment is being sealed, compacted or removed"));
             };

@@ -5,7 +5,7 @@
 //! no leader sends it a snapshot. But no entry restores the data before its newest checkpoint.
 //!
 //! 1. The replica requests a manifest from the other nodes. The manifest must be at least as new as
-//!    its own checkpoint.
+//!    its own checkpoint was at the first request. The replica waits until a node has written such a one.
 //! 2. It fetches the files in this manifest that are missing or damaged here, while it keeps
 //!    running.
 //! 3. It is stopped. The files and the checkpoint of the manifest are installed, and it continues
@@ -15,13 +15,14 @@
 
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tidelog_engine::replica::{EntryId, Pin};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, RaftIndex};
 use tokio::sync::Mutex;
 
-use super::{Open, SnapshotManager, locked, logs_named, remove_deleted};
+use super::{FETCH_PAUSE, Open, SnapshotManager, locked, logs_named, remove_deleted};
 use crate::core::{FetchSnapshot, MANIFEST_BYTES_MAX};
 use crate::runtime::replicas::error::ReplicaError;
 use crate::snapshot::{Manifest, SnapshotError, SnapshotPart, SnapshotRequest, digest, repair};
@@ -29,6 +30,8 @@ use crate::transport::{Network, TransportError};
 
 /// A repair logs at most this many of its ranges.
 const RANGES_SHOWN: usize = 100;
+/// Longest wait for the checkpoint of another node. The repairs of other groups wait meanwhile.
+const CHECKPOINT_WAIT: Duration = Duration::from_secs(10);
 
 /// The staged files of a repair. They are kept as long as this exists.
 pub(in crate::runtime) struct Repair {
@@ -57,7 +60,7 @@ impl SnapshotManager {
         let newest = engine.load_checkpoint(group)?;
         let at_least = newest.map_or(RaftIndex::ZERO, |loaded| loaded.newest.applied.index);
         drop(engine);
-        let offer = self.ask_for_newest(transport.as_ref(), group, at_least).await?;
+        let offer = self.wait_for_newest(transport.as_ref(), group, at_least).await?;
         let staging_lock = {
             let mut fetches = locked(&self.fetches);
             let fetch = fetches.entry(group).or_default();
@@ -78,6 +81,26 @@ impl SnapshotManager {
         tracing::info!(%group, %snapshot, fetched_bytes, "staged segments for a repair");
         let staging_lock = Arc::clone(&staging_lock);
         Ok(Some(Repair { group, snapshot, digest, from, damaged, staging_lock, _pin: pin }))
+    }
+
+    /// Asks until a node has a checkpoint with the entry `at_least`. A request makes it write one. A later repair could not
+    /// use that checkpoint, because this replica may have a newer one by then: a backup or a high load causes many.
+    async fn wait_for_newest(
+        &self,
+        transport: &dyn Network,
+        group: GroupId,
+        at_least: RaftIndex,
+    ) -> Result<FetchSnapshot, ReplicaError> {
+        let mut waited = Duration::ZERO;
+        loop {
+            let offer = self.ask_for_newest(transport, group, at_least).await;
+            let is_hopeless = self.files().is_none() || transport.connected().is_empty();
+            if offer.is_ok() || is_hopeless || waited >= CHECKPOINT_WAIT {
+                return offer;
+            }
+            self.executor.sleep(FETCH_PAUSE).await;
+            waited += FETCH_PAUSE;
+        }
     }
 
     /// Requests the newest manifest from one node after the other, until one is new enough.

@@ -1,22 +1,26 @@
-//! Makes the cut of a backup: a state of each data group, such that each transaction is committed in all or in none.
+//! Makes the cut of a backup: a consistent point of all data groups.
 //!
-//! All groups take one [`CutStep`] after the other. The cut counts only if every hold has lasted from before the first
-//! copy until after the last one, and if no group was created meanwhile: that could have decided a commit.
+//! All groups finish each step before any begins the next:
+//! 1. They hold commits back.
+//! 2. They copy their state. A restore takes the positions of readers from this copy: cursors, offsets and queues.
+//! 3. They copy it again. A restore takes the logs from this copy.
+//! 4. They let commits continue.
 //!
-//! Not here: why that is enough (`tidelog_broker`), and saving the copies.
+//! A reader moves its position only after its results are acknowledged. So the second copies have the results of every
+//! position in the first ones, however late a request arrives. The cut counts only if every hold has lasted from before
+//! the first copy until after the last one. So no transaction commits between its offsets and its records.
+//!
+//! Not here: what a hold does (`tidelog_broker`), and saving the copies.
 
 use tidelog_client::{Client, ClientError, CutStep};
 use tidelog_consensus::apply::TRANSACTIONS_VERSION;
-use tidelog_wire::ids::{GroupId, RaftIndex, Term};
+use tidelog_wire::ids::GroupId;
 use tidelog_wire::protocol::{HOLD_MAX, NodeState};
 use tokio::time::{Duration, Instant, timeout};
 
-use super::{GROUPS_AT_ONCE, PAUSE, stalled};
+use super::{Cut, Entries, GROUPS_AT_ONCE, PAUSE, stalled};
 use crate::concurrently::each;
 use crate::error::{CliError, Result};
-
-/// The last entry in the state of each data group.
-pub(super) type Entries = Vec<(GroupId, Term, RaftIndex)>;
 
 /// Whether every node supports transactions. Until then there are none, and a node may not know cuts.
 pub(super) async fn is_needed(client: &Client) -> Result<bool> {
@@ -49,21 +53,25 @@ pub(super) async fn probe(client: &Client, groups: &[GroupId], limit: Duration) 
     each(groups.iter().copied(), GROUPS_AT_ONCE, probe).await.map(drop)
 }
 
-/// Makes the cut of the backup `token`. After an error, another attempt with a new token may succeed.
-pub(super) async fn make(client: &Client, token: u64, groups: &[GroupId]) -> Result<Entries, String> {
+/// Makes a cut. The token of the ends is that of the backup. After an error, another attempt with new tokens may succeed.
+pub(super) async fn make(
+    client: &Client,
+    tokens: &Cut<u64>,
+    groups: &[GroupId],
+) -> Result<Cut<Entries>, String> {
+    let token = tokens.ends;
     let late = |_| format!("the groups have not answered within {} s", HOLD_MAX.as_secs());
     let noted = async {
         in_all(client, token, groups, CutStep::Hold).await?;
-        in_all(client, token, groups, CutStep::Note).await
+        let positions = in_all(client, tokens.positions, groups, CutStep::Note).await?;
+        let ends = in_all(client, token, groups, CutStep::Note).await?;
+        Ok::<_, String>(Cut { positions, ends })
     };
     // This time begins before every hold. So it also excludes a hold that ended, and that a late request began again.
     let noted = timeout(HOLD_MAX, noted).await.map_err(late).and_then(|noted| noted);
     let released = timeout(HOLD_MAX, in_all(client, token, groups, CutStep::Release)).await;
     let noted = noted?;
     released.map_err(late)??;
-    if client.archive().await.map_err(|error| error.to_string())?.groups != groups {
-        return Err("the cluster has created a group".to_owned());
-    }
     Ok(noted)
 }
 

@@ -1,4 +1,4 @@
-//! The archive of a cluster, as a source: the state in one checkpoint of each group, and the stored logs.
+//! The archive of a cluster, as a source: the state in the checkpoints of its groups, and the stored logs.
 //!
 //! If a checkpoint is lost, an older one of its group takes its place, and the result says so. A newer one would
 //! have cursors and offsets beyond the point of the backup, so its consumers would skip records.
@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_archive::{Archive, Backup, BackupName, StoredCheckpoint, StoredLog};
+use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::archived::ArchivedState;
 use tidelog_engine::replica::EntryId;
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex, Term};
@@ -14,8 +15,8 @@ use super::report::Restored;
 use crate::error::{CliError, Result};
 use crate::times;
 
-/// For each group, the last entry of a checkpoint.
-type Points = BTreeMap<GroupId, (Term, RaftIndex)>;
+/// The last entries of the checkpoints to read. A backup has up to two of a data group: for its readers, and for its logs.
+type Points = BTreeSet<(GroupId, Term, RaftIndex)>;
 
 /// The archive of one cluster.
 pub(super) struct Source {
@@ -62,18 +63,16 @@ impl Source {
 
     async fn read_newest(&mut self, checkpoints: &[StoredCheckpoint], restored: &mut Restored) -> Result<()> {
         let mut points = points_of(checkpoints);
+        points.insert((GroupId::META, Term::default(), RaftIndex::ZERO));
         // The manifest of a backup also proves that a checkpoint has existed.
         for name in self.archive.backups().await? {
             let known = match self.archive.backup(&name).await {
                 Err(error) if error.is_loss() => None,
                 known => known?,
             };
-            for (group, term, index) in known.into_iter().flat_map(|backup| backup.checkpoints) {
-                let point = points.entry(group).or_default();
-                *point = (*point).max((term, index));
-            }
+            points.extend(known.into_iter().flat_map(|backup| backup.checkpoints));
         }
-        points.entry(GroupId::META).or_default();
+        let points = newest(&points, 1);
         self.read(&points, checkpoints, restored).await?;
         self.note_unknown_groups(&points, restored);
         Ok(())
@@ -87,8 +86,7 @@ impl Source {
     ) -> Result<()> {
         let why = match self.archive.backup(name).await {
             Ok(Some(backup)) => {
-                let points =
-                    backup.checkpoints.iter().map(|(group, term, index)| (*group, (*term, *index))).collect();
+                let points = backup.checkpoints.iter().copied().collect();
                 self.backup = Some(backup);
                 return self.read(&points, checkpoints, restored).await;
             }
@@ -98,7 +96,8 @@ impl Source {
         };
         // A backup gets the checkpoint of the meta group right before its manifest.
         let points = points_of(checkpoints.iter().filter(|stored| stored.backup.as_ref() == Some(name)));
-        if !points.contains_key(&GroupId::META) {
+        let points = newest(&points, 2);
+        if !has_group(&points, GroupId::META) {
             return Err(CliError::NoBackup { name: name.to_string() });
         }
         restored.missing.push(format!("the proof that backup {name} is complete: {why}"));
@@ -116,15 +115,15 @@ impl Source {
         Ok(())
     }
 
-    /// Reads the checkpoint of each group at its point, or else the newest one before.
+    /// Reads the checkpoint at each point, or else the newest one before.
     async fn read(
         &mut self,
         points: &Points,
         checkpoints: &[StoredCheckpoint],
         restored: &mut Restored,
     ) -> Result<()> {
-        for (group, point) in points {
-            let up_to = EntryId { term: point.0, index: point.1 };
+        for (group, term, index) in points {
+            let up_to = EntryId { term: *term, index: *index };
             let found = self.archive.checkpoint_up_to(checkpoints, *group, up_to).await?;
             let why =
                 found.loss.map_or("the archive lacks its checkpoint".to_owned(), |loss| loss.to_string());
@@ -132,31 +131,47 @@ impl Source {
             match found.whole {
                 Some((at, bytes)) => {
                     self.state.add(*group, &bytes)?;
-                    if (at.term, at.index) < *point {
+                    if (at.term, at.index) < (*term, *index) {
                         restored.missing.push(format!(
                             "the last changes of {what}, so an older state is restored: {why}"
                         ));
                     }
                 }
-                None => restored.missing.push(format!("{what}: {why}")),
+                None => {
+                    self.state.add_lost(*group);
+                    restored.missing.push(format!("{what}: {why}"));
+                }
             }
         }
+        restored.missing.dedup();
         Ok(())
     }
 
     /// Notes the groups of the catalogue of which the archive has no trace.
     fn note_unknown_groups(&self, points: &Points, restored: &mut Restored) {
-        let groups: BTreeSet<GroupId> =
-            self.state.catalogue.iter().flat_map(|catalogue| catalogue.data_groups()).collect();
-        for group in groups.into_iter().filter(|group| !points.contains_key(group)) {
+        let groups = self.state.catalogue.iter().flat_map(Catalogue::groups_in_use);
+        for group in groups.filter(|group| !has_group(points, *group)) {
             restored.missing.push(format!("{}: the archive has no checkpoint of it", contents_of(group)));
         }
     }
 }
 
-/// The newest of the checkpoints of each group. They are sorted.
 fn points_of<'a>(checkpoints: impl IntoIterator<Item = &'a StoredCheckpoint>) -> Points {
-    checkpoints.into_iter().map(|stored| (stored.group, (stored.term, stored.index))).collect()
+    checkpoints.into_iter().map(|stored| (stored.group, stored.term, stored.index)).collect()
+}
+
+/// The newest `count` points of each group.
+fn newest(points: &Points, count: usize) -> Points {
+    let sorted: Vec<_> = points.iter().copied().collect();
+    sorted
+        .chunk_by(|a, b| a.0 == b.0)
+        .flat_map(|of_group| of_group.iter().rev().take(count))
+        .copied()
+        .collect()
+}
+
+fn has_group(points: &Points, group: GroupId) -> bool {
+    points.iter().any(|(of, ..)| *of == group)
 }
 
 fn contents_of(group: GroupId) -> String {

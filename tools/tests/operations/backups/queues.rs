@@ -3,16 +3,14 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use tidelog_client::{Client, ClientOptions, CutStep, DEAD_LETTER_CHANNEL, Profile, WorkerOptions};
+use tidelog_client::{Client, ClientOptions, DEAD_LETTER_CHANNEL, Profile, WorkerOptions};
 use tidelog_wire::ids::Offset;
-use tidelog_wire::protocol::OffsetSpec;
-use tokio::time::Instant;
 
 use super::{incomplete, objects, records};
 use crate::cluster::Cluster;
 use crate::operations::restored_clients::archived_cluster;
 
-fn client_of(cluster: &Cluster) -> Client {
+pub(super) fn client_of(cluster: &Cluster) -> Client {
     Client::new(Profile::load(&cluster.0).unwrap(), ClientOptions::default()).unwrap()
 }
 
@@ -22,14 +20,14 @@ async fn subscribe(client: &Client, group: &str, channel: &str, start: u64) {
 }
 
 /// The first unfinished offset of a group in the only partition of a channel.
-async fn start(client: &Client, group: &str, channel: &str) -> Option<u64> {
+pub(super) async fn start(client: &Client, group: &str, channel: &str) -> Option<u64> {
     let log = client.log(channel, 0).await.unwrap();
     let queues = client.share_group(group).await.unwrap()?.queues;
     queues.iter().find(|queue| queue.log == log).map(|queue| queue.start.get())
 }
 
 /// Takes and accepts so many records, and returns their offsets.
-async fn accept(client: &Client, group: &str, channel: &str, count: usize) -> Vec<u64> {
+pub(super) async fn accept(client: &Client, group: &str, channel: &str, count: usize) -> Vec<u64> {
     let (worker, mut offsets) =
         (client.worker(channel, WorkerOptions::new(group)).await.unwrap(), Vec::new());
     while offsets.len() < count {
@@ -174,44 +172,4 @@ async fn a_queue_reads_from_the_archive_and_retention_removes_what_all_queues_ha
     for channel in channels {
         assert!(cluster.consume(&[channel, "--until-end"]) == records(10..20), "{channel}");
     }
-}
-
-/// Regression: a backup could copy the dead-letter channel before a letter, and the queue after it had finished the record.
-#[tokio::test]
-async fn a_rejected_record_stays_unfinished_while_a_backup_copies_the_raft_groups() {
-    let (cluster, _store, _) = archived_cluster();
-    let client = client_of(&cluster);
-    cluster.create("jobs", &[]);
-    let worker = client.worker("jobs", WorkerOptions::new("senders")).await.unwrap();
-    let (groups, letters) =
-        (client.archive().await.unwrap().groups, client.log("dlq.senders", 0).await.unwrap());
-    // On a busy machine, a hold may expire too early. Such a round proves nothing.
-    for token in 0..10 {
-        cluster.send("jobs", &records(0..2));
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while start(&client, "senders", "jobs").await != Some(2 * token) {
-            assert!(Instant::now() < deadline, "the earlier records are not finished");
-        }
-        let jobs = worker.take(1).await.unwrap();
-        for group in &groups {
-            client.cut((token, *group), CutStep::Hold).await.unwrap();
-        }
-        worker.reject(&jobs).await.unwrap();
-        while client.offset_at("dlq.senders", letters, OffsetSpec::Latest).await.unwrap().get() <= token {
-            assert!(Instant::now() < deadline, "no letter is written");
-        }
-        worker.accept(&worker.take(1).await.unwrap()).await.unwrap();
-        let (during, mut has_lasted) = (start(&client, "senders", "jobs").await, true);
-        for group in &groups {
-            has_lasted &= client.cut((token, *group), CutStep::Release).await.is_ok();
-        }
-        if has_lasted {
-            assert_eq!(during, Some(2 * token));
-            while start(&client, "senders", "jobs").await != Some(2 * token + 2) {
-                assert!(Instant::now() < deadline, "the record is not finished after the backup");
-            }
-            return;
-        }
-    }
-    panic!("no hold has lasted");
 }
