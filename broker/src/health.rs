@@ -189,9 +189,13 @@ impl Broker {
             tokio::join!(own.held_partitions(&reports), Box::pin(own.stuck_queues(&reports)));
         let is_confirmed = handle.confirmation() != Confirmation::Missing;
         let catalogue = handle.catalogue();
-        let survey = Survey { held, queues, ..Survey::new(&catalogue, (self.node(), time), &reports) };
+        let directories = handle.other_directories();
+        let survey =
+            Survey { held, queues, directories, ..Survey::new(&catalogue, (self.node(), time), &reports) };
         let (mut health, losses) = findings::judge(survey, is_confirmed);
-        if handle.is_empty() {
+        if handle.is_retired() {
+            findings::blame_retired_directory(&mut health);
+        } else if handle.is_empty() || handle.groups().is_empty() {
             findings::blame_empty_directory(&mut health, handle.unknown_because());
         }
         // A loss stays for good, so an outdated catalogue is no reason for one.

@@ -171,6 +171,10 @@ defects! {
     GiveUpWithoutMajority: Quick,
     /// An empty node founds a cluster without the hosts that do not answer.
     FoundWithoutSilentHosts: Quick,
+    /// An empty node replaces its old directory although a group has no majority without that.
+    ReplaceNeededDirectory: Quick,
+    /// The replicas of a retired directory run on, and take records.
+    RunRetiredReplicas: Quick,
 
     /// A producer continues in a log with any batch, also with one that has overtaken its oldest one.
     ResumeWithAnyBatch: Quick,

@@ -60,7 +60,7 @@ pub(crate) fn start(node: &NodeHandle, config: &NodeConfig, backups: Option<mpsc
     scheduler.repeat(pause, UnusedChannels::new(node.clone()));
     scheduler.repeat(pause, CompactionGoals::new(scheduler.clone(), pause));
     scheduler.repeat(pause, Compactor::new(node.clone(), tuning));
-    if !tuning.scrub_interval.is_zero() && !node.needs_rejoin() {
+    if !tuning.scrub_interval.is_zero() && !node.needs_rejoin() && !node.is_retired() {
         node.spawn(RegularScrubs::new(node.clone(), tuning).run());
     }
 }

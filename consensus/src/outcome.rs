@@ -164,15 +164,15 @@ encode_enum! {
         /// The record has another incarnation than the catalogue: the data directory was formatted
         /// again.
         #[error(
-            "node {node} is registered with another data directory (incarnation {known}, found {found}); if that \
-             directory is lost, start the node with --join"
+            "node {node} is registered with another data directory (incarnation {known}, found {found}); if its \
+             volume is not mounted, mount it"
         )]
         13 = OtherIncarnation { node: NodeId, found: Incarnation, known: Incarnation },
         /// The data directory is retired permanently: the node continued with another one, or was
         /// removed.
         #[error(
-            "incarnation {incarnation} of node {node} is retired and cannot rejoin: give the node an empty data \
-             directory and start it with --join"
+            "incarnation {incarnation} of node {node} is retired and cannot rejoin: keep its data directory, \
+             and read the log of that node"
         )]
         14 = IncarnationRetired { node: NodeId, incarnation: Incarnation },
         /// No node with this id has joined.

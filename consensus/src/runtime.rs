@@ -85,6 +85,7 @@ pub use cluster::member_state::{BrokerService, Readiness};
 pub use cluster::membership::directory;
 pub use cluster::meta_requests::ForwardOutcome;
 pub use cluster::registration_step::{NextAction, NotRegistered, RegistrationStep};
+pub use cluster::replacement::OtherDirectory;
 pub use config::{
     Addresses, ArchiveConfig, GivenUp, NodeConfig, NodeTuning, Reformat, ScrubPace, Start, StartError,
     WhenDiskFull,

@@ -267,7 +267,7 @@ pub enum CliError {
     SeveralArchived { channel: String, generations: String },
     #[error(
         "E3279 partition {partition} of channel `{channel}` has records beyond the point to restore; no record was \
-         changed: restore under another name with --as, or delete the channel first"
+         changed: restore under another name with --as"
     )]
     BeyondUntil { channel: String, partition: u32 },
     #[error(
@@ -280,13 +280,14 @@ pub enum CliError {
     )]
     OlderRecords { channel: String, partition: u32, found: Offset, expected: Offset },
     #[error(
-        "E3280 channel `{channel}` exists with {found} partitions, and the source has {expected}: delete the channel, repeat the \
-         command, and keep clients away until it has ended"
+        "E3280 channel `{channel}` exists with {found} partitions, and the source has {expected}: choose another name; or \
+         delete the channel if it has no records, repeat the command, and keep clients away until it has ended"
     )]
     OtherPartitions { channel: String, found: usize, expected: usize },
     #[error(
         "E3420 channel `{channel}` exists without `delivery.delay.enable`, which the source has and only a new channel can \
-         get: delete the channel, repeat the command, and keep clients away until it has ended"
+         get: choose another name; or delete the channel if it has no records, repeat the command, and \
+         keep clients away until it has ended"
     )]
     WithoutDelays { channel: String },
     #[error(

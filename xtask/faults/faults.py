@@ -52,7 +52,12 @@ def heal(cluster):
         nonlocal is_announced
         findings = doctor(cluster)
         is_announced |= any(finding["level"] == "data_lost" for finding in findings)
-        for command in dict.fromkeys(finding["next"]["command"] for finding in steps_of(findings, "run")):
+        pasted = [finding["next"]["command"] for finding in steps_of(findings, "run")]
+        assert not re.search(r"channel (delete|trim)|replace-node.*--force", " ".join(pasted)), f"they give records up: {pasted}"
+        # Only a person gives records up. This one has nothing to save.
+        tasks = " ".join(finding["next"]["task"] for finding in steps_of(findings, "person"))
+        typed = [shlex.split(command)[1:] for command in re.findall(r"Only then [^`]*`([^`]+)`", tasks)]
+        for command in dict.fromkeys(pasted + [shlex.join(cluster.line(*words)) for words in typed]):
             commands.append(command)
             assert len(commands) <= COMMANDS_MAX, f"the commands do not help: {commands}"
             cluster.paste(command)

@@ -3,6 +3,7 @@
 //! | file | findings about |
 //! |---|---|
 //! | `nodes` | members that do not answer, links, clocks, removals |
+//! | `directories` | members that run without their volume, or with a retired one |
 //! | `replicas` | groups without a leader or with too few copies |
 //! | `losses` | damaged ranges, and records that are gone |
 //! | `resources` | disks, certificates, the archive, limits |
@@ -11,8 +12,9 @@
 //! | `zones` | groups that need one zone |
 //!
 //! A cause and its consequence are two findings. Only the cause has a step that acts, and the consequence waits for
-//! it. A step that gives up records says so in its `effect`.
+//! it. No command to paste deletes records. That is a task for a person, and begins with a copy.
 
+mod directories;
 mod draft;
 mod losses;
 mod nodes;
@@ -60,9 +62,20 @@ pub(super) fn judge(survey: Survey<'_>, is_confirmed: bool) -> (Health, Vec<NewL
 pub(super) fn blame_empty_directory(health: &mut Health, waits_for: Option<String>) {
     let summary = format!("node {} has an empty data directory, and belongs to no cluster yet", health.node);
     let risk = "None on this node. It knows nothing about the data of the others.";
-    let next = draft::person("Start the nodes that it waits for, and let all nodes reach each other.");
+    let next = draft::person(
+        "If this node had data, its volume may be missing: mount it, and restart the node. Otherwise start the nodes \
+         that it waits for, and let all nodes reach each other.",
+    );
     let mut found = draft::finding(FindingKind::NoMajority, Level::Unavailable, summary, risk, next);
     (found.nodes, found.evidence) = (vec![health.node], waits_for.into_iter().collect());
+    (health.level, health.findings) = (found.level, vec![found]);
+}
+
+/// Replaces the findings of a node whose data directory is retired, because its catalogue is outdated.
+pub(super) fn blame_retired_directory(health: &mut Health) {
+    let mut found = directories::retired(health.node);
+    found.level = Level::Unavailable;
+    found.evidence.push("this node knows nothing about the cluster any more: ask another one".to_owned());
     (health.level, health.findings) = (found.level, vec![found]);
 }
 

@@ -7,6 +7,7 @@ use tidelog_consensus::apply::catalogue::channel::Channel;
 use tidelog_consensus::apply::catalogue::group_placement::{GroupPlacement, LOST_STATE};
 use tidelog_consensus::apply::catalogue::node_state::NodeState;
 use tidelog_consensus::entry::Want;
+use tidelog_consensus::runtime::OtherDirectory;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{
     Affected, GroupHealth, GroupState, NodeHealth, NodeReport, OpenRecords, Presence, ReplicaReport,
@@ -30,6 +31,8 @@ pub(super) struct Survey<'a> {
     pub(super) held: Vec<OpenRecords>,
     /// The stuck work queues.
     pub(super) queues: NodeQueues,
+    /// The members that run with another data directory than the catalogue lists.
+    pub(super) directories: BTreeMap<NodeId, OtherDirectory>,
 }
 
 impl<'a> Survey<'a> {
@@ -38,8 +41,8 @@ impl<'a> Survey<'a> {
         (node, time): (NodeId, TimestampMs),
         reports: &'a BTreeMap<NodeId, NodeReport>,
     ) -> Self {
-        let (nodes, groups, held, queues) = Default::default();
-        let mut survey = Self { catalogue, node, time, reports, nodes, groups, held, queues };
+        let (nodes, groups, held, queues, directories) = Default::default();
+        let mut survey = Self { catalogue, node, time, reports, nodes, groups, held, queues, directories };
         let members = catalogue.members().filter(|(_, member)| member.state != NodeState::Removed);
         survey.nodes = members
             .map(|(node, member)| {

@@ -184,8 +184,12 @@ fn the_lost_disk_of_an_only_replica_is_a_loss_and_names_its_partitions() {
     assert_eq!(health.loss_budget, budget(None, None));
     assert!(health.has_unavailable());
     assert_eq!(health.findings[0].affected.to_string(), "orders (1)");
-    let NextStep::Run { command, .. } = &health.findings[1].next else { panic!("{health:?}") };
-    assert_eq!(command, "tidelog channel delete --generation 1 orders");
+    // Regression: the step was a command to paste, which deleted the only copy of the intact partitions.
+    let NextStep::Person { task } = &health.findings[1].next else { panic!("{health:?}") };
+    assert!(
+        task.starts_with("Keep") && task.ends_with("`tidelog channel delete --generation 1 orders`."),
+        "{task}"
+    );
 }
 
 #[test]

@@ -142,6 +142,13 @@ pub enum HaltReason {
          replica is halted, and the cluster replaces it from the other replicas"
     )]
     OthersLog { group: GroupId, expected: ReplicaId, found: ReplicaId },
+    /// The cluster has retired the data directory.
+    #[error(
+        "E1127 the cluster has retired this data directory, so this node takes part in nothing; keep the directory, \
+         because it may have records that the cluster lacks: start the node with its newer directory if it has one, \
+         or once with `tidelogd --rejoin`, which keeps the old data in quarantine"
+    )]
+    Retired,
     /// Apply, or another part of the node, cannot continue with this replica.
     #[error("E1229 group {group}: the node halted this replica: {message}")]
     Outside { group: GroupId, remedy: Remedy, message: String },
@@ -184,7 +191,7 @@ impl HaltReason {
             | Self::BadMembers { .. } => true,
             // An unfinished installation is retried. An operator must choose between two committed
             // histories.
-            Self::InstallUnfinished { .. } | Self::CommittedConflict { .. } => false,
+            Self::InstallUnfinished { .. } | Self::CommittedConflict { .. } | Self::Retired => false,
             Self::Outside { remedy, .. } => matches!(remedy, Remedy::Replace),
         }
     }

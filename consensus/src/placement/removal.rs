@@ -24,7 +24,7 @@ pub enum RemovalRefusal {
     /// A channel needs more nodes than would remain.
     #[error(
         "channel `{channel}` was created with {copies} replicas, but only {nodes} nodes would remain: add a node first, or \
-         delete the channels that need so many replicas"
+         copy and then delete the channels that need so many replicas"
     )]
     TooFewNodes { channel: String, copies: u32, nodes: usize },
     /// The members of a group cannot change, because a majority of its voters is unreachable.

@@ -44,9 +44,9 @@ pub enum Step {
     Settled,
 }
 
-/// The next step for the group with this status. A node that `is_cut_off` gets no leadership, because it would give that back.
+/// The next step for the group with this status. A node gets no leadership if it `hands_back` what it gets.
 #[must_use]
-pub fn next_step(catalogue: &Catalogue, status: &GroupStatus, is_cut_off: impl Fn(NodeId) -> bool) -> Step {
+pub fn next_step(catalogue: &Catalogue, status: &GroupStatus, hands_back: impl Fn(NodeId) -> bool) -> Step {
     let group = status.group;
     let Some(placement) = catalogue.group(group) else { return Step::Settled };
     if status.role != Role::Leader || !status.serves {
@@ -59,7 +59,7 @@ pub fn next_step(catalogue: &Catalogue, status: &GroupStatus, is_cut_off: impl F
     if let Some(report) = view.report(group) {
         return if status.members_kept { Step::Report(report) } else { Step::Wait };
     }
-    view.learners().or_else(|| view.voters(is_cut_off)).unwrap_or(Step::Settled)
+    view.learners().or_else(|| view.voters(hands_back)).unwrap_or(Step::Settled)
 }
 
 /// The actual and the intended members.
@@ -130,7 +130,7 @@ impl<'a> View<'a> {
         Some(Step::Change(MemberChange { add: vec![(id, replica.node)], ..MemberChange::default() }))
     }
 
-    fn voters(&self, is_cut_off: impl Fn(NodeId) -> bool) -> Option<Step> {
+    fn voters(&self, hands_back: impl Fn(NodeId) -> bool) -> Option<Step> {
         let members = &self.status.members;
         let promised: Vec<ReplicaId> =
             members.learners.iter().copied().filter(|id| self.wants(*id, Want::Voter)).collect();
@@ -143,7 +143,7 @@ impl<'a> View<'a> {
         }
         let own = self.status.replica;
         let leaves = remove.contains(&own) || demote.contains(&own);
-        if let Some(to) = self.successor(is_cut_off).filter(|_| leaves) {
+        if let Some(to) = self.successor(hands_back).filter(|_| leaves) {
             return Some(Step::HandOver(to));
         }
         let ready: Vec<ReplicaId> = promised.iter().copied().filter(|id| self.is_ready(*id)).collect();
@@ -195,11 +195,11 @@ impl<'a> View<'a> {
     }
 
     /// Another voter that stays and could lead at once.
-    fn successor(&self, is_cut_off: impl Fn(NodeId) -> bool) -> Option<NodeId> {
+    fn successor(&self, hands_back: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let voters = self.status.members.voters.iter().copied();
         let staying = voters.filter(|id| *id != self.status.replica && self.wants(*id, Want::Voter));
         let ready = staying.filter(|id| self.is_ready(*id));
-        ready.filter_map(|id| self.status.members.node_of(id)).find(|node| !is_cut_off(*node))
+        ready.filter_map(|id| self.status.members.node_of(id)).find(|node| !hands_back(*node))
     }
 
     fn keeps_quorum(&self, change: &MemberChange) -> bool {

@@ -5,6 +5,8 @@
 //! |---|---|
 //! | `register`, `registration_step` | joins the cluster and keeps the node registered |
 //! | `founding_rounds` | lets an empty node found a cluster, or finds that it must join one |
+//! | `replacement` | whether a new directory may replace the old one of its node by itself |
+//! | `retirement` | stops a directory that the cluster has retired |
 //! | `membership` | brings replicas and members of groups closer to the catalogue's intent |
 //! | `lost_replicas` | shows what replicas that have lost state still have, and requests their replacement |
 //! | `question` | the format of requests to other nodes |
@@ -33,4 +35,6 @@ pub(super) mod readiness;
 pub(super) mod recent_peers;
 pub(super) mod register;
 pub(super) mod registration_step;
+pub(super) mod replacement;
+pub(super) mod retirement;
 mod time_sync;

@@ -98,7 +98,7 @@ pub enum Start {
     /// `voters` are all nodes of the new cluster. The list must be the same on each of them.
     Bootstrap { voters: Vec<NodeId> },
     /// Format a new directory, and ask the peers to add the node to their cluster. Continue with a
-    /// formatted one.
+    /// formatted one. Only this start replaces an old directory of the node that a group still needs.
     Join,
     /// Give the directory a new incarnation, and ask the peers to add the node again. The state
     /// that is given up moves to quarantine.

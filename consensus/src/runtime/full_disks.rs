@@ -115,10 +115,15 @@ impl FullDisks {
         majority(&members.voters) && majority(&members.outgoing)
     }
 
+    /// Whether a leader on `node` gives its group away. Without a majority with space, that would gain nothing.
+    pub(super) fn must_transfer(&self, node: NodeId, members: &Members) -> bool {
+        self.is_full(node) && self.has_majority(members)
+    }
+
     /// The node that should lead the group instead of this one, because the disk of this one is
     /// full.
     pub(super) fn transfer_target(&self, status: &GroupStatus) -> Option<NodeId> {
-        if !self.is_full(self.here) || !self.has_majority(&status.members) {
+        if !self.must_transfer(self.here, &status.members) {
             return None;
         }
         let mut able = status.peers.iter().filter(|peer| peer.active && peer.caught_up && !peer.learner);

@@ -16,6 +16,7 @@ pub(super) mod removable;
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
 use std::future::Future;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
@@ -42,8 +43,11 @@ use super::threads::combining_queue::NotTaken;
 use super::threads::inbox::Inbox;
 use super::threads::published::Published;
 use super::threads::waiters::{Reply, Reservation, Waiters};
+use crate::apply::catalogue::node_state::NodeState;
 use crate::apply::{Catalogue, LogReaders, versions};
 use crate::core::{GroupStatus, Input, Proposal, ProposeError, Token};
+#[cfg(feature = "defects")]
+use crate::defects::{Defect, plays};
 use crate::entry::{self, Command};
 use crate::metrics::NodeMetrics;
 use crate::outcome::Outcome;
@@ -96,6 +100,8 @@ pub(super) struct Shared {
     /// Whether this node has lost replicas. It then starts no replica before it has a new
     /// incarnation.
     pub(super) lost_state: bool,
+    /// See [`NodeHandle::is_retired`].
+    pub(super) retired: AtomicBool,
     /// Whether the node may have started before its catalogue listed it.
     pub(super) joined: bool,
     pub(super) founding: Founding,
@@ -193,6 +199,10 @@ impl NodeHandle {
         let shared = Arc::clone(&self.shared);
         let begun = shared.clock.now();
         let admitted = match appends_to {
+            Some(_) if self.may_be_retired() => Err(match self.leader(group) {
+                Some(leader) if leader == shared.identity.node => ProposeError::NotReady { group },
+                other => ProposeError::not_leader(group, other),
+            }),
             Some(_) if shared.full_disks.refuses(shared.published.status(group).as_deref()) => {
                 Err(ProposeError::DiskFull { group })
             }
@@ -291,6 +301,9 @@ impl NodeHandle {
         if shared.published.is_stopping() {
             return Err(ProposeError::Stopping);
         }
+        if self.is_retired() {
+            return Err(ProposeError::NoLeader { group });
+        }
         let if_dropped =
             reservation.as_ref().map_or(IfDropped::Forget, |(_, end)| IfDropped::WaitUntil(*end));
         let (token, reply) = shared.waiters.enter(reservation.map(|(reserved, _)| reserved));
@@ -386,6 +399,39 @@ impl NodeHandle {
     /// Whether this node has lost replicas, and starts none before it has a new incarnation.
     pub(crate) fn needs_rejoin(&self) -> bool {
         self.shared.lost_state
+    }
+
+    /// Whether this node has learned that the cluster has retired its data directory. It then acknowledges nothing.
+    #[must_use]
+    pub fn is_retired(&self) -> bool {
+        self.shared.retired.load(Ordering::Acquire)
+    }
+
+    /// Whether the catalogue lists this start of the node.
+    pub(super) fn is_registered(&self, catalogue: &Catalogue) -> bool {
+        let own = self.identity();
+        let known = catalogue.node(own.node).map(|record| (record.incarnation, record.boot_epoch));
+        known == Some((own.incarnation, own.boot_epoch)) && !self.is_retired()
+    }
+
+    /// Whether the catalogue has no other node.
+    pub(super) fn is_alone(&self, catalogue: &Catalogue) -> bool {
+        let here = self.identity().node;
+        catalogue.members().all(|(node, member)| node == here || member.state == NodeState::Removed)
+    }
+
+    /// Whether the other nodes may have retired this directory while its node was down.
+    fn may_be_retired(&self) -> bool {
+        #[cfg(feature = "defects")]
+        if plays(Defect::RunRetiredReplicas) {
+            return false;
+        }
+        // Only a registered node confirms its catalogue.
+        if self.shared.confirmed.at().is_some() {
+            return false;
+        }
+        let catalogue = self.catalogue();
+        !self.is_registered(&catalogue) && !self.is_alone(&catalogue)
     }
 
     /// The last entry of `group` that this node has applied; 0 if the group has no replica here.

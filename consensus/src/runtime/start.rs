@@ -23,7 +23,7 @@ use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::replica::Engine;
 use tidelog_wire::ids::{GroupId, NodeId};
 use tokio::runtime::Handle;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::archive_link::ArchiveLink;
 use super::cluster::cluster_time::ClusterTime;
@@ -33,6 +33,7 @@ use super::cluster::meta_requests::Answers;
 use super::cluster::peers::{FromPeers, ToPeers};
 use super::cluster::recent_peers::RecentPeers;
 use super::cluster::register::Registration;
+use super::cluster::retirement;
 use super::config::{NodeConfig, Start, StartError};
 use super::events::lookout::Lookout;
 use super::events::outbox::Outbox;
@@ -113,6 +114,7 @@ impl Wiring {
 pub(crate) fn start(config: &NodeConfig, archive: Option<ArchiveLink>) -> Result<NodeHandle, StartError> {
     let Recovered { engine, identity, raft_log, votes, found, machines, core, absent, loss, notes, founding } =
         recover(config)?;
+    let retired = retirement::is_noted(&engine)?.into();
     let wiring = Wiring::new(&machines, absent, identity.node, config);
     // The handle shows all replicas from the beginning, including those that did not start.
     wiring.published.publish(core.statuses());
@@ -133,7 +135,6 @@ pub(crate) fn start(config: &NodeConfig, archive: Option<ArchiveLink>) -> Result
     let (reports, reported) = mpsc::channel(REPORTS_MAX);
     let work = Work { engine, raft_log, votes, machines, core };
     let threads = start_threads(config, work, &wiring, reports, &snapshots, transport.clone())?;
-    let record = record(identity, config);
     let shared = Shared {
         identity,
         published: wiring.published,
@@ -152,9 +153,10 @@ pub(crate) fn start(config: &NodeConfig, archive: Option<ArchiveLink>) -> Result
         scan_turn: Arc::clone(&replicas.scan_turn),
         clock: Arc::clone(&config.clock),
         executor: Arc::clone(&config.executor),
-        transport: transport.clone(),
+        transport,
         notes,
         lost_state: loss.is_some(),
+        retired,
         joined: matches!(config.start, Start::ByRule(_) | Start::Join | Start::Rejoin { .. }),
         founding,
         reformat: watch::Sender::new(None),
@@ -167,15 +169,28 @@ pub(crate) fn start(config: &NodeConfig, archive: Option<ArchiveLink>) -> Result
     let node = NodeHandle { shared: Arc::new(shared) };
     node.note_start(&config.addresses.version);
     assert!(this.set(node.downgrade()).is_ok(), "the handle is set only once");
-    let replicas = Arc::new(tokio::sync::Mutex::new(replicas));
-    let registration = Registration { node: node.clone(), replicas: Arc::clone(&replicas), record, loss };
-    let state = State::default();
-    let membership = Membership { node: node.clone(), replicas, transport, reports: reported, state };
-    let tasks = vec![config.executor.start(registration.run()), config.executor.start(membership.run())];
+    let tasks = start_membership(&node, config, replicas, (loss, reported));
     let running = Running { threads, ending: wiring.ending.0, tasks };
     *node.shared.running.lock().unwrap_or_else(PoisonError::into_inner) = Some(running);
     start_tasks(&node, config);
     Ok(node)
+}
+
+/// Starts the tasks that keep the node registered and its replicas as intended.
+fn start_membership(
+    node: &NodeHandle,
+    config: &NodeConfig,
+    replicas: Replicas,
+    (loss, reports): (Option<String>, mpsc::Receiver<MetaCommand>),
+) -> Vec<oneshot::Receiver<()>> {
+    let engine = Arc::clone(&replicas.engine);
+    let replicas = Arc::new(tokio::sync::Mutex::new(replicas));
+    let (record, start) = (record(node.identity(), config), config.start.clone());
+    let registration =
+        Registration { node: node.clone(), replicas: Arc::clone(&replicas), engine, record, loss, start };
+    let (transport, state) = (node.shared.transport.clone(), State::default());
+    let membership = Membership { node: node.clone(), replicas, transport, reports, state };
+    vec![config.executor.start(registration.run()), config.executor.start(membership.run())]
 }
 
 /// Starts the tasks that need only the handle.

@@ -46,9 +46,8 @@ pub enum TransportError {
     StaleBootEpoch { node: NodeId, found: BootEpoch, seen: BootEpoch },
     /// The peer's data directory was formatted again.
     #[error(
-        "E1306 node {node} has incarnation {found}, expected {seen}: its data directory was formatted \
-         again, so its votes and entries are lost; it stays a guest until it has joined: start it with \
-         `tidelogd --join`, or with the old directory"
+        "E1306 node {node} has incarnation {found}, expected {seen}: it runs with another data directory, \
+         and stays a guest until it has joined: check that its volume is mounted, and read its log"
     )]
     IncarnationChanged { node: NodeId, found: Incarnation, seen: Incarnation },
     /// Another incarnation of this node is connected, or was until a moment ago.

@@ -79,7 +79,7 @@ pub enum IdentityError {
     /// Both copies are damaged.
     #[error(
         "E0201 {dir}: both copies of the identity are damaged (a: {a}; b: {b}); the node does not start and nothing \
-         was changed: in a cluster, replace the node; if the node is alone, import its logs into a new one with \
+         was changed: keep it; in a cluster, replace the node; if the node is alone, import its logs into a new one with \
          `tidelog import`"
     )]
     BothBad { dir: PathBuf, a: Box<BadCopy>, b: Box<BadCopy> },
@@ -93,8 +93,8 @@ pub enum IdentityError {
     Disagree { dir: PathBuf, a: Box<Identity>, b: Box<Identity> },
     /// The directory was never formatted.
     #[error(
-        "E0203 {dir}: no identity found, so this is not a formatted data directory: check the path, or start a new node \
-         with `--join`, or the first node of a new cluster with `--bootstrap`"
+        "E0203 {dir}: no identity found, so this is not a formatted data directory: check the path and the mount, or \
+         start a new node with `--join`, or the first node of a new cluster with `--bootstrap`"
     )]
     Missing { dir: PathBuf },
     /// The directory is already formatted.

@@ -55,7 +55,7 @@ pub enum LogError {
     /// A segment belongs to another cluster.
     #[error(
         "E0104 {path}: the file belongs to cluster {found}, this node to cluster {expected}; nothing was changed: \
-         remove the files of the other cluster from this directory, then restart the node"
+         move the files of the other cluster out of this directory, then restart the node"
     )]
     ForeignCluster { path: PathBuf, expected: ClusterId, found: ClusterId },
     /// The log already has a writer.

@@ -76,7 +76,7 @@ pub(super) fn command() -> Command {
         .arg(Arg::new("config").long("config").value_name("FILE").help("Configuration file (TOML); also TIDELOG_CONFIG"))
         .arg(switch("bootstrap", "Format the data directory as a member of a new cluster; has no effect if it is formatted"))
         .arg(
-            switch("join", "Join the cluster of `peers`, with a certificate of its authority; has no effect once the node is a member")
+            switch("join", "Join the cluster of `peers`, with a certificate of its authority; replaces an older data directory of this node even if that has the only copy of records, so use it for one start only")
                 .conflicts_with("bootstrap"),
         )
         .arg(

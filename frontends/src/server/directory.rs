@@ -14,7 +14,8 @@
 //! A "local" configuration has no peers, no certificates and only loopback addresses.
 //!
 //! With a formatted directory, `--bootstrap` and `--join` finish an interrupted start, or simply
-//! resume. Both flags may stay in a script. Use `--rejoin` for one start only.
+//! resume. Use `--join` and `--rejoin` for one start only: with `--join`, a machine that boots without
+//! its volume gives that volume up.
 //!
 //! So a node that lost its directory cannot create a second cluster while another node in `peers` has
 //! data. If an operator bootstraps it again by mistake, its peers do not accept it as a member, and it
@@ -87,6 +88,11 @@ pub(super) fn decide(
     owner: Option<Identity>,
 ) -> Result<Start, ServerError> {
     let settings = &configuration.settings;
+    if mode == StartMode::Join && owner.is_some() {
+        tracing::warn!(
+            "remove --join once this node is a member: a start without its volume would give that volume up"
+        );
+    }
     let wanted = match mode {
         StartMode::Join => Some(Start::Join),
         StartMode::Rejoin => Some(Start::Rejoin { given_up: GivenUp::Everything }),

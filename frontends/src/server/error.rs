@@ -19,7 +19,7 @@ pub(crate) enum ServerError {
     File { path: PathBuf, action: &'static str, source: io::Error },
     #[error(
         "E2210 {path}: the data directory is not formatted, and this node has --resume or no `peers`; if it has data, correct \
-         `data_dir`; otherwise list all nodes in `peers` and start it without a flag, or with --join if the cluster exists"
+         `data_dir`; otherwise list all nodes in `peers` and start it without a flag"
     )]
     NotFormatted { path: PathBuf },
     #[error(

@@ -61,6 +61,7 @@ impl World {
         self.calm = true;
         self.calm_since = self.schedule.now();
         self.end_second_machine()?;
+        self.node_ids().into_iter().for_each(|node| self.mount_right_volume(node));
         self.links.heal();
         self.store.calm_down();
         self.align_clocks();

@@ -149,6 +149,8 @@ pub struct Settings {
     pub operator: Vec<OperatorKind>,
     /// Whether the nodes follow the founding rule, instead of flags that say whether to bootstrap or to join.
     pub founds_by_rule: bool,
+    /// Whether machines boot without their volumes, and with retired ones.
+    pub unmounts: bool,
     /// Whether the run continues for some minutes without faults, so that left-over files must be gone.
     pub lingers: bool,
     /// Duration of the phase with faults.
@@ -377,6 +379,7 @@ impl Settings {
             },
             operator: OperatorKind::ALL.into_iter().filter(|_| chance.permille(operator_share)).collect(),
             founds_by_rule: false,
+            unmounts: false,
             lingers: chance.one_in(20),
             storm_micros: chance.between(5_000_000, 12_000_000),
             little_memory: chance.one_in(4),
@@ -399,6 +402,7 @@ impl Settings {
             .with_reserve()
             .with_write_ahead(Chance::new(seed).fork(33))
             .with_founding()
+            .with_volumes(Chance::new(seed).fork(43))
     }
 
     /// A quarter of the runs has a few transactions beside its other clients.
@@ -445,6 +449,17 @@ impl Settings {
         let fits =
             self.nodes > 1 && matches!(self.focus, None | Some(Focus::SecondMachine | Focus::DisksInTurn));
         Self { founds_by_rule: fits && Chance::new(self.seed).fork(31).one_in(4), ..self }
+    }
+
+    /// In a third of the runs without a focus, machines boot with wrong volumes. That needs a longer run, because no
+    /// directory is replaced within 5 s.
+    fn with_volumes(mut self, mut chance: Chance) -> Self {
+        if self.nodes > 1 && self.focus.is_none() && chance.one_in(3) {
+            self.unmounts = true;
+            self.storm_micros = chance.between(14_000_000, 20_000_000);
+            self.pause_micros *= 2;
+        }
+        self
     }
 
     /// Only nodes whose disks become full have a reserve, because each copy of a disk takes time.

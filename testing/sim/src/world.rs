@@ -30,6 +30,7 @@ use crate::evidence::Served;
 use crate::faults::copies::OldDisk;
 use crate::faults::focus::Focused;
 use crate::faults::operator::{Loss, Survey};
+use crate::faults::volumes::Volumes;
 use crate::faults::{FaultEnd, clock_error};
 use crate::node::{Report, Running, SimNode};
 use crate::oracle::{Oracles, Violation};
@@ -62,6 +63,8 @@ pub(crate) enum Event {
     /// The next trouble of a run with a focus.
     Trouble,
     DamageEntries,
+    /// Machines may boot with a wrong volume, or get the right one back.
+    Volumes,
     /// The next trouble while nodes found their cluster.
     DisturbFounding,
     FaultEnd(FaultEnd),
@@ -138,6 +141,7 @@ pub(crate) struct World {
     pub(crate) transactions_left: Option<Micros>,
     pub(crate) converged: bool,
     pub(crate) focused: Focused,
+    pub(crate) volumes: Volumes,
 }
 
 impl World {
@@ -184,6 +188,7 @@ impl World {
             transactions_left: None,
             converged: false,
             focused: Focused::default(),
+            volumes: Volumes::default(),
             settings,
         };
         world.instruct_checkers();
@@ -223,6 +228,9 @@ impl World {
         if self.settings.founds_by_rule {
             let delay = self.chance.below(400_000);
             self.schedule.after(delay, Event::DisturbFounding);
+        }
+        if self.settings.unmounts {
+            self.schedule.after(1_000_000, Event::Volumes);
         }
         if self.settings.entry_damage_micros > 0 {
             self.schedule.after(self.settings.entry_damage_micros, Event::DamageEntries);
@@ -306,6 +314,7 @@ impl World {
                 self.fault();
                 Ok(())
             }
+            Event::Volumes => self.change_volumes(),
             Event::Trouble => self.trouble(),
             Event::DamageEntries => {
                 self.damage_entries();
@@ -330,7 +339,7 @@ impl World {
         let is_it = |running: &Running| running.process.number == process;
         let node = self.nodes.iter().find(|(_, state)| state.running.as_ref().is_some_and(is_it));
         // The process may have been killed after an earlier report.
-        let Some((node, _)) = node else { return Ok(()) };
+        let Some((node, _)) = node else { return self.hear_wrong_volume(process, report) };
         let node = *node;
         match report {
             Report::Started(handle) => self.started(node, handle),
@@ -436,6 +445,7 @@ impl World {
     /// Ends the process of a node, and crashes its disk.
     pub(crate) fn kill(&mut self, node: NodeId, crash: Crash) {
         self.doomed.remove(&node);
+        self.kill_on_wrong_volume(node, crash);
         self.cover_recovery(node);
         let Some(state) = self.nodes.get_mut(&node) else { return };
         let running = state.running.take();
@@ -469,7 +479,7 @@ impl World {
 
     /// Starts a node, unless it is running.
     pub(crate) fn restart(&mut self, node: NodeId) {
-        let is_taken = self.is_taken(node);
+        let is_taken = self.is_taken(node) || self.start_on_wrong_volume(node);
         let Some(state) = self.nodes.get_mut(&node) else { return };
         if state.running.is_some() || is_taken {
             return;

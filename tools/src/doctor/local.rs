@@ -218,12 +218,12 @@ impl<'a> Plan<'a> {
         }
         let offline = health.findings.iter().filter(|one| one.kind == FindingKind::PartitionsOffline);
         let offline: Vec<String> = offline.map(|one| one.affected.to_string()).collect();
-        let effect = format!(
-            "GIVES UP all records of groups {}, whose only replica was on this node. Offline now: {}. {old}",
+        shell::person(format!(
+            "This node has the only replica of groups {}. Offline now: {}. {old} A replacement GIVES UP all their \
+             records, so make sure that the disk is lost for good. Only then run `{replace} --force`.",
             given_up.join(", "),
             offline.join("; ")
-        );
-        shell::run(format!("{replace} --force"), effect)
+        ))
     }
 
     fn recovery_of_majority(&self) -> NextStep {

@@ -116,13 +116,16 @@ fn check_identity(dir: &Path, start: &Start, has_records: bool, report: &mut Rep
     };
     let found = match &error {
         IdentityError::Missing { .. } if !has_records && start.may_format() => {
-            report.notes.push(format!("{} has no data yet, and the start formats it", dir.display()));
+            report.notes.push(format!(
+                "{} has no data yet, and the start formats it; if it had data, mount its volume first",
+                dir.display()
+            ));
             return None;
         }
         IdentityError::Missing { .. } if !has_records => {
             let next = shell::person(
                 "If the path is wrong or the disk is not mounted, correct that. If the disk is lost, start the node \
-                 with the other nodes in `peers`, or with --join: see docs/operations/replace.md. A new cluster starts \
+                 with the other nodes in `peers`: see docs/operations/replace.md. A new cluster starts \
                  once all nodes in `peers` run.",
             );
             let found = Diagnosis::new(

@@ -163,15 +163,21 @@ pub(crate) async fn restart_node(
 ///
 /// Only a cluster that was never ready may format data directories. If a directory is emptied
 /// later, its node must not return as a voter that has lost its votes. A node that joins asks the
-/// other members.
+/// other members, but without `--join`: it may have got records, and lost its volume since.
 pub(super) fn start_node(layout: &Layout, node: u64, server: &Path) -> Result<()> {
+    start_with(layout, node, server, &[])
+}
+
+/// As [`start_node`], with more `flags`.
+pub(super) fn start_with(layout: &Layout, node: u64, server: &Path, flags: &[&str]) -> Result<()> {
     // A node of a copy would take the place of a node that is down in the original.
     layout.nodes().try_for_each(|node| layout.process(node).check_original())?;
     let mut arguments = vec!["--config", "config.toml"];
+    arguments.extend(flags);
     let peers = layout.peers();
     if layout.is_joining(node) {
         // Its configuration may be older than the current members, so name them here.
-        arguments.extend(["--join", "--peers", &peers]);
+        arguments.extend(["--peers", &peers]);
     } else if !layout.is_formed() {
         arguments.push("--bootstrap");
     } else {

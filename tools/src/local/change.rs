@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use tidelog_wire::ids::NodeId;
 
-use super::bring::start_node;
+use super::bring::{start_node, start_with};
 use super::layout::{Layout, node_config};
 use super::ports::{self, NodeAddresses};
 use super::process::{Ending, NodeProcess};
@@ -83,7 +83,7 @@ pub(crate) async fn end_node(dir: &Path, node: u64) -> Result<()> {
 
 async fn bring(layout: &mut Layout, node: u64, server: &Path, seconds: u64) -> Result<()> {
     if layout.process(node).running()?.is_none() {
-        start_node(layout, node, server)?;
+        start_with(layout, node, server, &["--join"])?;
     }
     ready::wait(layout, &[node], seconds).await?;
     layout.keep_server(server)

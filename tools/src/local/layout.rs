@@ -55,7 +55,7 @@ struct Facts {
     /// Ids of the nodes. An id is never reused.
     nodes: Vec<u64>,
     next_node: u64,
-    /// New nodes that do not have all of their replicas yet. They start with `--join`.
+    /// New nodes that do not have all of their replicas yet. They may start with an empty directory.
     joining: Vec<u64>,
     /// Nodes in `joining` that were members before, with another data directory.
     replacing: Vec<u64>,
@@ -206,8 +206,8 @@ impl Layout {
         self.facts.joining.iter().copied().find(|node| !self.is_replacing(*node))
     }
 
-    /// Records that the node has an empty data directory. Until [`Self::set_joined`] it starts with
-    /// `--join`.
+    /// Records that the node has an empty data directory. Until [`Self::set_joined`] it may start with
+    /// one.
     pub(crate) fn set_replacing(&mut self, node: u64) -> Result<()> {
         for marked in [&mut self.facts.joining, &mut self.facts.replacing] {
             if !marked.contains(&node) {
@@ -238,7 +238,7 @@ impl Layout {
         self.save()
     }
 
-    /// Whether the node starts with `--join`.
+    /// Whether the node may start with an empty directory.
     pub(crate) fn is_joining(&self, node: u64) -> bool {
         self.facts.joining.contains(&node)
     }

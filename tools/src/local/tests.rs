@@ -356,6 +356,17 @@ async fn a_joining_node_gets_the_addresses_of_all_members() {
     assert!(error.contains(&format!("--join --peers {peers}")), "{error}");
 }
 
+/// Regression: after an interrupted `add-node`, every later start of that node had `--join`. Without its volume, it
+/// would have given up all of its replicas.
+#[tokio::test]
+async fn a_restart_never_forces_the_replacement_of_a_directory() {
+    let (dir, ports) = (folder(), Ports::reserve());
+    Layout::make(dir.path(), single_node(&ports)).unwrap().begin_node(NodeId(1)).unwrap();
+    let restart = restart_node(dir.path(), 1, (Ending::Graceful, Until::Ready), FAILING_SERVER.as_ref(), 20);
+    let error = restart.await.unwrap_err().to_string();
+    assert!(error.contains("config.toml --peers") && !error.contains("--join"), "{error}");
+}
+
 /// `replace-node` moved the directory of a node that someone had started by hand, while the node
 /// wrote to it.
 #[tokio::test]

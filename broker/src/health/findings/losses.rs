@@ -15,8 +15,8 @@ use crate::health::survey::Survey;
 
 /// A node that has just started may still write a damaged end again from its raft log.
 const SETTLED_MS: u64 = 10_000;
-const LOST: &str = "Acknowledged records are gone from all nodes, or may be. Only a backup, the archive or their \
-                    producer can bring them back.";
+const LOST: &str = "Acknowledged records are gone from all nodes, or may be. Only a backup, the archive, an old data \
+                    directory or their producer can bring them back.";
 
 /// A loss that the catalogue does not have yet.
 #[derive(Debug, PartialEq, Eq)]
@@ -101,12 +101,12 @@ fn lost_group(survey: &Survey<'_>, group: &GroupHealth) -> (Finding, NewLoss) {
         false => "`tidelog consume --partition P`".to_owned(),
     };
     let generation = survey.catalogue.channel(name).map(|channel| channel.generation).unwrap_or_default();
-    let next = run(
-        format!("tidelog channel delete --generation {generation} {}", last_argument(name)),
-        format!(
-            "Deletes the channel, also its partitions that are intact. Save what you need first: {rescue}."
-        ),
-    );
+    let next = person(format!(
+        "Keep the old data directories, if any is left: `tidelog import NEW --data-dir DIR` copies their records. Save \
+         the rest of the channel: {rescue}. Only then delete it, with its intact partitions: `tidelog channel delete \
+         --generation {generation} {}`.",
+        last_argument(name)
+    ));
     let partitions = counted(affected.partition_count, "partition");
     let text = format!("the disks of all replicas of {partitions} are lost");
     let summary = format!("no replica is left of {partitions}");
@@ -179,24 +179,17 @@ fn lost_ranges(
     let listed: Vec<String> = ranges.iter().map(|range| format!("{}..{}", range.start, range.end)).collect();
     let text =
         format!("no replica can read offsets {} of partition {partition} of {name}", listed.join(", "));
-    let next = if has_archive(survey) {
-        person(format!(
-            "The archive may have these records: `tidelog restore --channel {name} --as NEW`. Afterwards trim the \
-             partition to offset {end}, or delete the channel."
-        ))
-    } else {
-        run(
-            format!(
-                "tidelog channel trim --generation {} --partition {partition} --to {end} {}",
-                log.generation,
-                last_argument(name)
-            ),
-            format!(
-                "Deletes all records of this partition below offset {end}, also the intact ones, so read those first. \
-                 With a copy of the data directory, `tidelog segment repair` loses nothing."
-            ),
-        )
+    let rescue = match has_archive(survey) {
+        true => format!("The archive may have these records: `tidelog restore --channel {name} --as NEW`."),
+        false => "With an intact copy of the segment, `tidelog segment repair` loses nothing.".to_owned(),
     };
+    let next = person(format!(
+        "{rescue} Otherwise copy a data directory, and save the intact records: `tidelog import NEW --data-dir COPY \
+         --generation {generation} --skip-damaged`. Only then delete all records below offset {end}: `tidelog channel \
+         trim --generation {generation} --partition {partition} --to {end} {}`.",
+        last_argument(name),
+        generation = log.generation
+    ));
     let risk = "Consumers stop at these offsets. All other records are served.";
     let summary = format!("reads of partition {partition} of {name} fail at offset {start}");
     let state = Finding {

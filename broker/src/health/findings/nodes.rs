@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::protocol::{Finding, FindingKind, Level, NodeHealth, NodeState, Presence};
 
+use super::directories;
 use super::draft::{LISTED_MAX, duration, finding, named, person, wait};
 use crate::health::survey::Survey;
 
@@ -62,7 +63,8 @@ fn absence(survey: &Survey<'_>, member: &NodeHealth) -> Option<Finding> {
             );
             let task = revoked_certificate(survey, node).unwrap_or_default() + &task;
             let evidence = format!("no connection from {witnesses}");
-            Finding { since, ..draft(FindingKind::NodeDown, summary, evidence, person(task)) }
+            let down = draft(FindingKind::NodeDown, summary, evidence, person(task));
+            Finding { since, ..directories::explain(survey, node).unwrap_or(down) }
         }
     };
     let votes = survey.groups.iter().filter(|group| group.voters.contains(&node));

@@ -144,8 +144,9 @@ fn way_back(survey: &Survey<'_>, groups: &[&GroupHealth]) -> NextStep {
     };
     if lacks_majority(&[Missing::LostState]) {
         person(
-            "Too many voters have lost their state for an election. Keep all data directories, and continue with the \
-             best replica: `tidelog cluster recover`, see docs/operations/lost-quorum.md.",
+            "Too many voters have lost their state for an election. Keep all data directories, also retired ones: they \
+             may have the newest records. Continue with the best replica: `tidelog cluster recover`, \
+             see docs/operations/lost-quorum.md.",
         )
     } else if lacks_majority(&[Missing::LostState, Missing::NoReport, Missing::Halted]) {
         wait("the missing nodes run again. If their disks are lost, see docs/operations/lost-quorum.md")

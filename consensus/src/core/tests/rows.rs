@@ -64,6 +64,7 @@ fn decided_by(name: &str, mut cluster: Cluster) {
         HaltReason::OthersLog { .. } => Verdict::KeepApart,
         other @ (HaltReason::LeaderKnowsMore { .. }
         | HaltReason::CommittedConflict { .. }
+        | HaltReason::Retired
         | HaltReason::BadMembers { .. }
         | HaltReason::Outside { .. }) => panic!("{other}"),
     };

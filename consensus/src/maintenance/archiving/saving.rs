@@ -53,7 +53,7 @@ enum Setback {
     Name { name: String, why: &'static str },
     #[error(
         "E1256 channel `{channel}`, partition {}: the records {}..{} were only in the archive, which has lost them \
-         ({why}): copy the objects back, or accept the loss with `tidelog channel trim`",
+         ({why}): copy the objects back, or save the older records and accept the loss with `tidelog channel trim`",
         log.partition, lost.start, lost.end
     )]
     Lost { channel: String, log: LogId, lost: Range<Offset>, why: String },

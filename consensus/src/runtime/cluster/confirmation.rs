@@ -25,8 +25,6 @@ use tidelog_wire::ids::{GroupId, RaftIndex};
 
 use super::member_state::RECENT;
 use super::question::Question;
-use crate::apply::Catalogue;
-use crate::apply::catalogue::node_state::NodeState;
 use crate::core::{Input, Role};
 use crate::runtime::handle::NodeHandle;
 
@@ -75,6 +73,7 @@ impl NodeHandle {
     #[must_use]
     pub fn confirmation(&self) -> Confirmation {
         match self.confirmation_age() {
+            _ if self.is_retired() => Confirmation::Missing,
             Some(age) if age < RECENT => Confirmation::Recent,
             _ if self.is_only_node() => Confirmation::Recent,
             Some(age) if age < VALID => Confirmation::Overdue,
@@ -119,18 +118,9 @@ impl NodeHandle {
         }
     }
 
-    /// Whether the catalogue lists this start of the node.
-    pub(in crate::runtime) fn is_registered(&self, catalogue: &Catalogue) -> bool {
-        let identity = self.identity();
-        catalogue.node(identity.node).is_some_and(|record| {
-            record.incarnation == identity.incarnation && record.boot_epoch == identity.boot_epoch
-        })
-    }
-
     fn is_only_node(&self) -> bool {
-        let (catalogue, here) = (self.catalogue(), self.identity().node);
-        self.is_registered(&catalogue)
-            && catalogue.members().all(|(node, member)| node == here || member.state == NodeState::Removed)
+        let catalogue = self.catalogue();
+        self.is_registered(&catalogue) && self.is_alone(&catalogue)
     }
 
     /// A read index of the meta group, from the first source that has one. The caller limits the time.

@@ -34,7 +34,7 @@ pub(in crate::runtime) struct Confirmed {
 
 impl Confirmed {
     /// The catalogue has all changes from before this time.
-    pub(super) fn at(&self) -> Option<Duration> {
+    pub(in crate::runtime) fn at(&self) -> Option<Duration> {
         self.at.load(Ordering::Acquire).checked_sub(1).map(Duration::from_micros)
     }
 

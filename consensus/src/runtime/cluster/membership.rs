@@ -142,6 +142,9 @@ impl Membership {
     async fn run_pass(&mut self) {
         let (catalogue, statuses) = (self.node.catalogue(), self.node.group_status());
         self.update_transport(&catalogue);
+        if self.node.is_retired() {
+            return self.node.halt_retired_replicas();
+        }
         self.report_full_disk();
         self.state.lost.publish_remains(&self.node, &self.replicas).await;
         if self.node.needs_rejoin() {
@@ -331,8 +334,8 @@ impl Membership {
             if self.state.settled.get(&group).is_some_and(|then| Arc::ptr_eq(then, status)) {
                 continue;
             }
-            let is_cut_off = |node| self.node.shared.peer_views.serves(node) == Some(false);
-            let step = placement::next_step(catalogue, status, is_cut_off);
+            let step =
+                placement::next_step(catalogue, status, |node| self.node.would_hand_back(node, status));
             let is_due = !matches!(step, Step::Wait | Step::Settled) && self.take_step(status, &step);
             match step {
                 Step::Change(change) if is_due => self.change_members(status, change),

@@ -28,7 +28,7 @@ use crate::apply::versions::refuse_new;
 use crate::core::ProposeError;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
-use crate::entry::{Command, MetaCommand, NodeRecord, Proposer};
+use crate::entry::{Command, MetaCommand, NodeRecord, Opaque, Proposer};
 use crate::outcome::{Outcome, Refusal};
 use crate::placement::{may_start, reports};
 use crate::runtime::handle::{NodeHandle, WeakHandle};
@@ -267,6 +267,13 @@ impl AskSource for Answers {
                 Question::MyReplicas => return Ok(reports(peer.hello.node, &node.group_status()).to_bytes()),
                 Question::Time => return Ok(node.clock().wall().to_bytes()),
                 Question::Standing(confirms) => return Ok(standing(&node, confirms)),
+                Question::Predecessor => return Ok(or_empty(node.predecessor_of(peer.hello).await)),
+                Question::Content(groups) => {
+                    return Ok(Opaque(node.catalogue().content_of(&groups).into()).to_bytes());
+                }
+                Question::IsRetired => {
+                    return Ok(node.catalogue().is_retired(peer.hello.incarnation).to_bytes());
+                }
                 Question::Runs((group, replica)) => {
                     let status = node.status(group);
                     let runs = status.is_some_and(|found| found.replica == replica && found.halted.is_none());
@@ -281,13 +288,7 @@ impl AskSource for Answers {
                 {
                     return Ok(Bytes::new());
                 }
-                Question::CatalogueIndex => {
-                    return Ok(node
-                        .own_catalogue_index()
-                        .await
-                        .map(|index| index.to_bytes())
-                        .unwrap_or_default());
-                }
+                Question::CatalogueIndex => return Ok(or_empty(node.own_catalogue_index().await)),
                 Question::View(groups) => return Ok(node.view_for(peer.hello.node, groups).to_bytes()),
                 Question::Broker(request) => return Ok(node.answer_broker(request.0).await),
                 Question::Relay(command) => {
@@ -322,8 +323,12 @@ impl AskSource for Answers {
 
 /// The answer to [`Question::Standing`].
 fn standing(node: &NodeHandle, confirms: bool) -> Bytes {
-    let standing = node.shared.founding.answer(node.identity().incarnation, confirms);
-    standing.map(|standing| standing.to_bytes()).unwrap_or_default()
+    or_empty(node.shared.founding.answer(node.identity().incarnation, confirms))
+}
+
+/// An empty answer says that this node does not know.
+fn or_empty(answer: Option<impl Field>) -> Bytes {
+    answer.map(|known| known.to_bytes()).unwrap_or_default()
 }
 
 /// Checks that the sender may send this command, according to the table of commands.

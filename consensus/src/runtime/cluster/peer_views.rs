@@ -83,6 +83,13 @@ impl NodeHandle {
             .find(|node| shared.peer_views.serves(*node) == Some(true) && !shared.full_disks.is_full(*node))
     }
 
+    /// Whether `node` would give the leadership of the group away again: it is cut off, or its disk is full while a
+    /// majority has space.
+    pub(super) fn would_hand_back(&self, node: NodeId, status: &GroupStatus) -> bool {
+        self.shared.peer_views.serves(node) == Some(false)
+            || self.shared.full_disks.must_transfer(node, &status.members)
+    }
+
     /// This node and the connected members, without those that are cut off.
     fn serving_neighbours(&self) -> BTreeSet<NodeId> {
         let mut serving = self.connected_peers();

@@ -68,6 +68,12 @@ encode_enum! {
         8 = Broker(request: Opaque),
         /// Is your data directory empty? The answer is a `Standing`, or empty if the node cannot say yet.
         9 = Standing(confirms: bool),
+        /// Which replicas would my join give up? The answer is a `Predecessor`, or empty without a catalogue.
+        12 = Predecessor,
+        /// What do these groups store? The answer is a text for people.
+        13 = Content(groups: BTreeSet<GroupId> as set LISTED_MAX),
+        /// Does your catalogue have my data directory as retired?
+        14 = IsRetired,
     }
 }
 

@@ -14,22 +14,24 @@
 //!    raft log waits until each of its groups has a majority without it.
 //!
 //! An empty node that follows the founding rule first asks whether there is a cluster
-//! (`super::founding_rounds`).
+//! (`super::founding_rounds`). No join gives up a directory that a group needs, unless an operator has asked for
+//! it (`super::replacement`). The task ends if this directory is retired (`super::retirement`).
 //!
 //! Not here: the effect of a registration on the catalogue (`crate::apply`).
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_engine::replica::Engine;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 use tokio::sync::Mutex;
 
 use super::founding_rounds::{self, Next};
 use super::meta_requests::{ForwardOutcome, ask_leader};
 use super::registration_step::{NextAction, NotRegistered, RegistrationStep};
-use crate::entry::NodeRecord;
+use crate::entry::{MetaCommand, NodeRecord};
 use crate::outcome::{Outcome, Refusal};
-use crate::runtime::config::{GivenUp, Reformat};
+use crate::runtime::config::{GivenUp, Reformat, Start};
 use crate::runtime::founding::Waiting;
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::replicas::Replicas;
@@ -38,6 +40,8 @@ use crate::runtime::replicas::Replicas;
 const IDLE: Duration = Duration::from_secs(1);
 /// First and longest pause after an attempt.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+/// Pause after the disk has refused to note a retirement.
+const NOTE_AGAIN: Duration = Duration::from_secs(10);
 /// Longest pause of an empty node. The founding takes two of them.
 const EMPTY_PAUSE: Duration = Duration::from_millis(400);
 
@@ -45,62 +49,68 @@ const EMPTY_PAUSE: Duration = Duration::from_millis(400);
 pub(in crate::runtime) struct Registration {
     pub(in crate::runtime) node: NodeHandle,
     pub(in crate::runtime) replicas: Arc<Mutex<Replicas>>,
+    pub(in crate::runtime) engine: Arc<Engine>,
     pub(in crate::runtime) record: NodeRecord,
     /// Why the directory needs a new incarnation, if it has lost replicas. It gets one only after
     /// others have answered that they can replace them.
     pub(in crate::runtime) loss: Option<String>,
+    pub(in crate::runtime) start: Start,
 }
 
 impl Registration {
-    /// Runs until the node stops or needs a new incarnation.
+    /// Runs until the node stops, needs a new incarnation, or is retired.
     pub(in crate::runtime) async fn run(self) {
-        let mut catalogue = self.node.watch_catalogue();
         let mut stopping = self.node.watch_stopping();
-        let mut told = String::new();
-        let mut pause = PAUSE.0;
-        loop {
+        tokio::select! {
+            biased;
+            _ = stopping.wait_for(|stopping| *stopping) => {}
+            () = Box::pin(self.keep_registered()) => {}
+        }
+    }
+
+    async fn keep_registered(&self) {
+        let mut catalogue = self.node.watch_catalogue();
+        let (mut told, mut pause) = (String::new(), PAUSE.0);
+        while self.node.reformat().is_none() {
+            if self.node.is_retired() || self.node.hears_of_retirement().await {
+                return self.retire().await;
+            }
             // The next round sees all changes from here on.
             catalogue.mark_unchanged();
-            let step = self.next_step().await;
+            let Some(step) = self.next_step().await else {
+                // The sender exists as long as the node.
+                drop(self.node.shared.executor.timeout(IDLE, catalogue.changed()).await);
+                pause = PAUSE.0;
+                continue;
+            };
             let longest = if self.node.is_empty() { EMPTY_PAUSE } else { PAUSE.1 };
-            let round = async {
-                let Some(step) = step else {
-                    tokio::select! {
-                        biased;
-                        // The sender exists as long as the node, so this never fails while the node
-                        // runs.
-                        changed = catalogue.changed() => if changed.is_err() {
-                            std::future::pending::<()>().await;
-                        },
-                        () = self.node.shared.executor.sleep(IDLE) => {}
-                    }
-                    return None;
-                };
-                let asked = self.node.leader(GroupId::META);
-                let outcome = self.attempt(step).await;
-                let reason = outcome.as_ref().err().map(ToString::to_string);
-                self.node.shared.published.unknown.send_replace(reason.clone());
-                // Only after the longest pause, because no node leads right after a start.
-                if let Some(reason) = reason.filter(|reason| *reason != told && pause == longest) {
-                    tracing::warn!("this node is not registered in the catalogue yet: {reason}; retrying");
-                    told = reason;
-                }
-                // After a success, this node has yet to receive and apply the entry.
-                self.pause(pause, asked).await;
-                Some(outcome.is_ok())
-            };
-            let entered = tokio::select! {
-                biased;
-                _ = stopping.wait_for(|stopping| *stopping) => return,
-                entered = round => entered,
-            };
-            pause = match entered {
-                Some(false) => pause.saturating_mul(2).min(longest),
-                Some(true) | None => PAUSE.0,
-            };
-            if self.node.reformat().is_some() {
-                return;
+            let asked = self.node.leader(GroupId::META);
+            let outcome = self.attempt(step).await;
+            if outcome == Err(NotRegistered::Retired) {
+                return self.retire().await;
             }
+            let reason = outcome.as_ref().err().map(ToString::to_string);
+            self.node.shared.published.unknown.send_replace(reason.clone());
+            // Only after the longest pause, because no node leads right after a start.
+            if let Some(reason) = reason.filter(|reason| *reason != told && pause == longest) {
+                tracing::warn!("this node is not registered in the catalogue yet: {reason}; retrying");
+                told = reason;
+            }
+            // After a success, this node has yet to receive and apply the entry.
+            self.pause(pause, asked).await;
+            pause = if outcome.is_ok() { PAUSE.0 } else { pause.saturating_mul(2).min(longest) };
+        }
+    }
+
+    /// Stops the replicas and says why. Returns once the disk has the retirement.
+    async fn retire(&self) {
+        tracing::error!("{}", NotRegistered::Retired);
+        loop {
+            let noted = self.node.retire(Arc::clone(&self.engine)).await;
+            self.node.shared.published.unknown.send_replace(Some(NotRegistered::Retired.to_string()));
+            let Err(error) = noted else { return };
+            tracing::warn!("cannot note in the data directory that it is retired: {error}; retrying");
+            self.node.shared.executor.sleep(NOTE_AGAIN).await;
         }
     }
 
@@ -138,20 +148,17 @@ impl Registration {
     /// Sends the request of `step` to the leader of the meta group, and acts on the answer.
     async fn request(&self, step: RegistrationStep, next: Next) -> Result<(), NotRegistered> {
         let command = step.command(&self.record, &self.node.catalogue());
-        let asked = ask_leader(&self.node, command).await;
+        let asked = self.send(command).await;
         if let Next::Join { round, .. } = next {
-            let is_taken = matches!(asked, ForwardOutcome::Refused { .. });
+            let is_taken = matches!(asked, Ok(ForwardOutcome::Refused { .. }));
             founding_rounds::count_refusal(&self.node, &self.replicas, round, is_taken).await?;
         }
+        let asked = asked?;
         // Otherwise the cluster has given up the replicas of this directory already.
         let still_counts = !matches!(
             asked,
             ForwardOutcome::Applied {
-                outcome: Outcome::Refused(
-                    Refusal::StaleNode { .. }
-                        | Refusal::OtherIncarnation { .. }
-                        | Refusal::IncarnationRetired { .. }
-                ),
+                outcome: Outcome::Refused(Refusal::StaleNode { .. } | Refusal::OtherIncarnation { .. }),
                 ..
             }
         );
@@ -167,6 +174,14 @@ impl Registration {
             }
             NextAction::NotYet(reason) => Err(reason),
         }
+    }
+
+    /// Sends `command` to the leader, unless it would retire a directory that a group needs.
+    async fn send(&self, command: MetaCommand) -> Result<ForwardOutcome, NotRegistered> {
+        if matches!(command, MetaCommand::JoinNode(_)) && self.start != Start::Join {
+            self.node.check_replacement().await?;
+        }
+        Ok(ask_leader(&self.node, command).await)
     }
 
     /// Checks that each data group of this node has a majority without it. A new incarnation gives up all

@@ -21,7 +21,7 @@ use tidelog_wire::ids::{GroupId, ReplicaId};
 use super::meta_requests::ForwardOutcome;
 use crate::apply::Catalogue;
 use crate::apply::catalogue::group_placement::UNBOUND;
-use crate::core::GroupStatus;
+use crate::core::{GroupStatus, HaltReason};
 use crate::entry::{MetaCommand, NodeRecord};
 use crate::outcome::{Outcome, Refusal};
 use crate::runtime::founding::Waiting;
@@ -67,11 +67,22 @@ pub enum NotRegistered {
     #[error("E1129 the cluster does not register this node yet: {reason}")]
     Refused { reason: String },
     /// The cluster has retired this data directory.
+    #[error("{}", HaltReason::Retired)]
+    Retired,
+    /// A group needs the old directory of this node.
     #[error(
-        "E1127 {reason}: the cluster has retired this data directory: stop the node, or start it once with \
-         `tidelogd --rejoin`, which moves the old data to quarantine and joins as a new node"
+        "E1164 a volume may be missing: the cluster knows this node with another data directory, and some raft \
+         groups have no majority without it; a replacement may lose {content}: mount the volume and restart this \
+         node, and start all other nodes; only if the volume is lost for good, start once with `tidelogd --join`"
     )]
-    Retired { reason: String },
+    VolumeMissing { content: String },
+    /// No member says whether this node has an old directory.
+    #[error(
+        "E1174 no member has said whether the cluster needs an older data directory of this node: if a volume is \
+         missing, mount it and restart this node; otherwise start the other nodes, at least one of them with a \
+         release after 0.1"
+    )]
+    Unchecked,
     /// The zone of the node is not declared. The text has the code and the next step.
     #[error("{reason}")]
     UndeclaredZone { reason: String },
@@ -151,6 +162,7 @@ impl RegistrationStep {
             ForwardOutcome::Applied { replica, .. } => (None, replica),
         };
         match (self, refusal, replica) {
+            (_, Some(Refusal::IncarnationRetired { .. }), _) => NextAction::NotYet(NotRegistered::Retired),
             (Self::BeginAnew(why), _, _) => NextAction::Reformat(why),
             (Self::ReplaceReplica(lost), _, Some(successor)) if successor > lost => {
                 NextAction::BeginMeta(successor)
@@ -169,9 +181,6 @@ impl RegistrationStep {
             ) => NextAction::Reformat(format!(
                 "E1126 the data directory does not match the node's registration in the cluster: {why}"
             )),
-            (Self::Join | Self::Register, Some(why @ Refusal::IncarnationRetired { .. }), _) => {
-                NextAction::NotYet(NotRegistered::Retired { reason: why.to_string() })
-            }
             (_, Some(why @ Refusal::UndeclaredZone { .. }), _) => {
                 NextAction::NotYet(NotRegistered::UndeclaredZone { reason: why.to_string() })
             }
@@ -199,7 +208,6 @@ mod tests {
     use tidelog_wire::ids::{BootEpoch, Incarnation, NodeId, RaftIndex};
 
     use super::*;
-    use crate::core::HaltReason;
 
     const NODE: NodeId = NodeId(1);
 
@@ -242,7 +250,7 @@ mod tests {
         );
         // An operator must decide whether a retired directory joins again.
         let retired = refused(Refusal::IncarnationRetired { node: NODE, incarnation: Incarnation(5) });
-        assert!(matches!(step.next_action(retired), NextAction::NotYet(NotRegistered::Retired { .. })));
+        assert!(matches!(step.next_action(retired), NextAction::NotYet(NotRegistered::Retired)));
     }
 
     /// A directory that has lost replicas keeps its data until the other nodes can replace them.

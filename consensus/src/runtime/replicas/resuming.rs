@@ -101,6 +101,7 @@ fn is_transient(reason: &HaltReason) -> bool {
         | HaltReason::LeaderKnowsMore { .. }
         | HaltReason::LogUnreadable { .. }
         | HaltReason::OthersLog { .. }
+        | HaltReason::Retired
         | HaltReason::BadMembers { .. } => false,
     }
 }

@@ -18,7 +18,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tidelog_engine::directory::identity::{Identity, IdentityError};
-use tidelog_engine::directory::{NewIdentity, OpenError, Options, raft_volume};
+use tidelog_engine::directory::{NewIdentity, OpenError, Options, quarantine, raft_volume};
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::{Storage, parent};
 use tidelog_wire::ids::{GroupId, Incarnation};
@@ -97,7 +97,12 @@ fn renew(
         GivenUp::Everything => &[raft_volume::LOG, "votes", "checkpoints", "logs"],
     };
     let incarnation = config.incarnation;
-    let engine = Engine::open(config.storage.clone(), &config.data_dir, engine_options(config))?;
+    let mut options = engine_options(config);
+    if given_up == GivenUp::Everything {
+        // Nobody has checked that the cluster has these records.
+        options.quarantine = quarantine::Limits::PERMANENT;
+    }
+    let engine = Engine::open(config.storage.clone(), &config.data_dir, options)?;
     let why =
         format!("incarnation {before} of this directory was retired; the node joins again as {incarnation}");
     for name in names {

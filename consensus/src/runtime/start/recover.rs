@@ -18,7 +18,8 @@
 //!   (`crate::runtime::cluster::registration_step`). A single node stays readable up to its
 //!   checkpoints.
 //!
-//! There are two special cases:
+//! There are three special cases:
+//! - The directory has noted that it is retired. None of its replicas starts.
 //! - The catalogue lists another incarnation than that of the directory: the node has joined again.
 //!   Nothing of the older incarnation is started or served. Snapshots can reuse its files.
 //! - The directory was started before, and has not even the meta group any more. It gets a new
@@ -47,6 +48,7 @@ use crate::defects::{Defect, plays};
 use crate::raft_log::GroupLog;
 use crate::raft_log::{GroupWrite, RaftLog, store_batches};
 use crate::recover::only_voter;
+use crate::runtime::cluster::retirement;
 use crate::runtime::config::{NodeConfig, Start, StartError};
 use crate::runtime::founding::{self, Founding, Stage};
 use crate::runtime::replicas::beginning::{Beginning, Held};
@@ -133,10 +135,15 @@ pub(super) fn recover(config: &NodeConfig) -> Result<Recovered, StartError> {
         let others = std::mem::take(&mut starts).into_iter();
         absent.extend(others.map(|start| lost_status(start.group, start.replica, why.clone())));
     }
+    if retirement::is_noted(&engine)? {
+        let all = std::mem::take(&mut starts).into_iter();
+        absent.extend(all.map(|start| GroupStatus::halted(start.group, start.replica, HaltReason::Retired)));
+    }
     notes.extend(engine.report().notes());
     engine.keep_report();
     config.metrics.set_recovered(engine.recovery_counts());
     notes.extend(absent.iter().filter_map(|status| Some(status.halted.as_ref()?.to_string())));
+    notes.dedup();
     // The logs of a replica without its checkpoint may be all that is left of it. No checkpoint names
     // them, so the engine would delete them.
     let lacks_checkpoint = starts.iter().any(ReplicaStart::lacks_checkpoint);

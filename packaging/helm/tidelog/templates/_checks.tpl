@@ -12,7 +12,7 @@
 {{- end }}
 {{- range .Values.removedNodes }}
 {{- if lt (int .) $after }}
-{{- $step := "lower `replicas`; or delete its PersistentVolumeClaim, and take it out of `removedNodes`" }}
+{{- $step := "lower `replicas`; or, if `tidelog cluster remove-node` has finished, delete its PersistentVolumeClaim, and take it out of `removedNodes`" }}
 {{- fail (printf "node %d is in `removedNodes`, but `replicas` is %d and runs it: %s" (int .) $after $step) }}
 {{- end }}
 {{- end }}

@@ -334,7 +334,8 @@ impl World {
             let is_refused = state.refuses || state.is_full && seen.contains("E1263");
             is_unknown || state.forgot.contains(&(group, replica)) || is_refused && !why.lost_state()
         });
-        if expected || self.death_in_operation(node).is_some() {
+        let is_retired = *why == HaltReason::Retired && self.may_be_retired(node);
+        if expected || is_retired || self.death_in_operation(node).is_some() {
             return Ok(());
         }
         Err(Violation::of("no replica loses durable state", seen))
@@ -417,6 +418,7 @@ impl World {
                 self.record_compaction(command.as_ref(), outcome)?;
                 if let Some(command) = command.as_ref().filter(|_| is_first) {
                     self.record_removals(command, outcome)?;
+                    self.follow_directories(command, outcome);
                     self.record_transactions(group, command, outcome)?;
                     self.record_queues(committed, command, outcome)?;
                 }

@@ -10,6 +10,7 @@ pub(crate) mod operator;
 mod second_machine;
 mod single_node;
 mod together;
+pub(crate) mod volumes;
 pub(crate) mod zones;
 
 use std::sync::Arc;

@@ -45,7 +45,7 @@ const READY_MICROS: u64 = 50_000;
 /// The operator ignores answers after this time.
 const ANSWER_MICROS: u64 = 3_000_000;
 /// Code of the error with which a node says that the cluster has retired its data directory.
-const RETIRED: &str = "E1127";
+pub(super) const RETIRED: &str = "E1127";
 
 /// What happens as soon as all nodes are ready.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -319,7 +319,7 @@ impl World {
     }
 
     /// All replicas of a node have lost their state, or have given it up.
-    fn lost(&mut self, node: NodeId) {
+    pub(super) fn lost(&mut self, node: NodeId) {
         self.oracles.raft_logs.lost(node);
         self.oracles.amnesia.lost(node);
     }
@@ -469,7 +469,9 @@ impl World {
             self.cut_all_power();
         }
         self.coverage.note(Seen::Wiped);
+        let old = self.handle(node).map(|handle| handle.identity().incarnation);
         self.kill(node, Crash::LoseUnsynced);
+        self.shelve(node, old);
         self.lost(node);
         self.join_with_new_disk(node);
     }

@@ -16,6 +16,7 @@ mod isolation;
 mod lost_replicas;
 mod retention;
 mod stopping_disks;
+mod volumes;
 mod write_once;
 
 use std::collections::BTreeMap;
@@ -65,13 +66,17 @@ struct Cluster {
 
 impl Cluster {
     fn new(seed: u64) -> Self {
+        Self::of_size(seed, NODES)
+    }
+
+    fn of_size(seed: u64, size: u64) -> Self {
         let mut chance = Chance::new(seed);
         let mut settings = Settings::of(seed);
         (settings.little_memory, settings.data_groups, settings.disk_micros) = (false, 1, 500);
         (settings.network.loss_permille, settings.network.repeat_permille) = (0, 0);
         let processes = Processes::new(chance.fork(1), settings.disk_micros);
         let links = Links::new(chance.fork(2), settings.network);
-        let voters: Vec<NodeId> = (0..NODES).map(NodeId).collect();
+        let voters: Vec<NodeId> = (0..size).map(NodeId).collect();
         let node = |id: &NodeId| {
             SimNode::new(*id, SimDisk::new(chance.draw()), Start::Bootstrap { voters: voters.clone() })
         };
@@ -168,7 +173,7 @@ impl Cluster {
                 }
             }
         }
-        (0..NODES).for_each(|number| self.kill(number));
+        (0..).take(self.nodes.len()).for_each(|number| self.kill(number));
     }
 }
 

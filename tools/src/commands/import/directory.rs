@@ -165,7 +165,9 @@ async fn copy_log(
     let (begin, resumed_at) = (History { end: offset, chain }, target.end().await?);
     let other = |why: String| CliError::SourceMismatch { log: target.log, offset: resumed_at, why };
     if resumed_at < offset {
-        let why = format!("the source begins at {offset}: delete the channel, the import creates it");
+        let why = format!(
+            "the source begins at {offset}: delete the channel if it is empty, the import creates it"
+        );
         return Err(other(why));
     }
     let (mut last, mut contents) = (begin, Contents::default());

@@ -1,0 +1,57 @@
+//! Findings about members that run with another data directory than the catalogue lists.
+//!
+//! Such a member is down for the cluster, but a start does not help it, and a replacement may lose records.
+
+use std::collections::BTreeSet;
+
+use tidelog_consensus::runtime::OtherDirectory;
+use tidelog_wire::ids::{GroupId, NodeId};
+use tidelog_wire::protocol::{Finding, FindingKind, Level};
+
+use super::draft::{finding, named, person, wait};
+use crate::health::survey::Survey;
+
+/// Why `node` is down, if its directory is the reason.
+pub(super) fn explain(survey: &Survey<'_>, node: NodeId) -> Option<Finding> {
+    Some(match survey.directories.get(&node)? {
+        OtherDirectory::New => without_volume(survey, node),
+        OtherDirectory::Retired => retired(node),
+    })
+}
+
+fn without_volume(survey: &Survey<'_>, node: NodeId) -> Finding {
+    let has_leader = |group| survey.replicas(group).any(|(_, replica)| !replica.voters.is_empty());
+    let groups = survey.catalogue.replicas_at_stake(node).into_keys();
+    let needed: BTreeSet<GroupId> = groups.filter(|group| !has_leader(*group)).collect();
+    let (risk, next) = if needed.is_empty() {
+        let risk = "No record is lost. Each of its raft groups has a majority without it.".to_owned();
+        (risk, wait("it has replaced its old directory. If that takes more than a minute, read its log"))
+    } else {
+        let task = format!(
+            "Mount the volume of node {node} and restart it, and start all other nodes. Only if the volume is lost \
+             for good, see docs/errors/E1164.md."
+        );
+        let content = survey.catalogue.content_of(&needed);
+        (format!("Waiting loses nothing. A replacement may lose {content}."), person(task))
+    };
+    let summary = format!("node {node} runs without its data directory: a volume may be missing");
+    Finding {
+        nodes: vec![node],
+        evidence: vec![format!("its old directory is needed by {}", named("raft group", &needed))],
+        ..finding(FindingKind::NodeDown, Level::Degraded, summary, &risk, next)
+    }
+}
+
+pub(super) fn retired(node: NodeId) -> Finding {
+    let summary = format!("node {node} runs with a data directory that the cluster has retired");
+    let risk = "The node acknowledges nothing. Its directory may have records that the cluster lacks.";
+    let next = person(format!(
+        "Keep this directory. Start node {node} with its newer one, or once with `tidelogd --rejoin`: see \
+         docs/errors/E1127.md."
+    ));
+    Finding {
+        nodes: vec![node],
+        evidence: vec!["another directory has replaced this one, or the node was removed".to_owned()],
+        ..finding(FindingKind::NodeDown, Level::Degraded, summary, risk, next)
+    }
+}

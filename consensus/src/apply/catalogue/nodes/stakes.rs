@@ -1,0 +1,68 @@
+//! What the cluster gives up with the data directory of a node. Apply does not use this.
+//!
+//! Not here: whether a group can do without a replica. Only its leader knows that (`crate::runtime`).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_wire::ids::{GroupId, LogId, NodeId, ReplicaId};
+
+use crate::apply::Catalogue;
+use crate::apply::catalogue::channel::Channel;
+use crate::apply::catalogue::group_placement::GroupPlacement;
+use crate::apply::catalogue::node_state::NodeState;
+
+impl Catalogue {
+    /// The replicas in the listed directory of `node` that their groups may need; the oldest one of each group.
+    ///
+    /// Two kinds of groups need none: one that stores nothing and has no member elsewhere, and a lost one that never
+    /// had this replica as a member.
+    #[must_use]
+    pub fn replicas_at_stake(&self, node: NodeId) -> BTreeMap<GroupId, ReplicaId> {
+        let mut found = BTreeMap::new();
+        if self.node_state(node) == Some(NodeState::Removed) {
+            return found;
+        }
+        let with_logs: BTreeSet<GroupId> = self.live_logs().map(|(_, group)| group).collect();
+        for (group, placement) in self.groups() {
+            let left = || placement.replicas.iter().filter(|(_, one)| !self.is_retired(one.incarnation));
+            let Some((own, _)) = left().find(|(_, one)| one.node == node) else { continue };
+            let has_content = group == GroupId::META
+                || with_logs.contains(&group)
+                || self.claims_of(group).next().is_some();
+            let matters = match self.is_group_lost(group) {
+                true => has_content && is_member(placement, *own),
+                false => has_content || left().any(|(id, one)| one.node != node && is_member(placement, *id)),
+            };
+            if matters {
+                found.insert(group, *own);
+            }
+        }
+        found
+    }
+
+    /// Names what these groups store, such as `records of orders (0, 2)`. The text is short, also for
+    /// thousands of partitions.
+    #[must_use]
+    pub fn content_of(&self, groups: &BTreeSet<GroupId>) -> String {
+        let logs = self.live_logs().filter(|(_, group)| groups.contains(group));
+        let affected = self.affected(logs.map(|(log, _)| log));
+        let has_claims = groups.iter().any(|group| self.claims_of(*group).next().is_some());
+        let parts = [
+            groups.contains(&GroupId::META).then(|| "changes of the catalogue".to_owned()),
+            (affected.partition_count > 0).then(|| format!("records of {affected}")),
+            has_claims.then(|| "the state of consumer groups or transactions".to_owned()),
+        ];
+        let all = parts.into_iter().flatten().reduce(|all, part| format!("{all}; {part}"));
+        all.unwrap_or_else(|| "the majority of a raft group that has no records yet".to_owned())
+    }
+
+    fn live_logs(&self) -> impl Iterator<Item = (LogId, GroupId)> {
+        self.channels().filter(|channel| channel.is_live()).flat_map(Channel::logs)
+    }
+}
+
+/// Whether the last report names the replica. Before any report, the first members count.
+fn is_member(placement: &GroupPlacement, replica: ReplicaId) -> bool {
+    let is_first = || placement.genesis.iter().any(|(first, _)| *first == replica);
+    placement.reported.as_ref().map_or_else(is_first, |members| members.names(replica))
+}

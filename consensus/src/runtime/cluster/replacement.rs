@@ -1,0 +1,116 @@
+//! Decides whether a new data directory may replace the old one of its node without an operator.
+//!
+//! A machine that boots without its volume looks like one with a new disk. Its join would retire the old
+//! directory for good, although that may have the only copy of acknowledged records. So before each join:
+//! 1. The node asks a member for the replicas of the old directory. The member first confirms its catalogue.
+//! 2. It asks the leader of each of these groups for a majority without that replica, as a halted replica
+//!    does (`super::readiness`).
+//! 3. If a group has none, the node waits, and names the content of that group.
+//!
+//! Why this is safe: only replicas that run confirm a leader. A voter that is down or empty does not count,
+//! whatever the catalogue says. So two empty nodes cannot rely on each other, in any order.
+//!
+//! A start with [`Start::Join`](crate::runtime::Start::Join) skips all this: an operator has decided.
+//!
+//! Not here: an old directory that still runs (`super::recent_peers`), or that returns (`super::retirement`).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use tidelog_engine::directory::identity::Identity;
+use tidelog_wire::encode_struct;
+use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
+
+use super::member_state::LISTED_MAX;
+use super::question::Question;
+use super::registration_step::NotRegistered;
+use crate::apply::Catalogue;
+#[cfg(feature = "defects")]
+use crate::defects::{Defect, plays};
+use crate::entry::Opaque;
+use crate::runtime::handle::NodeHandle;
+
+/// How long a member tries to confirm its catalogue.
+const CONFIRM_MAX: Duration = Duration::from_secs(1);
+/// How long the node waits for an answer.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+
+/// What a member knows about the old directory of the node that asks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Predecessor {
+    /// Whether the member has confirmed its catalogue after the question.
+    is_current: bool,
+    /// Its replicas. Empty if the join replaces no directory.
+    replicas: BTreeMap<GroupId, ReplicaId>,
+}
+
+encode_struct!(Predecessor { is_current, replicas: map LISTED_MAX });
+
+/// A data directory that runs with the id of a member, in place of the one that the catalogue lists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OtherDirectory {
+    /// It has not joined. The volume of the node may be missing.
+    New,
+    /// The cluster has retired it.
+    Retired,
+}
+
+/// Whether a join with this identity would retire another directory.
+fn would_replace(catalogue: &Catalogue, new: Identity) -> bool {
+    let is_other = catalogue.member(new.node).is_some_and(|known| known.incarnation != new.incarnation);
+    is_other && !catalogue.is_retired(new.incarnation)
+}
+
+impl NodeHandle {
+    /// Checks that this directory may join by itself. The error says what the node waits for.
+    pub(super) async fn check_replacement(&self) -> Result<(), NotRegistered> {
+        #[cfg(feature = "defects")]
+        if plays(Defect::ReplaceNeededDirectory) {
+            return Ok(());
+        }
+        let (member, known) = self.ask_predecessor().await.ok_or(NotRegistered::Unchecked)?;
+        let mut needed = BTreeSet::new();
+        for (group, replica) in known.replicas {
+            if !self.may_replace(group, replica).await {
+                needed.insert(group);
+            }
+        }
+        if needed.is_empty() {
+            return if known.is_current { Ok(()) } else { Err(NotRegistered::NoLeader) };
+        }
+        let content: Option<Opaque> = self.ask(member, Question::Content(needed), ANSWER_MAX).await;
+        let Opaque(content) = content.ok_or(NotRegistered::Unchecked)?;
+        Err(NotRegistered::VolumeMissing { content: String::from_utf8_lossy(&content).into_owned() })
+    }
+
+    /// The first answer from a current catalogue, or else any answer.
+    async fn ask_predecessor(&self) -> Option<(NodeId, Predecessor)> {
+        let mut best = None;
+        let asked = self.ask_peers(Question::Predecessor, |peer, answer: Predecessor| {
+            best.insert((peer, answer)).1.is_current.then_some(())
+        });
+        self.shared.executor.timeout(ANSWER_MAX, asked).await.unwrap_or_default();
+        best
+    }
+
+    /// The answer to [`Question::Predecessor`]. `None` if this node has no catalogue.
+    pub(super) async fn predecessor_of(&self, asking: Identity) -> Option<Predecessor> {
+        self.catalogue().member(self.identity().node)?;
+        let is_current = self.confirm_catalogue(CONFIRM_MAX).await;
+        let catalogue = self.catalogue();
+        let replicas = would_replace(&catalogue, asking).then(|| catalogue.replicas_at_stake(asking.node));
+        Some(Predecessor { is_current, replicas: replicas.unwrap_or_default() })
+    }
+
+    /// The members that are connected to this node with another directory than the catalogue lists.
+    #[must_use]
+    pub fn other_directories(&self) -> BTreeMap<NodeId, OtherDirectory> {
+        let catalogue = self.catalogue();
+        let peers = self.transport().map(|transport| transport.reachable()).unwrap_or_default();
+        let kind = |hello: Identity| match catalogue.is_retired(hello.incarnation) {
+            true => Some((hello.node, OtherDirectory::Retired)),
+            false => would_replace(&catalogue, hello).then_some((hello.node, OtherDirectory::New)),
+        };
+        peers.into_iter().filter(|(_, is_member)| !is_member).filter_map(|(hello, _)| kind(hello)).collect()
+    }
+}

@@ -1,0 +1,78 @@
+//! A data directory that the cluster has retired takes part in nothing, and keeps its files.
+//!
+//! Its own catalogue does not show the retirement. So two retired replicas of three would elect a leader, and
+//! acknowledge records that no member gets.
+//! 1. The node learns of it from the answer to its registration, or from the catalogue of any peer. An applied
+//!    entry is committed and a retirement is final, so one peer is proof enough.
+//! 2. It refuses all proposals and linearizable reads at once, and halts its replicas.
+//! 3. It creates the empty file `DATA/retired-<incarnation>`. A start that finds it runs no replica, also if no
+//!    member is reachable. A new incarnation ignores it.
+//!
+//! A node that has just started cannot know yet. So it takes no records before it is registered
+//! (`crate::runtime::handle`).
+//!
+//! Not here: when a directory is retired (`super::replacement`, `crate::apply`).
+
+use std::io;
+use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tidelog_engine::replica::Engine;
+use tidelog_engine::storage::{OpenMode, is_gone, replace_file};
+
+use super::question::Question;
+use crate::core::{HaltReason, Input};
+#[cfg(feature = "defects")]
+use crate::defects::{Defect, plays};
+use crate::runtime::founding::FoundingError;
+use crate::runtime::handle::NodeHandle;
+
+/// How long the node waits for its peers. A silent one delays the registration by this time.
+const ANSWER_MAX: Duration = Duration::from_millis(500);
+
+fn path(engine: &Engine) -> PathBuf {
+    engine.dir().join(format!("retired-{}", engine.identity().incarnation))
+}
+
+/// Whether an earlier start has learned that this incarnation is retired.
+pub(in crate::runtime) fn is_noted(engine: &Engine) -> Result<bool, FoundingError> {
+    match engine.storage().open(&path(engine), OpenMode::Read) {
+        Ok(_) => Ok(true),
+        Err(error) if is_gone(&error) => Ok(false),
+        Err(source) => Err(FoundingError::File { path: path(engine), action: "look for it", source }),
+    }
+}
+
+impl NodeHandle {
+    /// Whether a peer knows that this directory is retired. Such a peer gives this node no view, so the nodes of
+    /// a healthy cluster do not ask.
+    pub(super) async fn hears_of_retirement(&self) -> bool {
+        let has_view = |peer| self.shared.peer_views.serves(peer).is_some();
+        if self.is_empty() || self.connected_peers().into_iter().all(has_view) {
+            return false;
+        }
+        let asked = self.ask_peers(Question::IsRetired, |_, is_retired: bool| is_retired.then_some(()));
+        self.shared.executor.timeout(ANSWER_MAX, asked).await.is_ok_and(|said| said.is_some())
+    }
+
+    /// Steps 2 and 3. After an error only the file is missing, so repeat the call.
+    pub(super) async fn retire(&self, engine: Arc<Engine>) -> io::Result<()> {
+        #[cfg(feature = "defects")]
+        if plays(Defect::RunRetiredReplicas) {
+            return Ok(());
+        }
+        self.shared.retired.store(true, Ordering::Release);
+        self.halt_retired_replicas();
+        let write = async move { replace_file(engine.storage().as_ref(), &path(&engine), &[]) };
+        self.shared.executor.start_blocking(write).await.map_err(io::Error::other)?
+    }
+
+    /// The membership task repeats this, for a replica that was just starting.
+    pub(super) fn halt_retired_replicas(&self) {
+        for status in self.group_status().iter().filter(|status| status.halted.is_none()) {
+            self.push_input(Input::Halt { group: status.group, reason: HaltReason::Retired });
+        }
+    }
+}
