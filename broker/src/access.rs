@@ -41,6 +41,7 @@ use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::core::ProposeError;
 #[cfg(feature = "defects")]
 use tidelog_consensus::defects::{Defect, plays};
+use tidelog_consensus::entry::Owner;
 use tidelog_consensus::runtime::Confirmation;
 use tidelog_tls::scram::{ScramHash, ScramKeys};
 use tidelog_wire::access::{Operation, Resource, ResourceKind};
@@ -63,6 +64,7 @@ impl Broker {
         Arc::new(Self {
             shared: Arc::clone(&self.shared),
             caller,
+            owner: Owner::of(&principal),
             principal: Some(principal),
             address,
             certificate: None,

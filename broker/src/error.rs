@@ -6,6 +6,7 @@
 //!
 //! [`BrokerError::reply`] sums up each error for programs.
 
+use tidelog_consensus::apply::OWNED_PRODUCERS_MAX;
 use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::outcome::{Outcome, Refusal, TransactionRefusal};
 use tidelog_engine::log::ReadError;
@@ -78,6 +79,11 @@ pub enum BrokerError {
          the oldest batch without an acknowledgement"
     )]
     UnknownProducer { producer: ProducerId, found: i32 },
+    #[error(
+        "E2155 log {log}: this principal has {active} active producers, its share of {OWNED_PRODUCERS_MAX}; nothing \
+         was appended: retry later, and use each producer for many records"
+    )]
+    TooManyProducers { log: LogId, active: u64 },
     #[error(
         "E2111 producer {producer}: a newer producer has fenced epoch {found}; nothing was appended: stop this producer"
     )]
@@ -277,6 +283,7 @@ impl BrokerError {
             }
             // The leader that the reply names is not the one that the client needs.
             Self::NotReady { .. }
+            | Self::TooManyProducers { .. }
             | Self::Forwarded(ErrorReply { retry: Retry::Leader | Retry::Here { .. }, .. }) => {
                 (ErrorCode::NotReady, Retry::Here { after_ms: NOT_READY_MS })
             }
@@ -310,7 +317,10 @@ impl BrokerError {
     pub(crate) fn of_outcome(log: LogId, outcome: &Outcome) -> Self {
         let Outcome::Refused(refusal) = outcome else { return Self::unexpected(outcome) };
         match refusal {
-            Refusal::LogUnknown { .. } => Self::NotReady { what: format!("log {log}") },
+            Refusal::TooManyProducers { active, .. } => Self::TooManyProducers { log, active: *active },
+            Refusal::LogUnknown { .. } | Refusal::OwnerMissing { .. } => {
+                Self::NotReady { what: format!("log {log}") }
+            }
             Refusal::LogClosed { .. } => {
                 Self::UnknownLog { log, reason: "its channel was deleted".to_owned() }
             }

@@ -70,6 +70,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 pub use tidelog_consensus::core::ProposeError;
+use tidelog_consensus::entry::Owner;
 use tidelog_consensus::metrics::NodeMetrics;
 use tidelog_consensus::runtime::NodeHandle;
 pub use tidelog_consensus::transport::ECHO_BYTES_MAX;
@@ -157,6 +158,8 @@ pub struct Broker {
     caller: Caller,
     /// Who the client is, also if it is an administrator. `None` for the node itself.
     principal: Option<Principal>,
+    /// The same, as logs know the client.
+    owner: Owner,
     /// Where the client connects from, for the log.
     address: Option<SocketAddr>,
     /// The certificate with which the client has connected.
@@ -265,7 +268,14 @@ impl Broker {
 
     /// The broker of the node itself.
     fn of(shared: Arc<Shared>) -> Self {
-        Self { shared, caller: Caller::Unlimited, principal: None, address: None, certificate: None }
+        Self {
+            shared,
+            caller: Caller::Unlimited,
+            principal: None,
+            owner: Owner::NODES,
+            address: None,
+            certificate: None,
+        }
     }
 
     /// Starts to serve requests through the running node. A second call changes nothing.

@@ -174,6 +174,11 @@ impl Budget {
         }
     }
 
+    /// Notes that a raft group has refused one more item of `owner`, which has `stored` of them.
+    pub(crate) fn note_refused(&self, owner: Option<Principal>, stored: u64) {
+        self.note(&InUse { owner, used: stored.saturating_add(1), max: stored }, 1, |_| Need::Stored);
+    }
+
     /// The largest part of a queue with `space`, if it had `amount` more.
     fn largest(&self, amount: u64, space: u64) -> Option<InUse> {
         let state = self.state();

@@ -38,6 +38,7 @@ mod readers;
 mod recent_ends;
 pub mod reconcile;
 mod salvaged;
+mod table_sizes;
 #[cfg(test)]
 mod tests;
 pub mod versions;
@@ -47,7 +48,7 @@ use std::sync::Arc;
 
 use tidelog_engine::log::{LogReader, SpaceAhead};
 use tidelog_engine::replica::{Checkpoint, Engine, EntryId, Members};
-use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, RaftIndex, TimestampMs};
+use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, RaftIndex};
 
 pub use catalogue::group_placement::{GENESIS_VERSION, TRANSACTIONS_VERSION};
 pub use catalogue::{Catalogue, Claim};
@@ -60,9 +61,10 @@ pub use data::consumers::{
 pub use data::encoding::LOGS_PER_GROUP_MAX;
 pub use data::encoding::Positions;
 pub use data::expiry::EXPIRY_MS;
-pub use data::home::{HOME_BYTES_MAX, Home, Phase, Transactional};
+pub use data::home::{Home, Phase, Transactional};
 pub use data::marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks, SharedMarks};
 pub use data::participant::{PARTS_MAX, Part, Participant};
+pub use data::producers::Producers;
 pub use data::queues::{QUEUE_WEIGHT_MAX, Queue, Queues, RecordCounts, SharedQueues};
 pub use data::transaction_state::{SharedTransactions, TransactionState};
 pub use early_syncs::EarlySync;
@@ -71,11 +73,12 @@ pub use expiry::{Expiries, PRODUCER_EXPIRY_DELAY};
 pub(crate) use genesis::{founded_checkpoint, rebuilt_state};
 pub use genesis::{genesis_checkpoint, group_genesis};
 pub use readers::LogReaders;
-pub(crate) use salvaged::{continue_queues, fence_transactional_ids, follow_transactions};
-pub use versions::APPLY_VERSION;
+pub(crate) use salvaged::{continue_queues, fence_transactional_ids, follow_producers, follow_transactions};
+pub use table_sizes::{HOME_BYTES_MAX, OWNED_PRODUCERS_MAX, SimulatedSizes, TableSizes};
+pub use versions::{APPLY_VERSION, OWNERS_VERSION};
 
 use crate::core::{ApplyTask, CheckpointFacts, Committed, Token, WriteAhead};
-use crate::entry::{self, Command, Ends};
+use crate::entry::{self, Command, Ends, LogCommand};
 use crate::invariants::{GroupInvariant, at_most, check, contain, equal};
 use crate::outcome::{Outcome, Refusal};
 use crate::raft_log::WrittenAhead;
@@ -234,6 +237,7 @@ impl Machines {
             let (engine, readers) = (Arc::clone(&self.engine), self.readers.clone());
             Machine::Logs(Box::new(DataMachine::restore(engine, readers, checkpoint)?))
         };
+        self.readers.publish_version(group, found);
         Ok(GroupMachine {
             applied,
             apply_version: found,
@@ -293,7 +297,7 @@ impl Machines {
         let state = self.groups.get_mut(&group).filter(|state| !state.has_stopped)?;
         let Machine::Logs(logs) = &mut state.machine else { return None };
         let log = entry::routed_log(&entries.first()?.entry.context)?;
-        let mut before = state.applied;
+        let (mut before, version) = (state.applied, state.apply_version);
         let appends = entries.iter().map_while(|committed| {
             let at = EntryId { index: committed.index, term: committed.term };
             let is_next = at.index.get() == before.index.get().saturating_add(1) && at.term >= before.term;
@@ -301,12 +305,8 @@ impl Machines {
             if !is_next || entry::routed_log(&committed.entry.context) != Some(log) {
                 return None;
             }
-            match entry::decode(group, &committed.entry) {
-                Ok(Some(Command::Append { append_time, batch, .. })) => {
-                    Some(Append { at, append_time, batch })
-                }
-                Ok(_) | Err(_) => None,
-            }
+            let command = entry::decode(group, &committed.entry).ok()??;
+            Append::of(at, command).filter(|append| append.owner.is_none() || version >= OWNERS_VERSION)
         });
         let appends: Vec<_> = appends.collect();
         if appends.is_empty() {
@@ -357,6 +357,7 @@ impl Machines {
             (None, Machine::Catalogue | Machine::Logs(_)) => None,
             (Some(Command::RaiseApplyVersion { version }), _) => {
                 state.apply_version = state.apply_version.max(version);
+                self.readers.publish_version(group, state.apply_version);
                 Some(Outcome::ApplyVersionRaised { version: state.apply_version })
             }
             (Some(command), _) if state.apply_version < versions::since(&command) => {
@@ -493,11 +494,6 @@ fn defective(mut checkpoint: Checkpoint) -> Checkpoint {
     if plays(Defect::ApplyTwice) && checkpoint.applied.index > RaftIndex(1) {
         checkpoint.applied.index = RaftIndex(checkpoint.applied.index.get().saturating_sub(1));
     }
-    if plays(Defect::DropProducerState) {
-        for log in &mut checkpoint.logs {
-            log.producers = tidelog_engine::replica::ProducerTable::new();
-        }
-    }
     checkpoint
 }
 
@@ -516,11 +512,10 @@ impl GroupProgress for Machines {
 }
 
 impl Machines {
-    /// Logs of the groups in `leading` with producers to expire, and the time before which those
-    /// producers appended last.
-    fn expiring(&self, leading: &BTreeSet<GroupId>) -> impl Iterator<Item = (GroupId, LogId, TimestampMs)> {
+    /// Logs of the groups in `leading` with producers to remove, each with the command that removes them.
+    fn expiring(&self, leading: &BTreeSet<GroupId>) -> impl Iterator<Item = (GroupId, LogId, LogCommand)> {
         let logs = leading.iter().filter_map(|group| Some((*group, self.logs_of(*group)?)));
-        logs.flat_map(|(group, logs)| logs.expiring().map(move |(log, before)| (group, log, before)))
+        logs.flat_map(|(group, logs)| logs.expiring().map(move |(log, command)| (group, log, command)))
     }
 
     fn logs_of(&self, group: GroupId) -> Option<&DataMachine> {

@@ -233,6 +233,12 @@ defects! {
     ShowStagedOffsets: Quick,
     /// A participant refuses `Finish` if one of its logs was deleted.
     RefuseFinish: Quick,
+    /// A log takes the batches of all principals with one producer id for those of one producer.
+    IgnoreProducerOwner: Long,
+    /// A new producer evicts another one at once, although that may still retry.
+    EvictActiveProducer: Long,
+    /// Any former producer of an evicted transactional id can continue.
+    ForgetFencing: Long,
     /// Compaction lets an aborted record replace a committed one.
     CompactAborted: Quick,
     /// Compaction passes the last stable offset.

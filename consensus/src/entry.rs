@@ -28,10 +28,12 @@ mod transactions;
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType};
+use tidelog_tls::scram::ScramHash;
+use tidelog_wire::access::Principal;
 use tidelog_wire::fields::{FieldReader, FieldWriter, ITEMS_MAX};
 pub use tidelog_wire::fields::{MalformedField, TEXT_BYTES_MAX};
 use tidelog_wire::ids::{Chain, Generation, GroupId, LogId, Offset, RaftIndex, Term, TimestampMs};
-use tidelog_wire::{encode_enum, encode_struct};
+use tidelog_wire::{encode_enum, encode_newtype, encode_struct};
 
 pub use consumers::{
     CommittedOffset, ConsumerCommand, ConsumerOffset, METADATA_BYTES_MAX, MembershipChange, Opaque,
@@ -60,8 +62,10 @@ pub const LOGS_PER_ENTRY_MAX: usize = ITEMS_MAX;
 const APPEND: u8 = 1;
 /// The number of [`Command::Queues`].
 const QUEUES: u8 = 13;
+/// The number of [`Command::AppendAs`].
+const APPEND_AS: u8 = 14;
 /// The numbers of the commands with a batch.
-const WITH_BATCH: [u8; 4] = [APPEND, 2, 3, 11];
+const WITH_BATCH: [u8; 5] = [APPEND, 2, 3, 11, APPEND_AS];
 
 encode_enum! {
     /// A command that a group replicates and then applies.
@@ -112,11 +116,11 @@ encode_enum! {
         8 = RaiseApplyVersion { version: u16 },
         /// Changes the catalogue. Meta group only.
         10 = Meta(command: MetaCommand),
-        /// As `Append`, for a batch of a transaction. Refused if this group has finished the transaction. With
-        /// `resumes`, as `Resume` with that value of `inherited`. Data groups only.
+        /// As `AppendAs`, for a batch of a transaction. Refused if this group has finished the transaction. Data groups only.
         11 = AppendInTransaction {
             log: LogId,
             append_time: TimestampMs,
+            owner: Owner,
             permit: Box<Permit>,
             resumes: Option<bool>,
             batch: Bytes as elsewhere InData,
@@ -125,6 +129,37 @@ encode_enum! {
         12 = Transactions(command: TransactionCommand),
         /// Changes the work queues of this group's logs. Data groups only.
         13 = Queues(command: QueueCommand),
+        /// As `Append`, for a batch of an idempotent producer that `owner` has sent. With `resumes`, as `Resume` with that
+        /// value of `inherited`. Data groups only.
+        14 = AppendAs {
+            log: LogId,
+            append_time: TimestampMs,
+            owner: Owner,
+            resumes: Option<bool>,
+            batch: Bytes as elsewhere InData,
+        },
+    }
+}
+
+/// The principal that has sent a batch, as a hash. A log keeps the producers of different owners apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Owner(pub u64);
+
+encode_newtype!(Owner);
+
+impl Owner {
+    /// The nodes themselves, which write dead letters.
+    pub const NODES: Self = Self(0);
+
+    /// The owner of a client's batches. The hash is cryptographic, so that nobody can choose a name with that of another.
+    #[must_use]
+    pub fn of(principal: &Principal) -> Self {
+        #[cfg(feature = "defects")]
+        if crate::defects::plays(crate::defects::Defect::IgnoreProducerOwner) {
+            return Self::NODES;
+        }
+        let hash = ScramHash::Sha256.digest(principal.to_string().as_bytes());
+        Self(hash.first_chunk().copied().map_or(0, u64::from_le_bytes))
     }
 }
 
@@ -150,6 +185,7 @@ impl Command {
     pub const fn batch(&self) -> Option<(LogId, &Bytes)> {
         if let Self::Append { log, batch, .. }
         | Self::Resume { log, batch, .. }
+        | Self::AppendAs { log, batch, .. }
         | Self::Copy { log, batch, .. }
         | Self::AppendInTransaction { log, batch, .. } = self
         {
@@ -161,6 +197,7 @@ impl Command {
     const fn batch_mut(&mut self) -> Option<&mut Bytes> {
         if let Self::Append { batch, .. }
         | Self::Resume { batch, .. }
+        | Self::AppendAs { batch, .. }
         | Self::Copy { batch, .. }
         | Self::AppendInTransaction { batch, .. } = self
         {
@@ -206,7 +243,7 @@ impl OpenLog {
 /// |  2 |    1 | `kind`    | which command                                        |
 /// |  3 |    1 | reserved  | zero, enforced                                       |
 ///
-/// A command with a batch (kinds 1 to 3, and 11) has its other fields in the context, and its `data` is the batch.
+/// A command with a batch (kinds 1 to 3, 11 and 14) has its other fields in the context, and its `data` is the batch.
 /// These fields begin with:
 ///
 /// | at | size | field         | meaning                                          |
@@ -301,7 +338,7 @@ fn read_command<'a>(
 pub fn routed_log(context: &[u8]) -> Option<LogId> {
     let mut head = FieldReader::new(context);
     head.only("version", ENTRY_VERSION).ok()?;
-    head.only("kind", [APPEND, 0]).ok()?;
+    let [APPEND | APPEND_AS, 0] = head.get::<[u8; 2]>("kind").ok()? else { return None };
     head.get("log").ok()
 }
 

@@ -319,6 +319,12 @@ encode_enum! {
         /// The state of a queue or a share group does not allow the command.
         #[error("{reason}")]
         56 = Queue { reason: QueueRefusal },
+        /// The owner of the batch has its share of the log's producers. Retry later.
+        #[error("log {log}: this principal has {active} active producers, which is its share")]
+        57 = TooManyProducers { log: LogId, active: u64 },
+        /// A new leader has proposed the batch before it knew the apply version of its group. Retry.
+        #[error("producer {producer} has an owner, but the entry names none")]
+        58 = OwnerMissing { producer: ProducerId },
     }
 }
 
@@ -366,8 +372,8 @@ encode_enum! {
         )]
         1 = UnknownProducer,
         #[error(
-            "E2402 a timeout, an operator or a newer producer with the same transactional id has fenced this epoch; nothing \
-             was done: initialize the producer again, unless a newer one runs"
+            "E2402 a timeout, an operator, a lost partition or a newer producer with the same transactional id has fenced this \
+             epoch; nothing was done: initialize the producer again, unless a newer one runs"
         )]
         2 = Fenced,
         #[error(
@@ -426,6 +432,11 @@ encode_enum! {
              restore into a new channel"
         )]
         16 = NotCopied,
+        #[error(
+            "E2425 the raft group has no space for a further transactional id of this principal, because the others are in use; \
+             nothing was done: retry, and look for applications with ever new ids with `tidelog transaction list --all`"
+        )]
+        17 = TooManyIds,
     }
 }
 

@@ -4,7 +4,7 @@ use tidelog_wire::batch::{Batch, Codec, ProducerStamp};
 use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId, RaftIndex, TimestampMs};
 use tidelog_wire::records::{BatchBuilder, BuilderLimits, Pushed, TransactionEnd};
 
-use crate::entry::{Command, Permit, Transaction, TransactionCommand};
+use crate::entry::{Command, Owner, Permit, Transaction, TransactionCommand};
 
 pub(crate) const TIME: TimestampMs = TimestampMs(1_000);
 /// A home that is another group than the one under test.
@@ -33,6 +33,7 @@ pub(crate) fn append_value(log: LogId, permit: &Permit, sequence: i32, value: &[
     Command::AppendInTransaction {
         log,
         append_time: TIME,
+        owner: Owner::NODES,
         permit: Box::new(permit.clone()),
         resumes: None,
         batch,

@@ -15,7 +15,7 @@
 //!    refused, and clients take its acknowledgement as proof that all earlier batches are stored.
 //! 5. If the table has [`PRODUCERS_MAX`] producers, the one with the oldest append time is evicted.
 //!    Append times are part of the log, so all replicas evict the same one. A producer with an open
-//!    transaction stays.
+//!    transaction stays. A caller with its own rule of eviction uses [`ProducerTable::add`].
 //! 6. The table keeps the highest id that it has evicted or expired. Ids rise, so it can tell most new
 //!    producers from those that it has forgotten ([`ProducerTable::may_have_forgotten`]).
 //!
@@ -32,7 +32,7 @@ use tidelog_wire::ids::{Chain, Offset, ProducerId, TimestampMs};
 /// Batches kept for each producer: the limit of batches that a client may have in flight.
 pub const BATCHES_KEPT: usize = 5;
 
-/// Limit of producers per log.
+/// Limit of producers in the table that a checkpoint stores with a log.
 pub const PRODUCERS_MAX: usize = 8192;
 
 /// Sequences wrap around at this value.
@@ -183,6 +183,12 @@ impl ProducerTable {
         self.producers.is_empty()
     }
 
+    /// Whether the table has this producer.
+    #[must_use]
+    pub fn contains(&self, id: ProducerId) -> bool {
+        self.producers.contains_key(&id)
+    }
+
     /// Each producer with its epoch and its last batch, by id.
     pub fn last_batches(&self) -> impl Iterator<Item = (ProducerId, i16, RecordedBatch)> {
         self.producers.iter().filter_map(|(id, producer)| Some((*id, producer.epoch, *producer.last()?)))
@@ -233,8 +239,23 @@ impl ProducerTable {
     pub fn record_keeping(
         &mut self,
         stamp: &ProducerStamp,
-        (base_offset, chain, append_time): (Offset, Chain, TimestampMs),
+        stored: (Offset, Chain, TimestampMs),
         stays: impl Fn(ProducerId) -> bool,
+    ) {
+        if self.producers.len() >= PRODUCERS_MAX
+            && !self.contains(stamp.id)
+            && let Some(silent) = self.most_silent(stays)
+        {
+            self.forget(silent);
+        }
+        self.add(stamp, stored);
+    }
+
+    /// As [`ProducerTable::record`], but evicts no producer. The caller limits the size of the table.
+    pub fn add(
+        &mut self,
+        stamp: &ProducerStamp,
+        (base_offset, chain, append_time): (Offset, Chain, TimestampMs),
     ) {
         let batch = RecordedBatch {
             first_sequence: stamp.first_sequence,
@@ -244,19 +265,29 @@ impl ProducerTable {
             chain,
             append_time,
         };
-        if self.producers.len() >= PRODUCERS_MAX && !self.producers.contains_key(&stamp.id) {
-            self.forget_most_silent(stays);
+        self.push(stamp.id, stamp.epoch, batch);
+    }
+
+    /// Adds the batches that `other` has of a producer, as far as they come after those in this table.
+    pub fn catch_up(&mut self, id: ProducerId, other: &Self) {
+        let Some(producer) = other.producers.get(&id) else { return };
+        let known = self.producers.get(&id).and_then(Producer::last).map(|last| last.last_offset);
+        for batch in producer.batches.iter().filter(|batch| Some(batch.last_offset) > known) {
+            self.push(id, producer.epoch, *batch);
         }
+    }
+
+    fn push(&mut self, id: ProducerId, epoch: i16, batch: RecordedBatch) {
         let producer = Arc::make_mut(&mut self.producers)
-            .entry(stamp.id)
-            .or_insert_with(|| Producer { epoch: stamp.epoch, batches: Vec::new() });
-        if producer.batches.is_empty() || producer.last_time() != append_time {
+            .entry(id)
+            .or_insert_with(|| Producer { epoch, batches: Vec::new() });
+        if producer.batches.is_empty() || producer.last_time() != batch.append_time {
             let by_silence = Arc::make_mut(&mut self.by_silence);
-            by_silence.remove(&(producer.last_time(), stamp.id));
-            by_silence.insert((append_time, stamp.id));
+            by_silence.remove(&(producer.last_time(), id));
+            by_silence.insert((batch.append_time, id));
         }
-        if producer.epoch != stamp.epoch {
-            producer.epoch = stamp.epoch;
+        if producer.epoch != epoch {
+            producer.epoch = epoch;
             producer.batches.clear();
         }
         if producer.batches.len() >= BATCHES_KEPT {
@@ -268,14 +299,9 @@ impl ProducerTable {
 
     /// Removes the producers whose last batch was appended before `before`. Returns their number.
     pub fn expire(&mut self, before: TimestampMs) -> usize {
-        self.expire_keeping(before, |_| false)
-    }
-
-    /// As [`ProducerTable::expire`], but removes no producer that `stays`.
-    pub fn expire_keeping(&mut self, before: TimestampMs, stays: impl Fn(ProducerId) -> bool) -> usize {
         let silent = self.by_silence.iter().take_while(|(time, _)| *time < before);
-        let expired: Vec<_> = silent.filter(|(_, id)| !stays(*id)).copied().collect();
-        expired.iter().for_each(|producer| self.forget(*producer));
+        let expired: Vec<_> = silent.map(|(_, id)| *id).collect();
+        expired.iter().for_each(|id| self.forget(*id));
         expired.len()
     }
 
@@ -285,30 +311,55 @@ impl ProducerTable {
         self.by_silence.first().map(|(time, _)| *time)
     }
 
-    fn forget_most_silent(&mut self, stays: impl Fn(ProducerId) -> bool) {
-        if let Some(silent) = self.by_silence.iter().find(|(_, id)| !stays(*id)) {
-            self.forget(*silent);
-        }
+    /// The producer that has been silent longest, except for each one that `stays`.
+    pub fn most_silent(&self, stays: impl Fn(ProducerId) -> bool) -> Option<ProducerId> {
+        self.by_silence.iter().map(|(_, id)| *id).find(|id| !stays(*id))
     }
 
-    fn forget(&mut self, (time, id): (TimestampMs, ProducerId)) {
-        Arc::make_mut(&mut self.producers).remove(&id);
-        Arc::make_mut(&mut self.by_silence).remove(&(time, id));
+    /// Removes a producer if the table has it, and notes its id as forgotten.
+    pub fn forget(&mut self, id: ProducerId) {
+        self.remove(id);
         self.forgotten_to = self.forgotten_to.max(Some(id));
+    }
+
+    /// Removes a producer without a trace. Returns whether the table had it.
+    pub fn remove(&mut self, id: ProducerId) -> bool {
+        let Some(time) = self.producers.get(&id).map(Producer::last_time) else { return false };
+        Arc::make_mut(&mut self.producers).remove(&id);
+        Arc::make_mut(&mut self.by_silence).remove(&(time, id))
+    }
+
+    /// Encodes only the producers, which must not be more than `max`.
+    pub fn write_list(&self, out: &mut FieldWriter, max: usize) {
+        out.map(&self.producers, max);
+    }
+
+    /// Decodes the bytes of [`ProducerTable::write_list`].
+    ///
+    /// # Errors
+    /// The invalid field.
+    pub fn read_list(
+        from: &mut FieldReader<'_>,
+        field: &'static str,
+        max: usize,
+    ) -> Result<Self, MalformedField> {
+        let producers: Arc<BTreeMap<ProducerId, Producer>> = Arc::new(from.map(field, max)?);
+        let by_silence =
+            Arc::new(producers.iter().map(|(id, producer)| (producer.last_time(), *id)).collect());
+        Ok(Self { producers, by_silence, forgotten_to: None })
     }
 }
 
 /// The table as part of a checkpoint: see `docs/formats/checkpoint.md`.
 impl Field for ProducerTable {
     fn write(&self, out: &mut FieldWriter) {
-        out.map(&self.producers, PRODUCERS_MAX).put(&self.forgotten_to);
+        self.write_list(out, PRODUCERS_MAX);
+        out.put(&self.forgotten_to);
     }
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
-        let producers: Arc<BTreeMap<ProducerId, Producer>> = Arc::new(from.map(field, PRODUCERS_MAX)?);
-        let by_silence =
-            Arc::new(producers.iter().map(|(id, producer)| (producer.last_time(), *id)).collect());
-        Ok(Self { producers, by_silence, forgotten_to: from.get("forgotten_to")? })
+        let listed = Self::read_list(from, field, PRODUCERS_MAX)?;
+        Ok(Self { forgotten_to: from.get("forgotten_to")?, ..listed })
     }
 }
 

@@ -74,7 +74,7 @@ impl Broker {
         let (principal, shared) = (self.principal.clone(), Arc::clone(&self.shared));
         let caller =
             principal.clone().map_or(Caller::Unlimited, |client| Caller::new(client, &shared.admins));
-        Arc::new(Self { shared, caller, principal, address: self.address, certificate })
+        Arc::new(Self { shared, caller, principal, owner: self.owner, address: self.address, certificate })
     }
 
     /// Whether this node knows that the certificate is revoked.

@@ -225,7 +225,7 @@ impl ProducePipeline {
             let Some(Ok(permit)) = permits.get(&log) else { continue };
             // The check refuses the batch if the time has passed.
             self.broker.shared.effects.by(deadline, self.late_batches.settled(key)).await;
-            let fit = || Fit::of(&coordinator.node, log, &stamp, count);
+            let fit = || Fit::of(&coordinator.node, (log, self.broker.owner), &stamp, count);
             let is_exempt = || {
                 self.reuses_sequences.load(Ordering::Relaxed)
                     && coordinator.exemptions.claim(&coordinator.node, (group, log), permit)

@@ -4,11 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use tidelog_consensus::apply::OWNERS_VERSION;
 use tidelog_consensus::core::{GroupStatus, ProposeError};
 use tidelog_consensus::entry::{Command, EffectiveSettings, Permit};
 use tidelog_consensus::outcome::Outcome;
-use tidelog_consensus::runtime::Admission;
+use tidelog_consensus::runtime::{Admission, NodeHandle};
 use tidelog_wire::access::Operation;
+use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::limits::BATCH_BYTES_CAP;
@@ -102,6 +104,8 @@ impl Broker {
             if let Ok(acknowledged) = &result {
                 broker.count_append(log, acknowledged, (records, bytes));
                 broker.shared.counts.append_latency.observe(took);
+            } else if let Err(BrokerError::TooManyProducers { active, .. }) = &result {
+                broker.shared.append_shares.producers.note_refused(broker.principal.clone(), *active);
             }
             result
         }
@@ -162,9 +166,13 @@ impl Broker {
             validated(batch, self.shared.limits.batch_bytes, &settings, append_time)?
         };
         let resumes = resuming.map(|producer| handle.catalogue().inherits(log.generation, producer));
+        let owner = self.owner;
         let command = match (permit.map(Box::new), resumes) {
             (Some(permit), resumes) => {
-                Command::AppendInTransaction { log, append_time, permit, resumes, batch }
+                Command::AppendInTransaction { log, append_time, owner, permit, resumes, batch }
+            }
+            (None, resumes) if has_owner(handle, group, &batch) => {
+                Command::AppendAs { log, append_time, owner, resumes, batch }
             }
             (None, Some(inherited)) => Command::Resume { log, append_time, inherited, batch },
             (None, None) => Command::Append { log, append_time, batch },
@@ -206,6 +214,12 @@ impl Broker {
         let command = Command::Copy { log, append_time, base, chain, after, batch };
         self.submit(&mut Admission::default(), (group, command), (records, bytes))
     }
+}
+
+/// Whether the entry of a batch names its owner: it has an idempotent producer, and its group knows owners.
+fn has_owner(handle: &NodeHandle, group: GroupId, batch: &[u8]) -> bool {
+    BatchHeader::parse(batch).is_ok_and(|header| header.producer_id >= 0)
+        && handle.readers().apply_version(group) >= OWNERS_VERSION
 }
 
 /// Records and bytes of a batch, and the outcome to come.

@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use tidelog_consensus::apply::OWNED_PRODUCERS_MAX;
 use tidelog_consensus::core::{CoreLimits, ProposeError};
 use tidelog_consensus::runtime::{APPENDS_ASSURED, Admission, NodeHandle, Reservation};
 use tidelog_wire::access::Principal;
@@ -31,6 +32,8 @@ const INTERVALS_NOTED: u32 = 250;
 pub(crate) struct AppendShares {
     appends: Arc<Budget>,
     bytes: Arc<Budget>,
+    /// Only for the verdict. Each log checks this share itself.
+    pub(super) producers: Arc<Budget>,
     /// One request of each principal looks for space. Its others wait in line.
     line: Turns,
     /// The intervals for which each principal has waited since that was last noted.
@@ -47,6 +50,11 @@ impl AppendShares {
                 "bytes of waiting appends",
                 CoreLimits::default().uncommitted_bytes_max,
                 task,
+            ),
+            producers: health.budget(
+                "active producers in one partition",
+                wide(OWNED_PRODUCERS_MAX),
+                "Find the application of this principal that creates ever new producers, and let it keep them.",
             ),
             line: Turns::with_share(tokio::sync::Semaphore::MAX_PERMITS, 1),
             waited: Mutex::default(),

@@ -111,7 +111,14 @@ async fn a_transaction_that_a_recovery_has_cut_off_from_its_home_cannot_be_commi
         Transaction { id: String::new(), producer, home: GroupId::META, number, timeout_ms: 0, opened };
     let permit = Box::new(Permit { transaction, follows_abort: false, confirmed_at: RaftIndex::ZERO });
     let batch = transactional_batch_of(producer, "salvaged");
-    let salvaged = Command::AppendInTransaction { log, append_time: opened, permit, resumes: None, batch };
+    let salvaged = Command::AppendInTransaction {
+        log,
+        append_time: opened,
+        owner: broker.owner,
+        permit,
+        resumes: None,
+        batch,
+    };
     let outcome = node.handle().submit(GROUP, salvaged, TIMEOUT).await;
     assert!(matches!(outcome, Ok(Outcome::Appended { .. })), "{outcome:?}");
     while committed(&broker, log).await != (vec![0], 4) {

@@ -22,6 +22,7 @@ use tidelog_consensus::outcome::{Outcome, Refusal, TransactionRefusal};
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_wire::fields::Field as _;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, ProducerEpoch, ProducerId, RaftIndex};
+use tidelog_wire::records::TransactionEnd;
 
 use super::calls::{Call, Protocol, Reply};
 use super::ends::{Cause, Ends};
@@ -118,6 +119,9 @@ impl TransactionCoordinator {
         }
         let mut backoff = Backoff::until(deadline);
         loop {
+            if let TransactionCommand::End { producer, end: TransactionEnd::Committed, .. } = command {
+                Box::pin(self.abort_if_lost((home, id), producer, deadline)).await?;
+            }
             let error = match self.propose(home, command.clone(), deadline).await? {
                 Outcome::Transactional { producer, open } => return Ok((producer, open)),
                 Outcome::Refused(refusal) => BrokerError::from(&refusal),
@@ -137,6 +141,52 @@ impl TransactionCoordinator {
                 return Err(error);
             }
         }
+    }
+
+    /// Aborts the open transaction of `producer` if one of its participants is lost. Its commit is then fenced. A commit
+    /// that is earlier in the raft log stays. Fails if this node cannot tell.
+    async fn abort_if_lost(
+        &self,
+        (home, id): (GroupId, &str),
+        producer: ProducerEpoch,
+        deadline: Deadline,
+    ) -> Result<(), BrokerError> {
+        // A new leader may not have applied every `Join` yet.
+        if !self.node.status(home).is_some_and(|status| status.serves) {
+            read_barrier(&self.node, home, self.left(deadline)).await?;
+        }
+        let open = self.read(home, |state| {
+            let phase = &state.home.get(id).filter(|known| known.producer == producer)?.phase;
+            Some((phase.open()?, phase.transaction()?.1.participants()))
+        });
+        let Some((number, mut others)) = open.ok_or(ProposeError::NoLeader { group: home })? else {
+            return Ok(());
+        };
+        others.remove(&home);
+        // A group is not lost while a replica here has its leader. So most commits need no current catalogue.
+        let is_alive =
+            |group: &GroupId| self.node.status(*group).is_some_and(|status| status.leader.is_some());
+        if !others.iter().all(is_alive) && !self.node.confirm_catalogue(self.left(deadline)).await {
+            return Err(BrokerError::NotReady { what: "the catalogue".to_owned() });
+        }
+        let Some(lost) = others.into_iter().find(|group| self.is_lost(*group)) else { return Ok(()) };
+        let (spare, time) = (Some(self.mint(deadline).await?), self.node.append_time());
+        let abort = TransactionCommand::Abort { id: id.to_owned(), number, spare, time };
+        match self.propose(home, abort, deadline).await? {
+            Outcome::Transactional { .. } => {
+                tracing::warn!(?id, number, group = %lost, "a transaction cannot commit, because a participant is lost");
+                self.ends.count(Cause::Lost);
+                self.settle(home, id, deadline).await
+            }
+            Outcome::Refused(refusal) => Err((&refusal).into()),
+            outcome => Err(BrokerError::unexpected(&outcome)),
+        }
+    }
+
+    /// Whether the catalogue of this node says that all replicas of `group` are gone.
+    fn is_lost(&self, group: GroupId) -> bool {
+        let catalogue = self.node.catalogue();
+        catalogue.is_group_lost(group) || catalogue.is_group_abandoned(group)
     }
 
     /// As [`TransactionCoordinator::change`], for a command that may decide the open transaction. Counts the decision.
@@ -223,14 +273,12 @@ impl TransactionCoordinator {
     pub(super) async fn call(&self, group: GroupId, call: &Call, deadline: Deadline) -> Option<Reply> {
         let (mut backoff, mut named) = (Backoff::until(deadline), None);
         loop {
-            let catalogue = self.node.catalogue();
-            if catalogue.is_group_lost(group) || catalogue.is_group_abandoned(group) {
-                // An older catalogue may not know that a recovery has continued the group.
-                let is_current = self.node.confirm_catalogue(self.left(deadline)).await;
-                let catalogue = self.node.catalogue();
-                if is_current && (catalogue.is_group_lost(group) || catalogue.is_group_abandoned(group)) {
-                    return Some(Reply::Past);
-                }
+            // An older catalogue may not know that a recovery has continued the group.
+            if self.is_lost(group)
+                && self.node.confirm_catalogue(self.left(deadline)).await
+                && self.is_lost(group)
+            {
+                return Some(Reply::Past);
             }
             let reply = match named.take().or_else(|| self.leader(group)) {
                 Some(here) if here == self.node.identity().node => self.serve(group, call.clone()).await,

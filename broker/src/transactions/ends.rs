@@ -11,14 +11,17 @@ pub(super) enum Cause {
     /// A new run of its producer has begun.
     Fenced,
     Operator,
+    /// Its producer asked for a commit, but a participant was lost.
+    Lost,
 }
 
-const CAUSES: [(Cause, &str); 5] = [
+const CAUSES: [(Cause, &str); 6] = [
     (Cause::Commit, "commit"),
     (Cause::Abort, "abort"),
     (Cause::Timeout, "timeout"),
     (Cause::Fenced, "fenced"),
     (Cause::Operator, "operator"),
+    (Cause::Lost, "lost"),
 ];
 
 /// One counter for each cause.

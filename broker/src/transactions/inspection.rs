@@ -65,11 +65,14 @@ impl<'a> Transactions<'a> {
         Ok(Some(TransactionInfo { summary: summary(home, id, &known), logs, consumer_groups }))
     }
 
-    /// The idempotent and transactional producers of a log that this node leads, by id. Needs `read` on its channel.
+    /// The idempotent and transactional producers of a log as this replica has applied them, by id.
+    /// Needs `read` on its channel.
     pub async fn producers(self, log: LogId) -> Result<Vec<ProducerInfo>, BrokerError> {
         self.client.check_log(Operation::Read, log)?;
-        let (reader, _) = self.client.reader(log, false).await?;
-        let table = self.client.open()?.readers().producers(log);
+        let node = self.client.open()?;
+        let is_follower = node.reader(log).is_some() && self.client.led_group(node, log).is_err();
+        let (reader, _) = self.client.reader(log, is_follower).await?;
+        let table = node.readers().producers(log);
         let table = table.ok_or_else(|| BrokerError::NotReady { what: format!("log {log}") })?;
         let mut open = reader.transactions(|known| known.open().clone());
         let known = table.last_batches().map(|(id, epoch, last)| ProducerInfo {

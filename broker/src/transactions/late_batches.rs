@@ -16,7 +16,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 #[cfg(feature = "defects")]
 use tidelog_consensus::defects::{Defect, plays};
-use tidelog_consensus::entry::Permit;
+use tidelog_consensus::entry::{Owner, Permit};
 use tidelog_consensus::outcome::TransactionRefusal;
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_engine::replica::{self, ProducerVerdict};
@@ -81,12 +81,17 @@ pub(crate) enum Fit {
 }
 
 impl Fit {
-    pub(crate) fn of(node: &NodeHandle, log: LogId, stamp: &ProducerStamp, count: u32) -> Self {
+    pub(crate) fn of(
+        node: &NodeHandle,
+        (log, owner): (LogId, Owner),
+        stamp: &ProducerStamp,
+        count: u32,
+    ) -> Self {
         let ProducerStamp { id, epoch, first_sequence } = *stamp;
         let batch = replica::ProducerStamp { id, epoch, first_sequence, count };
         let first = |known: &LogTransactions| known.open().get(&id).map(|open| open.first);
         let open = node.reader(log).map(|reader| reader.transactions(first));
-        match (node.readers().producers(log).map(|table| table.check(&batch)), open) {
+        match (node.readers().producers(log).map(|table| table.check(Some(owner), &batch)), open) {
             (Some(ProducerVerdict::Append), Some(None)) => Self::Begins,
             (Some(ProducerVerdict::Append), Some(Some(_))) => Self::Continues,
             (Some(ProducerVerdict::Duplicate(stored)), Some(Some(first))) if stored.base_offset >= first => {

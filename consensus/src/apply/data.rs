@@ -24,6 +24,8 @@
 //! | `transactions` | the commands of transactions |
 //! | `home`, `participant`, `transaction_state` | the two roles of a group in transactions |
 //! | `queues` | the work queues of the logs |
+//! | `former_ids` | the last runs of removed transactional ids |
+//! | `producers` | whose the idempotent producers are, and which are evicted |
 //! | `expiry` | which idempotent producers have expired |
 //! | `closed` | which generations are closed permanently |
 //! | `encoding` | this state in a checkpoint |
@@ -36,6 +38,7 @@ pub(super) mod closed;
 pub(super) mod consumers;
 pub(super) mod encoding;
 pub(super) mod expiry;
+pub(super) mod former_ids;
 pub(super) mod home;
 mod log_commands;
 pub(super) mod marks;
@@ -51,9 +54,7 @@ use std::sync::Arc;
 
 pub(super) use appends::Append;
 use tidelog_engine::log::{LogError, LogWriter, SyncJob};
-use tidelog_engine::replica::{
-    Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, LogState, LogToOpen, ProducerTable,
-};
+use tidelog_engine::replica::{Checkpoint, Engine, EntryId, LogCheckpoint, LogConfig, LogState, LogToOpen};
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::ids::{Generation, GroupId, LeaderEpoch, LogId, Offset, Partition, TimestampMs};
 
@@ -62,16 +63,16 @@ use super::error::ApplyError;
 use super::readers::LogReaders;
 use super::recent_ends::RecentEnds;
 use crate::entry::{
-    CURSORS_CONTINUED_MAX, Command, ConsumerCommand, Ends, LogEnd, MalformedField, OpenLog, items,
+    CURSORS_CONTINUED_MAX, Command, ConsumerCommand, Ends, LogCommand, LogEnd, MalformedField, OpenLog, items,
 };
-use crate::invariants::{GroupInvariant, at_most, equal};
+use crate::invariants::{GroupInvariant, at_most};
 use crate::outcome::{Outcome, Refusal};
 use closed::ClosedGenerations;
 use consumers::ConsumerGroups;
 use encoding::{DataState, LOGS_PER_GROUP_MAX};
 use expiry::{Expiry, expire_before};
 use marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks, SharedMarks};
-use producers::SharedProducers;
+use producers::{Producers, SharedProducers};
 use queues::{Queues, SharedQueues};
 use transaction_state::{SharedTransactions, TransactionState};
 
@@ -120,6 +121,8 @@ pub(super) struct DataMachine {
     cursors: usize,
     /// Logs with producers to expire.
     expiring: BTreeSet<LogId>,
+    /// Logs with producers to evict.
+    crowded: BTreeSet<LogId>,
     /// Logs to be synced before the next checkpoint.
     to_sync: BTreeSet<LogId>,
 }
@@ -143,8 +146,16 @@ impl DataMachine {
         Checkpoint { group, applied, logs, state, .. }: Checkpoint,
     ) -> Result<Self, ApplyError> {
         let bad_state = |what| ApplyError::BadState { group, applied, what };
-        let DataState { closed, ends, consumers, mut marks, transactions, mut in_logs, queues } =
-            DataState::decode(&state).map_err(bad_state)?;
+        let DataState {
+            closed,
+            ends,
+            consumers,
+            mut marks,
+            transactions,
+            mut in_logs,
+            queues,
+            mut producers,
+        } = DataState::decode(&state).map_err(bad_state)?;
         let (consumers, transactions) =
             (ConsumerGroups::of(consumers), SharedTransactions::new(transactions));
         let queues = SharedQueues::new(queues);
@@ -162,6 +173,7 @@ impl DataMachine {
             queues,
             cursors: 0,
             expiring: BTreeSet::new(),
+            crowded: BTreeSet::new(),
             to_sync: BTreeSet::new(),
         };
         let (leaving, logs): (Vec<_>, Vec<_>) = logs.into_iter().partition(|log| log.closed);
@@ -181,9 +193,16 @@ impl DataMachine {
             }
             writer.restore_transactions(in_logs.remove(&log.log).unwrap_or_default());
             let marks = marks.remove(&log.log).unwrap_or_default();
-            machine.admit(log.log, writer, (log.producers, log.state.append_time), marks);
+            let known =
+                Producers { unowned: log.producers, owned: producers.remove(&log.log).unwrap_or_default() };
+            #[cfg(feature = "defects")]
+            let known = match crate::defects::plays(crate::defects::Defect::DropProducerState) {
+                true => Producers::default(),
+                false => known,
+            };
+            machine.admit(log.log, writer, (known, log.state.append_time), marks);
         }
-        if marks.is_empty() && in_logs.is_empty() {
+        if marks.is_empty() && in_logs.is_empty() && producers.is_empty() {
             Ok(machine)
         } else {
             let problem = "of a log that is not open";
@@ -195,19 +214,31 @@ impl DataMachine {
         &mut self,
         log: LogId,
         writer: LogWriter,
-        (producers, append_time): (ProducerTable, TimestampMs),
+        (producers, append_time): (Producers, TimestampMs),
         marks: Marks,
     ) {
         self.cursors += marks.cursors.len();
         let marks = SharedMarks::new(marks);
-        let mut expiry = Expiry::of(&producers);
-        if expiry.is_due(&producers, append_time) {
-            self.expiring.insert(log);
-        }
+        let expiry = Expiry::of(&producers);
         let (producers, unsynced) = (SharedProducers::new(producers), Unsynced::default());
         self.readers.insert(log, writer.reader(), (marks.clone(), producers.clone()));
         let opened = OpenedLog { writer, producers, expiry, marks, append_time, unsynced };
         self.logs.insert(log, opened);
+        self.watch_producers(log);
+    }
+
+    /// Notes whether a log has producers to expire or to evict.
+    fn watch_producers(&mut self, log: LogId) {
+        let Some(opened) = self.logs.get_mut(&log) else { return };
+        let producers = opened.producers.read();
+        if !self.expiring.contains(&log) && opened.expiry.is_due(&producers, opened.append_time) {
+            self.expiring.insert(log);
+        }
+        if producers.is_crowded() {
+            self.crowded.insert(log);
+        } else {
+            self.crowded.remove(&log);
+        }
     }
 
     /// Subtracts the cursors that the entry `at` has deleted from the count.
@@ -255,18 +286,17 @@ impl DataMachine {
     pub(super) fn apply(&mut self, at: EntryId, command: Command) -> Result<Outcome, ApplyError> {
         match command {
             Command::Append { log, append_time, batch } => {
-                let mut outcomes = Vec::with_capacity(1);
-                self.append_all(log, vec![Append { at, append_time, batch }], &mut outcomes)?;
-                let missing = equal(GroupInvariant::OutcomePerAppend, outcomes.len(), 1);
-                missing.map_err(|found| found.of(self.group, at.index))?;
-                Ok(outcomes.pop().unwrap_or_else(|| self.not_open(log)))
+                self.append(log, None, Append { at, append_time, owner: None, batch })
             }
             Command::Resume { log, append_time, inherited, batch } => {
-                self.resume(log, inherited, Append { at, append_time, batch })
+                self.append(log, Some(inherited), Append { at, append_time, owner: None, batch })
+            }
+            Command::AppendAs { log, append_time, owner, resumes, batch } => {
+                self.append(log, resumes, Append { at, append_time, owner: Some(owner), batch })
             }
             Command::OpenLogs { logs } => self.open_logs(&logs),
             Command::Copy { log, append_time, base, chain, after, batch } => {
-                self.copy(log, (base, chain, after), Append { at, append_time, batch })
+                self.copy(log, (base, chain, after), Append { at, append_time, owner: None, batch })
             }
             Command::CloseLogs { generations } => self.close_logs(at, &generations),
             Command::Log { log, command } => self.apply_to_log(at, log, command),
@@ -277,9 +307,12 @@ impl DataMachine {
             Command::Consumers { command: ConsumerCommand::Stage { name, claim, permit, set }, .. } => {
                 self.stage(at, (name, claim), &permit, set)
             }
-            Command::AppendInTransaction { log, append_time, permit, resumes, batch } => {
-                self.append_in_transaction(log, (&permit, resumes), Append { at, append_time, batch })
-            }
+            Command::AppendInTransaction { log, append_time, owner, permit, resumes, batch } => self
+                .append_in_transaction(
+                    log,
+                    (&permit, resumes),
+                    Append { at, append_time, owner: Some(owner), batch },
+                ),
             Command::Transactions(command) => self.apply_transactions(at, command),
             Command::Queues(command) => {
                 let end_of = |log| self.logs.get(&log).map(|opened| opened.writer.state().end);
@@ -293,10 +326,17 @@ impl DataMachine {
         }
     }
 
-    /// Logs with producers to expire, and the time before which those producers appended last.
-    pub(super) fn expiring(&self) -> impl Iterator<Item = (LogId, TimestampMs)> {
-        let due = self.expiring.iter().filter_map(|log| self.logs.get(log).map(|opened| (*log, opened)));
-        due.map(|(log, opened)| (log, expire_before(opened.append_time)))
+    /// Logs with producers to expire or to evict, each with the command that removes those that are silent from now on.
+    pub(super) fn expiring(&self) -> impl Iterator<Item = (LogId, LogCommand)> {
+        let expired = self.expiring.iter().filter_map(|log| {
+            Some((
+                *log,
+                LogCommand::ExpireProducers { before: expire_before(self.logs.get(log)?.append_time) },
+            ))
+        });
+        expired.chain(self.crowded.iter().filter_map(|log| {
+            Some((*log, LogCommand::EvictProducers { below: self.logs.get(log)?.writer.state().end }))
+        }))
     }
 
     fn not_open(&self, log: LogId) -> Outcome {
@@ -325,7 +365,10 @@ impl DataMachine {
         let in_logs = in_logs.filter(|(_, known)| *known != LogTransactions::default()).collect();
         let transactions = self.transactions.read(TransactionState::clone);
         let queues = self.queues.read(Queues::clone);
-        DataState { closed, ends, consumers: self.consumers.all(), marks, transactions, in_logs, queues }
+        let producers = self.logs.iter().map(|(log, opened)| (*log, opened.producers.read().owned.clone()));
+        let producers = producers.filter(|(_, owned)| !owned.is_empty()).collect();
+        let consumers = self.consumers.all();
+        DataState { closed, ends, consumers, marks, transactions, in_logs, queues, producers }
     }
 
     /// The logs for a checkpoint, and the syncs that must finish before it is written.
@@ -334,7 +377,7 @@ impl DataMachine {
             log: *log,
             config: opened.writer.config(),
             state: opened.writer.state(),
-            producers: opened.producers.read().clone(),
+            producers: opened.producers.read().unowned.clone(),
             damage: opened.writer.file_damage(),
             compacted: opened.writer.compacted(),
             closed: false,
@@ -414,7 +457,7 @@ impl DataMachine {
             let names = open.begin.cursors.iter().take(space.min(items(CURSORS_PER_LOG_MAX)));
             let cursors = names.map(|name| (name.clone(), open.begin.offset)).collect();
             let marks = Marks { cursors, ..Marks::default() };
-            self.admit(log, writer, (ProducerTable::new(), TimestampMs(0)), marks);
+            self.admit(log, writer, (Producers::default(), TimestampMs(0)), marks);
         }
         Ok(Outcome::LogsOpened)
     }
@@ -434,6 +477,7 @@ impl DataMachine {
                     ends.insert(log.partition, end);
                     self.uncount_cursors(at, opened.marks.read(|marks| marks.cursors.len()))?;
                     self.expiring.remove(&log);
+                    self.crowded.remove(&log);
                     let epoch = leader_epoch(opened.writer.config(), at).unwrap_or(LeaderEpoch(i32::MAX));
                     last_epoch = last_epoch.max(epoch);
                     self.leaving.insert(log);

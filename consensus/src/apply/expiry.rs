@@ -1,17 +1,17 @@
-//! Removes expired producers, after a wait.
+//! Removes expired producers, and idle ones of crowded logs, after a wait.
 //!
 //! The log's time may jump, by weeks if the clock of a new leader is wrong. Then every producer
 //! seems to be silent for long, even one that is about to retry a batch. If that producer were
 //! removed, its batch would be appended twice. So a leader waits for an hour of a clock that cannot
 //! jump ([`Expiries`]). It then removes only producers that were already due when the wait began,
-//! and that have not appended since.
+//! and that have not appended since. A crowded log needs its space sooner, so it waits for ten minutes.
 //!
-//! Not here: which producers have expired (`super::data::expiry`).
+//! Not here: which producers have expired (`super::data::expiry`) or are evicted (`super::data::producers`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use tidelog_wire::ids::{GroupId, LogId, TimestampMs};
+use tidelog_wire::ids::{GroupId, LogId};
 
 use super::Machines;
 use crate::entry::{Command, LogCommand};
@@ -20,6 +20,8 @@ use crate::entry::{Command, LogCommand};
 pub const PRODUCER_EXPIRY_DELAY: Duration = Duration::from_secs(3_600);
 /// Number of checks during that time.
 const CHECKS: u32 = 60;
+/// Longest time that a leader waits before it proposes an eviction.
+const EVICTION_DELAY: Duration = Duration::from_secs(600);
 /// Maximum number of logs whose producers are removed after one check.
 const EXPIRIES_MAX: usize = 256;
 
@@ -28,9 +30,8 @@ const EXPIRIES_MAX: usize = 256;
 pub struct Expiries {
     delay: Duration,
     check_at: Duration,
-    /// Logs with expired producers. For each: when this node first saw it, and the append time
-    /// before which its producers expire.
-    waiting: BTreeMap<LogId, (Duration, TimestampMs)>,
+    /// By log, and by whether it is an eviction: when this node first saw the need, and the command of that moment.
+    waiting: BTreeMap<(LogId, bool), (Duration, LogCommand)>,
 }
 
 impl Default for Expiries {
@@ -69,12 +70,14 @@ impl Expiries {
         self.check_at = now.saturating_add(self.delay / CHECKS);
         let mut known = std::mem::take(&mut self.waiting);
         let mut due = Vec::new();
-        for (group, log, before) in machines.expiring(leading) {
-            let (since, before) = known.remove(&log).unwrap_or((now, before));
-            if now.saturating_sub(since) >= self.delay && due.len() < EXPIRIES_MAX {
-                due.push((group, Command::Log { log, command: LogCommand::ExpireProducers { before } }));
+        for (group, log, command) in machines.expiring(leading) {
+            let evicts = matches!(command, LogCommand::EvictProducers { .. });
+            let delay = if evicts { self.delay.min(EVICTION_DELAY) } else { self.delay };
+            let (since, command) = known.remove(&(log, evicts)).unwrap_or((now, command));
+            if now.saturating_sub(since) >= delay && due.len() < EXPIRIES_MAX {
+                due.push((group, Command::Log { log, command }));
             } else {
-                self.waiting.insert(log, (since, before));
+                self.waiting.insert((log, evicts), (since, command));
             }
         }
         due

@@ -10,12 +10,11 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
-use tidelog_engine::replica::ProducerTable;
 use tidelog_wire::ids::{GroupId, LogId, Offset};
 
 use super::data::consumers::ConsumerGroups;
 use super::data::marks::SharedMarks;
-use super::data::producers::SharedProducers;
+use super::data::producers::{Producers, SharedProducers};
 use super::data::queues::SharedQueues;
 use super::data::transaction_state::SharedTransactions;
 
@@ -37,6 +36,7 @@ pub struct LogReaders {
     /// The logs of `by_log` that have a compaction goal.
     with_goal: Arc<RwLock<BTreeSet<LogId>>>,
     by_group: Arc<RwLock<BTreeMap<GroupId, OfGroup>>>,
+    versions: Arc<RwLock<BTreeMap<GroupId, u16>>>,
 }
 
 impl LogReaders {
@@ -91,7 +91,7 @@ impl LogReaders {
 
     /// The producers of a log, as this node has applied them. `None` if the log is not open here.
     #[must_use]
-    pub fn producers(&self, log: LogId) -> Option<ProducerTable> {
+    pub fn producers(&self, log: LogId) -> Option<Producers> {
         self.open(log).map(|open| open.producers.read().clone())
     }
 
@@ -129,6 +129,16 @@ impl LogReaders {
             Some(shown) => drop(by_group.insert(group, shown)),
             None => drop(by_group.remove(&group)),
         }
+    }
+
+    /// The apply version of `group`, as far as this node has applied its entries. 0 if it has never had a replica here.
+    #[must_use]
+    pub fn apply_version(&self, group: GroupId) -> u16 {
+        self.versions.read().unwrap_or_else(PoisonError::into_inner).get(&group).copied().unwrap_or(0)
+    }
+
+    pub(super) fn publish_version(&self, group: GroupId, version: u16) {
+        self.versions.write().unwrap_or_else(PoisonError::into_inner).insert(group, version);
     }
 
     fn open(&self, log: LogId) -> Option<Open> {

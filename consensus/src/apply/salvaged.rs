@@ -1,4 +1,4 @@
-//! The transactions and work queues in a checkpoint that an unsafe recovery writes.
+//! The producers, transactions and work queues in a checkpoint that an unsafe recovery writes.
 //!
 //! **Frames** name the producer of a transaction, but neither its id nor its home. So nobody can decide a transaction
 //! that only they show. It gets a part whose home is the meta group and whose timeout is 0, and the group's next leader
@@ -53,6 +53,21 @@ pub(crate) fn follow_transactions<E: From<ApplyError> + From<LogError>>(
     }
     for (producer, transaction) in unknown {
         state.transactions.participant.replace(transaction, logs_of.remove(&producer).unwrap_or_default());
+    }
+    checkpoint.state = state.encode().into();
+    Ok(())
+}
+
+/// Gives the producers that have an owner the batches that were found in frames.
+///
+/// # Errors
+/// [`ApplyError::BadState`]. The checkpoint is unchanged.
+pub(crate) fn follow_producers(checkpoint: &mut Checkpoint) -> Result<(), ApplyError> {
+    let Some(mut state) = data_state(checkpoint)? else { return Ok(()) };
+    for log in &checkpoint.logs {
+        if let Some(owned) = state.producers.get_mut(&log.log) {
+            owned.catch_up(&log.producers);
+        }
     }
     checkpoint.state = state.encode().into();
     Ok(())

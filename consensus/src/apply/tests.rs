@@ -9,6 +9,7 @@ mod cursors;
 mod invariants;
 mod log_starts;
 mod many;
+mod owners;
 mod producers;
 mod random;
 mod restored;

@@ -31,6 +31,9 @@ use crate::outcome::Refusal;
 /// ([`tidelog_wire::records::retain`]).
 pub const APPLY_VERSION: u16 = 2;
 
+/// From this apply version on, a log knows the owners of its producers.
+pub const OWNERS_VERSION: u16 = 2;
+
 /// The apply version with which tests play the next release. A node supports it only if its configuration asks
 /// for it, and never in a release build. Its only new feature is the cursor [`TEST_CURSOR`].
 pub const TEST_APPLY_VERSION: u16 =
@@ -49,6 +52,8 @@ pub(crate) fn since(command: &Command) -> u16 {
         TEST_APPLY_VERSION
     } else if is_of_transactions(command) || names_transactional_ids(command) {
         TRANSACTIONS_VERSION
+    } else if is_of_owners(command) {
+        OWNERS_VERSION
     } else if changes_quota(command) {
         QUOTAS_VERSION
     } else if is_of_queues(command) {
@@ -56,6 +61,14 @@ pub(crate) fn since(command: &Command) -> u16 {
     } else {
         GENESIS_VERSION
     }
+}
+
+/// Whether the command changes producers that have an owner. A leader proposes it only after it has applied the version.
+const fn is_of_owners(command: &Command) -> bool {
+    matches!(
+        command,
+        Command::AppendAs { .. } | Command::Log { command: LogCommand::EvictProducers { .. }, .. }
+    )
 }
 
 /// Whether the command changes transactions.
@@ -116,7 +129,8 @@ pub(super) fn known(catalogue: &Catalogue, group: GroupId) -> u16 {
 
 /// The refusal of `command`, if some node does not support it yet.
 pub(crate) fn refuse_new(command: &Command, catalogue: impl FnOnce() -> Arc<Catalogue>) -> Option<Refusal> {
-    let needed = Some(since(command)).filter(|needed| *needed > GENESIS_VERSION)?;
+    // An old catalogue, or a node that has not registered yet, must not stop appends.
+    let needed = Some(since(command)).filter(|needed| *needed > GENESIS_VERSION && !is_of_owners(command))?;
     let supported = catalogue().version_known();
     (supported < needed).then_some(Refusal::UpgradeIncomplete { supported, needed })
 }

@@ -35,5 +35,7 @@ encode_enum! {
         8 = DeleteCursor { name: String },
         /// Changes the size at which segments are sealed, from the next append on.
         9 = SetSegmentBytes { bytes: u64 },
+        /// Evicts idempotent producers whose last record is below this offset, as long as the log has too many.
+        10 = EvictProducers { below: Offset },
     }
 }

@@ -22,8 +22,8 @@ encode_enum! {
     #[expect(missing_docs, reason = "the comments of the commands explain the fields")]
     pub enum TransactionCommand {
         /// Begins a new run of the producer of `id`: aborts its open transaction, and raises the epoch. `named` must be
-        /// the current or the previous run. Without it, the previous run can no longer learn the new epoch. The id
-        /// then counts for the share of `owner`, which is `None` for an administrator.
+        /// the current or the previous run, also of a removed id. Without it, the previous run can no longer learn the new
+        /// epoch. The id then counts for the share of `owner`, which is `None` for an administrator.
         1 = Init {
             id: String,
             owner: Option<Principal>,

@@ -27,7 +27,7 @@ use super::evidence::is_superseded;
 use super::intact::{self, IntactGroup, Reach, unless_damaged};
 use super::rebuild::channel_logs;
 use crate::apply::catalogue::channel::ChannelState;
-use crate::apply::{Catalogue, Machines, follow_transactions};
+use crate::apply::{Catalogue, Machines, follow_producers, follow_transactions};
 use crate::raft_log::{RaftLog, RaftLogError, Span};
 
 /// The first entry of every group. A replica that has nothing else has this one.
@@ -114,6 +114,7 @@ pub(super) fn salvage(
         drop(engine.open_log(log.log, log.config, durable.get(&log.log))?);
         kept.applied = later(kept.applied, follow(engine, log, applied)?);
     }
+    follow_producers(&mut kept)?;
     follow_transactions::<RecoverError>(engine, &mut kept, &ends)?;
     Ok(kept)
 }

@@ -122,8 +122,9 @@ fn a_producer_that_writes_again_is_no_longer_the_most_silent_one() {
         table.record(&stamp, Offset(0), Chain(0), TimestampMs(time));
     }
     assert_eq!(table.oldest(), Some(TimestampMs(30)));
-    assert_eq!(table.expire_keeping(TimestampMs(45), |id| id == ProducerId(3)), 1);
-    assert_eq!(table.last_batches().map(|(id, ..)| id.get()).collect::<Vec<_>>(), [2, 3]);
+    assert_eq!(table.most_silent(|id| id == ProducerId(3)), Some(ProducerId(1)));
+    assert_eq!(table.expire(TimestampMs(45)), 2);
+    assert_eq!(table.last_batches().map(|(id, ..)| id.get()).collect::<Vec<_>>(), [2]);
 }
 
 proptest! {

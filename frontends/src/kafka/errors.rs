@@ -65,6 +65,7 @@ pub(super) const fn of_transaction(refusal: TransactionRefusal, knows: Knows, re
         | T::Held
         | T::Finished
         | T::Full
+        | T::TooManyIds
         | T::FollowsAbort => retry,
     }
 }
@@ -196,7 +197,9 @@ pub(super) const fn of_any(error: &BrokerError) -> ErrorCode {
         BrokerError::InvalidTimestamp { .. } => ErrorCode::INVALID_TIMESTAMP,
         BrokerError::OutOfOrderSequence { .. } => ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER,
         // Every client sends the batch again. Most of them stop after `UNKNOWN_PRODUCER_ID`.
-        BrokerError::UnknownProducer { .. } => ErrorCode::NOT_ENOUGH_REPLICAS,
+        BrokerError::UnknownProducer { .. } | BrokerError::TooManyProducers { .. } => {
+            ErrorCode::NOT_ENOUGH_REPLICAS
+        }
         BrokerError::ProducerFenced { .. } => ErrorCode::INVALID_PRODUCER_EPOCH,
         BrokerError::DamagedRange { .. }
         | BrokerError::UnreadableRange { .. }

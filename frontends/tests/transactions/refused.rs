@@ -115,6 +115,7 @@ async fn an_end_can_be_repeated_but_not_changed() {
     assert_eq!(ends(address).await, [2, 2]);
 }
 
+/// Regression: the new protocol got `INVALID_TXN_STATE`. Java cannot abort after that, and Kafka Streams shut down.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_commit_after_the_timeout_fails() {
     let (_node, address) = one_node().await;
@@ -136,10 +137,7 @@ async fn a_commit_after_the_timeout_fails() {
         .await;
     }
     let before = ends(address).await;
-    assert_eq!(
-        [old.end(COMMIT).await, new.end(COMMIT).await],
-        [ErrorCode::PRODUCER_FENCED, ErrorCode::INVALID_TXN_STATE]
-    );
+    assert_eq!([old.end(COMMIT).await, new.end(COMMIT).await], [ErrorCode::PRODUCER_FENCED; 2]);
     assert_eq!(new.send(1, 1, 1).await, ErrorCode::INVALID_PRODUCER_EPOCH);
     assert_eq!((new.end(ABORT).await, new.run.1), (GOOD, 1), "the producer continues");
     assert_eq!(ends(address).await, before);

@@ -34,6 +34,7 @@ pub struct SeedReport {
 #[must_use]
 pub fn play(seed: u64, defect: Option<Defect>, lines: bool) -> SeedReport {
     defects::activate(defect);
+    let _sizes = crate::clients::intruder::table_sizes(seed).simulate();
     let mut world = World::new(Settings::of(seed), lines);
     // A panic is a violation too: it is reported with its seed, and the other seeds continue.
     let violation = match catch_unwind(AssertUnwindSafe(|| world.run())) {

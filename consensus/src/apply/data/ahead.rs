@@ -58,16 +58,17 @@ impl OpenedLog {
     fn certain(&self, (group, log): (GroupId, LogId), unapplied: &[Entry]) -> Option<Vec<Candidate>> {
         let (config, ahead) = (self.writer.config(), self.writer.ahead());
         let mut appends = appends((group, log), unapplied);
+        let mut producers = Vec::with_capacity(ahead.len());
         for frame in ahead {
-            let at = appends.next()?.at;
+            let Append { at, owner, .. } = appends.next()?;
+            producers.push((owner, frame.producer));
             if (at.index, leader_epoch(config, at)) != (frame.raft_index, Some(frame.leader_epoch)) {
                 return None;
             }
         }
-        let mut producers: Vec<_> = ahead.iter().map(|frame| frame.producer).collect();
         let is_new = |append| match judge(append, (group, log), config, Source::Producer) {
             Ok(Judged::Valid(next)) if self.joins(producers.iter().copied(), &next) => {
-                producers.push(next.producer);
+                producers.push(next.sender());
                 Some(next)
             }
             Ok(_) | Err(_) => None,
@@ -81,8 +82,8 @@ fn appends((group, log): (GroupId, LogId), entries: &[Entry]) -> impl Iterator<I
     let appends = entries.iter().map_while(move |entry| {
         let at = EntryId { index: RaftIndex(entry.index), term: Term(entry.term) };
         match entry::decode(group, entry).ok()? {
-            Some(Command::Append { log: to, append_time, batch }) if to == log => {
-                Some(Some(Append { at, append_time, batch }))
+            Some(command) if entry::routed_log(&entry.context) == Some(log) => {
+                Append::of(at, command).map(Some)
             }
             Some(command) if may_change(&command, log) => None,
             Some(_) | None => Some(None),
@@ -111,6 +112,7 @@ fn may_change(command: &Command, log: LogId) -> bool {
         | Command::OpenLogs { .. }
         | Command::Checkpoint => false,
         Command::Append { log: changed, .. }
+        | Command::AppendAs { log: changed, .. }
         | Command::Resume { log: changed, .. }
         | Command::Copy { log: changed, .. }
         | Command::Log { log: changed, .. } => *changed == log,

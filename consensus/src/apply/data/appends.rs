@@ -7,21 +7,24 @@
 //! if all earlier ones were in the log already:
 //! - If its producer has another batch in the group, it joins only if it continues the sequence.
 //!   Then it is new for certain.
-//! - If the log has almost too many producers, an append may remove one. No batch joins others then.
+//! - If the log has almost too many producers, an append may remove one or take the last space. A batch that this could
+//!   affect joins no others.
 //! - A batch that is not new, or that cannot join, is judged again after the group is written.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use tidelog_engine::log::{AppendManyError, AppendStamp, Appended};
-use tidelog_engine::replica::{EntryId, LogConfig, LogState, PRODUCERS_MAX, ProducerStamp, ProducerVerdict};
+use tidelog_engine::replica::{EntryId, LogConfig, LogState, ProducerStamp, ProducerVerdict, RecordedBatch};
 use tidelog_engine::segment::frame::chain_after;
 use tidelog_engine::transactions::{LogTransactions, OPEN_TRANSACTIONS_MAX, TransactionStep};
 use tidelog_wire::batch::{AnyBatch, Batch, BatchError, BatchHeader, BatchLimits};
 use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, LogId, Offset, TimestampMs};
+use tidelog_wire::lengths::wide;
 
 use super::{DataMachine, OpenedLog, leader_epoch};
 use crate::apply::ApplyError;
+use crate::entry::{Command, Owner};
 use crate::invariants::{Contradiction, GroupInvariant, at_most, check};
 use crate::outcome::{Outcome, Refusal, TransactionRefusal};
 
@@ -35,17 +38,43 @@ pub(in crate::apply) struct Append {
     pub(in crate::apply) at: EntryId,
     /// When the leader received the batch.
     pub(in crate::apply) append_time: TimestampMs,
+    /// Who has sent it, if the entry says so.
+    pub(in crate::apply) owner: Option<Owner>,
     /// The batch as the client sent it.
     pub(in crate::apply) batch: Bytes,
 }
+
+impl Append {
+    /// The append of the entry `at`, if it may be written together with others.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "every other command is applied by itself")]
+    pub(in crate::apply) fn of(at: EntryId, command: Command) -> Option<Self> {
+        match command {
+            Command::Append { append_time, batch, .. } => Some(Self { at, append_time, owner: None, batch }),
+            Command::AppendAs { append_time, owner, resumes: None, batch, .. } => {
+                Some(Self { at, append_time, owner: Some(owner), batch })
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The owner and the producer of a batch.
+pub(super) type Sender = (Option<Owner>, Option<ProducerStamp>);
 
 /// A valid batch on its way into the log.
 pub(super) struct Candidate {
     pub(super) batch: Batch,
     pub(super) stamp: AppendStamp,
+    pub(super) owner: Option<Owner>,
     pub(super) producer: Option<ProducerStamp>,
     /// Its producer may begin at any sequence.
     pub(super) resumes: bool,
+}
+
+impl Candidate {
+    pub(super) const fn sender(&self) -> Sender {
+        (self.owner, self.producer)
+    }
 }
 
 /// Where a batch comes from.
@@ -84,9 +113,7 @@ impl DataMachine {
         let mut together = Vec::with_capacity(appends.len().min(TOGETHER_MAX));
         for append in appends {
             match judge(append, (group, log), opened.writer.config(), Source::Producer) {
-                Ok(Judged::Valid(next))
-                    if opened.joins(together.iter().map(|earlier: &Candidate| earlier.producer), &next) =>
-                {
+                Ok(Judged::Valid(next)) if opened.joins(together.iter().map(Candidate::sender), &next) => {
                     together.push(next);
                 }
                 judged => {
@@ -94,10 +121,8 @@ impl DataMachine {
                     match judged? {
                         Judged::Refused(refusal) => outcomes.push(Outcome::Refused(refusal)),
                         Judged::Valid(next) => {
-                            let known = |producer| {
-                                opened.inside_transaction(&producer).or_else(|| opened.known(&producer))
-                            };
-                            match next.producer.and_then(known) {
+                            match opened.inside_transaction(&next).or_else(|| opened.known(log, &next, None))
+                            {
                                 Some(known) => outcomes.push(known),
                                 None => together.push(next),
                             }
@@ -111,31 +136,25 @@ impl DataMachine {
         if crate::defects::plays(crate::defects::Defect::LoseOutcome) {
             outcomes.pop();
         }
-        if !self.expiring.contains(&log) && opened.expiry.is_due(&opened.producers.read(), opened.append_time)
-        {
-            self.expiring.insert(log);
-        }
+        self.watch_producers(log);
         Ok(())
     }
 
-    /// Appends the oldest batch that a producer still waits for. If the log has certainly never had the
-    /// producer, the batch must begin at sequence 0 all the same.
-    pub(super) fn resume(
+    /// Applies one append. With `resumes`, it has the oldest batch that a producer still waits for. If the log has
+    /// certainly never had the producer, that batch must begin at sequence 0 all the same.
+    pub(super) fn append(
         &mut self,
         log: LogId,
-        inherited: bool,
+        resumes: Option<bool>,
         append: Append,
     ) -> Result<Outcome, ApplyError> {
         let (group, not_open) = (self.group, self.not_open(log));
         let Some(opened) = self.logs.get(&log) else { return Ok(not_open) };
         let next = match judge(append, (group, log), opened.writer.config(), Source::Producer)? {
-            Judged::Valid(next) => Candidate { resumes: true, ..next },
+            Judged::Valid(next) => Candidate { resumes: resumes.is_some(), ..next },
             Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
         };
-        let known = |producer| {
-            opened.inside_transaction(&producer).or_else(|| opened.known_when_resuming(&producer, inherited))
-        };
-        match next.producer.and_then(known) {
+        match opened.inside_transaction(&next).or_else(|| opened.known(log, &next, resumes)) {
             Some(known) => Ok(known),
             None => self.append_one(log, next),
         }
@@ -147,9 +166,7 @@ impl DataMachine {
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(not_open) };
         let mut outcomes = Vec::with_capacity(1);
         opened.write((group, log), &mut vec![next], &mut self.to_sync, &mut outcomes)?;
-        if opened.expiry.is_due(&opened.producers.read(), opened.append_time) {
-            self.expiring.insert(log);
-        }
+        self.watch_producers(log);
         Ok(outcomes.pop().unwrap_or(not_open))
     }
 
@@ -213,7 +230,7 @@ pub(super) fn judge(
     config: LogConfig,
     source: Source,
 ) -> Result<Judged, ApplyError> {
-    let Append { at, append_time, batch } = append;
+    let Append { at, append_time, owner, batch } = append;
     let after = if let Source::Copy(after) = source { after } else { None };
     let is_transactional = || BatchHeader::parse(&batch).is_ok_and(|header| header.is_transactional());
     let parsed = match source {
@@ -244,15 +261,15 @@ pub(super) fn judge(
         return Ok(Judged::Refused(Refusal::EpochExhausted { log }));
     };
     let stamp = AppendStamp { raft_index: at.index, append_time, leader_epoch, chain: after };
-    Ok(Judged::Valid(Candidate { producer: ProducerStamp::of(&batch), batch, stamp, resumes: false }))
+    Ok(Judged::Valid(Candidate { owner, producer: ProducerStamp::of(&batch), batch, stamp, resumes: false }))
 }
 
 impl OpenedLog {
     /// Whether `next` can be written together with earlier batches, because it is new for certain.
-    /// `earlier` has their producers.
+    /// `earlier` has their senders.
     pub(super) fn joins(
         &self,
-        earlier: impl DoubleEndedIterator<Item = Option<ProducerStamp>> + ExactSizeIterator,
+        earlier: impl DoubleEndedIterator<Item = Sender> + ExactSizeIterator + Clone,
         next: &Candidate,
     ) -> bool {
         let together = earlier.len();
@@ -261,19 +278,28 @@ impl OpenedLog {
         if crate::defects::plays(crate::defects::Defect::AppendUnchecked) {
             return true;
         }
-        let is_new = match earlier.rev().flatten().find(|earlier| earlier.id == producer.id) {
-            Some(before) => producer.follows(&before),
+        let mut earlier = earlier.filter_map(|(owner, before)| Some((owner, before?)));
+        let is_new = match earlier.clone().rfind(|(_, before)| before.id == producer.id) {
+            Some((owner, before)) => owner == next.owner && producer.follows(&before),
             None => {
-                self.verdict(&producer) == ProducerVerdict::Append
-                    && self.inside_transaction(&producer).is_none()
+                self.verdict(next.owner, &producer) == ProducerVerdict::Append
+                    && self.inside_transaction(next).is_none()
             }
         };
-        let removes_none = self.producers.read().len().saturating_add(together) < PRODUCERS_MAX;
-        is_new && removes_none && together < TOGETHER_MAX
+        let producers = self.producers.read();
+        let removes_none = !producers.may_evict_unowned(together);
+        let is_certain = match next.owner {
+            Some(owner) => {
+                producers.has_space(owner, producer.id, together)
+                    && (removes_none || earlier.all(|(owner, _)| owner.is_some()))
+            }
+            None => removes_none && !producers.has_owner(producer.id),
+        };
+        is_new && is_certain && together < TOGETHER_MAX
     }
 
-    fn verdict(&self, producer: &ProducerStamp) -> ProducerVerdict {
-        let verdict = self.producers.read().check(producer);
+    fn verdict(&self, owner: Option<Owner>, producer: &ProducerStamp) -> ProducerVerdict {
+        let verdict = self.producers.read().check(owner, producer);
         #[cfg(feature = "defects")]
         if verdict == ProducerVerdict::Unknown
             && crate::defects::plays(crate::defects::Defect::AcceptAnyFirstSequence)
@@ -284,7 +310,8 @@ impl OpenedLog {
     }
 
     /// The refusal of a plain batch whose producer has an open transaction.
-    fn inside_transaction(&self, producer: &ProducerStamp) -> Option<Outcome> {
+    fn inside_transaction(&self, next: &Candidate) -> Option<Outcome> {
+        let producer = next.producer?;
         let is_open = self.writer.transactions(|known| known.open().contains_key(&producer.id));
         is_open.then(|| TransactionRefusal::InsideTransaction.into())
     }
@@ -302,49 +329,48 @@ impl OpenedLog {
         self.writer.transactions(is_full).then_some(TransactionRefusal::Full)
     }
 
-    /// As [`OpenedLog::known`], for the oldest batch that a producer still waits for.
-    pub(super) fn known_when_resuming(&self, stamp: &ProducerStamp, inherited: bool) -> Option<Outcome> {
-        let known = self.known(stamp)?;
-        let Outcome::Refused(Refusal::UnknownProducer { producer, found }) = known else {
-            return Some(known);
-        };
-        let is_new = !inherited && !self.producers.read().may_have_forgotten(producer);
-        is_new.then_some(Outcome::Refused(Refusal::OutOfOrderSequence { producer, expected: 0, found }))
-    }
-
-    /// The outcome for a batch that must not be appended: a duplicate, or a refusal.
-    pub(super) fn known(&self, producer: &ProducerStamp) -> Option<Outcome> {
-        match self.verdict(producer) {
-            ProducerVerdict::Append => None,
-            ProducerVerdict::Unknown => Some(Outcome::Refused(Refusal::UnknownProducer {
-                producer: producer.id,
-                found: producer.first_sequence,
-            })),
-            ProducerVerdict::Duplicate(batch) => Some(Outcome::Appended {
-                base_offset: batch.base_offset,
-                last_offset: batch.last_offset,
-                chain: batch.chain,
-                append_time: batch.append_time,
-                duplicate: true,
-            }),
-            ProducerVerdict::OutOfOrder { expected } => Some(Outcome::Refused(Refusal::OutOfOrderSequence {
-                producer: producer.id,
-                expected,
-                found: producer.first_sequence,
-            })),
-            ProducerVerdict::Fenced { current } => Some(Outcome::Refused(Refusal::ProducerFenced {
-                producer: producer.id,
-                current,
-                found: producer.epoch,
-            })),
+    /// The outcome for a batch that must not be appended: a duplicate, or a refusal. `resumes` is as in
+    /// [`Command::AppendAs`].
+    pub(super) fn known(&self, log: LogId, next: &Candidate, resumes: Option<bool>) -> Option<Outcome> {
+        let stamp = next.producer?;
+        let (producer, found, verdict) = (stamp.id, stamp.first_sequence, self.verdict(next.owner, &stamp));
+        let producers = self.producers.read();
+        if next.owner.is_none() && producers.has_owner(producer) {
+            return Some(Outcome::Refused(Refusal::OwnerMissing { producer }));
         }
+        Some(Outcome::Refused(match (verdict, resumes) {
+            (ProducerVerdict::Duplicate(batch), _) => {
+                let RecordedBatch { base_offset, last_offset, chain, append_time, .. } = batch;
+                return Some(Outcome::Appended {
+                    base_offset,
+                    last_offset,
+                    chain,
+                    append_time,
+                    duplicate: true,
+                });
+            }
+            (ProducerVerdict::OutOfOrder { expected }, _) => {
+                Refusal::OutOfOrderSequence { producer, expected, found }
+            }
+            (ProducerVerdict::Fenced { current }, _) => {
+                Refusal::ProducerFenced { producer, current, found: stamp.epoch }
+            }
+            (ProducerVerdict::Unknown, None) => Refusal::UnknownProducer { producer, found },
+            (ProducerVerdict::Unknown, Some(false)) if !producers.may_have_written(producer) => {
+                Refusal::OutOfOrderSequence { producer, expected: 0, found }
+            }
+            (ProducerVerdict::Append | ProducerVerdict::Unknown, _) => {
+                let at_share = next.owner.filter(|owner| !producers.has_space(*owner, producer, 0))?;
+                Refusal::TooManyProducers { log, active: wide(producers.count_of(at_share)) }
+            }
+        }))
     }
 
     /// Checks a batch that was appended at `append_time`.
     fn check(&self, batch: &Candidate, append_time: TimestampMs) -> Result<(), Contradiction> {
         at_most(GroupInvariant::AppendTimesRise, self.append_time.get(), append_time.get())?;
         let Some(producer) = &batch.producer else { return Ok(()) };
-        let (next, is_new) = match self.verdict(producer) {
+        let (next, is_new) = match self.verdict(batch.owner, producer) {
             ProducerVerdict::Unknown => (0, batch.resumes),
             ProducerVerdict::Append => (producer.first_sequence, true),
             ProducerVerdict::OutOfOrder { expected } => (expected, false),
@@ -381,7 +407,8 @@ impl OpenedLog {
             }
             if let Some(producer) = next.producer {
                 let is_open = |id| self.writer.transactions(|known| known.open().contains_key(&id));
-                self.producers.write().record_keeping(&producer, (base_offset, chain, append_time), is_open);
+                let kind = (next.owner, next.batch.header().is_transactional());
+                self.producers.write().record(kind, &producer, (base_offset, chain, append_time), is_open);
             }
             outcomes.push(Outcome::Appended {
                 base_offset,

@@ -10,6 +10,7 @@ use super::closed::ClosedGenerations;
 use super::consumers::{ConsumerState, offsets_max};
 use super::marks::Marks;
 use super::participant::Participant;
+use super::producers::OwnedProducers;
 use super::queues::Queues;
 use super::transaction_state::TransactionState;
 use crate::apply::catalogue::encoding::STATE_VERSION;
@@ -26,6 +27,8 @@ const KIND_DATA: u8 = 2;
 const WITH_TRANSACTIONS: u16 = 2;
 /// The version of a state with work queues.
 const WITH_QUEUES: u16 = 3;
+/// The version of a state with producers that have an owner.
+const WITH_OWNERS: u16 = 4;
 
 /// The named positions in a checkpoint of a data group, for a restore from the archive.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -91,6 +94,8 @@ pub(in crate::apply) struct DataState {
     /// The transactions of each log that has an open one, or has had an abort.
     pub(in crate::apply) in_logs: BTreeMap<LogId, LogTransactions>,
     pub(in crate::apply) queues: Queues,
+    /// The producers with an owner, for each log that has any. The checkpoint stores the others with their log.
+    pub(in crate::apply) producers: BTreeMap<LogId, OwnedProducers>,
 }
 
 impl DataState {
@@ -98,6 +103,7 @@ impl DataState {
     pub(in crate::apply) fn retain(&mut self, kept: impl Fn(LogId) -> bool) {
         self.marks.retain(|log, _| kept(*log));
         self.in_logs.retain(|log, _| kept(*log));
+        self.producers.retain(|log, _| kept(*log));
         self.queues.retain(kept);
     }
 
@@ -105,7 +111,7 @@ impl DataState {
     ///
     /// | field             | size | meaning                                                    |
     /// |-------------------|-----:|------------------------------------------------------------|
-    /// | `version`         |    2 | 1 to 3; a reader refuses every value it does not know      |
+    /// | `version`         |    2 | 1 to 4; a reader refuses every value it does not know      |
     /// | `kind`            |    1 | 2, a data machine                                          |
     /// | reserved          |    1 | zero, enforced                                             |
     /// | `forgotten_to`    |    8 | all generations up to this one are closed, unless their logs are open |
@@ -118,7 +124,8 @@ impl DataState {
     /// | `marks`           | list | log: generation (8), partition (4); the fields of [`Marks`]; ascending by log |
     ///
     /// Version 2 continues with the fields of [`TransactionState`], with those of [`LogTransactions`] by log, and with the
-    /// staged offsets of each consumer group that has any. Version 3 then has the [`Queues`].
+    /// staged offsets of each consumer group that has any. Version 3 then has the [`Queues`], and version 4 the
+    /// [`OwnedProducers`] by log.
     pub(in crate::apply) fn encode(&self) -> Vec<u8> {
         let staged: Vec<_> = self.consumers.groups().filter(|(_, group)| !group.staged.is_empty()).collect();
         let version = self.version();
@@ -134,11 +141,17 @@ impl DataState {
         if version >= WITH_QUEUES {
             out.put(&self.queues);
         }
+        if version >= WITH_OWNERS {
+            out.map(&self.producers, logs_max);
+        }
         out.into_bytes()
     }
 
     /// The oldest version that has all of this state.
     fn version(&self) -> u16 {
+        if !self.producers.is_empty() {
+            return WITH_OWNERS;
+        }
         let is_plain = self.transactions == TransactionState::default()
             && self.in_logs.is_empty()
             && self.consumers.groups().all(|(_, group)| group.staged.is_empty());
@@ -153,7 +166,7 @@ impl DataState {
     pub(in crate::apply) fn decode(state: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(state);
         let (version, logs_max) = (from.get::<u16>("version")?, items(LOGS_PER_GROUP_MAX));
-        if !(STATE_VERSION..=WITH_QUEUES).contains(&version) {
+        if !(STATE_VERSION..=WITH_OWNERS).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
         from.only("kind", [KIND_DATA, 0])?;
@@ -177,6 +190,9 @@ impl DataState {
         }
         if version >= WITH_QUEUES {
             state.queues = from.get("queues")?;
+        }
+        if version >= WITH_OWNERS {
+            state.producers = from.map("producers", logs_max)?;
         }
         if version != state.version() {
             return Err(MalformedField { field: "version", problem: "newer than the state needs" });

@@ -11,8 +11,9 @@
 //!
 //! Not here: when the leader proposes the entry ([`Expiries`](crate::apply::Expiries)).
 
-use tidelog_engine::replica::ProducerTable;
 use tidelog_wire::ids::TimestampMs;
+
+use super::producers::Producers;
 
 /// A producer expires this long after its last append: seven days.
 pub const EXPIRY_MS: i64 = 7 * 24 * 3_600_000;
@@ -27,12 +28,12 @@ pub(super) struct Expiry {
 }
 
 impl Expiry {
-    pub(super) fn of(producers: &ProducerTable) -> Self {
+    pub(super) fn of(producers: &Producers) -> Self {
         Self { oldest: producers.oldest() }
     }
 
     /// Whether any producer has expired after an append at `now` in the log's time.
-    pub(super) fn is_due(&mut self, producers: &ProducerTable, now: TimestampMs) -> bool {
+    pub(super) fn is_due(&mut self, producers: &Producers, now: TimestampMs) -> bool {
         let due =
             |oldest: TimestampMs| now.get().saturating_sub(oldest.get()) > EXPIRY_MS.saturating_add(SLACK_MS);
         if self.oldest.is_none_or(due) {

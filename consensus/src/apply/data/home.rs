@@ -10,10 +10,13 @@
 //! A command first computes the next state of its id, and the machine stores that afterwards. In between, it writes
 //! control batches. If that fails, the home has not changed, and the entry can be applied again.
 //!
-//! **Ids are cheap.** An idle id expires by counted hours, as a consumer group does. A full home evicts the id that has
-//! been idle longest among those of the owner with the most idle bytes. So a principal with ever new ids evicts its own.
+//! **Ids are cheap.** An idle id expires by counted hours, as a consumer group does. The ids of a principal get three
+//! quarters of the space that the others leave. Beyond that, each new id evicts older ones: those of a larger principal
+//! that have been idle for an hour, or else its own. So no principal evicts an id that another one uses.
 //!
-//! **Open transactions cannot be evicted.** So those of a principal get three quarters of the space that the others leave.
+//! **Open transactions cannot be evicted, and evict nothing.** They have a space of their own, with the same shares.
+//!
+//! **A fenced producer stays fenced** when its id is removed: see [`super::former_ids`].
 //!
 //! Not here: what participants do ([`super::participant`]), and timers (the broker).
 
@@ -25,11 +28,11 @@ use tidelog_wire::ids::{GroupId, LogId, ProducerEpoch, ProducerId, RaftIndex, Ti
 use tidelog_wire::records::TransactionEnd;
 use tidelog_wire::{encode_enum, encode_struct};
 
+use super::former_ids::{FormerIds, LastRun};
+use crate::apply::table_sizes::{HOME_BYTES_MAX, TableSizes, share};
 use crate::entry::{Decision, EndRule, Joined, TRANSACTION_LOGS_MAX, Transaction};
 use crate::outcome::TransactionRefusal;
 
-/// Maximum size of the transactional ids of one raft group. Each counts its name twice, 256 bytes, and its logs.
-pub const HOME_BYTES_MAX: usize = 16 << 20;
 /// The size that an id counts besides its name. It covers the name of its owner.
 const ID_BYTES: usize = 256;
 /// The size that a log or a consumer group of a transaction counts besides its name.
@@ -122,16 +125,12 @@ impl Transactional {
         self.aborted_in.as_ref().is_none_or(|logs| logs.contains(&log))
     }
 
-    pub(super) fn new(spare: Option<ProducerId>, timeout_ms: u32) -> Next {
+    /// A new id. If its producer has named a `previous` run, it may repeat that request.
+    fn new(spare: Option<ProducerId>, previous: Option<ProducerEpoch>, timeout_ms: u32) -> Next {
         let producer = ProducerEpoch { id: spare.ok_or(TransactionRefusal::NeedsProducerId)?, epoch: 0 };
         let (aborted_in, active) = (Some(BTreeSet::new()), (0, RaftIndex::ZERO));
         let phase = Phase::Idle;
-        Ok(Self { owner: None, producer, previous: None, timeout_ms, phase, last: None, aborted_in, active })
-    }
-
-    /// A new id whose producer has named its run from before the id expired. It may repeat that request.
-    pub(super) fn after(self, named: Option<ProducerEpoch>) -> Self {
-        Self { previous: named, ..self }
+        Ok(Self { owner: None, producer, previous, timeout_ms, phase, last: None, aborted_in, active })
     }
 
     pub(super) fn owned_by(self, owner: Option<Principal>) -> Self {
@@ -175,7 +174,10 @@ impl Transactional {
             Phase::Open { transaction, joined } => (transaction, joined),
             Phase::Ending { .. } => return Err(TransactionRefusal::Ending),
         };
-        // A consumer group that has moved was lost, and its staged offsets with it.
+        // A consumer group that has moved was lost, and its staged offsets with it. The commit must still find that out.
+        if more.consumers.iter().any(|(name, now)| joined.consumers.get(name).is_some_and(|was| was != now)) {
+            return Err(TransactionRefusal::Fenced);
+        }
         joined.logs.extend(more.logs);
         joined.consumers.extend(more.consumers);
         if joined.count() > TRANSACTION_LOGS_MAX {
@@ -210,7 +212,9 @@ impl Transactional {
             && open.is_none()
             && self.last.is_some()
         {
-            return repeated(self);
+            // A commit after the timeout. Kafka Streams recovers if it is fenced, and stops after any other refusal.
+            let is_late = (end, self.last) == (TransactionEnd::Committed, Some(TransactionEnd::Aborted));
+            return if is_late { Err(TransactionRefusal::Fenced) } else { repeated(self) };
         }
         self.check(producer)?;
         match (rule, open) {
@@ -270,16 +274,18 @@ impl Transactional {
         Ok(Self { producer, previous: Some(self.producer), aborted_in: Some(BTreeSet::new()), ..self })
     }
 
-    /// The size that it counts. No end raises it: until then, each log of a transaction counts for `aborted_in` too.
-    #[must_use]
-    pub fn bytes(&self, id: &str) -> usize {
-        let marked = self.aborted_in.as_ref().map_or(0, BTreeSet::len);
-        let of_transaction = self.phase.transaction().map_or(0, |(_, joined)| {
+    /// The size that it counts among the ids.
+    fn bytes(&self, id: &str) -> usize {
+        ID_BYTES + 2 * id.len() + LOG_BYTES * self.aborted_in.as_ref().map_or(0, BTreeSet::len)
+    }
+
+    /// The size that it counts among the transactions. No end raises it: until then, each log counts for `aborted_in` too.
+    fn busy_bytes(&self, id: &str) -> usize {
+        self.phase.transaction().map_or(0, |(_, joined)| {
             let names: usize = joined.consumers.keys().map(String::len).sum();
             let copies = if self.phase.open().is_some() { 2 } else { 1 };
-            ID_BYTES + id.len() + names + copies * LOG_BYTES * joined.count()
-        });
-        ID_BYTES + 2 * id.len() + LOG_BYTES * marked + of_transaction
+            self.bytes(id) + ID_BYTES + id.len() + names + copies * LOG_BYTES * joined.count()
+        })
     }
 }
 
@@ -288,7 +294,7 @@ impl Transactional {
 struct Owned {
     /// The idle ones by their last change.
     idle: BTreeMap<(u64, RaftIndex), String>,
-    /// The size of all, and of those that are not idle.
+    /// The size of all, and that of their transactions.
     bytes: usize,
     busy_bytes: usize,
 }
@@ -299,6 +305,7 @@ pub struct Home {
     hour: u64,
     holds: BTreeSet<u64>,
     ids: BTreeMap<String, Transactional>,
+    former: FormerIds,
     owners: BTreeMap<Option<Principal>, Owned>,
     /// The ids that are not idle.
     busy: BTreeSet<String>,
@@ -359,21 +366,70 @@ impl Home {
 
     /// The limit for a principal that has `own` of the busy bytes.
     const fn share_beside(&self, own: usize) -> usize {
-        let left = HOME_BYTES_MAX.saturating_sub(self.busy_bytes - own);
-        left - left / 4
+        share(HOME_BYTES_MAX, self.busy_bytes - own)
     }
 
-    /// Checks that the home can store `next`, once it has evicted all idle ids, and that it fits the share of its owner.
+    /// The size of the ids of `owner`.
+    fn bytes_of(&self, owner: Option<&Principal>) -> usize {
+        self.owners.get(&owner.cloned()).map_or(0, |owned| owned.bytes)
+    }
+
+    /// Whether the share of `owner` has space for `more` bytes of ids.
+    fn has_space(&self, owner: Option<&Principal>, more: usize) -> bool {
+        let own = self.bytes_of(owner);
+        own + more <= share(TableSizes::current().id_bytes_max, self.bytes - own)
+    }
+
+    /// The first state of an id that the home does not have. Makes space for it.
+    pub(super) fn create(
+        &mut self,
+        (id, owner): (&str, Option<&Principal>),
+        named: Option<ProducerEpoch>,
+        (spare, timeout_ms): (Option<ProducerId>, u32),
+    ) -> Next {
+        let may_be_fenced = named.is_some_and(|named| !self.former.was_last(id, named));
+        #[cfg(feature = "defects")]
+        let may_be_fenced = may_be_fenced && !crate::defects::plays(crate::defects::Defect::ForgetFencing);
+        if may_be_fenced {
+            return Err(TransactionRefusal::Fenced);
+        }
+        let new = Transactional::new(spare, named, timeout_ms)?;
+        if !self.has_space(owner, new.bytes(id)) {
+            for evicted in self.evictable(owner, new.bytes(id)).ok_or(TransactionRefusal::TooManyIds)? {
+                self.forget(&evicted);
+            }
+        }
+        self.former.remove(id);
+        Ok(new)
+    }
+
+    /// Ids of at least `bytes` that `owner` may evict: the oldest ones of the largest principal that has enough.
+    fn evictable(&self, owner: Option<&Principal>, bytes: usize) -> Option<Vec<String>> {
+        let own = self.bytes_of(owner);
+        let offers = self.owners.iter().filter(|(_, owned)| owned.bytes >= own).filter_map(|(of, owned)| {
+            // The current hour may just have begun.
+            let is_free = |hour: u64| of.as_ref() == owner || hour.saturating_add(1) < self.hour;
+            let mut idle = owned.idle.iter().take_while(|((hour, _), _)| is_free(*hour));
+            let (mut ids, mut freed) = (Vec::new(), 0);
+            while freed < bytes {
+                let (_, id) = idle.next()?;
+                freed += self.ids.get(id)?.bytes(id);
+                ids.push(id.clone());
+            }
+            Some((owned.bytes, ids))
+        });
+        offers.max_by_key(|(size, _)| *size).map(|(_, ids)| ids)
+    }
+
+    /// Checks that the transaction of `next` fits the home and the share of its owner, and that no backup holds it back.
     pub(super) fn admit(&self, id: &str, next: Transactional) -> Next {
         let known = self.ids.get(id);
-        let before = known.map_or(0, |known| known.bytes(id));
-        let replaced = if self.busy.contains(id) { before } else { 0 };
-        let after = next.bytes(id);
+        let (before, after) = (known.map_or(0, |known| known.busy_bytes(id)), next.busy_bytes(id));
         let own = self.owners.get(&next.owner).map_or(0, |owned| owned.busy_bytes);
         let exceeds_share = next.owner.is_some()
             && next.phase.open().is_some()
-            && own.saturating_sub(replaced) + after > self.share_beside(own);
-        if after > before && (exceeds_share || self.busy_bytes - replaced + after > HOME_BYTES_MAX) {
+            && own.saturating_sub(before) + after > self.share_beside(own);
+        if after > before && (exceeds_share || self.busy_bytes - before + after > HOME_BYTES_MAX) {
             return Err(TransactionRefusal::Full);
         }
         let commits =
@@ -385,19 +441,20 @@ impl Home {
     }
 
     /// Stores the state that the entry `at` has given an id.
-    pub(super) fn put(&mut self, at: RaftIndex, id: String, next: Transactional) {
-        self.remove(&id);
-        while self.bytes() + next.bytes(&id) > HOME_BYTES_MAX
-            && let Some(oldest) = self.next_to_evict()
-        {
-            self.remove(&oldest);
+    pub(super) fn put(&mut self, at: RaftIndex, id: String, mut next: Transactional) {
+        let has_grown = self.remove(&id).is_some_and(|known| next.bytes(&id) > known.bytes(&id));
+        if has_grown && !self.has_space(next.owner.as_ref(), next.bytes(&id)) {
+            // An abort is never refused. "All logs" needs no space, and only costs retries.
+            next.aborted_in = None;
         }
         self.insert(id, Transactional { active: (self.hour, at), ..next });
     }
 
-    fn next_to_evict(&self) -> Option<String> {
-        let largest = self.owners.values().max_by_key(|owned| owned.bytes - owned.busy_bytes)?;
-        largest.idle.values().next().cloned()
+    /// Removes an idle id, and keeps its last run.
+    fn forget(&mut self, id: &str) {
+        if let Some(Transactional { producer, previous, active: (_, at), .. }) = self.remove(id) {
+            self.former.insert(id, LastRun { producer, previous, at });
+        }
     }
 
     pub(super) fn age(&mut self, hour: u64, hours_kept: u32) {
@@ -405,12 +462,13 @@ impl Home {
         let kept = (self.hour.saturating_sub(hours_kept.into()), RaftIndex::ZERO);
         let expired = self.owners.values().flat_map(|owned| owned.idle.range(..kept));
         for id in expired.map(|(_, id)| id.clone()).collect::<Vec<_>>() {
-            self.remove(&id);
+            self.forget(&id);
         }
     }
 
     /// Uses up the epochs of every id, so that its next run gets a new producer id.
     pub(in crate::apply) fn fence_all(&mut self) {
+        self.former = FormerIds::default();
         for known in self.ids.values_mut() {
             (known.producer.epoch, known.previous) = (i16::MAX, None);
         }
@@ -434,18 +492,20 @@ impl Home {
         if state.phase == Phase::Idle {
             owned.idle.insert(state.active, id.clone());
         } else {
+            let bytes = state.busy_bytes(&id);
             (self.busy_bytes, owned.busy_bytes) = (self.busy_bytes + bytes, owned.busy_bytes + bytes);
             self.busy.insert(id.clone());
         }
         self.ids.insert(id, state);
     }
 
-    fn remove(&mut self, id: &str) {
-        let Some(state) = self.ids.remove(id) else { return };
-        let Some(owned) = self.owners.get_mut(&state.owner) else { return };
+    fn remove(&mut self, id: &str) -> Option<Transactional> {
+        let state = self.ids.remove(id)?;
+        let owned = self.owners.get_mut(&state.owner)?;
         let bytes = state.bytes(id);
         (self.bytes, owned.bytes) = (self.bytes - bytes, owned.bytes - bytes);
         if self.busy.remove(id) {
+            let bytes = state.busy_bytes(id);
             (self.busy_bytes, owned.busy_bytes) = (self.busy_bytes - bytes, owned.busy_bytes - bytes);
         } else {
             owned.idle.remove(&state.active);
@@ -453,6 +513,7 @@ impl Home {
         if owned.bytes == 0 {
             self.owners.remove(&state.owner);
         }
+        Some(state)
     }
 }
 
@@ -466,10 +527,11 @@ pub(super) fn opening(
     Transaction { id: id.to_owned(), producer, home, number: at.get(), timeout_ms: 0, opened }
 }
 
-/// The hour, the holds, and the ids by name.
+/// The hour, the holds, the ids by name, and the former ids.
 impl Field for Home {
     fn write(&self, out: &mut FieldWriter) {
         out.put(&self.hour).set(&self.holds, HOLDS_MAX).map(&self.ids, HOME_BYTES_MAX / ID_BYTES);
+        out.put(&self.former);
     }
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
@@ -478,6 +540,7 @@ impl Field for Home {
         for (id, state) in from.map(field, HOME_BYTES_MAX / ID_BYTES)? {
             home.insert(id, state);
         }
+        home.former = from.get("former")?;
         Ok(home)
     }
 }

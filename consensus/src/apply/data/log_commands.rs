@@ -58,11 +58,17 @@ impl DataMachine {
                 let is_open = |id| opened.writer.transactions(|known| known.open().contains_key(&id));
                 #[cfg(feature = "defects")]
                 if crate::defects::plays(Defect::ExpireOpenProducer) {
-                    opened.producers.write().expire(before);
+                    opened.producers.write().expire(before, |_| false);
                 }
-                opened.producers.write().expire_keeping(before, is_open);
+                opened.producers.write().expire(before, is_open);
                 opened.expiry = Expiry::of(&opened.producers.read());
                 self.expiring.remove(&log);
+                Outcome::ProducersExpired
+            }
+            LogCommand::EvictProducers { below } => {
+                let is_open = |id| opened.writer.transactions(|known| known.open().contains_key(&id));
+                opened.producers.write().evict(below, is_open);
+                self.watch_producers(log);
                 Outcome::ProducersExpired
             }
             LogCommand::SetCursor { name, offset } => opened.set_cursor(log, name, offset, &mut self.cursors),
@@ -99,6 +105,7 @@ impl OpenedLog {
             LogCommand::EndSegment { .. }
             | LogCommand::SetSegmentBytes { .. }
             | LogCommand::ExpireProducers { .. }
+            | LogCommand::EvictProducers { .. }
             | LogCommand::DeleteCursor { .. } => return None,
         };
         (asked > end).then_some(Refusal::OffsetOutOfRange { log, asked, start, end })

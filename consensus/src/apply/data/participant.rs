@@ -15,13 +15,12 @@ use tidelog_wire::encode_struct;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{GroupId, LogId, ProducerId, RaftIndex};
 
+use crate::apply::table_sizes::{FINISHED_KEPT, TableSizes};
 use crate::entry::{Decision, Permit, TRANSACTION_LOGS_MAX, Transaction};
 use crate::outcome::TransactionRefusal;
 
 /// Most open transactions in which one raft group takes part.
 pub const PARTS_MAX: usize = 16_384;
-/// Number of producers whose last finished transaction a raft group remembers.
-const FINISHED_KEPT: usize = 4096;
 /// More homes than a cluster can have.
 const HOMES_MAX: usize = 1 << 20;
 
@@ -141,7 +140,7 @@ impl Participant {
             self.order.remove(&(known.at, producer));
         }
         self.order.insert((at, producer));
-        if self.finished.len() > FINISHED_KEPT
+        if self.finished.len() > TableSizes::current().finished_kept
             && let Some((_, oldest)) = self.order.pop_first()
             && let Some(oldest) = self.finished.remove(&oldest)
         {

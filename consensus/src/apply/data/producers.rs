@@ -1,23 +1,263 @@
-//! The producer table of a log, as apply shares it with readers on other threads.
+//! The idempotent producers of one log: whose they are, and when the log may forget one.
+//!
+//! **Each principal has its own producers.** Producer ids are easy to guess, and every reader sees them. So a batch is
+//! compared only with earlier ones of its [`Owner`]. The same id of another principal is another producer, whichever
+//! writes first and with whatever epoch.
+//!
+//! **Some producers have no known owner:** those of apply version 1, and those that a recovery has found in frames. A
+//! principal that continues one gets a copy. The original stays, because the true owner may come later.
+//!
+//! **An append evicts no producer that may retry.**
+//! 1. A log with more than [`TableSizes::producers_kept`] producers is crowded. Its leader notes the log end, waits, and
+//!    then has producers evicted that have not appended since. No wall clock is involved.
+//! 2. Until then the table grows. A principal at its share of [`TableSizes::producers_max`] gets no further producer.
+//! 3. A batch of a finished transaction is never a duplicate. So a principal with many transactional producers replaces
+//!    the oldest of them at once.
+//!
+//! Not here: sequences and epochs ([`ProducerTable`]), and the wait ([`Expiries`](crate::apply::Expiries)).
 
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+use std::iter::once;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use tidelog_engine::replica::ProducerTable;
+use tidelog_engine::replica::{PRODUCERS_MAX, ProducerStamp, ProducerTable, ProducerVerdict, RecordedBatch};
+use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
+use tidelog_wire::ids::{Chain, Offset, ProducerId, TimestampMs};
 
-/// The producers of one log. Clones share them. Only apply changes them.
-#[derive(Clone, Debug)]
-pub(in crate::apply) struct SharedProducers(Arc<RwLock<ProducerTable>>);
+use crate::apply::table_sizes::{OWNED_PRODUCERS_MAX, TableSizes, share};
+use crate::entry::Owner;
 
-impl SharedProducers {
-    pub(super) fn new(table: ProducerTable) -> Self {
-        Self(Arc::new(RwLock::new(table)))
+/// The producers of one principal. Each is in the table for the kind of its last batch.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+struct OfOwner {
+    plain: ProducerTable,
+    transactional: ProducerTable,
+}
+
+impl OfOwner {
+    const fn tables(&self) -> [&ProducerTable; 2] {
+        [&self.plain, &self.transactional]
     }
 
-    pub(in crate::apply) fn read(&self) -> RwLockReadGuard<'_, ProducerTable> {
+    fn table_of(&self, id: ProducerId) -> Option<&ProducerTable> {
+        self.tables().into_iter().find(|table| table.contains(id))
+    }
+
+    fn count(&self) -> usize {
+        self.plain.len() + self.transactional.len()
+    }
+}
+
+/// The producers of one log that have an owner.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(in crate::apply) struct OwnedProducers {
+    /// Only owners with a producer.
+    owners: BTreeMap<Owner, OfOwner>,
+    /// The sum over all owners.
+    count: usize,
+}
+
+impl OwnedProducers {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// Adds the later batches that a recovery has `found` in frames. Frames name no owner.
+    pub(in crate::apply) fn catch_up(&mut self, found: &ProducerTable) {
+        for table in self.owners.values_mut().flat_map(|own| [&mut own.plain, &mut own.transactional]) {
+            let ids: Vec<ProducerId> = table.last_batches().map(|(id, ..)| id).collect();
+            for id in ids {
+                table.catch_up(id, found);
+            }
+        }
+    }
+}
+
+/// All producers of one log. A clone is cheap.
+#[derive(Clone, Debug, Default)]
+pub struct Producers {
+    /// Those without a known owner. It also has the highest id that any table has forgotten.
+    pub(super) unowned: ProducerTable,
+    pub(super) owned: OwnedProducers,
+}
+
+impl Producers {
+    /// Decides about a batch of `owner`, without a change.
+    #[must_use]
+    pub fn check(&self, owner: Option<Owner>, stamp: &ProducerStamp) -> ProducerVerdict {
+        let own = owner.and_then(|owner| self.owned.owners.get(&owner)?.table_of(stamp.id));
+        own.unwrap_or(&self.unowned).check(stamp)
+    }
+
+    /// Each producer id with the epoch of its last batch and that batch, by id.
+    pub fn last_batches(&self) -> impl Iterator<Item = (ProducerId, i16, RecordedBatch)> {
+        let mut all: Vec<_> = self.tables().flat_map(ProducerTable::last_batches).collect();
+        all.sort_by_key(|(id, _, last)| (*id, Reverse(last.last_offset)));
+        all.dedup_by_key(|(id, ..)| *id);
+        all.into_iter()
+    }
+
+    fn tables(&self) -> impl Iterator<Item = &ProducerTable> {
+        once(&self.unowned).chain(self.owned.owners.values().flat_map(OfOwner::tables))
+    }
+
+    /// Whether any principal has a producer with this id.
+    pub(super) fn has_owner(&self, id: ProducerId) -> bool {
+        self.owned.owners.values().any(|own| own.table_of(id).is_some())
+    }
+
+    /// Whether a producer that is unknown for its owner may have written here: the log has forgotten it, or its client
+    /// has had other credentials.
+    pub(super) fn may_have_written(&self, id: ProducerId) -> bool {
+        self.unowned.may_have_forgotten(id) || self.has_owner(id)
+    }
+
+    pub(super) fn count_of(&self, owner: Owner) -> usize {
+        self.owned.owners.get(&owner).map_or(0, OfOwner::count)
+    }
+
+    /// Whether `owner` has or can get this producer, also after `pending` other batches of any principal.
+    pub(super) fn has_space(&self, owner: Owner, id: ProducerId, pending: usize) -> bool {
+        let own = self.owned.owners.get(&owner);
+        let count = own.map_or(0, OfOwner::count);
+        count + pending < share(TableSizes::current().producers_max, self.owned.count - count)
+            || own.is_some_and(|own| own.table_of(id).is_some())
+    }
+
+    /// Whether a batch without an owner may evict a producer, after `pending` others.
+    pub(super) fn may_evict_unowned(&self, pending: usize) -> bool {
+        self.unowned.len().saturating_add(pending) >= PRODUCERS_MAX
+    }
+
+    /// Records a batch that was appended. Evicts no producer whose transaction `is_open`.
+    pub(super) fn record(
+        &mut self,
+        (owner, is_transactional): (Option<Owner>, bool),
+        stamp: &ProducerStamp,
+        stored: (Offset, Chain, TimestampMs),
+        is_open: impl Fn(ProducerId) -> bool,
+    ) {
+        let Some(owner) = owner else { return self.unowned.record_keeping(stamp, stored, is_open) };
+        let OfOwner { plain, transactional } = self.owned.owners.entry(owner).or_default();
+        let (table, other) = if is_transactional { (transactional, plain) } else { (plain, transactional) };
+        if table.contains(stamp.id) {
+            return table.add(stamp, stored);
+        }
+        let replaces = is_transactional;
+        #[cfg(feature = "defects")]
+        let replaces = replaces || crate::defects::plays(crate::defects::Defect::EvictActiveProducer);
+        let is_full = replaces && table.len() >= TableSizes::current().producers_kept;
+        let replaced = is_full.then(|| table.most_silent(is_open)).flatten();
+        table.catch_up(stamp.id, if other.contains(stamp.id) { &*other } else { &self.unowned });
+        table.add(stamp, stored);
+        self.owned.count += usize::from(!other.remove(stamp.id));
+        if let Some(replaced) = replaced {
+            self.forget(Some(owner), replaced);
+        }
+    }
+
+    /// Append time of the last batch of the producer that has been silent longest.
+    pub(super) fn oldest(&self) -> Option<TimestampMs> {
+        self.tables().filter_map(ProducerTable::oldest).min()
+    }
+
+    /// Removes the producers whose last batch was appended before `before`, unless their transaction `is_open`.
+    pub(super) fn expire(&mut self, before: TimestampMs, is_open: impl Fn(ProducerId) -> bool) {
+        for (owner, producers) in self.by_owner() {
+            let is_expired = |(id, _, last): &Last| last.append_time < before && !is_open(*id);
+            for (id, ..) in producers.into_iter().filter(is_expired) {
+                self.forget(owner, id);
+            }
+        }
+    }
+
+    /// Whether the log should evict idle producers.
+    pub(super) fn is_crowded(&self) -> bool {
+        !self.owned.is_empty() && self.owned.count + self.unowned.len() > TableSizes::current().producers_kept
+    }
+
+    /// Evicts producers without a batch from `below` on, until the log is not crowded. The principal with the most
+    /// producers loses its oldest one, and each principal keeps an equal part.
+    pub(super) fn evict(&mut self, below: Offset, is_open: impl Fn(ProducerId) -> bool) {
+        let owners = self.by_owner();
+        let part = TableSizes::current().producers_kept.checked_div(owners.len()).unwrap_or(0);
+        let mut idle = Vec::new();
+        for (owner, mut producers) in owners {
+            let left = (part..producers.len()).rev();
+            producers.retain(|(id, _, last)| last.last_offset < below && !is_open(*id));
+            producers.sort_by_key(|(_, _, last)| last.last_offset);
+            idle.extend(left.zip(producers).map(|(left, (id, ..))| (left, owner, id)));
+        }
+        idle.sort_unstable();
+        while self.is_crowded()
+            && let Some((_, owner, id)) = idle.pop()
+        {
+            self.forget(owner, id);
+        }
+    }
+
+    /// The producers of each owner that has any.
+    fn by_owner(&self) -> Vec<(Option<Owner>, Vec<Last>)> {
+        let unowned = (!self.unowned.is_empty()).then(|| (None, self.unowned.last_batches().collect()));
+        let owned = self.owned.owners.iter().map(|(owner, own)| {
+            (Some(*owner), own.tables().into_iter().flat_map(ProducerTable::last_batches).collect())
+        });
+        owned.chain(unowned).collect()
+    }
+
+    /// Removes a producer. If it is a copy, the original goes too: that is older, and would take its place.
+    fn forget(&mut self, owner: Option<Owner>, id: ProducerId) {
+        self.unowned.forget(id);
+        let Some(owner) = owner else { return };
+        let Some(own) = self.owned.owners.get_mut(&owner) else { return };
+        self.owned.count -= usize::from(own.plain.remove(id) || own.transactional.remove(id));
+        if own.count() == 0 {
+            self.owned.owners.remove(&owner);
+        }
+    }
+}
+
+/// A producer with its epoch and its last batch.
+type Last = (ProducerId, i16, RecordedBatch);
+
+impl Field for OfOwner {
+    fn write(&self, out: &mut FieldWriter) {
+        self.plain.write_list(out, OWNED_PRODUCERS_MAX);
+        self.transactional.write_list(out, OWNED_PRODUCERS_MAX);
+    }
+
+    fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
+        let plain = ProducerTable::read_list(from, field, OWNED_PRODUCERS_MAX)?;
+        Ok(Self { plain, transactional: ProducerTable::read_list(from, field, OWNED_PRODUCERS_MAX)? })
+    }
+}
+
+impl Field for OwnedProducers {
+    fn write(&self, out: &mut FieldWriter) {
+        out.map(&self.owners, OWNED_PRODUCERS_MAX);
+    }
+
+    fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
+        let owners: BTreeMap<Owner, OfOwner> = from.map(field, OWNED_PRODUCERS_MAX)?;
+        Ok(Self { count: owners.values().map(OfOwner::count).sum(), owners })
+    }
+}
+
+/// The producers of one log. Clones share them with readers on other threads. Only apply changes them.
+#[derive(Clone, Debug)]
+pub(in crate::apply) struct SharedProducers(Arc<RwLock<Producers>>);
+
+impl SharedProducers {
+    pub(super) fn new(producers: Producers) -> Self {
+        Self(Arc::new(RwLock::new(producers)))
+    }
+
+    pub(in crate::apply) fn read(&self) -> RwLockReadGuard<'_, Producers> {
         self.0.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(super) fn write(&self) -> RwLockWriteGuard<'_, ProducerTable> {
+    pub(super) fn write(&self) -> RwLockWriteGuard<'_, Producers> {
         self.0.write().unwrap_or_else(PoisonError::into_inner)
     }
 }

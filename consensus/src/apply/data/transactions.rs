@@ -13,7 +13,7 @@ use tidelog_wire::ids::{LeaderEpoch, LogId, ProducerId, TimestampMs};
 use tidelog_wire::records::TransactionEnd;
 
 use super::appends::{Append, Candidate, Judged, Source, judge};
-use super::home::{Next, Phase, Transactional, opening};
+use super::home::{Next, Phase, opening};
 use super::{DataMachine, OpenedLog, leader_epoch};
 use crate::apply::ApplyError;
 use crate::entry::{ConsumerOffset, Decision, Permit, TRANSACTION_LOGS_MAX, TransactionCommand};
@@ -35,7 +35,8 @@ impl DataMachine {
             TransactionCommand::Init { id, owner, named, timeout_ms, spare, time } => {
                 let next = match known(&id) {
                     Ok(known) => known.init(named, timeout_ms, (spare, time)),
-                    Err(_) => Transactional::new(spare, timeout_ms).map(|new| new.after(named)),
+                    Err(_) => shared
+                        .change(|state| state.home.create((&id, owner.as_ref()), named, (spare, timeout_ms))),
                 };
                 (next.map(|next| next.owned_by(owner)), id)
             }
@@ -158,7 +159,8 @@ impl DataMachine {
         };
         let leader_epoch = leader_epoch(opened.writer.config(), at).unwrap_or(LeaderEpoch(i32::MAX));
         let stamp = AppendStamp { raft_index: at.index, append_time: time, leader_epoch, chain: None };
-        let control = Candidate { batch: record.to_batch(time), stamp, producer: None, resumes: false };
+        let control =
+            Candidate { batch: record.to_batch(time), stamp, owner: None, producer: None, resumes: false };
         opened.write((self.group, log), &mut vec![control], &mut self.to_sync, &mut Vec::new())
     }
 
@@ -209,7 +211,7 @@ impl DataMachine {
         {
             return Ok(TransactionRefusal::Full.into());
         }
-        if let Some(known) = opened.known_in_transaction(&next, resumes, first_checksum.flatten()) {
+        if let Some(known) = opened.known_in_transaction(log, &next, resumes, first_checksum.flatten()) {
             return Ok(known);
         }
         let checksum = permit.follows_abort.then(|| records_checksum(&next));
@@ -253,15 +255,13 @@ impl OpenedLog {
     /// transaction. After an abort, even the first of those may be a late one, and then its checksum differs.
     fn known_in_transaction(
         &self,
+        log: LogId,
         next: &Candidate,
         resumes: Option<bool>,
         first_checksum: Option<u32>,
     ) -> Option<Outcome> {
         let producer = next.producer?;
-        let known = match resumes {
-            Some(inherited) => self.known_when_resuming(&producer, inherited),
-            None => self.known(&producer),
-        }?;
+        let known = self.known(log, next, resumes)?;
         let Outcome::Appended { base_offset, .. } = known else { return Some(known) };
         #[cfg(feature = "defects")]
         if crate::defects::plays(crate::defects::Defect::AckAbortedDuplicate) {

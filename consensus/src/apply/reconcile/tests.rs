@@ -27,6 +27,7 @@ impl Done {
                 }
                 Command::Meta(command) => assert_eq!(catalogue.apply(command), Outcome::Noted),
                 Command::Append { .. }
+                | Command::AppendAs { .. }
                 | Command::Resume { .. }
                 | Command::Copy { .. }
                 | Command::Log { .. }

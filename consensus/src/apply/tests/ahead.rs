@@ -126,3 +126,9 @@ fn another_frame_of_the_same_leader_stops_the_group_and_cuts_nothing() {
     assert!(stopped.is_bug() && stopped.to_string().contains("written ahead"), "{stopped}");
     assert_eq!(world.state_bytes().1, files);
 }
+
+#[test]
+fn a_batch_with_an_owner_is_written_ahead_unless_another_sender_has_just_used_its_producer_id() {
+    expect_references("another producer", owners::append_as("user:bob", 8, 0, 0), &[0, 1, 2]);
+    expect_references("the same id", owners::append_as("user:bob", 7, 0, 2), &[0]);
+}

@@ -11,6 +11,8 @@ use crate::outcome::TransactionRefusal::{self, Ending, Fenced, Held, OtherEnd, O
 use crate::test_transactions::{ELSEWHERE, TIME, append, finish, permit, run};
 
 const ID: &str = "billing-1";
+/// Space for 16 ids of 22 bytes.
+const SMALL: TableSizes = TableSizes { id_bytes_max: 4_800, former_ids_kept: 8, ..TableSizes::REAL };
 
 fn init(id: &str, named: Option<ProducerEpoch>, spare: i64) -> Command {
     init_as(None, id, named, spare)
@@ -57,6 +59,18 @@ impl World {
         self.transactions().home.get(ID).unwrap().phase.clone()
     }
 
+    /// Has a principal take `count` new ids of 22 bytes.
+    fn flood(&mut self, user: Option<&str>, count: i64) {
+        for _ in 0..count {
+            let number = self.machines.applied(DATA_GROUP).unwrap().index.get().cast_signed() + 100;
+            self.apply(init_as(user, &format!("{}{number:019}", user.unwrap_or("adm")), None, number));
+        }
+    }
+
+    fn count_ids(&self, prefix: &str) -> usize {
+        self.transactions().home.ids().keys().filter(|id| id.starts_with(prefix)).count()
+    }
+
     fn transact(&mut self, command: TransactionCommand) -> Outcome {
         self.apply(Command::Transactions(command))
     }
@@ -100,7 +114,7 @@ fn a_commit_after_the_timeout_is_no_repetition() {
     let (id, number) = (ID.to_owned(), open.transaction.number);
     world.transact(TransactionCommand::Abort { id, number, spare: None, time: TIME });
     assert_eq!(world.apply(end(run(7, 0), Commit, EndRule::ByNumber(Some(number)))), Fenced.into());
-    assert_eq!(world.apply(end(run(7, 0), Commit, EndRule::ByEpoch)), OtherEnd.into());
+    assert_eq!(world.apply(end(run(7, 0), Commit, EndRule::ByEpoch)), Fenced.into());
     assert_eq!(
         world.apply(end(run(7, 0), Aborted, EndRule::ByEpoch)),
         idle(run(7, 1)),
@@ -112,9 +126,54 @@ fn a_commit_after_the_timeout_is_no_repetition() {
 #[test]
 fn the_producer_of_an_expired_id_may_repeat_its_request() {
     let mut world = World::with_logs(1);
+    world.apply(init(ID, None, 5));
+    world.transact(TransactionCommand::Age { hour: 169, hours_kept: 168 });
     for spare in [7, 8] {
-        assert_eq!(world.apply(init(ID, Some(run(5, 3)), spare)), idle(run(7, 0)));
+        assert_eq!(world.apply(init(ID, Some(run(5, 0)), spare)), idle(run(7, 0)));
     }
+}
+
+/// Regression: other ids evicted one whose fenced producer still ran. That producer began again, committed, and fenced
+/// its successor.
+#[test]
+fn a_fenced_producer_stays_fenced_when_its_id_is_evicted() {
+    let (_sizes, mut world) = (SMALL.simulate(), World::with_logs(1));
+    let (zombie, successor) = (run(7, 0), run(7, 1));
+    assert_eq!([7, 8].map(|spare| world.apply(init(ID, None, spare))), [zombie, successor].map(idle));
+    world.flood(None, 14);
+    world.checkpoint();
+    world.crash_and_replay(Crash::LoseUnsynced);
+    assert_eq!(world.apply(init(ID, Some(zombie), 9)), Fenced.into());
+    assert_eq!(world.apply(init(ID, Some(successor), 10)), idle(run(10, 0)));
+
+    world.apply(init(ID, None, 11));
+    world.flood(None, 30);
+    for former in [zombie, successor, run(10, 0)] {
+        assert_eq!(
+            world.apply(init(ID, Some(former), 12)),
+            Fenced.into(),
+            "the home knows nothing of the id"
+        );
+    }
+    assert_eq!(world.apply(init(ID, None, 12)), idle(run(12, 0)));
+}
+
+/// Regression: the new raft group of a consumer group replaced the lost one among the participants. The transaction then
+/// committed without the offsets that it had staged there.
+#[test]
+fn a_transaction_does_not_follow_a_consumer_group_to_another_raft_group() {
+    let (mut world, _) = World::with_open(DATA_GROUP);
+    let [_, moved] = [ELSEWHERE, DATA_GROUP].map(|group| {
+        let joined = Joined { consumers: [("audit".to_owned(), group)].into(), ..Joined::default() };
+        world.transact(TransactionCommand::Join {
+            id: ID.to_owned(),
+            producer: run(7, 0),
+            joined,
+            time: TIME,
+        })
+    });
+    assert_eq!(moved, Fenced.into());
+    assert!(world.phase().transaction().unwrap().1.participants().contains(&ELSEWHERE));
 }
 
 #[test]
@@ -148,23 +207,19 @@ fn idle_ids_are_evicted_and_expire_and_an_open_one_stays() {
     assert_eq!(world.transactions().home.ids().keys().collect::<Vec<_>>(), [ID]);
 }
 
-/// Regression: a user with ever new ids evicted the idle ids of all others, whose producers then had to start again.
+/// Regression: a user with ever new ids evicted ids that others had just used, whose producers then had to start again.
 #[test]
-fn a_user_with_ever_new_ids_evicts_its_own_and_leaves_half_to_a_second_one() {
-    let mut world = World::with_logs(1);
-    world.apply(init(ID, None, 7));
-    world.apply(init_as(Some("bob"), "bob-0", None, 8));
-    for user in ["eve", "mal"] {
-        let inits =
-            (100..22_100).map(|number| init_as(Some(user), &format!("{user}{number:0252}"), None, number));
-        assert!(world.try_task(world.task_of(DATA_GROUP, inits.collect())).stopped.is_none());
+fn a_user_evicts_only_its_own_ids_and_those_that_a_larger_one_has_not_used_for_an_hour() {
+    let (_sizes, mut world) = (SMALL.simulate(), World::with_logs(1));
+    world.flood(None, 1);
+    world.flood(Some("bob"), 10);
+    for (hour, expected) in [(0, [1, 10, 3]), (1, [1, 10, 3]), (2, [1, 6, 7])] {
+        world.transact(TransactionCommand::Age { hour, hours_kept: 168 });
+        world.flood(Some("eve"), 20);
+        assert_eq!(["adm", "bob", "eve"].map(|user| world.count_ids(user)), expected, "hour {hour}");
     }
-    let home = world.transactions().home;
-    let count = |user| home.ids().keys().filter(|id| id.starts_with(user)).count();
-    assert_eq!([ID, "bob"].map(count), [1, 1]);
-    assert!(count("eve").abs_diff(count("mal")) <= 2 && home.bytes() > HOME_BYTES_MAX - 1_000);
 
-    world.transact(TransactionCommand::Age { hour: 169, hours_kept: 168 });
+    world.transact(TransactionCommand::Age { hour: 171, hours_kept: 168 });
     let home = world.transactions().home;
     assert_eq!((home.ids().len(), home.bytes(), home.busiest()), (0, 0, None));
 }
@@ -202,11 +257,15 @@ fn after_an_unsafe_recovery_an_id_continues_with_a_new_producer_id() {
     assert_eq!(world.apply(init(ID, None, 99)), idle(run(99, 0)));
 }
 
-/// The state has ids in each phase, a hold, a part with records and offsets, a finished transaction and an abort.
+/// The state has ids in each phase, a hold, a part with records and offsets, a finished transaction and an abort. It
+/// also has a former id, and producers with an owner.
 #[test]
 fn format_2_data_machine_bytes_never_change() {
     let (mut world, _) = World::with_open(ELSEWHERE);
     world.apply(end(run(7, 0), Aborted, EndRule::ByEpoch));
+    world.apply(init("former", None, 2));
+    world.transact(TransactionCommand::Age { hour: 2, hours_kept: 1 });
+    world.apply(owners::append_as("user:bob", 5, 0, 0));
     world.apply(init_as(Some("bob"), "idle", None, 3));
     world.apply(init("open", None, 4));
     let joined =

@@ -20,8 +20,18 @@ pub(super) fn golden() -> Vec<Golden> {
     let copied =
         TransactionCommand::EndCopied { log: log(), producer: ProducerId(7), end: Aborted, time: TIME };
     let batch = Bytes::from_static(b"a batch as it came");
-    let append =
-        Command::AppendInTransaction { log: log(), append_time: TIME, permit, resumes: Some(true), batch };
+    let owner = Owner::of(&"user:alice".parse().unwrap());
+    let owned =
+        Command::AppendAs { log: log(), append_time: TIME, owner, resumes: Some(true), batch: batch.clone() };
+    let evict = Command::Log { log: log(), command: LogCommand::EvictProducers { below: Offset(12) } };
+    let append = Command::AppendInTransaction {
+        log: log(),
+        append_time: TIME,
+        owner,
+        permit,
+        resumes: Some(true),
+        batch,
+    };
     let acl = Acl {
         principal: "user:alice".parse().unwrap(),
         resource: "transaction:billing-*".parse().unwrap(),
@@ -29,6 +39,8 @@ pub(super) fn golden() -> Vec<Golden> {
     };
     let of_participants = vec![
         case!("format-2", "append-in-transaction", append),
+        case!("format-2", "append-as", owned),
+        case!("format-2", "evict-producers", evict),
         case!("format-2", "stage-offsets", Command::Consumers { term: Term(3), command }),
         case!("format-2", "finish-transaction", Command::Transactions(finish)),
         case!("format-2", "end-copied", Command::Transactions(copied)),

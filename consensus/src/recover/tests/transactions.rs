@@ -1,14 +1,14 @@
 //! Recovery of a single node with transactions.
 
 use raft::eraftpb::{Entry, HardState};
-use tidelog_engine::replica::Checkpoint;
+use tidelog_engine::replica::{Checkpoint, ProducerStamp, ProducerVerdict};
 use tidelog_engine::storage::Position;
 use tidelog_wire::ids::ProducerId;
 use tidelog_wire::records::TransactionEnd::{self, Aborted, Committed as Commit};
 
 use super::*;
 use crate::apply::APPLY_VERSION;
-use crate::entry::Permit;
+use crate::entry::{Owner, Permit};
 use crate::raft_log::{GroupWrite, RaftLog as _};
 use crate::test_transactions::{append, finish, permit};
 
@@ -71,6 +71,13 @@ fn outcomes_after_start(storage: &Arc<dyn Storage>, data: &Path) -> Vec<Option<T
     let mut machines = Machines::open(engine, &[GROUP]).unwrap();
     let reader = machines.reader(LOG).unwrap();
     assert_eq!((reader.stable_end(), reader.end()), (Offset(2), Offset(7)));
+    let next = ProducerStamp { id: ProducerId(1), epoch: 0, first_sequence: 2, count: 1 };
+    let verdict = machines.readers().producers(LOG).unwrap().check(Some(Owner::NODES), &next);
+    assert_eq!(
+        verdict,
+        ProducerVerdict::Append,
+        "the producer continues behind the batch that only a frame has"
+    );
     let parts =
         machines.readers().transactions(GROUP).unwrap().read(|state| state.participant.parts().clone());
     let homeless = parts.into_values().map(|part| part.transaction).filter(|of| of.home == GroupId::META);

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use raft::eraftpb::Entry;
 use tidelog_consensus::apply::{APPLY_VERSION, Machines, TransactionState, genesis_checkpoint};
 use tidelog_consensus::core::{ApplyTask, Committed};
-use tidelog_consensus::entry::{self, Command, OpenLog, Permit, Transaction, TransactionCommand};
+use tidelog_consensus::entry::{self, Command, OpenLog, Owner, Permit, Transaction, TransactionCommand};
 use tidelog_engine::directory::Options;
 use tidelog_engine::replica::Engine;
 use tidelog_engine::storage::Storage;
@@ -64,7 +64,14 @@ fn command(index: u64) -> Result<Command> {
     let batch = builder.build(Some(ProducerStamp { id: producer.id, epoch: 0, first_sequence }));
     let batch = batch.map_err(Broken::by("build a batch"))?.in_transaction().into_bytes();
     let permit = Box::new(Permit { transaction, follows_abort: false, confirmed_at: RaftIndex::ZERO });
-    Ok(Command::AppendInTransaction { log, append_time: TIME, permit, resumes: None, batch })
+    Ok(Command::AppendInTransaction {
+        log,
+        append_time: TIME,
+        owner: Owner::NODES,
+        permit,
+        resumes: None,
+        batch,
+    })
 }
 
 /// Opens the machine, and applies the entries from its checkpoint up to `last`.

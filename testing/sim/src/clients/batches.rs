@@ -7,10 +7,11 @@ use tidelog_wire::records::{BatchBuilder, BuilderLimits, DELIVER_AT};
 
 use super::Context;
 use crate::chance::Chance;
+use crate::oracle::history::FORGED_BEFORE_MS;
 
 /// Number of keys in a compacted channel.
 const KEYS: u64 = 12;
-/// The earliest timestamp of a record.
+/// The earliest timestamp of a record that is not forged.
 const TIME_MS: i64 = 1_700_000_000_000;
 
 /// What the records of a run have besides a value.
@@ -58,6 +59,13 @@ pub(super) fn transactional(producer: ProducerStamp, shape: Shape, chance: &mut 
     // Sequence numbers repeat, and batches with nothing but tombstones must differ too.
     let time = TimestampMs(TIME_MS + chance.below(1 << 30).cast_signed());
     Some(build(producer, (2, shape), time, chance)?.in_transaction())
+}
+
+/// As [`batch`], for the intruder. The checkers know these by their time.
+#[must_use]
+pub(super) fn forged(producer: ProducerStamp, shape: Shape, chance: &mut Chance) -> Option<Batch> {
+    let time = TimestampMs(FORGED_BEFORE_MS - 1 - chance.below(1 << 30).cast_signed());
+    build(producer, (2, shape), time, chance)
 }
 
 fn build(

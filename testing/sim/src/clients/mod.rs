@@ -18,6 +18,7 @@
 //! | `configurator` | sets defaults by prefix and a quota; changes settings |
 //! | `bookmarks` | sets cursors |
 //! | `guest` | a user whose permission comes and goes |
+//! | `intruder` | a user who forges batches, and fills the tables of producers and transactional ids |
 
 mod admin;
 mod auditor;
@@ -27,6 +28,7 @@ mod configurator;
 pub(crate) mod connections;
 mod group_tool;
 mod guest;
+pub(crate) mod intruder;
 mod member;
 mod producer;
 pub mod protocol;
@@ -41,6 +43,7 @@ mod worker;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
 
+use tidelog_consensus::apply::TableSizes;
 use tidelog_wire::ids::{LogId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{ChannelInfo, ChannelState};
 
@@ -58,6 +61,7 @@ use bookmarks::Bookmarks;
 use configurator::Configurator;
 use group_tool::GroupTool;
 use guest::Guest;
+use intruder::{INTRUDER, Intruder, NextBatch};
 use member::{Member, Protocol};
 use producer::Producer;
 use queue_admin::QueueAdmin;
@@ -87,6 +91,7 @@ trait Client: Debug {
 #[derive(Debug)]
 pub(crate) struct Clients {
     all: BTreeMap<ClientId, (Box<dyn Client>, Chance)>,
+    next_batch: Option<NextBatch>,
 }
 
 /// The parts of the world that a client uses.
@@ -101,6 +106,8 @@ struct Context<'a> {
     connections: &'a Connections,
     oracles: &'a mut Oracles,
     coverage: &'a mut Coverage,
+    /// What the intruder knows of the producer that has run last.
+    next_batch: &'a mut Option<NextBatch>,
     /// All faults have ended.
     calm: bool,
     /// Whether the admin may create a channel with one replica now.
@@ -185,7 +192,11 @@ impl Clients {
         }
         all.push(Box::new(Configurator::new(settings)));
         let numbered = all.into_iter().zip(0..).map(|(client, id)| (ClientId(id), (client, chance.fork(id))));
-        Self { all: numbered.collect() }
+        let mut clients = Self { all: numbered.collect(), next_batch: None };
+        if TableSizes::current() != TableSizes::REAL {
+            clients.all.insert(INTRUDER, (Box::new(Intruder::new()), chance.fork(INTRUDER.0)));
+        }
+        clients
     }
 
     pub(crate) fn ids(&self) -> Vec<ClientId> {
@@ -232,6 +243,7 @@ impl World {
             connections: &self.connections,
             oracles: &mut self.oracles,
             coverage: &mut self.coverage,
+            next_batch: &mut self.clients.next_batch,
             calm: self.calm,
             may_request_one_replica,
             asked_for_one_replica: false,

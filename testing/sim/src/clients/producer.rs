@@ -12,12 +12,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use tidelog_broker::{Acknowledged, BrokerError, Produced, ProposeError};
-use tidelog_wire::batch::{Batch, HEADER_BYTES};
+use tidelog_wire::batch::{Batch, HEADER_BYTES, ProducerStamp};
 use tidelog_wire::ids::{LogId, NodeId, ProducerId};
 use tidelog_wire::protocol::{ChannelInfo, ChannelState};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::batches::{Shape, batch, corrupted};
+use super::intruder::NextBatch;
 use super::protocol::{Call, Request, Response, Topic, is_gone, leader_in};
 use super::{Client, Context};
 use crate::chance::Chance;
@@ -135,6 +136,10 @@ impl Client for Producer {
                 self.make(id, context);
             }
             self.send(&topic, context);
+            if let Some((&partition, queue)) = self.queues.first_key_value() {
+                let stamp = ProducerStamp { id, epoch: 0, first_sequence: queue.next_sequence };
+                *context.next_batch = Some(NextBatch { topic, partition, leader: queue.leader, stamp });
+            }
         }
         context.chance.duration(context.settings.pause_micros)
     }
@@ -317,6 +322,7 @@ impl Producer {
             Some(BrokerError::CorruptBatch { .. }) if pending.batch.bytes() != bytes => {
                 context.coverage.note(Seen::CorruptRefused);
             }
+            Some(BrokerError::TooManyProducers { .. }) => context.coverage.note(Seen::ProducersFull),
             Some(BrokerError::InvalidDeliveryTime { .. }) if context.settings.kept.age_ms.is_some() => {
                 self.give_up_delays(context);
             }

@@ -28,7 +28,7 @@ use super::protocol::{
     Call, GUEST, GroupRequest, METERED, Position, Request, Response, Sender, Share, Topic, TransactionRequest,
 };
 use super::serve_queues::{self, ShareSession};
-use super::serve_transactions;
+use super::{intruder, serve_transactions};
 use crate::environment::processes::Process;
 use crate::node::Report;
 
@@ -45,6 +45,8 @@ pub(super) async fn serve(
     let pipeline = ProducePipeline::new(Arc::clone(&broker));
     let session = Arc::<(TransactionSession, ShareSession)>::default();
     let guest = broker.serve_as(Principal::User(GUEST.to_owned()));
+    let intruding = broker.serve_as(intruder::principal());
+    let forging = ProducePipeline::new(Arc::clone(&intruding));
     let meter = Meter::new(broker.serve_as(Principal::User(METERED.to_owned())));
     let (to_respond, mut begun) = unbounded_channel();
     let receiving = async {
@@ -58,13 +60,15 @@ pub(super) async fn serve(
                 }
             }
             process.report(Report::Serves(Arc::clone(&call)));
+            let (broker, pipeline) =
+                if intruder::is_its_own(&call) { (&intruding, &forging) } else { (&broker, &pipeline) };
             let response = if let Request::Produce { topic, batches } = &call.request {
-                produce(&pipeline, topic, batches).await
+                produce(pipeline, topic, batches).await
             } else if let Request::Transaction(TransactionRequest::Produce(writer, writes)) = &call.request {
-                serve_transactions::produce(&pipeline, writer, writes).await
+                serve_transactions::produce(pipeline, writer, writes).await
             } else {
                 let is_guest = matches!(call.request, Request::GuestFetch { .. });
-                let (broker, call) = (Arc::clone(if is_guest { &guest } else { &broker }), Arc::clone(&call));
+                let (broker, call) = (Arc::clone(if is_guest { &guest } else { broker }), Arc::clone(&call));
                 let session = Arc::clone(&session);
                 Box::pin(async move {
                     execute(&broker, &session, &call.request).await.unwrap_or_else(Response::Failed)

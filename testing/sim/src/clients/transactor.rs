@@ -14,6 +14,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use tidelog_broker::{BrokerError, ProposeError, Protocol, TransactionRefusal};
+use tidelog_consensus::apply::TableSizes;
 use tidelog_wire::batch::ProducerStamp;
 use tidelog_wire::ids::{ChannelUuid, LogId, NodeId, Offset, ProducerEpoch};
 use tidelog_wire::kafka::ErrorCode;
@@ -420,7 +421,10 @@ impl Transactor {
                 context.coverage.note(Seen::RepetitionDemanded);
                 self.retry(step, context);
             }
-            Response::Failed(BrokerError::Transaction(Refusal::Ending | Refusal::Finished))
+            Response::Failed(
+                BrokerError::Transaction(Refusal::Ending | Refusal::Finished | Refusal::TooManyIds)
+                | BrokerError::TooManyProducers { .. },
+            )
             | Response::Refused(
                 ErrorCode::COORDINATOR_LOAD_IN_PROGRESS
                 | ErrorCode::UNSTABLE_OFFSET_COMMIT
@@ -443,6 +447,13 @@ impl Transactor {
                 self.recover();
             }
             Response::Failed(BrokerError::OutOfOrderSequence { .. }) if is_doubtful => self.recover(),
+            Response::Failed(BrokerError::Transaction(Refusal::UnknownProducer))
+            | Response::Refused(ErrorCode::INVALID_PRODUCER_ID_MAPPING)
+                if TableSizes::current() != TableSizes::REAL =>
+            {
+                context.coverage.note(Seen::IdEvicted);
+                self.steps = [Step::Init].into();
+            }
             Response::Failed(BrokerError::InvalidDeliveryTime { .. })
                 if context.settings.kept.age_ms.is_some() =>
             {

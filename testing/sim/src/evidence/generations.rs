@@ -36,6 +36,7 @@ impl World {
             && let Ok(Some(
                 Command::Append { log, .. }
                 | Command::Resume { log, .. }
+                | Command::AppendAs { log, .. }
                 | Command::AppendInTransaction { log, .. },
             )) = decode(group, &committed.entry)
         {
@@ -52,13 +53,19 @@ impl World {
                 Some(
                     Command::Append { log, batch, .. }
                     | Command::Resume { log, batch, .. }
+                    | Command::AppendAs { log, batch, .. }
                     | Command::AppendInTransaction { log, batch, .. },
                 ),
                 Outcome::Appended { base_offset, duplicate, .. },
             ) => {
                 if !duplicate {
-                    self.coverage
-                        .add(Seen::Resumed, u64::from(matches!(command, Some(Command::Resume { .. }))));
+                    self.coverage.add(
+                        Seen::Resumed,
+                        u64::from(matches!(
+                            command,
+                            Some(Command::Resume { .. } | Command::AppendAs { resumes: Some(_), .. })
+                        )),
+                    );
                     let producer = BatchHeader::parse(batch).map_or(-1, |header| header.producer_id);
                     self.oracles.delivery.stored(ProducerId(producer), content(batch));
                     self.oracles.compaction.appended(*log, *base_offset, batch);

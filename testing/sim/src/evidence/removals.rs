@@ -38,6 +38,7 @@ impl World {
             (
                 Command::Append { log, batch, .. }
                 | Command::Resume { log, batch, .. }
+                | Command::AppendAs { log, batch, .. }
                 | Command::AppendInTransaction { log, batch, .. },
                 Outcome::Appended { base_offset, last_offset, append_time, duplicate: false, .. },
             ) => {

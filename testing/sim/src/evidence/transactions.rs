@@ -59,6 +59,10 @@ impl World {
                 self.coverage.note(Seen::WriteOvertaken);
                 Ok(())
             }
+            (Command::Log { command: LogCommand::EvictProducers { .. }, .. }, Outcome::ProducersExpired) => {
+                self.coverage.note(Seen::ProducersEvicted);
+                Ok(())
+            }
             (Command::CloseLogs { generations }, _) => {
                 self.oracles.transactions.ledger.closed(group, generations);
                 self.oracles.transactions.logs.closed(generations);
@@ -121,7 +125,11 @@ impl World {
             | TransactionCommand::Done { id, .. } => (id, TransactionEnd::Aborted, Seen::TransactionAborted),
             _ => return Ok(()),
         };
-        let Outcome::Transactional { open, .. } = outcome else { return Ok(()) };
+        let Outcome::Transactional { open, producer: run } = outcome else { return Ok(()) };
+        if let TransactionCommand::Init { named, .. } = command {
+            attempts.initializes(id, *named)?;
+        }
+        attempts.continues(id, *run);
         let Some(key) = ledger.changed(id, open.map(|number| (group, number)), end) else { return Ok(()) };
         if let TransactionCommand::End { producer, end: TransactionEnd::Committed, .. } = command {
             attempts.may_commit(id, *producer)?;

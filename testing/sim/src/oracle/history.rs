@@ -10,6 +10,9 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{Result, Violation};
 
+/// Only forged batches have a timestamp before this one. They use the ids and sequence numbers of other producers.
+pub(crate) const FORGED_BEFORE_MS: i64 = 1_000_000_000_000;
+
 /// Identifies a batch in a log. No producer uses a sequence number twice in a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct BatchName {
@@ -23,7 +26,7 @@ pub(crate) struct BatchName {
 pub(crate) struct Read {
     pub(crate) first: Offset,
     pub(crate) last: Offset,
-    /// Its producer and sequence number. `None` in a transaction, because each epoch begins at sequence 0.
+    /// Its producer and sequence number. `None` if it is forged, and in a transaction, because each epoch begins at sequence 0.
     pub(crate) name: Option<BatchName>,
     /// What it does to a transaction.
     pub(crate) step: Option<TransactionStep>,
@@ -75,10 +78,11 @@ pub(crate) fn parse(node: NodeId, log: LogId, bytes: &Bytes) -> Result<Vec<Read>
 pub(crate) fn read_of(batch: &AnyBatch) -> Option<Read> {
     let header = batch.header();
     let name = BatchName { producer: ProducerId(header.producer_id), sequence: header.base_sequence };
+    let is_forged = header.base_timestamp < FORGED_BEFORE_MS;
     Some(Read {
         first: batch.base_offset()?,
         last: batch.last_offset()?,
-        name: Some(name).filter(|_| header.producer_id >= 0 && !header.is_transactional()),
+        name: Some(name).filter(|_| header.producer_id >= 0 && !header.is_transactional() && !is_forged),
         step: TransactionStep::of(header, batch.bytes()),
         content: xxh3_64(batch.bytes().get(CHAIN_FROM..).unwrap_or_default()),
         hash: xxh3_64(batch.bytes()),

@@ -14,6 +14,7 @@ mod founding;
 mod health;
 mod isolation;
 mod lost_replicas;
+mod producers;
 mod retention;
 mod stopping_disks;
 mod volumes;

@@ -57,6 +57,8 @@ pub(crate) struct Attempts {
     by_content: BTreeMap<u64, AttemptId>,
     /// The attempts with writes in each transaction.
     included: BTreeMap<Key, BTreeSet<AttemptId>>,
+    /// The epochs of each id since its newest process has started.
+    unfenced: BTreeMap<String, BTreeSet<ProducerEpoch>>,
     granted: BTreeMap<ProducerEpoch, Run>,
     /// The newest epoch that a client has got for each transactional id.
     newest: BTreeMap<String, ProducerEpoch>,
@@ -158,6 +160,26 @@ impl Attempts {
         *newest = producer.max(*newest);
         let first = *self.granted.entry(producer).or_insert(run);
         holds(FENCING, first == run, || format!("{first:?} and {run:?} have both got {producer:?} of {id}"))
+    }
+
+    /// The home of `id` accepts an `Init`. Only a new process has `named` no epoch.
+    ///
+    /// # Errors
+    /// Another process has started since that epoch.
+    pub(crate) fn initializes(&mut self, id: &str, named: Option<ProducerEpoch>) -> Result<()> {
+        let Some(named) = named else {
+            self.unfenced.remove(id);
+            return Ok(());
+        };
+        let is_unfenced = self.unfenced.get(id).is_some_and(|epochs| epochs.contains(&named));
+        holds(FENCING, is_unfenced, || {
+            format!("{named:?} of {id} continues after another process has started")
+        })
+    }
+
+    /// After an entry of its home, `id` has this epoch.
+    pub(crate) fn continues(&mut self, id: &str, producer: ProducerEpoch) {
+        self.unfenced.entry(id.to_owned()).or_default().insert(producer);
     }
 
     /// The home commits a transaction of `producer`.

@@ -1,0 +1,74 @@
+//! The last runs of the transactional ids that a home has evicted or expired.
+//!
+//! A producer that finds its id gone names its run, and asks for the next one. The last producer of the id does that, and
+//! so does one that it has fenced. Only an entry here proves that the producer is the last one. Without that proof, the
+//! home refuses. So dropping an entry can stop a producer, but never revives one.
+//!
+//! Entries are keyed by a hash of the id. No two ids have the same run, so a collision only drops an entry.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_wire::encode_struct;
+use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
+use tidelog_wire::ids::{ProducerEpoch, RaftIndex};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::apply::table_sizes::{FORMER_IDS_KEPT, TableSizes};
+
+/// What the last producer of an id may name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct LastRun {
+    pub(super) producer: ProducerEpoch,
+    /// Its run before, if it may not have learned the last one.
+    pub(super) previous: Option<ProducerEpoch>,
+    /// The entry of the id's last change.
+    pub(super) at: RaftIndex,
+}
+
+encode_struct!(LastRun { producer, previous, at });
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) struct FormerIds {
+    runs: BTreeMap<u64, LastRun>,
+    /// The keys of `runs`, oldest first.
+    order: BTreeSet<(RaftIndex, u64)>,
+}
+
+impl FormerIds {
+    /// Whether it is certain that no producer of `id` has started after the one with the run `named`.
+    pub(super) fn was_last(&self, id: &str, named: ProducerEpoch) -> bool {
+        self.runs.get(&key(id)).is_some_and(|last| last.producer == named || last.previous == Some(named))
+    }
+
+    pub(super) fn insert(&mut self, id: &str, last: LastRun) {
+        self.remove(id);
+        if self.runs.len() >= TableSizes::current().former_ids_kept
+            && let Some((_, oldest)) = self.order.pop_first()
+        {
+            self.runs.remove(&oldest);
+        }
+        self.runs.insert(key(id), last);
+        self.order.insert((last.at, key(id)));
+    }
+
+    pub(super) fn remove(&mut self, id: &str) {
+        if let Some(last) = self.runs.remove(&key(id)) {
+            self.order.remove(&(last.at, key(id)));
+        }
+    }
+}
+
+fn key(id: &str) -> u64 {
+    xxh3_64(id.as_bytes())
+}
+
+impl Field for FormerIds {
+    fn write(&self, out: &mut FieldWriter) {
+        out.map(&self.runs, FORMER_IDS_KEPT);
+    }
+
+    fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
+        let runs: BTreeMap<u64, LastRun> = from.map(field, FORMER_IDS_KEPT)?;
+        Ok(Self { order: runs.iter().map(|(key, last)| (last.at, *key)).collect(), runs })
+    }
+}

@@ -1,0 +1,76 @@
+//! The sizes at which the tables of producers and transactions are full.
+//!
+//! They decide outcomes, so all replicas must have the same ones, and a node has no setting for them. The simulator runs
+//! a whole cluster in one thread. It makes them tiny there, so that the tables fill.
+
+use std::cell::Cell;
+
+use tidelog_engine::replica::PRODUCERS_MAX;
+
+/// Most producers of one log that have an owner.
+pub const OWNED_PRODUCERS_MAX: usize = 65_536;
+/// Maximum size of the transactional ids of one raft group, and that of their transactions. An id counts its name twice,
+/// 256 bytes, and its logs.
+pub const HOME_BYTES_MAX: usize = 16 << 20;
+/// Number of removed ids whose last run a home remembers.
+pub(super) const FORMER_IDS_KEPT: usize = 32_768;
+/// Number of producers whose last finished transaction a raft group remembers.
+pub(super) const FINISHED_KEPT: usize = 4096;
+
+/// The sizes of the tables. None may exceed that of [`TableSizes::REAL`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TableSizes {
+    /// A log with more producers evicts idle ones.
+    pub producers_kept: usize,
+    /// The principals share this number of producers in a log.
+    pub producers_max: usize,
+    /// The principals share these bytes of transactional ids in a home.
+    pub id_bytes_max: usize,
+    /// Number of removed transactional ids whose last run a home remembers.
+    pub former_ids_kept: usize,
+    /// Number of producers whose last finished transaction a participant remembers.
+    pub finished_kept: usize,
+}
+
+thread_local! {
+    static SIZES: Cell<TableSizes> = const { Cell::new(TableSizes::REAL) };
+}
+
+impl TableSizes {
+    /// The sizes of every real node.
+    pub const REAL: Self = Self {
+        producers_kept: PRODUCERS_MAX,
+        producers_max: OWNED_PRODUCERS_MAX,
+        id_bytes_max: HOME_BYTES_MAX,
+        former_ids_kept: FORMER_IDS_KEPT,
+        finished_kept: FINISHED_KEPT,
+    };
+
+    /// The sizes on this thread.
+    #[must_use]
+    pub fn current() -> Self {
+        SIZES.get()
+    }
+
+    /// Uses these sizes on this thread until the result is dropped. Only for a cluster whose replicas all run on it.
+    #[must_use]
+    pub fn simulate(self) -> SimulatedSizes {
+        SimulatedSizes(SIZES.replace(self))
+    }
+}
+
+/// Restores the earlier sizes when it is dropped.
+#[derive(Debug)]
+pub struct SimulatedSizes(TableSizes);
+
+impl Drop for SimulatedSizes {
+    fn drop(&mut self) {
+        SIZES.set(self.0);
+    }
+}
+
+/// The share of one principal in a table of size `max`: three quarters of what the `others` leave.
+pub(super) const fn share(max: usize, others: usize) -> usize {
+    let left = max.saturating_sub(others);
+    left - left / 4
+}

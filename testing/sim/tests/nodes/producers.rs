@@ -1,0 +1,171 @@
+//! Producers and transactions beside other principals, on followers, and after the loss of a participant.
+
+use tidelog_broker::{
+    Broker, BrokerError, ChannelRef, PartitionBatch, Principal, ProducePipeline, Protocol,
+    TransactionRefusal, TransactionSession,
+};
+use tidelog_consensus::apply::OWNERS_VERSION;
+use tidelog_wire::access::{Acl, Operation};
+use tidelog_wire::batch::{Batch, ProducerStamp};
+use tidelog_wire::ids::ProducerEpoch;
+use tidelog_wire::protocol::{self, AccessRequest, Answer, Request};
+use tidelog_wire::records::TransactionEnd;
+
+use super::*;
+
+const ID: &str = "bank";
+
+fn batch_of(ProducerEpoch { id, epoch }: ProducerEpoch, first_sequence: i32) -> Batch {
+    let mut batch = BatchBuilder::new(Codec::None, BuilderLimits::default());
+    assert_eq!(batch.push(TimestampMs(1), None, Some(b"paid"), &[]), Ok(Pushed::Taken));
+    batch.build(Some(ProducerStamp { id, epoch, first_sequence })).unwrap()
+}
+
+async fn write(broker: Arc<Broker>, channel: &str, producer: ProducerEpoch) {
+    let (channel, records) = (ChannelRef::Name(channel), batch_of(producer, 0).in_transaction().into_bytes());
+    let batches = vec![PartitionBatch { channel, partition: 0, records, refusal: None }];
+    let produced =
+        ProducePipeline::new(broker).produce_in(Some((ID, Protocol::New)), batches, PATIENCE).await;
+    produced.await.remove(0).result.unwrap().unwrap();
+}
+
+impl Cluster {
+    /// Begins with three records in `orders`. Node 1 leads its group, which has the newest apply version.
+    async fn begin_upgraded(&mut self) -> (GroupId, LogId) {
+        let (group, log) = self.begin().await;
+        self.wait("the version rises", |cluster| {
+            cluster.node(1).readers().apply_version(group) >= OWNERS_VERSION
+        })
+        .await;
+        self.settle(group).await;
+        (group, log)
+    }
+
+    /// Opens a transaction with a record in `orders`, and one in a channel with one replica. Returns that replica's node.
+    async fn write_to_one_replica(&self) -> (ProducerEpoch, GroupId, usize) {
+        let producer = self.broker(1).transactions().init(ID, 600_000, None).await.unwrap();
+        let name = "credits".to_owned();
+        let new = protocol::NewChannel { name, partitions: 1, replicas: Some(1), segment_bytes: None };
+        self.broker(0).create_channel(new).await.unwrap();
+        let group = self.node(0).catalogue().channel("credits").unwrap().groups[0];
+        let node = (0..NODES).position(|number| self.node(number).status(group).is_some()).unwrap();
+        self.wait("the catalogue has its members", |cluster| {
+            cluster
+                .handles()
+                .iter()
+                .all(|node| node.catalogue().group(group).is_some_and(|of| of.reported.is_some()))
+        })
+        .await;
+        write(self.broker(1), "orders", producer).await;
+        write(self.broker(node), "credits", producer).await;
+        (producer, group, node)
+    }
+
+    /// Replaces the disk of a stopped node, which had the only replica of `group`.
+    async fn lose_participant(&mut self, group: GroupId, node: usize) {
+        let id = self.nodes[node].id;
+        (self.nodes[node].disk, self.nodes[node].start) = (SimDisk::new(9), Start::Join);
+        self.start(id.get()).await;
+        self.wait("a node knows of the loss", |cluster| {
+            cluster.handles().iter().any(|node| node.catalogue().is_group_lost(group))
+        })
+        .await;
+    }
+
+    /// Asks one node after the other to commit, until the home answers.
+    async fn commit_transaction(&self, producer: ProducerEpoch) -> Result<(), TransactionRefusal> {
+        let (session, deadline) = (TransactionSession::default(), self.now() + PATIENCE);
+        loop {
+            assert!(self.now() < deadline, "the home never answers");
+            for running in self.nodes.iter().filter_map(|node| node.running.as_ref()) {
+                let commit = (TransactionEnd::Committed, Protocol::New);
+                match running.broker.transactions().end(&session, (ID, producer), commit).await {
+                    Ok(_) => return Ok(()),
+                    Err(BrokerError::Transaction(refusal)) => return Err(refusal),
+                    Err(_) => self.pause(Duration::from_millis(50)).await,
+                }
+            }
+        }
+    }
+
+    async fn wait_for_outcome(&self, log: LogId, producer: ProducerEpoch, end: TransactionEnd) {
+        self.wait("the record has its outcome", |cluster| {
+            let mut readers = cluster.handles().into_iter().filter_map(|node| node.reader(log));
+            readers.any(|reader| {
+                reader.stable_end() > Offset(3) && reader.outcomes().of(producer.id, Offset(3)) == Some(end)
+            })
+        })
+        .await;
+    }
+}
+
+/// Regression: all replicas of a partition were lost, and the cluster knew it. A transaction with records there still
+/// committed, so readers got a debit without its credit.
+#[test]
+fn no_commit_is_decided_after_the_loss_of_a_participant() {
+    Cluster::new(1).play(async |cluster| {
+        let (_, log) = cluster.begin_upgraded().await;
+        let (producer, group, node) = cluster.write_to_one_replica().await;
+        cluster.kill(cluster.nodes[node].id.get());
+        cluster.lose_participant(group, node).await;
+        assert_eq!(cluster.commit_transaction(producer).await, Err(TransactionRefusal::Fenced));
+        cluster.wait_for_outcome(log, producer, TransactionEnd::Aborted).await;
+    });
+}
+
+#[test]
+fn a_commit_that_was_decided_before_the_loss_of_a_participant_completes() {
+    Cluster::new(1).play(async |cluster| {
+        let (_, log) = cluster.begin_upgraded().await;
+        let (producer, group, node) = cluster.write_to_one_replica().await;
+        cluster.kill(cluster.nodes[node].id.get());
+        assert_eq!(cluster.commit_transaction(producer).await, Err(TransactionRefusal::Ending));
+        cluster.lose_participant(group, node).await;
+        assert_eq!(cluster.commit_transaction(producer).await, Ok(()));
+        cluster.wait_for_outcome(log, producer, TransactionEnd::Committed).await;
+    });
+}
+
+/// Regression: only the leader described the producers of a partition. Kafka's tool that finds hanging transactions asks
+/// one node about all of its replicas, so it failed.
+#[test]
+fn each_replica_describes_the_producers_of_its_log() {
+    Cluster::new(1).play(async |cluster| {
+        let (_, log) = cluster.begin_upgraded().await;
+        let producer = cluster.broker(1).transactions().init(ID, 600_000, None).await.unwrap();
+        write(cluster.broker(1), "orders", producer).await;
+        cluster.wait_for_records(log, 4).await;
+        for node in 0..3 {
+            let known = cluster.broker(node).transactions().producers(log).await.unwrap();
+            let known: Vec<_> = known.iter().map(|one| (one.producer, one.open_from)).collect();
+            assert_eq!(known, [(producer, Some(Offset(3)))]);
+        }
+    });
+}
+
+/// Regression: a user sent a batch with the producer id of another one. The owner's batch then counted as a duplicate: it
+/// was acknowledged, but its offset had the other user's record.
+#[test]
+fn a_batch_is_a_duplicate_only_of_one_of_its_own_principal_through_any_node() {
+    Cluster::new(1).play(async |cluster| {
+        let (group, log) = cluster.begin_upgraded().await;
+        let (principal, resource) = ("user:*".parse().unwrap(), "channel:orders".parse().unwrap());
+        let acl = Acl { principal, resource, operations: [Operation::Write].into_iter().collect() };
+        cluster.broker(0).access(AccessRequest::Allow(acl)).await.unwrap();
+        cluster
+            .wait("all know the rule", |all| {
+                all.handles().iter().all(|node| node.catalogue().rules().count() > 0)
+            })
+            .await;
+        cluster.settle(group).await;
+        let producer = ProducerEpoch { id: cluster.broker(0).init_producer().await.unwrap(), epoch: 0 };
+        for (user, node, expected) in
+            [("shop", 1, (3, false)), ("billing", 1, (4, false)), ("billing", 2, (4, true))]
+        {
+            let broker = cluster.broker(node).serve_as(Principal::User(user.to_owned()));
+            let answer = broker.call(Request::Produce { log }, batch_of(producer, 0).into_bytes()).await;
+            let Ok(Answer::Produced { base_offset, duplicate, .. }) = answer else { panic!("{answer:?}") };
+            assert_eq!((base_offset.get(), duplicate), expected, "{user}");
+        }
+    });
+}
