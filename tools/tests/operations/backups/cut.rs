@@ -98,23 +98,32 @@ fn a_backup_does_not_wait_for_the_only_node_of_a_deleted_channel() {
 /// Regression: a backup waited for the repair of a segment, and asked for a checkpoint each second. The repair needed
 /// another node with a checkpoint that was as new, and never found one.
 #[test]
-fn a_damaged_segment_is_repaired_while_a_backup_waits_for_it() {
+fn a_node_that_writes_a_checkpoint_each_second_repairs_its_damage() {
     let (cluster, _store) = three_archived_nodes();
     cluster.create("orders", &[]);
     cluster.send("orders", &records(0..100));
-    let logs = cluster.dir().join(format!("node-{}/data/logs", leader_of(&cluster, "orders")));
-    let path = objects(&logs, ".seg").remove(0);
+    let read = ["consume", "orders", "--until-end", "--node", "0"];
+    let write_until_readable = || {
+        cluster.wait_for(&["status"], "node 0 serves the records", |_| {
+            cluster.send("orders", &records(0..1));
+            output(&mut cluster.command(&read)).stdout.starts_with(&records(0..100))
+        })
+    };
+    write_until_readable();
+    cluster.down();
+    let config = cluster.dir().join("node-0/config.toml");
+    std::fs::write(&config, std::fs::read_to_string(&config).unwrap() + "\n[checkpoint]\nseconds = 1\n")
+        .unwrap();
+    let path = objects(&cluster.dir().join("node-0/data/logs"), ".seg").remove(0);
     let position = std::fs::read(&path).unwrap().windows(4).position(|bytes| bytes == b"50,,").unwrap();
     let file = std::fs::File::options().write(true).open(path).unwrap();
     file.write_all_at(b"?", position.try_into().unwrap()).unwrap();
+    cluster.up();
 
-    let mut command = cluster.command(&["backup", "--name", "night", "--wait-seconds", "45"]);
-    let backup = std::thread::spawn(move || output(&mut command));
-    while !backup.is_finished() {
+    output(&mut cluster.command(&read));
+    cluster.wait_for(&["status"], "node 0 repairs the segment", |_| {
         cluster.send("orders", &records(0..1));
-    }
-    let ended = backup.join().unwrap();
-    assert!(ended.status.success(), "{}", String::from_utf8_lossy(&ended.stderr));
-    cluster.json(&["restore", "--backup", "night", "--channel", "orders", "--as", "copy"]);
-    assert!(cluster.consume(&["copy", "--until-end"]).starts_with(&records(0..100)));
+        cluster.log(0).contains("repaired damaged records")
+    });
+    write_until_readable();
 }
