@@ -35,7 +35,7 @@ pub(crate) fn table_sizes(seed: u64) -> TableSizes {
     }
     let mut tiny = || chance.pick(&[1, 2, 4]).unwrap_or(1);
     let (producers_kept, former_ids_kept, finished_kept) = (tiny(), 8 * tiny(), tiny());
-    TableSizes { producers_kept, producers_max: 64, id_bytes_max: 9_600, former_ids_kept, finished_kept }
+    TableSizes { producers_kept, producers_max: 64, id_bytes_max: 6_400, former_ids_kept, finished_kept }
 }
 
 pub(super) fn principal() -> Principal {
@@ -76,7 +76,7 @@ impl Client for Intruder {
                     operations: [Operation::Write].into_iter().collect(),
                 };
                 context.send(self.leader, Request::Access(AccessRequest::Allow(acl)));
-            } else if context.settings.transactions.clients > 0 && context.chance.one_in(3) {
+            } else if context.settings.transactions.clients > 0 && context.chance.one_in(2) {
                 self.take_ids(context);
             } else if let Some(next) = context.next_batch.clone() {
                 write(&next, context);
@@ -107,7 +107,7 @@ impl Intruder {
     }
 
     fn take_ids(&self, context: &mut Context<'_>) {
-        let prefix = if context.chance.one_in(2) { NAME } else { "job" };
+        let prefix = if context.chance.one_in(3) { NAME } else { "job" };
         for _ in 0..context.chance.between(1, FLOOD_MAX / 2) {
             let id = format!("{prefix}-{:0240x}", context.chance.draw());
             let init = TransactionRequest::Init { id, timeout_ms: 1_000, named: None };

@@ -33,6 +33,8 @@ use crate::settings::Settings;
 const PROGRESS: u64 = 5;
 /// Kafka's limit of `max.in.flight.requests.per.connection` for idempotent producers.
 const REQUESTS_MAX: usize = 5;
+/// The default of librdkafka's `delivery.timeout.ms`.
+const DELIVERY_MICROS_MAX: u64 = 300_000_000;
 /// Least time between two requests for metadata or an id.
 const ASK_MICROS: u64 = 20_000;
 
@@ -121,7 +123,7 @@ impl Queue {
 
 impl Client for Producer {
     fn wake(&mut self, context: &mut Context<'_>) -> u64 {
-        let timeout = context.settings.expiry_micros / 2;
+        let timeout = delivery_timeout(context.settings);
         let mut oldest = self.queues.values().filter_map(|queue| queue.batches.front());
         if oldest.any(|oldest| oldest.made.after(timeout) <= context.now) {
             self.give_up(context);
@@ -311,7 +313,7 @@ impl Producer {
             // The producer would resume, and could store a batch twice.
             Some(BrokerError::UnknownProducer { .. })
                 if last_stored.is_some_and(|(_, made, heard)| {
-                    made.after(context.settings.expiry_micros / 2) > context.now && pending.made > heard
+                    made.after(delivery_timeout(context.settings)) > context.now && pending.made > heard
                 }) =>
             {
                 return Err(Violation::of("a log remembers a producer while it may retry", seen()));
@@ -363,6 +365,11 @@ impl Queue {
         context.coverage.add(Seen::Duplicate, u64::from(acknowledged.duplicate));
         record(log, (*name, xxh3_64(batch.chain_input())), acknowledged, context.oracles)
     }
+}
+
+/// A producer gives a batch up after this time, well before a log may forget the producer.
+fn delivery_timeout(settings: &Settings) -> u64 {
+    (settings.expiry_micros / 2).min(DELIVERY_MICROS_MAX)
 }
 
 /// Reports an acknowledged batch to all checkers that use acknowledgements.

@@ -38,6 +38,8 @@ use crate::settings::TRANSACTION_MS_MAX;
 const PROGRESS: u64 = 2;
 /// A process ends instead of sending one of so many ends.
 const CRASH_ONE_IN: u64 = 60;
+/// Longest pause between two transactions in a run with tiny tables.
+const IDLE_MICROS_MAX: u64 = 4_000_000;
 const SERVED: &str = "valid requests of transactions are served";
 
 /// What a client does after a write without an answer, unless it retries.
@@ -226,6 +228,10 @@ impl Transactor {
         self.steps.extend((0..context.settings.channels).filter(is_missing).map(Step::Find));
         self.steps.extend(self.producer.is_none().then_some(Step::Init));
         self.steps.push_back(Step::Pause(context.chance.below(context.settings.transactions.pause_micros)));
+        // Only an idle id can be evicted.
+        if TableSizes::current() != TableSizes::REAL && !context.calm && context.chance.one_in(3) {
+            self.steps.push_back(Step::Pause(context.chance.below(IDLE_MICROS_MAX)));
+        }
         self.steps.extend((self.role != Role::Writer).then_some(Step::ReadOffset));
         self.steps.push_back(Step::Begin);
     }
