@@ -25,11 +25,12 @@ tests:
       - {series: 'tidelog_health_findings{instance="a", kind="limit_near", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="zone_majority", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="transaction_open", level="degraded"}', values: 0x3 1x3 0x3}
-      - {series: 'tidelog_health_findings{instance="a", kind="queue_stuck", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="queue_stuck", level="healthy"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="task_stalled", level="degraded"}', values: 0x3 1x3 0x3}
     promql_expr_test:
       - expr: count by (alertstate) (ALERTS{kind!=""})
         eval_time: 75s
-        exp_samples: [{labels: '{alertstate="pending"}', value: 21}]
+        exp_samples: [{labels: '{alertstate="pending"}', value: 22}]
       - expr: ALERTS{kind!=""}
         eval_time: 90s
         exp_samples:
@@ -53,7 +54,8 @@ tests:
           - {labels: 'ALERTS{alertname="TidelogLimitNear", alertstate="firing", kind="limit_near", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogZoneMajority", alertstate="firing", kind="zone_majority", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogTransactionOpen", alertstate="firing", kind="transaction_open", level="degraded", severity="warning"}', value: 1}
-          - {labels: 'ALERTS{alertname="TidelogQueueStuck", alertstate="firing", kind="queue_stuck", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogQueueStuck", alertstate="firing", kind="queue_stuck", level="healthy", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogTaskStalled", alertstate="firing", kind="task_stalled", level="degraded", severity="warning"}', value: 1}
       - {expr: 'ALERTS{kind!=""}', eval_time: 45s, exp_samples: []}
       - {expr: 'ALERTS{kind!=""}', eval_time: 2m, exp_samples: []}
 
@@ -137,6 +139,19 @@ tests:
               summary: Consumer group billing is 8m 0s behind
               description: Run `tidelog group describe` to see its members and partitions.
               runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#lag-of-consumer-groups
+
+  # Regression: a healthy Karapace 6.2.0 never commits, so the alert for lag fired for ever.
+  - name: a group that never commits
+    interval: 1m
+    input_series:
+      - {series: 'tidelog_consumer_group_lag_seconds{instance="a", consumer_group="schemas"}', values: 0+60x90}
+      - {series: 'tidelog_consumer_group_has_commits{instance="a", consumer_group="schemas"}', values: 0x90}
+    promql_expr_test:
+      - expr: count by (alertname, severity) (ALERTS{consumer_group="schemas", alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="TidelogNewGroupWithoutCommits", severity="info"}', value: 1}
+      - {expr: 'ALERTS{consumer_group="schemas"}', eval_time: 80m, exp_samples: []}
 
   - name: a lag that stays unknown
     interval: 1m

@@ -163,7 +163,7 @@ groups:
         expr: max by (cluster, kind, level) (tidelog_health_findings{kind="limit_near"}) > 0
         for: 30s
         labels:
-          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+          severity: '{{ if eq $labels.level "healthy" "degraded" }}warning{{ else }}critical{{ end }}'
         annotations:
           summary: A limit is reached, or nearly
           description: Run `tidelog doctor` for the evidence and the next command.
@@ -172,7 +172,7 @@ groups:
         expr: max by (cluster, kind, level) (tidelog_health_findings{kind="zone_majority"}) > 0
         for: 30s
         labels:
-          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+          severity: '{{ if eq $labels.level "healthy" "degraded" }}warning{{ else }}critical{{ end }}'
         annotations:
           summary: Some partitions may not survive the loss of a zone
           description: Run `tidelog doctor` for the evidence and the next command.
@@ -181,7 +181,7 @@ groups:
         expr: max by (cluster, kind, level) (tidelog_health_findings{kind="transaction_open"}) > 0
         for: 30s
         labels:
-          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+          severity: '{{ if eq $labels.level "healthy" "degraded" }}warning{{ else }}critical{{ end }}'
         annotations:
           summary: An open transaction holds readers of committed records back
           description: Run `tidelog doctor` for the evidence and the next command.
@@ -190,11 +190,20 @@ groups:
         expr: max by (cluster, kind, level) (tidelog_health_findings{kind="queue_stuck"}) > 0
         for: 30s
         labels:
-          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+          severity: '{{ if eq $labels.level "healthy" "degraded" }}warning{{ else }}critical{{ end }}'
         annotations:
           summary: A work queue cannot write its dead letters, cannot read its log, or is at its limit
           description: Run `tidelog doctor` for the evidence and the next command.
           runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#queue_stuck
+      - alert: TidelogTaskStalled
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="task_stalled"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: A thread or background task of a node makes no progress
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#task_stalled
 
   - name: tidelog-service
     rules:
@@ -226,13 +235,27 @@ groups:
           description: The job `tidelog` has no targets, so no other alert can fire.
           runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#alerts
       - alert: TidelogConsumerLag
-        expr: max by (cluster, consumer_group) (tidelog_consumer_group_lag_seconds) > 300
+        expr: >-
+          max by (cluster, consumer_group) (tidelog_consumer_group_lag_seconds) > 300
+          unless max by (cluster, consumer_group) (tidelog_consumer_group_has_commits) == 0
         for: 2m
         labels:
           severity: warning
         annotations:
           summary: Consumer group {{ $labels.consumer_group }} is {{ $value | humanizeDuration }} behind
           description: Run `tidelog group describe` to see its members and partitions.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#lag-of-consumer-groups
+      - alert: TidelogNewGroupWithoutCommits
+        expr: >-
+          max by (cluster, consumer_group) (tidelog_consumer_group_lag_seconds) > 300
+          and max by (cluster, consumer_group) (tidelog_consumer_group_has_commits) == 0
+          unless max by (cluster, consumer_group) (max_over_time(tidelog_consumer_group_lag_seconds[1d] offset 1h)) > 300
+        for: 5m
+        labels:
+          severity: info
+        annotations:
+          summary: Consumer group {{ $labels.consumer_group }} has never committed, so no alert watches its lag
+          description: That is normal if it keeps its positions itself. Otherwise its members hang.
           runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/metrics.md#lag-of-consumer-groups
       - alert: TidelogConsumerLagUnknown
         expr: sum by (cluster) (tidelog_consumer_groups_lag_unknown) > 0

@@ -14,6 +14,7 @@
 //! Not here: how the verdict is shown (front-ends and tools), and the list of losses (the catalogue).
 
 mod findings;
+mod limit_kinds;
 mod report;
 mod survey;
 #[cfg(test)]
@@ -25,7 +26,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
-use tidelog_consensus::runtime::{Clock, Confirmation};
+use tidelog_consensus::runtime::{Clock, Confirmation, NodeHandle};
 use tidelog_tls::HostCredentials;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
@@ -42,6 +43,9 @@ use survey::Survey;
 
 /// How long a node waits for the reports of the others.
 const REPORTS_MAX: Duration = Duration::from_millis(700);
+/// When the reports are collected again while a group may be changing its leader, from the start of the survey.
+const AGAIN_AT: [Duration; 3] =
+    [Duration::from_millis(50), Duration::from_millis(200), Duration::from_millis(500)];
 /// Pages and metrics may show a verdict of this age.
 const AGE_MAX: Duration = Duration::from_secs(1);
 /// Time between two verdicts that nobody has asked for.
@@ -84,7 +88,7 @@ impl Monitor {
 
 impl Broker {
     /// Returns the verdict for the whole cluster. It is at most 1 s old, so frequent calls are cheap. Takes up to
-    /// 2.1 s if a node does not answer.
+    /// 2.6 s if a node does not answer.
     pub async fn health(&self) -> Result<Arc<Health>, BrokerError> {
         self.check_cluster(Operation::Describe)?;
         self.verdict(AGE_MAX).await
@@ -116,15 +120,16 @@ impl Broker {
     /// recorded, and the log tells when the level changed, although nobody looks.
     pub async fn watch_health(&self) {
         let watch = async {
-            let mut level = Level::Healthy;
+            let (mut level, mut stalled) = (Level::Healthy, Vec::new());
             loop {
                 self.shared.effects.sleep(WATCH_INTERVAL).await;
+                stalled = self.log_stalls(&stalled);
                 let leads = self.attached().is_ok_and(|node| node.leader(GroupId::META) == Some(self.node()));
                 if leads
                     && let Ok(health) = self.verdict(AGE_MAX).await
                     && std::mem::replace(&mut level, health.level) != health.level
                 {
-                    match health.findings.first() {
+                    match health.findings.first().filter(|_| level != Level::Healthy) {
                         Some(worst) => {
                             tracing::warn!(
                                 "health: {}: {}; run `tidelog doctor`",
@@ -182,9 +187,8 @@ impl Broker {
         if let Some((_, health)) = newest.as_ref().filter(|(begun, _)| *begun > oldest) {
             return Ok(Arc::clone(health));
         }
-        let (begun, time) = (effects.now(), effects.clock.wall());
-        let reports = self.own().reports(self.report(handle)).await;
-        let own = self.own();
+        let (begun, own) = (effects.now(), self.own());
+        let (time, reports) = Box::pin(own.settled_reports(handle)).await;
         let (held, queues) =
             tokio::join!(own.held_partitions(&reports), Box::pin(own.stuck_queues(&reports)));
         let is_confirmed = handle.confirmation() != Confirmation::Missing;
@@ -203,6 +207,31 @@ impl Broker {
             handle.note_loss(loss.key, loss.text, loss.logs);
         }
         Ok(Arc::clone(&newest.insert((begun, Arc::new(health))).1))
+    }
+
+    /// The reports, and when they were asked for. They are not of one moment: the old leader of a group may report after a
+    /// planned change, and the new one before it. So a group whose voters run is in trouble only if it stays so.
+    async fn settled_reports(&self, handle: &NodeHandle) -> (TimestampMs, BTreeMap<NodeId, NodeReport>) {
+        let effects = &self.shared.effects;
+        let mut again = AGAIN_AT.map(|time| effects.after(time)).into_iter();
+        loop {
+            let (time, reports) = (effects.clock.wall(), self.reports(self.report(handle)).await);
+            let may_settle =
+                Survey::new(&handle.catalogue(), (self.node(), time), &reports).may_change_leader();
+            match again.find(|at| may_settle && !effects.has_passed(*at)) {
+                Some(at) => effects.sleep_until(at).await,
+                None => return (time, reports),
+            }
+        }
+    }
+
+    /// Logs the stalled tasks of this node that are not `known`. Returns the names of all.
+    fn log_stalls(&self, known: &[&str]) -> Vec<&'static str> {
+        let stalls = self.attached().map(|handle| handle.watchdog().stalls()).unwrap_or_default();
+        for stall in stalls.iter().filter(|stall| !known.contains(&stall.task)) {
+            tracing::error!("{stall}");
+        }
+        stalls.iter().map(|stall| stall.task).collect()
     }
 
     /// The reports of all nodes that answer, with the `own` one.

@@ -72,7 +72,7 @@ use std::time::Duration;
 pub use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::entry::Owner;
 use tidelog_consensus::metrics::NodeMetrics;
-use tidelog_consensus::runtime::NodeHandle;
+use tidelog_consensus::runtime::{NodeHandle, Pace};
 pub use tidelog_consensus::transport::ECHO_BYTES_MAX;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_tls::{Credentials, HostCredentials};
@@ -291,18 +291,24 @@ impl Broker {
             )
         });
         self.shared.transactions.get_or_init(|| {
-            effects
-                .executor
-                .spawn(Box::pin(transactions::timers::run(Arc::downgrade(&self.shared), effects.clone())));
-            effects
-                .executor
-                .spawn(Box::pin(queues::timers::run(Arc::downgrade(&self.shared), effects.clone())));
+            let timers = transactions::timers::run(Arc::downgrade(&self.shared), effects.clone());
+            effects.executor.spawn(handle.watchdog().watch("transaction timers", Pace::Regular, timers));
+            let timers = queues::timers::run(Arc::downgrade(&self.shared), effects.clone());
+            effects.executor.spawn(handle.watchdog().watch("queue timers", Pace::Regular, timers));
             TransactionCoordinator::new(handle.clone(), effects.clone())
         });
         handle.serve_brokers(requests::forwarding::service(Arc::downgrade(&self.shared)));
         if self.shared.handle.set(handle).is_err() {
             tracing::warn!("a broker was attached twice");
         }
+    }
+
+    /// Spawns a task that wakes regularly. Once the node runs, the verdict shows if the task stalls.
+    fn spawn_watched(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.shared.effects.executor.spawn(match self.attached() {
+            Ok(handle) => handle.watchdog().watch(name, Pace::Regular, task),
+            Err(_) => Box::pin(task),
+        });
     }
 
     /// Sets the certificates whose expiry is a metric: that of the node, and the one for Kafka clients. A

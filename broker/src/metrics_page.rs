@@ -103,7 +103,7 @@ impl Broker {
                 sizes.unwrap_or_default(),
                 health.as_deref(),
             );
-            names::consumer_groups(&mut page, usage.names_max(), lags.as_ref().map(|lags| lags.as_slice()));
+            names::consumer_groups(&mut page, usage.names_max(), lags.as_deref());
             let queues = queues.as_deref().and_then(Option::as_ref);
             queues::publish(&mut page, usage.names_max(), &handle.catalogue(), queues);
             transactions::publish(&mut page, &own, handle);

@@ -23,7 +23,7 @@
 mod cache;
 mod channels;
 mod history;
-mod lag;
+pub(crate) mod lag;
 pub(crate) mod queues;
 mod starts;
 mod traffic;
@@ -136,7 +136,7 @@ impl Broker {
     pub fn start_sampling(&self, names_max: usize) {
         if self.shared.usage.names_max.set(names_max).is_ok() {
             let effects = &self.shared.effects;
-            effects.executor.spawn(Box::pin(take_samples(Arc::downgrade(&self.shared), effects.clone())));
+            self.spawn_watched("samples", take_samples(Arc::downgrade(&self.shared), effects.clone()));
         }
     }
 

@@ -37,7 +37,7 @@ mod unused;
 use tokio::sync::mpsc;
 
 use crate::archived::ARCHIVE_CACHE;
-use crate::runtime::{BackupRequest, NodeConfig, NodeHandle};
+use crate::runtime::{BackupRequest, NodeConfig, NodeHandle, Pace};
 use compaction::CompactionGoals;
 use compactor::Compactor;
 use retention::Retention;
@@ -55,12 +55,12 @@ pub(crate) fn start(node: &NodeHandle, config: &NodeConfig, backups: Option<mpsc
         archiving::start(&scheduler, archive.clone(), cache, backups)
     });
     let pause = tuning.retention_pause;
-    scheduler.repeat(pause, SegmentSizes::new(scheduler.clone()));
-    scheduler.repeat(pause, Retention::new(scheduler.clone(), archive, archived));
-    scheduler.repeat(pause, UnusedChannels::new(node.clone()));
-    scheduler.repeat(pause, CompactionGoals::new(scheduler.clone(), pause));
-    scheduler.repeat(pause, Compactor::new(node.clone(), tuning));
+    scheduler.repeat("segment sizes", pause, SegmentSizes::new(scheduler.clone()));
+    scheduler.repeat("retention", pause, Retention::new(scheduler.clone(), archive, archived));
+    scheduler.repeat("unused channels", pause, UnusedChannels::new(node.clone()));
+    scheduler.repeat("compaction goals", pause, CompactionGoals::new(scheduler.clone(), pause));
+    scheduler.repeat("compaction", pause, Compactor::new(node.clone(), tuning));
     if !tuning.scrub_interval.is_zero() && !node.needs_rejoin() && !node.is_retired() {
-        node.spawn(RegularScrubs::new(node.clone(), tuning).run());
+        node.spawn("scrubbing", Pace::Regular, RegularScrubs::new(node.clone(), tuning).run());
     }
 }

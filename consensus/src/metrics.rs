@@ -141,7 +141,7 @@ metrics! {
         free_bytes: Gauge = "tidelog_disk_free_bytes",
         /// Free bytes on the file system of the raft log. Without `raft.dir`, that of the data directory.
         raft_log_free_bytes: Gauge = "tidelog_raft_log_free_bytes",
-        /// Seconds until the disk is full, if usage grows as during the last day. 0 if it does not grow.
+        /// Seconds until the disk is full, if its steady growth continues. 0 if it does not grow.
         disk_full_s: Gauge = "tidelog_disk_full_seconds",
 
         /// Groups to recover at this start.
@@ -191,7 +191,7 @@ impl NodeMetrics {
             .then(|| Removed { records: of(&self.removed_records), bytes: of(&self.removed_bytes) })
     }
 
-    /// The time until the disk is full, if usage continues to grow as during the last day. `None` if it does
+    /// The time until the disk is full, if its steady growth continues. `None` if it does
     /// not grow, or in the first ten minutes of a node.
     #[must_use]
     pub fn disk_full_in(&self) -> Option<Duration> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::maintenance;
-use crate::runtime::{self, ArchiveLink, NodeConfig, NodeHandle, StartError};
+use crate::runtime::{self, ArchiveLink, NodeConfig, NodeHandle, StartError, Watchdog};
 
 /// Starts nodes.
 #[derive(Debug)]
@@ -17,15 +17,18 @@ impl Node {
     ///
     /// # Errors
     /// [`StartError`]: the node does not run.
-    pub async fn start(config: NodeConfig) -> Result<NodeHandle, StartError> {
+    pub async fn start(mut config: NodeConfig) -> Result<NodeHandle, StartError> {
         let executor = Arc::clone(&config.executor);
+        let watchdog = Watchdog::new(Arc::clone(&config.clock));
+        config.executor = watchdog.executor(config.executor);
+        config.storage = Watchdog::storage(config.storage);
         let started = executor.start_blocking(async move {
             let linked = config
                 .archive
                 .as_ref()
                 .map(|archive| ArchiveLink::new(archive.url.clone(), archive.segment_age));
             let (link, backups) = linked.unzip();
-            let node = runtime::start(&config, link)?;
+            let node = runtime::start(&config, link, watchdog)?;
             maintenance::start(&node, &config, backups);
             Ok(node)
         });

@@ -90,6 +90,7 @@ pub use config::{
     Addresses, ArchiveConfig, GivenUp, NodeConfig, NodeTuning, Reformat, ScrubPace, Start, StartError,
     WhenDiskFull,
 };
+pub use executor::watchdog::{Pace, Stall, StallCause, Watchdog};
 pub use executor::{Executor, Job, NextStep, NodeThread, TimedOut, TokioExecutor};
 pub use fatal::Fatal;
 pub use founding::{FoundingError, FoundingPlan, Waiting};

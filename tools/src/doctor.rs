@@ -40,7 +40,7 @@ use report::Report;
 pub(crate) struct Doctor {
     /// Examines the cluster that `tidelog up` created in this directory, instead of that of the profile.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath, conflicts_with_all = ["data_dir", "config", "flags"])]
-    dir: Option<PathBuf>,
+    pub(crate) dir: Option<PathBuf>,
     /// Examines the data directory of a stopped node, and reads all of its records.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     data_dir: Option<PathBuf>,

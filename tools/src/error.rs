@@ -96,6 +96,21 @@ pub enum CliError {
     #[error("E3211 {}: no cluster in this directory: `tidelog up --dir {}` creates one", dir.display(), dir.display())]
     NoCluster { dir: PathBuf },
     #[error(
+        "E3377 {}: no cluster of this machine in this directory, but other files of tidelog: check the path, or name \
+         the client.toml of their cluster with --profile instead", dir.display()
+    )]
+    NotLocal { dir: PathBuf },
+    #[error(
+        "E3357 {}: exists, and this command did not write it for this purpose; it is unchanged: choose another name or \
+         directory, or move it away", path.display()
+    )]
+    ForeignFile { path: PathBuf },
+    #[error(
+        "E3367 the profile {} is not that of {other}, so it is unclear which cluster you mean; nothing was changed: \
+         correct or omit --profile and TIDELOG_PROFILE", profile.display()
+    )]
+    TwoClusters { profile: PathBuf, other: String },
+    #[error(
         "E3268 {}: the cluster is stopped; nothing was changed: start it with `tidelog up --dir {}`, then repeat this command",
         dir.display(), dir.display()
     )]
@@ -480,6 +495,8 @@ impl CliError {
             Self::NoProfile
                 | Self::ShapeMismatch { .. }
                 | Self::NoCluster { .. }
+                | Self::NotLocal { .. }
+                | Self::TwoClusters { .. }
                 | Self::NoNode { .. }
                 | Self::InMemory { .. }
                 | Self::Offline(OfflineError::NothingHere { .. })

@@ -1,6 +1,7 @@
 //! File operations of the command line: its own files, and files that show the state of a process.
 //!
-//! It never changes the data of a node; only the engine does.
+//! It never changes the data of a node; only the engine does. A command replaces only files that it has written: before
+//! its first write, it asks [`check_absent`] or [`check_own`].
 #![expect(clippy::disallowed_methods, reason = "the command line's own files; no simulation runs it")]
 #![expect(clippy::missing_errors_doc, reason = "each error names the path and the action")]
 
@@ -81,6 +82,22 @@ pub(crate) enum Access {
     Group(u32),
 }
 
+/// Fails if one of the paths exists, also as a dangling link.
+pub(crate) fn check_absent(paths: impl IntoIterator<Item = PathBuf>) -> Result<()> {
+    let found = paths.into_iter().find(|path| path.symlink_metadata().is_ok());
+    found.map_or(Ok(()), |path| Err(CliError::ForeignFile { path }))
+}
+
+/// Fails if the path exists, unless `is_own` recognizes the text of the file.
+pub(crate) fn check_own(path: &Path, is_own: impl FnOnce(&str) -> bool) -> Result<()> {
+    if read(path).is_ok_and(|text| is_own(&text)) { Ok(()) } else { check_absent([path.to_owned()]) }
+}
+
+/// A new path in `dir`, for a folder that the command removes again. A process id would repeat in containers.
+pub(crate) fn scratch(dir: &Path, purpose: &str) -> PathBuf {
+    dir.join(format!("tidelog-{purpose}-{:016x}", fastrand::u64(..)))
+}
+
 /// Writes a result to a file that the user has named. Unlike [`replace`], it touches no other file.
 pub(crate) fn write(path: &Path, text: &str) -> Result<()> {
     fs::write(path, text).map_err(failed(path, "write it"))
@@ -93,7 +110,7 @@ pub(crate) fn replace(path: &Path, text: &str, access: Access) -> Result<()> {
 
 /// As [`replace`], for any bytes.
 pub(crate) fn replace_bytes(path: &Path, bytes: &[u8], access: Access) -> Result<()> {
-    let temporary = path.with_extension("new");
+    let temporary = path.with_extension("tidelog-new");
     let mode = match access {
         Access::Public => 0o644,
         Access::Owner | Access::Group(_) => 0o600,
@@ -144,6 +161,11 @@ pub(crate) fn write_toml(path: &Path, head: &str, value: &impl Serialize) -> Res
 /// Removes a folder and its contents. Only for folders that this command created.
 pub fn remove_folder(path: &Path) -> Result<()> {
     fs::remove_dir_all(path).map_err(failed(path, "remove the folder"))
+}
+
+/// Whether `path` is a folder without entries.
+pub(crate) fn is_empty_folder(path: &Path) -> bool {
+    fs::read_dir(path).is_ok_and(|mut entries| entries.next().is_none())
 }
 
 /// Renames a file, and replaces the one at `to`. That is atomic, and durable on return.

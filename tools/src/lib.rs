@@ -27,7 +27,8 @@ mod values;
 
 use std::process::ExitCode;
 
-use clap::{CommandFactory as _, Parser as _};
+use clap::parser::ValueSource;
+use clap::{CommandFactory as _, FromArgMatches as _};
 use serde_json::json;
 
 use arguments::{Arguments, Command};
@@ -43,7 +44,9 @@ use output::Output;
 /// Runs the command in the arguments of this process.
 #[must_use]
 pub fn main() -> ExitCode {
-    let arguments = Arguments::parse();
+    let matches = Arguments::command().get_matches();
+    let names_profile = matches.value_source("profile") == Some(ValueSource::CommandLine);
+    let arguments = Arguments::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let output = Output::new(arguments.json, arguments.command.has_side_effects());
     let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -53,7 +56,7 @@ pub fn main() -> ExitCode {
             return error.exit_code();
         }
     };
-    let result = runtime.block_on(Box::pin(run(arguments, &output)));
+    let result = runtime.block_on(Box::pin(run(arguments, names_profile, &output)));
     // A blocked read of standard input cannot be interrupted, so the process does not wait for it.
     runtime.shutdown_background();
     match result.and_then(|()| output.check_written()) {
@@ -65,9 +68,10 @@ pub fn main() -> ExitCode {
     }
 }
 
-async fn run(arguments: Arguments, output: &Output) -> Result<(), CliError> {
+async fn run(arguments: Arguments, names_profile: bool, output: &Output) -> Result<(), CliError> {
     let profile = profiles::resolve(arguments.profile, arguments.command.uses_selected_profile())?;
     let profile = profile.as_deref();
+    profile.map_or(Ok(()), |profile| cluster::named::check(&arguments.command, profile, names_profile))?;
     let online = |patience| online::reach(profile, patience);
     match arguments.command {
         Command::Up(up) => commands::local::up(up, output).await,

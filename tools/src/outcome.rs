@@ -110,6 +110,9 @@ impl CliError {
             | Self::InMemory { .. }
             | Self::DirectoryBusy { .. }
             | Self::NoCluster { .. }
+            | Self::NotLocal { .. }
+            | Self::ForeignFile { .. }
+            | Self::TwoClusters { .. }
             | Self::ClusterStopped { .. }
             | Self::NoNode { .. }
             | Self::AuthorityExists { .. }

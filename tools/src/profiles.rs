@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
+use tidelog_client::Profile;
 use tidelog_wire::address::{Address, Host};
 use tidelog_wire::ids::ClusterId;
 
@@ -21,6 +22,8 @@ use crate::files;
 pub(crate) const NATIVE_PORT: u16 = 7400;
 /// The same for admin HTTP.
 pub(crate) const ADMIN_PORT: u16 = 7403;
+/// How a profile begins that a command has written.
+const HEAD: &str = "# A profile of tidelog. Paths count from this file.\n";
 const LIST: &str = "profiles.toml";
 const NAME_BYTES_MAX: usize = 64;
 
@@ -41,12 +44,12 @@ fn folder() -> Option<PathBuf> {
     Some(base.join("tidelog"))
 }
 
-/// The file that `--profile` means: a file of that name, else the profile of that name. Without `given`, the
+/// The file that `--profile` means: a file or a profile of that name, if only one exists. Without `given`, the
 /// selected profile if the command `may_default`.
 pub(crate) fn resolve(given: Option<PathBuf>, may_default: bool) -> Result<Option<PathBuf>> {
     let name = given.as_deref().and_then(Path::to_str).filter(|name| is_name(name));
     let needs_list = match &given {
-        Some(path) => name.is_some() && !path.is_file(),
+        Some(_) => name.is_some(),
         None => may_default,
     };
     // A service's user may have a home that it cannot read.
@@ -55,7 +58,32 @@ pub(crate) fn resolve(given: Option<PathBuf>, may_default: bool) -> Result<Optio
     }
     let list = Profiles::load()?;
     let listed = name.or(list.selected.as_deref()).and_then(|name| list.profiles.get(name)).cloned();
+    if let (Some(listed), Some(file)) = (&listed, &given)
+        && file.is_file()
+        && !is_same_file(listed, file)
+    {
+        let other = format!("the file ./{} with the same name", file.display());
+        return Err(CliError::TwoClusters { profile: listed.clone(), other });
+    }
     Ok(listed.or(given))
+}
+
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    files::absolute(one).ok() == files::absolute(other).ok()
+}
+
+/// Fails if `profile` is for another cluster than that in `dir`, which has the id `cluster`.
+pub(crate) fn check_same(profile: &Path, cluster: &str, dir: &Path) -> Result<()> {
+    // The commands for a directory must work although its own profile is broken.
+    if is_same_file(profile, &dir.join("client.toml"))
+        || Profile::load(profile)?.cluster.to_string() == cluster
+    {
+        return Ok(());
+    }
+    Err(CliError::TwoClusters {
+        profile: profile.to_owned(),
+        other: format!("the cluster in {}", dir.display()),
+    })
 }
 
 fn is_name(text: &str) -> bool {
@@ -97,8 +125,9 @@ pub(crate) fn write_file<'a>(
     };
     let file =
         File { cluster_id: cluster.to_string(), ca, cert, key, nodes: (0..).zip(hosts).map(node).collect() };
+    files::check_own(path, |text| text.starts_with(HEAD))?;
     files::create_folder(path.parent().unwrap_or(path))?;
-    files::write_toml(path, "# A profile of tidelog. Paths count from this file.\n", &file)
+    files::write_toml(path, HEAD, &file)
 }
 
 impl Profiles {
@@ -134,6 +163,23 @@ impl Profiles {
         self.find(name)?;
         self.selected = Some(name.to_owned());
         Ok(())
+    }
+
+    /// Call this wherever a command says which profile is selected.
+    #[expect(clippy::disallowed_methods, reason = "this is the configuration of the command line")]
+    pub(crate) fn warn_if_overridden(&self) {
+        let Some((name, selected)) =
+            self.selected.as_ref().and_then(|name| self.profiles.get_key_value(name))
+        else {
+            return;
+        };
+        let Some(set) = std::env::var_os("TIDELOG_PROFILE").map(PathBuf::from) else { return };
+        if set != Path::new(name) && !is_same_file(&set, selected) {
+            crate::output::warn(&format!(
+                "commands in this shell do not use `{name}`, because TIDELOG_PROFILE names {}: run `unset TIDELOG_PROFILE`",
+                set.display()
+            ));
+        }
     }
 
     /// Forgets the name, and returns its file.

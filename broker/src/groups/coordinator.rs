@@ -20,7 +20,7 @@ use tidelog_consensus::core::{ProposeError, Role};
 use tidelog_consensus::defects::{Defect, plays};
 use tidelog_consensus::entry::{Command, ConsumerCommand, LOGS_PER_ENTRY_MAX, MembershipChange, MetaCommand};
 use tidelog_consensus::outcome::{Outcome, Refusal};
-use tidelog_consensus::runtime::{Confirmation, NodeHandle};
+use tidelog_consensus::runtime::{Confirmation, NodeHandle, Pace};
 use tidelog_wire::ids::{GroupId, Term};
 use tidelog_wire::kafka::ErrorCode;
 use tokio::sync::{Notify, oneshot, watch};
@@ -97,7 +97,8 @@ impl Coordinator {
         let (patterns, led, sooner) = (Patterns::new(effects.clone()), Mutex::default(), Arc::default());
         let coordinator =
             Arc::new(Self { node, patterns, effects, settings, timeout, led, sooner, stopping });
-        coordinator.effects.executor.spawn(Box::pin(run(Arc::downgrade(&coordinator))));
+        let (watchdog, timers) = (coordinator.node.watchdog(), run(Arc::downgrade(&coordinator)));
+        coordinator.effects.executor.spawn(watchdog.watch("group timers", Pace::Regular, timers));
         coordinator
     }
 

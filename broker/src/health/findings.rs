@@ -7,12 +7,16 @@
 //! | `replicas` | groups without a leader or with too few copies |
 //! | `losses` | damaged ranges, and records that are gone |
 //! | `resources` | disks, certificates, the archive, limits |
+//! | `tasks` | threads and background tasks without progress |
 //! | `transactions` | open transactions that hold partitions back |
 //! | `queues` | work queues that cannot go on |
 //! | `zones` | groups that need one zone |
 //!
 //! A cause and its consequence are two findings. Only the cause has a step that acts, and the consequence waits for
 //! it. No command to paste deletes records. That is a task for a person, and begins with a copy.
+//!
+//! Scripts wait for a healthy verdict before they restart the next node. So whatever a tenant can cause alone is only a
+//! [notice](draft::NOTICE).
 
 mod directories;
 mod draft;
@@ -21,6 +25,7 @@ mod nodes;
 mod queues;
 mod replicas;
 mod resources;
+mod tasks;
 mod transactions;
 mod zones;
 
@@ -36,8 +41,15 @@ use losses::NewLoss;
 /// the catalogue recently.
 pub(super) fn judge(survey: Survey<'_>, is_confirmed: bool) -> (Health, Vec<NewLoss>) {
     let (mut findings, new_losses) = losses::find(&survey);
-    for rules in [nodes::find, replicas::find, resources::find, transactions::find, queues::find, zones::find]
-    {
+    for rules in [
+        nodes::find,
+        replicas::find,
+        resources::find,
+        tasks::find,
+        transactions::find,
+        queues::find,
+        zones::find,
+    ] {
         findings.extend(rules(&survey));
     }
     findings.sort_by_key(|finding| (Reverse(finding.level), finding.kind));
@@ -90,7 +102,8 @@ fn loss_budget(survey: &Survey<'_>) -> LossBudget {
     };
     // A data group refuses records unless a majority has space.
     let helps = |group: &GroupHealth, node| {
-        group.group == GroupId::META || survey.reports.get(&node).is_some_and(|report| !report.disk.is_full)
+        let report = survey.reports.get(&node).filter(|report| tasks::stores_entries(report));
+        report.is_some_and(|report| group.group == GroupId::META || !report.disk.is_full)
     };
     let before_unavailable = least(&|group| {
         group.in_sync.iter().filter(|node| helps(group, **node)).count().saturating_sub(majority(group))

@@ -10,7 +10,6 @@ use tidelog_consensus::apply::{
     PARTS_MAX, TransactionState,
 };
 use tidelog_consensus::core::{GroupStatus, HaltReason, PeerStatus};
-use tidelog_consensus::entry::events::quoted;
 use tidelog_consensus::runtime::{ApplyHangs, NodeHandle};
 use tidelog_tls::HostCredentials;
 use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
@@ -20,6 +19,7 @@ use tidelog_wire::protocol::{
     NodeReport, ReplicaReport,
 };
 
+use super::limit_kinds::{share, stall};
 use crate::Broker;
 use crate::cluster::views::group_info;
 use crate::shares::InUse;
@@ -95,8 +95,8 @@ impl Broker {
         let own = self.shared.health.limits.lock().unwrap_or_else(PoisonError::into_inner);
         let of_node = |Limit { what, read, task }: &Limit| {
             let InUse { owner, used, max } = read()?;
-            let owner = owner.map(|owner| format!(" that {} asks for", quoted(&owner.to_string())));
-            let what = format!("{what}{} on node {}", owner.unwrap_or_default(), self.node());
+            let what = owner.map_or_else(|| (*what).to_owned(), |owner| share(what, &owner));
+            let what = format!("{what} on node {}", self.node());
             Some(in_use(what, (used, max), task))
         };
         let mut all: Vec<_> = own.iter().filter_map(of_node).collect();
@@ -119,6 +119,7 @@ impl Broker {
             Some(LimitUse { what: format!("{what} in one raft group"), used: used?, max, next })
         }));
         all.extend(of_transactions(handle, led));
+        all.extend(handle.watchdog().stalls().into_iter().map(stall));
         all
     }
 }
@@ -133,9 +134,9 @@ fn consumer_use(state: &ConsumerState) -> (u64, u64) {
 /// way.
 fn of_transactions(handle: &NodeHandle, led: &[GroupId]) -> impl Iterator<Item = LimitUse> {
     let limits = |TransactionState { home, participant }: &TransactionState| {
-        let of_principal = home.busiest().map(|(owner, used, max)| {
-            (format!("bytes of open transactions of {} in one home", quoted(&owner.to_string())), used, max)
-        });
+        let of_principal = home
+            .busiest()
+            .map(|(owner, used, max)| (share("bytes of open transactions in one home", &owner), used, max));
         [
             Some(("bytes of open transactions in one home".to_owned(), home.busy_bytes(), HOME_BYTES_MAX)),
             of_principal,

@@ -80,6 +80,20 @@ impl<'a> Survey<'a> {
         self.group(group).is_some_and(|group| group.state.is_served())
     }
 
+    /// Whether a group looks as during a change of its leader: a majority runs and has no leader, or the leader does not
+    /// count a voter that runs.
+    pub(super) fn may_change_leader(&self) -> bool {
+        self.groups.iter().filter(|group| group.state != GroupState::Replicated).any(|group| {
+            let runs = |(node, replica): &(NodeId, &ReplicaReport)| {
+                group.voters.contains(node)
+                    && replica.halted.is_none()
+                    && self.presence(*node) == Presence::Up
+            };
+            let running = self.replicas(group.group).filter(runs).count();
+            running * 2 > group.voters.len() && running > group.in_sync.len()
+        })
+    }
+
     /// The reported replicas of a group, with their nodes.
     pub(super) fn replicas(
         &self,

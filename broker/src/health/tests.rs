@@ -342,6 +342,47 @@ fn a_transaction_is_a_finding_if_it_is_old_overdue_or_left_by_a_restore() {
     assert_eq!(evidence, ["`billing` has held the offsets 5..9 of orders/0 back for 20 minutes"]);
 }
 
+/// Regression: a tenant at its share, or with a long transaction, made the cluster degraded. That stopped an upgrade.
+#[test]
+fn what_a_tenant_causes_alone_leaves_the_cluster_healthy() {
+    let mut world = World::new(None);
+    let (what, next) =
+        (limit_kinds::share("channels", &"user:eve"), NextStep::Person { task: String::new() });
+    world.node(1).limits = vec![LimitUse { what, used: 9, max: 8, next }];
+    assert_eq!(world.found(), [(FindingKind::LimitNear, Level::Healthy)]);
+
+    let ago = |minutes: i64| TimestampMs(NOW.get() - minutes * 60_000);
+    for (age, uptime, level) in
+        [(30, 99, Level::Healthy), (70, 20, Level::Healthy), (70, 99, Level::Degraded)]
+    {
+        world.reports.values_mut().for_each(|report| report.started = ago(uptime));
+        let held = vec![OpenRecords {
+            log: world.log(),
+            first: Offset(5),
+            last_stable_offset: Offset(5),
+            high_watermark: Offset(9),
+            producer: tidelog_wire::ids::ProducerEpoch::default(),
+            owner: Owner::Producer { id: None, timeout_ms: 3_600_000 },
+            since: ago(age),
+        }];
+        let survey = Survey { held, ..Survey::new(&world.catalogue, (NodeId(0), NOW), &world.reports) };
+        let health = findings::judge(survey, true).0;
+        assert_eq!((health.level, health.findings.len()), (level, 2), "{age} minutes old");
+    }
+}
+
+#[test]
+fn stalled_log_writers_use_up_the_loss_budget_and_then_stop_their_groups() {
+    use tidelog_consensus::runtime::{Stall, StallCause};
+    let mut world = World::new(None);
+    let stall = Stall { task: "log-writer", cause: StallCause::Silent(Duration::from_secs(30)) };
+    world.node(1).limits.push(limit_kinds::stall(stall));
+    assert_eq!(world.found(), [(FindingKind::TaskStalled, Level::Degraded)]);
+    assert_eq!(world.judge().0.loss_budget.before_unavailable, Some(0));
+    world.node(2).limits.push(limit_kinds::stall(stall));
+    assert_eq!(world.found(), [(FindingKind::TaskStalled, Level::Unavailable); 2]);
+}
+
 #[test]
 fn the_reference_explains_every_kind_of_finding() {
     let page = include_str!("../../../docs/operations/health.md");

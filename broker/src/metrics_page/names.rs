@@ -18,6 +18,7 @@ use tidelog_wire::protocol::{GroupLag, GroupState, Health, ReplicaSize, Traffic}
 
 use super::samples::{Label, Samples, label};
 use crate::usage::Usage;
+use crate::usage::lag::OwnLags;
 
 /// No channel can have this name. A consumer group that has it is always folded.
 pub(super) const OTHER: &str = "(other)";
@@ -116,8 +117,9 @@ pub(super) fn channels(
     register(page, "tidelog_channel_under_replicated_partitions", help, under_replicated);
 }
 
-/// `lags` is `None` if this node could not measure them in time.
-pub(super) fn consumer_groups(page: &mut Registry, names_max: usize, lags: Option<&[GroupLag]>) {
+/// `own` is `None` if this node could not measure them in time.
+pub(super) fn consumer_groups(page: &mut Registry, names_max: usize, own: Option<&OwnLags>) {
+    let lags = own.map(|own| &own.groups);
     let (mut named, mut folded): (Vec<_>, Vec<_>) =
         lags.into_iter().flatten().partition(|lag| lag.name != OTHER);
     if named.len() > names_max {
@@ -146,6 +148,10 @@ pub(super) fn consumer_groups(page: &mut Registry, names_max: usize, lags: Optio
     let help =
         "Time since the oldest unread record was appended, by `consumer_group`. Missing while it is unknown.";
     register(page, "tidelog_consumer_group_lag_seconds", help, groups.gauges(|lag| lag.seconds, u64::max));
+    let help =
+        "1 if the `consumer_group` has committed an offset. Otherwise its lag counts from the log start.";
+    let has_commits = |lag: &GroupLag| Some(u64::from(!own?.without_commits.contains(&lag.name)));
+    register(page, "tidelog_consumer_group_has_commits", help, groups.gauges(has_commits, u64::max));
     let members = groups.gauges(|lag| Some(lag.members.into()), u64::saturating_add);
     register(page, "tidelog_consumer_group_members", "Members, by `consumer_group`.", members);
 }
@@ -161,9 +167,13 @@ mod tests {
 
     fn samples(names_max: usize, lags: &[GroupLag]) -> Vec<String> {
         let mut page = Registry::default();
-        consumer_groups(&mut page, names_max, Some(lags));
+        consumer_groups(&mut page, names_max, Some(&OwnLags { groups: lags.to_vec(), ..OwnLags::default() }));
         let shown = |line: &str| Some(line.strip_prefix("tidelog_consumer_")?.replace("consumer_group=", ""));
-        text(&page).lines().filter(|line| !line.contains("members")).filter_map(shown).collect()
+        text(&page)
+            .lines()
+            .filter(|line| !line.contains("members") && !line.contains("commits"))
+            .filter_map(shown)
+            .collect()
     }
 
     #[test]

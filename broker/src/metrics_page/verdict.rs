@@ -34,8 +34,7 @@ pub(super) fn publish(page: &mut Registry, health: Option<&Health>) {
 }
 
 fn findings(health: &Health) -> Vec<Sample> {
-    let levels = Level::ALL.into_iter().filter(|level| *level != Level::Healthy);
-    let pairs = FindingKind::ALL.iter().flat_map(|kind| levels.clone().map(|level| (*kind, level)));
+    let pairs = FindingKind::ALL.iter().flat_map(|kind| Level::ALL.map(|level| (*kind, level)));
     let count = |(kind, level): (FindingKind, Level)| {
         let found = health.findings.iter().filter(|finding| (finding.kind, finding.level) == (kind, level));
         (vec![label("kind", kind.name()), label("level", level.label())], wide(found.count()))

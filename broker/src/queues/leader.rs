@@ -57,7 +57,7 @@ impl Broker {
         let task = running.entry(key).or_insert_with(|| {
             let (inbox, jobs) = mpsc::channel(JOBS_MAX);
             let task = Task { broker: Arc::new(self.own()), key, group, inbox: inbox.clone() };
-            self.shared.effects.executor.spawn(Box::pin(task.run(jobs)));
+            self.spawn_watched("work queue", task.run(jobs));
             Running { inbox, trouble: None }
         });
         if let Err(refused) = task.inbox.try_send(job) {

@@ -8,6 +8,8 @@ use crate::{Broker, BrokerError};
 
 /// Attempts of a search by time while records leave this node.
 const SEARCHES_MAX: usize = 4;
+/// The epoch of restored and imported records. No leader has it.
+const COPIED: LeaderEpoch = LeaderEpoch(0);
 
 impl Broker {
     /// Returns offset and time of the first record at or after `time`, or `None` if every record is
@@ -76,6 +78,22 @@ impl Broker {
         Ok(self.reader(log, false).await?.0.epoch_end(epoch))
     }
 
+    /// Returns the [end of the epoch](Broker::epoch_end) `last` if a consumer at `offset` has read records that this log does
+    /// not have. That needs a lost disk or an unsafe recovery, because clients read committed records only.
+    pub async fn divergence(
+        &self,
+        log: LogId,
+        offset: Offset,
+        last: LeaderEpoch,
+    ) -> Result<Option<(LeaderEpoch, Offset)>, BrokerError> {
+        if self.epoch_end(log, last).await?.1 < offset {
+            // Another replica may have told the client of newer records.
+            self.catch_up(log).await?;
+        }
+        let (reader, _) = self.reader(log, false).await?;
+        Ok((!has_history(self, &reader, offset, last)).then(|| reader.epoch_end(last)))
+    }
+
     /// Runs a lookup that reads from disk. Their number is limited, because each may decompress a
     /// batch.
     pub(super) async fn look_up<T: Send + 'static>(
@@ -97,6 +115,18 @@ impl Broker {
         })
         .await
     }
+}
+
+/// Whether the log has the history of a consumer that is at `offset`, after a batch of the epoch `last`.
+pub(super) fn has_history(broker: &Broker, reader: &LogReader, offset: Offset, last: LeaderEpoch) -> bool {
+    let (log, (found, end)) = (reader.log(), reader.epoch_end(last));
+    // If `last` has no records here, they are lost, with three exceptions. The current epoch cannot have lost any, and some
+    // clients name it for all records. Copied records do not keep their epoch. And compaction removes records.
+    offset <= end
+        && (found == last
+            || broker.leader_epoch(log) == Some(last)
+            || found == COPIED
+            || broker.compacted_to(log).is_ok_and(|compacted| offset <= compacted))
 }
 
 /// Finds the largest time by a binary search with `at`, which returns the first record at or after

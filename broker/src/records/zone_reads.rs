@@ -8,10 +8,13 @@
 //!    So only the leader can make a consumer reset its offset.
 //! 4. If the consumer returns at the same offset, the leader serves it for [`HELD_FOR`]. So the consumer advances,
 //!    whatever is wrong with the follower or with the network to it.
+//! 5. Some clients return after every answer. So if there was nothing to read, the leader refers the consumer again, unless
+//!    it returns as from a timeout, or again and again without a wait.
 //!
 //! Not here: the reads, which check the permissions (`super::fetch`).
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -21,8 +24,9 @@ use tidelog_consensus::runtime::{Confirmation, NodeHandle};
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, LeaderEpoch, LogId, NodeId, Offset};
 
+use super::history::has_history;
 use crate::effects::Deadline;
-use crate::{Broker, place, read_barrier};
+use crate::{Broker, Isolation, place, read_barrier};
 
 /// How long the proof is valid that a follower is current.
 const CURRENT_FOR: Duration = Duration::from_secs(2);
@@ -30,6 +34,10 @@ const CURRENT_FOR: Duration = Duration::from_secs(2);
 const PROOF_MAX: Duration = Duration::from_secs(1);
 /// How long the leader serves a consumer that got nothing from the follower.
 const HELD_FOR: Duration = Duration::from_secs(30);
+/// A consumer that returns within this range has waited for records at the follower. Clients wait 0.5 s by default.
+const EMPTY_FETCH: Range<Duration> = Duration::from_millis(50)..Duration::from_secs(10);
+/// How often in a row it may return sooner, because another partition had records.
+const EARLY_RETURNS_MAX: u8 = 16;
 /// Most referrals that a connection remembers. The leader serves further logs itself.
 const REFERRALS_MAX: usize = 8_192;
 /// A referral of this age makes space for another one. Clients give up a dead follower earlier.
@@ -60,10 +68,35 @@ pub enum Source {
 
 #[derive(Clone, Copy, Debug)]
 enum Referral {
-    /// The consumer was sent to a follower at this offset.
-    Sent { offset: Offset, kept_until: Deadline },
+    /// The consumer was sent to a follower at this offset and time. It may come back so many times without a wait.
+    Sent { offset: Offset, at: Duration, returns_left: u8 },
     /// It has returned without progress.
-    Held { until: Deadline },
+    Held { until: Duration },
+}
+
+impl Referral {
+    /// What follows `last` if the consumer asks the leader for `offset`. It can read up to `end`.
+    fn after(last: Option<Self>, offset: Offset, end: Offset, now: Duration) -> Self {
+        let returns_left = match last {
+            Some(held @ Self::Held { until }) if now < until => return held,
+            Some(Self::Sent { offset: sent, at, returns_left }) if sent == offset => {
+                let away = now.saturating_sub(at);
+                if returns_left == 0 || away >= EMPTY_FETCH.end {
+                    return Self::Held { until: now.saturating_add(HELD_FOR) };
+                }
+                if away < EMPTY_FETCH.start { returns_left - 1 } else { EARLY_RETURNS_MAX }
+            }
+            None | Some(Self::Held { .. } | Self::Sent { .. }) => EARLY_RETURNS_MAX,
+        };
+        Self::Sent { offset, at: now, returns_left: if offset < end { 0 } else { returns_left } }
+    }
+
+    fn kept_until(self) -> Duration {
+        match self {
+            Self::Sent { at, .. } => at.saturating_add(REFERRAL_AGE_MAX),
+            Self::Held { until } => until,
+        }
+    }
 }
 
 /// What a node remembers about the reads of one connection.
@@ -80,7 +113,7 @@ impl ZoneReads {
     pub async fn route(
         &mut self,
         broker: &Broker,
-        zone: &str,
+        (zone, isolation): (&str, Isolation),
         has_address: impl Fn(NodeId) -> bool,
         reads: &[ReadFrom],
     ) -> Vec<Source> {
@@ -95,17 +128,15 @@ impl ZoneReads {
             return self.follow(broker, handle, &reads).await;
         }
         if self.referrals.len() >= REFERRALS_MAX {
-            self.referrals.retain(|_, referral| {
-                let (Referral::Sent { kept_until: until, .. } | Referral::Held { until }) = referral;
-                !broker.shared.effects.has_passed(*until)
-            });
+            let now = broker.shared.effects.now();
+            self.referrals.retain(|_, referral| now < referral.kept_until());
         }
         let mut followers = BTreeMap::new();
         let find = |group| follower_in(handle, &catalogue, group, zone).filter(|node| has_address(*node));
         let mut refer = |(read, group): &(ReadFrom, Option<GroupId>)| {
             let group = (*group)?;
             let node = (*followers.entry(group).or_insert_with(|| find(group)))?;
-            self.refer(broker, handle, *read, node)
+            self.refer(broker, handle, (*read, isolation), node)
         };
         reads.iter().map(|read| refer(read).unwrap_or(Source::Leader)).collect()
     }
@@ -114,7 +145,7 @@ impl ZoneReads {
         &mut self,
         broker: &Broker,
         handle: &NodeHandle,
-        read: ReadFrom,
+        (read, isolation): (ReadFrom, Isolation),
         node: NodeId,
     ) -> Option<Source> {
         let (effects, reader) = (&broker.shared.effects, handle.reader(read.log)?);
@@ -124,18 +155,15 @@ impl ZoneReads {
         if !(log_start.max(reader.start())..=high_watermark).contains(&read.offset) {
             return None;
         }
-        match self.referrals.get(&read.log) {
-            None if self.referrals.len() >= REFERRALS_MAX => return None,
-            Some(Referral::Held { until }) if !effects.has_passed(*until) => return None,
-            Some(Referral::Sent { offset, .. }) if *offset == read.offset => {
-                self.referrals.insert(read.log, Referral::Held { until: effects.after(HELD_FOR) });
-                return None;
-            }
-            None | Some(Referral::Held { .. } | Referral::Sent { .. }) => {}
+        let last = self.referrals.get(&read.log).copied();
+        if last.is_none() && self.referrals.len() >= REFERRALS_MAX {
+            return None;
         }
-        let sent = Referral::Sent { offset: read.offset, kept_until: effects.after(REFERRAL_AGE_MAX) };
-        self.referrals.insert(read.log, sent);
-        Some(Source::OtherFollower { node, log_start, last_stable_offset, high_watermark })
+        let end = if isolation == Isolation::Committed { last_stable_offset } else { high_watermark };
+        let next = Referral::after(last, read.offset, end, effects.now());
+        self.referrals.insert(read.log, next);
+        let follower = Source::OtherFollower { node, log_start, last_stable_offset, high_watermark };
+        matches!(next, Referral::Sent { .. }).then_some(follower)
     }
 
     /// The sources if this node is in the zone of the consumer.
@@ -169,7 +197,8 @@ impl ZoneReads {
         });
         let current: BTreeMap<GroupId, Deadline> = join_all(checks).await.into_iter().flatten().collect();
         let source = |(read, group): &(ReadFrom, Option<GroupId>)| {
-            let serves = group.is_some_and(|group| current.contains_key(&group)) && continues(handle, read);
+            let serves =
+                group.is_some_and(|group| current.contains_key(&group)) && continues(broker, handle, read);
             if serves { Source::ThisFollower } else { Source::Leader }
         };
         let sources = reads.iter().map(source).collect();
@@ -184,15 +213,10 @@ fn follows(status: &GroupStatus) -> bool {
 }
 
 /// Whether this replica has the offset, and the history that the consumer has read before it.
-fn continues(handle: &NodeHandle, read: &ReadFrom) -> bool {
+fn continues(broker: &Broker, handle: &NodeHandle, read: &ReadFrom) -> bool {
     let Some(reader) = handle.reader(read.log) else { return false };
-    let has_epoch = |last: LeaderEpoch| {
-        let (epoch, end) = reader.epoch_end(last);
-        // Compaction may have removed the records of the last epoch.
-        let is_compacted = || read.offset <= handle.compaction_goal(read.log).unwrap_or_default().keys;
-        read.offset <= end && (epoch >= last || is_compacted())
-    };
-    read.offset <= reader.end() && read.last_epoch.is_none_or(has_epoch)
+    read.offset <= reader.end()
+        && read.last_epoch.is_none_or(|last| has_history(broker, &reader, read.offset, last))
 }
 
 /// A voter in `zone` that can serve the logs of `group`. `None` unless this node leads the group.
@@ -202,4 +226,34 @@ fn follower_in(handle: &NodeHandle, catalogue: &Catalogue, group: GroupId, zone:
     // The peers of a hibernated group look active after their connection has ended.
     let serves = |node: &NodeId| handle.connected().contains(node) && handle.serving_nodes().contains(node);
     in_sync.map(|peer| peer.node).filter(|node| catalogue.zone_of(*node) == Some(zone)).find(serves)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// How many of 100 requests for offset 5 the leader refers before it serves the consumer itself.
+    fn referrals(pause_ms: u64, end: impl Fn(u64) -> u64) -> usize {
+        let mut last = None;
+        let is_referred = |request: &u64| {
+            let now = Duration::from_millis(request * pause_ms);
+            last = Some(Referral::after(last, Offset(5), Offset(end(*request)), now));
+            matches!(last, Some(Referral::Sent { .. }))
+        };
+        (0..100).take_while(is_referred).count()
+    }
+
+    /// Regression: kafka-python 3.0.13 asks the leader again after each answer of a follower. After an empty one, the leader
+    /// took the follower for failed. So all records of a channel with pauses came from another zone.
+    #[test]
+    fn a_consumer_that_had_nothing_to_read_stays_in_its_zone() {
+        assert_eq!(referrals(500, |_| 5), 100);
+    }
+
+    #[test]
+    fn the_leader_takes_over_from_a_follower_that_fails() {
+        assert_eq!(referrals(500, |request| 5 + request / 10), 11, "it withholds a record");
+        assert_eq!(referrals(30_000, |_| 5), 1, "it does not answer");
+        assert_eq!(referrals(1, |_| 5), 17, "it refuses at once");
+    }
 }

@@ -138,6 +138,7 @@ async fn read(broker: &Arc<Broker>, log: LogId, uuid: ChannelUuid) -> Vec<Tried>
         denied("chain_at", READ, &broker.chain_at(log, Offset(0)).await),
         denied("record_at_time", SEE, &broker.record_at_time(log, true, TimestampMs(0)).await),
         denied("newest_record", SEE, &broker.newest_record(log).await),
+        denied("divergence", SEE, &broker.divergence(log, Offset(0), LeaderEpoch(1)).await),
         denied("epoch_end", SEE, &broker.epoch_end(log, LeaderEpoch(1)).await),
         denied("verify", READ, &broker.verify(log, Offset(0)).await),
         denied("browse", READ, &broker.browse(browse_request(log)).await),

@@ -123,6 +123,23 @@ async fn a_leader_epoch_of_the_source_ends_with_the_restored_records() {
     assert_eq!(broker.epoch_end(log, of_source).await.unwrap().1, Offset(2));
 }
 
+/// Regression: @platformatic/kafka 2.15.0 names the current leader epoch as that of its last batch. A restored channel had no
+/// records of it, so the client was told that the logs diverge, and waited after its first fetch.
+#[tokio::test]
+async fn a_consumer_within_restored_records_does_not_diverge() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    let (source, begin) = (channel(&broker, "orders").await, (Offset(0), tidelog_wire::ids::Chain(0)));
+    let start = ChannelStart::Restored(vec![begin; 2]);
+    let restored = broker.create_channels(vec![new("restored")], start, &NewSettings::default()).await;
+    let log = LogId { generation: restored.unwrap().remove(0).unwrap().generation, ..source };
+    broker.copy(log, begin, (batch_of(&["a", "b"]), None)).await.unwrap();
+    for epoch in [log, source].map(|log| broker.leader_epoch(log).unwrap()) {
+        assert_eq!(broker.divergence(log, Offset(1), epoch).await.unwrap(), None);
+        assert_eq!(broker.divergence(log, Offset(3), epoch).await.unwrap().unwrap().1, Offset(2));
+    }
+}
+
 /// Such a batch can hide records, or hold all committed readers back, and no transactional id owns it.
 #[tokio::test]
 async fn only_an_administrator_copies_batches_of_transactions() {

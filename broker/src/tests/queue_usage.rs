@@ -95,7 +95,9 @@ async fn a_missing_dead_letter_channel_is_a_finding_until_its_command_is_run() {
     broker.queues().acknowledge(("mailer", &take(&broker, log).await), log, vec![reject]).await.unwrap();
 
     let found = eventually(async || broker.health().await.unwrap().findings.first().cloned()).await;
-    assert_eq!((found.kind, found.level), (FindingKind::QueueStuck, Level::Degraded));
+    assert_eq!((found.kind, found.level), (FindingKind::QueueStuck, Level::Healthy));
+    // Regression: this setting of one tenant made the cluster degraded, which stopped an upgrade.
+    assert_eq!(broker.health().await.unwrap().level, Level::Healthy);
     assert!(found.evidence[0].starts_with("share group `mailer`, partition 0 of jobs: "), "{found:?}");
     assert!(
         matches!(found.next, NextStep::Run { command, .. } if command == "tidelog channel create failed")

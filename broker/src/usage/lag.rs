@@ -33,9 +33,17 @@ const DETAILS_MAX: usize = 64;
 /// `Ok(None)` if there is no such consumer group.
 type Detail = Result<Option<GroupLagDetail>, BrokerError>;
 
+/// The consumer groups that one node coordinates.
+#[derive(Debug, Default)]
+pub(crate) struct OwnLags {
+    pub(crate) groups: Vec<GroupLag>,
+    /// Those without any commit. Their members may hang, or keep their positions themselves.
+    pub(crate) without_commits: BTreeSet<String>,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Lags {
-    of_node: Cache<Vec<GroupLag>>,
+    of_node: Cache<OwnLags>,
     of_cluster: Cache<GroupLags>,
     details: Mutex<BTreeMap<String, Arc<Cache<Detail>>>>,
     trends: Mutex<BTreeMap<String, VecDeque<Option<u64>>>>,
@@ -43,8 +51,17 @@ pub(super) struct Lags {
 
 impl Broker {
     /// The lags of the consumer groups that this node coordinates, by name.
-    pub(crate) async fn own_lags(&self, handle: &NodeHandle) -> Arc<Vec<GroupLag>> {
-        let measure = async { self.lags(handle, self.coordinated(String::new(), false).await.groups).await };
+    pub(crate) async fn own_lags(&self, handle: &NodeHandle) -> Arc<OwnLags> {
+        let measure = async {
+            let listed = self.coordinated(String::new(), false).await.groups;
+            let without_commits = listed
+                .iter()
+                .filter(|(_, positions)| positions.iter().all(|position| position.committed.is_none()))
+                .map(|(lag, _)| lag.name.clone())
+                .collect();
+            let (groups, items) = self.lags(handle, listed).await;
+            (OwnLags { groups, without_commits }, items)
+        };
         self.shared.usage.lags.of_node.get(&self.shared.effects, |_| true, measure).await
     }
 
@@ -100,7 +117,7 @@ impl Broker {
         let lags = self.own_lags(handle).await;
         let mut trends = lock(&self.shared.usage.lags.trends);
         let mut before = std::mem::take(&mut *trends);
-        for lag in lags.iter() {
+        for lag in &lags.groups {
             let mut trend = before.remove(&lag.name).unwrap_or_default();
             if trend.len() >= TREND_MAX {
                 trend.pop_front();

@@ -52,7 +52,7 @@ use tokio::sync::mpsc;
 
 use super::scheduler::{Led, Scheduler};
 use crate::entry::events::one_line;
-use crate::runtime::{ArchiveConfig, BackupRequest, NodeHandle, ReplicaError};
+use crate::runtime::{ArchiveConfig, BackupRequest, NodeHandle, Pace, ReplicaError};
 use archived_logs::{ArchivedLogs, Details};
 use backups::Backups;
 use failures::{Failures, PAUSE_MAX, Part};
@@ -80,12 +80,13 @@ pub(super) fn start(
     let archived = Arc::new(ArchivedLogs::default());
     scheduler.node.set_archive_contents(Arc::<ArchivedLogs>::clone(&archived));
     let (tasks, logs) = (scheduler.clone(), Arc::clone(&archived));
-    scheduler.node.spawn(async move {
+    // It may wait long for a slow store. The lag of the archive shows that.
+    scheduler.node.spawn("archiving", Pace::OnDemand, async move {
         let mut catalogue = tasks.node.watch_catalogue();
         drop(catalogue.wait_for(|catalogue| catalogue.origin().is_some()).await);
         let Some(uploader) = Uploader::new(tasks.node.clone(), config, logs) else { return };
         // A task of their own, because one pass may take hours.
-        tasks.node.spawn(Backups::new(uploader.clone()).run(requests));
+        tasks.node.spawn("backups", Pace::Regular, Backups::new(uploader.clone()).run(requests));
         uploader.open_reader(cache).await;
         Archiving::new(tasks, uploader).run().await;
     });

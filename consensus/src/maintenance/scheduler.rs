@@ -20,7 +20,7 @@ use crate::apply::catalogue::channel::{Channel, ChannelState};
 use crate::core::Role;
 use crate::entry::{Command, LogCommand};
 use crate::outcome::Outcome;
-use crate::runtime::NodeHandle;
+use crate::runtime::{NodeHandle, Pace};
 
 /// How long a task waits for the newest settings, and for the outcome of a proposal.
 pub(super) const ANSWER_MAX: Duration = Duration::from_secs(2);
@@ -112,9 +112,9 @@ impl Scheduler {
     }
 
     /// Runs the passes of `task` with a `pause` between them, until the node stops.
-    pub(super) fn repeat(&self, pause: Duration, mut task: impl Task) {
+    pub(super) fn repeat(&self, name: &'static str, pause: Duration, mut task: impl Task) {
         let executor = self.node.executor();
-        self.node.spawn(async move {
+        self.node.spawn(name, Pace::Regular, async move {
             loop {
                 task.run_pass().await;
                 executor.sleep(pause).await;

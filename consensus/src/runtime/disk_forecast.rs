@@ -1,26 +1,31 @@
 //! Predicts when the disk will be full, so that operators can act days before.
 //!
-//! The free space of the last day is sampled every ten minutes. The forecast assumes that it continues to
-//! fall as fast as since the sample with the most free space. So it is right soon after space was freed, and
-//! sees a pause in the growth only a day later.
+//! 1. The free space is sampled every five minutes.
+//! 2. Each window, from 20 minutes to 4 days, has four equal parts. Its growth is that of the part with the least. So one
+//!    import is no growth, and an import in every night is.
+//! 3. A window predicts at most 24 times its own length. The earliest prediction is the forecast.
 //!
 //! Not here: disks that are full (`super::full_disks`).
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Time between two samples, and the least time that a forecast needs.
-const SAMPLE_EVERY: Duration = Duration::from_secs(600);
-/// Samples of one day.
-const SAMPLES_MAX: usize = 144;
-/// A longer forecast means that the disk does not fill.
-const FORECAST_MAX: Duration = Duration::from_secs(90 * 86_400);
+/// Time between two samples.
+const SAMPLE_EVERY: Duration = Duration::from_secs(300);
+/// Samples in one part of each window. The windows have 20 min, 1 h, 3 h, 12 h and 4 days.
+const PART_SAMPLES: [usize; 5] = [1, 3, 9, 36, 288];
+/// Parts of a window. A short burst can touch two.
+const PARTS: usize = 4;
+/// Samples of the longest window.
+const SAMPLES_MAX: usize = PARTS * 288 + 1;
+/// How many of its own lengths a window looks ahead.
+const REACH: u32 = 24;
 /// A shorter forecast is a warning.
 const WARN_BELOW: Duration = Duration::from_secs(3 * 86_400);
 /// Time between two warnings.
 const WARN_EVERY: Duration = Duration::from_secs(6 * 3600);
 
-/// The free space of the last day.
+/// The free space of the last days.
 #[derive(Debug, Default)]
 pub(super) struct DiskForecast {
     /// Times and free bytes, oldest first.
@@ -29,20 +34,29 @@ pub(super) struct DiskForecast {
 }
 
 impl DiskForecast {
-    /// Returns the time until the disk is full, if the free space falls. `free` are the free bytes `now`.
+    /// Returns the time until the disk is full, if the free space falls steadily. `free` are the free bytes `now`.
     pub(super) fn update(&mut self, now: Duration, free: u64) -> Option<Duration> {
         if self.samples.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= SAMPLE_EVERY) {
             self.samples.push_back((now, free));
             let old = self.samples.len().saturating_sub(SAMPLES_MAX);
             self.samples.drain(..old);
         }
-        // The newest of equal ones.
-        let (since, before) = self.samples.iter().copied().max_by_key(|(at, free)| (*free, *at))?;
-        let took = now.saturating_sub(since);
-        let fallen = before.checked_sub(free).filter(|fallen| *fallen > 0 && took >= SAMPLE_EVERY)?;
-        let seconds = u128::from(free).saturating_mul(u128::from(took.as_secs())) / u128::from(fallen);
-        let full_in = Duration::from_secs(u64::try_from(seconds).unwrap_or(u64::MAX));
-        Some(full_in).filter(|full_in| *full_in <= FORECAST_MAX)
+        PART_SAMPLES.into_iter().filter_map(|part| self.of_window(part, free)).min()
+    }
+
+    /// The prediction of the window with `part` samples in each part.
+    fn of_window(&self, part: usize, free: u64) -> Option<Duration> {
+        let mut borders = self.samples.iter().rev().step_by(part);
+        let newest = borders.next()?;
+        let (mut end, mut full_in) = (newest, Duration::ZERO);
+        for _ in 0..PARTS {
+            let start = borders.next()?;
+            let (took, fallen) = (end.0.saturating_sub(start.0), start.1.checked_sub(end.1)?);
+            let seconds = (u128::from(free) * u128::from(took.as_secs())).checked_div(fallen.into())?;
+            full_in = full_in.max(Duration::from_secs(seconds.try_into().ok()?));
+            end = start;
+        }
+        (full_in <= newest.0.saturating_sub(end.0).saturating_mul(REACH)).then_some(full_in)
     }
 
     /// Whether to warn of this forecast now. Records the warning.
@@ -62,35 +76,50 @@ mod tests {
 
     const HOUR: Duration = Duration::from_secs(3600);
 
+    /// The forecast in each minute. `free` has the free MB in a minute.
+    fn forecasts(minutes: u64, free: impl Fn(u64) -> u64) -> Vec<Option<Duration>> {
+        let mut forecast = DiskForecast::default();
+        let update =
+            |minute: u64| forecast.update(Duration::from_secs(minute * 60), free(minute) * 1_000_000);
+        let all = (0..=minutes).map(update).collect();
+        assert!(forecast.samples.len() <= SAMPLES_MAX);
+        all
+    }
+
+    /// Regression: one import of 100 MB into a nearly empty disk made the verdict say "full in 35 hours".
     #[test]
-    fn a_disk_that_fills_is_predicted_after_ten_minutes_and_warned_of_days_before() {
-        let mut forecast = DiskForecast::default();
-        assert_eq!(forecast.update(Duration::ZERO, 1_000_000), None);
-        assert_eq!(forecast.update(Duration::from_secs(599), 900_000), None, "too early");
-        // 1,000 bytes an hour.
-        let mut forecast = DiskForecast::default();
-        for hour in 0..100 {
-            let full_in = forecast.update(HOUR * hour, 100_000 - u64::from(hour) * 1_000);
-            assert_eq!(full_in, (hour > 0).then(|| HOUR * (100 - hour)));
-            let warns = forecast.is_warning_due(HOUR * hour, full_in);
-            assert_eq!(warns, hour >= 29 && (hour - 29) % 6 == 0, "hour {hour}");
+    fn one_import_is_no_growth() {
+        for (start, minutes) in [(0, 1), (4, 2), (600, 10), (600, 25), (7_000, 60)] {
+            let imported = |minute: u64| minute.saturating_sub(start).min(minutes) * 100 / minutes;
+            let all = forecasts(8_000, |minute| 21_000 - imported(minute));
+            assert_eq!(all.into_iter().flatten().min(), None, "{minutes} minutes from {start}");
         }
     }
 
     #[test]
-    fn space_that_does_not_fall_needs_no_forecast() {
-        let mut forecast = DiskForecast::default();
-        for hour in 0..1_000 {
-            assert_eq!(forecast.update(HOUR * hour, 5_000 + u64::from(hour % 2)), None);
-        }
-        assert!(forecast.samples.len() <= SAMPLES_MAX);
+    fn steady_growth_is_predicted_the_sooner_the_faster_it_is() {
+        assert_eq!(forecasts(20, |minute| 80 - minute)[19..], [None, Some(HOUR)]);
+        assert_eq!(forecasts(180, |minute| 75 * 60 - minute)[179..], [None, Some(HOUR * 72)]);
+    }
+
+    #[test]
+    fn an_import_in_every_night_is_growth_unless_retention_removes_it() {
+        assert_eq!(forecasts(6_000, |minute| 600 - minute / 1_440 * 100)[6_000], Some(HOUR * 48));
+        assert!(forecasts(9_000, |minute| 600 - minute / 720 % 2 * 100).iter().all(Option::is_none));
     }
 
     #[test]
     fn a_larger_disk_is_predicted_as_soon_as_it_fills() {
+        let all = forecasts(120, |minute| if minute < 60 { 100 } else { 1_260 - minute });
+        assert_eq!((all[60], all[120]), (None, Some(HOUR * 19)));
+    }
+
+    #[test]
+    fn warnings_begin_three_days_before_and_repeat_every_six_hours() {
         let mut forecast = DiskForecast::default();
-        assert_eq!(forecast.update(Duration::ZERO, 10_000), None);
-        assert_eq!(forecast.update(HOUR, 100_000), None);
-        assert_eq!(forecast.update(HOUR * 2, 95_000), Some(HOUR * 19));
+        for hour in 0..100 {
+            let warns = forecast.is_warning_due(HOUR * hour, Some(HOUR * (100 - hour)));
+            assert_eq!(warns, hour >= 29 && (hour - 29) % 6 == 0, "hour {hour}");
+        }
     }
 }

@@ -9,6 +9,8 @@
 //!
 //! Not here: what time it is (the `Clock` of the configuration).
 
+pub(super) mod watchdog;
+
 use std::convert::Infallible;
 use std::fmt;
 use std::future::Future;

@@ -34,6 +34,7 @@ use super::cluster::member_state::{BrokerService, Confirmed, LastReadiness, Peer
 use super::cluster::recent_peers::RecentPeers;
 use super::config::Reformat;
 use super::events::outbox::Outbox;
+use super::executor::watchdog::{Pace, Watchdog};
 use super::executor::{Executor, Job};
 use super::founding::Founding;
 use super::full_disks::FullDisks;
@@ -90,6 +91,7 @@ pub(super) struct Shared {
     /// The channels that clients have used since the last [`NodeHandle::take_uses`].
     pub(super) uses: Mutex<BTreeSet<Generation>>,
     pub(super) archive: Option<ArchiveLink>,
+    pub(super) watchdog: Arc<Watchdog>,
     pub(super) outbox: Outbox,
     pub(super) snapshots: Arc<SnapshotManager>,
     /// See [`NodeHandle::scan_turn`].
@@ -276,9 +278,20 @@ impl NodeHandle {
         std::mem::take(&mut *self.shared.uses.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
+    /// Watches the progress of the node's threads and background tasks.
+    #[must_use]
+    pub fn watchdog(&self) -> &Arc<Watchdog> {
+        &self.shared.watchdog
+    }
+
     /// Runs `task` until it ends or the node stops. The stop waits until the task is dropped.
-    pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let (mut stopping, task) = (self.watch_stopping(), Box::pin(task));
+    pub(crate) fn spawn(
+        &self,
+        name: &'static str,
+        pace: Pace,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let (mut stopping, task) = (self.watch_stopping(), self.watchdog().watch(name, pace, task));
         let mut running = self.shared.running.lock().unwrap_or_else(PoisonError::into_inner);
         let Some(Running { tasks, .. }) = running.as_mut() else { return };
         tasks.push(self.shared.executor.start(async move {

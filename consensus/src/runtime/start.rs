@@ -37,6 +37,7 @@ use super::cluster::retirement;
 use super::config::{NodeConfig, Start, StartError};
 use super::events::lookout::Lookout;
 use super::events::outbox::Outbox;
+use super::executor::watchdog::{Pace, Watchdog};
 use super::executor::{Ending, Executor, NodeThread};
 use super::full_disks::FullDisks;
 use super::handle::{NodeHandle, Running, Shared, Threads, WeakHandle};
@@ -111,7 +112,11 @@ impl Wiring {
 }
 
 /// Recovers the data directory, and starts transport, threads and tasks. Blocks its thread.
-pub(crate) fn start(config: &NodeConfig, archive: Option<ArchiveLink>) -> Result<NodeHandle, StartError> {
+pub(crate) fn start(
+    config: &NodeConfig,
+    archive: Option<ArchiveLink>,
+    watchdog: Arc<Watchdog>,
+) -> Result<NodeHandle, StartError> {
     let Recovered { engine, identity, raft_log, votes, found, machines, core, absent, loss, notes, founding } =
         recover(config)?;
     let retired = retirement::is_noted(&engine)?.into();
@@ -148,6 +153,7 @@ pub(crate) fn start(config: &NodeConfig, archive: Option<ArchiveLink>) -> Result
         time: ClusterTime::new(Arc::clone(&config.clock)),
         uses: Mutex::default(),
         archive,
+        watchdog,
         outbox: Outbox::default(),
         snapshots,
         scan_turn: Arc::clone(&replicas.scan_turn),
@@ -190,17 +196,19 @@ fn start_membership(
         Registration { node: node.clone(), replicas: Arc::clone(&replicas), engine, record, loss, start };
     let (transport, state) = (node.shared.transport.clone(), State::default());
     let membership = Membership { node: node.clone(), replicas, transport, reports, state };
-    vec![config.executor.start(registration.run()), config.executor.start(membership.run())]
+    let registration = node.watchdog().watch("registration", Pace::Regular, registration.run());
+    let membership = node.watchdog().watch("membership", Pace::Regular, membership.run());
+    vec![node.executor().start(registration), node.executor().start(membership)]
 }
 
 /// Starts the tasks that need only the handle.
 fn start_tasks(node: &NodeHandle, config: &NodeConfig) {
-    node.spawn(node.clone().confirm_regularly());
-    node.spawn(node.clone().exchange_views());
-    node.spawn(node.clone().sync_time(config.tuning.retention_pause));
-    node.spawn(node.clone().report_recoveries());
-    node.spawn(node.clone().send_notes());
-    node.spawn(Lookout::new(node.clone()).run());
+    node.spawn("confirmation", Pace::Regular, node.clone().confirm_regularly());
+    node.spawn("peer views", Pace::Regular, node.clone().exchange_views());
+    node.spawn("cluster time", Pace::Regular, node.clone().sync_time(config.tuning.retention_pause));
+    node.spawn("recovery reports", Pace::OnDemand, node.clone().report_recoveries());
+    node.spawn("events", Pace::OnDemand, node.clone().send_notes());
+    node.spawn("event detection", Pace::Regular, Lookout::new(node.clone()).run());
 }
 
 impl Wiring {

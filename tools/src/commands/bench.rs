@@ -74,7 +74,7 @@ impl Place {
         if files::is_in_memory(&dir)? {
             return Err(CliError::InMemory { dir });
         }
-        Ok(dir.join(format!("tidelog-bench-{}", std::process::id())))
+        Ok(files::scratch(&dir, "bench"))
     }
 }
 

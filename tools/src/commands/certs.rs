@@ -120,6 +120,7 @@ pub(crate) async fn run(certs: Certs, profile: Option<&Path>, output: &Output) -
             if files::exists(&ca) {
                 return Err(CliError::AuthorityExists { path: ca });
             }
+            files::check_absent([dir.join("ca.key")])?;
             let authority = new_authority()?;
             write_authority(&dir, authority.cert_pem(), authority.key_pem())?;
             show_for_cluster(authority.cluster(), wrote(&ca, &dir.join("ca.key"), None)?, output);
@@ -155,10 +156,25 @@ fn issue(CertsIssue { dir, node, client, days }: CertsIssue, output: &Output) ->
             (name, pair)
         }
     };
+    check_renewal(&dir, &name, &pair)?;
     note_replaced(&dir, &name);
     let (cert, key) = write_pair(&dir, &name, &pair)?;
     show_for_cluster(authority.cluster(), wrote(&cert, &key, expires)?, output);
     Ok(())
+}
+
+/// A new pair may replace only one of the same holder. A host may be called `ca`.
+fn check_renewal(folder: &Path, name: &str, new: &PemPair) -> Result<()> {
+    let (cert, key) = (folder.join(format!("{name}.pem")), folder.join(format!("{name}.key")));
+    if !files::exists(&cert) {
+        return files::check_absent([cert, key]);
+    }
+    let holder = |text: &str| {
+        CertificateFacts::read(&PemFile { path: &cert, text })
+            .ok()
+            .map(|facts| (facts.member, facts.common_name))
+    };
+    files::check_own(&cert, |old| holder(old) == holder(&new.cert))
 }
 
 /// The file that a new certificate replaces may be the last place with the id of the old one.
@@ -194,6 +210,7 @@ fn issue_for_kafka(asked: &CertsKafka) -> Result<(PathBuf, PathBuf, Option<Times
     let authority = if files::exists(&dir.join("ca.pem")) {
         read_authority(dir, HostAuthority::load)?
     } else {
+        files::check_absent([dir.join("ca.key")])?;
         let authority = HostAuthority::create()?;
         write_authority(dir, authority.cert_pem(), authority.key_pem())?;
         authority
@@ -209,6 +226,7 @@ fn issue_for_kafka(asked: &CertsKafka) -> Result<(PathBuf, PathBuf, Option<Times
             (first.map(Host::to_string).unwrap_or_default(), authority.issue_server(&asked.hosts)?)
         }
     };
+    check_renewal(dir, &name, &pair)?;
     if asked.user.is_some() {
         note_replaced(dir, &name);
     }
@@ -250,7 +268,10 @@ pub(crate) fn issue_node(ca: &Path, folder: &Path, node: NodeId) -> Result<()> {
     }
     let authority = read_authority(ca, Authority::load)?;
     files::create_folder(folder)?;
-    files::replace(&folder.join("ca.pem"), authority.cert_pem(), Access::Public)?;
+    if ca != folder {
+        files::check_own(&folder.join("ca.pem"), |text| text == authority.cert_pem())?;
+        files::replace(&folder.join("ca.pem"), authority.cert_pem(), Access::Public)?;
+    }
     write_pair(folder, &name, &authority.issue_node(node)?).map(|_| ())
 }
 

@@ -26,6 +26,7 @@ pub(crate) mod copies;
 mod init;
 mod install;
 mod members;
+pub(crate) mod named;
 mod raft_log;
 mod recover;
 mod settle;

@@ -61,7 +61,7 @@ const LOOK_EVERY: Duration = Duration::from_millis(10);
 pub(crate) async fn run(demo: Demo, output: &Output) -> Result<()> {
     let server = server_program(&demo.server, None)?;
     let source = Source::find(demo.data)?;
-    let dir = std::env::temp_dir().join(format!("tidelog-demo-{}", std::process::id()));
+    let dir = files::scratch(&std::env::temp_dir(), "demo");
     let run = Run { dir: dir.clone(), server, seconds: demo.server.wait_seconds, source };
     on_own_cluster((&dir, demo.keep), output, run.show(), Some(Report::verdict)).await
 }

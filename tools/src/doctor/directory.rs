@@ -155,7 +155,7 @@ fn find_logs(dir: &Path) -> Result<Target, String> {
 
 /// Calls `work` with a temporary folder that has these parts. Each is a directory and a name in it.
 fn with_copy<T>(parts: &[(&Path, &str)], work: impl FnOnce(&Path) -> Result<T, String>) -> Result<T, String> {
-    let copy = std::env::temp_dir().join(format!("tidelog-doctor-{:016x}", fastrand::u64(..)));
+    let copy = files::scratch(&std::env::temp_dir(), "doctor");
     fs::DirBuilder::new()
         .mode(0o700)
         .create(&copy)

@@ -109,7 +109,7 @@ pub(crate) async fn stop(dir: &Path, seconds: u64, force: bool) -> Result<Vec<(u
 /// Stops all nodes of a temporary cluster, if necessary by force.
 pub async fn clear(dir: &Path) -> Result<()> {
     match stop(dir, STOP_SECONDS, true).await {
-        Err(CliError::NoCluster { .. }) => Ok(()),
+        Err(CliError::NoCluster { .. } | CliError::NotLocal { .. }) => Ok(()),
         stopped => check_stopped(&stopped?, STOP_SECONDS),
     }
 }

@@ -96,6 +96,11 @@ pub(super) fn node_config(
     )
 }
 
+/// An empty folder of this name exists while a cluster is created.
+const MAKING: &str = "making";
+/// How the configuration of each node begins.
+const CONFIG_HEAD: &str = "# Written by `tidelog up`.";
+
 impl Layout {
     /// Loads the cluster in `dir`, if there is one.
     pub(crate) fn load(dir: &Path) -> Result<Option<Self>> {
@@ -118,7 +123,25 @@ impl Layout {
 
     /// Loads the cluster in `dir`, which must exist.
     pub(crate) fn existing(dir: &Path) -> Result<Self> {
-        Self::load(dir)?.ok_or_else(|| CliError::NoCluster { dir: dir.to_owned() })
+        Self::load(dir)?.ok_or_else(|| match Self::check_unused(dir, NODES_DEFAULT) {
+            Ok(()) => CliError::NoCluster { dir: dir.to_owned() },
+            Err(_) => CliError::NotLocal { dir: dir.to_owned() },
+        })
+    }
+
+    /// Fails if a new cluster would replace a file that no interrupted [`Layout::make`] has left.
+    fn check_unused(dir: &Path, nodes: u64) -> Result<()> {
+        if files::is_empty_folder(&dir.join(MAKING)) {
+            return Ok(());
+        }
+        let ca = dir.join("tls/ca.pem");
+        if files::exists(&ca) {
+            return Err(CliError::AuthorityExists { path: ca });
+        }
+        let shared =
+            ["client.toml", "kafka.properties", "tls", "kafka-tls", MAKING].map(|name| dir.join(name));
+        let of_nodes = (0..nodes).map(|node| dir.join(format!("node-{node}/config.toml")));
+        files::check_absent(shared.into_iter().chain(of_nodes).filter(|path| !files::is_empty_folder(path)))
     }
 
     /// Creates the files of a new cluster in `dir`, which must exist. Starts no process.
@@ -136,12 +159,9 @@ impl Layout {
     /// Creates the files of a new cluster whose certificates `authority` issues.
     pub fn make_with(dir: &Path, shape: Shape, authority: &Authority) -> Result<Self> {
         let dir = files::absolute(dir)?;
-        let (making, ca) = (dir.join("making"), dir.join("tls/ca.pem"));
-        if files::exists(&ca) && !files::exists(&making) {
-            return Err(CliError::AuthorityExists { path: ca });
-        }
+        let (making, nodes) = (dir.join(MAKING), shape.nodes.unwrap_or(NODES_DEFAULT));
+        Self::check_unused(&dir, nodes)?;
         files::create_folder(&making)?;
-        let nodes = shape.nodes.unwrap_or(NODES_DEFAULT);
         let base_port = match shape.base_port {
             None | Some(0) => ports::free_block_in(ports::PORTS, nodes, std::process::id().wrapping_mul(7))?,
             Some(base_port) => base_port,
@@ -187,6 +207,7 @@ impl Layout {
         let node = self.facts.next_node.max(free.get());
         self.addresses(node)?;
         ports::check(self.facts.base_port, node)?;
+        files::check_own(&self.node_folder(node).join("config.toml"), |text| text.starts_with(CONFIG_HEAD))?;
         let tls = self.dir.join("tls");
         certs::issue_node(&tls, &tls, NodeId(node))?;
         let mut facts = self.facts.clone();
@@ -260,7 +281,7 @@ impl Layout {
         let kafka = kafka::section(host, self.facts.kafka_tls);
         let archive = self.facts.archive.as_ref().map(|url| format!("\n[archive]\nurl = {url:?}\n"));
         let text = format!(
-            "# Written by `tidelog up`. Every key: `tidelogd --print-config-reference`.\nhost = \"{host}\"\n{needed}{kafka}\n[raft]\ndata_groups = {}\n{}{}",
+            "{CONFIG_HEAD} Every key: `tidelogd --print-config-reference`.\nhost = \"{host}\"\n{needed}{kafka}\n[raft]\ndata_groups = {}\n{}{}",
             self.facts.groups,
             checkpoint.unwrap_or_default(),
             archive.unwrap_or_default()

@@ -151,7 +151,7 @@ fn mode(path: &Path) -> u32 {
 fn a_key_is_readable_by_its_owner_only_after_an_interrupted_call() {
     let dir = folder();
     let key = dir.path().join("ca.key");
-    files::replace(&dir.path().join("ca.new"), "half a certificate", Access::Public).unwrap();
+    files::replace(&dir.path().join("ca.tidelog-new"), "half a certificate", Access::Public).unwrap();
     files::replace(&key, "secret", Access::Owner).unwrap();
     assert_eq!((mode(&key), files::read(&key).unwrap().as_str()), (0o600, "secret"));
 }

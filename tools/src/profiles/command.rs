@@ -76,6 +76,7 @@ pub(crate) fn run(command: ProfileCommand, output: &Output) -> Result<()> {
         }
         ProfileCommand::Use { name } => {
             list.select(&name)?;
+            list.warn_if_overridden();
             format!("selected the profile `{name}`")
         }
         ProfileCommand::Remove { name } => {
@@ -88,6 +89,7 @@ pub(crate) fn run(command: ProfileCommand, output: &Output) -> Result<()> {
             };
             output
                 .show(&table(&["profile", "selected", "file"], list.profiles.iter().map(row)), &json!(list));
+            list.warn_if_overridden();
             return Ok(());
         }
     };
@@ -102,6 +104,9 @@ fn write(list: &mut Profiles, create: &CreateProfile) -> Result<()> {
         return Err(CliError::ProfileName { name: name.clone(), why: "it exists".to_owned() });
     }
     let path = profiles::own_file(name)?;
+    if list.profiles.values().any(|listed| *listed == path) {
+        return Err(CliError::ForeignFile { path });
+    }
     list.add(name, &path)?;
     let read = |path: &Path| Ok::<_, CliError>((files::absolute(path)?, files::read(path)?));
     let (ca, cert, key) = (read(&create.ca)?, read(&create.cert)?, read(&create.key)?);

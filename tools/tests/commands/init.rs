@@ -84,3 +84,71 @@ fn commands_use_the_selected_profile_unless_another_one_is_named() {
     place.refuses("channel list", "E3201");
     assert!(place.run("profile list").unwrap().contains("one/client.toml"));
 }
+
+/// Regression: an error proposed `tidelog up` for the directory of `cluster init`. That replaced the profile of production
+/// by one of a cluster on this machine.
+#[test]
+fn up_leaves_the_directory_of_another_cluster_alone() {
+    let place = Place::new();
+    place.run("cluster init --hosts a --dir one").unwrap();
+    assert!(!place.run("doctor --dir one").unwrap_err().contains("tidelog up"));
+    place.refuses("up --dir one --nodes 1 --tidelogd /bin/false", "E3357");
+    assert!(fs::read_to_string(place.0.path().join("one/client.toml")).unwrap().contains("a:7400"));
+}
+
+/// Regression: these commands replaced files of others. A certificate for the host `ca` destroyed the authority.
+#[test]
+fn no_command_replaces_a_file_that_it_did_not_write() {
+    let place = Place::new();
+    place.run("cluster init --hosts 127.0.0.1 --dir one").unwrap();
+    place.run("certs issue --dir one/ca --client admin").unwrap();
+    place.refuses("certs kafka --dir one/kafka-ca --host ca", "E3357");
+    for (file, line) in [
+        ("a/ca.key", "certs create --dir a"),
+        ("b/ca.key", "certs kafka --dir b --host h"),
+        ("one/ca/shop.key", "certs issue --dir one/ca --client shop"),
+        ("c/admin.password", "cluster init --hosts a --dir c"),
+        ("d/making/notes", "up --dir d --tidelogd /bin/false"),
+        ("root/etc/tidelog/node.key", "cluster install one/bundles/127.0.0.1.tar --root root"),
+        ("logo.svg", "bench latency --svg logo.svg"),
+    ] {
+        let path = place.0.path().join(file);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, "mine").unwrap();
+        place.refuses(line, "E3357");
+        assert_eq!(fs::read_to_string(path).unwrap(), "mine");
+    }
+}
+
+/// Regression: `cluster init` said that it had selected production. The next command changed the cluster of the variable.
+#[test]
+fn a_selection_that_the_variable_overrides_is_a_warning() {
+    let place = Place::new();
+    let warns = |variable: &str, line: &str| {
+        let (dir, mut command) = (place.0.path(), tidelog());
+        command.current_dir(dir).env("XDG_CONFIG_HOME", dir).env("TIDELOG_PROFILE", variable);
+        String::from_utf8(output(command.args(line.split(' '))).stderr)
+            .unwrap()
+            .contains("unset TIDELOG_PROFILE")
+    };
+    for line in ["cluster init --hosts a --dir one", "profile use one", "profile list"] {
+        assert!(warns("trial/client.toml", line), "{line}");
+    }
+    assert!(!warns("one/client.toml", "profile use one"));
+}
+
+/// Regression: these commands ignored `--profile`, and acted on another cluster.
+#[test]
+fn a_command_that_names_two_clusters_is_refused() {
+    let place = Place::new();
+    place.run("cluster init --hosts a --dir one --name production").unwrap();
+    place.run("up --dir trial --nodes 1 --tidelogd /bin/false").unwrap_err();
+    for line in
+        ["down --dir trial", "cluster remove-node 0 --dir trial", "doctor --dir trial", "bench failover"]
+    {
+        place.refuses(&format!("{line} --profile production"), "E3367");
+    }
+    place.run("down --dir trial").unwrap();
+    fs::write(place.0.path().join("production"), "").unwrap();
+    place.refuses("channel list --profile production", "E3367");
+}

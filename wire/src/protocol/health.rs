@@ -33,7 +33,7 @@ pub enum HealthRequest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
-    /// Nothing needs attention.
+    /// The cluster needs no attention. A finding of this level is a notice: a tenant has caused it for itself.
     Healthy,
     /// Everything is served, but with less safety, or not for long.
     Degraded,
@@ -206,6 +206,8 @@ finding_kinds! {
     TransactionOpen = "transaction_open",
     /// A work queue cannot write its dead letters, cannot read its log, or is at its limit.
     QueueStuck = "queue_stuck",
+    /// A thread or a background task of a node makes no progress.
+    TaskStalled = "task_stalled",
 }
 
 /// One thing that is wrong.
@@ -231,6 +233,14 @@ pub struct Finding {
     pub next: NextStep,
     /// The number that acknowledges it, for [`FindingKind::RecordsLost`]. `None` until the loss is recorded.
     pub loss: Option<u64>,
+}
+
+impl Finding {
+    /// The name of its level for people.
+    #[must_use]
+    pub const fn level_name(&self) -> &'static str {
+        if matches!(self.level, Level::Healthy) { "notice" } else { self.level.name() }
+    }
 }
 
 /// The partitions that a finding is about.
@@ -405,7 +415,7 @@ pub struct NodeReport {
     pub certificates: Vec<CertificateReport>,
     /// Its part in archiving. `None` if it has no archive.
     pub archive: Option<ArchiveReport>,
-    /// Its limits that can be reached, and how near they are.
+    /// Its limits that can be reached, and how near they are. A task beyond its time limit is one of them.
     pub limits: Vec<LimitUse>,
 }
 
@@ -461,7 +471,7 @@ pub struct DiskReport {
     pub used_bytes: u64,
     /// Free bytes. `None` before the first measurement.
     pub free_bytes: Option<u64>,
-    /// Seconds until it is full, if usage grows as during the last day. `None` if it does not grow.
+    /// Seconds until it is full, if its steady growth continues. `None` if it does not grow.
     pub full_in_seconds: Option<u64>,
     /// Whether the node refuses records because of it.
     pub is_full: bool,

@@ -341,8 +341,10 @@ async fn a_member_without_a_commit_is_behind_by_all_records() {
     let log = broker.find_log(ChannelRef::Name("orders"), 1, Operation::Write).unwrap();
     broker.produce(log, crate::test_node::batch_of(&["a", "b", "c"])).await.unwrap();
     sync(&broker, &join(&broker, "").await).await;
-    let listed = broker.own_lags(broker.attached().unwrap()).await;
+    let listed = &broker.own_lags(broker.attached().unwrap()).await.groups;
     let shown: Vec<_> =
         listed.iter().map(|lag| (&*lag.name, &*lag.state, lag.members, lag.records)).collect();
     assert_eq!(shown, [("billing", "Stable", 1, Some(3))]);
+    // Regression: Karapace 6.2.0 never commits, and the alert for lag could not tell it from a group that is behind.
+    assert!(broker.own_lags(broker.attached().unwrap()).await.without_commits.contains("billing"));
 }

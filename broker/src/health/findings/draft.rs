@@ -7,6 +7,10 @@ use tidelog_wire::protocol::{Affected, Finding, FindingKind, Level, NextStep};
 /// Most lines of evidence in one finding, and most numbers in one list.
 pub(super) const LISTED_MAX: usize = 10;
 
+/// The level of a finding that a tenant can cause with its own limits, settings or clients. It is shown and has an alert,
+/// but the cluster stays healthy.
+pub(super) const NOTICE: Level = Level::Healthy;
+
 /// A finding without nodes, partitions and evidence.
 pub(super) fn finding(
     kind: FindingKind,

@@ -11,7 +11,7 @@ use tidelog_wire::ids::LogId;
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{Finding, FindingKind, Level, NextStep, StuckCause, StuckQueues};
 
-use super::draft::{LISTED_MAX, counted, finding, named, person, run};
+use super::draft::{LISTED_MAX, NOTICE, counted, finding, named, person, run};
 use crate::health::survey::Survey;
 use crate::queues::DEAD_LETTERS;
 
@@ -87,6 +87,7 @@ fn describe(survey: &Survey<'_>, trouble: Trouble, all: &[Troubled<'_>]) -> Find
             ),
         ),
     };
+    let level = if trouble == Trouble::Unreadable { Level::Degraded } else { NOTICE };
     let logs = all.iter().flat_map(|one| {
         one.stuck.partitions.iter().map(|&partition| LogId { generation: one.channel.generation, partition })
     });
@@ -99,7 +100,7 @@ fn describe(survey: &Survey<'_>, trouble: Trouble, all: &[Troubled<'_>]) -> Find
     Finding {
         affected: survey.affected(&Vec::from_iter(BTreeSet::from_iter(logs))),
         evidence: all.iter().take(LISTED_MAX).map(evidence).collect(),
-        ..finding(FindingKind::QueueStuck, Level::Degraded, summary, risk, next)
+        ..finding(FindingKind::QueueStuck, level, summary, risk, next)
     }
 }
 

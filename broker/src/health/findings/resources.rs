@@ -8,7 +8,8 @@ use tidelog_wire::protocol::{
     NodeReport,
 };
 
-use super::draft::{duration, finding, person, run};
+use super::draft::{NOTICE, duration, finding, person, run};
+use crate::health::limit_kinds::LimitKind;
 use crate::health::survey::Survey;
 
 /// A disk fills if the forecast is shorter than this.
@@ -37,7 +38,7 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
             }
         }
     }
-    found.extend(limits.into_values().map(|(node, limit)| near(node, limit)));
+    found.extend(limits.into_values().filter_map(|(node, limit)| near(node, limit)));
     found
 }
 
@@ -169,13 +170,19 @@ fn drill(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
     })
 }
 
-fn near(node: NodeId, LimitUse { what, used, max, next }: &LimitUse) -> Finding {
+fn near(node: NodeId, limit: &LimitUse) -> Option<Finding> {
+    let level = match LimitKind::of(limit) {
+        LimitKind::Common => Level::Degraded,
+        LimitKind::Share => NOTICE,
+        LimitKind::Stall { .. } => return None,
+    };
+    let LimitUse { what, used, max, next } = limit;
     let state = if used >= max { "reached" } else { "nearly reached" };
     let summary = format!("the limit of {what} is {state}: {used} of {max}");
     let risk = "No record is lost. At the limit, the cluster refuses new ones of these.";
-    Finding {
+    Some(Finding {
         nodes: vec![node],
         evidence: vec![format!("node {node} counts {used}, and the limit is {max}")],
-        ..finding(FindingKind::LimitNear, Level::Degraded, summary, risk, next.clone())
-    }
+        ..finding(FindingKind::LimitNear, level, summary, risk, next.clone())
+    })
 }

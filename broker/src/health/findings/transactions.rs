@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use tidelog_consensus::entry::events::quoted;
 use tidelog_wire::protocol::{Finding, FindingKind, Level, OpenRecords, Owner};
 
-use super::draft::{LISTED_MAX, counted, duration, finding, person, wait};
+use super::draft::{LISTED_MAX, NOTICE, counted, duration, finding, person, wait};
 use crate::health::survey::Survey;
 
 /// A transaction may be open for this time. It is the longest timeout that Kafka allows by default.
@@ -65,6 +65,8 @@ fn describe(survey: &Survey<'_>, trouble: Trouble, mut open: Vec<&OpenRecords>) 
             ),
         ),
     };
+    let level =
+        if open.iter().all(|open| is_up_to_producer(survey, open)) { NOTICE } else { Level::Degraded };
     let affected = survey.affected(&open.iter().map(|open| open.log).collect::<Vec<_>>());
     let summary = format!("{what} hold {} back", counted(affected.partition_count, "partition"));
     let risk = "No record is lost. Readers of committed records get nothing behind the first record of an open \
@@ -73,8 +75,15 @@ fn describe(survey: &Survey<'_>, trouble: Trouble, mut open: Vec<&OpenRecords>) 
         since: open.first().map(|open| open.since),
         affected,
         evidence: open.iter().take(LISTED_MAX).map(|open| evidence(survey, open)).collect(),
-        ..finding(FindingKind::TransactionOpen, Level::Degraded, summary, risk, next)
+        ..finding(FindingKind::TransactionOpen, level, summary, risk, next)
     }
+}
+
+/// Whether the timeout that its producer has chosen may still run. The start of a node can begin it again.
+fn is_up_to_producer(survey: &Survey<'_>, open: &OpenRecords) -> bool {
+    let Owner::Producer { timeout_ms, .. } = open.owner else { return false };
+    let uptimes_ms = survey.reports.values().map(|report| report.time.get().abs_diff(report.started.get()));
+    uptimes_ms.fold(open.age_ms(survey.time), u64::min) <= u64::from(timeout_ms) + LATE_MS_MAX
 }
 
 fn evidence(survey: &Survey<'_>, open: &OpenRecords) -> String {

@@ -7,10 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::entry::Replication;
-use tidelog_wire::ids::NodeId;
+use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::protocol::{Finding, FindingKind, GroupHealth, Level, NextStep};
 
-use super::draft::{LISTED_MAX, finding, named, person, wait};
+use super::draft::{LISTED_MAX, NOTICE, finding, named, person, wait};
 use super::losses::fewest_intact_copies;
 use crate::health::survey::Survey;
 
@@ -44,6 +44,11 @@ fn spare_zones(catalogue: &Catalogue, group: &GroupHealth, nodes: impl Iterator<
     spare
 }
 
+/// A tenant may ask for five replicas, although the zones suffice only for three.
+fn has_chosen_size(group: &GroupHealth) -> bool {
+    group.group != GroupId::META && group.voters.len() >= SPREAD_MIN + 2
+}
+
 pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     let catalogue = survey.catalogue;
     // Another finding is about a founder that has never started.
@@ -68,7 +73,7 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     let nodes: Vec<NodeId> = catalogue.nodes().filter(|one| one.zone.is_none()).map(|one| one.node).collect();
     let draft = finding(
         FindingKind::ZoneMajority,
-        Level::Degraded,
+        if groups.iter().all(|group| has_chosen_size(group)) { NOTICE } else { Level::Degraded },
         summary,
         risk,
         next_step(catalogue, &groups, &nodes),

@@ -26,6 +26,7 @@ use crate::apply::{Catalogue, LogReaders};
 use crate::core::GroupStatus;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
+use crate::runtime::executor::watchdog::{Pace, name_task};
 use crate::runtime::executor::{Executor, is_running};
 
 /// Interval between two checks for damage, and between two repairs.
@@ -72,6 +73,7 @@ impl Repairs {
         let logs = logs_of(group, catalogue, readers);
         let (replicas, readers) = (Arc::clone(replicas), readers.clone());
         self.task = Some(executor.start(async move {
+            name_task("repair", Pace::Regular);
             let damage = || damage_of(&logs, &readers);
             if let Err(reason) = repair(&replicas, group, replica, damage).await {
                 tracing::warn!(%group, "cannot repair damaged segments yet: {reason}");

@@ -36,6 +36,7 @@ use super::Replicas;
 use super::error::ReplicaError;
 use crate::apply::LogReaders;
 use crate::runtime::executor::Executor;
+use crate::runtime::executor::watchdog::{Pace, name_task};
 use crate::runtime::snapshots::SnapshotManager;
 
 /// Damaged ranges of a group's logs.
@@ -120,6 +121,7 @@ impl Scrubs {
         let (log, readers, replicas) = (*log, readers.clone(), Arc::clone(replicas));
         tracing::info!(%log, "the log is damaged; verifying all of it");
         self.task = Some(executor.start(async move {
+            name_task("scrubbing", Pace::OnDemand);
             let (snapshots, turn) = {
                 let replicas = replicas.lock().await;
                 (Arc::clone(&replicas.snapshots), Arc::clone(&replicas.scan_turn))

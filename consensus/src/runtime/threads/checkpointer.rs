@@ -33,6 +33,7 @@ use crate::core::{Compaction, InstallSnapshot};
 use crate::metrics::NodeMetrics;
 use crate::raft_log::{NotInPlace, RaftLog, RaftLogError};
 use crate::runtime::disk_forecast::DiskForecast;
+use crate::runtime::executor::watchdog::note_progress;
 use crate::runtime::executor::{NextStep, NodeThread, wait_for_input};
 use crate::runtime::fatal::Fatal;
 use crate::runtime::full_disks::FullDisks;
@@ -135,6 +136,7 @@ impl Checkpointer {
     fn work(&self, inputs: Vec<CheckpointerInput>) -> Result<(), DiskUnknown> {
         let (mut compacted, mut syncs) = (false, BTreeMap::new());
         for input in inputs {
+            note_progress();
             match input {
                 CheckpointerInput::Checkpoint(job) => self.checkpoint(*job)?,
                 CheckpointerInput::Install(install) => {
@@ -263,7 +265,7 @@ impl Checkpointer {
             tracing::warn!(
                 free = space.free_bytes,
                 hours,
-                "the disk will be full soon if usage grows as during the last day"
+                "the disk will be full soon if usage keeps growing"
             );
         }
         self.snapshots.expire(now);

@@ -75,7 +75,8 @@ fn full(health: &Health) -> Markup {
     let (tone, level) = (Tone::of_level(health.level), health.level.name());
     let up = health.nodes.iter().filter(|node| node.presence == Presence::Up).count();
     let meaning = match health.level {
-        Level::Healthy => "Nothing needs attention.",
+        Level::Healthy if health.findings.is_empty() => "Nothing needs attention.",
+        Level::Healthy => "The cluster works, but an application needs attention.",
         Level::Degraded => "Everything is served, but something needs attention.",
         Level::Unavailable => "Clients cannot use a part of the cluster.",
         Level::DataLost => "Acknowledged records are gone, or may be.",
@@ -137,7 +138,7 @@ fn finding(finding: &Finding, health: &Health) -> Markup {
         div.card.finding data-key=(key) {
             header {
                 h2 { (prose(&capitalized(&finding.summary))) }
-                (Tone::of_level(finding.level).state(finding.level.name()))
+                (Tone::of_level(finding.level).state(finding.level_name()))
                 @if let Some(since) = finding.since {
                     p { "for " (text::between(since, health.time)) ", since " (text::time(since)) " UTC" }
                 }

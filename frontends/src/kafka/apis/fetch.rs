@@ -329,7 +329,7 @@ fn start(version: i16, channel: &FoundChannel, partition: &FetchPartition) -> Re
 
 /// The replica for each start that is no error. Empty for a consumer without a zone.
 async fn sources(
-    Fetcher { client, rack, .. }: Fetcher<'_>,
+    Fetcher { client, rack, isolation, .. }: Fetcher<'_>,
     starts: &[Result<ReadFrom, ErrorCode>],
 ) -> Vec<Source> {
     if rack.is_empty() {
@@ -337,7 +337,7 @@ async fn sources(
     }
     let reads: Vec<ReadFrom> = starts.iter().flatten().copied().collect();
     let has_address = |node| address_of(client, node).is_some();
-    client.zone_reads.lock().await.route(&client.broker, rack, has_address, &reads).await
+    client.zone_reads.lock().await.route(&client.broker, (rack, isolation), has_address, &reads).await
 }
 
 async fn resolve(
@@ -363,19 +363,11 @@ async fn resolve(
     Ok(Asked::Read(LogFetch { log: start.log, offset: start.offset, bytes_max, any_replica, isolation }))
 }
 
-/// Where the client's log and this one part, if the client has read records that this log does not
-/// have. That needs a lost disk or an unsafe recovery, because clients read committed records only.
+/// Where the client's log and this one part, if they do.
 async fn diverging(broker: &Broker, start: ReadFrom) -> Result<Option<EpochEndOffset>, BrokerError> {
     let ReadFrom { log, offset: from, last_epoch: Some(last_epoch) } = start else { return Ok(None) };
-    let (mut epoch, mut end) = broker.epoch_end(log, last_epoch).await?;
-    if end < from {
-        // Another replica may have told the client of newer records.
-        broker.catch_up(log).await?;
-        (epoch, end) = broker.epoch_end(log, last_epoch).await?;
-    }
-    // Compaction may have removed the records of the last epoch.
-    let parts = end < from || epoch < last_epoch && from > broker.compacted_to(log)?;
-    Ok(parts.then(|| EpochEndOffset { epoch: epoch.get(), end_offset: offset(end.get()) }))
+    let parts = broker.divergence(log, from, last_epoch).await?;
+    Ok(parts.map(|(epoch, end)| EpochEndOffset { epoch: epoch.get(), end_offset: offset(end.get()) }))
 }
 
 fn found(fetched: Fetched, from: Offset, isolation: Isolation) -> PartitionData {

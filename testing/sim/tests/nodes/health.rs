@@ -85,6 +85,60 @@ fn a_leader_whose_apply_hangs_is_named_and_replaced() {
     }
 }
 
+/// Regression: no sync of a segment returned, while the raft log worked. The node took no checkpoint, and looked healthy.
+#[test]
+fn a_checkpointer_that_hangs_is_named_and_idle_tasks_are_not() {
+    Cluster::new(8).play(async |cluster| {
+        cluster.begin_settled().await;
+        let process = cluster.nodes[1].running.as_ref().unwrap().process.number;
+        cluster.processes.hang(process, "checkpointer", 40_000_000);
+        cluster.pause(Duration::from_secs(32)).await;
+        let health = cluster.verdict(0, &[FindingKind::TaskStalled]).await;
+        assert_eq!(health.findings[0].summary, "node 1 makes no progress in the task `checkpointer`");
+
+        // Longer than any task may be silent.
+        cluster.pause(Duration::from_secs(660)).await;
+        assert_eq!(cluster.broker(0).health().await.unwrap().findings, []);
+    });
+}
+
+/// Regression: during a planned change, neither the old leader nor the new one reported that it served. The verdict was
+/// "unavailable".
+#[test]
+fn the_verdict_stays_healthy_during_planned_changes_of_leaders() {
+    Cluster::new(9).play(async |cluster| {
+        let group = cluster.begin_settled().await;
+        for round in 0..10 {
+            cluster.pause(Duration::from_millis(1_100)).await;
+            let leader = cluster.node(0).leader(group).unwrap().get();
+            let (from, to) = (cluster.node(leader.try_into().unwrap()), NodeId((leader + 1) % 3));
+            let verdict = async {
+                cluster.pause(Duration::from_micros(round * 600)).await;
+                cluster.broker(0).health().await.unwrap()
+            };
+            let (_, health) = tokio::join!(from.transfer(group, Some(to), PATIENCE), verdict);
+            assert_eq!(health.findings, [], "round {round}");
+        }
+    });
+}
+
+/// Regression: @platformatic/kafka 2.15.0 names the current leader epoch as that of its last batch. A new leader had no
+/// records of it, and answered that the logs diverge. The client read 837 of 3,000 records, and waited.
+#[test]
+fn a_consumer_that_names_the_epoch_of_a_new_leader_reads_the_backlog() {
+    Cluster::new(10).play(async |cluster| {
+        let group = cluster.begin_settled().await;
+        let (log, _) = cluster.node(0).catalogue().channel("orders").unwrap().logs().next().unwrap();
+        cluster.append(group, log, 3).await;
+        cluster.node(1).transfer(group, Some(NodeId(2)), PATIENCE).await.unwrap();
+        cluster.wait("node 2 serves", |cluster| cluster.node(2).status(group).unwrap().serves).await;
+        let (leader, end) = (cluster.broker(2), cluster.node(2).reader(log).unwrap().end());
+        let epoch = leader.leader_epoch(log).unwrap();
+        assert_eq!(leader.divergence(log, Offset(1), epoch).await.unwrap(), None);
+        assert_eq!(leader.divergence(log, end.plus(1), epoch).await.unwrap().unwrap().1, end);
+    });
+}
+
 /// Regression: a node was drained while the apply of another one hung. The two passed a group back and forth.
 #[test]
 fn a_leader_that_leaves_gives_its_group_to_no_node_whose_apply_hangs() {

@@ -138,6 +138,9 @@ fn create(dir: &Path, Init { hosts, name, listen, .. }: Init, output: &Output) -
     if let Some(path) = own.into_iter().find(|path| files::exists(path)) {
         return Err(CliError::InitExists { path });
     }
+    files::check_absent(
+        ["admin.password", "kafka-java.properties", FIRST_USERS, HOSTS_FILE].map(|name| dir.join(name)),
+    )?;
     let name = name.unwrap_or_else(|| dir.file_name().unwrap_or_default().to_string_lossy().into_owned());
     let mut profiles = Profiles::load()?;
     profiles.add(&name, &profile)?;
@@ -182,6 +185,7 @@ fn create(dir: &Path, Init { hosts, name, listen, .. }: Init, output: &Output) -
         &text,
         &json!({ "cluster_id": cluster_id, "profile": name, "bundles": bundles, "console": console }),
     );
+    profiles.warn_if_overridden();
     Ok(())
 }
 

@@ -84,6 +84,9 @@ pub(crate) fn run(install: &Install, output: &Output) -> Result<()> {
 
     let is_new = !files::exists(&config_dir.join(CONFIG));
     if is_new {
+        for name in bundle::names() {
+            files::check_own(&config_dir.join(name), |text| text == bundle.text(name))?;
+        }
         files::create_for_group(&config_dir, group)?;
         for name in bundle::names() {
             files::replace(&config_dir.join(name), bundle.text(name), Access::Group(group))?;

@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use tidelog_consensus::core::EntryId;
 use tidelog_consensus::recover::evidence::{Condition, Remaining, ReplicaEvidence};
 use tidelog_consensus::recover::majority::{self, Left};
+use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::storage::Storage;
 use tidelog_wire::ids::{GroupId, NodeId, RaftIndex, Term};
 use tidelog_wire::protocol::ReplicaRole;
@@ -116,6 +117,10 @@ pub(super) async fn evidence(
         evidence.extend(majority::replica_evidence(storage, &dir, now()).map_err(Box::new)?);
     }
     if let Some(profile) = profile {
+        // The recovery itself reports an identity that cannot be read.
+        if let Ok(own) = Identity::read(storage.as_ref(), &recover.data_dir) {
+            crate::profiles::check_same(profile, &own.identity.cluster.to_string(), &recover.data_dir)?;
+        }
         evidence.extend(running(&ask_each(profile).await?));
     }
     Ok(evidence)

@@ -70,7 +70,7 @@ pub(crate) fn field(label: &str, text: &str) -> String {
 }
 
 fn title(finding: &Finding) -> String {
-    format!("[{}] {}", finding.level.name(), printable(&finding.summary))
+    format!("[{}] {}", finding.level_name(), printable(&finding.summary))
 }
 
 #[cfg(test)]

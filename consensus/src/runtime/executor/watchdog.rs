@@ -1,0 +1,242 @@
+//! The watchdog: finds the threads and background tasks of a node that make no progress.
+//!
+//! Each one has a deadline for its next sign of progress. The node's [executor](tasks) and [storage](files) give these
+//! signs, so a task needs no code for it.
+//!
+//! | state | next sign | within |
+//! |---|---|---|
+//! | in a file operation | the operation ends | 30 s |
+//! | a thread in a step | a file operation, or the step ends | 30 s |
+//! | a thread between two steps | the next step begins | 30 s after it is due |
+//! | a task that runs | a file operation, or the task yields | 10 min |
+//! | a [regular](Pace::Regular) task that waits | it wakes, or work that it has started gives a sign | 10 min after its sleeps |
+//! | a task that has panicked | none | |
+//!
+//! No limit applies to a whole pass. So a checkpoint or a compaction may take hours, as long as it advances. The watchdog
+//! has no task of its own that could hang: its caller compares the deadlines with the monotonic clock.
+//!
+//! Not here: a task that runs and fails, which has its own finding, and the node that is cut off because it applies
+//! nothing (`crate::runtime::cluster::confirmation`).
+
+mod files;
+mod tasks;
+#[cfg(test)]
+mod tests;
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tidelog_engine::directory::Clock;
+
+/// Time limit of one file operation. Linux gives a request to a disk the same time.
+const DISK_MAX: Duration = Duration::from_secs(30);
+/// Time limit for a task that may wait for peers, a store or another task. Their own limits are all shorter.
+const SILENCE_MAX: Duration = Duration::from_secs(600);
+
+thread_local! {
+    /// What runs on this thread now.
+    static CURRENT: RefCell<Option<Arc<Watched>>> = const { RefCell::new(None) };
+}
+
+/// Whether a task may wait without a limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pace {
+    /// It wakes regularly.
+    Regular,
+    /// It waits for something that may not come for long.
+    OnDemand,
+}
+
+/// A thread or task that makes no progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("E1277 the task `{task}` {cause}")]
+pub struct Stall {
+    /// Its name.
+    pub task: &'static str,
+    /// What it does instead.
+    pub cause: StallCause,
+}
+
+/// What a stalled task does, and for how long.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+pub enum StallCause {
+    /// It is in no operation of the node's storage. It may be in one of the raft log.
+    #[error("has made no progress for {} s: check the disks, then restart the node", .0.as_secs())]
+    Silent(Duration),
+    /// A file operation has not ended.
+    #[error("has waited {} s for the disk to {}: check the disk, and the log of the kernel", .0.as_secs(), .1)]
+    Disk(Duration, &'static str),
+    /// A bug has ended it.
+    #[error("has panicked: report the log of the node, and restart it")]
+    Panicked,
+}
+
+/// The threads and tasks of one node.
+#[derive(Debug)]
+pub struct Watchdog {
+    clock: Arc<dyn Clock>,
+    known: Mutex<Known>,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    last_number: u64,
+    running: BTreeMap<u64, Arc<Mutex<Progress>>>,
+    panicked: BTreeSet<&'static str>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Kind {
+    Thread,
+    Task(Pace),
+    /// Work whose result, or panic, goes to the task that has started it.
+    Work,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    Runs,
+    Waits,
+    InFile(&'static str),
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Progress {
+    name: &'static str,
+    kind: Kind,
+    state: State,
+    last_sign: Duration,
+    sleeps_until: Duration,
+}
+
+impl Progress {
+    fn stall(&self, now: Duration) -> Option<StallCause> {
+        let due = self.last_sign.max(self.sleeps_until);
+        let (since, limit) = match (self.state, self.kind) {
+            (State::InFile(_), _) | (State::Runs, Kind::Thread) => (self.last_sign, DISK_MAX),
+            (State::Runs, Kind::Task(_) | Kind::Work) => (self.last_sign, SILENCE_MAX),
+            (State::Waits, Kind::Thread) => (due, DISK_MAX),
+            (State::Waits, Kind::Task(Pace::Regular)) => (due, SILENCE_MAX),
+            (State::Waits, Kind::Task(Pace::OnDemand) | Kind::Work) => return None,
+        };
+        let time = now.saturating_sub(since);
+        (time >= limit).then_some(match self.state {
+            State::InFile(action) => StallCause::Disk(time, action),
+            State::Runs | State::Waits => StallCause::Silent(time),
+        })
+    }
+}
+
+impl Watchdog {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Arc<Self> {
+        Arc::new(Self { clock, known: Mutex::default() })
+    }
+
+    /// What makes no progress now, once for each name. Reads only memory.
+    #[must_use]
+    pub fn stalls(&self) -> Vec<Stall> {
+        let (now, known) = (self.clock.now(), locked(&self.known));
+        let running = known.running.values().map(|progress| *locked(progress));
+        let late = running.filter_map(|progress| Some((progress.name, progress.stall(now)?)));
+        let mut worst = BTreeMap::new();
+        for (task, cause) in late.chain(known.panicked.iter().map(|task| (*task, StallCause::Panicked))) {
+            let known = worst.entry(task).or_insert(cause);
+            *known = cause.max(*known);
+        }
+        worst.into_iter().map(|(task, cause)| Stall { task, cause }).collect()
+    }
+
+    fn add(
+        self: &Arc<Self>,
+        name: &'static str,
+        kind: Kind,
+        owner: Option<Arc<Mutex<Progress>>>,
+    ) -> Arc<Watched> {
+        let (last_sign, sleeps_until) = (self.clock.now(), Duration::ZERO);
+        let progress =
+            Arc::new(Mutex::new(Progress { name, kind, state: State::Waits, last_sign, sleeps_until }));
+        let mut known = locked(&self.known);
+        known.last_number += 1;
+        let number = known.last_number;
+        known.running.insert(number, Arc::clone(&progress));
+        Arc::new(Watched { watchdog: Arc::clone(self), number, progress, owner })
+    }
+}
+
+/// One thread or task. The watchdog forgets it when this is dropped.
+struct Watched {
+    watchdog: Arc<Watchdog>,
+    number: u64,
+    progress: Arc<Mutex<Progress>>,
+    /// The task that has started this work, and may wait for it.
+    owner: Option<Arc<Mutex<Progress>>>,
+}
+
+impl Watched {
+    fn current() -> Option<Arc<Self>> {
+        CURRENT.with_borrow(Clone::clone)
+    }
+
+    fn sign(&self, state: State) {
+        let now = self.watchdog.clock.now();
+        let mut own = locked(&self.progress);
+        (own.state, own.last_sign) = (state, now);
+        let owner = self.owner.as_deref().filter(|_| own.kind == Kind::Work);
+        drop(own);
+        if let Some(mut owner) = owner.map(locked).filter(|owner| owner.state == State::Waits) {
+            owner.last_sign = now;
+        }
+    }
+
+    /// Runs one step or poll. The file operations of this thread count for it meanwhile.
+    fn run<T>(self: &Arc<Self>, work: impl FnOnce() -> T) -> T {
+        self.sign(State::Runs);
+        let _entered = Entered { watched: self, before: CURRENT.replace(Some(Arc::clone(self))) };
+        let result = work();
+        self.sign(State::Waits);
+        result
+    }
+}
+
+impl Drop for Watched {
+    fn drop(&mut self) {
+        locked(&self.watchdog.known).running.remove(&self.number);
+    }
+}
+
+/// Restores [`CURRENT`], also after a panic.
+struct Entered<'a> {
+    watched: &'a Watched,
+    before: Option<Arc<Watched>>,
+}
+
+impl Drop for Entered<'_> {
+    fn drop(&mut self) {
+        CURRENT.set(self.before.take());
+        if std::thread::panicking() {
+            let Progress { name, kind, .. } = *locked(&self.watched.progress);
+            locked(&self.watched.watchdog.known).panicked.extend((kind != Kind::Work).then_some(name));
+        }
+    }
+}
+
+/// Gives the calling task its own name and pace. Otherwise it counts as work of the task that has started it.
+pub(crate) fn name_task(name: &'static str, pace: Pace) {
+    if let Some(current) = Watched::current() {
+        let mut progress = locked(&current.progress);
+        (progress.name, progress.kind) = (name, Kind::Task(pace));
+    }
+}
+
+/// A sign of progress, for long work that does not use the node's storage.
+pub(crate) fn note_progress() {
+    if let Some(current) = Watched::current() {
+        current.sign(State::Runs);
+    }
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
