@@ -22,6 +22,7 @@ tests:
       - {series: 'tidelog_health_findings{instance="a", kind="archive_lagging", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="drill_failed", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="clock_skew", level="degraded"}', values: 0x3 1x3 0x3}
+      - {series: 'tidelog_health_findings{instance="a", kind="time_in_doubt", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="limit_near", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="zone_majority", level="degraded"}', values: 0x3 1x3 0x3}
       - {series: 'tidelog_health_findings{instance="a", kind="transaction_open", level="degraded"}', values: 0x3 1x3 0x3}
@@ -30,7 +31,7 @@ tests:
     promql_expr_test:
       - expr: count by (alertstate) (ALERTS{kind!=""})
         eval_time: 75s
-        exp_samples: [{labels: '{alertstate="pending"}', value: 22}]
+        exp_samples: [{labels: '{alertstate="pending"}', value: 23}]
       - expr: ALERTS{kind!=""}
         eval_time: 90s
         exp_samples:
@@ -51,6 +52,7 @@ tests:
           - {labels: 'ALERTS{alertname="TidelogArchiveLagging", alertstate="firing", kind="archive_lagging", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogDrillFailed", alertstate="firing", kind="drill_failed", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogClockSkew", alertstate="firing", kind="clock_skew", level="degraded", severity="warning"}', value: 1}
+          - {labels: 'ALERTS{alertname="TidelogTimeInDoubt", alertstate="firing", kind="time_in_doubt", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogLimitNear", alertstate="firing", kind="limit_near", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogZoneMajority", alertstate="firing", kind="zone_majority", level="degraded", severity="warning"}', value: 1}
           - {labels: 'ALERTS{alertname="TidelogTransactionOpen", alertstate="firing", kind="transaction_open", level="degraded", severity="warning"}', value: 1}

@@ -159,6 +159,15 @@ groups:
           summary: The clocks of the nodes differ
           description: Run `tidelog doctor` for the evidence and the next command.
           runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#clock_skew
+      - alert: TidelogTimeInDoubt
+        expr: max by (cluster, kind, level) (tidelog_health_findings{kind="time_in_doubt"}) > 0
+        for: 30s
+        labels:
+          severity: '{{ if eq $labels.level "degraded" }}warning{{ else }}critical{{ end }}'
+        annotations:
+          summary: Removal by age pauses, because the time is in doubt
+          description: Run `tidelog doctor` for the evidence and the next command.
+          runbook_url: https://github.com/tidelog/tidelog/blob/main/docs/operations/health.md#time_in_doubt
       - alert: TidelogLimitNear
         expr: max by (cluster, kind, level) (tidelog_health_findings{kind="limit_near"}) > 0
         for: 30s

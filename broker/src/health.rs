@@ -31,8 +31,8 @@ use tidelog_tls::HostCredentials;
 use tidelog_wire::access::Operation;
 use tidelog_wire::ids::{GroupId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{
-    Answer, FindingKind, Health, HealthRequest, Level, NodeReport, OpenRecords, Request, TransactionAnswer,
-    TransactionRequest, UsageRequest,
+    Answer, EventKind, FindingKind, Health, HealthRequest, Level, NodeReport, OpenRecords, Request,
+    TransactionAnswer, TransactionRequest, UsageRequest,
 };
 
 use crate::shares::{Budget, InUse};
@@ -48,12 +48,15 @@ const AGAIN_AT: [Duration; 3] =
     [Duration::from_millis(50), Duration::from_millis(200), Duration::from_millis(500)];
 /// Pages and metrics may show a verdict of this age.
 const AGE_MAX: Duration = Duration::from_secs(1);
+/// The other nodes follow a confirmed time within this time, and save it.
+const TIME_SPREADS: Duration = Duration::from_secs(1);
 /// Time between two verdicts that nobody has asked for.
 const WATCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// What a node keeps for its reports and verdicts.
 pub(crate) struct Monitor {
-    started: TimestampMs,
+    /// By the monotonic clock.
+    started: Duration,
     /// The newest verdict, and when its survey began. The lock lets concurrent callers share one survey.
     newest: tokio::sync::Mutex<Option<(Duration, Arc<Health>)>>,
     limits: Mutex<Vec<Limit>>,
@@ -64,13 +67,7 @@ pub(crate) struct Monitor {
 impl Monitor {
     pub(crate) fn new(effects: &Effects) -> Self {
         let (newest, limits, admin_certificate) = Default::default();
-        Self {
-            started: effects.clock.wall(),
-            newest,
-            limits,
-            clock: Arc::clone(&effects.clock),
-            admin_certificate,
-        }
+        Self { started: effects.now(), newest, limits, clock: Arc::clone(&effects.clock), admin_certificate }
     }
 
     /// As [`Broker::budget`].
@@ -149,6 +146,24 @@ impl Broker {
         }
     }
 
+    /// Confirms that it is about `time`, so that removal by age continues. A second call changes nothing.
+    ///
+    /// # Errors
+    /// [`BrokerError::InvalidRequest`] if the clocks of the nodes show another time; [`BrokerError::NotReady`] if this
+    /// node is cut off. Nothing was changed.
+    pub async fn confirm_time(&self, time: TimestampMs) -> Result<(), BrokerError> {
+        self.check_cluster(Operation::Alter)?;
+        if !self.catch_up_catalogue().await {
+            return Err(BrokerError::NotReady { what: "the list of nodes".to_owned() });
+        }
+        let confirmed = self.open()?.confirm_time(time).await;
+        if confirmed.map_err(|error| BrokerError::InvalidRequest { reason: error.to_string() })? {
+            self.note_event(EventKind::Member, "the time of the clocks was confirmed".to_owned());
+            self.shared.effects.sleep(TIME_SPREADS).await;
+        }
+        Ok(())
+    }
+
     pub(crate) async fn answer_health(&self, request: HealthRequest) -> Result<Answer, BrokerError> {
         self.check_cluster(Operation::Describe)?;
         match request {
@@ -171,6 +186,7 @@ impl Broker {
                 let missing = || BrokerError::NotReady { what: format!("the report of node {node}") };
                 report.map(|report| Answer::Report(Box::new(report))).ok_or_else(missing)
             }
+            HealthRequest::ConfirmTime { time } => self.confirm_time(time).await.map(|()| Answer::Done),
             HealthRequest::Acknowledge { loss } => {
                 self.acknowledge_loss(loss).await?;
                 *self.shared.health.newest.lock().await = None;
@@ -196,6 +212,7 @@ impl Broker {
         let directories = handle.other_directories();
         let survey =
             Survey { held, queues, directories, ..Survey::new(&catalogue, (self.node(), time), &reports) };
+        let survey = Survey { stamp: handle.append_time(), time_doubt: handle.time_doubt(), ..survey };
         let (mut health, losses) = findings::judge(survey, is_confirmed);
         if handle.is_retired() {
             findings::blame_retired_directory(&mut health);

@@ -354,6 +354,11 @@ impl Broker {
         self.shared.node
     }
 
+    /// The time of the cluster, to compare with stamps. Before the node runs, it is that of its clock.
+    pub fn time(&self) -> TimestampMs {
+        self.attached().map_or_else(|_| self.shared.effects.clock.wall(), NodeHandle::append_time)
+    }
+
     /// The limits of requests.
     pub fn limits(&self) -> &Limits {
         &self.shared.limits

@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tidelog_wire::ids::NodeId;
+use tidelog_wire::ids::{NodeId, TimestampMs};
 use tidelog_wire::protocol::{
     Answer, ChannelUsage, EventPage, EventsRequest, GroupLagDetail, GroupLags, Health, HealthRequest,
     LogStarts, QueueUsage, Request, Retry, UsageAnswer, UsageRequest,
@@ -81,6 +81,16 @@ impl Client {
     /// [`ClientError::MayHaveCommitted`]: repeat the call.
     pub async fn acknowledge_loss(&self, loss: u64) -> Result<(), ClientError> {
         ask!(self, Target::Any, Request::Health(HealthRequest::Acknowledge { loss }), Answer::Done => ())
+    }
+
+    /// Confirms that it is `time` now. If the cluster doubts its clocks, it follows them, and removes records by age
+    /// again. Otherwise nothing changes.
+    ///
+    /// # Errors
+    /// [`ClientError::Refused`], for example if the clocks differ from `time` by more than a minute;
+    /// [`ClientError::Timeout`]; [`ClientError::MayHaveCommitted`]: repeat the call.
+    pub async fn confirm_time(&self, time: TimestampMs) -> Result<(), ClientError> {
+        ask!(self, Target::Any, Request::Health(HealthRequest::ConfirmTime { time }), Answer::Done => ())
     }
 
     /// Returns a part of the list of events. All nodes number the events alike, so a caller can continue

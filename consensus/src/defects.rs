@@ -96,6 +96,12 @@ defects! {
     RemoveYoungSegment: Quick,
     /// A leader with a wrong clock removes young records.
     ExpireByOwnClock: Quick,
+    /// Of two clocks that differ, the lower one is the time of the cluster.
+    FollowLowerClock: Long,
+    /// A leader whose clock is ahead stamps records with it.
+    StampByOwnClock: Quick,
+    /// The time of the cluster follows a jump of all clocks, and a queue takes each time below its mark for due.
+    FollowClockJump: Quick,
     /// The nodes remove old segments before the archive has them.
     RemoveUnarchived: Quick,
     /// Compaction removes a tombstone together with the older records of its key.

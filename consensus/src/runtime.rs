@@ -79,6 +79,7 @@ mod tests;
 mod threads;
 
 pub(crate) use archive_link::{ABANDONED_AFTER, ArchiveContents, ArchiveLink, BackupRequest, InBackup};
+pub use cluster::cluster_time::rule::{CLOCK_TOLERANCE_MS, OtherTime, TimeDoubt};
 pub use cluster::confirmation::{ApplyHangs, Confirmation};
 pub use cluster::lost_replicas::succession;
 pub use cluster::member_state::{BrokerService, Readiness};

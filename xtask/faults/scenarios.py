@@ -235,6 +235,18 @@ def clock_wrong(cluster):
     clock.write_text("+0")
 
 
+@fault("time_in_doubt", asks="time_in_doubt")
+def clocks_jump(cluster):
+    cluster.start(nodes=1)
+    clock = cluster.node(0) / "clock"
+    clock.write_text("+0")
+    cluster.run("restart-node", "--dir", cluster.dir, "--node", 0)
+    yield
+    clock.write_text("+1200")
+    yield
+    clock.write_text("+0")
+
+
 @fault("transaction_open", asks="transaction_open")
 def transaction_abandoned(cluster):
     cluster.start(nodes=1)
@@ -249,7 +261,10 @@ def transaction_abandoned(cluster):
         producer.stdin.flush()
         wait("records of the transaction", lambda: "never" in cluster.run("consume", "orders", "--uncommitted").stdout)
         producer.kill()
+    # A running node would take it for a jump.
+    cluster.run("down", "--dir", cluster.dir)
     clock.write_text("+1200")
+    cluster.run("up", "--dir", cluster.dir)
     yield
     cluster.run("transaction", "abort", "billing")
 

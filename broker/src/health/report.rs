@@ -12,7 +12,7 @@ use tidelog_consensus::apply::{
 use tidelog_consensus::core::{GroupStatus, HaltReason, PeerStatus};
 use tidelog_consensus::runtime::{ApplyHangs, NodeHandle};
 use tidelog_tls::HostCredentials;
-use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset};
+use tidelog_wire::ids::{GroupId, LogId, NodeId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{
     CertificatePurpose, CertificateReport, DamagedLog, DamagedRange, DiskReport, LimitUse, NextStep,
@@ -44,10 +44,14 @@ impl Broker {
         let (node, connected, statuses) = (self.node(), handle.connected(), handle.group_status());
         let (absences, hangs) = (handle.absences().into_iter(), handle.apply_hangs());
         let led: Vec<GroupId> = statuses.iter().filter(|one| one.serves).map(|one| one.group).collect();
+        let (time, uptime) = (
+            self.shared.effects.clock.wall(),
+            self.shared.effects.now().saturating_sub(self.shared.health.started),
+        );
         NodeReport {
             node,
-            time: self.shared.effects.clock.wall(),
-            started: self.shared.health.started,
+            time,
+            started: TimestampMs(time.get().saturating_sub(uptime.as_millis().try_into().unwrap_or(0))),
             cut_off: self.is_cut_off(),
             absent_ms: absences
                 .map(|(node, time)| (node, time.as_millis().try_into().unwrap_or(0)))

@@ -7,7 +7,7 @@ use tidelog_consensus::apply::catalogue::channel::Channel;
 use tidelog_consensus::apply::catalogue::group_placement::{GroupPlacement, LOST_STATE};
 use tidelog_consensus::apply::catalogue::node_state::NodeState;
 use tidelog_consensus::entry::Want;
-use tidelog_consensus::runtime::OtherDirectory;
+use tidelog_consensus::runtime::{OtherDirectory, TimeDoubt};
 use tidelog_wire::ids::{GroupId, LogId, NodeId, TimestampMs};
 use tidelog_wire::protocol::{
     Affected, GroupHealth, GroupState, NodeHealth, NodeReport, OpenRecords, Presence, ReplicaReport,
@@ -23,6 +23,10 @@ pub(super) struct Survey<'a> {
     pub(super) node: NodeId,
     /// Its time.
     pub(super) time: TimestampMs,
+    /// The same moment by the time of the cluster.
+    pub(super) stamp: TimestampMs,
+    /// Why that node removes nothing by age.
+    pub(super) time_doubt: Option<TimeDoubt>,
     pub(super) reports: &'a BTreeMap<NodeId, NodeReport>,
     pub(super) nodes: Vec<NodeHealth>,
     /// The groups that anybody needs.
@@ -42,7 +46,19 @@ impl<'a> Survey<'a> {
         reports: &'a BTreeMap<NodeId, NodeReport>,
     ) -> Self {
         let (nodes, groups, held, queues, directories) = Default::default();
-        let mut survey = Self { catalogue, node, time, reports, nodes, groups, held, queues, directories };
+        let mut survey = Self {
+            catalogue,
+            node,
+            time,
+            stamp: time,
+            time_doubt: None,
+            reports,
+            nodes,
+            groups,
+            held,
+            queues,
+            directories,
+        };
         let members = catalogue.members().filter(|(_, member)| member.state != NodeState::Removed);
         survey.nodes = members
             .map(|(node, member)| {

@@ -8,7 +8,7 @@ use super::samples::{Samples, label};
 use crate::Broker;
 
 pub(super) fn publish(page: &mut Registry, own: &Broker, handle: &NodeHandle) {
-    let (held, now) = (own.transactions().held().ok(), own.shared.effects.clock.wall());
+    let (held, now) = (own.transactions().held().ok(), own.time());
     let oldest = held.as_ref().map(|held| held.first().map_or(0, |oldest| oldest.age_ms(now) / 1000));
     let help = "Age of the oldest open transaction in the partitions that this node leads; 0 without one.";
     register(page, "tidelog_transaction_oldest_open_seconds", help, Samples::gauge(oldest));

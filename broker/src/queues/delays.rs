@@ -2,7 +2,8 @@
 //!
 //! 1. The queue takes delayed records in the order of (time, offset). Its *mark* is the last one that it has taken.
 //! 2. When it reaches a delayed record above the mark, it passes it, and only widens a *span* of offsets. One below the
-//!    mark is an ordinary record. So a record in a span is still to be delivered exactly if it is above the mark.
+//!    mark is an ordinary record, which waits if it is not due.
+//!    So a record in a span is still to be delivered exactly if it is above the mark.
 //! 3. The leader caches the earliest of these. The cache has *all* of them below its cutoff, and only those are taken. So the
 //!    mark never passes a record.
 //! 4. Before the cache runs out, a search reads the spans for the next ones, while the queue goes on.

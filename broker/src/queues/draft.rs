@@ -47,10 +47,8 @@ pub(super) struct Now {
     pub(super) clock: Duration,
     /// The time of the cluster, if it is known. Only this one makes a record due.
     pub(super) agreed: Option<TimestampMs>,
-    /// The agreed time, or else that of this node.
+    /// The time for stamps, and the start of a back-off.
     pub(super) wall: TimestampMs,
-    /// The start of a back-off.
-    pub(super) pause: TimestampMs,
 }
 
 impl Now {
@@ -59,7 +57,7 @@ impl Now {
     }
 
     fn after(self, ms: u64) -> TimestampMs {
-        if ms == 0 { TimestampMs::ZERO } else { TimestampMs(self.pause.get().saturating_add_unsigned(ms)) }
+        if ms == 0 { TimestampMs::ZERO } else { TimestampMs(self.wall.get().saturating_add_unsigned(ms)) }
     }
 }
 
@@ -435,12 +433,12 @@ impl Draft {
     }
 
     /// Whether the `record` of `source` may be delivered now. If not, the queue moves on.
-    pub(super) fn offer(&mut self, source: Source, record: &EncodedRecord, _now: Now) -> bool {
+    pub(super) fn offer(&mut self, source: Source, record: &EncodedRecord, now: Now) -> bool {
         let EncodedRecord { offset, key_hash, deliver_at, .. } = *record;
         let is_new = matches!(source, Source::Next(_));
         let delayed = deliver_at.filter(|_| is_new && self.is_delayed(record));
         #[cfg(feature = "defects")]
-        let delayed = delayed.filter(|time| !plays(Defect::SkipByClock) || !_now.has_reached(*time));
+        let delayed = delayed.filter(|time| !plays(Defect::SkipByClock) || !now.has_reached(*time));
         if let Some(time) = delayed {
             self.delays.pass(&mut self.queue, (time, offset));
             self.queue.progress.next = offset.plus(1);
@@ -449,6 +447,15 @@ impl Draft {
         // An operator's retry has named a record that is still to come.
         if !is_new && self.is_delayed(record) && span_of(&self.queue.spans, offset).is_some() {
             self.set(offset, None);
+            return false;
+        }
+        // The mark is in the future if the time was put back. No span can hold a record below it.
+        let early = deliver_at.filter(|time| is_new && self.has_delays && !now.has_reached(*time));
+        #[cfg(feature = "defects")]
+        let early = early.filter(|_| !plays(Defect::FollowClockJump));
+        if let Some(time) = early {
+            self.admit(source, record);
+            self.set(offset, Some(Unfinished { state: RecordState::Waiting(time), ..NEW }));
             return false;
         }
         if !self.keys.as_ref().is_some_and(|keys| keys.blocks(offset, key_hash)) {
@@ -561,5 +568,27 @@ impl Draft {
         self.keys.iter_mut().for_each(|keys| keys.unread.extend(&offsets));
         offsets.into_iter().for_each(|offset| self.set(offset, Some(NEW)));
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: a clock was a day ahead while a queue took a delayed record. After its correction, the queue took each
+    /// time below that mark for due.
+    #[test]
+    fn a_record_below_a_mark_in_the_future_waits_for_its_time() {
+        let at = |ms| Now { clock: Duration::ZERO, agreed: Some(TimestampMs(ms)), wall: TimestampMs(ms) };
+        let (offset, due) = (Offset(1), TimestampMs(500));
+        let mut queue = Queue::at(offset, TimestampMs::ZERO);
+        queue.progress.mark = (TimestampMs(9_000), Offset::ZERO);
+        let mut draft = Draft::of(queue, (ShareSettings::of(&BTreeMap::new()), true), at(100), |_| true);
+        let record =
+            EncodedRecord { offset, key_hash: None, deliver_at: Some(due), bytes: bytes::Bytes::new() };
+        assert!(!draft.offer(Source::Next(offset), &record, at(100)));
+        assert_eq!(draft.source(at(499), Offset(2), true), None);
+        assert_eq!(draft.source(at(500), Offset(2), true), Some(Source::Waiting((due, offset))));
+        assert!(draft.offer(Source::Waiting((due, offset)), &record, at(500)));
     }
 }

@@ -68,9 +68,7 @@ impl Broker {
     }
 
     pub(super) fn queue_clocks(&self, handle: &NodeHandle) -> Now {
-        let agreed = handle.cluster_time();
-        let wall = agreed.unwrap_or_else(|| handle.append_time());
-        Now { clock: self.shared.effects.now(), agreed, wall, pause: handle.pause_time() }
+        Now { clock: self.shared.effects.now(), agreed: handle.cluster_time(), wall: handle.append_time() }
     }
 }
 

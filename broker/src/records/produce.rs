@@ -158,7 +158,7 @@ impl Broker {
         self.check_log(Operation::Write, log)?;
         // A stopping node has handed over its leadership and still names the new leader.
         let group = self.led_group(handle, log)?;
-        let (bytes, append_time) = (batch.len(), handle.append_time());
+        let (bytes, append_time) = (batch.len(), handle.stamp(group)?);
         let (batch, records) = {
             let catalogue = handle.catalogue();
             let channel = catalogue.channel_of(log.generation);
@@ -205,7 +205,7 @@ impl Broker {
             self.check_cluster(Operation::Alter)?;
         }
         let group = self.led_group(handle, log)?;
-        let (bytes, append_time) = (batch.len(), handle.append_time());
+        let (bytes, append_time) = (batch.len(), handle.stamp(group)?);
         // The settings of the channel held for the source, too, or they were different there.
         let (batch, records) = match after {
             Some(_) => compacted(batch)?,

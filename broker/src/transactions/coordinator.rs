@@ -170,7 +170,7 @@ impl TransactionCoordinator {
             return Err(BrokerError::NotReady { what: "the catalogue".to_owned() });
         }
         let Some(lost) = others.into_iter().find(|group| self.is_lost(*group)) else { return Ok(()) };
-        let (spare, time) = (Some(self.mint(deadline).await?), self.node.append_time());
+        let (spare, time) = (Some(self.mint(deadline).await?), self.node.stamp(home)?);
         let abort = TransactionCommand::Abort { id: id.to_owned(), number, spare, time };
         match self.propose(home, abort, deadline).await? {
             Outcome::Transactional { .. } => {
@@ -340,7 +340,7 @@ impl TransactionCoordinator {
             read_barrier(&self.node, home, self.left(deadline)).await.ok()?;
             return look_up();
         }
-        let (id, producer, time) = (writer.id.to_owned(), writer.producer, self.node.append_time());
+        let (id, producer, time) = (writer.id.to_owned(), writer.producer, self.node.stamp(home).ok()?);
         let join = TransactionCommand::Join { id, producer, joined: wanted.clone(), time };
         match self.propose(home, join, deadline).await.ok()? {
             Outcome::Transactional { .. } => look_up(),
@@ -372,7 +372,8 @@ impl TransactionCoordinator {
         })?;
         if is_open == Some(true) {
             // The timer of the home repeats this if necessary, and finishes the abort.
-            let abort = TransactionCommand::Abort { id, number, spare: None, time: self.node.append_time() };
+            let abort =
+                TransactionCommand::Abort { id, number, spare: None, time: self.node.stamp(home).ok()? };
             if matches!(self.propose(home, abort, deadline).await, Ok(Outcome::Transactional { .. })) {
                 self.ends.count(Cause::Timeout);
             }

@@ -97,7 +97,7 @@ impl Transactions<'_> {
         if !reader.transactions(|known| known.open().contains_key(&producer)) {
             return Ok(());
         }
-        let (end, time) = (TransactionEnd::Aborted, node.append_time());
+        let (end, time) = (TransactionEnd::Aborted, node.stamp(group)?);
         let command = TransactionCommand::EndCopied { log, producer, end, time };
         match node.submit(group, Command::Transactions(command), within).await? {
             Outcome::TransactionsChanged => {}
@@ -141,7 +141,7 @@ impl Transactions<'_> {
                 (Owner::Producer { id, timeout_ms: transaction.timeout_ms }, transaction.opened)
             } else {
                 let seen = self.client.shared.copied_since.lock().get(&(log, open.first)).copied();
-                (Owner::Copied, seen.unwrap_or_else(|| self.client.shared.effects.clock.wall()))
+                (Owner::Copied, seen.unwrap_or_else(|| self.client.time()))
             };
             let (first, producer) = (open.first, ProducerEpoch { id, epoch: open.epoch });
             Some(OpenRecords { log, first, last_stable_offset, high_watermark, producer, owner, since })

@@ -111,7 +111,7 @@ impl<'a> Transactions<'a> {
                 _ => Err(not_aborted()),
             };
         }
-        let time = coordinator.node.append_time();
+        let time = coordinator.node.stamp(home)?;
         let abort = TransactionCommand::Abort { id: id.to_owned(), number, spare: None, time };
         let (run, open) = coordinator.decide((home, id), (abort, Cause::Operator), deadline).await?;
         // The producer may have ended it first. An abort leaves the next run, with nothing open.

@@ -114,7 +114,7 @@ impl<'a> Transactions<'a> {
         self.client.check_leads(&coordinator.node, home)?;
         let is_known = coordinator.read(home, |state| state.home.get(id).is_some()) == Some(true);
         let spare = if is_known { None } else { Some(coordinator.mint(deadline).await?) };
-        let (owner, time) = (self.client.limited_client().cloned(), coordinator.node.append_time());
+        let (owner, time) = (self.client.limited_client().cloned(), coordinator.node.stamp(home)?);
         let init = TransactionCommand::Init { id: id.to_owned(), owner, named, timeout_ms, spare, time };
         let (producer, _) = coordinator.decide((home, id), (init, Cause::Fenced), deadline).await?;
         coordinator.settle(home, id, deadline).await.map(|()| producer)
@@ -175,7 +175,7 @@ impl<'a> Transactions<'a> {
             Protocol::Old => EndRule::ByNumber(session.lock().get(id).copied()),
             Protocol::New => EndRule::ByEpoch,
         };
-        let time = coordinator.node.append_time();
+        let time = coordinator.node.stamp(home)?;
         let command = TransactionCommand::End { id: id.to_owned(), producer, end, rule, spare: None, time };
         let cause = if end == TransactionEnd::Committed { Cause::Commit } else { Cause::Abort };
         let ended = coordinator.decide((home, id), (command, cause), deadline).await;
@@ -197,7 +197,7 @@ impl<'a> Transactions<'a> {
         }
         let deadline = self.client.deadline();
         let (coordinator, home) = self.locate(Operation::Write, id, deadline).await?;
-        let time = coordinator.node.append_time();
+        let time = coordinator.node.stamp(home)?;
         let join = TransactionCommand::Join { id: id.to_owned(), producer, joined, time };
         let (_, open) = coordinator.change((home, id), join, deadline).await?;
         open.into_iter().for_each(|open| session.note(id, open));

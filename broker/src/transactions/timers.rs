@@ -128,7 +128,8 @@ async fn act(
     timed: Timed,
     transaction: Option<Transaction>,
 ) {
-    let (deadline, time) = (coordinator.effects.after(ATTEMPT_MAX), coordinator.node.append_time());
+    let Ok(time) = coordinator.node.stamp(group) else { return };
+    let deadline = coordinator.effects.after(ATTEMPT_MAX);
     let command = match (timed, transaction) {
         (Timed::Open(number), Some(Transaction { id, timeout_ms, .. })) => {
             let abort = TransactionCommand::Abort { id: id.clone(), number, spare: None, time };

@@ -28,7 +28,7 @@ pub struct Sender {
 /// Something that a node has seen.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Note {
-    /// When it happened, by the clock of the node.
+    /// When it happened, by the time of the cluster.
     pub time: TimestampMs,
     /// What it is about.
     pub topic: Topic,
@@ -41,7 +41,7 @@ pub struct Note {
 pub struct Cause {
     /// The node that got the request.
     pub node: NodeId,
-    /// The time of its clock.
+    /// When it got the request.
     pub time: TimestampMs,
     /// The principal. `None` if the cluster acts by itself.
     pub actor: Option<String>,

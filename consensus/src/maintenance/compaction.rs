@@ -74,7 +74,6 @@ impl Task for CompactionGoals {
     /// Proposes new goals for the logs that this node leads.
     async fn run_pass(&mut self) {
         let node = self.scheduler.node.clone();
-        let Some(now) = node.cluster_time() else { return };
         let logs = self.compacted.of(&self.scheduler.led_logs(), Rules::of);
         self.proposed.retain(|log, _| logs.binary_search_by_key(log, |(led, _)| led.log).is_ok());
         if logs.is_empty() {
@@ -82,7 +81,7 @@ impl Task for CompactionGoals {
             return;
         }
         let scheduler = self.scheduler.clone();
-        let scanned = node.with_files(move |_, _| scan(&logs, &scheduler, now));
+        let scanned = node.with_files(move |_, _| scan(&logs, &scheduler));
         let Ok((mut goals, stalled)) = scanned.await else { return };
         self.request_checkpoints(stalled);
         let clock_now = node.clock().now();
@@ -165,9 +164,9 @@ impl Rules {
         reader: &LogReader,
         segments: &mut OldSegments,
         goal: CompactionGoal,
-        (now, holds, log_start): (TimestampMs, &Holds, Offset),
+        (expired_before, holds, log_start): (impl Fn(u64) -> Option<TimestampMs>, &Holds, Offset),
     ) -> (Option<CompactionGoal>, Option<Offset>) {
-        let before = |ms: i64| TimestampMs(now.get().saturating_sub(ms));
+        let before = |ms: i64| expired_before(ms.unsigned_abs()).unwrap_or(TimestampMs(i64::MIN));
         let mut end = holds.removable(Remover::Compaction, reader.start()..reader.end()).end;
         if self.lag_min_ms > 0 {
             let old = segments.first_kept(reader, Limit::AppendedSince(before(self.lag_min_ms)));
@@ -197,14 +196,15 @@ impl Rules {
 }
 
 /// The goals of all logs, and the logs that wait for checkpoints. May block on files.
-fn scan(logs: &[(Led, Rules)], scheduler: &Scheduler, now: TimestampMs) -> (Vec<Goal>, Vec<Stalled>) {
+fn scan(logs: &[(Led, Rules)], scheduler: &Scheduler) -> (Vec<Goal>, Vec<Stalled>) {
     let (node, mut all_due, mut all_stalled) = (&scheduler.node, Vec::new(), Vec::new());
     for &(led @ Led { group, log, .. }, rules) in logs {
         let (Some(reader), Some(goal)) = (node.reader(log), node.compaction_goal(log)) else { continue };
         let holds = node.holds(&reader);
         let log_start = node.log_start(log).unwrap_or_default();
-        let (due, stalled) = scheduler
-            .with_segments(log, |segments| rules.due(&reader, segments, goal, (now, &holds, log_start)));
+        let (due, stalled) = scheduler.with_segments(log, |segments| {
+            rules.due(&reader, segments, goal, (|ms| node.expired_before(ms), &holds, log_start))
+        });
         all_due.extend(due.map(|due| (led, rules, due)));
         all_stalled.extend(stalled.map(|end| (group, log, end)));
     }
@@ -224,7 +224,7 @@ mod tests {
             Rules { dirty_ratio: 0, tombstones_ms: 0, keeps_tombstones: false, lag_min_ms: 0, lag_max_ms: 0 };
         for archived in [None, Some(Offset(10))] {
             let holds = Holds::of(&writer.reader(), archived);
-            let (goal, known) = (CompactionGoal::default(), (TIME, &holds, Offset::ZERO));
+            let (goal, known) = (CompactionGoal::default(), (|_| Some(TIME), &holds, Offset::ZERO));
             let due = rules.due(&writer.reader(), &mut OldSegments::default(), goal, known);
             assert_eq!(due, (None, Some(Offset(4))), "the goal only waits for checkpoints");
         }

@@ -243,7 +243,7 @@ fn whole_segments<'a>(
 }
 
 /// The time `ms` before `now`.
-pub(super) fn earlier(now: Option<TimestampMs>, ms: u64) -> Option<TimestampMs> {
+fn earlier(now: Option<TimestampMs>, ms: u64) -> Option<TimestampMs> {
     Some(TimestampMs(now?.get().saturating_sub(i64::try_from(ms).ok()?)))
 }
 

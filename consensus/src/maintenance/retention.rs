@@ -30,7 +30,7 @@
 //! also measures the lag of the archive.
 //!
 //! Not here: which segments a limit keeps (`super::limits`), and whose clock counts
-//! ([`NodeHandle::cluster_time`]).
+//! ([`NodeHandle::expired_before`]).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +40,7 @@ use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 
 use super::archiving::archived_logs::ArchivedLogs;
 use super::full_groups::FullGroups;
-use super::limits::{Due, Limits, earlier};
+use super::limits::{Due, Limits};
 use super::scheduler::{Led, Rotation, Scheduler, Selection, Task};
 use crate::apply::Catalogue;
 use crate::apply::catalogue::channel::Channel;
@@ -84,8 +84,6 @@ impl Task for Retention {
             return;
         }
         let now = node.cluster_time();
-        #[cfg(feature = "defects")]
-        let now = if plays(Defect::ExpireByOwnClock) { Some(node.clock().wall()) } else { now };
         let (scheduler, archived) = (self.scheduler.clone(), self.archived.clone());
         let scanned = node.with_files(move |_, _| scan(logs, &scheduler, archived.as_deref(), now));
         let Ok(scanned) = scanned.await else { return };
@@ -226,6 +224,7 @@ fn scan(
     for limited in logs {
         let Some(reader) = scheduler.node.reader(limited.log) else { continue };
         let (since, due) = scheduler.with_segments(limited.log, |segments| {
+            now.into_iter().for_each(|now| segments.note_time(&reader, now));
             scanned.has_unlisted |= archived.is_some_and(|known| {
                 !known.has_listed(limited.log) && !segments.sealed(&reader, Offset::ZERO).is_empty()
             });
@@ -252,7 +251,7 @@ impl Limited {
         let removal = limits.removal(
             (reader, &mut *segments),
             &node.holds(reader),
-            |ms| earlier(now, ms),
+            |ms| node.expired_before(ms),
             (tombstones, skips_archive),
         );
         let reads_back = !skips_archive;

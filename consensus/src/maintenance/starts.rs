@@ -4,7 +4,7 @@ use tidelog_engine::log::OldSegments;
 use tidelog_wire::ids::{Generation, LogId, Offset};
 use tidelog_wire::protocol::{HeldStart, Holder, LogStarts};
 
-use super::limits::{Decision, Limits, earlier};
+use super::limits::{Decision, Limits};
 use crate::runtime::{NodeHandle, Removable, Remover};
 
 impl NodeHandle {
@@ -26,7 +26,7 @@ fn starts(node: &NodeHandle, log: LogId, limits: &Limits) -> Option<LogStarts> {
     let reader = node.reader(log)?;
     let (holds, in_archive) = (node.holds(&reader), node.holds_in_archive(log));
     let decisions =
-        limits.decide((&reader, &mut OldSegments::default()), &holds, |ms| earlier(node.cluster_time(), ms));
+        limits.decide((&reader, &mut OldSegments::default()), &holds, |ms| node.expired_before(ms));
     let (local, others): (Vec<_>, Vec<_>) = decisions.into_iter().partition(Decision::is_local);
     let Removable { end, hold } = in_archive.removable(Remover::Archive, Offset::ZERO..reader.end());
     Some(LogStarts {

@@ -11,9 +11,8 @@
 //! (`crate::apply::catalogue`), so the time begins when the limit is set.
 //!
 //! While the cluster is down, nobody can use a channel. So a leader deletes nothing before it has led for a
-//! while ([`grace_ms`]), and clients had the time to connect again. It waits again after a jump of the
-//! cluster's time. As for the age of records, one wrong clock among three or more nodes does not matter
-//! ([`NodeHandle::cluster_time`]).
+//! while ([`grace_ms`]), and clients had the time to connect again. It deletes nothing while removal by age
+//! pauses ([`NodeHandle::expired_before`]).
 //!
 //! # Limits
 //! If a node cannot reach the leader of the meta group for the whole time, nobody else learns what its
@@ -40,24 +39,14 @@ const RECORDED_AFTER: i64 = 16;
 const DELETED_AFTER: i64 = 8;
 /// Maximum number of commands in one pass. The next pass sends the others.
 const COMMANDS_MAX: usize = 64;
-/// A larger difference between the cluster's time and the time since the start is a jump.
-const JUMP_MS: u64 = 60_000;
 
 /// The task and its memory.
 pub(super) struct UnusedChannels {
     node: NodeHandle,
-    /// Set while this node leads the meta group.
-    leading: Option<Leading>,
+    /// Since when this node leads the meta group.
+    leading: Option<Duration>,
     /// The channels that have a limit in this catalogue.
     limited: Option<(Arc<Catalogue>, Vec<Generation>)>,
-}
-
-/// Since when this node leads the meta group, and the cluster's time is steady.
-#[derive(Clone, Copy, Debug)]
-struct Leading {
-    since: Duration,
-    /// The cluster's time at the start of this node, as of the last pass.
-    started_ms: i64,
 }
 
 /// What a channel with a limit needs now.
@@ -80,9 +69,10 @@ impl Task for UnusedChannels {
     async fn run_pass(&mut self) {
         let Some(now) = self.node.cluster_time() else { return };
         let used = self.node.take_uses();
-        let led_ms = self.led_ms(now);
+        let led_ms = self.led_ms();
         let catalogue = self.node.catalogue();
         let mut all_due = all_due(&catalogue, self.limited(&catalogue), &used, led_ms, now);
+        all_due.retain(|(generation, due)| *due != Due::Delete || self.has_expired(&catalogue, *generation));
         // The limit may have been removed a moment ago.
         if all_due.iter().any(|(_, due)| *due == Due::Delete)
             && !self.node.confirm_catalogue(ANSWER_MAX).await
@@ -120,16 +110,22 @@ impl UnusedChannels {
         &self.limited.get_or_insert_with(list).1
     }
 
-    /// For how long this node has led the meta group, while the cluster's time did not jump.
-    fn led_ms(&mut self, now: TimestampMs) -> Option<i64> {
-        let millis = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
+    /// For how long this node has led the meta group.
+    fn led_ms(&mut self) -> Option<i64> {
         let clock = self.node.clock().now();
-        let started_ms = now.get().saturating_sub(millis(clock));
         let leads = self.node.status(GroupId::META).is_some_and(|meta| meta.role == Role::Leader);
-        let steady = self.leading.filter(|known| known.started_ms.abs_diff(started_ms) <= JUMP_MS);
-        let since = steady.map_or(clock, |known| known.since);
-        self.leading = leads.then_some(Leading { since, started_ms });
-        leads.then(|| millis(clock.saturating_sub(since)))
+        self.leading = leads.then(|| self.leading.unwrap_or(clock));
+        Some(i64::try_from(clock.saturating_sub(self.leading?).as_millis()).unwrap_or(i64::MAX))
+    }
+
+    /// Whether the last recorded use is old enough by the time for removing, too.
+    fn has_expired(&self, catalogue: &Catalogue, generation: Generation) -> bool {
+        catalogue.channel_of(generation).is_some_and(|channel| {
+            let age_ms =
+                limit_ms(catalogue, channel).map(|limit| limit.saturating_add(limit / DELETED_AFTER));
+            let used = TimestampMs(catalogue.settings(channel).number(Setting::LastUsedMs));
+            Some(used) < age_ms.and_then(|age_ms| self.node.expired_before(age_ms.unsigned_abs()))
+        })
     }
 
     /// Returns whether the meta group has answered.

@@ -13,7 +13,7 @@
 //! | `meta_requests` | requests to the leader of the meta group, and its answers |
 //! | `confirmation` | confirms that the catalogue is current, or finds that the node is cut off |
 //! | `peer_views` | which nodes serve clients and which lead, also beyond a dead link |
-//! | `cluster_time`, `time_sync` | the time that decides how old records are |
+//! | `cluster_time`, `time_sync` | the time for stamping, delivering and removing |
 //! | `readiness` | whether other nodes may be stopped |
 //! | `peers` | passes messages between the raft thread and the transport |
 //! | `recent_peers` | prevents two machines from using one node id |

@@ -50,13 +50,13 @@ impl NodeHandle {
     }
 
     pub(crate) fn note(&self, topic: Topic, text: &str) {
-        self.shared.outbox.push(Note::new(self.shared.clock.wall(), topic, text));
+        self.shared.outbox.push(Note::new(self.append_time(), topic, text));
     }
 
     /// The cause of a change that `actor` asks this node for now. See [`MetaCommand::caused_by`].
     #[must_use]
     pub fn cause(&self, actor: Option<String>) -> Cause {
-        let (node, time) = (self.identity().node, self.shared.clock.wall());
+        let (node, time) = (self.identity().node, self.append_time());
         Cause { node, time, actor: actor_name(actor), reason: None }
     }
 
@@ -128,7 +128,7 @@ impl NodeHandle {
 
     /// Reports the losses of unsafe recoveries, and removes their file once the catalogue has them.
     pub(super) async fn report_recoveries(self) {
-        let now = self.shared.clock.wall();
+        let now = self.append_time();
         // A read error may pass, so the first attempt does not give up the details.
         let mut notes = self.with_files(move |engine, _| unreported::read(engine, now)).await;
         let notes = loop {

@@ -25,7 +25,7 @@ use tidelog_engine::directory::Clock;
 use tidelog_engine::directory::identity::Identity;
 use tidelog_engine::log::LogReader;
 use tidelog_engine::log::compaction::CompactionGoal;
-use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, RaftIndex, TimestampMs};
+use tidelog_wire::ids::{Generation, GroupId, LogId, NodeId, Offset, RaftIndex};
 use tokio::sync::{oneshot, watch};
 
 use super::archive_link::ArchiveLink;
@@ -466,25 +466,6 @@ impl NodeHandle {
     #[must_use]
     pub fn leader(&self, group: GroupId) -> Option<NodeId> {
         self.shared.published.leader(group)
-    }
-
-    /// The append time for a record that arrives now: the time of this node, or that of the cluster if it
-    /// is later.
-    #[must_use]
-    pub fn append_time(&self) -> TimestampMs {
-        self.shared.time.of_append()
-    }
-
-    /// The start of a pause that begins now and ends by [`Self::cluster_time`]. It is at most 1 s after that time.
-    #[must_use]
-    pub fn pause_time(&self) -> TimestampMs {
-        self.shared.time.of_pause()
-    }
-
-    /// The median of the nodes' clocks. `None` before half of the nodes have told their time.
-    #[must_use]
-    pub fn cluster_time(&self) -> Option<TimestampMs> {
-        self.shared.time.now()
     }
 
     /// The latest published status of every replica of this node.

@@ -27,6 +27,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::archive_link::ArchiveLink;
 use super::cluster::cluster_time::ClusterTime;
+use super::cluster::cluster_time::memory::Memory;
 use super::cluster::member_state::{Confirmed, LastReadiness, PeerViews};
 use super::cluster::membership::{Membership, State, directory};
 use super::cluster::meta_requests::Answers;
@@ -140,6 +141,7 @@ pub(crate) fn start(
     let (reports, reported) = mpsc::channel(REPORTS_MAX);
     let work = Work { engine, raft_log, votes, machines, core };
     let threads = start_threads(config, work, &wiring, reports, &snapshots, transport.clone())?;
+    let memory = Memory::load(config.storage.as_ref(), &config.data_dir);
     let shared = Shared {
         identity,
         published: wiring.published,
@@ -150,7 +152,7 @@ pub(crate) fn start(
         readers,
         full_disks: wiring.full_disks,
         metrics: Arc::clone(&config.metrics),
-        time: ClusterTime::new(Arc::clone(&config.clock)),
+        time: ClusterTime::new(Arc::clone(&config.clock), memory.clone()),
         uses: Mutex::default(),
         archive,
         watchdog,
@@ -178,7 +180,7 @@ pub(crate) fn start(
     let tasks = start_membership(&node, config, replicas, (loss, reported));
     let running = Running { threads, ending: wiring.ending.0, tasks };
     *node.shared.running.lock().unwrap_or_else(PoisonError::into_inner) = Some(running);
-    start_tasks(&node, config);
+    start_tasks(&node, memory);
     Ok(node)
 }
 
@@ -202,10 +204,11 @@ fn start_membership(
 }
 
 /// Starts the tasks that need only the handle.
-fn start_tasks(node: &NodeHandle, config: &NodeConfig) {
+fn start_tasks(node: &NodeHandle, memory: Memory) {
     node.spawn("confirmation", Pace::Regular, node.clone().confirm_regularly());
     node.spawn("peer views", Pace::Regular, node.clone().exchange_views());
-    node.spawn("cluster time", Pace::Regular, node.clone().sync_time(config.tuning.retention_pause));
+    node.spawn("cluster time", Pace::Regular, node.clone().sync_time());
+    node.spawn("saving the time", Pace::Regular, node.clone().remember_time(memory));
     node.spawn("recovery reports", Pace::OnDemand, node.clone().report_recoveries());
     node.spawn("events", Pace::OnDemand, node.clone().send_notes());
     node.spawn("event detection", Pace::Regular, Lookout::new(node.clone()).run());

@@ -48,6 +48,8 @@ struct Known {
     bytes: Option<u64>,
     /// Append time of its first record.
     begun: Option<TimestampMs>,
+    /// The earliest time at which it was seen with a record.
+    seen: Option<TimestampMs>,
     /// The offset after its last record, and the append time of this record.
     ended: Option<(Offset, TimestampMs)>,
 }
@@ -111,7 +113,7 @@ impl OldSegments {
         let extent = self.look(reader);
         let active = extent.newest.as_ref().filter(|newest| newest.facts().state == SegmentState::Active)?;
         let base = active.base;
-        self.begun(reader, base).filter(|_| base < extent.end).map(|begun| (base, begun))
+        self.waits_since(reader, base).filter(|_| base < extent.end).map(|begun| (base, begun))
     }
 
     /// The sealed segments that begin at or above `from`: first offset of each, in order. May block on the
@@ -132,7 +134,22 @@ impl OldSegments {
     pub fn appended_at(&mut self, reader: &LogReader, offset: Offset) -> Option<TimestampMs> {
         let extent = self.look(reader);
         let base = extent.bases.into_iter().find(|base| *base >= offset)?;
-        self.begun(reader, base).filter(|_| base < extent.end)
+        self.waits_since(reader, base).filter(|_| base < extent.end)
+    }
+
+    /// Notes that the segments of the log exist at the time `now`. From then on, [`OldSegments::active`] and
+    /// [`OldSegments::appended_at`] return no later time for them, even if a wrong clock has stamped their records.
+    pub fn note_time(&mut self, reader: &LogReader, now: TimestampMs) {
+        let Extent { bases, end, .. } = self.look(reader);
+        for base in bases.into_iter().filter(|base| *base < end) {
+            let seen = self.known.entry(base).or_default().seen.get_or_insert(now);
+            *seen = now.min(*seen);
+        }
+    }
+
+    fn waits_since(&mut self, reader: &LogReader, base: Offset) -> Option<TimestampMs> {
+        let begun = self.begun(reader, base)?;
+        Some(self.known.get(&base).and_then(|known| known.seen).map_or(begun, |seen| seen.min(begun)))
     }
 
     /// Reads the extent of the log, and forgets segments that were removed.

@@ -11,7 +11,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use tidelog_consensus::apply::versions::TEST_APPLY_VERSION;
 use tidelog_consensus::runtime::{NodeHandle, Start, StartError};
@@ -27,6 +26,7 @@ use crate::environment::network::Links;
 use crate::environment::processes::Processes;
 use crate::environment::store::Store;
 use crate::evidence::Served;
+use crate::faults::clocks::Clocks;
 use crate::faults::copies::OldDisk;
 use crate::faults::focus::Focused;
 use crate::faults::operator::{Loss, Survey};
@@ -63,6 +63,7 @@ pub(crate) enum Event {
     /// The next trouble of a run with a focus.
     Trouble,
     DamageEntries,
+    ChangeClocks,
     /// Machines may boot with a wrong volume, or get the right one back.
     Volumes,
     /// The next trouble while nodes found their cluster.
@@ -104,6 +105,7 @@ pub(crate) struct World {
     pub(crate) oracles: Oracles,
     pub(crate) trace: Trace,
     pub(crate) chance: Chance,
+    pub(crate) clocks: Clocks,
     pub(crate) coverage: Coverage,
     crashes: u64,
     events: u64,
@@ -166,6 +168,7 @@ impl World {
             coordinators: BTreeMap::new(),
             oracles: Oracles::default(),
             trace: Trace::new(lines),
+            clocks: Clocks::of(&settings),
             chance,
             coverage: Coverage::default(),
             crashes: 0,
@@ -218,6 +221,7 @@ impl World {
 
     fn schedule_first_events(&mut self) {
         self.schedule.after(1, Event::Connections);
+        self.schedule.after(1_500_000, Event::ChangeClocks);
         self.schedule.after(SAMPLE_MICROS, Event::Sample);
         self.schedule.after(self.settings.fault_micros, Event::Fault);
         if self.settings.focus.is_some() {
@@ -246,12 +250,10 @@ impl World {
         let mut state = SimNode::new(node, disk, self.start_of(node, start));
         state.apply_version_max = release;
         state.tick_micros = self.chance.between(22_500, 27_500);
-        let ahead_ms = if self.has_right_clock(node) { 0 } else { ahead_ms };
-        state.ahead_ms.store(ahead_ms, Ordering::Relaxed);
-        self.oracles.log_start.clock(node, ahead_ms);
         let removed = self.removed.remove(&node);
         state.sessions = self.nodes.get(&node).map(|before| before.sessions).or(removed).unwrap_or(0);
         self.nodes.insert(node, state);
+        self.set_clock(node, ahead_ms);
         self.untold.remove(&node);
         self.restart(node);
     }
@@ -296,6 +298,10 @@ impl World {
             Event::Connections => {
                 self.links.tend(self.schedule.now());
                 self.schedule.after(CONNECTIONS_MICROS, Event::Connections);
+                Ok(())
+            }
+            Event::ChangeClocks => {
+                self.change_clocks();
                 Ok(())
             }
             Event::Sample => {
@@ -479,6 +485,7 @@ impl World {
 
     /// Starts a node, unless it is running.
     pub(crate) fn restart(&mut self, node: NodeId) {
+        self.prepare_clocks_for(node);
         let is_taken = self.is_taken(node) || self.start_on_wrong_volume(node);
         let Some(state) = self.nodes.get_mut(&node) else { return };
         if state.running.is_some() || is_taken {

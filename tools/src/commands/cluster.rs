@@ -41,6 +41,7 @@ use arguments::Cluster;
 use crate::error::Result;
 use crate::online::{self, Patience};
 use crate::output::Output;
+use crate::times;
 
 pub(crate) async fn run(cluster: Cluster, profile: Option<&Path>, output: &Output) -> Result<()> {
     let online = |patience| online::reach(profile, patience);
@@ -57,6 +58,13 @@ pub(crate) async fn run(cluster: Cluster, profile: Option<&Path>, output: &Outpu
         }
         Cluster::Rebalance { dry_run } => {
             balance::rebalance(dry_run, &online(Patience::Work).await?, output).await
+        }
+        Cluster::ConfirmTime => {
+            let (client, time) = (online(Patience::Work).await?, times::now());
+            client.confirm_time(time).await?;
+            let text = format!("the time is confirmed: {}", times::to_the_second(time));
+            output.show(&text, &serde_json::json!({ "time": time }));
+            Ok(())
         }
         Cluster::MoveRaftLog(asked) => raft_log::run(&asked, output),
         Cluster::Recover(recover) => Box::pin(recover::run(&recover, profile, output)).await,

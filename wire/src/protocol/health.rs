@@ -27,6 +27,8 @@ pub enum HealthRequest {
     ReportOf { node: NodeId },
     /// Returns the verdict for the whole cluster.
     FullVerdict,
+    /// Confirms that it is about `time`, which ends [`FindingKind::TimeInDoubt`].
+    ConfirmTime { time: TimestampMs },
 }
 
 /// How bad a finding is, in ascending order.
@@ -208,6 +210,8 @@ finding_kinds! {
     QueueStuck = "queue_stuck",
     /// A thread or a background task of a node makes no progress.
     TaskStalled = "task_stalled",
+    /// Removal by age pauses, because the clocks have jumped or no majority of them agrees.
+    TimeInDoubt = "time_in_doubt",
 }
 
 /// One thing that is wrong.

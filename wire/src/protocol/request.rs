@@ -265,7 +265,9 @@ impl Request {
             | Self::ExpiringBackup { .. }
             | Self::Backup(_) => true,
             Self::Rebalance { dry_run } => !*dry_run,
-            Self::Health(request) => matches!(request, HealthRequest::Acknowledge { .. }),
+            Self::Health(request) => {
+                matches!(request, HealthRequest::Acknowledge { .. } | HealthRequest::ConfirmTime { .. })
+            }
             Self::Consumers(request) => request.has_side_effects(),
             Self::Access(request) => request.has_side_effects(),
             Self::Transactions(request) => request.has_side_effects(),

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use tidelog_consensus::runtime::{CLOCK_TOLERANCE_MS, TimeDoubt};
 use tidelog_wire::ids::{GroupId, NodeId};
 use tidelog_wire::protocol::{Finding, FindingKind, Level, NodeHealth, NodeState, Presence};
 
@@ -10,13 +11,14 @@ use super::draft::{LISTED_MAX, duration, finding, named, person, wait};
 use crate::health::survey::Survey;
 
 /// Clocks may differ by this much. Reports are less than 2 s apart.
-const SKEW_MS_MAX: u64 = 10_000;
+const SKEW_MS_MAX: u64 = CLOCK_TOLERANCE_MS.unsigned_abs();
 
 pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     let mut found: Vec<Finding> = survey.nodes.iter().filter_map(|node| absence(survey, node)).collect();
     found.extend(survey.nodes.iter().filter_map(|node| removal(survey, node)));
     found.extend(broken_links(survey));
     found.extend(clock_skew(survey));
+    found.extend(time_in_doubt(survey));
     found
 }
 
@@ -148,9 +150,34 @@ fn clock_skew(survey: &Survey<'_>) -> Option<Finding> {
         format!("node {} is {by} {side} the median", report.node)
     });
     let summary = format!("the clock differs from the others on {}", named("node", &nodes));
-    let risk =
-        "No record is lost. Append times, lookups by time and the validity of certificates may be wrong.";
+    let risk = "No record is lost. The node may misjudge the validity of certificates, and an object store may refuse it.";
     let next = person("Set the clock, and keep it right with NTP.");
     let draft = finding(FindingKind::ClockSkew, Level::Degraded, summary, risk, next);
     (!nodes.is_empty()).then(|| Finding { nodes, evidence: evidence.collect(), ..draft })
+}
+
+fn time_in_doubt(survey: &Survey<'_>) -> Option<Finding> {
+    let cause = match survey.time_doubt? {
+        TimeDoubt::Jumped => "the clocks have jumped",
+        // Another finding says which nodes are missing.
+        TimeDoubt::Disputed if !survey.is_served(GroupId::META) => return None,
+        TimeDoubt::Disputed => "no majority of the clocks agrees",
+    };
+    let evidence = survey.reports.values().take(LISTED_MAX).map(|report| {
+        let side = if report.time > survey.stamp { "ahead of" } else { "behind" };
+        let by = duration(report.time.get().abs_diff(survey.stamp.get()) / 1000);
+        format!("the clock of node {} is {by} {side} the time of the cluster", report.node)
+    });
+    let summary = format!("removal by age pauses, because {cause}");
+    let risk =
+        "No record is lost, but the disks may fill. Append times and delays follow the time of the cluster.";
+    let next = person(
+        "Set the clocks that are wrong, and start the nodes that are down. If the clocks are right, run `tidelog \
+         cluster confirm-time`.",
+    );
+    Some(Finding {
+        nodes: survey.reports.keys().copied().collect(),
+        evidence: evidence.collect(),
+        ..finding(FindingKind::TimeInDoubt, Level::Degraded, summary, risk, next)
+    })
 }

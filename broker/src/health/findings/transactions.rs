@@ -27,7 +27,7 @@ enum Trouble {
 pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     let mut troubled: BTreeMap<Trouble, Vec<&OpenRecords>> = BTreeMap::new();
     for open in survey.held.iter().filter(|open| survey.group_of(open.log).is_some()) {
-        let age_ms = open.age_ms(survey.time);
+        let age_ms = open.age_ms(survey.stamp);
         let trouble = match open.owner {
             Owner::Producer { timeout_ms, .. } if age_ms > u64::from(timeout_ms) + LATE_MS_MAX => {
                 Trouble::Overdue
@@ -90,7 +90,7 @@ fn evidence(survey: &Survey<'_>, open: &OpenRecords) -> String {
     let OpenRecords { log, last_stable_offset, high_watermark, .. } = open;
     let holder = open.id().map_or_else(|| format!("producer {}", open.producer.id), quoted);
     let (channel, partition) = (survey.catalogue.name_of(log.generation).unwrap_or_default(), log.partition);
-    let age = duration(open.age_ms(survey.time) / 1000);
+    let age = duration(open.age_ms(survey.stamp) / 1000);
     format!(
         "{holder} has held the offsets {last_stable_offset}..{high_watermark} of {channel}/{partition} back for {age}"
     )

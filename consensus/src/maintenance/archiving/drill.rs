@@ -112,7 +112,7 @@ impl Archiving {
                 metrics.restore_s.set(u64::try_from(seconds).unwrap_or(u64::MAX));
                 metrics.drills.inc();
                 tracing::info!(%log, %base, bytes, ?took, "a restore drill has succeeded");
-                let passed = Drill { time: self.node.clock().wall(), error: None, log: Some(log) };
+                let passed = Drill { time: self.node.append_time(), error: None, log: Some(log) };
                 self.node.archive_state(|state| state.passed = Some(passed));
                 let text =
                     format!("a drill restored the offsets {base}..{end} in {}", self.node.describe_log(log));

@@ -107,11 +107,10 @@ impl Archiving {
             let expired = old.iter().take_while(|segment| segment.end <= boundary);
             kept = expired.last().map(|segment| (segment.end, Setting::RetentionRecords));
         }
-        if let (Some(age_ms), Some(now)) = (limits.age_ms, self.node.cluster_time()) {
-            let since = now.get().saturating_sub(i64::try_from(age_ms).unwrap_or(i64::MAX));
+        if let Some(since) = limits.age_ms.and_then(|age_ms| self.node.expired_before(age_ms)) {
             for segment in old {
                 match self.details(segment).await?.appended {
-                    Some(appended) if appended.get() >= since => break,
+                    Some(appended) if appended >= since => break,
                     Some(_) => kept = kept.max(Some((segment.end, Setting::RetentionMs))),
                     None => {}
                 }

@@ -21,7 +21,6 @@ use tidelog_wire::protocol::{EventKind, Holder};
 use super::Archiving;
 use super::failures::Part;
 use super::kept_backups::KeptBackups;
-use crate::maintenance::limits::earlier;
 use crate::maintenance::scheduler::{Led, LedLogs};
 use crate::runtime::{Holds, Remover, ReplicaError};
 
@@ -91,7 +90,7 @@ impl Archiving {
             let (now, passes) = (node.clock().now(), u32::try_from(1 + backups.objects() / OBJECTS_PER_PASS));
             self.backups_at =
                 now.saturating_add(self.config.pause.saturating_mul(passes.unwrap_or(u32::MAX)));
-            let expired = backups.expired(now, |ms| earlier(node.cluster_time(), ms));
+            let expired = backups.expired(now, |ms| node.expired_before(ms));
             let Some((name, why)) = expired.filter(|_| led.groups.contains_key(&GroupId::META)) else {
                 break;
             };

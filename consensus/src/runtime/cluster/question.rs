@@ -51,7 +51,7 @@ encode_enum! {
         0 = Propose(command: MetaCommand),
         /// Report about the sender's replicas, for the groups that you lead. The answer is a list of `LeaderReport`.
         1 = MyReplicas,
-        /// What time does your clock have? The answer is in ms since 1970.
+        /// What time is it? The answer is in ms since 1970. Only for nodes of release 0.1, and from them.
         2 = Time,
         /// Does this replica run on your node?
         3 = Runs(replica: (GroupId, ReplicaId)),
@@ -68,6 +68,8 @@ encode_enum! {
         8 = Broker(request: Opaque),
         /// Is your data directory empty? The answer is a `Standing`, or empty if the node cannot say yet.
         9 = Standing(confirms: bool),
+        /// What do you know about the time? The answer is a `TimeReport`. Release 0.1 does not know this question.
+        10 = TimeReport,
         /// Which replicas would my join give up? The answer is a `Predecessor`, or empty without a catalogue.
         12 = Predecessor,
         /// What do these groups store? The answer is a text for people.

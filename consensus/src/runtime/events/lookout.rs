@@ -65,8 +65,7 @@ impl Lookout {
             };
             let before = self.leaders.insert(status.group, (leader, status.term));
             if leader == here && before != Some((here, status.term)) {
-                let (since, groups, after) =
-                    (self.node.shared.clock.wall(), BTreeSet::new(), BTreeSet::new());
+                let (since, groups, after) = (self.node.append_time(), BTreeSet::new(), BTreeSet::new());
                 let elected = self.elected.get_or_insert(Elected { since, looks: 0, groups, after });
                 elected.groups.insert(status.group);
                 elected.after.extend(before.map(|(node, _)| node).filter(|node| *node != here));

@@ -47,6 +47,7 @@ impl TestClock {
     /// Moves the time since the start forward, as if the process had been paused.
     pub(crate) fn jump(&self, time: Duration) {
         self.stops.lock().unwrap().jumped += time;
+        self.skip(time);
     }
 
     /// Moves the time of day forward, as if some time had passed while all nodes were stopped.

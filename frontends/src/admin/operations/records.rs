@@ -2,7 +2,6 @@
 
 use serde::Serialize;
 use tidelog_broker::{BrokerError, Isolation, Random as _, SystemRandom};
-use tidelog_engine::directory::{Clock as _, SystemClock};
 use tidelog_wire::batch::Codec;
 use tidelog_wire::ids::{Generation, LogId, Offset, Partition};
 use tidelog_wire::murmur2::partition_of;
@@ -71,8 +70,7 @@ pub(crate) async fn produce(
     let mut builder = BatchBuilder::new(Codec::None, limits);
     let headers: Vec<_> =
         record.headers.iter().map(|(name, value)| (name.as_slice(), value.as_deref())).collect();
-    let pushed =
-        builder.push(SystemClock::default().wall(), record.key.as_deref(), record.value.as_deref(), &headers);
+    let pushed = builder.push(broker.time(), record.key.as_deref(), record.value.as_deref(), &headers);
     let batch = pushed.and_then(|_taken| builder.build(None));
     let batch = batch.map_err(|error| BrokerError::InvalidRequest { reason: error.to_string() })?;
     let answer = Box::pin(broker.call(Request::Produce { log }, batch.into_bytes())).await?;

@@ -56,8 +56,9 @@ impl World {
                     | Command::AppendAs { log, batch, .. }
                     | Command::AppendInTransaction { log, batch, .. },
                 ),
-                Outcome::Appended { base_offset, duplicate, .. },
+                Outcome::Appended { base_offset, duplicate, append_time, .. },
             ) => {
+                self.check_stamp(*log, *append_time)?;
                 if !duplicate {
                     self.coverage.add(
                         Seen::Resumed,

@@ -5,10 +5,9 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
-use std::sync::atomic::Ordering;
 
+use tidelog_consensus::apply::Catalogue;
 use tidelog_consensus::apply::catalogue::group_placement::GroupPlacement;
-use tidelog_consensus::apply::{Catalogue, EXPIRY_MS};
 use tidelog_consensus::entry::Want;
 use tidelog_consensus::placement::refuse_removal;
 use tidelog_engine::storage::sim_disk::{Crash, Failure, Fault, Lasting, Operation};
@@ -101,32 +100,6 @@ impl World {
         };
         self.schedule.after(pause, Event::Trouble);
         Ok(())
-    }
-
-    /// All clocks jump ahead by more than a producer may be idle.
-    fn advance_clocks(&mut self) {
-        for (node, state) in &self.nodes {
-            let before = state.ahead_ms.fetch_add(2 * EXPIRY_MS, Ordering::Relaxed);
-            self.oracles.log_start.clock(*node, before + 2 * EXPIRY_MS);
-        }
-    }
-
-    /// Whether the run keeps the clock of a node right.
-    pub(crate) fn has_right_clock(&self, node: NodeId) -> bool {
-        self.settings.queues.right_clocks_from.is_some_and(|first| node >= first)
-    }
-
-    /// After the faults of a run with queues and wrong clocks, all clocks show the latest time that any of them has shown.
-    /// Otherwise records could wait for weeks.
-    pub(crate) fn align_clocks(&mut self) {
-        if self.settings.queues.groups.is_empty() || self.settings.queues.right_clocks_from.is_some() {
-            return;
-        }
-        let ahead_ms = self.oracles.log_start.highest_error_ms().max(0);
-        for (node, state) in &self.nodes {
-            state.ahead_ms.store(ahead_ms, Ordering::Relaxed);
-            self.oracles.log_start.clock(*node, ahead_ms);
-        }
     }
 
     /// Makes the disk of a random node refuse one write to a log. This halts one replica for a moment.

@@ -2,6 +2,7 @@
 //!
 //! Not here: changes of the cluster by people, and permanent losses ([`operator`]).
 
+pub(crate) mod clocks;
 pub(crate) mod copies;
 mod disks;
 pub(crate) mod focus;
@@ -14,7 +15,6 @@ pub(crate) mod volumes;
 pub(crate) mod zones;
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 
 use tidelog_consensus::runtime::Executor;
 use tidelog_engine::storage::sim_disk::Crash;
@@ -117,14 +117,11 @@ impl World {
                 let length = self.chance.between(100_000, most);
                 process.inspect(|process| self.processes.pause(*process, length));
             }
-            FaultKind::JumpClock if self.has_right_clock(node) => return false,
+            FaultKind::JumpClock if !self.are_all_clocks_wrong() => return false,
             FaultKind::JumpClock => {
                 let far = self.chance.one_in(2);
                 let ahead = clock_error(&mut self.chance, far);
-                if let Some(state) = self.nodes.get(&node) {
-                    state.ahead_ms.store(ahead, Ordering::Relaxed);
-                    self.oracles.log_start.clock(node, ahead);
-                }
+                self.set_clock(node, ahead);
             }
             FaultKind::Transfer => return self.transfer(node),
         }

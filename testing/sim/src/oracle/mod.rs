@@ -93,7 +93,7 @@ impl fmt::Display for Violation {
 }
 
 /// Returns a violation of `property`, described by `seen`, unless `it` holds.
-fn holds(property: &'static str, it: bool, seen: impl FnOnce() -> String) -> Result<()> {
+pub(crate) fn holds(property: &'static str, it: bool, seen: impl FnOnce() -> String) -> Result<()> {
     if it { Ok(()) } else { Err(Violation::of(property, seen())) }
 }
 

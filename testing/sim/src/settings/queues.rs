@@ -4,8 +4,6 @@
 //!
 //! Not here: the workers (`crate::clients`), and the checkers (`crate::oracle::queues`).
 
-use tidelog_wire::ids::NodeId;
-
 use super::{FaultKind, Focus, Settings};
 use crate::chance::Chance;
 
@@ -33,8 +31,6 @@ pub struct QueueSettings {
     pub grows_from_micros: Option<u64>,
     /// The channel for dead letters is missing until this time.
     pub letters_from_micros: u64,
-    /// The clocks of the nodes from this one on are right. `None`: all are wrong.
-    pub right_clocks_from: Option<NodeId>,
     /// Whether state machines hang, so that the leader of a queue stops waiting for its entry.
     pub apply_hangs: bool,
     /// The leader of the dead-letter log dies during one of so many batches. 0 disables that.
@@ -151,7 +147,6 @@ impl Settings {
             stall_one_in: chance.between(15, 60),
             has_delays,
             letters_from_micros: if chance.one_in(3) { chance.between(2_000_000, 6_000_000) } else { 0 },
-            right_clocks_from: (chance.one_in(2) && !self.transactions.clocks_race).then_some(NodeId(0)),
             ..self.queues
         };
         if is_focus {
@@ -162,7 +157,7 @@ impl Settings {
         self
     }
 
-    /// Three nodes, of which at most one has a wrong clock. So the time of the cluster is right.
+    /// Three nodes whose leaders change often.
     fn change_leaders(&mut self, chance: &mut Chance) {
         use FaultKind::{CutAllPower, CutLink, CutPower, Isolate, KillProcess, Pause, StopNode, Transfer};
         (self.nodes, self.data_groups, self.operator_micros) = (3, chance.between(2, 3), 0);
@@ -172,7 +167,6 @@ impl Settings {
         self.fault_micros = chance.between(600_000, 2_000_000);
         self.network.loss_permille /= 2;
         self.network.answer_loss_permille = if chance.one_in(2) { chance.between(5, 50) } else { 0 };
-        self.queues.right_clocks_from = Some(NodeId(chance.below(2)));
         self.queues.apply_hangs = chance.one_in(2);
         self.queues.letters_fail_one_in = if self.queues.apply_hangs { 0 } else { 6 };
     }

@@ -10,7 +10,7 @@ use super::*;
 
 impl Cluster {
     /// Waits until the verdict of a node has exactly these findings.
-    async fn verdict(&self, number: usize, expected: &[FindingKind]) -> Arc<Health> {
+    pub(crate) async fn verdict(&self, number: usize, expected: &[FindingKind]) -> Arc<Health> {
         let deadline = self.now() + PATIENCE;
         loop {
             let health = self.broker(number).health().await.unwrap();

@@ -8,6 +8,7 @@
 
 mod broker;
 mod bugs;
+mod clocks;
 mod events;
 mod forwarding;
 mod founding;

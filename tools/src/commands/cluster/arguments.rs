@@ -69,6 +69,12 @@ pub(crate) enum Cluster {
         #[arg(long)]
         dry_run: bool,
     },
+    /// Confirms that the clocks of the nodes are right, so that removal by age continues.
+    ///
+    /// Run it if `tidelog health` says that the time is in doubt. The nodes refuse it if their
+    /// clocks differ from that of this machine by more than a minute. No record becomes older by
+    /// it, but delayed records become due by the confirmed time.
+    ConfirmTime,
     /// Compares the replicas of every log. Exits with 1 if replicas differ.
     ///
     /// It compares their chains at one common offset. The chain of a log is a running hash of its

@@ -53,6 +53,7 @@ fn invalid_requests_are_refused() {
         Question::Propose(MetaCommand::MintProducer),
         Question::MyReplicas,
         Question::Time,
+        Question::TimeReport,
         Question::CatalogueIndex,
         Question::View([GroupId(0), GroupId(7)].into()),
         Question::Relay(MetaCommand::MintProducer),

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use jiff::Timestamp;
 use tidelog_broker::{Broker, BrokerError, compile_pattern};
 use tidelog_wire::kafka::{
     DescribeTransactionsRequest, DescribeTransactionsResponse, DescribedTransaction, ErrorCode,
@@ -100,7 +99,7 @@ async fn select(
     })?;
     let states: BTreeSet<&str> = request.state_filters.iter().map(String::as_str).collect();
     let producers: BTreeSet<i64> = request.producer_id_filters.iter().copied().collect();
-    let opened_before = Timestamp::now().as_millisecond().saturating_sub(request.duration_filter);
+    let opened_before = broker.time().get().saturating_sub(request.duration_filter);
     let is_wanted = |one: &TransactionSummary| {
         (states.is_empty() || states.contains(state(one.status)))
             && (producers.is_empty() || producers.contains(&one.producer.id.get()))

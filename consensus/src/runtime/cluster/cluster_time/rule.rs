@@ -1,0 +1,383 @@
+//! Whose clock counts. No I/O: the caller passes the clocks of this node and the answers of the others.
+//!
+//! A majority contains a right clock. So the true time is at least the time that a majority has reached, and at most
+//! the time that a majority has not passed. The clocks *support* a time between these bounds, if one of them shows it.
+//!
+//! | the node | after a round of answers |
+//! |---|---|
+//! | has a time that the clocks support | keeps it, and moves it into the bounds |
+//! | hears of such a time from another node | takes it. So a confirmation spreads, and a suspended machine catches up |
+//! | has or hears of another time | continues with that one: the clocks have jumped |
+//! | knows no time | takes the lower bound. That stays a guess while the bounds are wide, or a node remembers a jump |
+//!
+//! Each time is kept as an *origin*: its value in ms when the monotonic clock here was zero. So it does not age.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tidelog_wire::encode_struct;
+use tidelog_wire::ids::{NodeId, TimestampMs};
+
+use super::memory::{Corrections, Memory};
+#[cfg(feature = "defects")]
+use crate::defects::{Defect, plays};
+
+/// The time lags by the delay of answers. So a stamp follows the own clock if that is up to this many ms later.
+const LAG_MS_MAX: i64 = 1_000;
+/// The other nodes have this many ms to answer after a start.
+const START_MS: i64 = 10_000;
+/// The clock of an operator may differ from those of the nodes by this many ms.
+const CONFIRMED_MS_MAX: u64 = 60_000;
+
+/// Clocks agree if they differ by at most this many ms. A larger step against the monotonic clock is a jump.
+pub const CLOCK_TOLERANCE_MS: i64 = 10_000;
+
+/// Why a node removes nothing by age.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TimeDoubt {
+    /// The clocks have left the time of the cluster.
+    Jumped,
+    /// No majority of the clocks has agreed since the node started.
+    Disputed,
+}
+
+/// An operator has confirmed a time that the nodes do not have.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "the clocks of the nodes differ from the confirmed time by {seconds} s, and at most 60 s are allowed: set the \
+     clocks of the nodes, or that of the machine that confirms"
+)]
+pub struct OtherTime {
+    seconds: u64,
+}
+
+/// The clocks of this node, in ms.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::runtime) struct Moment {
+    pub(super) wall: i64,
+    pub(super) monotonic: i64,
+}
+
+impl Moment {
+    const fn time(self, origin: i64) -> TimestampMs {
+        TimestampMs(origin.saturating_add(self.monotonic))
+    }
+
+    const fn origin(self, time: TimestampMs) -> i64 {
+        time.0.saturating_sub(self.monotonic)
+    }
+
+    const fn own(self) -> i64 {
+        self.origin(TimestampMs(self.wall))
+    }
+}
+
+/// What a node tells the others.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::runtime) struct TimeReport {
+    clock: TimestampMs,
+    /// The time of the cluster if it `is_known`. Otherwise the clock, corrected by the memory.
+    time: TimestampMs,
+    is_known: bool,
+    memory: Memory,
+}
+
+encode_struct!(TimeReport { clock, time, is_known, memory });
+
+impl TimeReport {
+    /// The report of a node of release 0.1, which tells only its clock.
+    pub(in crate::runtime) fn of_clock(clock: TimestampMs) -> Self {
+        Self { clock, time: clock, is_known: false, memory: Memory::default() }
+    }
+}
+
+/// A report that was made between two moments of the monotonic clock here.
+#[derive(Clone, Debug)]
+pub(in crate::runtime) struct Reading {
+    pub(in crate::runtime) report: TimeReport,
+    pub(in crate::runtime) asked: i64,
+    pub(in crate::runtime) answered: i64,
+}
+
+impl Reading {
+    /// The lowest origin of a time in the report. All clocks are rounded down, which may add 1 ms.
+    const fn low(&self, time: TimestampMs) -> i64 {
+        time.0.saturating_sub(self.answered).saturating_sub(1)
+    }
+
+    const fn high(&self, time: TimestampMs) -> i64 {
+        time.0.saturating_sub(self.asked).saturating_add(1)
+    }
+}
+
+/// The answers to one question to all nodes.
+#[derive(Clone, Debug)]
+pub(in crate::runtime) struct Round {
+    /// Those of the other nodes.
+    pub(in crate::runtime) readings: BTreeMap<NodeId, Reading>,
+    /// The number of nodes, with this one.
+    pub(in crate::runtime) nodes: usize,
+    /// Whether that number is from a catalogue that lists this start of the node.
+    pub(in crate::runtime) is_current: bool,
+}
+
+/// The origins of some clocks, and their bounds for the true one.
+struct Bounds {
+    all: Vec<i64>,
+    lower: i64,
+    upper: i64,
+}
+
+impl Bounds {
+    /// With fewer readings than a majority of the `nodes`, the bounds include all of them.
+    fn of(readings: &[Reading], nodes: usize, time: impl Fn(&TimeReport) -> TimestampMs) -> Self {
+        let (mut all, mut highs): (Vec<i64>, Vec<i64>) =
+            readings.iter().map(|one| (one.low(time(&one.report)), one.high(time(&one.report)))).unzip();
+        all.sort_unstable_by(|left, right| right.cmp(left));
+        highs.sort_unstable();
+        let last_of_majority = |sorted: &[i64]| sorted.get(nodes / 2).or(sorted.last()).copied().unwrap_or(0);
+        let lower = last_of_majority(&all);
+        Self { lower, upper: last_of_majority(&highs).max(lower), all }
+    }
+
+    fn nearest(&self, origin: i64) -> i64 {
+        origin.clamp(self.lower, self.upper)
+    }
+
+    fn support(&self, origin: i64) -> bool {
+        agree(origin, self.nearest(origin)) && self.all.iter().any(|clock| agree(*clock, origin))
+    }
+}
+
+const fn agree(one: i64, other: i64) -> bool {
+    one.abs_diff(other) <= CLOCK_TOLERANCE_MS.unsigned_abs()
+}
+
+/// What a node knows about its time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Certainty {
+    /// Too few nodes have answered. It may be early or late.
+    Unknown,
+    /// The true time is not earlier.
+    LowerBound,
+    /// The clocks support it.
+    Agreed,
+    /// The clocks did support it.
+    Jumped,
+}
+
+/// The state of one node.
+#[derive(Debug)]
+pub(in crate::runtime) struct TimeState {
+    origin: i64,
+    certainty: Certainty,
+    /// The monotonic clock at the start.
+    started: i64,
+    /// From the memory at the start: the origin if the node had been down for no time, and the jump of its clock.
+    remembered: Option<(i64, i64)>,
+    /// The lowest origin with which records may have been stamped since the time was last agreed.
+    doubted: Option<i64>,
+    corrections: Corrections,
+    /// The other nodes that have answered in the last round.
+    heard: BTreeSet<NodeId>,
+}
+
+impl TimeState {
+    pub(super) fn new(memory: Memory, now: Moment) -> Self {
+        let mut state = Self {
+            origin: 0,
+            certainty: Certainty::Unknown,
+            started: now.monotonic,
+            remembered: memory.reached.map(|reached| (now.origin(reached), memory.jump_ms)),
+            doubted: memory.doubted.map(|doubted| now.origin(doubted)),
+            corrections: memory.corrections,
+            heard: BTreeSet::new(),
+        };
+        state.origin = state.corrected_clock(now);
+        state
+    }
+
+    /// The own clock without a remembered jump, unless it has returned. Downtime is never negative.
+    fn corrected_clock(&self, now: Moment) -> i64 {
+        let Some((reached, jump_ms)) = self.remembered else { return now.own() };
+        let candidates = [now.own().saturating_sub(jump_ms.max(0)), now.own()];
+        candidates.into_iter().find(|origin| *origin > reached || agree(*origin, reached)).unwrap_or(reached)
+    }
+
+    pub(in crate::runtime) const fn is_known(&self) -> bool {
+        matches!(self.certainty, Certainty::Agreed | Certainty::Jumped)
+    }
+
+    const fn has_waited(&self, now: Moment) -> bool {
+        now.monotonic.saturating_sub(self.started) >= START_MS
+    }
+
+    pub(in crate::runtime) fn memory(&self, now: Moment) -> Memory {
+        let known = match self.certainty {
+            Certainty::Unknown | Certainty::LowerBound => self.remembered,
+            Certainty::Agreed => Some((self.origin, 0)),
+            Certainty::Jumped => Some((self.origin, now.own().saturating_sub(self.origin))),
+        };
+        Memory {
+            reached: known.map(|(origin, _)| now.time(origin)),
+            jump_ms: known.map_or(0, |(_, jump_ms)| jump_ms),
+            doubted: self.doubted.map(|origin| now.time(origin)),
+            corrections: self.corrections.clone(),
+        }
+    }
+
+    pub(in crate::runtime) fn report(&self, now: Moment) -> TimeReport {
+        let is_known = self.is_known();
+        let time = now.time(if is_known { self.origin } else { self.corrected_clock(now) });
+        TimeReport { clock: TimestampMs(now.wall), time, is_known, memory: self.memory(now) }
+    }
+
+    fn with_own(&self, round: &Round, now: Moment) -> Vec<Reading> {
+        let own = Reading { report: self.report(now), asked: now.monotonic, answered: now.monotonic };
+        [own].into_iter().chain(round.readings.values().cloned()).collect()
+    }
+
+    /// Applies the table at the top of this file.
+    pub(in crate::runtime) fn update(&mut self, round: &Round, now: Moment) {
+        let readings = self.with_own(round, now);
+        self.heard = round.readings.keys().copied().collect();
+        readings.iter().for_each(|one| self.corrections.merge(&one.report.memory.corrections));
+        let clocks = Bounds::of(&readings, round.nodes, |report| report.clock);
+        let (has_half, has_majority) = (readings.len() * 2 >= round.nodes, readings.len() * 2 > round.nodes);
+        #[cfg(feature = "defects")]
+        if has_half
+            && plays(if agree(clocks.lower, clocks.upper) {
+                Defect::FollowClockJump
+            } else {
+                Defect::FollowLowerClock
+            })
+        {
+            (self.origin, self.certainty) = (clocks.lower, Certainty::Agreed);
+            return;
+        }
+        let own = self.is_known().then_some(self.origin);
+        let told =
+            round.readings.values().filter(|one| one.report.is_known).map(|one| one.low(one.report.time));
+        if let Some(origin) = own.into_iter().chain(told.clone()).find(|origin| clocks.support(*origin)) {
+            return self.settle(if has_half { clocks.nearest(origin) } else { origin }, &readings, now);
+        }
+        #[cfg(feature = "defects")]
+        if plays(Defect::FollowLowerClock)
+            && has_majority
+            && clocks.all.iter().any(|one| !agree(*one, clocks.lower))
+        {
+            return self.settle(clocks.lower, &readings, now);
+        }
+        if let Some(origin) = own.or_else(|| told.min()) {
+            (self.origin, self.certainty) = (origin, Certainty::Jumped);
+            return self.begin_doubt();
+        }
+        let guess = Bounds::of(&readings, round.nodes, |report| report.time).lower;
+        if round.is_current && has_majority && agree(clocks.lower, clocks.upper) && agree(guess, clocks.lower)
+        {
+            return self.settle(clocks.lower, &readings, now);
+        }
+        let is_bound = round.is_current && (has_majority || has_half && self.has_waited(now));
+        (self.origin, self.certainty) =
+            (guess, if is_bound { Certainty::LowerBound } else { Certainty::Unknown });
+        // A leader may stamp records with this guess, and never come back to say so.
+        if is_bound {
+            self.begin_doubt();
+        }
+    }
+
+    fn begin_doubt(&mut self) {
+        self.doubted = Some(self.doubted.map_or(self.origin, |doubted| doubted.min(self.origin)));
+    }
+
+    /// Takes `origin` as the agreed one. Notes a correction if any node may have stamped records with a lower one.
+    fn settle(&mut self, origin: i64, readings: &[Reading], now: Moment) {
+        let doubted = readings.iter().filter_map(|one| Some(one.low(one.report.memory.doubted?)));
+        let lowest = doubted.chain(self.is_known().then_some(self.origin)).fold(origin, i64::min);
+        let step_ms = origin.saturating_sub(lowest);
+        #[cfg(feature = "defects")]
+        let step_ms = if plays(Defect::FollowLowerClock) { 0 } else { step_ms };
+        if step_ms > LAG_MS_MAX {
+            self.corrections.add(now.time(origin), step_ms);
+        }
+        (self.origin, self.certainty, self.doubted) = (origin, Certainty::Agreed, None);
+    }
+
+    /// An operator says that it is about `time`. Takes the nearest clock that the others support. Returns whether that
+    /// has ended a doubt.
+    pub(in crate::runtime) fn confirm(
+        &mut self,
+        time: TimestampMs,
+        round: &Round,
+        now: Moment,
+    ) -> Result<bool, OtherTime> {
+        self.update(round, now);
+        let (readings, is_agreed) = (self.with_own(round, now), self.certainty == Certainty::Agreed);
+        let clocks = Bounds::of(&readings, round.nodes, |report| report.clock);
+        let distance = |origin: &i64| origin.abs_diff(now.origin(time));
+        let nearest = clocks.all.iter().map(|clock| clocks.nearest(*clock)).min_by_key(distance);
+        let origin = nearest.filter(|_| !is_agreed).unwrap_or(self.origin);
+        if distance(&origin) > CONFIRMED_MS_MAX {
+            return Err(OtherTime { seconds: distance(&origin) / 1_000 });
+        }
+        self.settle(origin, &readings, now);
+        Ok(!is_agreed)
+    }
+}
+
+// The answers.
+impl TimeState {
+    pub(in crate::runtime) fn for_stamping(&self, now: Moment) -> TimestampMs {
+        #[cfg(feature = "defects")]
+        if plays(Defect::StampByOwnClock) {
+            return now.time(now.own().max(self.origin));
+        }
+        now.time(now.own().clamp(self.origin, self.origin.saturating_add(LAG_MS_MAX)))
+    }
+
+    /// Whether the time rests on so few clocks that [`TimeState::has_heard`] decides about stamps.
+    pub(in crate::runtime) fn is_unknown(&self) -> bool {
+        self.certainty == Certainty::Unknown
+    }
+
+    /// Whether the time rests on all `connected` nodes, and on as many as a majority of the `voters` of a group.
+    pub(in crate::runtime) fn has_heard(&self, connected: &BTreeSet<NodeId>, voters: usize) -> bool {
+        self.heard.is_superset(connected) && self.heard.len() >= voters / 2
+    }
+
+    /// As [`TimeState::for_stamping`], for a stamp that gives records their age.
+    pub(in crate::runtime) fn stamp(&mut self, now: Moment) -> TimestampMs {
+        if self.is_unknown() {
+            self.begin_doubt();
+        }
+        self.for_stamping(now)
+    }
+
+    pub(in crate::runtime) fn for_delivering(&self, now: Moment) -> Option<TimestampMs> {
+        (!self.is_unknown()).then(|| now.time(self.origin))
+    }
+
+    pub(in crate::runtime) fn for_removing(&self, age_ms: u64, now: Moment) -> Option<TimestampMs> {
+        #[cfg(feature = "defects")]
+        if plays(Defect::ExpireByOwnClock) {
+            return Some(TimestampMs(now.wall.saturating_sub_unsigned(age_ms)));
+        }
+        let since = TimestampMs(now.time(self.origin).get().saturating_sub_unsigned(age_ms));
+        (self.certainty == Certainty::Agreed).then(|| self.corrections.lowest_stamp(since))
+    }
+
+    pub(in crate::runtime) fn doubt(&self, now: Moment) -> Option<TimeDoubt> {
+        let remembers_jump = !agree(self.corrected_clock(now), now.own());
+        match self.certainty {
+            Certainty::Agreed => None,
+            Certainty::Jumped => Some(TimeDoubt::Jumped),
+            Certainty::LowerBound if remembers_jump => Some(TimeDoubt::Jumped),
+            Certainty::LowerBound => Some(TimeDoubt::Disputed),
+            Certainty::Unknown => self.has_waited(now).then_some(TimeDoubt::Disputed),
+        }
+    }
+
+    /// Whether the time is agreed, and the own clock shows it.
+    pub(in crate::runtime) fn is_steady(&self, now: Moment) -> bool {
+        self.certainty == Certainty::Agreed && agree(self.origin, now.own())
+    }
+}

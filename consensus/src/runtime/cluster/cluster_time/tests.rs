@@ -1,0 +1,226 @@
+use tidelog_wire::fields::Field;
+use tidelog_wire::ids::NodeId;
+
+use super::memory::Corrections;
+use super::rule::{OtherTime, Reading, Round, TimeDoubt, TimeReport};
+use super::*;
+
+const HOUR: i64 = 3_600_000;
+const DAY: i64 = 24 * HOUR;
+
+/// Nodes whose monotonic clocks show the true time.
+struct Nodes {
+    now: i64,
+    /// The error of each clock.
+    errors: Vec<i64>,
+    running: Vec<Option<TimeState>>,
+    saved: Vec<Memory>,
+}
+
+impl Nodes {
+    fn agreed(count: usize) -> Self {
+        let (running, saved) = (0..count).map(|_| (None, Memory::default())).unzip();
+        let mut nodes = Self { now: 1_000 * DAY, errors: vec![0; count], running, saved };
+        nodes.restart(0..count, 0);
+        nodes
+    }
+
+    fn moment(&self, node: usize) -> Moment {
+        Moment { wall: self.now + self.errors[node], monotonic: self.now }
+    }
+
+    fn start(&mut self, node: usize) {
+        self.running[node] = Some(TimeState::new(self.saved[node].clone(), self.moment(node)));
+    }
+
+    /// Kills all nodes, and starts these after the downtime.
+    fn restart(&mut self, nodes: std::ops::Range<usize>, downtime: i64) {
+        self.running.fill_with(|| None);
+        self.now += downtime;
+        nodes.for_each(|node| self.start(node));
+        self.pass(0);
+    }
+
+    fn all(&self) -> impl Iterator<Item = (usize, &TimeState, Moment)> {
+        self.running
+            .iter()
+            .enumerate()
+            .filter_map(|(node, state)| Some((node, state.as_ref()?, self.moment(node))))
+    }
+
+    fn round(&self, here: usize) -> Round {
+        let readings = self.all().filter(|(node, ..)| *node != here).map(|(node, state, now)| {
+            let reading = Reading { report: state.report(now), asked: self.now, answered: self.now };
+            (NodeId(node.try_into().unwrap()), reading)
+        });
+        Round { readings: readings.collect(), nodes: self.errors.len(), is_current: true }
+    }
+
+    fn pass(&mut self, ms: i64) {
+        self.now += ms;
+        for node in (0..self.errors.len()).rev() {
+            let (round, now) = (self.round(node), self.moment(node));
+            if let Some(state) = &mut self.running[node] {
+                state.update(&round, now);
+                self.saved[node] = state.memory(now);
+            }
+        }
+    }
+
+    fn confirm(&mut self, error: i64) -> Result<bool, OtherTime> {
+        let (round, now) = (self.round(0), self.moment(0));
+        let result = self.running[0].as_mut().unwrap().confirm(TimestampMs(self.now + error), &round, now);
+        self.pass(0);
+        result
+    }
+
+    /// Each node stamps and delivers with this error, and removes by age unless it has this doubt.
+    #[track_caller]
+    fn expect(&self, error: i64, doubt: Option<TimeDoubt>) {
+        for (node, state, now) in self.all() {
+            let found = [state.for_delivering(now).unwrap(), state.for_stamping(now)];
+            let [due, stamp] = found.map(|time| time.get() - self.now - error);
+            assert!((-9..=0).contains(&due) && (-9..=1_000).contains(&stamp), "node {node}: {due}, {stamp}");
+            assert_eq!((state.doubt(now), state.for_removing(0, now).is_none()), (doubt, doubt.is_some()));
+        }
+    }
+
+    /// Whether any node would remove a record with this stamp from a channel that keeps records for a day.
+    fn removes(&self, stamp: i64) -> bool {
+        self.all()
+            .any(|(_, state, now)| state.for_removing(DAY.unsigned_abs(), now) > Some(TimestampMs(stamp)))
+    }
+}
+
+/// A leader whose clock was 8 days behind gave its records an age of 8 days. Then a retention of 7 days
+/// removed them seconds after their acknowledgement.
+#[test]
+fn a_leader_whose_clock_is_behind_appends_no_old_records() {
+    let mut nodes = Nodes::agreed(3);
+    nodes.errors[0] = -8 * DAY;
+    nodes.pass(1_000);
+    nodes.expect(0, None);
+}
+
+#[test]
+fn a_minority_that_boots_with_wrong_clocks_changes_nothing_while_another_node_is_down() {
+    for (count, wrong, error) in [(3, 1, DAY), (3, 1, -DAY), (4, 1, DAY), (5, 2, DAY), (5, 2, -DAY)] {
+        let mut nodes = Nodes::agreed(count);
+        nodes.running[count - 1] = None;
+        nodes.errors[..wrong].fill(error);
+        (0..wrong).for_each(|node| nodes.start(node));
+        nodes.pass(1_000);
+        nodes.expect(0, None);
+        assert!(nodes.removes(nodes.now - DAY - 100));
+    }
+}
+
+#[test]
+fn a_jump_of_all_clocks_lasts_through_restarts_until_they_return() {
+    for (count, error) in (1..=5).flat_map(|count| [(count, DAY), (count, -DAY)]) {
+        let mut nodes = Nodes::agreed(count);
+        nodes.errors.fill(error);
+        nodes.pass(1_000);
+        nodes.expect(0, Some(TimeDoubt::Jumped));
+        for _ in 0..2 {
+            nodes.restart(0..count, if error > 0 { HOUR } else { 0 });
+            nodes.expect(0, Some(TimeDoubt::Jumped));
+        }
+        nodes.errors.fill(0);
+        nodes.pass(1_000);
+        nodes.expect(0, None);
+    }
+}
+
+#[test]
+fn downtime_is_no_jump() {
+    for count in 1..=3 {
+        let mut nodes = Nodes::agreed(count);
+        let stamp = nodes.now;
+        nodes.restart(0..count, 2 * DAY);
+        nodes.expect(0, None);
+        assert!(nodes.removes(stamp));
+    }
+}
+
+#[test]
+fn a_confirmation_reaches_all_nodes_and_makes_no_record_older() {
+    let mut nodes = Nodes::agreed(3);
+    nodes.errors.fill(8 * DAY);
+    nodes.pass(1_000);
+    let stamp = nodes.now;
+    assert!(nodes.confirm(0).is_err(), "no clock shows that time");
+    assert_eq!((nodes.confirm(8 * DAY + 30_000), nodes.confirm(8 * DAY)), (Ok(true), Ok(false)));
+    nodes.expect(8 * DAY, None);
+    nodes.restart(0..3, 23 * HOUR);
+    assert!(!nodes.removes(stamp) && nodes.removes(stamp - 2 * HOUR));
+    nodes.pass(2 * HOUR);
+    assert!(nodes.removes(stamp + 8 * DAY));
+}
+
+/// Neither node can know whose clock is right. The one with the wrong clock never comes back.
+#[test]
+fn two_nodes_that_start_with_different_clocks_take_the_earlier_time_and_keep_its_records() {
+    for error in [8 * DAY, -8 * DAY] {
+        let mut nodes = Nodes::agreed(3);
+        nodes.errors[0] = error;
+        nodes.restart(0..2, 10 * DAY);
+        nodes.expect(error.min(0), Some(TimeDoubt::Disputed));
+        let stamp = nodes.now + error.min(0);
+        nodes.restart(1..3, HOUR);
+        nodes.expect(0, None);
+        assert!(!nodes.removes(stamp));
+        nodes.pass(DAY + HOUR);
+        assert!(nodes.removes(stamp));
+    }
+}
+
+#[test]
+fn one_of_two_clocks_decides_nothing() {
+    let mut nodes = Nodes::agreed(2);
+    nodes.errors[0] = DAY;
+    nodes.pass(1_000);
+    nodes.expect(0, None);
+    nodes.running[1] = None;
+    nodes.pass(1_000);
+    nodes.expect(0, Some(TimeDoubt::Jumped));
+}
+
+/// Regression: a node took late answers for the present, and put its time back. The next answers were faster, and a
+/// worker got its record before the end of the back-off.
+#[test]
+fn slow_answers_do_not_put_the_time_back() {
+    let mut nodes = Nodes::agreed(3);
+    let mut round = nodes.round(0);
+    nodes.now += 2_000;
+    round.readings.values_mut().for_each(|reading| reading.answered = nodes.now);
+    let now = nodes.moment(0);
+    nodes.running[0].as_mut().unwrap().update(&round, now);
+    nodes.expect(0, None);
+}
+
+#[test]
+fn merged_corrections_keep_at_least_as_much() {
+    let mut memory = Memory::default();
+    (1..100).for_each(|at| memory.corrections.add(TimestampMs(at), 100 - at));
+    assert!((1..100).all(|at| memory.corrections.lowest_stamp(TimestampMs(at)).get() <= at - (100 - at)));
+    assert_eq!(Memory::decode(&memory.encode()), Some(memory));
+}
+
+#[test]
+fn format_2_bytes_never_change() {
+    let mut corrections = Corrections::default();
+    corrections.add(TimestampMs(4), 5);
+    let memory =
+        Memory { reached: Some(TimestampMs(1)), jump_ms: 2, doubted: Some(TimestampMs(3)), corrections };
+    let bytes = include_bytes!("../../../../testdata/format-2/time.bin");
+    assert_eq!(memory.encode(), bytes);
+    for at in 0..bytes.len() {
+        let mut changed = *bytes;
+        changed[at] ^= 4;
+        assert_eq!((Memory::decode(&changed), Memory::decode(&bytes[..at])), (None, None));
+    }
+    let now = Moment { wall: 9, monotonic: 0 };
+    let report = include_bytes!("../../../../testdata/format-2/time-report.bin");
+    assert_eq!(TimeReport::from_bytes(report), Ok(TimeState::new(memory, now).report(now)));
+}
