@@ -106,7 +106,8 @@ impl World {
         // Followers may still receive the last entry.
         let had_settled = std::mem::replace(&mut self.has_settled, waiting.is_none());
         let waiting = waiting.or_else(|| (!had_settled).then(|| "the last entries".to_owned()));
-        let waiting = if waiting.is_none() { self.difference()? } else { waiting };
+        let compares = waiting.is_none();
+        let waiting = if compares { self.difference()? } else { waiting };
         let Some(waiting) = waiting else {
             if self.settings.lingers {
                 self.settings.lingers = false;
@@ -135,7 +136,9 @@ impl World {
             let property = crowded.or(record).map_or("eventual full redundancy", |found| found.property);
             return Err(Violation::of(property, format!("{waiting}; {}", steps.join("; "))));
         }
-        let pause = if is_damaged || is_compacted { LOOK_MICROS.saturating_mul(10) } else { LOOK_MICROS };
+        // Repairs and compaction take long.
+        let pause =
+            if is_damaged || is_compacted && compares { LOOK_MICROS.saturating_mul(10) } else { LOOK_MICROS };
         // Each drill adds an event to the meta group. If the nodes take turns, every second has one.
         let pause = if self.schedule.now().after(LAST_MICROS) > limit { LOOK_MICROS / 10 } else { pause };
         self.schedule.after(pause, Event::CheckConvergence);

@@ -30,8 +30,8 @@ use crate::world::World;
 pub(crate) struct Served {
     call: Arc<Call>,
     began: Micros,
-    /// For a read of offsets: the generation of the channel on the node.
-    generation: Option<Generation>,
+    /// For a read of offsets: the logs of the channel on the node.
+    logs: Vec<LogId>,
 }
 
 /// The hash of the bytes of a batch that no node may change.
@@ -42,7 +42,7 @@ pub(super) fn content(batch: &[u8]) -> u64 {
 impl World {
     /// A node begins a request.
     pub(crate) fn record_served(&mut self, call: Arc<Call>) {
-        let (began, mut generation) = (self.schedule.now(), None);
+        let (began, mut logs) = (self.schedule.now(), Vec::new());
         self.record_arrival(&call.request);
         match &call.request {
             Request::Produce { topic, batches } => {
@@ -72,13 +72,13 @@ impl World {
                 }
             }
             Request::Group(_, GroupRequest::FetchOffsets { topic }) => {
-                generation = self.record_generation(call.node, topic);
+                logs = self.logs_on(call.node, topic);
             }
             Request::Group(..) => self.doubt_if_overtaken(&call),
             Request::Queue(_, request) => self.record_queue_request(&call, request),
             _ => {}
         }
-        self.served.insert(call.number, Served { call, began, generation });
+        self.served.insert(call.number, Served { call, began, logs });
     }
 
     /// The generation of a channel that exists on a node.
@@ -87,6 +87,14 @@ impl World {
         let channel = catalogue.channel(name)?;
         self.record_channel(channel);
         matches!(channel.state, ChannelState::Creating | ChannelState::Active).then_some(channel.generation)
+    }
+
+    /// The logs of a channel that exist on a node. One that was created again may have fewer than before.
+    fn logs_on(&mut self, node: NodeId, name: &str) -> Vec<LogId> {
+        let catalogue =
+            self.record_generation(node, name).and(self.handle(node)).map(|handle| handle.catalogue());
+        let channel = catalogue.as_ref().and_then(|catalogue| catalogue.channel(name));
+        channel.into_iter().flat_map(|channel| channel.logs()).map(|(log, _)| log).collect()
     }
 
     fn doubt_if_overtaken(&mut self, call: &Call) {
@@ -229,14 +237,13 @@ impl World {
         });
         match (request, response) {
             (GroupRequest::FetchOffsets { topic }, Response::Offsets(found)) => {
-                let generation =
-                    self.record_generation(call.node, topic).filter(|now| served.generation == Some(*now));
+                let mut logs = self.logs_on(call.node, topic);
+                logs.retain(|log| served.logs.contains(log));
                 for partition in 0..self.settings.partitions.cast_signed() {
-                    let log =
-                        |generation| LogId { generation, partition: Partition(partition.cast_unsigned()) };
-                    let first =
-                        |generation| self.oracles.continuation.first(log(generation)).unwrap_or_default();
-                    let generation = generation.map(|generation| (generation, first(generation)));
+                    let log = logs.iter().find(|log| log.partition == Partition(partition.cast_unsigned()));
+                    let generation = log.map(|log| {
+                        (log.generation, self.oracles.continuation.first(*log).unwrap_or_default())
+                    });
                     let (offsets, found) = (&mut self.oracles.committed_offsets, found.get(&partition));
                     let is_continued = offsets.read((group, partition), found, (*began, generation))?;
                     self.coverage.add(Seen::OffsetRead, u64::from(found.is_some()));

@@ -47,7 +47,7 @@ impl CommittedOffsets {
                 position.metadata == found.metadata && (position.offset == found.offset || is_continued)
             }
             (None, found) => found.is_none(),
-            // A channel that does not exist has no offsets.
+            // A partition that does not exist has no offsets.
             (Some(_), None) => generation.is_none(),
         };
         let commit = possible.iter().find(explains);
