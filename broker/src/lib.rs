@@ -110,6 +110,7 @@ pub use records::zone_reads::{ReadFrom, Source, ZoneReads};
 use shares::Turns;
 pub use shares::{Budget, InUse, Share};
 pub use tidelog_consensus::apply::catalogue::{AUTO_COPIES, CHANNELS_MAX, PARTITIONS_MAX};
+pub use tidelog_consensus::entry::queues::UNFINISHED_MAX;
 pub use tidelog_consensus::entry::settings::{Setting, ValueType};
 pub use tidelog_consensus::outcome::TransactionRefusal;
 use transactions::coordinator::TransactionCoordinator;
@@ -148,6 +149,8 @@ pub struct Limits {
     pub transaction_timeout: Duration,
     /// Most delayed records whose times the work queues of this node keep in memory. A server has [`DELAYED_CACHED`].
     pub delayed_cached: usize,
+    /// A work queue with this many unfinished records delivers only retries. A server has the most, [`UNFINISHED_MAX`].
+    pub unfinished_records: usize,
     /// Whether a node that is cut off serves records to administrators, whose certificates may be revoked by now.
     pub admins_when_cut_off: bool,
 }

@@ -42,6 +42,7 @@ pub const LIMITS: Limits = Limits {
     groups: GroupSettings { initial_delay: Duration::ZERO, ..GroupSettings::DEFAULT },
     transaction_timeout: Duration::from_secs(3600),
     delayed_cached: crate::DELAYED_CACHED,
+    unfinished_records: crate::UNFINISHED_MAX,
     admins_when_cut_off: true,
 };
 

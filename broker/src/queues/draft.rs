@@ -107,14 +107,14 @@ pub(super) struct Draft {
     locked_suspects: BTreeSet<Offset>,
 }
 
-/// Most unfinished records of a queue in a raft group whose queues have this weight.
-pub(super) const fn records_max(weight: usize) -> usize {
+/// Most unfinished records of a queue in a raft group whose queues have this weight. `alone` is its limit without them.
+pub(super) fn records_max(weight: usize, alone: usize) -> usize {
     if weight >= QUEUE_WEIGHT_MAX - 16 * SPANS_MAX {
         0
     } else if weight >= QUEUE_WEIGHT_MAX / 4 * 3 {
-        CROWDED_MAX
+        CROWDED_MAX.min(alone)
     } else {
-        UNFINISHED_MAX
+        UNFINISHED_MAX.min(alone)
     }
 }
 

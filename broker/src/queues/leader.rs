@@ -218,7 +218,8 @@ impl Task {
                 }
             }
         };
-        (loaded.draft.settings, loaded.draft.records_max) = (settings, records_max(weight));
+        (loaded.draft.settings, loaded.draft.records_max) =
+            (settings, records_max(weight, broker.shared.limits.unfinished_records));
         Ok(loaded)
     }
 

@@ -1,7 +1,7 @@
 //! What operators see of the queues that this node leads.
 
 use tidelog_consensus::apply::{Catalogue, Queue};
-use tidelog_consensus::entry::queues::{NEVER, QueueKey, UNFINISHED_MAX};
+use tidelog_consensus::entry::queues::{NEVER, QueueKey};
 use tidelog_consensus::runtime::NodeHandle;
 use tidelog_wire::ids::{GroupId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
@@ -39,14 +39,17 @@ impl Broker {
         let (visible_end, end) = (reader.seeing(settings.isolation.visible()).end(), reader.end());
         let log_start = handle.log_start(key.log)?;
         let trouble = self.shared.queues.running().get(&key).and_then(|running| running.trouble.clone());
+        let alone = self.shared.limits.unfinished_records;
         let info = |queue: &Queue, weight| {
-            let (counts, progress, max) = (queue.counts(), queue.progress, records_max(weight));
-            let limit = (queue.records().len() >= max).then(|| match max {
-                UNFINISHED_MAX => {
+            let (counts, progress, max) = (queue.counts(), queue.progress, records_max(weight, alone));
+            let limit = (queue.records().len() >= max).then(|| match max == alone {
+                true => {
                     format!("it has {max} unfinished records, the limit, and delivers only retries")
                 }
-                _ => "the queues of its raft group are near their common limit, so it delivers only retries"
-                    .to_owned(),
+                false => {
+                    "the queues of its raft group are near their common limit, so it delivers only retries"
+                        .to_owned()
+                }
             });
             let (cause, trouble) = trouble.clone().or(limit.map(|text| (StuckCause::Full, text))).unzip();
             let info = QueueInfo {

@@ -88,6 +88,7 @@ struct Survey<'a> {
     handle: &'a NodeHandle,
     catalogue: Arc<Catalogue>,
     settings: ShareSettings,
+    unfinished_max: usize,
     now: Now,
 }
 
@@ -111,7 +112,9 @@ impl WorkQueues<'_> {
             self.check_group(Operation::Read, group)?;
             let (handle, changed) = (broker.open()?, broker.shared.queues.watch(group));
             let (catalogue, now) = (handle.catalogue(), broker.queue_clocks(handle));
-            let survey = Survey { handle, settings: settings_of(&catalogue, group), catalogue, now };
+            let (settings, unfinished_max) =
+                (settings_of(&catalogue, group), broker.shared.limits.unfinished_records);
+            let survey = Survey { handle, catalogue, settings, unfinished_max, now };
             let (mut looks, mut taken) = self.look_at(&survey, group, logs).await;
             asked.retain(|_, (_, until)| !effects.has_passed(*until));
             let is_new =
@@ -332,7 +335,7 @@ impl Survey<'_> {
         let end = reader.end();
         let look = |queue: &Queue, weight| {
             let (counts, progress) = (queue.counts(), queue.progress);
-            let has_space = queue.records().len() < records_max(weight);
+            let has_space = queue.records().len() < records_max(weight, self.unfinished_max);
             let waiting = queue.records().len() - counts.locked - counts.dead;
             let is_due = self.now.has_reached(progress.wake) && (has_space || waiting > 0);
             let new = if has_space { end.get().saturating_sub(progress.next.get()) } else { 0 };

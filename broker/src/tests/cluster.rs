@@ -27,6 +27,7 @@ const LIMITS: Limits = Limits {
     groups: crate::GroupSettings::DEFAULT,
     transaction_timeout: Duration::from_secs(3600),
     delayed_cached: crate::DELAYED_CACHED,
+    unfinished_records: crate::UNFINISHED_MAX,
     admins_when_cut_off: true,
 };
 

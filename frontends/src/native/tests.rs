@@ -60,6 +60,7 @@ async fn serve_with(limits: NativeLimits) -> Served {
         groups: tidelog_broker::GroupSettings::DEFAULT,
         transaction_timeout: Duration::from_secs(3600),
         delayed_cached: tidelog_broker::DELAYED_CACHED,
+        unfinished_records: tidelog_broker::UNFINISHED_MAX,
         admins_when_cut_off: true,
     };
     let node = TestNode::start().await;

@@ -36,6 +36,7 @@ pub(super) fn of_requests(settings: &Settings) -> Limits {
         groups: GroupSettings { offsets_kept, ..GroupSettings::DEFAULT },
         transaction_timeout: Duration::from_millis(settings.kafka_transaction_timeout_ms_max),
         delayed_cached: tidelog_broker::DELAYED_CACHED,
+        unfinished_records: tidelog_broker::UNFINISHED_MAX,
         admins_when_cut_off: settings.access_admins_when_cut_off,
     }
 }

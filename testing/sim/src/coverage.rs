@@ -200,6 +200,7 @@ counted! {
     LockExpired "queue.lock_expired" "The lock of a worker expired.",
     LockLost "queue.lock_lost" "An acknowledgement was refused, because its lock had ended.",
     LocksAtLimit "queue.locks_at_limit" "A queue had as many locks as its group allows.",
+    QueueFull "full.queue" "A queue had as many unfinished records as the nodes allow.",
     DeliveryLost "queue.delivery_lost" "A lock ended whose record no node had sent.",
     SessionEnded "queue.session_ended" "A lock ended with its session.",
     SessionLost "queue.session_lost" "A leader ended the lock of a session that it did not have.",

@@ -60,6 +60,7 @@ pub(crate) const LIMITS: Limits = Limits {
     transaction_timeout: Duration::from_secs(3600),
     // So few that short logs need searches.
     delayed_cached: 8,
+    unfinished_records: tidelog_broker::UNFINISHED_MAX,
     admins_when_cut_off: true,
     batch_bytes: 1 << 20,
     fetch_bytes: 4 << 20,
@@ -268,7 +269,9 @@ impl SimNode {
             processors: 1,
         };
         let admins = BTreeSet::from([Principal::User(METERED.to_owned())]);
-        let broker = Arc::new(Broker::new(self.id, LIMITS, admins, Arc::clone(&metrics), effects));
+        let unfinished_records = settings.queues.unfinished_max.unwrap_or(LIMITS.unfinished_records);
+        let limits = Limits { unfinished_records, ..LIMITS };
+        let broker = Arc::new(Broker::new(self.id, limits, admins, Arc::clone(&metrics), effects));
         let (starting, attaching) = (process.clone(), Arc::clone(&broker));
         process.spawn(Box::pin(async move {
             match Node::start(config).await {

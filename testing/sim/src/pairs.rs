@@ -18,6 +18,8 @@ const FEATURES: &[(Name, Seen)] = &[
     ("defaults_by_prefix", Seen::RemovedByDefault),
     ("delays", Seen::DelayedTaken),
     ("expired_producers", Seen::ProducersExpired),
+    ("full.abort_list", Seen::OutcomeSearched),
+    ("full.delay_cache", Seen::DelayedSearched),
     ("little_memory", Seen::TailFull),
     ("permissions", Seen::GuestAllowed),
     ("queues", Seen::Delivered),

@@ -39,6 +39,7 @@ impl World {
                 let latest = log_start.latest_time(now);
                 let at = Moment { index: entry.index, term: entry.term, now_ms: now.get(), latest };
                 queues.applied(command, at, others)?;
+                self.settings.queues.unfinished_max.map_or(Ok(()), |max| queues.check_sizes(max))?;
                 if let QueueCommand::Change { change, .. } = command
                     && let Some(outbox) = change.outbox.as_ref().filter(|outbox| !outbox.offsets.is_empty())
                 {

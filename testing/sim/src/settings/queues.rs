@@ -23,6 +23,8 @@ pub struct QueueSettings {
     pub fail_one_in: u64,
     /// A worker stalls or dies after one of so many takes.
     pub stall_one_in: u64,
+    /// A tiny limit for the unfinished records of a queue. `None`: that of a server.
+    pub unfinished_max: Option<usize>,
     /// Whether records have delivery times.
     pub has_delays: bool,
     /// Whether the channels have `retention.finished`.
@@ -142,6 +144,10 @@ impl Settings {
         let groups = 0..chance.between(1, 2);
         self.queues = QueueSettings {
             groups: groups.map(|number| ShareGroup::draw(number, &self, has_delays, &mut chance)).collect(),
+            unfinished_max: Chance::new(self.seed)
+                .fork(171)
+                .pick(&[None, None, None, None, Some(4), Some(12)])
+                .flatten(),
             workers: chance.between(2, 4),
             fail_one_in: chance.between(3, 8),
             stall_one_in: chance.between(15, 60),

@@ -34,7 +34,7 @@ use super::compaction::Compaction;
 use super::transactions::Transactions;
 use super::{Result, Violation, holds};
 use crate::clients::protocol::channel_name;
-use crate::coverage::Coverage;
+use crate::coverage::{Coverage, Seen};
 use crate::settings::ShareGroup;
 
 const NEVER_AGAIN: &str = "a finished record is never delivered again";
@@ -147,6 +147,17 @@ impl Queues {
                 Err(Violation::of("a share group stays", format!("the queues {keys:?} are deleted")))
             }
         }
+    }
+
+    /// Checks the number of unfinished records of each queue.
+    ///
+    /// # Errors
+    /// One has more than `max`.
+    pub(crate) fn check_sizes(&mut self, max: usize) -> Result<()> {
+        let sizes = self.ledgers.values().flat_map(BTreeMap::values).map(|ledger| ledger.unfinished.len());
+        let most = sizes.max().unwrap_or(0);
+        self.seen.add(Seen::QueueFull, u64::from(most == max));
+        holds(BOUNDS, most <= max, || format!("{most} unfinished records, at most {max}"))
     }
 
     fn with_ledger(
