@@ -7,7 +7,7 @@
 //!
 //! Another program can also truncate the file. Later writes then land behind a hole, where no start
 //! reads them. So the same lookup must find at least the length of the last one. The log's own
-//! truncations reset that length, and a lock keeps them apart from the lookups. A start would take
+//! changes of the length would hide a cut, so each begins with a lookup, under the same lock. A start would take
 //! the hole for a torn tail, so the file [`TRUNCATED`] is left in the directory, and the log counts as damaged.
 //!
 //! Not here: a data directory that is deleted while nothing is written (`crate::runtime`).
@@ -68,53 +68,76 @@ impl Truncated {
     }
 }
 
+/// What is known about the length of a file.
+enum Length {
+    /// The length at the last lookup. Less if the log has shortened the file since.
+    AtLeast(u64),
+    /// A lookup found too few bytes. Every later check fails.
+    Cut(Truncated),
+}
+
 /// An open file and its path.
 pub(super) struct Placed {
     storage: Arc<dyn Storage>,
     path: PathBuf,
     /// Device and inode. `None` if the system could not return them.
     opened: Option<FileFacts>,
-    /// The length at the last check. 0 before the first one, and after a truncation by the log.
-    len_min: Mutex<u64>,
+    length: Mutex<Length>,
 }
 
 impl Placed {
     /// The file that was just opened at `path`.
     pub(super) fn at(storage: &Arc<dyn Storage>, path: &Path) -> Self {
         let opened = storage.facts(path).ok();
-        Self { storage: Arc::clone(storage), path: path.to_path_buf(), opened, len_min: Mutex::new(0) }
+        Self {
+            storage: Arc::clone(storage),
+            path: path.to_path_buf(),
+            opened,
+            length: Mutex::new(Length::AtLeast(0)),
+        }
     }
 
-    /// Runs `truncate`, which may shorten the file.
-    pub(super) fn truncating(&self, truncate: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let mut len_min = self.len_min.lock().unwrap_or_else(PoisonError::into_inner);
-        *len_min = 0;
-        truncate()
+    /// Runs `resize`, which keeps the first `len` bytes of the file. If the file was cut before, the next check fails.
+    pub(super) fn resizing(&self, len: usize, resize: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let mut length = self.length.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(found) = self.storage.facts(&self.path).ok().filter(|found| self.is_opened(found)) {
+            self.note_length(&mut length, found.len);
+        }
+        if let Length::AtLeast(known) = &mut *length {
+            *known = u64::try_from(len).map_or(*known, |len| len.min(*known));
+        }
+        resize()
     }
 
     /// Fails if the path leads to nothing or to another file, or if the file has become shorter. Any
     /// other error of the lookup proves nothing.
     pub(super) fn check(&self) -> io::Result<()> {
-        let same = |found: &FileFacts| {
-            self.opened.is_none_or(|opened| (opened.device, opened.inode) == (found.device, found.inode))
-        };
-        let mut len_min = self.len_min.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut length = self.length.lock().unwrap_or_else(PoisonError::into_inner);
         match self.storage.facts(&self.path) {
-            Ok(found) if !same(&found) => Err(NotInPlace { path: self.path.clone() }.into()),
-            Err(error) if is_gone(&error) => Err(NotInPlace { path: self.path.clone() }.into()),
-            Err(_) => Ok(()),
-            Ok(found) if found.len < *len_min => {
-                if let Err(error) = self.mark_as_truncated() {
-                    tracing::error!(%error, "cannot mark the raft log as truncated: a start may miss the loss");
-                }
-                let (path, expected, found) = (self.path.clone(), *len_min, found.len);
-                Err(io::Error::other(Truncated { path, expected, found }))
-            }
-            Ok(found) => {
-                *len_min = found.len;
-                Ok(())
-            }
+            Ok(found) if self.is_opened(&found) => self.note_length(&mut length, found.len),
+            Err(error) if !is_gone(&error) => {}
+            Ok(_) | Err(_) => return Err(NotInPlace { path: self.path.clone() }.into()),
         }
+        match &*length {
+            Length::AtLeast(_) => Ok(()),
+            Length::Cut(truncated) => Err(io::Error::other(truncated.clone())),
+        }
+    }
+
+    fn is_opened(&self, found: &FileFacts) -> bool {
+        self.opened.is_none_or(|opened| (opened.device, opened.inode) == (found.device, found.inode))
+    }
+
+    fn note_length(&self, length: &mut Length, found: u64) {
+        let Length::AtLeast(expected) = *length else { return };
+        if found >= expected {
+            *length = Length::AtLeast(found);
+            return;
+        }
+        if let Err(error) = self.mark_as_truncated() {
+            tracing::error!(%error, "cannot mark the raft log as truncated: a start may miss the loss");
+        }
+        *length = Length::Cut(Truncated { path: self.path.clone(), expected, found });
     }
 
     fn mark_as_truncated(&self) -> io::Result<()> {
@@ -210,6 +233,24 @@ mod tests {
         }
         let reopened = EngineLog::open(Arc::new(storage), &copy, SMALL, told);
         assert!(matches!(reopened, Err(RaftLogError::Damaged { .. })), "the loss is hidden");
+    }
+
+    /// Regression: the log gives a file its final length when it closes it. That hid a cut since the last sync.
+    #[test]
+    fn closing_a_file_does_not_hide_that_it_was_truncated() {
+        let dir = tempfile::tempdir().unwrap();
+        let storage: Arc<dyn Storage> = Arc::new(tidelog_engine::storage::os::OsStorage);
+        let path = dir.path().join("file");
+        replace_file(storage.as_ref(), &path, b"entries, unused").unwrap();
+        let file = storage.open(&path, OpenMode::ReadWrite).unwrap();
+        let placed = Placed::at(&storage, &path);
+        placed.resizing(9, || file.truncate(9)).unwrap();
+        placed.check().unwrap();
+
+        file.truncate(0).unwrap();
+        placed.resizing(7, || file.truncate(7)).unwrap();
+        assert!(Truncated::within(&placed.check().unwrap_err()).is_some());
+        assert!(marked_damage(storage.as_ref(), dir.path()).unwrap().is_some());
     }
 
     /// Regression: a backup was restored over the directory of a running node. The names existed,

@@ -237,7 +237,7 @@ impl<F: FileSystem> Handle for WatchedHandle<F> {
             self.refusal.check()?;
             self.refusal.opening.check_cut(&self.path, offset, &self.tail(offset)?)?;
         }
-        self.placed.truncating(|| self.inner.truncate(offset))
+        self.placed.resizing(offset, || self.inner.truncate(offset))
     }
 
     fn file_size(&self) -> io::Result<usize> {
@@ -318,11 +318,11 @@ impl<W: Seek, H> Seek for PieceWriter<W, H> {
 
 impl<W: WriteExt, H> WriteExt for PieceWriter<W, H> {
     fn truncate(&mut self, offset: usize) -> io::Result<()> {
-        self.placed.truncating(|| self.inner.truncate(offset))
+        self.placed.resizing(offset, || self.inner.truncate(offset))
     }
 
     fn allocate(&mut self, offset: usize, size: usize) -> io::Result<()> {
-        self.inner.allocate(offset, size)
+        self.placed.resizing(offset, || self.inner.allocate(offset, size))
     }
 }
 
