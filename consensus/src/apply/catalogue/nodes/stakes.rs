@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use tidelog_wire::ids::{GroupId, LogId, NodeId, ReplicaId};
+use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use crate::apply::Catalogue;
 use crate::apply::catalogue::channel::Channel;
@@ -14,7 +14,7 @@ use crate::apply::catalogue::node_state::NodeState;
 impl Catalogue {
     /// The replicas in the listed directory of `node` that their groups may need; the oldest one of each group.
     ///
-    /// Two kinds of groups need none: one that stores nothing and has no member elsewhere, and a lost one that never
+    /// Two kinds of groups need none: one that is not in use and has no member elsewhere, and a lost one that never
     /// had this replica as a member.
     #[must_use]
     pub fn replicas_at_stake(&self, node: NodeId) -> BTreeMap<GroupId, ReplicaId> {
@@ -22,13 +22,12 @@ impl Catalogue {
         if self.node_state(node) == Some(NodeState::Removed) {
             return found;
         }
-        let with_logs: BTreeSet<GroupId> = self.live_logs().map(|(_, group)| group).collect();
+        let in_use = self.groups_in_use();
         for (group, placement) in self.groups() {
             let left = || placement.replicas.iter().filter(|(_, one)| !self.is_retired(one.incarnation));
             let Some((own, _)) = left().find(|(_, one)| one.node == node) else { continue };
-            let has_content = group == GroupId::META
-                || with_logs.contains(&group)
-                || self.claims_of(group).next().is_some();
+            let has_content =
+                group == GroupId::META || in_use.contains(&group) || self.claims_of(group).next().is_some();
             let matters = match self.is_group_lost(group) {
                 true => has_content && is_member(placement, *own),
                 false => has_content || left().any(|(id, one)| one.node != node && is_member(placement, *id)),
@@ -44,7 +43,8 @@ impl Catalogue {
     /// thousands of partitions.
     #[must_use]
     pub fn content_of(&self, groups: &BTreeSet<GroupId>) -> String {
-        let logs = self.live_logs().filter(|(_, group)| groups.contains(group));
+        let live = self.channels().filter(|channel| channel.is_live());
+        let logs = live.flat_map(Channel::logs).filter(|(_, group)| groups.contains(group));
         let affected = self.affected(logs.map(|(log, _)| log));
         let has_claims = groups.iter().any(|group| self.claims_of(*group).next().is_some());
         let parts = [
@@ -54,10 +54,6 @@ impl Catalogue {
         ];
         let all = parts.into_iter().flatten().reduce(|all, part| format!("{all}; {part}"));
         all.unwrap_or_else(|| "the majority of a raft group that has no records yet".to_owned())
-    }
-
-    fn live_logs(&self) -> impl Iterator<Item = (LogId, GroupId)> {
-        self.channels().filter(|channel| channel.is_live()).flat_map(Channel::logs)
     }
 }
 
