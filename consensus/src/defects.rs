@@ -94,6 +94,8 @@ defects! {
     LoseOutcome: Quick,
     /// Retention removes records that it should keep.
     RemoveYoungSegment: Quick,
+    /// A default overrides the channel's own value, and that of a longer prefix.
+    PreferDefaults: Quick,
     /// A leader with a wrong clock removes young records.
     ExpireByOwnClock: Quick,
     /// Of two clocks that differ, the lower one is the time of the cluster.
