@@ -5,6 +5,7 @@
 //!
 //! Not here: the faults (`crate::faults`).
 
+mod clock;
 mod data;
 
 use std::collections::BTreeMap;
@@ -24,7 +25,7 @@ use tidelog_wire::ids::ClusterId;
 use tokio::process::{Child, Command};
 
 use crate::error::{ChaosError, Result};
-use crate::network::NodeAddresses;
+use crate::network::{NodeAddresses, Relay};
 use crate::wait;
 
 /// Timeout until a node is ready, including elections on a busy machine.
@@ -100,6 +101,10 @@ pub(crate) struct Cluster {
     /// The members that a node knew when it joined. All other nodes know the founders.
     pub(crate) joined_with: BTreeMap<u64, Vec<u64>>,
     server: PathBuf,
+    /// A library that the nodes load.
+    preload: Option<PathBuf>,
+    /// The relays through which native clients reach the nodes, if any.
+    pub(crate) relays: BTreeMap<u64, Relay>,
     /// Dropping a process kills it.
     nodes: BTreeMap<u64, Child>,
     /// Reports about nodes that exited unexpectedly or did not shut down cleanly.
@@ -116,8 +121,18 @@ impl Cluster {
         let mut layout = Layout::make_with(dir, shape, authority)?;
         // The spare nodes keep their files, but are not in the profile.
         (setup.founders..count).try_for_each(|node| layout.forget_node(node))?;
-        let (joined_with, nodes, ended) = Default::default();
-        Ok(Self { layout, setup, joined_with, server: server.to_owned(), nodes, ended })
+        let (joined_with, preload, relays, nodes, ended) = Default::default();
+        Ok(Self { layout, setup, joined_with, server: server.to_owned(), preload, relays, nodes, ended })
+    }
+
+    /// Puts a relay between each node and its native clients. Call it before the nodes start.
+    pub(crate) fn start_relays(&mut self) -> Result<()> {
+        for node in self.setup.nodes() {
+            let advertised = self.layout.addresses(node)?.native;
+            let relay = Relay::start(NodeAddresses { advertised, own: on_localhost(advertised) });
+            self.relays.insert(node, relay.map_err(ChaosError::Proxy)?);
+        }
+        Ok(())
     }
 
     /// The advertised address and the real address that a node has for other nodes.
@@ -153,6 +168,9 @@ impl Cluster {
             "--kafka-security=login=sasl_plaintext".to_owned(),
         ];
         flags.extend(self.setup.flags.iter().cloned());
+        if self.relays.contains_key(&node) {
+            flags.push(format!("--listen-native={}", on_localhost(self.layout.addresses(node)?.native)));
+        }
         if self.setup.writes_once && node.is_multiple_of(2) {
             flags.push("--raft-write-ahead-bytes=1".to_owned());
         }
@@ -167,6 +185,7 @@ impl Cluster {
     /// Starts a stopped node without waiting for it.
     pub(crate) fn start(&mut self, node: u64, mode: StartMode) -> Result<()> {
         let mut command = Command::from(self.layout.process(node).command(&self.server)?);
+        command.envs(self.preload.iter().map(|library| ("LD_PRELOAD", library)));
         let child = command.args(self.flags(node, mode)?).kill_on_drop(true).spawn();
         let child = child.map_err(|source| ChaosError::Start { path: self.server.clone(), source })?;
         self.nodes.insert(node, child);

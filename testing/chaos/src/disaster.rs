@@ -1,25 +1,29 @@
 //! Disaster test: loses all nodes of a cluster, restores it from its archive, and checks the result.
 //!
-//! For each seed, a [`world`] does this twice:
+//! Each seed draws a [`plan`] of features and faults. Then a [`world`] does this twice:
 //! 1. It runs a random history of [`steps`] and [`backups`] on real processes, while the [`store`]
-//!    fails, or loses and damages objects. The [`model`] records each state of the cluster.
+//!    and single [`nodes`] fail. The [`model`] records each state of the cluster.
 //! 2. It kills all nodes, starts a new cluster and [restores](restore) the old one into it.
 //! 3. It [reads](observe) the whole new cluster, and [compares](check) it with the model.
 //!
-//! Then it does the same with work [`queues`] and a [`ledger`] of transactions, which run during the backups.
+//! Then it does the same with a [`pipeline`], work [`queues`] and a [`ledger`] of transactions, which run during the backups.
 //!
 //! A seed mostly waits, so several run at the same time, each with its own ports and folder.
 //!
-//! Not here: faults of single nodes, disks and networks (`crate::faults`).
+//! Not here: power cuts, and faults of the network between nodes (`crate::faults`).
 
 mod backups;
 mod check;
 mod kafka;
 mod ledger;
 mod model;
+mod nodes;
 mod observe;
+mod pipeline;
+mod plan;
 mod queues;
 mod restore;
+mod retention;
 mod site;
 mod steps;
 mod store;
@@ -31,15 +35,17 @@ use std::path::PathBuf;
 
 use clap::Args;
 use serde::Serialize;
+use tidelog_pairs::Pairs;
 use tidelog_tools::files::remove_folder;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::Instant;
 
 use crate::error::{ChaosError, Result};
 use crate::run::Place;
+use plan::Feature;
 use world::{History, World};
 
-/// Ports of one job: enough for three attempts to place three nodes.
+/// Ports of one job: enough for two attempts to place five nodes.
 const PORTS_PER_JOB: u16 = 100;
 
 /// The flags of the disaster test.
@@ -74,7 +80,13 @@ pub(crate) struct Summary {
     seconds: u64,
     /// How often each notable event occurred, in all seeds.
     events: BTreeMap<&'static str, u64>,
+    #[serde(rename = "never_met", serialize_with = "never_met")]
+    pairs: Pairs,
     failed: BTreeMap<u64, Failed>,
+}
+
+fn never_met<S: serde::Serializer>(pairs: &Pairs, out: S) -> Result<S::Ok, S::Error> {
+    out.collect_seq(pairs.never())
 }
 
 #[derive(Debug, Serialize)]
@@ -98,6 +110,7 @@ impl Summary {
             lines.push(format!("kept {}\n", kept.display()));
         }
         lines.extend(self.events.iter().map(|(event, count)| format!("{count:>8}  {event}")));
+        lines.push(self.pairs.to_string().trim_end().to_owned());
         let failed: Vec<&u64> = self.failed.keys().collect();
         let result =
             if failed.is_empty() { "no violation".to_owned() } else { format!("failed: {failed:?}") };
@@ -109,6 +122,7 @@ impl Summary {
     fn add(&mut self, place: Place, history: History, outcome: Result<()>) -> Result<()> {
         self.seeds += 1;
         let (seed, seconds) = (place.seed, history.seconds());
+        self.pairs.add(history.features.iter().map(|feature| feature.name()));
         for (event, count) in history.events {
             *self.events.entry(event).or_default() += count;
         }
@@ -135,7 +149,8 @@ impl Summary {
 pub(crate) async fn run(options: &Options, place: &Place) -> Result<Summary> {
     let path = options.programs.as_ref().map_or_else(|| place.server.clone(), |dir| dir.join("tidelogd"));
     let server = std::path::absolute(&path).map_err(|source| ChaosError::Start { path, source })?;
-    let (began, mut summary) = (Instant::now(), Summary::default());
+    let pairs = Pairs::new(Feature::ALL.iter().map(|(feature, _)| feature.name()));
+    let (began, mut summary) = (Instant::now(), Summary { pairs, ..Summary::default() });
     let (mut seeds, mut idle): (_, Vec<u16>) = (options.seeds.clone(), (0..options.jobs).collect());
     let (tasks, mut running) = (LocalSet::new(), JoinSet::new());
     loop {

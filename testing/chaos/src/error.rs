@@ -35,6 +35,8 @@ pub(crate) enum ChaosError {
     Mount(#[from] MountError),
     #[error("the proxy between the nodes cannot listen: {0}")]
     Proxy(io::Error),
+    #[error("`cc` cannot compile the library for wrong clocks: {0}; install a C compiler")]
+    Compiler(io::Error),
 }
 
 impl ChaosError {
@@ -52,6 +54,7 @@ impl ChaosError {
             | Self::Signal { .. }
             | Self::Tls(_)
             | Self::Mount(_)
+            | Self::Compiler(_)
             | Self::Proxy(_) => false,
         }
     }

@@ -8,10 +8,12 @@
 //! two nodes passes through the proxy.
 //!
 //! `rules` decides about each datagram, `proxy` owns the sockets. Clients connect to the nodes
-//! without the proxy.
+//! without the proxy, or through a `relay`.
 
 mod proxy;
+mod relay;
 mod rules;
 
 pub(crate) use proxy::{NodeAddresses, Proxy};
+pub(crate) use relay::Relay;
 pub(crate) use rules::Rule;

@@ -1,16 +1,69 @@
-//! Replaces the data directory of a stopped node: by an empty one, or by an old copy.
+//! Changes the volumes of a node: replaces them by empty ones or by an old copy, or damages a record.
 
 #![expect(clippy::disallowed_methods, reason = "copies the files of test clusters")]
 
 use std::fs;
-use std::path::Path;
+use std::os::unix::fs::FileExt as _;
+use std::path::{Path, PathBuf};
 
 use tidelog_tools::files::{self, failed};
+use tidelog_wire::ids::LogId;
+use walkdir::WalkDir;
 
-use super::Cluster;
+use super::{Cluster, StartMode};
 use crate::error::Result;
 
+/// The folder of a raft log with a volume of its own, beside the data directory.
+const RAFT_VOLUME: &str = "raft-volume";
+
 impl Cluster {
+    /// Gives the raft log of each node a volume of its own. Call it before the nodes start.
+    pub(crate) fn add_raft_volumes(&mut self) -> Result<()> {
+        self.setup.flags.push(format!("--raft-dir={RAFT_VOLUME}"));
+        let create = |node| files::create_folder(&self.layout.data_dir(node).with_file_name(RAFT_VOLUME));
+        Ok(self.setup.nodes().try_for_each(create)?)
+    }
+
+    fn volumes(&self, node: u64) -> Vec<PathBuf> {
+        let data = self.layout.data_dir(node);
+        [data.with_file_name(RAFT_VOLUME), data].into_iter().filter(|volume| volume.exists()).collect()
+    }
+
+    /// Starts a stopped node on empty mount points, without a flag.
+    pub(crate) fn start_without_volumes(&mut self, node: u64) -> Result<()> {
+        for volume in self.volumes(node) {
+            fs::rename(&volume, volume.with_extension("unmounted")).map_err(failed(&volume, "move it"))?;
+            files::create_folder(&volume)?;
+        }
+        self.start(node, StartMode::Resume)
+    }
+
+    /// Gives a stopped node the volumes back that it has started without.
+    pub(crate) fn mount_volumes(&self, node: u64) -> Result<()> {
+        for volume in self.volumes(node) {
+            files::remove_folder(&volume)?;
+            fs::rename(volume.with_extension("unmounted"), &volume)
+                .map_err(failed(&volume, "put it back"))?;
+        }
+        Ok(())
+    }
+
+    /// Changes one byte of a record with this `text`. Returns whether a segment of the node has one.
+    pub(crate) fn damage_record(&self, node: u64, log: LogId, text: &[u8]) -> Result<bool> {
+        let dir = self.layout.data_dir(node).join(format!("logs/{}/{}", log.generation, log.partition));
+        for path in WalkDir::new(dir).min_depth(1).into_iter().flatten().map(walkdir::DirEntry::into_path) {
+            let bytes = fs::read(&path).unwrap_or_default();
+            if let Some((position, _)) = (0..).zip(bytes.windows(text.len())).find(|(_, part)| *part == text)
+            {
+                let file = fs::File::options().write(true).open(&path);
+                file.and_then(|file| file.write_all_at(b"?", position))
+                    .map_err(failed(&path, "damage it"))?;
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Copies the data directory of a node, and replaces an older copy.
     pub(crate) fn copy_data(&self, node: u64) -> Result<()> {
         let data = self.layout.data_dir(node);

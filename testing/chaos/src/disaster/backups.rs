@@ -9,7 +9,11 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use tidelog_wire::ids::LogId;
+use tokio::process::Child;
+
 use super::model::{Backup, DIRTY_RATIO, Harm, Model, POLICY};
+use super::plan::Feature;
 use super::site::{Listed, Ran};
 use super::steps::Step;
 use super::store::{Damage, Object};
@@ -20,12 +24,58 @@ use crate::error::{ChaosError, Result};
 const INTERRUPTED: &str = "interrupted";
 /// The channel whose compaction the test waits for.
 const TABLE: &str = "table";
-/// A node begins a compaction within 5 s.
-const COMPACTED: Duration = Duration::from_secs(6);
+/// Pause between the records of [`During::Appends`].
+const APPEND_EVERY: Duration = Duration::from_millis(200);
+
+/// What happens during a backup.
+#[derive(Clone, Copy)]
+pub(super) enum During<'a> {
+    Steps(&'a [Step]),
+    /// Records arrive in this log until the backup ends.
+    Appends(&'a str, LogId),
+}
 
 impl World<'_> {
+    /// Slows the link of the next backup to a node, if the cluster has relays.
+    pub(super) fn slow_link(&mut self, node: u64) {
+        if let Some(relay) = self.site.cluster.relays.get(&node) {
+            let delay = Duration::from_millis(self.rng.u64(150..350));
+            self.history.note(&format!("the link of the next backup to node {node} takes {delay:?}"));
+            self.history.used(Feature::SlowLink);
+            relay.delay_new_clients(delay);
+        }
+    }
+
+    /// Starts `tidelog backup`, sometimes with a slow link.
+    pub(super) fn begin_backup(&mut self, arguments: &[&str]) -> Result<Child> {
+        if self.rng.u8(..5) == 0 {
+            let node = self.rng.choice(&self.site.nodes).copied().unwrap_or_default();
+            self.slow_link(node);
+        }
+        self.site.spawn(&[&["backup"], arguments].concat())
+    }
+
+    pub(super) async fn end_backup(&self, command: Child) -> Result<Ran> {
+        let ran = Ran::of(command).await;
+        self.site.cluster.relays.values().for_each(|relay| relay.delay_new_clients(Duration::ZERO));
+        ran
+    }
+
+    /// Takes a backup that the model does not know, and that has no reason to fail.
+    pub(super) async fn must_back_up(&mut self, arguments: &[&str]) -> Result<()> {
+        let command = self.begin_backup(arguments)?;
+        let ran = self.end_backup(command).await?;
+        self.history.note(&format!("backup {}: {}", arguments.join(" "), ran.text()));
+        let failed = || ChaosError::broken(format!("a backup failed without a reason: {}", ran.text()));
+        (ran.code == Some(0)).then_some(()).ok_or_else(failed)
+    }
+
     /// Takes a backup, and the steps `during` it.
     pub(super) async fn back_up(&mut self, during: &[Step]) -> Result<()> {
+        self.back_up_during(During::Steps(during)).await
+    }
+
+    pub(super) async fn back_up_during(&mut self, during: During<'_>) -> Result<()> {
         let name = format!("backup-{}", self.unique());
         let must_fail = !self.site.store.is_available();
         let may_fail =
@@ -39,13 +89,22 @@ impl World<'_> {
         } else {
             "60"
         };
-        let command = self.site.spawn(&["backup", "--name", &name, "--wait-seconds", wait])?;
-        // A step may end an outage.
-        for step in during.iter().filter(|_| !must_fail) {
-            tokio::time::sleep(Duration::from_millis(self.rng.u64(..100))).await;
-            Box::pin(self.take(*step)).await?;
+        let mut command = self.begin_backup(&["--name", &name, "--wait-seconds", wait])?;
+        match during {
+            // A step may end an outage.
+            During::Steps(steps) => {
+                for step in steps.iter().filter(|_| !must_fail) {
+                    tokio::time::sleep(Duration::from_millis(self.rng.u64(..100))).await;
+                    Box::pin(self.take(*step)).await?;
+                }
+            }
+            During::Appends(channel, log) => {
+                while tokio::time::timeout(APPEND_EVERY, command.wait()).await.is_err() {
+                    self.append_batch(channel, log, 1).await?;
+                }
+            }
         }
-        let ran = Ran::of(command).await?;
+        let ran = self.end_backup(command).await?;
         self.history.note(&format!("{name}: {}", ran.text()));
         match ran.code {
             Some(0) if !must_fail => {
@@ -77,7 +136,7 @@ impl World<'_> {
             self.append_to(TABLE, log).await?;
             self.back_up(&[]).await?;
         }
-        tokio::time::sleep(COMPACTED).await;
+        tokio::time::sleep(self.maintenance_time()).await;
         self.read(TABLE, log).await
     }
 
@@ -115,6 +174,7 @@ impl World<'_> {
             let Object { name, records } = object;
             self.history.note(&format!("HARM {name}: {damage:?}"));
             self.history.count("harmed objects");
+            self.history.used(Feature::Harm);
             self.model.harms.push(match records {
                 Some((log, offsets)) => {
                     let is_final = self.model.logs.get(&log).is_some_and(|written| written.has_local_limit);

@@ -164,7 +164,7 @@ impl<'a> Expected<'a> {
     fn check_verdict(&self, report: &Report) -> Option<String> {
         let lacks = !report.missing.is_empty() || report.partitions.iter().any(|log| !log.lost.is_empty());
         let has_newer_changes = self.named.is_none() && self.window.len() > 1;
-        let has_expired = self.is_repeated && self.model.logs.values().any(|written| written.kept.is_some());
+        let has_expired = self.is_repeated && self.model.logs.values().any(|written| written.has_expired);
         let has_reason =
             self.harms().next().is_some() || has_newer_changes || has_expired || !self.has_backup;
         if report.complete == lacks {
@@ -207,7 +207,6 @@ impl<'a> Expected<'a> {
             let partitions = existing.clone().map(|version| version.logs.len());
             found.extend(one_of(&format!("the partitions of {name}"), &channel.logs.len(), partitions));
         }
-        let is_compacted = existing.clone().any(|version| version.is_compacted());
         for (partition, log) in &channel.logs {
             let id = LogId { generation, partition: *partition };
             let reported =
@@ -226,8 +225,7 @@ impl<'a> Expected<'a> {
             let is_harmed =
                 self.harms.iter().any(|harm| matches!(harm, Harm::Records { log, .. } if *log == id));
             let compacted_to = if is_harmed { report.compacted_to(reported) } else { 0 };
-            let check =
-                LogCheck { expected: self, id, versions, written, is_compacted, compacted_to, reported };
+            let check = LogCheck { expected: self, id, versions, written, compacted_to, reported };
             let violations = check.records(log, records).into_iter().chain(check.positions(log));
             found.extend(violations.map(|violation| format!("{name}/{partition}: {violation}")));
         }
@@ -257,15 +255,7 @@ pub(super) fn check_running(
         is_repeated: false,
     };
     let (versions, reported) = (vec![channel.logs.get(&id.partition)], &ReportedLog::default());
-    let check = LogCheck {
-        expected: &expected,
-        id,
-        versions,
-        written,
-        is_compacted: channel.is_compacted(),
-        compacted_to: 0,
-        reported,
-    };
+    let check = LogCheck { expected: &expected, id, versions, written, compacted_to: 0, reported };
     let violations = check.records(log, records).into_iter().chain(check.positions(log));
     violations
         .map(|violation| format!("{name}/{} of the running cluster: {violation}", id.partition))
@@ -280,7 +270,6 @@ struct LogCheck<'a> {
     /// Its state at each moment of the window.
     versions: Vec<Option<&'a Log>>,
     written: &'a Written,
-    is_compacted: bool,
     /// Records below this offset may have replaced older ones, even if they are newer than the restored state. The
     /// nodes can replace a harmed segment only by its compacted form.
     compacted_to: u64,
@@ -294,7 +283,8 @@ impl LogCheck<'_> {
         // The offsets of each kind of violation.
         let mut found: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
         for (offset, record) in records {
-            let is_inherited = self.is_compacted && self.written.inherited.get(offset) == Some(record);
+            let is_inherited =
+                self.written.is_compacted && self.written.inherited.get(offset) == Some(record);
             if self.written.records.get(offset) != Some(record) && !is_inherited {
                 found.entry("foreign or changed").or_default().push(*offset);
             } else if *offset < first.start {
@@ -308,7 +298,7 @@ impl LogCheck<'_> {
             (self.written.records.range(..end), self.written.records.range(..end.max(self.compacted_to)));
         let last_of_key: BTreeMap<_, _> = replacing.map(|(at, Content { key, .. })| (key, at)).collect();
         for (offset, record) in known.filter(|(offset, _)| !records.contains_key(offset)) {
-            if self.is_compacted && last_of_key.get(&record.key) != Some(&offset) {
+            if self.written.is_compacted && last_of_key.get(&record.key) != Some(&offset) {
                 continue;
             }
             if let Some(violation) = self.absent(*offset, &first, log) {

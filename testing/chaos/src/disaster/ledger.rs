@@ -22,7 +22,7 @@ use tidelog_wire::ids::{LogId, Partition};
 
 use super::kafka::{Kafka, Transactional, patiently};
 use super::model::Content;
-use super::site::Ran;
+use super::plan::Feature;
 use super::steps::Step;
 use super::store::Damage;
 use super::world::{Lost, World, ensure_none};
@@ -128,7 +128,7 @@ fn index(worker: u32) -> usize {
 }
 
 impl World<'_> {
-    /// Takes backups while the workers run, and then kills all nodes.
+    /// Takes backups while the workers run.
     pub(super) async fn keep_ledger(&mut self) -> Result<Ledger> {
         self.create(CHANNEL, OUTPUTS + WORKERS, &[]).await?;
         let first = self.model.current_logs().into_iter().find(|(channel, _)| channel == CHANNEL);
@@ -142,8 +142,6 @@ impl World<'_> {
         };
         let [a, b, c, d] = [0, 1, 2, 3].map(|worker| Box::pin(shared.work(worker, self.rng.fork())));
         let (backups, ..) = tokio::try_join!(Box::pin(self.back_up_ledger(&shared)), a, b, c, d)?;
-        self.history.note("LOSE ALL NODES");
-        self.site.kill().await?;
         Ok(Ledger { entries: shared.entries.take(), backups, log })
     }
 
@@ -157,13 +155,13 @@ impl World<'_> {
             }
             shared.backups.set(number);
             let name = format!("ledger-{number}");
-            let command = self.site.spawn(&["backup", "--name", &name, "--wait-seconds", "60"])?;
-            let restarts = number == 2 && self.rng.u8(..3) == 0;
+            let command = self.begin_backup(&["--name", &name, "--wait-seconds", "60"])?;
+            let restarts = number == 2 && self.plan.has(Feature::Restart) && self.rng.bool();
             if restarts {
                 tokio::time::sleep(Duration::from_millis(self.rng.u64(..300))).await;
                 self.take(Step::Restart).await?;
             }
-            let ran = Ran::of(command).await?;
+            let ran = self.end_backup(command).await?;
             self.history.note(&format!("{name}, during transactions: {}", ran.text()));
             match ran.code {
                 Some(0) => backups.push(number),

@@ -10,6 +10,9 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use tidelog_wire::ids::{Generation, LogId, Partition};
+use tokio::time::Instant;
+
+use super::retention::{Limit, Retention};
 
 pub(super) const POLICY: &str = "cleanup.policy";
 pub(super) const DIRTY_RATIO: &str = "min.cleanable.dirty.ratio";
@@ -17,11 +20,10 @@ pub(super) const BATCH_BYTES: &str = "max.message.bytes";
 pub(super) const RETENTION_RECORDS: &str = "retention.records";
 pub(super) const RETENTION_MS: &str = "retention.ms";
 pub(super) const LOCAL_RETENTION_MS: &str = "local.retention.ms";
-/// The settings that the test changes and compares.
-pub(super) const SETTINGS: [&str; 6] =
-    [POLICY, DIRTY_RATIO, BATCH_BYTES, RETENTION_RECORDS, RETENTION_MS, LOCAL_RETENTION_MS];
-/// The names that get a default setting. No channel of the test has such a name.
-pub(super) const DEFAULTS: &str = "spare.*";
+pub(super) const RETENTION_BYTES: &str = "retention.bytes";
+pub(super) const SEGMENT_BYTES: &str = "segment.bytes";
+/// The prefixes that get default settings, the shorter one first.
+pub(super) const PREFIXES: [&str; 2] = ["p", "pay"];
 /// The consumer groups of the test.
 pub(super) const GROUPS: [&str; 2] = ["billing", "shipping"];
 
@@ -43,6 +45,18 @@ pub(super) struct State {
     pub(super) facts: BTreeMap<Fact, String>,
 }
 
+impl State {
+    /// The settings that count for a channel: its own, or else the default with the longest prefix.
+    pub(super) fn settings_of(&self, name: &str) -> BTreeMap<&str, &str> {
+        let defaults = self.facts.iter().filter_map(|(fact, value)| {
+            let Fact::Default(prefix, setting) = fact else { return None };
+            name.starts_with(prefix).then_some((setting, value))
+        });
+        let own = self.channels.get(name).into_iter().flat_map(|channel| &channel.settings);
+        defaults.chain(own).map(|(setting, value)| (setting.as_str(), value.as_str())).collect()
+    }
+}
+
 /// A value that belongs to the whole cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Fact {
@@ -50,8 +64,8 @@ pub(super) enum Fact {
     Password(String),
     /// The operations that a principal may do with a resource.
     Permission(String, String),
-    /// A setting of the names in [`DEFAULTS`].
-    Default(String),
+    /// A setting of the names with one of the [`PREFIXES`].
+    Default(&'static str, String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -64,10 +78,6 @@ pub(super) struct Channel {
 impl Channel {
     pub(super) const fn log_id(&self, partition: Partition) -> LogId {
         LogId { generation: self.generation, partition }
-    }
-
-    pub(super) fn is_compacted(&self) -> bool {
-        self.settings.get(POLICY).is_some_and(|policy| policy.contains("compact"))
     }
 }
 
@@ -97,11 +107,23 @@ pub(super) struct Written {
     pub(super) removable: u64,
     /// Its value at each moment.
     pub(super) removable_at: BTreeMap<usize, u64>,
-    /// The fewest records that retention ever had to keep. A removed limit still counts, because the
-    /// leader may act on it a moment later.
-    pub(super) kept: Option<u64>,
+    retention: Retention,
+    /// The moment before the first one with a limit of age.
+    ages_from: Option<usize>,
+    /// Whether a limit has allowed to remove any record.
+    pub(super) has_expired: bool,
+    /// Whether compaction was ever switched on.
+    pub(super) is_compacted: bool,
     /// Whether the archive may have the only copy of some records.
     pub(super) has_local_limit: bool,
+}
+
+impl Written {
+    fn expire(&mut self, now: Instant) {
+        let expired = self.retention.removable(now);
+        self.has_expired |= expired > 0;
+        self.removable = self.removable.max(expired);
+    }
 }
 
 /// A successful backup.
@@ -156,18 +178,29 @@ impl Model {
         Self { now, moments, logs: BTreeMap::new(), backups: Vec::new(), harms: Vec::new() }
     }
 
-    /// Adds the current state to the moments, if it is new.
+    /// Adds the current state to the moments, if it is new. Notes what its settings have allowed until now.
     pub(super) fn record_moment(&mut self) {
-        for channel in self.now.channels.values() {
-            let by_count = channel.settings.get(RETENTION_RECORDS).and_then(|count| count.parse().ok());
-            let by_age = channel.settings.contains_key(RETENTION_MS).then_some(0);
+        let now = Instant::now();
+        for (name, channel) in &self.now.channels {
+            let settings = self.now.settings_of(name);
+            let policy = settings.get(POLICY).copied().unwrap_or("delete");
+            let number =
+                |name: &str| settings.get(name)?.parse::<u64>().ok().filter(|_| policy.contains("delete"));
+            let limits = [
+                number(RETENTION_RECORDS).map(Limit::Records),
+                number(RETENTION_BYTES).map(Limit::Bytes),
+                number(RETENTION_MS).map(Limit::Milliseconds),
+            ];
             for (partition, log) in &channel.logs {
                 let written = self.logs.entry(channel.log_id(*partition)).or_default();
-                written.kept = [written.kept, by_count, by_age].into_iter().flatten().min();
-                let expired = written.kept.map_or(0, |kept| log.end.saturating_sub(kept));
-                written.removable = written.removable.max(log.start).max(expired);
-                let removes = channel.settings.get(POLICY).is_none_or(|policy| policy.contains("delete"));
-                written.has_local_limit |= removes && channel.settings.contains_key(LOCAL_RETENTION_MS);
+                written.retention.send(log.end, now);
+                written.retention.set(limits.into_iter().flatten(), now);
+                written.expire(now);
+                written.removable = written.removable.max(log.start);
+                written.ages_from =
+                    written.ages_from.or(number(RETENTION_MS).map(|_| self.moments.len() - 1));
+                written.has_local_limit |= number(LOCAL_RETENTION_MS).is_some();
+                written.is_compacted |= policy.contains("compact");
             }
         }
         if self.moments.last() != Some(&self.now) {
@@ -178,10 +211,26 @@ impl Model {
         }
     }
 
-    /// Continues with the restored copy of the cluster `lost`, after its check.
-    pub(super) fn adopt(&mut self, observed: Observed, lost: &Self) {
+    /// Notes what retention may have removed until now from a restored copy of any moment.
+    pub(super) fn age_copies(&mut self) {
+        let now = Instant::now();
+        for written in self.logs.values_mut() {
+            // The newest state may have older settings than records.
+            written.retention.revive();
+            written.expire(now);
+            let Written { removable, removable_at, retention, ages_from, .. } = written;
+            for (_, below) in removable_at.range_mut(ages_from.unwrap_or(usize::MAX)..) {
+                *below = retention.too_old(now).max(*below);
+            }
+            removable_at.insert(self.moments.len() - 1, *removable);
+        }
+    }
+
+    /// Continues with the restored copy of the cluster `lost`, after its check. Ages count from when the restore `began`.
+    pub(super) fn adopt(&mut self, observed: Observed, lost: &Self, began: Instant) {
         for (log, records) in observed.records {
             let written = self.logs.entry(log).or_default();
+            written.retention.send(records.keys().next_back().map_or(0, |last| last + 1), began);
             if let Some((last, record)) = records.last_key_value()
                 && let Some(source) =
                     lost.logs.values().find(|source| source.records.get(last) == Some(record))

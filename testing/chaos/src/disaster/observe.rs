@@ -9,7 +9,8 @@ use tidelog_wire::ids::{LogId, Offset};
 use tidelog_wire::protocol::OffsetSpec;
 
 use super::kafka::patiently;
-use super::model::{Channel, Content, DEFAULTS, Fact, GROUPS, Log, Observed, Reader, Records, SETTINGS};
+use super::model::{Channel, Content, Fact, GROUPS, Log, Observed, PREFIXES, Reader, Records};
+use super::plan::SETTINGS;
 use super::site::Site;
 use crate::error::Result;
 
@@ -30,9 +31,10 @@ impl Site {
             observed.state.channels.insert(name, Channel { generation, settings, logs });
         }
         let facts = &mut observed.state.facts;
-        facts.extend(
-            self.settings(DEFAULTS).await?.into_iter().map(|(name, value)| (Fact::Default(name), value)),
-        );
+        for prefix in PREFIXES {
+            let defaults = self.settings(&format!("{prefix}*")).await?;
+            facts.extend(defaults.into_iter().map(|(name, value)| (Fact::Default(prefix, name), value)));
+        }
         for acl in patiently("lists its permissions", async || self.client.acls().await).await? {
             let fact = Fact::Permission(acl.principal.to_string(), acl.resource.to_string());
             facts.insert(fact, Operation::list_text(&acl.operations));
@@ -53,8 +55,9 @@ impl Site {
     /// The settings of the test that a channel has.
     async fn settings(&self, channel: &str) -> Result<BTreeMap<String, String>> {
         let all = patiently("returns settings", async || self.client.settings(channel).await).await?;
-        let own =
-            all.into_iter().filter(|setting| setting.is_set && SETTINGS.contains(&setting.name.as_str()));
+        let own = all
+            .into_iter()
+            .filter(|setting| setting.is_set && SETTINGS.iter().any(|(_, name, _)| *name == setting.name));
         Ok(own.map(|setting| (setting.name, setting.value)).collect())
     }
 

@@ -22,7 +22,7 @@ use tidelog_wire::ids::TimestampMs;
 
 use super::kafka::patiently;
 use super::world::World;
-use crate::error::{ChaosError, Result};
+use crate::error::Result;
 
 const CHANNEL: &str = "jobs";
 const LETTERS: &str = "letters";
@@ -91,7 +91,7 @@ fn settings() -> Vec<(String, String)> {
 }
 
 /// The queues of a group in one channel, by partition.
-async fn queues_of(client: &Client, group: &str, channel: &str) -> Result<Vec<QueueInfo>> {
+pub(super) async fn queues_of(client: &Client, group: &str, channel: &str) -> Result<Vec<QueueInfo>> {
     patiently("describes a share group", async || {
         let info = client.channel(channel).await.map_err(|error| error.to_string())?;
         let found = client.share_group(group).await.map_err(|error| error.to_string())?;
@@ -242,13 +242,8 @@ impl World<'_> {
             all.push(starts.clone());
             shop.phase.set(2 * number - 1);
             let name = format!("jobs-{number}");
-            let arguments = ["backup", "--name", &name, "--channel", CHANNEL, "--channel", LETTERS];
-            let ran = self.site.run(&arguments).await?;
+            self.must_back_up(&["--name", &name, "--channel", CHANNEL, "--channel", LETTERS]).await?;
             shop.phase.set(2 * number);
-            self.history.note(&format!("{name}, while workers run: {}", ran.text()));
-            if ran.code != Some(0) {
-                return Err(ChaosError::broken(format!("a backup failed without a reason: {}", ran.text())));
-            }
         }
         shop.is_over.set(true);
         Ok(all)

@@ -7,9 +7,11 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use super::backups::check_list;
 use super::check::{Expected, Report};
-use super::model::{Observed, RETENTION_RECORDS};
+use super::model::{Observed, PREFIXES, RETENTION_RECORDS};
 use super::site::{Listed, Ran};
 use super::world::{Lost, World, ensure_none};
 use crate::error::{ChaosError, Result};
@@ -18,10 +20,9 @@ use crate::error::{ChaosError, Result};
 const SETTLED: Duration = Duration::from_secs(2);
 
 impl World<'_> {
-    pub(super) async fn restore(&mut self, lost: &Lost) -> Result<()> {
+    pub(super) async fn restore(&mut self, lost: &mut Lost) -> Result<()> {
         let backups: Vec<_> = lost.model.backups.iter().filter(|backup| !backup.is_deleted).collect();
-        let backup = self.rng.choice(backups).filter(|_| self.rng.bool());
-        let mut expected = Expected::new(&lost.model, backup);
+        let backup = self.rng.choice(backups).filter(|_| self.rng.bool()).cloned();
         let (url, archived) = (lost.store.url(), lost.store.segments(&lost.name));
         if self.rng.bool() {
             self.write_early().await?;
@@ -37,8 +38,7 @@ impl World<'_> {
             self.restore_without_cluster(&arguments).await?;
             arguments.extend(["--cluster", &lost.name]);
         }
-        let mishap = self.rng.u8(..8);
-        expected.is_repeated = mishap <= 2;
+        let (mishap, began) = (self.rng.u8(..8), Instant::now());
         match mishap {
             0 | 1 => self.interrupt_restore(&arguments).await?,
             2 => self.restore_onto_other_records(lost, &arguments).await?,
@@ -50,19 +50,36 @@ impl World<'_> {
         } else {
             "restores of the newest state"
         });
-        let report = self.result(&self.site.run(&arguments).await?, expected)?;
+        let report =
+            self.result(&self.site.run(&arguments).await?, Expected::new(&lost.model, backup.as_ref()))?;
+        let mut check = |observed: &Observed| {
+            lost.model.age_copies();
+            let mut expected = Expected::new(&lost.model, backup.as_ref());
+            expected.is_repeated = mishap <= 2;
+            expected.check(&report, &self.restored_part(observed), &archived)
+        };
         let mut observed = self.site.observe(&self.passwords).await?;
-        if !expected.check(&report, &self.restored_part(&observed), &archived).is_empty() {
+        if !check(&observed).is_empty() {
             // The node that has answered may have been behind.
             tokio::time::sleep(SETTLED).await;
             observed = self.site.observe(&self.passwords).await?;
-            ensure_none(expected.check(&report, &self.restored_part(&observed), &archived))?;
+            ensure_none(check(&observed))?;
         }
-        for (channel, log) in self.model.current_logs() {
-            self.read(&channel, log).await?;
-        }
-        self.model.adopt(observed, &lost.model);
+        self.read_all().await?;
+        self.model.adopt(observed, &lost.model, began);
         Ok(())
+    }
+
+    /// Runs a restore that has no reason to be incomplete.
+    pub(super) async fn must_restore(&mut self, lost: &Lost, arguments: &[&str]) -> Result<()> {
+        let url = lost.store.url();
+        let ran = self
+            .site
+            .run(&[&["restore", "--from", &url, "--cluster", &lost.name], arguments].concat())
+            .await?;
+        let text = format!("restore {}: {} {:?}", arguments.join(" "), ran.text(), ran.json::<Report>());
+        self.history.note(&text);
+        if ran.code == Some(0) { Ok(()) } else { Err(ChaosError::broken(text)) }
     }
 
     /// Writes to a new channel, whose archiving and retention must not touch the lost cluster's objects.
@@ -101,7 +118,9 @@ impl World<'_> {
 
     /// A client creates a lost channel again, and writes to it. The operator deletes it after a restore.
     async fn restore_onto_other_records(&mut self, lost: &Lost, arguments: &[&str]) -> Result<()> {
-        let channels = lost.model.now.channels.iter().collect::<Vec<_>>();
+        let mut channels = lost.model.now.channels.iter().collect::<Vec<_>>();
+        // A restore leaves out the defaults that would change an existing channel.
+        channels.retain(|(name, _)| !PREFIXES.iter().any(|prefix| name.starts_with(prefix)));
         let Some((name, channel)) = self.rng.choice(channels) else { return Ok(()) };
         self.history.count("restores onto a channel with other records");
         self.create(name, u32::try_from(channel.logs.len()).unwrap_or(1), &[]).await?;

@@ -16,6 +16,7 @@ use tidelog_tools::local::Layout;
 use tokio::process::{Child, Command};
 
 use super::kafka::{Kafka, patiently};
+use super::plan::{Feature, Plan};
 use super::store::Store;
 use crate::cluster::{Cluster, ProcessSignal, Setup, StartMode};
 use crate::error::{ChaosError, Result};
@@ -24,8 +25,7 @@ use crate::run::Place;
 /// Longest run of a command.
 const COMMAND_MAX: Duration = Duration::from_secs(180);
 /// Settings of every node. Slow ticks save processor time, and avoid elections on a busy machine.
-const SETTINGS: [&str; 4] =
-    ["--segment-bytes=64KiB", "--checkpoint-seconds=2", "--raft-data-groups=2", "--raft-tick-ms=50"];
+const SETTINGS: [&str; 2] = ["--segment-bytes=64KiB", "--raft-tick-ms=50"];
 
 /// A command that has ended.
 #[derive(Debug)]
@@ -70,7 +70,7 @@ pub(super) struct ListedBackup {
 
 #[derive(Debug)]
 pub(super) struct Site {
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
     tidelog: PathBuf,
     dir: PathBuf,
     pub(super) nodes: Vec<u64>,
@@ -85,7 +85,7 @@ impl Site {
     /// Bootstraps a cluster, and waits until it is ready.
     pub(super) async fn start(
         place: Place,
-        nodes: u64,
+        (nodes, groups, plan): (u64, u64, &Plan),
         ports: Range<u16>,
         authority: &Authority,
         store: Store,
@@ -93,7 +93,18 @@ impl Site {
         let Place { dir, server, .. } = place;
         let mut setup = Setup { ports, ..Setup::new(nodes, &SETTINGS) };
         setup.flags.push(format!("--archive-url={}", store.url()));
+        setup.flags.push(format!("--raft-data-groups={groups}"));
+        setup.flags.extend(plan.flags().flat_map(|(_, flags)| flags).map(|flag| (*flag).to_owned()));
         let mut cluster = Cluster::create(&dir, &server, authority, setup)?;
+        if plan.has(Feature::RaftVolume) {
+            cluster.add_raft_volumes()?;
+        }
+        if plan.has(Feature::SlowLink) && nodes > 1 {
+            cluster.start_relays()?;
+        }
+        if plan.has(Feature::WrongClock) || plan.has(Feature::ClockJump) {
+            cluster.allow_wrong_clocks(&dir).await?;
+        }
         let nodes: Vec<u64> = (0..nodes).collect();
         let (open, login) = nodes.iter().map(|node| cluster.kafka(*node)).collect::<Result<_>>()?;
         let (client, kafka, tidelog) =
@@ -107,7 +118,23 @@ impl Site {
     /// Ends a node, starts it again, and waits until all nodes are ready.
     pub(super) async fn restart(&mut self, node: u64, how: ProcessSignal) -> Result<()> {
         self.cluster.end(&[node], how).await?;
-        self.cluster.start(node, StartMode::Resume)?;
+        self.resume(&[node]).await
+    }
+
+    /// Waits until the cluster has no change of members in progress.
+    pub(super) async fn settle(&self) -> Result<()> {
+        patiently("finishes its changes of members", async || {
+            let status: serde_json::Value =
+                self.ask(&["cluster", "status"]).await.map_err(|error| error.to_string())?;
+            let changes = status.get("in_progress").and_then(serde_json::Value::as_array);
+            changes.is_some_and(Vec::is_empty).then_some(()).ok_or_else(|| format!("{changes:?}"))
+        })
+        .await
+    }
+
+    /// Starts stopped nodes, and waits until all nodes are ready.
+    pub(super) async fn resume(&mut self, nodes: &[u64]) -> Result<()> {
+        nodes.iter().try_for_each(|node| self.cluster.start(*node, StartMode::Resume))?;
         self.client = client(&self.cluster.layout)?;
         self.cluster.ready(&self.nodes).await
     }
@@ -115,6 +142,9 @@ impl Site {
     /// Kills all nodes. Fails if a node has ever exited by itself.
     pub(super) async fn kill(&mut self) -> Result<()> {
         self.cluster.end(&self.nodes, ProcessSignal::Kill).await?;
+        while let Some((_, relay)) = self.cluster.relays.pop_first() {
+            relay.stop().await;
+        }
         match self.cluster.ended() {
             [] => Ok(()),
             ended => Err(ChaosError::Broken { violations: ended.to_vec() }),

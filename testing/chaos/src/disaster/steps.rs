@@ -14,10 +14,8 @@ use tidelog_wire::ids::{LogId, Offset};
 
 use super::check::check_running;
 use super::kafka::patiently;
-use super::model::{
-    BATCH_BYTES, Channel, Content, DEFAULTS, DIRTY_RATIO, Fact, GROUPS, LOCAL_RETENTION_MS, POLICY,
-    RETENTION_MS, RETENTION_RECORDS, Reader,
-};
+use super::model::{BATCH_BYTES, Channel, Content, DIRTY_RATIO, Fact, GROUPS, PREFIXES, Reader};
+use super::plan::{Feature, Plan, SETTINGS};
 use super::world::{World, ensure_none};
 use crate::cluster::ProcessSignal;
 use crate::error::{ChaosError, Result};
@@ -52,27 +50,32 @@ pub(super) enum Step {
     DeleteBackup,
     Outage,
     Harm,
+    WrongClock,
+    ClockJump,
+    MissingVolume,
+    DamagedSegment,
+    NodeDown,
 }
 
-/// The random steps with their weights.
-const WEIGHTS: [(Step, usize); 17] = [
-    (Step::Append, 26),
-    (Step::Create, 7),
-    (Step::Delete, 3),
-    (Step::AddPartition, 3),
-    (Step::Configure, 7),
-    (Step::SetDefault, 2),
-    (Step::Trim, 3),
-    (Step::Cursor, 6),
-    (Step::Commit, 7),
-    (Step::User, 4),
-    (Step::Permission, 4),
-    (Step::Read, 3),
-    (Step::Restart, 2),
-    (Step::Backup, 8),
-    (Step::DeleteBackup, 2),
-    (Step::Outage, 2),
-    (Step::Harm, 8),
+/// The random steps with their weights, and the features that they need.
+const WEIGHTS: [(Step, usize, Option<Feature>); 17] = [
+    (Step::Append, 26, None),
+    (Step::Create, 7, None),
+    (Step::Delete, 3, Some(Feature::Deletions)),
+    (Step::AddPartition, 3, None),
+    (Step::Configure, 7, None),
+    (Step::SetDefault, 5, Some(Feature::Defaults)),
+    (Step::Trim, 3, Some(Feature::Trims)),
+    (Step::Cursor, 6, Some(Feature::Cursors)),
+    (Step::Commit, 7, Some(Feature::Commits)),
+    (Step::User, 4, Some(Feature::Access)),
+    (Step::Permission, 4, Some(Feature::Access)),
+    (Step::Read, 3, None),
+    (Step::Restart, 2, Some(Feature::Restart)),
+    (Step::Backup, 8, None),
+    (Step::DeleteBackup, 2, None),
+    (Step::Outage, 2, Some(Feature::Outage)),
+    (Step::Harm, 8, Some(Feature::Harm)),
 ];
 
 impl Step {
@@ -80,12 +83,16 @@ impl Step {
     pub(super) const CONCURRENT: [Self; 6] =
         [Self::Append, Self::Cursor, Self::Commit, Self::Create, Self::Delete, Self::AddPartition];
 
-    /// `has_faults`: the step may be a fault of the store.
-    pub(super) fn random(rng: &mut Rng, has_faults: bool) -> Self {
-        let allowed =
-            WEIGHTS.iter().filter(|(step, _)| has_faults || !matches!(step, Self::Outage | Self::Harm));
+    fn is_in(self, plan: &Plan) -> bool {
+        WEIGHTS
+            .iter()
+            .all(|(step, _, feature)| *step != self || feature.is_none_or(|feature| plan.has(feature)))
+    }
+
+    pub(super) fn random(rng: &mut Rng, plan: &Plan) -> Self {
+        let allowed = WEIGHTS.iter().filter(|(step, ..)| step.is_in(plan));
         let lots: Vec<Self> =
-            allowed.flat_map(|(step, weight)| std::iter::repeat_n(*step, *weight)).collect();
+            allowed.flat_map(|(step, weight, _)| std::iter::repeat_n(*step, *weight)).collect();
         rng.choice(lots).unwrap_or(Self::Append)
     }
 }
@@ -96,7 +103,9 @@ impl World<'_> {
             self.history.note("the store is available again");
             self.site.store.set_available(true)?;
         }
-        Box::pin(self.dispatch(step)).await?;
+        if step.is_in(&self.plan) {
+            Box::pin(self.dispatch(step)).await?;
+        }
         self.model.record_moment();
         Ok(())
     }
@@ -109,8 +118,7 @@ impl World<'_> {
             (Step::Permission, _) => self.change_permission().await,
             (Step::Restart, _) => self.restart().await,
             (Step::Pause, _) => {
-                self.history.note("pause");
-                tokio::time::sleep(Duration::from_millis(self.rng.u64(1000..6000))).await;
+                self.pause().await;
                 Ok(())
             }
             (Step::Backup, _) => {
@@ -123,10 +131,16 @@ impl World<'_> {
             (Step::DeleteBackup, _) => self.delete_backup().await,
             (Step::Outage, _) => {
                 self.history.note("the store is unavailable");
+                self.history.used(Feature::Outage);
                 self.history.count("outages of the store");
                 self.site.store.set_available(false)
             }
             (Step::Harm, _) => self.harm(),
+            (Step::WrongClock, _) => Box::pin(self.wrong_clock()).await,
+            (Step::ClockJump, _) => Box::pin(self.clock_jump()).await,
+            (Step::MissingVolume, _) => Box::pin(self.missing_volume()).await,
+            (Step::DamagedSegment, _) => Box::pin(self.damaged_segment()).await,
+            (Step::NodeDown, _) => Box::pin(self.node_down()).await,
             (Step::Append, Some((channel, log))) => self.append_to(&channel, log).await,
             (Step::Delete, Some((channel, _))) => self.delete(&channel).await,
             (Step::AddPartition, Some((channel, _))) => self.add_partition(&channel).await,
@@ -137,6 +151,16 @@ impl World<'_> {
             (Step::Read, Some((channel, log))) => self.read(&channel, log).await,
             (_, None) => Ok(()),
         }
+    }
+
+    /// The time in which retention and compaction make a pass.
+    pub(super) fn maintenance_time(&self) -> Duration {
+        Duration::from_secs(if self.plan.has(Feature::FrequentMaintenance) { 2 } else { 6 })
+    }
+
+    pub(super) async fn pause(&mut self) {
+        self.history.note("pause");
+        tokio::time::sleep(self.maintenance_time() * self.rng.u32(20..100) / 100).await;
     }
 
     /// Adds a producer, in place of the oldest one if there are enough.
@@ -152,27 +176,46 @@ impl World<'_> {
 
     /// Appends one to three batches. Together they have up to one and a half segments.
     pub(super) async fn append_to(&mut self, channel: &str, log: LogId) -> Result<()> {
+        let settings = self.model.now.settings_of(channel);
+        let count_max = if settings.contains_key(BATCH_BYTES) { 1 } else { 25 };
         for _ in 0..self.rng.u8(1..=3) {
-            let records: Vec<Content> = (0..self.rng.u8(1..=25)).map(|_| self.new_record(channel)).collect();
-            if self.producers.is_empty() {
-                self.add_producer().await?;
-            }
-            // The model comes first, because the loss of the nodes may interrupt the request.
-            let base = self.model.append(log, &records);
-            self.history.note(&format!("append {} records to {channel} ({log}) at {base}", records.len()));
-            let chosen = self.rng.usize(..self.producers.len());
-            let mut acknowledged = self.send(chosen, channel, log, &records).await?;
-            if acknowledged.is_none() {
-                self.history.count("producers that needed a new id");
-                self.producers.remove(chosen);
-                self.add_producer().await?;
-                acknowledged = self.send(0, channel, log, &records).await?;
-            }
-            if acknowledged != Some(base.cast_signed()) {
-                let violation =
-                    format!("{channel} ends at {base}, but a new batch got the offset {acknowledged:?}");
-                return Err(ChaosError::broken(violation));
-            }
+            let count = self.rng.u8(1..=count_max);
+            self.append_batch(channel, log, count).await?;
+        }
+        Ok(())
+    }
+
+    /// Notes the settings that count for a channel with records.
+    fn note_settings(&mut self, channel: &str) {
+        let settings = self.model.now.settings_of(channel);
+        let used = SETTINGS.iter().filter(|(_, name, _)| *name != DIRTY_RATIO && settings.contains_key(name));
+        self.history.features.extend(used.map(|(feature, ..)| *feature));
+        if self.model.now.channels.get(channel).is_some_and(|own| own.settings.len() < settings.len()) {
+            self.history.used(Feature::Defaults);
+        }
+    }
+
+    pub(super) async fn append_batch(&mut self, channel: &str, log: LogId, count: u8) -> Result<()> {
+        self.note_settings(channel);
+        let records: Vec<Content> = (0..count).map(|_| self.new_record(channel)).collect();
+        if self.producers.is_empty() {
+            self.add_producer().await?;
+        }
+        // The model comes first, because the loss of the nodes may interrupt the request.
+        let base = self.model.append(log, &records);
+        self.history.note(&format!("append {} records to {channel} ({log}) at {base}", records.len()));
+        let chosen = self.rng.usize(..self.producers.len());
+        let mut acknowledged = self.send(chosen, channel, log, &records).await?;
+        if acknowledged.is_none() {
+            self.history.count("producers that needed a new id");
+            self.producers.remove(chosen);
+            self.add_producer().await?;
+            acknowledged = self.send(0, channel, log, &records).await?;
+        }
+        if acknowledged != Some(base.cast_signed()) {
+            let violation =
+                format!("{channel} ends at {base}, but a new batch got the offset {acknowledged:?}");
+            return Err(ChaosError::broken(violation));
         }
         Ok(())
     }
@@ -190,7 +233,7 @@ impl World<'_> {
     }
 
     /// A record with one of a few keys. One in twelve is a tombstone.
-    fn new_record(&mut self, channel: &str) -> Content {
+    pub(super) fn new_record(&mut self, channel: &str) -> Content {
         let number = self.unique();
         let key = Some(Bytes::from(format!("key-{}", self.rng.u8(..12))));
         let value = format!("{channel}-{number:06} ").repeat(self.rng.usize(1..140));
@@ -202,15 +245,12 @@ impl World<'_> {
         let free: Vec<_> =
             CHANNELS.iter().filter(|name| !self.model.now.channels.contains_key(**name)).collect();
         let Some(name) = self.rng.choice(free) else { return Ok(()) };
-        let settings: &[(&str, &str)] = match self.rng.u8(..8) {
-            0 => &[(POLICY, "compact"), (DIRTY_RATIO, "0.01")],
-            1 => &[(POLICY, "compact,delete"), (DIRTY_RATIO, "0.01")],
-            2 => &[(RETENTION_RECORDS, "40")],
-            3 => &[(LOCAL_RETENTION_MS, "500")],
-            _ => &[],
-        };
+        let mut settings = self.plan.settings(&mut self.rng);
+        settings.retain(|(name, _)| *name == DIRTY_RATIO || self.rng.u8(..4) == 0);
+        let replicas =
+            (self.rng.bool() && self.site.nodes.len() > 1 && self.uses(Feature::OneReplica)).then_some(1);
         let partitions = self.rng.u32(1..=2);
-        self.create(name, partitions, settings).await
+        self.create_with(name, (partitions, replicas), &settings).await
     }
 
     pub(super) async fn create(
@@ -219,12 +259,23 @@ impl World<'_> {
         partitions: u32,
         settings: &[(&str, &str)],
     ) -> Result<()> {
-        self.history.note(&format!("create {name} with {partitions} partitions and {settings:?}"));
+        self.create_with(name, (partitions, None), settings).await
+    }
+
+    pub(super) async fn create_with(
+        &mut self,
+        name: &str,
+        (partitions, replicas): (u32, Option<u32>),
+        settings: &[(&str, &str)],
+    ) -> Result<()> {
+        self.history.note(&format!(
+            "create {name} with {partitions} partitions, {replicas:?} replicas and {settings:?}"
+        ));
         let settings: Vec<(String, String)> =
             settings.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
         let (client, known) = (&self.site.client, self.model.logs.keys().map(|log| log.generation).max());
         let generation = patiently("creates a channel", async || {
-            let new = NewChannel { name: name.to_owned(), partitions, replicas: None, segment_bytes: None };
+            let new = NewChannel { name: name.to_owned(), partitions, replicas, segment_bytes: None };
             let options = ChannelOptions { settings: settings.clone(), ..ChannelOptions::default() };
             match client.create_channel_with(new, options).await {
                 Ok((generation, _)) => Ok(generation),
@@ -268,6 +319,7 @@ impl World<'_> {
 
     pub(super) async fn delete(&mut self, name: &str) -> Result<()> {
         let Some(channel) = self.model.now.channels.remove(name) else { return Ok(()) };
+        self.history.used(Feature::Deletions);
         self.history.note(&format!("delete {name}"));
         let client = &self.site.client;
         patiently("deletes a channel", async || {
@@ -303,21 +355,22 @@ impl World<'_> {
     /// Sets a setting, or resets it if the channel has it.
     async fn configure(&mut self, name: &str) -> Result<()> {
         let Some(channel) = self.model.now.channels.get_mut(name) else { return Ok(()) };
-        let (setting, value) = match self.rng.u8(..7) {
-            0 | 1 if !channel.is_compacted() => (RETENTION_RECORDS, self.rng.u32(10..80)),
-            2 if !channel.is_compacted() => (RETENTION_MS, 5000),
-            3 | 4 => (LOCAL_RETENTION_MS, 500),
-            _ => (BATCH_BYTES, self.rng.u32(500_000..1_000_000)),
-        };
-        let value = channel.settings.remove(setting).is_none().then(|| value.to_string());
+        let settings = self.plan.settings(&mut self.rng);
+        let Some((setting, value)) = self.rng.choice(settings) else { return Ok(()) };
+        let value = channel.settings.remove(setting).is_none().then(|| value.to_owned());
         channel.settings.extend(value.clone().map(|value| (setting.to_owned(), value)));
         self.set(name, setting, value).await
     }
 
+    /// Sets a default, or resets it if the prefix has it.
     async fn set_default(&mut self) -> Result<()> {
-        let value = self.rng.u32(500_000..1_000_000).to_string();
-        self.model.now.facts.insert(Fact::Default(BATCH_BYTES.to_owned()), value.clone());
-        self.set(DEFAULTS, BATCH_BYTES, Some(value)).await
+        let (prefix, settings) =
+            (self.rng.choice(PREFIXES).unwrap_or_default(), self.plan.settings(&mut self.rng));
+        let Some((setting, value)) = self.rng.choice(settings) else { return Ok(()) };
+        let (facts, fact) = (&mut self.model.now.facts, Fact::Default(prefix, setting.to_owned()));
+        let value = facts.remove(&fact).is_none().then(|| value.to_owned());
+        facts.extend(value.clone().map(|value| (fact, value)));
+        self.set(&format!("{prefix}*"), setting, value).await
     }
 
     async fn set(&mut self, name: &str, setting: &str, value: Option<String>) -> Result<()> {
@@ -339,10 +392,11 @@ impl World<'_> {
     }
 
     async fn trim(&mut self, channel: &str, log: LogId) -> Result<()> {
-        if self.model.now.channels.get(channel).is_some_and(Channel::is_compacted) {
+        if self.model.logs.get(&log).is_some_and(|written| written.is_compacted) {
             return Ok(());
         }
         let to = self.random_offset(log).min(self.random_offset(log));
+        self.history.used(Feature::Trims);
         self.history.note(&format!("trim {channel} ({log}) to {to}"));
         patiently("trims a log", async || self.site.client.trim(channel, log, Offset(to)).await).await?;
         if let Some(log) = self.model.log_mut(log) {
@@ -354,6 +408,7 @@ impl World<'_> {
     async fn move_cursor(&mut self, channel: &str, log: LogId) -> Result<()> {
         let name = self.rng.choice(CURSORS).unwrap_or_default();
         let offset = Some(self.random_offset(log)).filter(|_| self.rng.u8(..5) > 0);
+        self.history.used(Feature::Cursors);
         self.history.note(&format!("set the cursor {name} of {channel} ({log}) to {offset:?}"));
         let client = &self.site.client;
         patiently("sets a cursor", async || match offset {
@@ -372,6 +427,7 @@ impl World<'_> {
     async fn commit(&mut self, channel: &str, log: LogId) -> Result<()> {
         let group = self.rng.choice(GROUPS).unwrap_or_default();
         let commit = (self.random_offset(log), format!("note-{}", self.unique()));
+        self.history.used(Feature::Commits);
         self.history.note(&format!("commit {commit:?} for {group} in {channel} ({log})"));
         self.site.kafka.commit(group, (channel, log.partition), commit.clone()).await?;
         if let Some(log) = self.model.log_mut(log) {
@@ -392,6 +448,7 @@ impl World<'_> {
             return patiently("removes a user", async || self.site.client.remove_user(user).await).await;
         }
         let password = format!("password-{}", self.unique());
+        self.history.used(Feature::Access);
         self.history.note(&format!("give the user {user} the {password}"));
         self.passwords.insert(0, (user.to_owned(), password.clone()));
         self.model.now.facts.insert(fact, password.clone());
@@ -415,6 +472,13 @@ impl World<'_> {
         .await
     }
 
+    pub(super) async fn read_all(&mut self) -> Result<()> {
+        for (channel, log) in self.model.current_logs() {
+            self.read(&channel, log).await?;
+        }
+        Ok(())
+    }
+
     /// Reads a log, unless its only copy may be out of reach.
     pub(super) async fn read(&mut self, channel: &str, id: LogId) -> Result<()> {
         if self.model.may_lack_records(id) || !self.site.store.is_available() {
@@ -422,6 +486,7 @@ impl World<'_> {
         }
         self.history.note(&format!("read {channel} ({id})"));
         let (log, records) = self.site.read_log(channel, id).await?;
+        self.model.record_moment();
         let written =
             self.model.logs.get(&id).map_or(0, |written| written.records.range(log.start..).count());
         if records.len() < written {
@@ -434,6 +499,7 @@ impl World<'_> {
         let node = self.rng.choice(&self.site.nodes).copied().unwrap_or_default();
         let how = if self.rng.bool() { ProcessSignal::Kill } else { ProcessSignal::Terminate };
         self.history.note(&format!("restart node {node} ({how:?})"));
+        self.history.used(Feature::Restart);
         self.history.count("restarts of a node");
         self.site.restart(node, how).await
     }

@@ -10,6 +10,8 @@ use tokio::time::Instant;
 
 use super::kafka::Producer;
 use super::model::Model;
+use super::nodes::FAULTS;
+use super::plan::{Feature, Plan};
 use super::site::Site;
 use super::steps::Step;
 use super::store::Store;
@@ -28,11 +30,13 @@ pub(super) struct History {
     began: Instant,
     pub(super) lines: Vec<String>,
     pub(super) events: BTreeMap<&'static str, u64>,
+    /// The features and faults that the seed has used.
+    pub(super) features: BTreeSet<Feature>,
 }
 
 impl History {
     pub(super) fn new() -> Self {
-        Self { began: Instant::now(), lines: Vec::new(), events: BTreeMap::new() }
+        Self { began: Instant::now(), lines: Vec::new(), events: BTreeMap::new(), features: BTreeSet::new() }
     }
 
     pub(super) fn seconds(&self) -> f64 {
@@ -41,6 +45,10 @@ impl History {
 
     pub(super) fn note(&mut self, what: &str) {
         self.lines.push(format!("{:>7.2}  {what}", self.seconds()));
+    }
+
+    pub(super) fn used(&mut self, feature: Feature) {
+        self.features.insert(feature);
     }
 
     pub(super) fn count(&mut self, event: &'static str) {
@@ -53,14 +61,25 @@ struct Ground {
     place: Place,
     ports: Range<u16>,
     authority: Authority,
+    plan: Plan,
 }
 
 impl Ground {
     async fn start(&self, number: u64, store: Store, rng: &mut Rng, history: &mut History) -> Result<Site> {
-        let nodes = if rng.u8(..3) == 0 { 3 } else { 1 };
-        history.note(&format!("start cluster-{number} with {nodes} nodes and the archive {}", store.url()));
+        // The last cluster only receives restores.
+        let nodes = rng
+            .choice([1, 1, 1, 1, 3, 3, 3, 3, 3, 5])
+            .filter(|_| number <= LOSSES || rng.bool())
+            .unwrap_or(1);
+        // The cluster with the load needs a second link that is not slow.
+        let nodes =
+            if number == LOSSES && self.plan.has(Feature::SlowLink) { u64::max(nodes, 3) } else { nodes };
+        let (groups, url) = (rng.u64(2..=3), store.url());
+        history.note(&format!(
+            "start cluster-{number} with {nodes} nodes, {groups} groups and the archive {url}"
+        ));
         let place = Place { dir: self.place.dir.join(format!("cluster-{number}")), ..self.place.clone() };
-        Site::start(place, nodes, self.ports.clone(), &self.authority, store).await
+        Site::start(place, (nodes, groups, &self.plan), self.ports.clone(), &self.authority, store).await
     }
 
     fn new_store(&self, number: u64) -> Result<Store> {
@@ -78,6 +97,7 @@ pub(super) struct Lost {
 
 pub(super) struct World<'a> {
     pub(super) rng: Rng,
+    pub(super) plan: Plan,
     pub(super) history: &'a mut History,
     /// The running cluster, and its model.
     pub(super) site: Site,
@@ -95,25 +115,43 @@ impl<'a> World<'a> {
     /// Runs one seed up to its first violation. No process is left on return.
     pub(super) async fn run(place: &Place, ports: Range<u16>, history: &'a mut History) -> Result<()> {
         let mut rng = Rng::with_seed(place.seed);
-        let mut ground = Ground { place: place.clone(), ports, authority: new_authority(&mut rng)? };
+        let plan = Plan::draw(&mut rng);
+        history.note(&format!("{plan:?}"));
+        history.features.extend(plan.flags().map(|(feature, _)| feature));
+        history.features.extend(Some(Feature::RaftVolume).filter(|feature| plan.has(*feature)));
+        let mut ground =
+            Ground { place: place.clone(), ports, plan: plan.clone(), authority: new_authority(&mut rng)? };
         let site = ground.start(0, ground.new_store(0)?, &mut rng, history).await?;
         let (producers, producer_ids, passwords) = Default::default();
-        let mut world =
-            Self { rng, history, site, model: Model::new(), producers, producer_ids, passwords, serial: 0 };
+        let mut world = Self {
+            rng,
+            plan,
+            history,
+            site,
+            model: Model::new(),
+            producers,
+            producer_ids,
+            passwords,
+            serial: 0,
+        };
         let outcome = Box::pin(world.lose_and_restore(&mut ground)).await;
         // A node that has exited by itself explains other violations.
         world.site.kill().await.and(outcome)
     }
 
     async fn lose_and_restore(&mut self, ground: &mut Ground) -> Result<()> {
-        for step in [Step::Create, Step::Create, Step::Append] {
+        if self.uses(Feature::Quota) {
+            let quota = ["quota", "set", "--client-id", "disaster", "--produce", "256KiB"];
+            self.site.ask::<serde_json::Value>(&quota).await?;
+        }
+        for step in [Step::SetDefault, Step::Create, Step::Create, Step::Append] {
             self.take(step).await?;
         }
         for number in 1..=LOSSES {
             self.take_steps().await?;
             self.lose().await?;
-            let lost = self.replace(ground, number).await?;
-            Box::pin(self.restore(&lost)).await?;
+            let mut lost = self.replace(ground, number).await?;
+            Box::pin(self.restore(&mut lost)).await?;
             // A new producer first, so that it can collide with an old one.
             self.add_producer().await?;
             for (channel, log) in self.model.current_logs() {
@@ -121,31 +159,68 @@ impl<'a> World<'a> {
             }
             self.back_up(&[]).await?;
         }
-        let jobs = Box::pin(self.work_on_jobs()).await?;
-        let ledger = Box::pin(self.keep_ledger()).await?;
+        Box::pin(self.lose_under_load(ground)).await
+    }
+
+    /// The last loss. Its backups run beside clients that never pause.
+    async fn lose_under_load(&mut self, ground: &mut Ground) -> Result<()> {
+        if self.plan.has(Feature::WrongClock) && self.site.nodes.len() > 1 {
+            let node = Vec::from_iter(self.rng.choice(self.site.nodes.clone()));
+            self.shift_clocks(&node, Feature::WrongClock)?;
+        }
+        let (mut jobs, mut ledger) = (None, None);
+        if self.uses(Feature::Pipeline) {
+            Box::pin(self.run_pipeline()).await?;
+        }
+        if self.uses(Feature::Queues) {
+            jobs = Some(Box::pin(self.work_on_jobs()).await?);
+        }
+        if self.uses(Feature::Transactions) {
+            ledger = Some(Box::pin(self.keep_ledger()).await?);
+        } else {
+            self.must_back_up(&["--name", "last"]).await?;
+        }
+        self.history.note("LOSE ALL NODES");
+        self.site.kill().await?;
         let lost = self.replace(ground, LOSSES + 1).await?;
-        Box::pin(self.restore_ledger(&ledger, &lost)).await?;
+        match ledger {
+            Some(ledger) => Box::pin(self.restore_ledger(&ledger, &lost)).await?,
+            None => self.must_restore(&lost, &["--backup", "last"]).await?,
+        }
+        if self.plan.has(Feature::Pipeline) {
+            Box::pin(self.restore_pipeline(&lost)).await?;
+        }
+        let Some(jobs) = jobs else { return Ok(()) };
         Box::pin(self.restore_jobs(&jobs, &lost)).await
     }
 
+    /// Whether the seed has drawn a feature. If so, the caller must use it.
+    pub(super) fn uses(&mut self, feature: Feature) -> bool {
+        self.history.features.extend(self.plan.has(feature).then_some(feature));
+        self.plan.has(feature)
+    }
+
     async fn take_steps(&mut self) -> Result<()> {
-        // Some clusters have a faultless store, so that nothing excuses their restore.
-        let has_faults = self.rng.u8(..3) > 0;
         let count = self.rng.usize(STEPS);
-        let mut steps: Vec<Step> = (0..count).map(|_| Step::random(&mut self.rng, has_faults)).collect();
-        // Retention, compaction and archiving make one pass every 5 s. The first wait is early, so that faults
-        // and backups follow it.
-        let wait = if self.rng.u8(..3) == 0 { Step::Compact } else { Step::Pause };
+        let mut steps: Vec<Step> = (0..count).map(|_| Step::random(&mut self.rng, &self.plan)).collect();
+        // The first wait is early, so that faults and backups follow it.
+        let wait =
+            if self.plan.has(Feature::Compaction) && self.rng.bool() { Step::Compact } else { Step::Pause };
         steps.insert(self.rng.usize(..count / 2), wait);
         steps.insert(self.rng.usize(count / 2..=count), Step::Pause);
+        for (fault, step, nodes) in FAULTS {
+            if self.plan.has(fault)
+                && self.site.nodes.len() >= nodes
+                && !self.history.features.contains(&fault)
+            {
+                steps.insert(self.rng.usize(count / 4..=count), step);
+            }
+        }
         for step in steps {
             self.take(step).await?;
         }
         // The cluster must still have everything that the restore is then asked for.
-        for (channel, log) in self.model.current_logs() {
-            self.read(&channel, log).await?;
-        }
-        Ok(())
+        self.read_all().await
     }
 
     /// Kills all nodes: right after a backup, during a backup, during an append, or between two steps.

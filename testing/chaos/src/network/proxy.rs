@@ -16,9 +16,9 @@ use tokio::task::JoinSet;
 use super::rules::Rules;
 
 /// Most delayed datagrams. The proxy drops further ones, like a router with a full queue.
-const LATE_MAX: usize = 8192;
+pub(super) const LATE_MAX: usize = 8192;
 /// Size of the receive buffer: the longest datagram.
-const DATAGRAM_BYTES: usize = 64 << 10;
+pub(super) const DATAGRAM_BYTES: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NodeAddresses {
