@@ -109,7 +109,8 @@ fn each_backup_returns_the_whole_state_of_its_moment() {
 
     for (point, expected) in [(&["--backup", "monday"][..], monday), (&[], newest)] {
         let new = Cluster::of(1);
-        new.json(&[&["restore", "--from", &url], point].concat());
+        let restored = new.json(&[&["restore", "--from", &url], point].concat());
+        assert_eq!(restored["may_lack_results"].is_string(), point.is_empty(), "{restored}");
         assert_eq!(state(&new), expected, "{point:?}");
     }
 }

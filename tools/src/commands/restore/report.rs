@@ -23,6 +23,8 @@ pub(super) struct Restored {
     transactions: Option<Transactions>,
     /// Why a record may be finished in its queue, and yet have no letter in the dead-letter channel.
     may_lack_dead_letters: Option<&'static str>,
+    /// Why a reader may continue behind records whose results are not restored.
+    may_lack_results: Option<&'static str>,
     #[serde(flatten)]
     positions: Positioned,
     #[serde(flatten)]
@@ -102,7 +104,7 @@ impl Restored {
     }
 
     /// Decides whether the restore is complete. `why_torn` is why even a complete one may have torn a transaction,
-    /// or separated a record from its dead letter.
+    /// or separated a record from its dead letter or its result.
     pub(super) fn finish(&mut self, has_transactions: bool, why_torn: Option<&'static str>) -> Result<()> {
         self.partitions.sort_by_key(|log| log.from);
         let (gaps, others) = (self.partitions.iter().map(|log| log.lost.len()).sum(), self.missing.len());
@@ -118,6 +120,8 @@ impl Restored {
         let removed =
             queues.lacks_unfinished.then_some("records that were unfinished are no longer in the archive");
         self.may_lack_dead_letters = may_be_torn.or(removed).filter(|_| queues.has_letters);
+        let readers = self.positions.cursors + self.positions.consumer_groups + queues.share_groups;
+        self.may_lack_results = may_be_torn.filter(|_| readers > 0);
         let ended = ended.or(has_transactions.then(Ended::default));
         self.transactions = ended.map(|ended| Transactions { ended, may_be_torn });
         if self.complete { Ok(()) } else { Err(CliError::PartlyRestored { gaps, others }) }
@@ -147,6 +151,8 @@ impl Answer for Restored {
             );
         }
         lines.extend(self.may_lack_dead_letters.map(|why| format!("DEAD LETTERS MAY BE MISSING: {why}")));
+        lines
+            .extend(self.may_lack_results.map(|why| format!("READERS MAY BE AHEAD OF THEIR RESULTS: {why}")));
         lines.extend(self.positions.queues.queue_notes.iter().map(|note| format!("note: {note}")));
         let share_groups = self.positions.queues.share_groups;
         let (Positioned { cursors, consumer_groups, .. }, RestoredAccess { users, rules, .. }) =
