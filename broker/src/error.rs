@@ -182,9 +182,14 @@ pub enum BrokerError {
     ConsumersActive { name: String },
     #[error(
         "E2170 user `{name}` exists with another password; nothing was changed: to get the restored one, remove the user \
-         and repeat the restore"
+         and repeat the restore with `--undo-removals`"
     )]
     UserExists { name: String },
+    #[error(
+        "E2176 the request has waited {seconds} s for the quota of its user on node {node}; nothing was done: send it again, \
+         or raise the rate that `tidelog quota list` shows"
+    )]
+    OverQuota { node: NodeId, seconds: u64 },
     #[error(
         "E2171 the password of user `{name}` was set in cluster {found}, and those of the users here in cluster {expected}, so \
          a login would reveal that the user exists; nothing was changed: set a new password, or remove all users here and \
@@ -292,6 +297,7 @@ impl BrokerError {
                 (ErrorCode::DamagedRange { start: *start, end: *end }, Retry::Never)
             }
             Self::ChannelExists { .. } => (ErrorCode::ChannelExists, Retry::Never),
+            Self::OverQuota { .. } => (ErrorCode::Busy { retry_after_ms: 0 }, Retry::Here { after_ms: 0 }),
             Self::UserExists { .. } | Self::OtherSalt { .. } => (ErrorCode::InvalidRequest, Retry::Never),
             Self::InvalidRequest { .. }
             | Self::ReservedName { .. }

@@ -93,6 +93,7 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::Queues(request) => Box::pin(broker.queues().answer(request)).await,
         Request::Produce { .. }
         | Request::Copy { .. }
+        | Request::Import { .. }
         | Request::Fetch(_)
         | Request::FetchCommitted(_)
         | Request::Echo { .. } => {

@@ -187,17 +187,21 @@ impl Budget {
         Some(InUse { owner: owner.clone(), used: held.saturating_add(amount), max: share_of(left) })
     }
 
-    /// Takes `amount` for `owner`, even beyond its share.
-    pub(crate) fn overdraw(self: &Arc<Self>, owner: &Principal, amount: u64) -> Share {
-        let mut state = self.state();
+    /// Takes `amount` for `owner` or for an administrator, even beyond its share.
+    pub(crate) fn overdraw<'a>(
+        self: &Arc<Self>,
+        owner: impl Into<Option<&'a Principal>>,
+        amount: u64,
+    ) -> Share {
+        let (owner, mut state) = (owner.into().cloned(), self.state());
         state.used += amount;
-        *state.used_by.entry(Some(owner.clone())).or_default() += amount;
-        Share { budget: Arc::clone(self), owner: Some(owner.clone()), amount }
+        *state.used_by.entry(owner.clone()).or_default() += amount;
+        Share { budget: Arc::clone(self), owner, amount }
     }
 
-    /// The sum of the shares of `owner`.
-    pub(crate) fn used_by(&self, owner: &Principal) -> u64 {
-        self.state().used_by.get(&Some(owner.clone())).copied().unwrap_or(0)
+    /// The sum of the shares of `owner`, or of the administrators.
+    pub(crate) fn used_by<'a>(&self, owner: impl Into<Option<&'a Principal>>) -> u64 {
+        self.state().used_by.get(&owner.into().cloned()).copied().unwrap_or(0)
     }
 
     /// Counting takes long, and a client may repeat a refused request at once.

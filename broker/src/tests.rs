@@ -3,6 +3,7 @@
 mod access;
 mod browse;
 mod certificates;
+mod checks;
 mod cluster;
 mod continued;
 mod events;
@@ -30,6 +31,16 @@ use crate::test_node::{GROUP, LIMITS, TestNode, batch_of};
 async fn channel(broker: &Broker, name: &str) -> LogId {
     let generation = broker.create_channel(new(name)).await.unwrap().generation;
     LogId { generation, partition: Partition(0) }
+}
+
+/// Appends `batch` as a restore does.
+async fn copy(
+    broker: &Arc<Broker>,
+    log: LogId,
+    (base, chain): (Offset, tidelog_wire::ids::Chain),
+    (batch, after): (Bytes, Option<tidelog_wire::ids::Chain>),
+) -> Result<Acknowledged, BrokerError> {
+    broker.append(&tidelog_wire::protocol::Request::Copy { log, base, chain, after }, batch).await.await
 }
 
 fn new(name: &str) -> NewChannel {

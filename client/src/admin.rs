@@ -700,24 +700,7 @@ impl Client {
         self.append_with(channel, &Request::Produce { log }, log, batch).await
     }
 
-    /// Appends one record batch unchanged, if the log ends at `base` with `chain`. So this call can be
-    /// repeated, and the client repeats it after a lost answer. `after` is the chain behind the batch in the
-    /// source, if compaction has removed records of it there.
-    ///
-    /// # Errors
-    /// [`ClientError::Refused`], for example because the log ends elsewhere;
-    /// [`ClientError::ChannelChanged`]: nothing was appended. [`ClientError::Timeout`]: repeat the call.
-    pub async fn copy(
-        &self,
-        channel: &str,
-        log: LogId,
-        (base, chain, after): (Offset, Chain, Option<Chain>),
-        batch: Bytes,
-    ) -> Result<Appended, ClientError> {
-        self.append_with(channel, &Request::Copy { log, base, chain, after }, log, batch).await
-    }
-
-    async fn append_with(
+    pub(crate) async fn append_with(
         &self,
         channel: &str,
         request: &Request,

@@ -344,10 +344,10 @@ impl Cluster {
         payload: Bytes,
         deadline: Instant,
     ) -> Result<AnswerFrame, CallError> {
-        let answered = self.send(node, lane, request, payload, deadline).await?;
+        let answered = self.send(node, lane, request, payload.clone(), deadline).await?;
         let is_unknown = answered.answer.as_ref().is_err_and(ErrorReply::is_undecodable);
         match is_unknown.then(|| request.without_transactions()).flatten() {
-            Some(older) => Box::pin(self.send(node, lane, &older, Bytes::new(), deadline)).await,
+            Some(older) => Box::pin(self.send(node, lane, &older, payload, deadline)).await,
             None => Ok(answered),
         }
     }

@@ -47,6 +47,7 @@ mod client;
 mod clock;
 mod cluster;
 mod consumer;
+mod copies;
 mod dial;
 mod error;
 mod link;

@@ -11,7 +11,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `connection` | order of answers, slow and hostile clients |
-//! | `frames` | reads requests, and writes answers |
+//! | `frames`, `socket` | reads requests, and writes answers; notices a reset |
 //! | `login` | users and their passwords |
 //! | `apis` | one file for each API |
 //! | `brokers`, `partitions` | what several APIs share |
@@ -33,6 +33,7 @@ mod login;
 mod partitions;
 mod sessions;
 mod share_sessions;
+mod socket;
 mod throttling;
 
 use std::io;

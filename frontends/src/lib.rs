@@ -58,8 +58,8 @@
 //!   client may do.
 //! - Bound everything that a client can make a node hold: connections, requests, and bytes of
 //!   responses. [`Broker::fetch`] takes a [`ResponseBudget`](tidelog_broker::ResponseBudget) for that.
-//! - Call [`Broker::produce`] in the order in which the batches arrive, each after
-//!   [`Broker::check_batches`]. The call proposes the batch. The future only waits.
+//! - Call [`Broker::append`] in the order in which the batches arrive. The call proposes the batch. Its result only waits.
+//! - Ask a [`Meter`](tidelog_broker::Meter) before you read a batch or begin a fetch. [`Broker::call`] does that itself.
 //! - Take the memory of each request from the node's [`RequestBudget`](budget::RequestBudget).
 //! - Run each request in the [`ThreadShare`](thread_shares::ThreadShare) of its principal.
 //! - Answer everything that is under way when [`FrontEnd::stop`] is called.

@@ -38,7 +38,7 @@ mod tests;
 mod transactions;
 mod usage;
 
-pub use access::AccessRequest;
+pub use access::{AccessRequest, ArchivedAccess};
 pub use answer::{
     Answer, BadRange, ChannelInfo, ChannelState, CreatedChannel, CursorInfo, DamagedRange, DiskInfo,
     GroupInfo, LogInfo, MetadataInfo, NodeInfo, NodeStatus, PartitionInfo, PeerInfo, RecoveryProgress,

@@ -87,6 +87,8 @@ pub(super) struct Bucket {
     queue: Mutex<BTreeMap<Rank, Arc<Notify>>>,
     /// Number of requests that have entered the queue.
     entered: AtomicU64,
+    /// Bytes of the requests in the queue.
+    queued: AtomicU64,
     balance: Mutex<Balance>,
 }
 
@@ -98,6 +100,7 @@ type Rank = (Duration, u64);
 pub(super) struct Waiter<'a> {
     bucket: &'a Bucket,
     rank: Rank,
+    bytes: u64,
     woken: Arc<Notify>,
 }
 
@@ -109,6 +112,11 @@ impl Waiter<'_> {
         }
     }
 
+    /// Completes when the debt may have become smaller than expected.
+    pub(super) async fn woken(&self) {
+        self.woken.notified().await;
+    }
+
     fn is_first(&self) -> bool {
         self.bucket.queue().keys().next() == Some(&self.rank)
     }
@@ -116,11 +124,9 @@ impl Waiter<'_> {
 
 impl Drop for Waiter<'_> {
     fn drop(&mut self) {
-        let mut queue = self.bucket.queue();
-        queue.remove(&self.rank);
-        if let Some(first) = queue.values().next() {
-            first.notify_one();
-        }
+        self.bucket.queue().remove(&self.rank);
+        self.bucket.queued.fetch_sub(self.bytes, Ordering::Relaxed);
+        self.bucket.wake_first();
     }
 }
 
@@ -152,15 +158,29 @@ impl Bucket {
     fn new(rate: u64, now: Duration) -> Self {
         let mut balance = Balance { rate, tokens: 0, at: now };
         balance.tokens = balance.earned_in(BURST);
-        Self { queue: Mutex::default(), entered: AtomicU64::new(0), balance: Mutex::new(balance) }
+        Self { queue: Mutex::default(), entered: 0.into(), queued: 0.into(), balance: Mutex::new(balance) }
     }
 
-    /// Queues a request before all that have begun to wait after `since`.
-    pub(super) fn enter(&self, since: Duration) -> Waiter<'_> {
+    /// Queues a request of `bytes` before all that have begun to wait after `since`.
+    pub(super) fn enter(&self, since: Duration, bytes: u64) -> Waiter<'_> {
         let rank = (since, self.entered.fetch_add(1, Ordering::Relaxed));
         let woken = Arc::new(Notify::new());
         self.queue().insert(rank, Arc::clone(&woken));
-        Waiter { bucket: self, rank, woken }
+        self.queued.fetch_add(bytes, Ordering::Relaxed);
+        Waiter { bucket: self, rank, bytes, woken }
+    }
+
+    fn wake_first(&self) {
+        if let Some(first) = self.queue().values().next() {
+            first.notify_one();
+        }
+    }
+
+    /// The time in which the bucket earns the bytes of all waiting requests.
+    pub(super) fn backlog(&self, now: Duration) -> Duration {
+        Duration::from_millis(
+            self.queued.load(Ordering::Relaxed).saturating_mul(1000) / self.balance(now).rate.max(1),
+        )
     }
 
     fn queue(&self) -> MutexGuard<'_, BTreeMap<Rank, Arc<Notify>>> {
@@ -179,11 +199,15 @@ impl Bucket {
     /// Takes `bytes`, of which an earlier call has taken `prepaid`. Returns the surplus to the bucket.
     pub(super) fn take(&self, bytes: u64, prepaid: u64, now: Duration) {
         self.balance(now).add((i128::from(prepaid) - i128::from(bytes)) * TOKENS_PER_BYTE);
+        if prepaid > bytes {
+            self.wake_first();
+        }
     }
 
     /// Returns `bytes` that an earlier call has taken.
     pub(super) fn refund(&self, bytes: u64) {
         self.balance.lock().unwrap_or_else(PoisonError::into_inner).add(i128::from(bytes) * TOKENS_PER_BYTE);
+        self.wake_first();
     }
 
     /// The time until the debt is paid. Zero without one.

@@ -68,6 +68,14 @@ impl Drop for Counted<'_> {
     }
 }
 
+pub(super) fn check_note(revocation: &Revocation) -> Result<(), BrokerError> {
+    if !revocation.is_valid() {
+        let reason = format!("the note must be one line of at most {NOTE_BYTES_MAX} bytes");
+        return Err(BrokerError::InvalidRequest { reason });
+    }
+    Ok(())
+}
+
 impl Broker {
     /// Returns a broker for the same client, which refuses every call once `certificate` is revoked.
     pub fn with_certificate(&self, certificate: Option<CertificateId>) -> Arc<Self> {
@@ -156,10 +164,7 @@ impl Broker {
         force: bool,
     ) -> Result<Answer, BrokerError> {
         self.check_cluster(Operation::Alter)?;
-        if !revocation.is_valid() {
-            let reason = format!("the note must be one line of at most {NOTE_BYTES_MAX} bytes");
-            return Err(BrokerError::InvalidRequest { reason });
-        }
+        check_note(&revocation)?;
         let _turn = self.revocation_turn().await?;
         if !force {
             self.check_revocation(id).await?;
@@ -176,7 +181,7 @@ impl Broker {
         self.check_certificate().map(|()| turn)
     }
 
-    async fn check_revocation(&self, id: CertificateId) -> Result<(), BrokerError> {
+    pub(super) async fn check_revocation(&self, id: CertificateId) -> Result<(), BrokerError> {
         if self.certificate == Some(id) {
             return Err(BrokerError::OwnCertificate { id });
         }

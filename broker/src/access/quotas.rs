@@ -29,8 +29,14 @@ use crate::Broker;
 const SLEEP_MAX: Duration = Duration::from_millis(100);
 /// The metrics leave out shorter waits, which locks and threads cause too.
 const COUNTED_MIN: Duration = Duration::from_millis(1);
-/// Longest pause that a client is asked for. Nothing ends it early, not even the correction of a mistyped rate.
+/// Longest pause that a client is asked for because of a debt. Nothing ends it early, not even the correction of a mistyped rate.
 const ANNOUNCED_MAX: Duration = Duration::from_secs(5);
+/// Longest further pause of a producer, because of the requests that wait.
+const BACKLOG_MAX: Duration = Duration::from_secs(25);
+/// Most time that a request gets for its append, before its client gives it up.
+const MARGIN_MAX: Duration = Duration::from_millis(500);
+/// What a page of decoded records pays in advance.
+const PAGE_BYTES: u64 = 1 << 20;
 /// Most logs whose last fetch a connection remembers.
 const REMEMBERED_MAX: usize = 1024;
 
@@ -97,6 +103,38 @@ impl Meter {
         self.admit(Direction::Produce, client_id, wide(bytes), self.now()).await
     }
 
+    /// As [`Meter::admit_produce`], for a client that repeats its request after `timeout`, or after a multiple of it.
+    ///
+    /// Around these times the request lets others pass, and keeps its place. An append would race with the client's timer,
+    /// and the log would get both the request and its repetition.
+    pub async fn admit_timed_produce(
+        &self,
+        client_id: Option<&str>,
+        bytes: usize,
+        timeout: Duration,
+    ) -> Option<Admitted> {
+        let (effects, since, margin) =
+            (&self.broker.shared.effects, self.now(), (timeout / 60).min(MARGIN_MAX));
+        let mut expiry = since;
+        while self.broker.may_write() {
+            expiry = expiry.saturating_add(timeout);
+            let turn = self.admit(Direction::Produce, client_id, wide(bytes), since);
+            if let Ok(admitted) = effects.timeout(expiry.saturating_sub(self.now() + margin), turn).await {
+                return admitted;
+            }
+            // librdkafka looks at its timers once a second.
+            if effects.timeout(4 * margin, self.broker.stopped()).await.is_ok() {
+                break;
+            }
+        }
+        None
+    }
+
+    /// Waits until the client may read a page of decoded records. Call [`Meter::settle_fetch`] afterwards.
+    pub(crate) async fn admit_page(&self) -> Option<Admitted> {
+        self.admit(Direction::Consume, None, PAGE_BYTES, self.now()).await
+    }
+
     /// Waits until the client may read. `None` if it has no quota, or if the node stops. `log` tells apart the fetches
     /// that a connection runs at the same time. Call [`Meter::settle_fetch`] after the fetch.
     ///
@@ -122,9 +160,15 @@ impl Meter {
         self.remember(log, |last| last.bytes = wide(bytes));
     }
 
-    /// How long the client should pause after this request, at most 5 s. The metrics count it as announced.
+    /// How long the client should pause after this request, at most 30 s. The metrics count it as announced.
+    ///
+    /// A producer pauses until the waiting requests have had their turns. The Java client adds that time to the timeouts
+    /// of its requests in flight, and so repeats none of them.
     pub fn throttle_time(&self, admitted: &Admitted) -> Duration {
-        let pause = admitted.bucket.debt(self.now()).min(ANNOUNCED_MAX);
+        let mut pause = admitted.bucket.debt(self.now()).min(ANNOUNCED_MAX);
+        if admitted.direction == Direction::Produce {
+            pause += admitted.bucket.backlog(self.now()).min(BACKLOG_MAX);
+        }
         self.count(admitted.direction, "announced", pause);
         pause
     }
@@ -139,7 +183,7 @@ impl Meter {
         // Repeats only if the client has got another bucket.
         loop {
             let bucket = self.bucket(direction, client_id)?;
-            let waiter = bucket.enter(since);
+            let waiter = bucket.enter(since, bytes);
             loop {
                 waiter.turn().await;
                 if !Arc::ptr_eq(&self.bucket(direction, client_id)?, &bucket) {
@@ -155,6 +199,7 @@ impl Meter {
                 tokio::select! {
                     biased;
                     () = self.broker.stopped() => return None,
+                    () = waiter.woken() => {}
                     () = self.broker.shared.effects.sleep(debt.min(SLEEP_MAX)) => {}
                 }
             }

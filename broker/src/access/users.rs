@@ -12,9 +12,10 @@ use tidelog_consensus::entry::{AccessChange, MetaCommand};
 use tidelog_consensus::outcome::Outcome;
 use tidelog_tls::scram::{self, ScramHash, ScramKeys};
 use tidelog_wire::access::{Acl, InvalidAccess, Operation, Principal, UserKeys};
-use tidelog_wire::protocol::{AccessRequest, Answer};
+use tidelog_wire::protocol::{AccessRequest, Answer, ArchivedAccess};
 use tidelog_wire::quotas::{Entity, QuotaChange, Rates};
 
+use super::certificates::check_note;
 use crate::{Broker, BrokerError};
 
 impl Broker {
@@ -76,11 +77,41 @@ impl Broker {
             AccessRequest::ChangeQuota { change, dry_run } => {
                 return self.change_quota(*change, dry_run).await;
             }
+            AccessRequest::Restore(item) => return Box::pin(self.restore_access(*item)).await,
             AccessRequest::Allow(acl) => AccessChange::Allow(checked(acl)?),
             AccessRequest::Withdraw(acl) => AccessChange::Withdraw(checked(acl)?),
         };
         self.check_cluster(Operation::Alter)?;
         self.propose_access(change).await
+    }
+
+    /// Makes the checks of the plain requests. The entry itself decides what stays removed.
+    async fn restore_access(&self, item: ArchivedAccess) -> Result<Answer, BrokerError> {
+        let catalogue = self.confirmed_catalogue(Operation::Alter).await?;
+        let mut turn = None;
+        match &item {
+            ArchivedAccess::Rule(rule) => drop(checked(rule.clone())?),
+            ArchivedAccess::Quota { entity, rates } => {
+                self.change_quota(QuotaChange::set(entity.clone(), *rates), true).await?;
+            }
+            _ if catalogue.keeps_removed(&item) => return Ok(Answer::StaysRemoved),
+            ArchivedAccess::User { name, keys } => {
+                let name = named(name.clone())?;
+                check_salt(&catalogue, &name, keys)?;
+                if catalogue.user(&name).is_some_and(|known| known != keys) {
+                    return Err(BrokerError::UserExists { name });
+                }
+            }
+            ArchivedAccess::Revocation { id, revocation } => {
+                check_note(revocation)?;
+                turn = Some(self.revocation_turn().await?);
+                self.check_revocation(*id).await?;
+            }
+        }
+        let answer = if catalogue.keeps_removed(&item) { Answer::StaysRemoved } else { Answer::Done };
+        self.propose_access(AccessChange::Restore(item)).await?;
+        drop(turn);
+        Ok(answer)
     }
 
     pub(super) async fn propose_access(&self, change: AccessChange) -> Result<Answer, BrokerError> {

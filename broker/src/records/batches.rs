@@ -101,6 +101,16 @@ impl Checked {
         Ok(header.is_transactional())
     }
 
+    /// Whether it is a valid batch with a header key that is not UTF-8.
+    pub(super) fn has_binary_header_key(&self) -> bool {
+        self.0.as_ref().is_ok_and(|found| found.1.binary_header_key.is_some())
+    }
+
+    /// Whether it is a valid batch with records of a producer. Others end a transaction, or stand for removed records.
+    pub(super) fn has_records(&self) -> bool {
+        self.0.as_ref().is_ok_and(|found| found.1.latest.is_some() && !found.0.header().is_control())
+    }
+
     /// Size of the batch, or 0 if it is refused.
     pub(super) fn len(&self) -> usize {
         self.0.as_ref().map_or(0, |found| found.0.bytes().len())
@@ -126,8 +136,8 @@ impl Broker {
         self.check_all(batches, Rules::Transaction).await
     }
 
-    /// Verifies a batch for [`Broker::copy`]. In a compacted log, it may lack records.
-    pub async fn check_copy(&self, batch: Bytes, is_compacted: bool) -> Checked {
+    /// Verifies a batch for an import or a restore. In a compacted log, it may lack records.
+    pub(crate) async fn check_copy(&self, batch: Bytes, is_compacted: bool) -> Checked {
         let rules = if is_compacted { Rules::Compacted } else { Rules::Copy };
         self.check_all(vec![batch], rules).await.pop().unwrap_or_else(Checked::skipped)
     }
@@ -251,8 +261,8 @@ fn check_time(
     }
 }
 
-/// Returns a batch of a compacted log, unchanged, with its number of records.
-pub(super) fn compacted(checked: Checked) -> Result<(Bytes, u64), BrokerError> {
+/// Returns a batch unchanged, with its number of records.
+pub(super) fn unchanged(checked: Checked) -> Result<(Bytes, u64), BrokerError> {
     let (batch, _) = *checked.0?;
     let records = u64::from(batch.count());
     Ok((batch.into_bytes(), records))

@@ -31,6 +31,7 @@ use super::batches::Checked;
 use super::produce::Acknowledged;
 use super::retries::{Attempt, Order, Retries};
 use super::shares::Progress;
+use super::unanswered::Unanswered;
 use crate::effects::Deadline;
 use crate::transactions::Protocol;
 use crate::transactions::coordinator::Writer;
@@ -45,6 +46,7 @@ pub struct ProducePipeline {
     late_batches: LateBatches,
     reuses_sequences: AtomicBool,
     cannot_retry: AtomicBool,
+    unanswered: Unanswered,
 }
 
 /// The transactional id of a request, and its protocol.
@@ -95,8 +97,8 @@ impl ProducePipeline {
     /// Begins a connection whose client has the permissions of `broker`.
     #[must_use]
     pub fn new(broker: Arc<Broker>) -> Arc<Self> {
-        let (retries, late_batches, reuses_sequences, cannot_retry) = Default::default();
-        Arc::new(Self { broker, retries, late_batches, reuses_sequences, cannot_retry })
+        let (retries, late_batches, reuses_sequences, cannot_retry, unanswered) = Default::default();
+        Arc::new(Self { broker, retries, late_batches, reuses_sequences, cannot_retry, unanswered })
     }
 
     /// Notes that the client never skips a sequence number within an epoch, and never commits after a failed send. It then
@@ -105,13 +107,19 @@ impl ProducePipeline {
         self.reuses_sequences.store(true, Ordering::Relaxed);
     }
 
-    /// Notes that the client takes no answers, so a refusal would lose its records. All its batches then wait for space.
+    /// Notes that the client takes no answers, so a refusal would lose its records. All its batches then wait for space,
+    /// without a deadline.
     pub fn client_cannot_retry(&self) {
         self.cannot_retry.store(true, Ordering::Relaxed);
     }
 
+    /// Whether the client has sent a request that takes no answer.
+    pub fn cannot_retry(&self) -> bool {
+        self.cannot_retry.load(Ordering::Relaxed)
+    }
+
     fn progress(&self, batches: usize) -> Progress {
-        Progress::new(batches, self.cannot_retry.load(Ordering::Relaxed))
+        Progress::new(batches, self.cannot_retry())
     }
 
     /// Verifies and proposes the batches of a request. The returned future gives a result for each, in order, after
@@ -135,6 +143,7 @@ impl ProducePipeline {
         batches: Vec<PartitionBatch<'_>>,
         within: Duration,
     ) -> Later<Vec<Produced>> {
+        self.unanswered.turn().await;
         let broker = &self.broker;
         let deadline = broker.shared.effects.after(within).min(broker.deadline());
         let mut seen = BTreeSet::new();
@@ -264,12 +273,22 @@ impl ProducePipeline {
         resuming_and_permit: (Option<ProducerId>, Option<Permit>),
         deadline: Deadline,
     ) -> Later<Option<Result<Acknowledged, BrokerError>>> {
-        if batch.is_some() && !self.broker.wait_for_space(progress, deadline).await {
+        if let Some(batch) = &batch
+            && !self.broker.wait_for_space(progress, batch.len(), deadline).await
+        {
             return Box::pin(std::future::ready(None));
         }
         let (broker, batch) = (Arc::clone(&self.broker), batch.unwrap_or_else(Checked::skipped));
-        let appended = broker
-            .appended(log, broker.submit_batch(&mut progress.admission, log, batch, resuming_and_permit));
+        if progress.is_patient() {
+            let (effects, mut progress) = (broker.shared.effects.clone(), progress.clone());
+            let propose = move || {
+                let submitted =
+                    broker.submit_batch(&mut progress, log, batch.clone(), resuming_and_permit.clone());
+                broker.appended(log, submitted).boxed()
+            };
+            return self.unanswered.append(effects, propose).await.map(Some).boxed();
+        }
+        let appended = broker.appended(log, broker.submit_batch(progress, log, batch, resuming_and_permit));
         Box::pin(async move { broker.shared.effects.by(deadline, appended).await })
     }
 

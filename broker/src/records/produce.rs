@@ -4,20 +4,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use tidelog_consensus::apply::OWNERS_VERSION;
 use tidelog_consensus::core::{GroupStatus, ProposeError};
-use tidelog_consensus::entry::{Command, EffectiveSettings, Permit};
+use tidelog_consensus::entry::{Command, Permit};
 use tidelog_consensus::outcome::Outcome;
-use tidelog_consensus::runtime::{Admission, NodeHandle};
+use tidelog_consensus::runtime::NodeHandle;
 use tidelog_wire::access::Operation;
 use tidelog_wire::batch::BatchHeader;
 use tidelog_wire::ids::{Chain, GroupId, LogId, NodeId, Offset, ProducerId, TimestampMs};
 use tidelog_wire::lengths::wide;
-use tidelog_wire::limits::BATCH_BYTES_CAP;
-use tidelog_wire::protocol::Traffic;
+use tidelog_wire::protocol::{Request, Traffic};
 use tokio::sync::watch;
 
-use super::batches::{Checked, compacted, validated};
+use super::batches::Checked;
+use super::checks::{BatchSource, Permitted};
+use super::shares::Progress;
 use crate::effects::Deadline;
 use crate::{Broker, BrokerError, Effects, Later};
 
@@ -42,7 +44,7 @@ pub struct Acknowledged {
 impl Broker {
     /// Whether the client may append to `log` on this node. If not, do not verify its batch: pass
     /// [`Checked::skipped`] to the append, which tells the reason.
-    pub fn takes_batches(&self, log: LogId) -> bool {
+    pub(super) fn takes_batches(&self, log: LogId) -> bool {
         self.check_log(Operation::Write, log).is_ok()
             && self.attached().is_ok_and(|handle| self.led_group(handle, log).is_ok())
     }
@@ -59,19 +61,40 @@ impl Broker {
         log: LogId,
         batch: impl Into<Checked>,
     ) -> Later<Result<Acknowledged, BrokerError>> {
-        self.acknowledge(log, self.submit_batch(&mut Admission::default(), log, batch.into(), (None, None)))
+        self.acknowledge(log, self.submit_batch(&mut Progress::single(), log, batch.into(), (None, None)))
     }
 
-    /// Appends a batch of the log's source, unchanged, if the log ends at the offset and with the chain
-    /// `end`. A repeated call appends nothing. A batch of a transaction also needs `alter` on the cluster.
-    /// Otherwise as [`Broker::produce`].
-    pub fn copy(
+    /// Verifies and proposes the batch of a native `Produce`, `Import` or `Copy`. Complete each call before the next one.
+    /// The returned future is that of [`Broker::produce`].
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other requests have no batch")]
+    pub async fn append(
         self: &Arc<Self>,
-        log: LogId,
-        end: (Offset, Chain),
-        (batch, after): (impl Into<Checked>, Option<Chain>),
+        request: &Request,
+        batch: Bytes,
     ) -> Later<Result<Acknowledged, BrokerError>> {
-        self.acknowledge(log, self.submit_copy(log, end, (batch.into(), after)))
+        match *request {
+            Request::Produce { log } => {
+                let batches = if self.takes_batches(log) { vec![batch] } else { Vec::new() };
+                self.produce(log, self.check_batches(batches).await.pop().unwrap_or_else(Checked::skipped))
+            }
+            Request::Import { log, base, chain, after } | Request::Copy { log, base, chain, after } => {
+                let has_gaps = after.is_some();
+                let source = match request {
+                    Request::Copy { .. } => BatchSource::Restore { has_gaps },
+                    _ => BatchSource::Import { has_gaps },
+                };
+                let batch = if self.takes_batches(log) {
+                    self.check_copy(batch, has_gaps).await
+                } else {
+                    Checked::skipped()
+                };
+                self.acknowledge(log, self.submit_copy(log, (base, chain, after), (batch, source)))
+            }
+            _ => {
+                let reason = format!("{} has no batch", request.name());
+                Box::pin(std::future::ready(Err(BrokerError::InvalidRequest { reason })))
+            }
+        }
     }
 
     fn acknowledge(
@@ -149,22 +172,14 @@ impl Broker {
     /// forgotten the producer, it continues with this batch. A batch of a transaction needs a `permit`.
     pub(super) fn submit_batch(
         &self,
-        admission: &mut Admission,
+        progress: &mut Progress,
         log: LogId,
         batch: Checked,
         (resuming, permit): (Option<ProducerId>, Option<Permit>),
     ) -> Result<Submitted, BrokerError> {
-        let handle = self.attached()?;
-        self.check_log(Operation::Write, log)?;
-        // A stopping node has handed over its leadership and still names the new leader.
-        let group = self.led_group(handle, log)?;
-        let (bytes, append_time) = (batch.len(), handle.stamp(group)?);
-        let (batch, records) = {
-            let catalogue = handle.catalogue();
-            let channel = catalogue.channel_of(log.generation);
-            let settings = channel.map(|channel| catalogue.settings(channel)).unwrap_or_default();
-            validated(batch, self.shared.limits.batch_bytes, &settings, append_time)?
-        };
+        let (handle, bytes) = (self.attached()?, batch.len());
+        let Permitted { group, append_time, batch, records } =
+            self.permitted(log, batch, BatchSource::Producer)?;
         let resumes = resuming.map(|producer| handle.catalogue().inherits(log.generation, producer));
         let owner = self.owner;
         let command = match (permit.map(Box::new), resumes) {
@@ -177,42 +192,36 @@ impl Broker {
             (None, Some(inherited)) => Command::Resume { log, append_time, inherited, batch },
             (None, None) => Command::Append { log, append_time, batch },
         };
-        self.submit(admission, (group, command), (records, bytes))
+        self.submit(progress, (group, command), (records, bytes))
     }
 
     fn submit(
         &self,
-        admission: &mut Admission,
+        progress: &mut Progress,
         (group, command): (GroupId, Command),
         (records, bytes): (u64, usize),
     ) -> Result<Submitted, BrokerError> {
         let handle = self.open()?;
-        let reservation = self.admit_append((handle, admission), group, bytes)?;
-        let answer = handle.submit_next((admission, reservation), group, command, self.shared.limits.request);
+        let reservation = self.reserve((handle, progress), group, bytes)?;
+        let answer = handle.submit_next(
+            (&mut progress.admission, reservation),
+            group,
+            command,
+            self.shared.limits.request,
+        );
         Ok((records, bytes, Box::pin(answer)))
     }
 
     fn submit_copy(
         &self,
         log: LogId,
-        (base, chain): (Offset, Chain),
-        (batch, after): (Checked, Option<Chain>),
+        (base, chain, after): (Offset, Chain, Option<Chain>),
+        (batch, source): (Checked, BatchSource),
     ) -> Result<Submitted, BrokerError> {
-        let handle = self.attached()?;
-        self.check_log(Operation::Write, log)?;
-        if batch.copies_transaction()? {
-            // No transactional id owns it, and it can hide records or hold all committed readers back.
-            self.check_cluster(Operation::Alter)?;
-        }
-        let group = self.led_group(handle, log)?;
-        let (bytes, append_time) = (batch.len(), handle.stamp(group)?);
-        // The settings of the channel held for the source, too, or they were different there.
-        let (batch, records) = match after {
-            Some(_) => compacted(batch)?,
-            None => validated(batch, BATCH_BYTES_CAP, &EffectiveSettings::default(), append_time)?,
-        };
+        let bytes = batch.len();
+        let Permitted { group, append_time, batch, records } = self.permitted(log, batch, source)?;
         let command = Command::Copy { log, append_time, base, chain, after, batch };
-        self.submit(&mut Admission::default(), (group, command), (records, bytes))
+        self.submit(&mut Progress::single(), (group, command), (records, bytes))
     }
 }
 

@@ -6,6 +6,8 @@
 //!
 //! A wide request may have more batches than the share. Their number refuses none of them: each waits for
 //! space. So a request is never too wide, and the queue stays short for other principals.
+//!
+//! A client that takes no answers cannot retry. Its batches wait for space and for bytes, however long that takes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -75,6 +77,21 @@ impl AppendShares {
 }
 
 impl Broker {
+    /// Takes the shares for the next batch of a request. One that has waited for its bytes is not refused.
+    pub(super) fn reserve(
+        &self,
+        (node, progress): (&NodeHandle, &mut Progress),
+        group: GroupId,
+        bytes: usize,
+    ) -> Result<Option<Reservation>, ProposeError> {
+        if !progress.is_patient() {
+            return self.admit_append((node, &mut progress.admission), group, bytes);
+        }
+        let (shares, client) = (&self.shared.append_shares, self.limited_client());
+        let of_appends = client.map(|client| shares.appends.overdraw(client, 1));
+        Ok(Some(Box::new((shares.bytes.overdraw(client, wide(bytes)), of_appends))))
+    }
+
     /// Checks that the client may add a batch of `bytes` for `group`. The batches of a request share `admission`.
     pub(crate) fn admit_append(
         &self,
@@ -101,7 +118,7 @@ impl Broker {
 }
 
 /// How far the batches of one request have come.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Progress {
     pub(super) admission: Admission,
     pace: Pace,
@@ -113,6 +130,8 @@ enum Pace {
     Together,
     /// Each waits for space.
     Waiting,
+    /// Each waits for space and for bytes, without a deadline.
+    Patient,
     /// One has waited in vain. None of the rest is proposed.
     Late,
 }
@@ -120,34 +139,61 @@ enum Pace {
 impl Progress {
     /// For a request with so many `batches`. If its client `cannot_retry`, even a narrow one waits.
     pub(super) const fn new(batches: usize, cannot_retry: bool) -> Self {
-        match batches > APPENDS_ASSURED || cannot_retry {
+        match batches > APPENDS_ASSURED {
+            _ if cannot_retry => Self { admission: Admission::Admitted, pace: Pace::Patient },
             true => Self { admission: Admission::Admitted, pace: Pace::Waiting },
             false => Self { admission: Admission::Open, pace: Pace::Together },
         }
     }
+
+    /// For a request with one batch, whose client can retry.
+    pub(super) const fn single() -> Self {
+        Self::new(1, false)
+    }
+
+    pub(super) fn is_patient(&self) -> bool {
+        self.pace == Pace::Patient
+    }
 }
 
 impl Broker {
-    /// Waits until the client may propose the next batch of its request. False if the `deadline` comes first.
-    pub(super) async fn wait_for_space(&self, progress: &mut Progress, deadline: Deadline) -> bool {
+    /// Waits until the client may propose the next batch of its request, which has `bytes`. False if the `deadline` comes first.
+    pub(super) async fn wait_for_space(
+        &self,
+        progress: &mut Progress,
+        bytes: usize,
+        deadline: Deadline,
+    ) -> bool {
+        if let (Ok(node), Pace::Patient) = (self.attached(), progress.pace)
+            && !(self.has_space(node) && self.has_bytes(bytes))
+        {
+            Box::pin(self.space(node, Some(bytes))).await;
+        }
         if let (Ok(node), Pace::Waiting) = (self.attached(), progress.pace)
             && !self.has_space(node)
-            && self.shared.effects.by(deadline, Box::pin(self.space(node))).await.is_none()
+            && self.shared.effects.by(deadline, Box::pin(self.space(node, None))).await.is_none()
         {
             progress.pace = Pace::Late;
         }
         progress.pace != Pace::Late
     }
 
-    async fn space(&self, node: &NodeHandle) {
+    async fn space(&self, node: &NodeHandle, bytes: Option<usize>) {
         let (shares, effects) = (&self.shared.append_shares, &self.shared.effects);
         let _turn = shares.line.take(&self.limited_client().cloned()).await;
-        while !self.has_space(node) {
-            if let Some(client) = self.limited_client() {
+        while !(self.has_space(node) && bytes.is_none_or(|bytes| self.has_bytes(bytes))) {
+            if let Some(client) = self.limited_client().filter(|_| !self.has_space(node)) {
                 shares.count_wait(client, node.appends_max());
             }
             effects.sleep(SPACE_INTERVAL).await;
         }
+    }
+
+    /// Batches that wait use only half of what the node may have uncommitted. So the raft core rarely refuses one.
+    fn has_bytes(&self, bytes: usize) -> bool {
+        let budget = &self.shared.append_shares.bytes;
+        budget.used().saturating_add(wide(bytes)) <= CoreLimits::default().uncommitted_bytes_max / 2
+            || budget.used_by(self.limited_client()) == 0
     }
 
     /// Wide requests leave a quarter of the share to the narrow ones of their principal, which do not wait.

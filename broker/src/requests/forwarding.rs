@@ -22,7 +22,7 @@ use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{Answer, ErrorReply, Forwarded, Request, Retry};
 
 use crate::transactions::peers;
-use crate::{Broker, BrokerError, Checked, Shared};
+use crate::{Broker, BrokerError, Shared};
 
 /// Most forwarded requests that are open to one node.
 pub(crate) const OPEN_MAX: usize = 4;
@@ -30,13 +30,22 @@ pub(crate) const OPEN_MAX: usize = 4;
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 2 << 20;
 /// How long a request is repeated. That is enough for an election.
 const RETRIES_MAX: Duration = Duration::from_secs(3);
+/// Longest wait for a quota.
+const QUOTA_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Pause before a request is repeated.
 const PAUSE: Duration = Duration::from_millis(50);
 
 impl Broker {
     /// Answers a request on the node that must do so: the leader or the coordinator. Only `Produce` has a `payload`,
     /// of at most 2 MiB. Repeats the request for 3 s while no node can take it.
+    ///
+    /// Records count for the client's quota on this node, because a wait on the leader would block other forwarded requests.
     pub async fn call(&self, request: Request, payload: Bytes) -> Result<Answer, ErrorReply> {
+        let asked = (request, payload.len());
+        self.within_quota(asked, QUOTA_WAIT_MAX, |request| Box::pin(self.route(request, payload))).await
+    }
+
+    async fn route(&self, request: Request, payload: Bytes) -> Result<Answer, ErrorReply> {
         let effects = &self.shared.effects;
         let (deadline, mut node, mut is_hinted) = (effects.after(RETRIES_MAX), self.node(), false);
         loop {
@@ -127,10 +136,8 @@ impl Broker {
     }
 
     async fn answer_with(&self, request: Request, payload: Bytes) -> Result<Answer, BrokerError> {
-        let Request::Produce { log } = request else { return self.answer(request).await };
-        let batches = if self.takes_batches(log) { vec![payload] } else { Vec::new() };
-        let batch = self.check_batches(batches).await.pop().unwrap_or_else(Checked::skipped);
-        self.with_certificate(self.certificate).produce(log, batch).await.map(Answer::from)
+        let Request::Produce { .. } = request else { return self.answer(request).await };
+        self.with_certificate(self.certificate).append(&request, payload).await.await.map(Answer::from)
     }
 }
 

@@ -19,7 +19,7 @@ use crate::test_node::{CLUSTER as CLUSTER_ID, acl, change_access};
 /// Methods for front-ends that need no permission.
 const FREE: &[(&str, &str)] = &[
     ("compacted_to", "says nothing about the records"),
-    ("takes_batches", "only saves work: the append has the check"),
+    ("within_quota", "only waits: the answer has the check"),
     ("admit_partitions", "only counts: the creation has the check"),
     ("answer", "calls a method with a check"),
     ("call", "the node that answers has the check"),
@@ -75,7 +75,6 @@ const FREE: &[(&str, &str)] = &[
     ("is_reserved_name", "a rule"),
     ("may_write", "is the check"),
     ("check_batches", "reads only what the client sent"),
-    ("check_copy", "reads only what the client sent"),
     ("copies", "a rule"),
     ("new_settings", "a rule"),
     ("settings_of_new", "a rule"),
@@ -206,7 +205,7 @@ async fn change(broker: &Arc<Broker>, log: LogId) -> Vec<Tried> {
         broker.create_channels(vec![new("other")], ChannelStart::Continue, &NewSettings::default()).await;
     vec![
         denied("produce", WRITE, &broker.produce(log, batch_of(&["x"])).await),
-        denied("copy", WRITE, &broker.copy(log, (Offset(0), Chain(0)), (batch_of(&["x"]), None)).await),
+        denied("append", WRITE, &copy(broker, log, (Offset(0), Chain(0)), (batch_of(&["x"]), None)).await),
         denied("init_producer", WRITE, &broker.init_producer().await),
         denied("set_cursor", READ, &broker.set_cursor(log, "reader".to_owned(), None).await),
         denied("create_channel", CREATE, &broker.create_channel(new("another")).await),

@@ -117,7 +117,7 @@ async fn a_leader_epoch_of_the_source_ends_with_the_restored_records() {
         )
         .await;
     let log = LogId { generation: restored.unwrap().remove(0).unwrap().generation, ..source };
-    broker.copy(log, begin, (batch_of(&["a", "b"]), None)).await.unwrap();
+    copy(&broker, log, begin, (batch_of(&["a", "b"]), None)).await.unwrap();
     broker.produce(log, batch_of(&["new"])).await.unwrap();
     assert!(broker.leader_epoch(log).unwrap() > of_source);
     assert_eq!(broker.epoch_end(log, of_source).await.unwrap().1, Offset(2));
@@ -163,14 +163,11 @@ async fn only_an_administrator_copies_batches_of_transactions() {
     let begin = (Offset(0), own.chain_at(log, Offset(0)).await.unwrap());
     for after in [None, Some(Chain(1))] {
         for batch in [abort.clone(), records.as_slice().into()] {
-            let checked = own.check_copy(batch, after.is_some()).await;
-            let denied = alice.copy(log, begin, (checked, after)).await;
+            let denied = copy(&alice, log, begin, (batch, after)).await;
             assert!(matches!(denied, Err(BrokerError::Denied { .. })), "{denied:?}");
         }
-        let checked = own.check_copy(foreign.as_slice().into(), after.is_some()).await;
-        let refused = own.copy(log, begin, (checked, after)).await;
+        let refused = copy(&own, log, begin, (foreign.as_slice().into(), after)).await;
         assert!(matches!(refused, Err(BrokerError::InvalidBatch { .. })), "{refused:?}");
     }
-    let checked = own.check_copy(abort, false).await;
-    assert_eq!(own.copy(log, begin, (checked, None)).await.unwrap().base_offset, Offset(0));
+    assert_eq!(copy(&own, log, begin, (abort, None)).await.unwrap().base_offset, Offset(0));
 }

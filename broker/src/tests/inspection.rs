@@ -133,9 +133,9 @@ async fn only_a_copied_transaction_can_be_aborted_in_one_log() {
     let broker = node.broker(LIMITS);
     let (orders, restored) = (channel(&broker, "orders").await, channel(&broker, "restored").await);
     let producer = begin_transaction(&broker, "billing", "orders", "open").await;
-    let batch = broker.check_copy(transactional_batch_of(producer, "copied"), false).await;
+    let batch = transactional_batch_of(producer, "copied");
     let chain = broker.chain_at(restored, Offset(0)).await.unwrap();
-    broker.copy(restored, (Offset(0), chain), (batch, None)).await.unwrap();
+    copy(&broker, restored, (Offset(0), chain), (batch, None)).await.unwrap();
     let [copied] = &open(&broker, OpenSelection::Copied).await[..] else { panic!() };
     assert_eq!((copied.log, &copied.owner), (restored, &Owner::Copied));
 

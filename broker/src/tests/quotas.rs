@@ -97,3 +97,19 @@ async fn a_fetch_gets_the_place_of_a_predecessor_that_gave_up() {
     assert!(early.admit_fetch(None, None).now_or_never().is_none(), "the place is good for one turn");
     assert!(tokio::time::timeout(TIMEOUT, behind).await.unwrap().is_some());
 }
+
+/// Regression: the throttle time left out the requests that waited. Java producers timed out, and wrote duplicates.
+#[tokio::test]
+async fn the_throttle_time_of_a_producer_lasts_until_its_next_turn() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    allow_writing(&own, "ann").await;
+    set_quota(&own, "ann", SLOW).await;
+    let [first, second] = ["ann"; 2].map(|user| connect(&own, user));
+    let admitted = first.admit_produce(None, LARGE).await.unwrap();
+    let mut waiting = Box::pin(second.admit_produce(None, 120));
+    assert!((&mut waiting).now_or_never().is_none());
+    assert_eq!(first.throttle_time(&admitted), Duration::from_secs(5 + 12));
+    drop(waiting);
+    assert_eq!(first.throttle_time(&admitted), Duration::from_secs(5));
+}

@@ -330,6 +330,22 @@ async fn a_client_that_cannot_retry_waits_for_space_where_another_one_is_refused
     produced[0].result.clone().unwrap().unwrap();
 }
 
+/// Regression: the limit of bytes and the deadline of the request refused batches with `acks=0`, and nobody sent them again.
+#[tokio::test]
+async fn a_client_that_cannot_retry_waits_for_bytes_beyond_its_deadline() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let (_, [eve, _]) = (channel(&own, "orders").await, tenants(&own).await);
+    let full =
+        eve.admit_append((own.open().unwrap(), &mut Admission::Admitted), GroupId(1), 60 << 20).unwrap();
+    let pipeline = ProducePipeline::new(eve);
+    pipeline.client_cannot_retry();
+    let mut proposed = Box::pin(pipeline.produce(request_for(0..1, &batch_of(&["x"])), Duration::ZERO));
+    assert!(futures_util::FutureExt::now_or_never(&mut proposed).is_none());
+    drop(full);
+    proposed.await.await[0].result.clone().unwrap().unwrap();
+}
+
 #[tokio::test]
 async fn a_wide_request_of_an_administrator_waits_for_space_too() {
     let node = TestNode::start().await;

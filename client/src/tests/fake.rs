@@ -345,6 +345,7 @@ impl Node {
             | Request::ChainAt { .. }
             | Request::TransferLeader { .. }
             | Request::Copy { .. }
+            | Request::Import { .. }
             | Request::Archive
             | Request::Backup(_)
             | Request::ExpiringBackup { .. }

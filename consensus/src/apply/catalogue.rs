@@ -126,6 +126,8 @@ pub struct Catalogue {
     pub(super) acls: Arc<Acls>,
     pub(super) revoked: Arc<Revocations>,
     quotas: Arc<Quotas>,
+    /// `None` until the first restore of access.
+    tombstones: Option<access::Tombstones>,
     /// Default settings, by name prefix.
     pub(super) defaults: Arc<BTreeMap<String, Settings>>,
     /// The coordinator group of each consumer group.
@@ -201,6 +203,7 @@ impl Catalogue {
             acls: Arc::default(),
             revoked: Arc::default(),
             quotas: Arc::default(),
+            tombstones: None,
             defaults: Arc::default(),
             claims: PersistentMap::default(),
             last_claim: 0,

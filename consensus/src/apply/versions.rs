@@ -54,7 +54,7 @@ pub(crate) fn since(command: &Command) -> u16 {
         TRANSACTIONS_VERSION
     } else if is_of_owners(command) {
         OWNERS_VERSION
-    } else if changes_quota(command) {
+    } else if changes_quota_or_restores_access(command) {
         QUOTAS_VERSION
     } else if is_of_queues(command) {
         QUEUES_VERSION
@@ -113,9 +113,12 @@ fn is_of_queues(command: &Command) -> bool {
     }
 }
 
-fn changes_quota(command: &Command) -> bool {
+fn changes_quota_or_restores_access(command: &Command) -> bool {
     let Command::Meta(command) = command else { return false };
-    matches!(command.plain(), MetaCommand::ChangeAccess(AccessChange::ChangeQuota(_)))
+    matches!(
+        command.plain(),
+        MetaCommand::ChangeAccess(AccessChange::ChangeQuota(_) | AccessChange::Restore(_))
+    )
 }
 
 /// The newest version that all nodes with a replica of the group support; 0 while one of them has

@@ -13,6 +13,7 @@ use tidelog_wire::ids::{
     BootEpoch, CertificateId, ChannelUuid, Generation, GroupId, Incarnation, NodeId, Offset, RaftIndex,
     ReplicaId,
 };
+use tidelog_wire::protocol::ArchivedAccess;
 use tidelog_wire::quotas::QuotaChange;
 use tidelog_wire::zones::ZONES_MAX;
 use tidelog_wire::{encode_enum, encode_struct};
@@ -288,6 +289,8 @@ encode_enum! {
         7 = Reinstate { id: CertificateId },
         /// Sets or removes rates of a quota. A quota without rates no longer exists.
         8 = ChangeQuota(change: QuotaChange),
+        /// Adds what is missing of an item, unless somebody has removed that since the first restore.
+        9 = Restore(item: ArchivedAccess),
     }
 }
 

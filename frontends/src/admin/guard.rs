@@ -94,12 +94,14 @@ async fn pass(state: AdminState, mut request: Request, next: Next) -> Result<Res
     if is_probe {
         return Ok(next.run(request).await);
     }
-    let (is_change, worker) = (!request.method().is_safe(), state.worker.clone());
+    // An append is one step, and may wait for its quota. A client that gives it up will send it again.
+    let is_append = request.method() == Method::POST && is_path_of_append(request.uri().path());
+    let (is_change, worker) = (!request.method().is_safe() && !is_append, state.worker.clone());
     let answered = async move {
         let late = |_| Err(Refusal::TooSlow { seconds: ANSWER_MAX.as_secs() }.into());
         timeout(ANSWER_MAX, answer(state, connection, request, next)).await.unwrap_or_else(late)
     };
-    // A read ends if the client goes away. A change goes on, so that it is complete and leaves its event.
+    // A read or an append ends if the client goes away. A change goes on, so that it is complete and leaves its event.
     let ended = if is_change {
         Some(worker.spawn(answered).await)
     } else {
@@ -227,6 +229,11 @@ fn relay(response: Response, visitor: &Visitor) -> Response {
 pub(super) fn has_type(headers: &HeaderMap, wanted: &str) -> bool {
     let found = headers.get(header::CONTENT_TYPE).and_then(|found| found.to_str().ok()?.split(';').next());
     found.is_some_and(|found| found.trim().eq_ignore_ascii_case(wanted))
+}
+
+fn is_path_of_append(path: &str) -> bool {
+    path == "/console/produce"
+        || path.strip_prefix("/v1/channels/").is_some_and(|rest| rest.ends_with("/records"))
 }
 
 #[cfg(test)]

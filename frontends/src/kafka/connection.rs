@@ -18,9 +18,10 @@
 //! | sends other bytes than requests, or a frame above the limit | closes the connection, and counts it as broken |
 //! | stops within a request, or reads its answers too slowly | closes the connection, and counts it as broken |
 //! | has as many unanswered requests or bytes as allowed | reads no further request until one is answered |
-//! | sends a large request while the node's memory for requests is full | reads it when there is space, or closes the connection after three stall times |
+//! | sends a large request while the node's memory for requests is full | reads it when there is space, or closes the connection after three stall times, unless it has used `acks=0` |
 //! | is over its quota | reads the body of its next produce request or fetch later (`throttling`) |
-//! | has a produce request that waits too long for its quota | closes the connection, and counts it as broken |
+//! | has a produce request that waits for its quota long after its timeout | closes the connection, and counts it as broken |
+//! | has sent requests with `acks=0`, and closes its socket | reads and appends all that arrive |
 //! | holds a part of that memory without progress | closes the connection, and counts it as broken |
 
 use std::future::pending;
@@ -34,16 +35,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use tidelog_tls::{CertifiedUser, HandshakeError, HostCredentials};
 use tidelog_wire::kafka::{ApiKey, DecodeError};
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
-use tokio::sync::{Mutex, mpsc, watch};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::frames::{FrameReader, Outbox};
 use super::login::{Denied, User, login};
 use super::sessions::Session;
 use super::share_sessions::ShareSession;
-use super::{Listener, Shared, apis, throttling};
+use super::socket::{Layered, Socket};
+use super::throttling::Throttle;
+use super::{Listener, Shared, apis};
 use crate::budget::{ConnectionBudget, ConnectionRequests, RequestShare, ResponseBudget, Stalled};
 use crate::connections::ShareInUse;
 use crate::entrance::Place;
@@ -169,6 +172,13 @@ impl From<Broken> for End {
     }
 }
 
+/// What the reader of a connection passes to its writer.
+enum Outgoing {
+    Answer(Pending),
+    /// The first byte of the next answer. The writer reports when it is sent.
+    FirstByte(oneshot::Sender<()>),
+}
+
 /// An unanswered request. Holds its part of the memory for requests.
 struct Pending {
     reply: Later<Reply>,
@@ -256,8 +266,8 @@ async fn serve_encrypted(
             HandshakeError::Gone => End::Gone,
         })
     };
-    let (mut stream, user) = enter(&arrival, accepting).await?;
-    let (read, write) = tokio::io::split(&mut stream);
+    let (stream, user) = enter(&arrival, accepting).await?;
+    let mut stream = &Layered::new(stream, |stream| stream.get_ref().0);
     let certificate = user.as_ref().map(|user| user.certificate.clone());
     let certificate_ended = async {
         let Some(certificate) = &certificate else { return pending().await };
@@ -269,7 +279,7 @@ async fn serve_encrypted(
     let ended = tokio::select! {
         biased;
         error = certificate_ended => Err(End::Denied(Denied::Certificate(error.to_string()))),
-        ended = converse(read, write, arrival, user) => ended,
+        ended = converse(stream, stream, arrival, user) => ended,
     };
     // Without this, some clients report that the connection was cut off.
     drop(timeout(FAREWELL_MAX, stream.shutdown()).await);
@@ -287,7 +297,7 @@ async fn enter<T>(arrival: &Arrival, entering: impl Future<Output = Result<T, En
 }
 
 /// Lets the client log in, and then serves its requests. `user` is the holder of its certificate.
-async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+async fn converse<R: Socket, W: AsyncWrite + Unpin>(
     read: R,
     write: W,
     arrival: Arrival,
@@ -328,8 +338,17 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
     });
     client.introduce(&software);
     let (queue, unanswered) = mpsc::channel(limits.requests);
-    let reading = read_requests(&client, &memory, read, queue);
-    let mut writing = pin!(write_answers(&client.broker, out, unanswered));
+    let reading = async {
+        match read_requests(&client, &memory, read, queue).await {
+            // The node may still have to propose one of its batches again.
+            Err(End::Gone) if client.pipeline.cannot_retry() => {
+                client.has_closed.send_replace(true);
+                Ok(())
+            }
+            ended => ended,
+        }
+    };
+    let mut writing = pin!(write_answers(&client, out, unanswered));
     tokio::select! {
         read = reading => match read {
             // Everything that arrived is answered.
@@ -346,18 +365,18 @@ async fn converse<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
 }
 
 /// Reads requests and starts them, until the client closes its side or the node stops.
-async fn read_requests<R: AsyncRead + Unpin>(
+async fn read_requests<R: Socket>(
     client: &Arc<Client>,
     memory: &ConnectionRequests,
     mut read: FrameReader<R>,
-    queue: mpsc::Sender<Pending>,
+    queue: mpsc::Sender<Outgoing>,
 ) -> Result<(), End> {
     let limits = client.shared.settings.limits;
     let mut finishing = client.shared.finishing.subscribe();
     let threads = client.shared.threads.of(client.broker.limited_client());
-    loop {
-        // Fails if the answers have ended, which reports the reason.
-        let Ok(slot) = queue.reserve().await else { return Ok(()) };
+    let mut throttle = Throttle::default();
+    // Fails if the answers have ended, which reports the reason. Nobody else sends, so the slot stays free.
+    while queue.reserve().await.is_ok() {
         let begun = tokio::select! {
             begun = timeout(IDLE_MAX, read.is_next()) => begun,
             _ = finishing.wait_for(|finishing| *finishing) => return Ok(()),
@@ -371,25 +390,43 @@ async fn read_requests<R: AsyncRead + Unpin>(
             Ok(Err(_)) | Err(_) => return Err(End::Gone),
         }
         let bytes = read.size(limits.bytes).await?;
-        let admission = throttling::admit(&client.meter, &mut read, bytes).await?;
+        let begin_answer = async {
+            let (sender, sent) = oneshot::channel();
+            queue.send(Outgoing::FirstByte(sender)).await.map_err(|_| End::Gone)?;
+            sent.await.map_err(|_| End::Gone)
+        };
+        let admission = throttle.admit(&client.meter, (&mut read, bytes), begin_answer).await?;
+        let Ok(slot) = queue.reserve().await else { return Ok(()) };
+        let share = async {
+            match client.pipeline.cannot_retry() && client.broker.may_write() {
+                true => Ok(memory.take(bytes, true).await),
+                false => memory.take_in_time(bytes, client.broker.may_write(), limits.stall).await,
+            }
+        };
         let share = tokio::select! {
             biased;
-            share = memory.take_in_time(bytes, client.broker.may_write(), limits.stall) => share.map_err(Broken::Holding)?,
+            share = share => share.map_err(Broken::Holding)?,
             _ = finishing.wait_for(|finishing| *finishing) => return Ok(()),
         };
         let frame = read.body(bytes, Some(&share)).await?;
         client.broker.counts().kafka_requests.inc();
         let received = Instant::now();
         let (api, reply) = threads.run(pin!(apis::begin(client, frame, admission))).await?;
-        slot.send(Pending { reply: threads.run_later(reply), api, received, _share: share });
+        slot.send(Outgoing::Answer(Pending {
+            reply: threads.run_later(reply),
+            api,
+            received,
+            _share: share,
+        }));
     }
+    Ok(())
 }
 
 /// Writes the answers in the order of the requests.
 async fn write_answers<W: AsyncWrite + Unpin>(
-    broker: &Broker,
+    Client { broker, pipeline, .. }: &Client,
     mut out: Outbox<W>,
-    mut pending: mpsc::Receiver<Pending>,
+    mut pending: mpsc::Receiver<Outgoing>,
 ) -> Result<(), End> {
     loop {
         let next = match pending.try_recv() {
@@ -398,6 +435,15 @@ async fn write_answers<W: AsyncWrite + Unpin>(
                 out.flush().await?;
                 let Some(next) = pending.recv().await else { return Ok(()) };
                 next
+            }
+        };
+        out.outlives_client = pipeline.cannot_retry();
+        let next = match next {
+            Outgoing::Answer(next) => next,
+            Outgoing::FirstByte(sent) => {
+                out.begin_answer().await?;
+                sent.send(()).unwrap_or_default();
+                continue;
             }
         };
         let reply = out.flush_unless_ready(next.reply).await?;

@@ -40,6 +40,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { read: BufReader::with_capacity(READ_BYTES, read), stall, peeked: Vec::new() }
     }
 
+    pub(super) fn socket(&self) -> &R {
+        self.read.get_ref()
+    }
+
     /// Waits for the next frame. Returns `false` if the client has closed its side.
     pub(super) async fn is_next(&mut self) -> io::Result<bool> {
         Ok(!self.read.fill_buf().await?.is_empty())
@@ -92,11 +96,22 @@ pub(super) struct Outbox<W> {
     write: W,
     limits: NativeLimits,
     collected: BytesMut,
+    /// Whether the first byte of the next answer is sent.
+    is_begun: bool,
+    /// Whether the answers for a client that has gone are discarded, so that the node reads its remaining requests.
+    pub(super) outlives_client: bool,
 }
 
 impl<W: AsyncWrite + Unpin> Outbox<W> {
     pub(super) fn new(write: W, limits: NativeLimits) -> Self {
-        Self { write, limits, collected: BytesMut::new() }
+        Self { write, limits, collected: BytesMut::new(), is_begun: false, outlives_client: false }
+    }
+
+    /// Sends the first byte of the next answer. It is the highest one of the size, and so 0 below 16 MiB.
+    pub(super) async fn begin_answer(&mut self) -> Result<(), End> {
+        self.collected.extend_from_slice(&[0]);
+        self.is_begun = true;
+        self.flush().await
     }
 
     /// Waits for the `next` answer. If that is not ready at once, sends the earlier ones, because the client may wait for them.
@@ -111,7 +126,10 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
     }
 
     /// Adds an answer, and sends it unless it is small.
-    pub(super) async fn put(&mut self, answer: Vec<Bytes>) -> Result<(), End> {
+    pub(super) async fn put(&mut self, mut answer: Vec<Bytes>) -> Result<(), End> {
+        if std::mem::take(&mut self.is_begun) {
+            answer.first_mut().filter(|first| first.starts_with(&[0])).ok_or(End::Gone)?.advance(1);
+        }
         let bytes: usize = answer.iter().map(Bytes::len).sum();
         if self.collected.len() + bytes <= COLLECTED_BYTES_MAX {
             answer.iter().for_each(|part| self.collected.extend_from_slice(part));
@@ -139,7 +157,11 @@ impl<W: AsyncWrite + Unpin> Outbox<W> {
             // TLS may keep the end of an answer. TCP has nothing to do here.
             Ok(write.flush().await?)
         };
-        timeout(self.limits.answer_longest(), sent).await.unwrap_or_else(|_| Err(Broken::Stalled.into()))
+        match timeout(self.limits.answer_longest(), sent).await {
+            Ok(Err(End::Gone)) if self.outlives_client => Ok(()),
+            Ok(sent) => sent,
+            Err(_) => Err(Broken::Stalled.into()),
+        }
     }
 }
 

@@ -2,10 +2,13 @@
 //!
 //! 1. The node reads the size and the header of a request, and then nothing more until the quota allows the request. The
 //!    rest stays in the buffers of the network. So the request holds no memory of the node, and does not count as stalled.
-//! 2. The node cannot see whether the client is still there, so the wait has a limit. A fetch then gets an answer
-//!    without partitions, as in Kafka, and the next fetch gets its place. A produce request ends the connection.
-//! 3. The answer is never delayed. Its `throttle_time_ms` is the time for which the node will hold back the next
-//!    request (KIP-219), up to a few seconds.
+//! 2. A request with `acks=0` waits without a limit, also if its client has gone: nobody would send it again. A fetch that
+//!    waits too long gets an answer without partitions, as in Kafka, and the next fetch gets its place.
+//! 3. A producer that misses its answer closes the connection, and repeats the request on a new one. The node must not
+//!    append both, but the close is hidden behind unread bytes. So after a long wait it sends the first byte of the
+//!    answer. A closed socket replies with a reset, and the node then leaves the request to its repetition.
+//! 4. The answer is never delayed. Its `throttle_time_ms` is the time for which the node will hold back the next
+//!    request (KIP-219), up to a limit.
 //!
 //! Step 1 alone enforces the quota. So it also holds for `acks=0`, for old versions, and for clients that ignore the
 //! time or connect again.
@@ -18,18 +21,26 @@ use std::time::Duration;
 use tidelog_broker::{Admitted, Meter};
 use tidelog_wire::kafka::{ApiKey, Batches, FetchRequest, ShareFetchRequest};
 use tidelog_wire::quotas::CLIENT_ID_BYTES_MAX;
-use tokio::io::AsyncRead;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::connection::{Broken, End};
 use super::frames::FrameReader;
+use super::socket::Socket;
 
 /// The bytes of a header before its client id: API, version, correlation id, and the length of the client id.
 const FIXED_BYTES: usize = 10;
+/// The bytes of a produce request after its client id: no tagged fields, no transactional id, `acks` and the timeout.
+const TERMS_BYTES: usize = 8;
 /// A longer client id is cut off, but stays too long for every name in a quota.
-const HEAD_BYTES: usize = FIXED_BYTES + CLIENT_ID_BYTES_MAX + 1;
-/// Longest wait of a produce request. By default, the Java client has given it up by then.
-const PRODUCE_HOLD_MAX: Duration = Duration::from_secs(30);
+const HEAD_BYTES: usize = FIXED_BYTES + CLIENT_ID_BYTES_MAX + TERMS_BYTES;
+/// The timeout of a producer by default, and the shortest one that the node believes.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
+const TIMEOUT_MIN: Duration = Duration::from_secs(1);
+/// So long after its timeout, a waiting request ends its connection. Otherwise each repetition would leave one open.
+const OVERDUE_MAX: Duration = Duration::from_secs(60);
+/// How long the node waits for a reset, and how often it looks. The next debt is being paid meanwhile.
+const RESET_WAIT: Duration = Duration::from_millis(20);
+const RESET_INTERVAL: Duration = Duration::from_millis(2);
 /// Longest wait of a fetch. It is well below the request timeouts of clients.
 const FETCH_HOLD_MAX: Duration = Duration::from_secs(10);
 /// The throttle time of a postponed fetch. With 0, the Java client would take an answer without partitions for invalid.
@@ -47,28 +58,77 @@ pub(super) enum Admission {
     Postponed,
 }
 
-/// Waits until the quota allows the request of `bytes` whose size was just read.
-pub(super) async fn admit<R: AsyncRead + Unpin>(
-    meter: &Meter,
-    read: &mut FrameReader<R>,
-    bytes: usize,
-) -> Result<Admission, End> {
-    if !meter.has_quotas() {
-        return Ok(Admission::Free);
+/// Applies the quotas to the requests of one connection.
+#[derive(Debug, Default)]
+pub(super) struct Throttle {
+    /// The sum of the waits of its produce requests. A request may have been behind all of them.
+    held: Duration,
+}
+
+impl Throttle {
+    /// Waits until the quota allows the request of `bytes` whose size was just read. `begin_answer` sends the first byte
+    /// of its answer.
+    pub(super) async fn admit<R: Socket>(
+        &mut self,
+        meter: &Meter,
+        (read, bytes): (&mut FrameReader<R>, usize),
+        begin_answer: impl Future<Output = Result<(), End>>,
+    ) -> Result<Admission, End> {
+        if !meter.has_quotas() {
+            return Ok(Admission::Free);
+        }
+        let head = read.peek(bytes.min(HEAD_BYTES)).await?;
+        let Some((api, client_id)) = header(head) else { return Ok(Admission::Free) };
+        let admitted = if api == ApiKey::Fetch || api == ApiKey::ShareFetch {
+            let waited = timeout(FETCH_HOLD_MAX, meter.admit_fetch(Some(&client_id), None)).await;
+            let Ok(admitted) = waited else { return Ok(Admission::Postponed) };
+            admitted
+        } else if api != ApiKey::Produce {
+            None
+        } else if let Some(patience) = producer_timeout(head) {
+            let (arrived, hold_max) = (Instant::now(), patience + OVERDUE_MAX);
+            let turn = timeout(hold_max, meter.admit_timed_produce(Some(&client_id), bytes, patience)).await;
+            let (admitted, waited) = (turn.map_err(|_| Broken::OverQuota(hold_max))?, arrived.elapsed());
+            self.held = self.held.saturating_add(waited);
+            // After a short wait, the check would cost more time than the quota.
+            if waited >= RESET_WAIT && self.held >= patience / 2 {
+                begin_answer.await?;
+                check_connected(read).await?;
+            }
+            admitted
+        } else {
+            meter.admit_produce(Some(&client_id), bytes).await
+        };
+        Ok(admitted.map_or(Admission::Free, Admission::Admitted))
     }
-    let head = read.peek(bytes.min(HEAD_BYTES)).await?;
-    let Some((api, client_id)) = header(head) else { return Ok(Admission::Free) };
-    let admitted = if api == ApiKey::Produce {
-        let waited = timeout(PRODUCE_HOLD_MAX, meter.admit_produce(Some(&client_id), bytes)).await;
-        waited.map_err(|_| Broken::OverQuota(PRODUCE_HOLD_MAX))?
-    } else if api == ApiKey::Fetch || api == ApiKey::ShareFetch {
-        let waited = timeout(FETCH_HOLD_MAX, meter.admit_fetch(Some(&client_id), None)).await;
-        let Ok(admitted) = waited else { return Ok(Admission::Postponed) };
-        admitted
-    } else {
-        None
+}
+
+/// Fails if the client's machine replies to the last byte with a reset.
+async fn check_connected<R: Socket>(read: &FrameReader<R>) -> Result<(), End> {
+    let sent = Instant::now();
+    while !read.socket().is_reset() {
+        if sent.elapsed() >= RESET_WAIT {
+            return Ok(());
+        }
+        sleep(RESET_INTERVAL).await;
+    }
+    Err(End::Gone)
+}
+
+/// The timeout in the first bytes of a produce request. `None` unless they show that the client waits for an answer.
+fn producer_timeout(head: &[u8]) -> Option<Duration> {
+    let ([_, _, _, version, .., high, low], rest) = head.split_first_chunk::<FIXED_BYTES>()?;
+    let body = rest.get(usize::try_from(i16::from_be_bytes([*high, *low])).unwrap_or(0)..)?;
+    let terms = match (*version, body) {
+        // A transactional id came with version 3, and tagged fields with version 9.
+        (..3, terms) | (3..9, [0xff, 0xff, terms @ ..]) | (9.., [0, 0, terms @ ..]) => terms,
+        // A transaction needs answers. Some clients send an empty id for none.
+        (3..9, [0, 1..=u8::MAX, ..]) | (9.., [0, 2..=u8::MAX, ..]) => return Some(TIMEOUT_DEFAULT),
+        (_, _) => return None,
     };
-    Ok(admitted.map_or(Admission::Free, Admission::Admitted))
+    let (acks, rest) = terms.split_first_chunk::<2>()?;
+    let timeout_ms = u64::try_from(i32::from_be_bytes(*rest.first_chunk()?)).unwrap_or(0);
+    (*acks != [0, 0]).then(|| Duration::from_millis(timeout_ms).max(TIMEOUT_MIN))
 }
 
 /// The API and the client id in the first bytes of a request. A missing client id is empty, as in Kafka. The decoder
@@ -129,9 +189,40 @@ pub(super) fn settle<'a>(
 
 #[cfg(test)]
 mod tests {
-    use tidelog_wire::kafka::{Request, encode_request};
+    use futures_util::FutureExt as _;
+    use tidelog_broker::Principal;
+    use tidelog_broker::test_node::{LIMITS, TestNode, set_quota};
+    use tidelog_wire::kafka::{ProduceRequest, Request, encode_request};
+    use tidelog_wire::quotas::{ANONYMOUS, Rates};
 
     use super::*;
+
+    /// The bytes of a client that has gone.
+    impl Socket for &[u8] {
+        fn is_reset(&self) -> bool {
+            true
+        }
+    }
+
+    /// Regression: after 30 s the node closed the connection, and 4,000 of 12,000 records with `acks=0` were lost.
+    #[tokio::test]
+    async fn a_request_without_acknowledgement_waits_for_as_long_as_it_takes() {
+        let node = TestNode::start().await;
+        let own = node.broker(LIMITS);
+        set_quota(&own, ANONYMOUS, Rates { produce: Some(1), consume: None }).await;
+        let meter = Meter::new(own.serve_as(Principal::Anonymous));
+        let debt = meter.admit_produce(None, 1 << 20).await;
+        let frame = encode_request(9, 7, None, &Request::Produce(ProduceRequest::default()));
+        let (mut read, mut throttle) = (FrameReader::new(&frame[4..], TIMEOUT_DEFAULT), Throttle::default());
+        let mut waiting = Box::pin(throttle.admit(&meter, (&mut read, frame.len() - 4), async { Ok(()) }));
+        assert!((&mut waiting).now_or_never().is_none());
+        tokio::time::pause();
+        tokio::time::advance(Duration::from_secs(600)).await;
+        tokio::time::resume();
+        assert!((&mut waiting).now_or_never().is_none());
+        drop(debt);
+        assert!(matches!(waiting.await, Ok(Admission::Admitted(_))));
+    }
 
     #[test]
     fn a_long_client_id_cannot_pass_for_a_shorter_one() {
@@ -143,6 +234,22 @@ mod tests {
         assert_eq!(found(Some("shop")), (ApiKey::Fetch, "shop".to_owned()));
         assert_eq!(found(None).1, "");
         assert_eq!(found(Some(&"x".repeat(CLIENT_ID_BYTES_MAX))).1.len(), CLIENT_ID_BYTES_MAX);
-        assert_eq!(found(Some(&"x".repeat(1000))).1.len(), CLIENT_ID_BYTES_MAX + 1);
+        assert_eq!(found(Some(&"x".repeat(1000))).1.len(), CLIENT_ID_BYTES_MAX + TERMS_BYTES);
+    }
+
+    #[test]
+    fn only_a_producer_that_waits_for_an_answer_has_a_timeout() {
+        let longest = "x".repeat(CLIENT_ID_BYTES_MAX);
+        for (version, client_id) in [(3, None), (8, Some(longest.as_str())), (9, Some("shop")), (13, None)] {
+            let found = |acks, id: Option<&str>| {
+                let transactional_id = id.map(str::to_owned);
+                let request =
+                    ProduceRequest { transactional_id, acks, timeout_ms: 7000, topic_data: Vec::new() };
+                let frame = encode_request(version, 7, client_id, &Request::Produce(request));
+                producer_timeout(&frame[4..frame.len().min(4 + HEAD_BYTES)]).map(|time| time.as_secs())
+            };
+            assert_eq!([found(0, None), found(0, Some(""))], [None, None]);
+            assert_eq!([found(1, None), found(-1, None), found(-1, Some("id"))], [7, 7, 30].map(Some));
+        }
     }
 }

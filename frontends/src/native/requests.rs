@@ -15,7 +15,7 @@ use tidelog_wire::protocol::{
 
 use super::connection::Peer;
 use crate::budget::ResponseBudget;
-use tidelog_broker::{Broker, BrokerError, Checked, Fetched, Isolation};
+use tidelog_broker::{Broker, BrokerError, Fetched, Isolation};
 
 /// An answer, and the payload behind it.
 #[derive(Debug)]
@@ -61,19 +61,8 @@ pub(super) async fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) ->
         let what = "this connection, which is older than the node's membership,".to_owned();
         return Box::pin(std::future::ready((Err(BrokerError::NotReady { what }).into(), None)));
     }
-    if let Request::Produce { log } = request {
-        let batches = if broker.takes_batches(log) { vec![payload] } else { Vec::new() };
-        let batch = broker.check_batches(batches).await.pop().unwrap_or_else(Checked::skipped);
-        let acknowledged = broker.produce(log, batch);
-        return Box::pin(async move { (acknowledged.await.map(Answer::from).into(), None) });
-    }
-    if let Request::Copy { log, base, chain, after } = request {
-        let batch = if broker.takes_batches(log) {
-            broker.check_copy(payload, after.is_some()).await
-        } else {
-            Checked::skipped()
-        };
-        let acknowledged = broker.copy(log, (base, chain), (batch, after));
+    if matches!(request, Request::Produce { .. } | Request::Import { .. } | Request::Copy { .. }) {
+        let acknowledged = broker.append(&request, payload).await;
         return Box::pin(async move { (acknowledged.await.map(Answer::from).into(), None) });
     }
     let peer = Arc::clone(peer);
@@ -96,7 +85,7 @@ pub(super) async fn begin(peer: &Arc<Peer>, request: Request, payload: Bytes) ->
         if let Request::Echo { through } = request {
             return (echo(&broker, through, payload).await, None);
         }
-        (broker.answer(request).await.into(), None)
+        (Reply { answer: super::throttling::answer(&broker, request).await, payload: Vec::new() }, None)
     })
 }
 

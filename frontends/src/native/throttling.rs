@@ -10,8 +10,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::TryFutureExt as _;
 use tidelog_broker::{Admitted, Broker, BrokerError, Fetched, Isolation};
-use tidelog_wire::protocol::{FetchRequest, OffsetSpec, TakeRequest, Taken};
+use tidelog_wire::protocol::{Answer, ErrorReply, FetchRequest, OffsetSpec, Request, TakeRequest, Taken};
 use tokio::time::{Instant, timeout};
 
 use super::connection::Peer;
@@ -31,6 +32,15 @@ pub(super) async fn admit_payload(peer: &Peer, bytes: usize) -> Result<Option<Ad
         admitted = peer.meter.admit_produce(None, bytes) => Ok(admitted),
         _ = peer.connection.closed() => Err(StreamEnd::Gone),
     }
+}
+
+/// As [`Broker::answer`], within the quota of the client.
+pub(super) async fn answer(broker: &Broker, request: Request) -> Result<Answer, ErrorReply> {
+    broker
+        .within_quota((request, 0), HOLD_MAX, |request| {
+            Box::pin(broker.answer(request).map_err(|error| error.reply()))
+        })
+        .await
 }
 
 /// As [`Broker::fetch_with`], within the quota of the client.

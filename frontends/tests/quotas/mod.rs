@@ -93,3 +93,36 @@ async fn a_fetch_that_waits_too_long_gets_no_partitions_and_its_session_continue
     let bytes = read.responses[0].partitions[0].records.0.concat();
     assert_eq!(records(bytes.into())[0].0, 1000, "the offset in the postponed fetch");
 }
+
+/// Regression: a producer gave up a request that waited for its quota, and sent it again. The node appended both. And
+/// the first answer to a client that had gone ended its connection, with all its unread requests with `acks=0`.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_waiting_request_of_a_closed_socket_is_appended_unless_its_client_has_missed_the_answer() {
+    let (_cluster, addresses) = start().await;
+    let leader = throttled_leader(&addresses).await;
+    let mut client = Client::connect(leader).await;
+    let end = produced(client.ask(9, Request::Produce(batch())).await).base_offset + 1000;
+    let request = |values, acks| {
+        Request::Produce(ProduceRequest { timeout_ms: 1000, ..produce(0, numbered(values), acks) })
+    };
+
+    let (mut impatient, mut shipper) = (Client::connect(leader).await, Client::connect(leader).await);
+    impatient.send(9, &request(0..1, 1)).await;
+    client.send(9, &request(0..1, 1)).await;
+    for number in 1..5 {
+        shipper.send(9, &request(number * 100..number * 100 + 100, 0)).await;
+        shipper.send(9, &Request::Metadata(metadata_of(TOPIC))).await;
+    }
+    assert!(
+        tokio::time::timeout(Duration::from_secs(2), impatient.receive(ApiKey::Produce, 9)).await.is_err()
+    );
+    drop((impatient, shipper));
+    set_rates(leader, Some(20_000.0)).await;
+
+    assert_eq!(produced(client.receive(ApiKey::Produce, 9).await.unwrap().1).error_code, ErrorCode::NONE);
+    let stored = until("all records of the shipper", || async {
+        let read = ask!(Client::connect(leader).await, 11, Fetch, fetch(&[(0, end, 1)], 1, 100));
+        Some(read.responses[0].partitions[0].high_watermark - end).filter(|stored| *stored > 400)
+    });
+    assert_eq!(stored.await, 401);
+}

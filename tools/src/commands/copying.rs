@@ -30,7 +30,7 @@ use tidelog_wire::records::ControlRecord;
 use tokio::sync::mpsc;
 
 use crate::error::{CliError, Result};
-pub(super) use access::{RestoredAccess, check_revocations, restore_access, restore_quotas};
+pub(super) use access::{Removals, RestoredAccess, check_revocations, restore_access, restore_quotas};
 pub(super) use changes::configure;
 pub(super) use channel::{Created, Positioned, Template, as_text, create, set_positions};
 pub(super) use queues::Scope;
@@ -160,7 +160,10 @@ async fn send_all(target: &Target, steps: &[Step]) -> Option<ClientError> {
     let copy = |step: &Step| -> Copy<'_> {
         let after = step.has_gaps.then_some(step.chain);
         let (end, batch) = ((step.base, step.before, after), step.batch.clone());
-        Box::pin(async move { target.client.copy(&target.channel, target.log, end, batch).await })
+        match target.is_restore {
+            true => Box::pin(target.client.copy(&target.channel, target.log, end, batch)),
+            false => Box::pin(target.client.import(&target.channel, target.log, end, batch)),
+        }
     };
     let mut copies: Vec<Option<Copy<'_>>> = steps.iter().map(|step| Some(copy(step))).collect();
     let mut first = None;

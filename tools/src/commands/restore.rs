@@ -32,7 +32,7 @@ use tidelog_consensus::apply::Catalogue;
 use tidelog_wire::ids::Generation;
 
 use crate::commands::backup::Place;
-use crate::commands::copying::{self, Copies, Scope};
+use crate::commands::copying::{self, Copies, Removals, Scope};
 use crate::concurrently::each;
 use crate::error::{CliError, Result};
 use crate::output::Output;
@@ -72,13 +72,19 @@ pub(crate) struct Restore {
     /// Directory for four segments at a time. Default: the directory for temporary files.
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     scratch: Option<PathBuf>,
+    /// Also restores the users, permissions, quotas and revocations that somebody has removed since an earlier restore.
+    #[arg(long, conflicts_with = "chosen")]
+    undo_removals: bool,
 }
 
 pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> Result<()> {
-    let Restore { place, backup, channels, generation, new_name, until, scratch } = restore;
+    let Restore { place, backup, channels, generation, new_name, until, scratch, undo_removals } = restore;
     if new_name.is_some() && channels.len() > 1 {
         return Err(CliError::OneNewName { channels: channels.len() });
     }
+    // Only an administrator gets an answer. Anybody else would stop at the first record above a limit.
+    client.salt_cluster().await?;
+    let removals = if undo_removals { Removals::Undo } else { Removals::Keep };
     let wanted = Wanted { channels, generation: generation.map(Generation), new_name };
     let (archive, own) = place.open(client).await?;
     let mut restored = Restored::new(archive.id(), backup.as_ref());
@@ -99,6 +105,7 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
             );
         } else {
             set_cluster(client, catalogue, &mut restored).await?;
+            restored.set_access(copying::restore_access((client, removals), catalogue).await?);
             quotas = Some(catalogue.quotas());
         }
     }
@@ -117,7 +124,7 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     let (catalogue, positions) = (source.state.catalogue.as_ref(), &source.state.positions);
     restored.set_positions(copying::set_positions(client, catalogue, positions, (&logs, scope)).await?);
     if let Some(quotas) = quotas {
-        restored.set_quotas(copying::restore_quotas(client, quotas).await?);
+        restored.set_quotas(copying::restore_quotas((client, removals), quotas).await?);
     }
     let why_torn = until
         .map(|_| "--until ends each partition by itself, and the committed offsets are those of the checkpoints")
@@ -128,7 +135,7 @@ pub(crate) async fn run(restore: Restore, client: &Client, output: &Output) -> R
     result
 }
 
-/// Restores what belongs to no channel: default settings, users and permissions.
+/// Checks that this cluster can take the revocations, and restores the default settings.
 async fn set_cluster(client: &Client, catalogue: &Catalogue, restored: &mut Restored) -> Result<()> {
     copying::check_revocations(client, catalogue).await?;
     let existing = client.metadata(None).await?.channels;
@@ -144,7 +151,6 @@ async fn set_cluster(client: &Client, catalogue: &Catalogue, restored: &mut Rest
             Err(refusal) => restored.missing.push(format!("the default settings of `{pattern}`: {refusal}")),
         }
     }
-    restored.set_access(copying::restore_access(client, catalogue).await?);
     Ok(())
 }
 

@@ -37,6 +37,7 @@ fn a_client_has_the_permissions_that_an_administrator_gives() {
     let refused = app.refused(1, &["consume", "orders", "--until-end"]);
     assert!(refused.contains("E3107") && refused.contains("permission"), "{refused}");
     assert!(app.refused(1, &["acl", "add", "client:app", "all", "cluster"]).contains("E2270"));
+    assert!(app.refused(1, &["restore", "--from", "file:///none"]).contains("no permission to alter"));
 
     assert!(app.refused(3, &["health"]).contains("E2270"));
     for command in [&["status"][..], &["cluster", "status"]] {

@@ -109,6 +109,16 @@ fn old_passwords_work_after_two_restores_and_no_challenge_changes() {
     let refused = incomplete_restore(&third, &second_url);
     assert!(refused.contains("user shop: E2170") && !refused.contains("user later"), "{refused}");
     assert!(logs_in(&third, "shop", "a new one"));
+
+    third.json(&["user", "remove", "shop"]);
+    let repeated = third.json(&["restore", "--from", &second_url]);
+    assert!(!logs_in(&third, "shop", "of the shop"));
+    assert_eq!(
+        repeated["removed_access"],
+        json!(["user shop", "permissions of user:shop for channel:orders"])
+    );
+    third.json(&["restore", "--from", &second_url, "--undo-removals"]);
+    assert!(logs_in(&third, "shop", "of the shop"));
 }
 
 /// Topic, partition, offset and metadata.

@@ -5,7 +5,28 @@ use bincode::{Decode, Encode};
 use crate::access::{Acl, KeysChanges, UserKeys};
 use crate::certificates::Revocation;
 use crate::ids::CertificateId;
-use crate::quotas::QuotaChange;
+use crate::quotas::{Entity, QuotaChange, Rates};
+
+/// A user, a rule, a revocation or a quota from an archive. Add new variants at the end only.
+#[derive(Clone, Debug, PartialEq, Eq, Encode, Decode)]
+#[expect(missing_docs, reason = "the comments of the items explain the fields")]
+pub enum ArchivedAccess {
+    /// A user with the keys of the password.
+    User { name: String, keys: UserKeys },
+    /// A rule.
+    Rule(Acl),
+    /// A revoked certificate.
+    Revocation { id: CertificateId, revocation: Revocation },
+    /// The rates of a quota.
+    Quota { entity: Entity, rates: Rates },
+}
+
+crate::encode_enum!(ArchivedAccess {
+    1 = User { name, keys },
+    2 = Rule(rule),
+    3 = Revocation { id, revocation },
+    4 = Quota { entity, rates },
+});
 
 /// A request about users and rules. Add new variants at the end only, because their order is the
 /// encoding.
@@ -45,6 +66,8 @@ pub enum AccessRequest {
     Quotas,
     /// Sets or removes rates of a quota. A dry run only checks the change.
     ChangeQuota { change: Box<QuotaChange>, dry_run: bool },
+    /// Adds an item, unless somebody has removed it since the first request of this kind. Changes no password and no rate.
+    Restore(Box<ArchivedAccess>),
 }
 
 impl AccessRequest {
@@ -67,6 +90,7 @@ impl AccessRequest {
             Self::ChangeKeys { .. } => "ChangeKeys",
             Self::Quotas => "Quotas",
             Self::ChangeQuota { .. } => "ChangeQuota",
+            Self::Restore(_) => "RestoreAccess",
         }
     }
 
@@ -87,6 +111,7 @@ impl AccessRequest {
             | Self::Reinstate { .. }
             | Self::ChangeKeys { .. }
             | Self::RemoveUser { .. }
+            | Self::Restore(_)
             | Self::Allow(_)
             | Self::Withdraw(_) => true,
         }

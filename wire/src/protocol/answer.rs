@@ -131,6 +131,8 @@ pub enum Answer {
     Quotas(Vec<(Entity, Rates)>),
     /// To `Queues`, unless it only changes something.
     Queues(QueueAnswer),
+    /// To `AccessRequest::Restore`, instead of `Done`: all or a part of the item stays removed.
+    StaysRemoved,
 }
 
 impl Answer {

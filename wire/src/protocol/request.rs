@@ -91,7 +91,7 @@ pub enum Request {
     /// Appends the batch in the payload, unchanged, if the log ends at `base` with `chain`. If the log
     /// has just this batch more, it was appended before, and nothing happens. The node answers as to
     /// `Produce`. If compaction has removed records of the batch in the source, `after` is the chain behind
-    /// it there.
+    /// it there. For a client with `alter` on the cluster, this is a restore: no limit of the channel holds.
     Copy { log: LogId, base: Offset, chain: Chain, after: Option<Chain> },
     /// Returns the name and the URL of the cluster's archive. Any node answers.
     Archive,
@@ -122,6 +122,8 @@ pub enum Request {
     Queues(QueueRequest),
     /// As `Backup`. If the step completes the backup, the cluster deletes that at the age `keep_ms`.
     ExpiringBackup { step: BackupStep, keep_ms: u64 },
+    /// As `Copy`, but the limits of the channel hold for every client.
+    Import { log: LogId, base: Offset, chain: Chain, after: Option<Chain> },
 }
 
 /// Most channels in one request.
@@ -228,6 +230,7 @@ impl Request {
             Self::Consumers(request) => request.name(),
             Self::Access(request) => request.name(),
             Self::Copy { .. } => "Copy",
+            Self::Import { .. } => "Import",
             Self::Archive => "Archive",
             Self::Backup(_) | Self::ExpiringBackup { .. } => "Backup",
             Self::Cut { .. } => "Cut",
@@ -261,6 +264,7 @@ impl Request {
             | Self::RemoveZone { .. }
             | Self::SetCursor { .. }
             | Self::Copy { .. }
+            | Self::Import { .. }
             | Self::Cut { .. }
             | Self::ExpiringBackup { .. }
             | Self::Backup(_) => true,
@@ -317,9 +321,12 @@ impl Request {
     }
 
     /// The request with the same effect on a node of release 0.1, if that cannot decode this one. Such a node has no
-    /// transactions.
+    /// transactions, and checks no limits of an import.
     #[must_use]
     pub fn without_transactions(&self) -> Option<Self> {
+        if let Self::Import { log, base, chain, after } = *self {
+            return Some(Self::Copy { log, base, chain, after });
+        }
         if let Self::FetchCommitted(fetch) = self {
             return Some(Self::Fetch(fetch.clone()));
         }
@@ -332,6 +339,6 @@ impl Request {
     /// Whether the request needs a payload. All other requests must have none.
     #[must_use]
     pub const fn takes_payload(&self) -> bool {
-        matches!(self, Self::Produce { .. } | Self::Copy { .. } | Self::Echo { .. })
+        matches!(self, Self::Produce { .. } | Self::Copy { .. } | Self::Import { .. } | Self::Echo { .. })
     }
 }

@@ -1,6 +1,7 @@
 //! Tests of the protocol: every message survives encoding, and malformed bytes only cause errors.
 
 mod certificates;
+mod copies;
 mod cut;
 mod monitoring;
 mod queues;
@@ -35,6 +36,7 @@ fn requests() -> Vec<Request> {
     [
         samples::requests(),
         certificates::requests(),
+        copies::requests(),
         cut::requests(),
         monitoring::requests(),
         queues::requests(),
@@ -49,6 +51,7 @@ fn answers() -> Vec<Result<Answer, ErrorReply>> {
     [
         samples::answers(),
         certificates::answers(),
+        copies::answers(),
         cut::answers(),
         monitoring::answers(),
         queues::answers(),

@@ -9,6 +9,8 @@
 //!
 //! Not here: the decision about a request, which the front-ends share.
 
+mod restoring;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -22,6 +24,7 @@ use super::group_placement::QUOTAS_VERSION;
 use super::{Catalogue, count};
 use crate::entry::AccessChange;
 use crate::outcome::{Outcome, Refusal};
+pub(super) use restoring::Tombstones;
 
 /// Maximum number of users.
 pub const USERS_MAX: u32 = 10_000;
@@ -148,7 +151,9 @@ impl Catalogue {
     }
 
     pub(super) fn change_access(&mut self, change: AccessChange) -> Result<Outcome, Refusal> {
+        let removed = self.tombstones_of(&change);
         match change {
+            AccessChange::Restore(item) => self.restore_access(item)?,
             AccessChange::SetUser { name, keys } => self.set_user(name, keys)?,
             AccessChange::ChangeKeys { name, changes } => {
                 let keys = self.user(&name).cloned().unwrap_or_default().changed(changes);
@@ -195,6 +200,9 @@ impl Catalogue {
                     }
                 }
             }
+        }
+        if let Some(tombstones) = &mut self.tombstones {
+            tombstones.add(removed);
         }
         Ok(Outcome::Noted)
     }

@@ -132,6 +132,7 @@ impl Change<'_> {
             AccessChange::Allow(rule) => self.rule(rule, ("granted", "to")),
             AccessChange::Withdraw(rule) => self.rule(rule, ("withdrew", "from")),
             AccessChange::ChangeQuota(change) => self.quota(&change.entity),
+            AccessChange::Restore(item) => self.access(&self.before.change_to_restore(item.clone())?),
         }
     }
 

@@ -30,6 +30,8 @@ pub(in crate::apply) const STATE_VERSION: u16 = 1;
 const WITH_QUOTAS: u16 = 2;
 /// The version of a catalogue with share groups.
 const WITH_SHARE_GROUPS: u16 = 3;
+/// The version of a catalogue after a restore of access.
+const WITH_TOMBSTONES: u16 = 4;
 /// Maximum number of replicas of one group in a checkpoint, including those that are to leave.
 const REPLICAS_MAX: usize = 4 * MEMBERS_MAX;
 
@@ -75,7 +77,7 @@ impl Catalogue {
     ///
     /// | field             | size | meaning                                                       |
     /// |-------------------|-----:|---------------------------------------------------------------|
-    /// | `version`         |    2 | 1, 2 if there are quotas, or 3 if there are share groups; a reader refuses every value it does not know |
+    /// | `version`         |    2 | 1, 2 if there are quotas, 3 if there are share groups, or 4 after a restore of access; a reader refuses every value it does not know |
     /// | `kind`            |    1 | 1, a catalogue                                                |
     /// | reserved          |    1 | zero, enforced                                                |
     /// | `next_generation` |    8 | never decreases                                               |
@@ -103,7 +105,8 @@ impl Catalogue {
     /// | `loss_keys`       | list | text key, number of its loss (8); ascending by key |
     /// | `failed_drills`   | list | generation (8), partition (4), time (8), first offset (8), end offset (8), text; ascending by log |
     /// | `quotas`          | list | from version 2 on, and not empty in that: entity as in entries, optional rates (8) for writing and for reading; ascending by entity |
-    /// | `share_groups`    | list | only in version 3, and not empty: text name, list of: text setting, text value; list of: text channel, number (8), active (1); all ascending by name |
+    /// | `share_groups`    | list | from version 3 on, and not empty in that: text name, list of: text setting, text value; list of: text channel, number (8), active (1); all ascending by name |
+    /// | `tombstones`      | list | from version 4 on, optional: hash of a removal (8); ascending |
     ///
     /// `ends` are a list of: partition (4), offset (8), list of: text cursor name. `settings` are a list of:
     /// setting (1), value (8). Both are ascending.
@@ -133,12 +136,17 @@ impl Catalogue {
         if self.state_version() >= WITH_SHARE_GROUPS {
             out.put(&self.share_groups);
         }
+        if self.state_version() >= WITH_TOMBSTONES {
+            out.put(&self.tombstones);
+        }
         out.into_bytes()
     }
 
     /// The oldest version that has all of this catalogue.
     fn state_version(&self) -> u16 {
-        if self.share_groups.iter().len() > 0 {
+        if self.tombstones.is_some() {
+            WITH_TOMBSTONES
+        } else if self.share_groups.iter().len() > 0 {
             WITH_SHARE_GROUPS
         } else if self.quotas.is_empty() {
             STATE_VERSION
@@ -154,7 +162,7 @@ impl Catalogue {
     pub fn decode(bytes: &[u8]) -> Result<Self, MalformedField> {
         let mut from = FieldReader::new(bytes);
         let version: u16 = from.get("version")?;
-        if !(STATE_VERSION..=WITH_SHARE_GROUPS).contains(&version) {
+        if !(STATE_VERSION..=WITH_TOMBSTONES).contains(&version) {
             return Err(MalformedField { field: "version", problem: "not the value that it must have" });
         }
         from.only("kind", [KIND_CATALOGUE, 0])?;
@@ -196,6 +204,9 @@ impl Catalogue {
         }
         if version >= WITH_SHARE_GROUPS {
             catalogue.share_groups = from.get("share_groups")?;
+        }
+        if version >= WITH_TOMBSTONES {
+            catalogue.tombstones = from.get("tombstones")?;
         }
         if version != catalogue.state_version() {
             return Err(MalformedField { field: "version", problem: "newer than the state needs" });

@@ -1,6 +1,7 @@
 //! The commands of apply version 2.
 
 use tidelog_wire::ids::ProducerId;
+use tidelog_wire::protocol::ArchivedAccess;
 use tidelog_wire::quotas::{Entity, QuotaChange, Rates};
 use tidelog_wire::records::TransactionEnd::{Aborted, Committed};
 
@@ -57,7 +58,9 @@ fn golden_of_quotas() -> Vec<Golden> {
     let rates = Rates { produce: Some(1000), consume: None };
     let change = QuotaChange::replace(Entity::of_texts(Some("alice"), Some("*")), rates);
     let command = Command::Meta(MetaCommand::ChangeAccess(AccessChange::ChangeQuota(change)));
-    vec![case!("format-2", "change-quota", command)]
+    let item = ArchivedAccess::Quota { entity: Entity::of_texts(Some("alice"), Some("*")), rates };
+    let restore = Command::Meta(MetaCommand::ChangeAccess(AccessChange::Restore(item)));
+    vec![case!("format-2", "change-quota", command), case!("format-2", "restore-access", restore)]
 }
 
 fn golden_of_homes() -> Vec<Golden> {

@@ -234,10 +234,10 @@ pub(super) async fn browse(call: Call) -> Answered {
         from,
         count: call.get::<Option<u32>>("count")?.unwrap_or(RECORDS_DEFAULT),
         search: call.get::<Option<String>>("search")?.map(String::into_bytes),
-        isolation: if call.text("isolation") == "committed" {
-            Isolation::Committed
-        } else {
+        isolation: if call.text("isolation") == "uncommitted" {
             Isolation::Uncommitted
+        } else {
+            Isolation::Committed
         },
     };
     let (log, page) = operations::browse(&call.visitor, call.text("channel"), query).await?;

@@ -115,7 +115,7 @@ const RECORDS_QUERY: &[Field] = &[
     optional(
         "isolation",
         Word(&["uncommitted", "committed"]),
-        "With committed: no open or aborted transactions, and high_watermark is the last stable offset. Default: uncommitted.",
+        "With committed: no open or aborted transactions, and high_watermark is the last stable offset. Default: committed.",
     ),
 ];
 

@@ -300,6 +300,7 @@ async fn a_tail_continues_at_its_cursor_and_says_what_it_skips() {
     events_until(&mut tail, "Skipped 950 offsets").await;
 }
 
+/// Regression: by default, the API returned the records of open and aborted transactions like all others.
 #[tokio::test]
 async fn the_records_of_an_open_transaction_appear_only_on_request() {
     let node = TestNode::start().await;
@@ -313,6 +314,7 @@ async fn the_records_of_an_open_transaction_appear_only_on_request() {
         format!("/console/records{}", between(&held, "href=\"/console/records", "\"").replace("&amp;", "&"));
     assert!(client.get(&records).await.body.contains("undecided"), "{records}");
     let api = "/v1/channels/orders/partitions/0/records?offset=0";
-    assert!(client.get(api).await.body.contains("\"high_watermark\":1"));
+    assert!(!client.get(api).await.body.contains("undecided"));
+    assert!(client.get(&format!("{api}&isolation=uncommitted")).await.body.contains("\"high_watermark\":1"));
     assert!(client.get(&format!("{api}&isolation=committed")).await.body.contains("\"high_watermark\":0"));
 }

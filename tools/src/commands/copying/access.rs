@@ -9,12 +9,14 @@
 //! A rate of a quota that exists stays, as a password does. Quotas come after the records, because they also hold for
 //! the client that copies those.
 //!
+//! What somebody has removed since an earlier restore stays removed. The cluster decides that, and the result names it.
+//!
 //! Not here: why all salts of a cluster must belong together (`tidelog_tls::scram`).
 
 use serde::Serialize;
 use tidelog_client::{Client, ClientError};
 use tidelog_consensus::apply::Catalogue;
-use tidelog_wire::protocol::NodeState;
+use tidelog_wire::protocol::{ArchivedAccess, NodeState};
 use tidelog_wire::quotas::{QuotaChange, Quotas, Rates};
 
 use crate::error::{CliError, Result};
@@ -33,6 +35,58 @@ pub(in crate::commands) struct RestoredAccess {
     pub(in crate::commands) quotas: usize,
     /// Each revocation, user, rule and quota that the cluster refused, with the reason.
     pub(in crate::commands) failed_access: Vec<String>,
+    /// Each one that somebody has removed since an earlier restore, as a whole or in part.
+    pub(in crate::commands) removed_access: Vec<String>,
+}
+
+/// What a restore does with the removals since an earlier one.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::commands) enum Removals {
+    Keep,
+    Undo,
+}
+
+impl RestoredAccess {
+    /// Restores `item`. Returns whether all of it is in effect, and notes the reason otherwise.
+    async fn restore(
+        &mut self,
+        (client, removals): (&Client, Removals),
+        item: ArchivedAccess,
+    ) -> Result<bool> {
+        let name = name_of(&item);
+        let restored = match removals {
+            Removals::Keep => client.restore_access(item).await,
+            Removals::Undo => add(client, item).await.map(|()| true),
+        };
+        match restored {
+            Ok(true) => return Ok(true),
+            Ok(false) => self.removed_access.push(name),
+            Err(ClientError::Refused { reply, .. }) => {
+                self.failed_access.push(format!("{name}: {}", reply.message))
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(false)
+    }
+}
+
+fn name_of(item: &ArchivedAccess) -> String {
+    match item {
+        ArchivedAccess::User { name, .. } => format!("user {name}"),
+        ArchivedAccess::Rule(rule) => format!("permissions of {} for {}", rule.principal, rule.resource),
+        ArchivedAccess::Revocation { id, .. } => format!("revocation of certificate {id}"),
+        ArchivedAccess::Quota { entity, .. } => format!("quota of {}", printable(&entity.to_string())),
+    }
+}
+
+/// Adds `item` as an administrator would by hand.
+async fn add(client: &Client, item: ArchivedAccess) -> Result<(), ClientError> {
+    match item {
+        ArchivedAccess::User { name, keys } => client.add_user(&name, keys).await,
+        ArchivedAccess::Rule(rule) => client.allow(rule).await,
+        ArchivedAccess::Revocation { id, revocation } => client.revoke(id, revocation, false).await,
+        ArchivedAccess::Quota { entity, rates } => client.change_quota(QuotaChange::set(entity, rates)).await,
+    }
 }
 
 /// Refuses a restore whose revocations would cut off a node of this cluster.
@@ -58,77 +112,68 @@ pub(in crate::commands) async fn check_revocations(client: &Client, catalogue: &
 /// # Errors
 /// The cluster does not answer. A refusal is not an error: the result names it.
 pub(in crate::commands) async fn restore_access(
-    client: &Client,
+    to: (&Client, Removals),
     catalogue: &Catalogue,
 ) -> Result<RestoredAccess> {
     let mut restored = RestoredAccess::default();
     for (id, revocation) in catalogue.revoked().iter() {
-        match refusal(client.revoke(*id, revocation.clone(), false).await)? {
-            None => restored.revocations += 1,
-            Some(reason) => restored.failed_access.push(format!("revocation of certificate {id}: {reason}")),
+        let item = ArchivedAccess::Revocation { id: *id, revocation: revocation.clone() };
+        if restored.restore(to, item).await? {
+            restored.revocations += 1;
         }
     }
     let are_all_revoked = restored.failed_access.is_empty();
     for (name, keys) in catalogue.user_keys() {
-        match refusal(client.add_user(name, keys.clone()).await)? {
-            None => restored.users += 1,
-            Some(reason) => restored.failed_access.push(format!("user {name}: {reason}")),
+        if restored.restore(to, ArchivedAccess::User { name: name.to_owned(), keys: keys.clone() }).await? {
+            restored.users += 1;
         }
     }
-    for acl in catalogue.rules() {
-        let rule = format!("permissions of {} for {}", acl.principal, acl.resource);
-        let withheld = || Some("they wait until every revocation is restored".to_owned());
-        match if are_all_revoked { refusal(client.allow(acl).await)? } else { withheld() } {
-            None => restored.rules += 1,
-            Some(reason) => restored.failed_access.push(format!("{rule}: {reason}")),
+    for rule in catalogue.rules().map(ArchivedAccess::Rule) {
+        if !are_all_revoked {
+            restored
+                .failed_access
+                .push(format!("{}: they wait until every revocation is restored", name_of(&rule)));
+        } else if restored.restore(to, rule).await? {
+            restored.rules += 1;
         }
     }
     Ok(restored)
 }
 
-/// Restores the rates of `quotas` that the cluster lacks. Returns the number of restored quotas, and why each of the
-/// others is not. A repeated call changes nothing, and returns the same.
+/// Restores the rates of `quotas` that the cluster lacks. A repeated call changes nothing, and returns the same.
 ///
 /// # Errors
 /// The cluster does not answer.
 pub(in crate::commands) async fn restore_quotas(
-    client: &Client,
+    to: (&Client, Removals),
     quotas: &Quotas,
-) -> Result<(usize, Vec<String>)> {
+) -> Result<RestoredAccess> {
+    let mut restored = RestoredAccess::default();
     if quotas.is_empty() {
-        return Ok((0, Vec::new()));
+        return Ok(restored);
     }
-    let existing: Quotas = match client.quotas().await {
+    let existing: Quotas = match to.0.quotas().await {
         Ok(existing) => existing.into_iter().collect(),
         Err(ClientError::Refused { reply, .. }) => {
-            return Ok((0, vec![format!("quotas: {}", reply.message)]));
+            restored.failed_access.push(format!("quotas: {}", reply.message));
+            return Ok(restored);
         }
         Err(error) => return Err(error.into()),
     };
-    let mut failed = Vec::new();
     for (entity, archived) in quotas {
         let known = existing.get(entity).copied().unwrap_or_default();
         let rates = Rates {
-            produce: known.produce.or(archived.produce),
-            consume: known.consume.or(archived.consume),
+            produce: archived.produce.map(|rate| known.produce.unwrap_or(rate)),
+            consume: archived.consume.map(|rate| known.consume.unwrap_or(rate)),
         };
-        let mut problem = None;
-        if rates != known {
-            problem = refusal(client.change_quota(QuotaChange::set(entity.clone(), rates)).await)?;
+        let item = ArchivedAccess::Quota { entity: entity.clone(), rates };
+        match restored.restore(to, item.clone()).await? {
+            true if rates == *archived => restored.quotas += 1,
+            true => {
+                restored.failed_access.push(format!("{}: the cluster keeps its other rate", name_of(&item)))
+            }
+            false => {}
         }
-        let is_other = QuotaChange::set(entity.clone(), *archived).applied_to(rates) != rates;
-        let problem = problem.or_else(|| is_other.then(|| "the cluster keeps its other rate".to_owned()));
-        failed
-            .extend(problem.map(|problem| format!("quota of {}: {problem}", printable(&entity.to_string()))));
     }
-    Ok((quotas.len() - failed.len(), failed))
-}
-
-/// The reason of the node, if it refused a change.
-fn refusal(changed: Result<(), ClientError>) -> Result<Option<String>> {
-    match changed {
-        Ok(()) => Ok(None),
-        Err(ClientError::Refused { reply, .. }) => Ok(Some(reply.message)),
-        Err(error) => Err(error.into()),
-    }
+    Ok(restored)
 }

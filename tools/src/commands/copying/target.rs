@@ -44,6 +44,8 @@ pub(in crate::commands) struct Target {
     pub(in crate::commands) client: Client,
     pub(in crate::commands) channel: String,
     pub(in crate::commands) log: LogId,
+    /// Whether the records come from an archive. No limit of the channel refuses those.
+    pub(in crate::commands) is_restore: bool,
 }
 
 impl Target {

@@ -118,7 +118,7 @@ pub(super) async fn import(
     let (mut partitions, mut logs) = (Vec::new(), BTreeMap::new());
     for begin in begins {
         let log = client.log(&channel, begin.log.partition.get()).await?;
-        let target = Target { client: client.clone(), channel: channel.clone(), log };
+        let target = Target { client: client.clone(), channel: channel.clone(), log, is_restore: false };
         let (from, start) = (begin.log, source.start(begin.log).unwrap_or_default().max(begin.offset));
         let (resumed_at, copied, contents) =
             copy_log(&target, begin, skip_damaged, |bytes| bar.inc(bytes)).await?;

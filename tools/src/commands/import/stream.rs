@@ -56,7 +56,7 @@ impl Receiver {
     /// offset is unknown and taken to be 0.
     async fn new(client: &Client, channel: String, log: LogId) -> Result<Self> {
         let start = client.offset_at(&channel, log, OffsetSpec::Earliest).await?;
-        let target = Target { client: client.clone(), channel, log };
+        let target = Target { client: client.clone(), channel, log, is_restore: false };
         match target.prove(start, Chain(0), Of::Leader).await {
             Ok(_) => Ok(Self { target, first: start }),
             Err(CliError::SourceMismatch { .. }) => Ok(Self { target, first: Offset::ZERO }),
@@ -74,7 +74,7 @@ impl Receiver {
     /// A trim to the current log start changes nothing, but it goes through the group's raft log.
     /// So when it returns, all earlier entries are applied.
     async fn settled_end(&self) -> Result<Offset> {
-        let Target { client, channel, log } = &self.target;
+        let Target { client, channel, log, .. } = &self.target;
         let start = client.offset_at(channel, *log, OffsetSpec::Earliest).await?;
         client.trim(channel, *log, start).await?;
         self.target.end().await

@@ -93,7 +93,8 @@ impl Copier {
         let (info, mut partitions) = (client.channel(&template.name).await?, Vec::new());
         for saved in logs {
             let log = LogId { generation, partition: saved.log.partition };
-            let target = Target { client: client.clone(), channel: template.name.clone(), log };
+            let target =
+                Target { client: client.clone(), channel: template.name.clone(), log, is_restore: true };
             let (begin, _) = saved.begin();
             let found = if is_new { begin..begin } else { existing(&target, &saved).await? };
             partitions.push(Partition {

@@ -97,10 +97,11 @@ impl Restored {
         self.access = access;
     }
 
-    pub(super) fn set_quotas(&mut self, (restored, failed): (usize, Vec<String>)) {
-        self.missing.extend(failed.iter().cloned());
-        self.access.failed_access.extend(failed);
-        self.access.quotas = restored;
+    pub(super) fn set_quotas(&mut self, restored: RestoredAccess) {
+        self.missing.extend(restored.failed_access.iter().cloned());
+        self.access.failed_access.extend(restored.failed_access);
+        self.access.removed_access.extend(restored.removed_access);
+        self.access.quotas = restored.quotas;
     }
 
     /// Decides whether the restore is complete. `why_torn` is why even a complete one may have torn a transaction,
@@ -140,6 +141,9 @@ impl Answer for Restored {
             self.backup.as_ref().map_or("the newest state".to_owned(), |name| format!("backup {name}"));
         let mut lines = vec![format!("{point} of cluster {}", self.cluster), table(&head, rows)];
         lines.extend(self.left_out.iter().map(|what| format!("left out: {what}")));
+        lines.extend(self.access.removed_access.iter().map(|what| {
+            format!("left out: {what}, as far as somebody has removed that since an earlier restore")
+        }));
         lines.extend(self.missing.iter().map(|what| format!("missing: {what}")));
         if let Some(Transactions { ended: Ended { committed, aborted }, may_be_torn }) = &self.transactions {
             lines.push(format!("open transactions, by partition: {committed} committed, {aborted} aborted"));

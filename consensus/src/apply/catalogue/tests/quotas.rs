@@ -69,3 +69,28 @@ fn a_dry_run_is_refused_until_every_node_supports_quotas() {
     let refused = catalogue().check_quota(&QuotaChange::set(alice(), WRITING));
     assert_eq!(refused, Err(Refusal::UpgradeIncomplete { supported: 1, needed: 2 }));
 }
+
+/// A checkpoint has only the hashes, so they must never change.
+#[test]
+fn the_tombstones_of_a_restored_catalogue_have_golden_bytes() {
+    let golden = include_bytes!("../../../../testdata/format-2/catalogue-tombstones.bin");
+    let mut catalogue = golden_catalogue();
+    let rule = tidelog_wire::access::Acl {
+        principal: "user:leaver".parse().unwrap(),
+        resource: "channel:payroll".parse().unwrap(),
+        operations: [tidelog_wire::access::Operation::Read].into(),
+    };
+    let item = tidelog_wire::protocol::ArchivedAccess::Quota { entity: alice(), rates: WRITING };
+    for change in [
+        AccessChange::Restore(item.clone()),
+        AccessChange::ChangeQuota(QuotaChange::replace(alice(), Rates::default())),
+        AccessChange::Withdraw(rule),
+        AccessChange::RemoveUser { name: "leaver".to_owned() },
+        AccessChange::Reinstate { id: tidelog_wire::ids::CertificateId(7) },
+    ] {
+        assert_eq!(catalogue.apply(MetaCommand::ChangeAccess(change)), Outcome::Noted);
+    }
+    let decoded = Catalogue::decode(&catalogue.encode()).unwrap();
+    assert!(decoded == catalogue && decoded.keeps_removed(&item));
+    assert_eq!(catalogue.encode(), golden);
+}

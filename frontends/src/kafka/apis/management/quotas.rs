@@ -1,7 +1,7 @@
 //! `DescribeClientQuotas` and `AlterClientQuotas`: the byte rates of users and client ids.
 //!
 //! All changes of one entity are one entry in the meta group. If one of them is refused, none is made. Kafka's other
-//! quotas are refused, because a stored one would look enforced.
+//! quotas are refused, because a stored one would look enforced. Their removal succeeds: nobody has them.
 
 use std::collections::BTreeMap;
 
@@ -22,6 +22,8 @@ use crate::kafka::errors::{self, Refused};
 const USER: &str = "user";
 const CLIENT_ID: &str = "client-id";
 const IP: &str = "ip";
+/// Kafka's other quotas of users and client ids.
+const UNENFORCED: [&str; 2] = ["request_percentage", "controller_mutation_rate"];
 /// How a filter matches a name.
 const EXACT: i8 = 0;
 const DEFAULT: i8 = 1;
@@ -142,6 +144,7 @@ fn change(alteration: &QuotaAlteration) -> Result<QuotaChange, Refused> {
         let rate = match Direction::ALL.into_iter().find(|direction| direction.key() == key.as_str()) {
             Some(Direction::Produce) => &mut change.produce,
             Some(Direction::Consume) => &mut change.consume,
+            None if *remove && UNENFORCED.contains(&key.as_str()) => continue,
             None => {
                 let [produce, consume] = Direction::ALL.map(Direction::key);
                 return Err(refused(&format!(

@@ -257,6 +257,19 @@ async fn rates(broker: &Broker, filter: &[(&str, i8, Option<&str>)], strict: boo
     entries.iter().map(|entry| f64::from_bits(entry.values[0].value.0)).collect()
 }
 
+/// Regression: Strimzi names all of Kafka's quotas in each request, and removes those that a user lacks. No rate was set.
+#[tokio::test]
+async fn the_removal_of_a_quota_that_no_node_enforces_succeeds() {
+    let node = TestNode::start().await;
+    let broker = node.broker(LIMITS);
+    set_quota(&broker, "ann", Rates { produce: Some(3), consume: None }).await;
+    let ops = [("request_percentage", None), ("controller_mutation_rate", None), (PRODUCE, Some(9.0))];
+    for (ops, rate) in [(&ops[..2], 3.0), (&ops[..], 9.0)] {
+        assert_eq!(alter_quota(&broker, &[("user", Some("ann"))], ops, false).await, ErrorCode::NONE);
+        assert_eq!(rates(&broker, &[], false).await, [rate]);
+    }
+}
+
 #[tokio::test]
 async fn quotas_are_set_filtered_and_removed_and_a_refused_change_sets_nothing() {
     let node = TestNode::start().await;

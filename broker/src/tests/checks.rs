@@ -1,0 +1,135 @@
+//! All ways into a log and out of it pass the same checks, and a restore grants nothing that was removed.
+
+use futures_util::FutureExt as _;
+use tidelog_tls::scram::user_keys;
+use tidelog_wire::certificates::Revocation;
+use tidelog_wire::ids::{CertificateId, Chain, TimestampMs};
+use tidelog_wire::protocol::{AccessRequest, Answer, ArchivedAccess, BrowseFrom, BrowseRequest, Request};
+use tidelog_wire::quotas::{Entity, Rates};
+
+use super::*;
+use crate::test_node::{CLUSTER, acl, change_access, set_quota};
+
+async fn writer(own: &Arc<Broker>) -> Arc<Broker> {
+    change_access(own, AccessRequest::Allow(acl("user:shop", "read,write", "channel:*"))).await;
+    own.serve_as(Principal::User("shop".to_owned()))
+}
+
+/// An empty log with one setting, and its chain.
+async fn log_with(own: &Broker, setting: &str, value: &str) -> (LogId, Chain) {
+    let log = channel(own, setting).await;
+    let changes = [(setting.to_owned(), SettingChange::Set(value.to_owned()))].into();
+    own.change_settings(setting, &changes, false).await.unwrap();
+    (log, own.chain_at(log, Offset(0)).await.unwrap())
+}
+
+/// Regression: an import needed only `write`, and ignored all settings of the channel.
+#[tokio::test]
+async fn only_the_restore_of_an_administrator_passes_the_limits_of_a_channel() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let (shop, batch) = (writer(&own).await, batch_of(&[&"x".repeat(2000)]));
+    for (setting, value) in [
+        ("max.message.bytes", "1024"),
+        ("cleanup.policy", "compact"),
+        ("message.timestamp.before.max.ms", "1000"),
+    ] {
+        let (log, chain) = log_with(&own, setting, value).await;
+        let import = |after| Request::Import { log, base: Offset(0), chain, after };
+        let restore = Request::Copy { log, base: Offset(0), chain, after: None };
+        let expected = shop.produce(log, batch.clone()).await.unwrap_err();
+        for (client, request) in [
+            (&shop, import(None)),
+            (&shop, restore.clone()),
+            (&own, import(None)),
+            (&own, import(Some(chain))),
+        ] {
+            let found = client.append(&request, batch.clone()).await.await.unwrap_err();
+            assert_eq!(std::mem::discriminant(&found), std::mem::discriminant(&expected), "{found}");
+        }
+        own.append(&restore, batch.clone()).await.await.unwrap();
+    }
+}
+
+#[tokio::test]
+async fn a_writer_imports_neither_gaps_nor_append_times_of_its_own() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let shop = writer(&own).await;
+    for (setting, value, after) in
+        [("message.timestamp.type", "LogAppendTime", None), ("retention.ms", "-1", Some(Chain(1)))]
+    {
+        let (log, chain) = log_with(&own, setting, value).await;
+        let request = Request::Import { log, base: Offset(0), chain, after };
+        let denied = shop.append(&request, batch_of(&["x"])).await.await;
+        assert!(matches!(denied, Err(BrokerError::Denied { .. })), "{denied:?}");
+        let rule = acl("user:shop", "alter-configs", &format!("channel:{setting}"));
+        change_access(&own, AccessRequest::Allow(rule)).await;
+        shop.append(&request, batch_of(&["x"])).await.await.unwrap();
+    }
+}
+
+/// Regression: a user with a quota wrote and read at any rate through the admin API.
+#[tokio::test]
+async fn the_records_of_the_admin_api_wait_for_the_quota() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let (shop, log) = (writer(&own).await, channel(&own, "orders").await);
+    let browse =
+        Request::BrowseCommitted(BrowseRequest { log, from: BrowseFrom::Newest, count: 1, search: None });
+    for (request, payload) in
+        [(Request::Produce { log }, batch_of(&[&"x".repeat(2000)])), (browse, Bytes::new())]
+    {
+        set_quota(&own, "shop", Rates { produce: Some(1), consume: Some(1) }).await;
+        shop.call(request.clone(), payload.clone()).await.unwrap();
+        let impatient =
+            shop.within_quota((request.clone(), 1), Duration::ZERO, |_| async { Ok(Answer::Done) }.boxed());
+        assert!(impatient.await.unwrap_err().message.starts_with("E2176"));
+        let (waited, ()) =
+            tokio::join!(shop.call(request, payload), set_quota(&own, "shop", Rates::default()));
+        waited.unwrap();
+    }
+}
+
+/// Regression: a repeated restore brought back a removed user, with the old password and permissions.
+#[tokio::test]
+async fn a_repeated_restore_completes_an_interrupted_one_and_undoes_no_removal() {
+    let mut node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let user =
+        |name: &str| ArchivedAccess::User { name: name.to_owned(), keys: user_keys(CLUSTER, name, "old") };
+    let rule = |user, operations| acl(user, operations, "channel:payroll");
+    let (id, entity) = (CertificateId(7), Entity::of_texts(Some("ann"), None));
+    let archived = [
+        ArchivedAccess::Revocation {
+            id,
+            revocation: Revocation { time: TimestampMs(5), note: String::new() },
+        },
+        ArchivedAccess::Quota { entity: entity.clone(), rates: Rates { produce: Some(1), consume: Some(2) } },
+        user("leaver"),
+        ArchivedAccess::Rule(rule("user:leaver", "read")),
+        ArchivedAccess::Rule(rule("user:ann", "read,write")),
+        user("ann"),
+    ]
+    .map(|item| AccessRequest::Restore(Box::new(item)));
+    for request in &archived[..3] {
+        change_access(&own, request.clone()).await;
+    }
+    let rates = Rates { produce: None, consume: Some(9) };
+    set_quota(&own, "ann", rates).await;
+    change_access(&own, AccessRequest::Reinstate { id }).await;
+    change_access(&own, AccessRequest::RemoveUser { name: "leaver".to_owned() }).await;
+    change_access(&own, AccessRequest::Withdraw(rule("user:ann", "write"))).await;
+    drop(own);
+    node.restart_after(|_| {}).await;
+
+    let own = node.broker(LIMITS);
+    change_access(&own, archived[5].clone()).await;
+    for request in &archived[..5] {
+        assert_eq!(own.access(request.clone()).await, Ok(Answer::StaysRemoved), "{request:?}");
+    }
+    assert_eq!(own.access(AccessRequest::Users).await, Ok(Answer::Users(vec!["ann".to_owned()])));
+    assert_eq!(own.rules().await.unwrap(), [rule("user:ann", "read")]);
+    assert_eq!(own.quotas().await.unwrap(), [(entity, rates)]);
+    assert!(!own.is_revoked(id));
+}

@@ -1,0 +1,25 @@
+//! The messages that release 0.2 adds for imports and restores.
+
+use super::{LOG, frames};
+use crate::ids::{Chain, Offset};
+use crate::protocol::{AccessRequest, Answer, ArchivedAccess, ErrorReply, Request};
+use crate::quotas::{Entity, Rates};
+
+pub(super) fn requests() -> Vec<Request> {
+    let (entity, rates) =
+        (Entity::of_texts(Some("alice"), Some("*")), Rates { produce: Some(1000), consume: None });
+    vec![
+        Request::Import { log: LOG, base: Offset(7), chain: Chain(9), after: Some(Chain(5)) },
+        Request::Access(AccessRequest::Restore(Box::new(ArchivedAccess::Quota { entity, rates }))),
+    ]
+}
+
+pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
+    vec![Ok(Answer::StaysRemoved)]
+}
+
+#[test]
+fn version_1_bytes_of_imports_and_restores_never_change() {
+    let found = frames(&requests(), &answers());
+    assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-copies.bin").as_slice());
+}
