@@ -99,7 +99,7 @@ defects! {
     /// A leader with a wrong clock removes young records.
     ExpireByOwnClock: Quick,
     /// Of two clocks that differ, the lower one is the time of the cluster.
-    FollowLowerClock: Long,
+    FollowLowerClock: Quick,
     /// A leader whose clock is ahead stamps records with it.
     StampByOwnClock: Quick,
     /// The time of the cluster follows a jump of all clocks, and a queue takes each time below its mark for due.

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tidelog_archive::{ArchiveReader, BackupName};
 use tidelog_engine::replica::{Checkpoint, EntryId};
-use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
+use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tidelog_wire::protocol::{BackupProgress, BackupStep, Drill, HOLD_MAX};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -163,8 +163,8 @@ impl Noted {
 /// What the tasks and the handle tell each other.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ArchiveState {
-    /// Since when archiving fails, and the last error.
-    pub(crate) failing: Option<(TimestampMs, String)>,
+    /// Since when archiving fails, by the monotonic clock, and the last error.
+    pub(crate) failing: Option<(Duration, String)>,
     /// The last drill that succeeded. The catalogue has those that failed.
     pub(crate) passed: Option<Drill>,
     /// The last record that a client could not read. It waits for a drill.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tidelog_archive::{ArchiveId, ArchiveReader};
 use tidelog_engine::replica::EntryId;
-use tidelog_wire::ids::{GroupId, LogId, Offset};
+use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 use tidelog_wire::protocol::{ArchiveReport, BackupProgress, BackupStep, Drill, HOLD_MAX};
 use tokio::sync::oneshot;
 
@@ -53,7 +53,10 @@ impl NodeHandle {
             url: archive.url.clone(),
             lag_seconds: self.shared.metrics.archive_lag_s.get(),
             lag_seconds_max: archive.lag_max.as_secs(),
-            failing,
+            failing: failing.map(|(since, error)| {
+                let ms = self.shared.clock.now().saturating_sub(since).as_millis().try_into().unwrap_or(0);
+                (TimestampMs(self.shared.clock.wall().get().saturating_sub(ms)), error)
+            }),
             drill: failed.or(passed),
         })
     }

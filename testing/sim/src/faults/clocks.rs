@@ -177,7 +177,7 @@ impl World {
     /// Checks the stamp of an append. The time of a log never falls, so one from the future would stay.
     pub(crate) fn check_stamp(&self, log: LogId, stamp: TimestampMs) -> Result<()> {
         self.check_lag()?;
-        // The only replica of a group may start while it reaches no other clock.
+        // The only voter of the meta group may start while it reaches no other clock.
         let is_excused = self.clocks.plan == Plan::All || !self.alone.is_empty();
         let ahead_ms = stamp.get() - self.processes.wall().get();
         holds("a wrong clock leaves no lasting effect", is_excused || ahead_ms <= STAMP_AHEAD_MS_MAX, || {

@@ -74,6 +74,8 @@ fn a_failover_makes_few_events_and_then_the_cluster_is_idle_again() {
         cluster.wait("the event arrives", |cluster| *cluster.node(2).watch_events().borrow() > before).await;
         assert!(!watcher.has_changed().unwrap(), "an event wakes no watcher of the catalogue");
         let last = |cluster: &Cluster| cluster.node(2).status(GroupId::META).unwrap().last;
+        let is_shown = |cluster: &Cluster| last(cluster) >= cluster.node(2).applied(GroupId::META);
+        cluster.wait("the status shows the entry of the event", is_shown).await;
         let entries = last(cluster);
         let is_idle =
             |cluster: &Cluster| last(cluster) == entries && cluster.node(1).status(group).unwrap().hibernated;
