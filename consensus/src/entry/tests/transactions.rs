@@ -67,7 +67,7 @@ fn golden_of_homes() -> Vec<Golden> {
     let (id, producer, spare, time) = (|| "billing-1".to_owned(), run(7, 3), Some(ProducerId(99)), TIME);
     let joined =
         Joined { logs: [(log(), GroupId(2))].into(), consumers: [("billing".to_owned(), GroupId(3))].into() };
-    let owner = Some(tidelog_wire::access::Principal::User("bob".to_owned()));
+    let owner = Some(Principal::User("bob".to_owned()));
     let init =
         TransactionCommand::Init { id: id(), owner, named: Some(producer), timeout_ms: 60_000, spare, time };
     let end = |end, rule, spare| TransactionCommand::End { id: id(), producer, end, rule, spare, time };
