@@ -465,7 +465,7 @@ async fn a_queue_begins_at_the_first_record_if_retention_removes_finished_ones()
 async fn a_queue_begins_at_the_first_record_also_if_a_prefix_removes_finished_ones() {
     let node = TestNode::start().await;
     let broker = node.broker(LIMITS);
-    let change = [("retention.finished".to_owned(), crate::SettingChange::Set("true".to_owned()))];
+    let change = [("retention.finished".to_owned(), SettingChange::Set("true".to_owned()))];
     broker.change_settings("jo*", &change.into(), false).await.unwrap();
     let log = create(&broker, "jobs", &[]).await;
     let jobs = Jobs { node, broker, log };
@@ -484,7 +484,7 @@ async fn only_a_client_that_may_see_a_share_group_learns_its_name_from_the_log_s
         Some(starts[0].log.to_string())
     };
     assert_eq!(held_by(&broker).await.unwrap(), "queue: mail");
-    let alice = broker.serve_as(tidelog_wire::access::Principal::User("alice".to_owned()));
+    let alice = broker.serve_as(Principal::User("alice".to_owned()));
     assert_eq!(held_by(&alice).await, None);
     change_access(&broker, AccessRequest::Allow(acl("user:alice", "describe", "channel:jobs"))).await;
     assert_eq!(held_by(&alice).await.unwrap(), "queue");

@@ -22,8 +22,8 @@ use std::time::Duration;
 
 use tidelog_engine::log::LogReader;
 use tidelog_engine::transactions::LogTransactions;
-use tidelog_wire::ids::{LogId, Offset};
-use tidelog_wire::protocol::Holder;
+use tidelog_wire::ids::{GroupId, LogId, Offset};
+use tidelog_wire::protocol::{HOLD_MAX, Holder};
 
 use super::NodeHandle;
 use crate::apply::Queue;
@@ -33,8 +33,8 @@ use crate::entry::queues::QueueKey;
 
 /// Beyond the end of every log.
 const ENDLESS: Offset = Offset(u64::MAX);
-/// A trim asks this often, with this pause. Then it no longer waits for a running backup.
-const TRIM_ATTEMPTS: u32 = 100;
+/// How long a trim waits for the uploads of a running backup, and its pause between two questions.
+const TRIM_WAIT: Duration = Duration::from_secs(2);
 const TRIM_PAUSE: Duration = Duration::from_millis(20);
 
 /// A row of the table above.
@@ -147,7 +147,7 @@ impl NodeHandle {
             holds.add(Holder::Queue, group, unfinished..ENDLESS);
         }
         let Some(group) = self.group_of(log) else { return holds };
-        if self.leases(|leases, now| leases.is_cutting(group, now)) == Some(true) {
+        if self.is_cutting(group) {
             holds.add(Holder::RunningBackup, None, Offset::ZERO..ENDLESS);
         } else if let Some((archived, needed)) = archived.zip(self.needed_by_running_backups(log))
             && self.archive_state(|state| state.failing.is_none()) == Some(true)
@@ -176,17 +176,24 @@ impl NodeHandle {
         holds
     }
 
-    /// Waits until nothing holds the records of a log below `to` against a trim, but for at most 2 s.
+    /// Waits until nothing holds the records of a log below `to` against a trim, but for at most 2 s. It always outlasts
+    /// a cut that has begun before: no backup notices a trim between its positions and its logs.
     pub async fn wait_for_trim(&self, log: LogId, to: Offset) {
-        let is_held = |reader: LogReader| {
-            self.holds(&reader).removable(Remover::Trim, reader.start()..to).hold.is_some()
-        };
-        for _ in 0..TRIM_ATTEMPTS {
-            if !self.reader(log).is_some_and(is_held) {
+        let begun = self.clock().now();
+        while let (Some(reader), Some(start), Some(group)) =
+            (self.reader(log), self.log_start(log), self.group_of(log))
+        {
+            let limit = if self.is_cutting(group) { HOLD_MAX } else { TRIM_WAIT };
+            let is_held = self.holds(&reader).removable(Remover::Trim, start..to).hold.is_some();
+            if !is_held || self.clock().now().saturating_sub(begun) >= limit {
                 return;
             }
             self.shared.executor.sleep(TRIM_PAUSE).await;
         }
+    }
+
+    fn is_cutting(&self, group: GroupId) -> bool {
+        self.leases(|leases, now| leases.is_cutting(group, now)) == Some(true)
     }
 
     fn needed_by_running_backups(&self, log: LogId) -> Option<Offset> {

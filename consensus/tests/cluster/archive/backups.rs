@@ -2,7 +2,7 @@
 
 use tidelog_consensus::entry::LogCommand;
 use tidelog_wire::ids::RaftIndex;
-use tidelog_wire::protocol::{Holder, LogStarts};
+use tidelog_wire::protocol::{HOLD_MAX, Holder, LogStarts};
 
 use super::*;
 
@@ -148,4 +148,22 @@ async fn a_backup_gives_up_its_cut_only_if_a_trim_has_removed_records_that_the_a
     let noted = node.note_for_backup(TOKEN + 2, group).await.unwrap();
     archived.trim(2).await;
     assert!(archived.complete_backup("third", None).await > noted.index);
+}
+
+/// Regression: a trim of records that only the archive had did not wait. So it could pass between the two copies of a cut.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_trim_waits_for_the_cut_of_a_backup() {
+    let archived = Archived::start(|_| {}).await;
+    let (cluster, node, log) = (&archived.cluster, archived.cluster.node(0), archived.log);
+    archived.back_up_one_more("first", None).await;
+    archived.configure(log, Setting::LocalRetentionMs, 1).await;
+    cluster.until("only the archive has the record", || node.reader(log).unwrap().start() == Offset(1)).await;
+    let begun = cluster.clock.now();
+    node.note_for_backup(TOKEN + 1, cluster.group_of(log)).await.unwrap();
+    let waited = async {
+        node.wait_for_trim(log, Offset(1)).await;
+        cluster.clock.now() - begun
+    };
+    let (waited, ()) = tokio::join!(waited, async { cluster.clock.jump(Duration::from_secs(4)) });
+    assert!(waited >= HOLD_MAX, "{waited:?}");
 }
