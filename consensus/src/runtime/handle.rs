@@ -201,7 +201,7 @@ impl NodeHandle {
         let shared = Arc::clone(&self.shared);
         let begun = shared.clock.now();
         let admitted = match appends_to {
-            Some(_) if self.may_be_retired() => Err(match self.leader(group) {
+            _ if group != GroupId::META && self.may_be_retired() => Err(match self.leader(group) {
                 Some(leader) if leader == shared.identity.node => ProposeError::NotReady { group },
                 other => ProposeError::not_leader(group, other),
             }),

@@ -191,11 +191,10 @@ fn start_membership(
     replicas: Replicas,
     (loss, reports): (Option<String>, mpsc::Receiver<MetaCommand>),
 ) -> Vec<oneshot::Receiver<()>> {
-    let engine = Arc::clone(&replicas.engine);
     let replicas = Arc::new(tokio::sync::Mutex::new(replicas));
     let (record, start) = (record(node.identity(), config), config.start.clone());
     let registration =
-        Registration { node: node.clone(), replicas: Arc::clone(&replicas), engine, record, loss, start };
+        Registration { node: node.clone(), replicas: Arc::clone(&replicas), record, loss, start };
     let (transport, state) = (node.shared.transport.clone(), State::default());
     let membership = Membership { node: node.clone(), replicas, transport, reports, state };
     let registration = node.watchdog().watch("registration", Pace::Regular, registration.run());

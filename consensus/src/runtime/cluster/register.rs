@@ -22,7 +22,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tidelog_engine::replica::Engine;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 use tokio::sync::Mutex;
 
@@ -49,7 +48,6 @@ const EMPTY_PAUSE: Duration = Duration::from_millis(400);
 pub(in crate::runtime) struct Registration {
     pub(in crate::runtime) node: NodeHandle,
     pub(in crate::runtime) replicas: Arc<Mutex<Replicas>>,
-    pub(in crate::runtime) engine: Arc<Engine>,
     pub(in crate::runtime) record: NodeRecord,
     /// Why the directory needs a new incarnation, if it has lost replicas. It gets one only after
     /// others have answered that they can replace them.
@@ -106,7 +104,7 @@ impl Registration {
     async fn retire(&self) {
         tracing::error!("{}", NotRegistered::Retired);
         loop {
-            let noted = self.node.retire(Arc::clone(&self.engine)).await;
+            let noted = self.node.retire().await;
             self.node.shared.published.unknown.send_replace(Some(NotRegistered::Retired.to_string()));
             let Err(error) = noted else { return };
             tracing::warn!("cannot note in the data directory that it is retired: {error}; retrying");

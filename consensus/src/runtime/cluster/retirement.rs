@@ -8,14 +8,14 @@
 //! 3. It creates the empty file `DATA/retired-<incarnation>`. A start that finds it runs no replica, also if no
 //!    member is reachable. A new incarnation ignores it.
 //!
-//! A node that has just started cannot know yet. So it takes no records before it is registered
-//! (`crate::runtime::handle`).
+//! A node that has just started cannot know yet. So its data groups take no request before it is registered
+//! (`crate::runtime::handle`). That does not help if retired directories are a majority of their old meta group, and
+//! reach no member: they register each other.
 //!
 //! Not here: when a directory is retired (`super::replacement`, `crate::apply`).
 
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -58,15 +58,16 @@ impl NodeHandle {
     }
 
     /// Steps 2 and 3. After an error only the file is missing, so repeat the call.
-    pub(super) async fn retire(&self, engine: Arc<Engine>) -> io::Result<()> {
+    pub(super) async fn retire(&self) -> io::Result<()> {
         #[cfg(feature = "defects")]
         if plays(Defect::RunRetiredReplicas) {
             return Ok(());
         }
         self.shared.retired.store(true, Ordering::Release);
         self.halt_retired_replicas();
-        let write = async move { replace_file(engine.storage().as_ref(), &path(&engine), &[]) };
-        self.shared.executor.start_blocking(write).await.map_err(io::Error::other)?
+        let written =
+            self.with_files(|engine, _| replace_file(engine.storage().as_ref(), &path(engine), &[]));
+        written.await.map_err(|stopping| io::Error::other(stopping.to_string()))?
     }
 
     /// The membership task repeats this, for a replica that was just starting.
