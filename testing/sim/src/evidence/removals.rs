@@ -54,7 +54,7 @@ impl World {
                 self.oracles.log_start.starts(*log, *start, now)?;
             }
             (Command::Log { log, .. }, Outcome::CompactionGoalSet(goal)) => {
-                checker.compacts(*log, goal.keys, now)?
+                checker.compacts(*log, goal.keys, now)?;
             }
             (Command::Meta(command), _) => self.record_settings(command.plain(), outcome)?,
             _ => {}
