@@ -179,10 +179,11 @@ impl Budget {
         self.note(&InUse { owner, used: stored.saturating_add(1), max: stored }, 1, |_| Need::Stored);
     }
 
-    /// The largest part of a queue with `space`, if it had `amount` more.
+    /// The largest part that a principal has of a queue with `space`, if it had `amount` more.
     fn largest(&self, amount: u64, space: u64) -> Option<InUse> {
         let state = self.state();
-        let (owner, held) = state.used_by.iter().max_by_key(|(_, held)| **held)?;
+        let (owner, held) =
+            state.used_by.iter().filter(|(owner, _)| owner.is_some()).max_by_key(|(_, held)| **held)?;
         let left = space.min(self.total).saturating_sub(state.used - held);
         Some(InUse { owner: owner.clone(), used: held.saturating_add(amount), max: share_of(left) })
     }

@@ -17,6 +17,8 @@ use crate::{BrokerError, Effects, Later};
 
 /// Pause before a batch is proposed again.
 const PAUSE: Duration = Duration::from_millis(10);
+/// A node that has just started is ready within this time. Otherwise the client must try another one.
+const NOT_READY_MAX: Duration = Duration::from_secs(10);
 
 /// The batches of one connection that get no answer.
 #[derive(Debug, Default)]
@@ -44,8 +46,11 @@ impl Unanswered {
         let unfinished = Arc::clone(&self.unfinished).read_owned().await;
         let (first, was_refused) = (propose(), Arc::clone(&self.was_refused));
         Box::pin(async move {
-            let mut result = first.await;
-            while matches!(result, Err(BrokerError::Propose(ProposeError::Busy { .. }))) {
+            let (mut result, ready_by) = (first.await, effects.after(NOT_READY_MAX));
+            while matches!(result, Err(BrokerError::Propose(ProposeError::Busy { .. })))
+                || matches!(result, Err(BrokerError::Propose(ProposeError::NotReady { .. })))
+                    && !effects.has_passed(ready_by)
+            {
                 was_refused.store(true, Ordering::Relaxed);
                 effects.sleep(PAUSE).await;
                 result = propose().await;
@@ -66,7 +71,10 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_batch_is_repeated_while_the_core_is_busy_and_the_next_request_waits_for_it() {
         let busy = || Err(ProposeError::Busy { group: GROUP, retry_after_ms: 1 }.into());
-        let (unanswered, mut results) = (Unanswered::default(), [busy(), busy(), Ok(7)].into_iter());
+        let (unanswered, mut results) = (
+            Unanswered::default(),
+            [busy(), Err(ProposeError::NotReady { group: GROUP }.into()), Ok(7)].into_iter(),
+        );
         let propose = move || std::future::ready(results.next().unwrap()).boxed();
         let mut appended = unanswered.append(Effects::paused(), propose).await;
         assert_eq!(unanswered.turn().now_or_never(), Some(()));

@@ -54,9 +54,11 @@ impl RestoredAccess {
         item: ArchivedAccess,
     ) -> Result<bool> {
         let name = name_of(&item);
-        let restored = match removals {
-            Removals::Keep => client.restore_access(item).await,
-            Removals::Undo => add(client, item).await.map(|()| true),
+        let restored = match (client.restore_access(item.clone()).await, removals) {
+            (Ok(false) | Err(ClientError::Refused { .. }), Removals::Undo) => {
+                add(client, item).await.map(|()| true)
+            }
+            (restored, _) => restored,
         };
         match restored {
             Ok(true) => return Ok(true),
