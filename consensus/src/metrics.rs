@@ -192,7 +192,7 @@ impl NodeMetrics {
     }
 
     /// The time until the disk is full, if its steady growth continues. `None` if it does
-    /// not grow, or in the first ten minutes of a node.
+    /// not grow, or in the first 20 minutes of a node.
     #[must_use]
     pub fn disk_full_in(&self) -> Option<Duration> {
         Some(Duration::from_secs(self.disk_full_s.get())).filter(|time| !time.is_zero())

@@ -174,7 +174,7 @@ pub(crate) fn rename(from: &Path, to: &Path) -> Result<()> {
     fs::rename(from, to).and_then(sync).map_err(failed(from, "rename it"))
 }
 
-/// Renames a folder to the first free name of `NAME.replaced-1`, `NAME.replaced-2` and so on.
+/// Renames a file or folder to the first free name of `NAME.replaced-1`, `NAME.replaced-2` and so on.
 /// Returns the new path, or `None` if the folder does not exist.
 pub(crate) fn move_away(path: &Path) -> Result<Option<PathBuf>> {
     if !exists(path) {

@@ -1,8 +1,8 @@
 //! Predicts when the disk will be full, so that operators can act days before.
 //!
 //! 1. The free space is sampled every five minutes.
-//! 2. Each window, from 20 minutes to 4 days, has four equal parts. Its growth is that of the part with the least. So one
-//!    import is no growth, and an import in every night is.
+//! 2. Each window, from 20 minutes to 4 days, has four equal parts. Its growth is what three of them reach, and at most that
+//!    of the whole window. So one import is no growth, and an import in every night is.
 //! 3. A window predicts at most 24 times its own length. The earliest prediction is the forecast.
 //!
 //! Not here: disks that are full (`super::full_disks`).
@@ -46,17 +46,19 @@ impl DiskForecast {
 
     /// The prediction of the window with `part` samples in each part.
     fn of_window(&self, part: usize, free: u64) -> Option<Duration> {
-        let mut borders = self.samples.iter().rev().step_by(part);
-        let newest = borders.next()?;
-        let (mut end, mut full_in) = (newest, Duration::ZERO);
-        for _ in 0..PARTS {
-            let start = borders.next()?;
-            let (took, fallen) = (end.0.saturating_sub(start.0), start.1.checked_sub(end.1)?);
-            let seconds = (u128::from(free) * u128::from(took.as_secs())).checked_div(fallen.into())?;
-            full_in = full_in.max(Duration::from_secs(seconds.try_into().ok()?));
-            end = start;
-        }
-        (full_in <= newest.0.saturating_sub(end.0).saturating_mul(REACH)).then_some(full_in)
+        // `Duration::MAX` without growth.
+        let full_in = |end: &(Duration, u64), start: &(Duration, u64)| {
+            let (took, fallen) = (end.0.saturating_sub(start.0), start.1.saturating_sub(end.1));
+            let seconds = (u128::from(free) * u128::from(took.as_secs())).checked_div(fallen.into());
+            seconds.and_then(|seconds| seconds.try_into().ok()).map_or(Duration::MAX, Duration::from_secs)
+        };
+        let borders = || self.samples.iter().rev().step_by(part);
+        let (newest, oldest) = (borders().next()?, borders().nth(PARTS)?);
+        let parts = borders().zip(borders().skip(1)).take(PARTS);
+        let mut of_parts: Vec<Duration> = parts.map(|(end, start)| full_in(end, start)).collect();
+        of_parts.sort_unstable();
+        let forecast = full_in(newest, oldest).max(*of_parts.get(PARTS - 2)?);
+        (forecast <= newest.0.saturating_sub(oldest.0).saturating_mul(REACH)).then_some(forecast)
     }
 
     /// Whether to warn of this forecast now. Records the warning.
@@ -106,6 +108,12 @@ mod tests {
     fn an_import_in_every_night_is_growth_unless_retention_removes_it() {
         assert_eq!(forecasts(6_000, |minute| 600 - minute / 1_440 * 100)[6_000], Some(HOUR * 48));
         assert!(forecasts(9_000, |minute| 600 - minute / 720 % 2 * 100).iter().all(Option::is_none));
+    }
+
+    #[test]
+    fn growth_with_pauses_keeps_its_forecast() {
+        let all = forecasts(3_000, |minute| 1_000 - minute / 240 * 30 - (minute % 240).min(30));
+        assert!(all[720..].iter().all(Option::is_some));
     }
 
     #[test]

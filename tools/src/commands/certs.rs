@@ -156,25 +156,31 @@ fn issue(CertsIssue { dir, node, client, days }: CertsIssue, output: &Output) ->
             (name, pair)
         }
     };
-    check_renewal(&dir, &name, &pair)?;
+    make_way(&dir, &name, &pair)?;
     note_replaced(&dir, &name);
     let (cert, key) = write_pair(&dir, &name, &pair)?;
     show_for_cluster(authority.cluster(), wrote(&cert, &key, expires)?, output);
     Ok(())
 }
 
-/// A new pair may replace only one of the same holder. A host may be called `ca`.
-fn check_renewal(folder: &Path, name: &str, new: &PemPair) -> Result<()> {
+/// A new pair replaces only one of the same holder. Other files get a new name, because the doctor heals a broken pair with
+/// a new one. The files of the authority stay, although a host may be called `ca`.
+fn make_way(folder: &Path, name: &str, new: &PemPair) -> Result<()> {
     let (cert, key) = (folder.join(format!("{name}.pem")), folder.join(format!("{name}.key")));
-    if !files::exists(&cert) {
+    if matches!(name, "ca" | "ca-next" | "ca-before") {
         return files::check_absent([cert, key]);
     }
-    let holder = |text: &str| {
-        CertificateFacts::read(&PemFile { path: &cert, text })
-            .ok()
-            .map(|facts| (facts.member, facts.common_name))
-    };
-    files::check_own(&cert, |old| holder(old) == holder(&new.cert))
+    let holder = |facts: CertificateFacts| (facts.member, facts.common_name);
+    let new = holder(CertificateFacts::read(&PemFile { path: &cert, text: &new.cert })?);
+    if read_facts(&cert).is_ok_and(|old| holder(old) == new) {
+        return Ok(());
+    }
+    for path in [cert, key] {
+        if let Some(kept) = files::move_away(&path)? {
+            crate::output::warn(&format!("kept the earlier {} as {}", path.display(), kept.display()));
+        }
+    }
+    Ok(())
 }
 
 /// The file that a new certificate replaces may be the last place with the id of the old one.
@@ -226,7 +232,7 @@ fn issue_for_kafka(asked: &CertsKafka) -> Result<(PathBuf, PathBuf, Option<Times
             (first.map(Host::to_string).unwrap_or_default(), authority.issue_server(&asked.hosts)?)
         }
     };
-    check_renewal(dir, &name, &pair)?;
+    make_way(dir, &name, &pair)?;
     if asked.user.is_some() {
         note_replaced(dir, &name);
     }

@@ -103,10 +103,12 @@ fn no_command_replaces_a_file_that_it_did_not_write() {
     place.run("cluster init --hosts 127.0.0.1 --dir one").unwrap();
     place.run("certs issue --dir one/ca --client admin").unwrap();
     place.refuses("certs kafka --dir one/kafka-ca --host ca", "E3357");
+    fs::write(place.0.path().join("one/ca/shop.key"), "mine").unwrap();
+    place.run("certs issue --dir one/ca --client shop").unwrap();
+    assert_eq!(fs::read_to_string(place.0.path().join("one/ca/shop.key.replaced-1")).unwrap(), "mine");
     for (file, line) in [
         ("a/ca.key", "certs create --dir a"),
         ("b/ca.key", "certs kafka --dir b --host h"),
-        ("one/ca/shop.key", "certs issue --dir one/ca --client shop"),
         ("c/admin.password", "cluster init --hosts a --dir c"),
         ("d/making/notes", "up --dir d --tidelogd /bin/false"),
         ("root/etc/tidelog/node.key", "cluster install one/bundles/127.0.0.1.tar --root root"),

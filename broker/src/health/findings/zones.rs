@@ -45,8 +45,12 @@ fn spare_zones(catalogue: &Catalogue, group: &GroupHealth, nodes: impl Iterator<
 }
 
 /// A tenant may ask for five replicas, although the zones suffice only for three.
-fn has_chosen_size(group: &GroupHealth) -> bool {
-    group.group != GroupId::META && group.voters.len() >= SPREAD_MIN + 2
+fn is_too_large(catalogue: &Catalogue, group: &GroupHealth) -> bool {
+    let layout = catalogue.zone_layout();
+    group.group != GroupId::META
+        && group.voters.len() >= SPREAD_MIN + 2
+        && layout.can_spread(SPREAD_MIN)
+        && !layout.can_spread(SPREAD_MIN + 2)
 }
 
 pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
@@ -73,7 +77,7 @@ pub(super) fn find(survey: &Survey<'_>) -> Vec<Finding> {
     let nodes: Vec<NodeId> = catalogue.nodes().filter(|one| one.zone.is_none()).map(|one| one.node).collect();
     let draft = finding(
         FindingKind::ZoneMajority,
-        if groups.iter().all(|group| has_chosen_size(group)) { NOTICE } else { Level::Degraded },
+        if groups.iter().all(|group| is_too_large(catalogue, group)) { NOTICE } else { Level::Degraded },
         summary,
         risk,
         next_step(catalogue, &groups, &nodes),

@@ -111,7 +111,7 @@ fn the_verdict_stays_healthy_during_planned_changes_of_leaders() {
         for round in 0..10 {
             cluster.pause(Duration::from_millis(1_100)).await;
             let leader = cluster.node(0).leader(group).unwrap().get();
-            let (from, to) = (cluster.node(leader.try_into().unwrap()), NodeId((leader + 1) % 3));
+            let (from, to) = (cluster.node(leader), NodeId((leader + 1) % 3));
             let verdict = async {
                 cluster.pause(Duration::from_micros(round * 600)).await;
                 cluster.broker(0).health().await.unwrap()
