@@ -434,7 +434,7 @@ impl NodeHandle {
     }
 
     /// Whether the other nodes may have retired this directory while its node was down.
-    fn may_be_retired(&self) -> bool {
+    pub(super) fn may_be_retired(&self) -> bool {
         #[cfg(feature = "defects")]
         if plays(Defect::RunRetiredReplicas) {
             return false;

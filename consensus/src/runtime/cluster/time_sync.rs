@@ -17,7 +17,7 @@ use crate::runtime::handle::NodeHandle;
 
 /// How long the node waits for the time of another one.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Time between two questions, until half of the nodes have answered.
+/// Time between two questions in the first seconds, until enough nodes have answered.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 /// Time between two looks at the own clock. While the time is not steady, each look asks the other nodes.
 const LOOK_PAUSE: Duration = Duration::from_millis(400);
@@ -38,6 +38,10 @@ impl NodeHandle {
             return Ok(state.stamp(now));
         }
         drop(state);
+        // The proposal would be refused, and its stamp must not keep other records longer.
+        if self.may_be_retired() {
+            return Err(ProposeError::NotReady { group });
+        }
         let voters = self.status(group).map_or(0, |status| status.members.voters.len());
         let connected = self.connected_peers();
         let (mut state, now) = self.shared.time.lock();
@@ -110,7 +114,8 @@ impl NodeHandle {
                 has_jumped = !has_jumped;
                 self.note_jump(has_jumped);
             }
-            let pause = if self.cluster_time().is_some() { LOOK_PAUSE } else { FIRST_PAUSE };
+            let is_starting = self.cluster_time().is_none() && self.time_doubt().is_none();
+            let pause = if is_starting { FIRST_PAUSE } else { LOOK_PAUSE };
             self.executor().sleep(pause).await;
         }
     }

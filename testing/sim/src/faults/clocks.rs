@@ -112,7 +112,7 @@ impl World {
             Plan::All if self.calm => self.confirm_clocks(self.clocks.ahead_ms),
             _ if self.calm => return,
             Plan::Minority(_) | Plan::Jumps if is_wrong && self.clocks.chance.one_in(2) => {
-                self.set_wrong_clocks(0)
+                self.set_wrong_clocks(0);
             }
             Plan::Minority(_) => {
                 self.coverage.note(if error > 0 { Seen::ClockAhead } else { Seen::ClockBehind });
