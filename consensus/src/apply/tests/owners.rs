@@ -129,6 +129,31 @@ fn ever_new_transactional_producers_replace_only_finished_ones_of_their_principa
     assert_eq!(world.producer_ids(), [1, 2, 37, 38, 39]);
 }
 
+#[cfg(feature = "defects")]
+#[test]
+fn each_seeded_defect_of_producers_fails_its_test() {
+    use crate::defects::{Defect, play};
+    let cases: [(Defect, fn()); 5] = [
+        (Defect::IgnoreProducerOwner, forged_batches_change_nothing_for_the_owner_also_after_a_restart),
+        (
+            Defect::IgnoreProducerOwner,
+            a_producer_of_apply_version_1_continues_although_another_principal_claims_it_first,
+        ),
+        (Defect::EvictActiveProducer, no_number_of_new_producers_makes_a_log_store_a_retry_twice),
+        (
+            Defect::EvictActiveProducer,
+            a_crowded_log_evicts_the_producers_of_the_largest_principal_that_were_idle_for_ten_minutes,
+        ),
+        (Defect::ForgetFencing, transactional_ids::a_fenced_producer_stays_fenced_when_its_id_is_evicted),
+    ];
+    for (defect, test) in cases {
+        play(Some(defect));
+        let result = std::panic::catch_unwind(test);
+        play(None);
+        assert!(result.is_err(), "{defect:?}");
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 32, ..ProptestConfig::default() })]
 

@@ -136,7 +136,7 @@ fn the_producer_of_an_expired_id_may_repeat_its_request() {
 /// Regression: other ids evicted one whose fenced producer still ran. That producer began again, committed, and fenced
 /// its successor.
 #[test]
-fn a_fenced_producer_stays_fenced_when_its_id_is_evicted() {
+pub(super) fn a_fenced_producer_stays_fenced_when_its_id_is_evicted() {
     let (_sizes, mut world) = (SMALL.simulate(), World::with_logs(1));
     let (zombie, successor) = (run(7, 0), run(7, 1));
     assert_eq!([7, 8].map(|spare| world.apply(init(ID, None, spare))), [zombie, successor].map(idle));
