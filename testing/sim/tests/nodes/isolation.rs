@@ -34,6 +34,16 @@ impl Cluster {
         .await;
     }
 
+    /// Waits until the meta group has had no entry for a while. Each move of a leader adds an event a little later.
+    async fn wait_for_idle_catalogue(&self) {
+        let (deadline, mut known) = (self.now() + PATIENCE, None);
+        let applied = || self.node(0).applied(GroupId::META);
+        while known.replace(applied()) != Some(applied()) {
+            assert!(self.now() < deadline, "the catalogue keeps changing");
+            self.pause(Duration::from_secs(10)).await;
+        }
+    }
+
     pub(crate) fn cut(&self, one: u64, other: u64) {
         self.links.cut(NodeId(one), NodeId(other));
         self.links.cut(NodeId(other), NodeId(one));
@@ -128,6 +138,7 @@ fn a_node_that_misses_a_change_behind_a_dead_link_hands_over_its_leadership() {
 fn one_dead_link_alone_cuts_no_node_off_and_hides_no_leader() {
     Cluster::new(1).play(async |cluster| {
         let group = cluster.begin_settled().await;
+        cluster.wait_for_idle_catalogue().await;
         cluster.cut(0, 1);
         let all_serve = |cluster: &Cluster| {
             (0..NODES)
