@@ -8,7 +8,9 @@
 pub(crate) mod forwarding;
 
 use futures_util::future::BoxFuture;
-use tidelog_wire::protocol::{Answer, ChannelOptions, ChannelStart, NewChannel, Request, SettingInfo};
+use tidelog_wire::protocol::{
+    Answer, BackupStep, ChannelOptions, ChannelStart, NewChannel, Request, SettingInfo,
+};
 
 use crate::{
     Acknowledged, Balance, Broker, BrokerError, DescribedSetting, Isolation, NewSettings, SettingChange,
@@ -36,9 +38,7 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
         Request::CreateChannels { channels, options } => create(broker, channels, options).await,
         Request::Archive => broker.archive().await.map(Answer::Archive),
         Request::Backup(step) => broker.back_up(step).await.map(Answer::Backup),
-        Request::ExpiringBackup { step, keep_ms } => {
-            broker.back_up_for(step, Some(keep_ms)).await.map(Answer::Backup)
-        }
+        Request::ExpiringBackup { step, keep_ms } => expiring_backup(broker, step, keep_ms).await,
         Request::Cut { token, group, step } => {
             broker.cut((token, group), step).await.map(|noted| Answer::Cut { noted })
         }
@@ -100,6 +100,10 @@ async fn answer(broker: &Broker, request: Request) -> Result<Answer, BrokerError
             Err(BrokerError::InvalidRequest { reason: format!("{} needs a payload", request.name()) })
         }
     }
+}
+
+async fn expiring_backup(broker: &Broker, step: BackupStep, keep_ms: u64) -> Result<Answer, BrokerError> {
+    broker.back_up_for(step, Some(keep_ms)).await.map(Answer::Backup)
 }
 
 async fn create(
