@@ -133,7 +133,7 @@ async fn a_consumer_within_restored_records_does_not_diverge() {
     let start = ChannelStart::Restored(vec![begin; 2]);
     let restored = broker.create_channels(vec![new("restored")], start, &NewSettings::default()).await;
     let log = LogId { generation: restored.unwrap().remove(0).unwrap().generation, ..source };
-    broker.copy(log, begin, (batch_of(&["a", "b"]), None)).await.unwrap();
+    copy(&broker, log, begin, (batch_of(&["a", "b"]), None)).await.unwrap();
     for epoch in [log, source].map(|log| broker.leader_epoch(log).unwrap()) {
         assert_eq!(broker.divergence(log, Offset(1), epoch).await.unwrap(), None);
         assert_eq!(broker.divergence(log, Offset(3), epoch).await.unwrap().unwrap().1, Offset(2));
