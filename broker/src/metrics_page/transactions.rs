@@ -29,7 +29,7 @@ pub(super) fn publish(page: &mut Registry, own: &Broker, handle: &NodeHandle) {
     let help = "Transactional ids in each home that this node leads, by `group`.";
     let ids = homes.iter().map(|(labels, ids, _)| (labels.clone(), *ids));
     register(page, "tidelog_transaction_home_ids", help, Samples::gauges(ids));
-    let help = "Their size, by `group`. At 16 MiB a home evicts idle ids of the principal that has most.";
+    let help = "Their size, by `group`. A principal at its share of 16 MiB evicts idle ids.";
     let bytes = homes.into_iter().map(|(labels, _, bytes)| (labels, bytes));
     register(page, "tidelog_transaction_home_bytes", help, Samples::gauges(bytes));
     let ends = own.shared.transactions.get().into_iter().flat_map(|coordinator| coordinator.ends.counts());
