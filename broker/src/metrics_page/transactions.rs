@@ -33,7 +33,7 @@ pub(super) fn publish(page: &mut Registry, own: &Broker, handle: &NodeHandle) {
     let bytes = homes.into_iter().map(|(labels, _, bytes)| (labels, bytes));
     register(page, "tidelog_transaction_home_bytes", help, Samples::gauges(bytes));
     let ends = own.shared.transactions.get().into_iter().flat_map(|coordinator| coordinator.ends.counts());
-    let help = "Transactions that this node has decided, by `cause`: `commit`, `abort`, `timeout`, `fenced` or `operator`.";
+    let help = "Transactions that this node has decided, by `cause`: `commit`, `abort`, `timeout`, `fenced`, `operator` or `lost`.";
     let ends = ends.map(|(cause, count)| (vec![label("cause", cause)], count));
     register(page, "tidelog_transactions_ended_total", help, Samples::counters(ends));
 }
