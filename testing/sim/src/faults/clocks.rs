@@ -67,14 +67,17 @@ fn far_error(chance: &mut Chance) -> i64 {
     chance.between(HOUR_MS, 30 * 24 * HOUR_MS).cast_signed() * if chance.one_in(2) { 1 } else { -1 }
 }
 
+fn is_certain(handle: &NodeHandle) -> bool {
+    handle.cluster_time().is_some() && handle.time_doubt().is_none()
+}
+
 /// Whether a node would notice a jump, and tell the others.
 fn knows_time(state: &SimNode) -> bool {
     let is_new = |node: &NodeId, handle: &NodeHandle| {
         handle.catalogue().node(*node).is_some_and(|known| known.apply_version_max > GENESIS_VERSION)
     };
     state.handle().is_some_and(|handle| {
-        handle.expired_before(0).is_some()
-            && handle.catalogue().members().all(|(node, _)| is_new(&node, handle))
+        is_certain(handle) && handle.catalogue().members().all(|(node, _)| is_new(&node, handle))
     })
 }
 
@@ -111,6 +114,8 @@ impl World {
         match self.clocks.plan {
             Plan::All if self.calm => self.confirm_clocks(self.clocks.ahead_ms),
             _ if self.calm => return,
+            // Only a confirmed jump lets producers expire within a run.
+            Plan::All if !self.settings.transactions.clocks_race => self.advance_clocks(),
             Plan::Minority(_) | Plan::Jumps if is_wrong && self.clocks.chance.one_in(2) => {
                 self.set_wrong_clocks(0);
             }
@@ -193,7 +198,7 @@ impl World {
     fn check_lag(&self) -> Result<()> {
         let Plan::Minority(wrong) = self.clocks.plan else { return Ok(()) };
         let handles = self.nodes.values().filter_map(SimNode::handle);
-        handles.filter(|handle| handle.expired_before(0).is_some()).try_for_each(|handle| {
+        handles.filter(|handle| is_certain(handle)).try_for_each(|handle| {
             let lag_ms = self.processes.wall().get() - handle.append_time().get();
             holds("one wrong clock gives no record an age", lag_ms <= 2 * LAG_MS_MAX, || {
                 let node = handle.identity().node;
