@@ -58,8 +58,11 @@ impl LinkFacts {
 pub fn judge(link: &LinkFacts, directory: &Directory, seen: Option<&Seen>) -> Result<(), TransportError> {
     let node = link.peer.node;
     let known = directory.nodes.get(&node).map(|known| known.registration);
+    let knows_better = link.named_at > directory.index;
     match seen {
         Some(seen) if seen.incarnation == link.peer.incarnation => not_older(link, seen)?,
+        // The incarnation that was seen may have been a boot without the volume.
+        Some(_) if known.is_none() && knows_better => {}
         // Only a catalogue shows which of two incarnations is newer.
         Some(seen) if matches!(known, None | Some(KnownIncarnation::Unbound)) => {
             return Err(changed(link, seen));
@@ -69,7 +72,6 @@ pub fn judge(link: &LinkFacts, directory: &Directory, seen: Option<&Seen>) -> Re
     if directory.index == RaftIndex::ZERO {
         return Ok(());
     }
-    let knows_better = link.named_at > directory.index;
     match known {
         Some(KnownIncarnation::Unbound) => Ok(()),
         Some(KnownIncarnation::Bound(known)) if known.incarnation == link.peer.incarnation => {

@@ -38,6 +38,8 @@ const REGRESSIONS: [u64; 13] = [
     // The checker did not know that an added partition inherits the cursors of an earlier generation.
     619, // The checker took an answer of an earlier term for the acknowledgement of a lost entry.
     1586,
+    // A new node had met the empty directories of two members, and refused them when their volumes were back.
+    698,
 ];
 
 #[test]

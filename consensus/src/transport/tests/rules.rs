@@ -126,6 +126,16 @@ fn registered_incarnations_are_members_and_all_others_guests() {
     assert!(matches!(of(facts(4, 1)), Err(E::UnknownNode { .. })));
 }
 
+/// Regression: a node without a catalogue met a machine that had booted without its volume. When the volume was back,
+/// it took that member for a guest for ever, and never got the catalogue from it.
+#[test]
+fn a_node_without_a_catalogue_accepts_a_member_whose_volume_has_returned() {
+    let empty = LinkFacts { peer: Identity { incarnation: FORMATTED, ..hello(1, 1) }, ..facts(1, 1) }.seen();
+    let of = |named_at| judge(&LinkFacts { named_at, ..facts(1, 5) }, &Directory::default(), Some(&empty));
+    assert!(of(RaftIndex(7)).is_ok());
+    assert!(of(RaftIndex(0)).is_err(), "no catalogue lists either directory");
+}
+
 /// Regression: a node was down while others were replaced. It would have treated their replacements
 /// as guests. If one of them had led the meta group, the node would never have caught up.
 #[test]
