@@ -37,7 +37,7 @@ use crate::digest::{Digest, HALF_DIGITS};
 pub const PIECE_BYTES: u64 = 8 << 20;
 
 /// Folder of the markers of clusters.
-const CLUSTERS: &str = "clusters/";
+pub(crate) const CLUSTERS: &str = "clusters/";
 
 /// Longest name of a backup.
 pub const BACKUP_NAME_BYTES_MAX: usize = 40;

@@ -61,6 +61,12 @@ pub enum ObjectError {
          archive"
     )]
     NoBucket { object: String, said: String },
+    /// The directory exists, but without the archive that this node has used there.
+    #[error(
+        "E1622 {directory} no longer contains the archive that this node has used: mount its volume; only if the \
+         archive is lost forever, run `mkdir {directory}/clusters` and restart the nodes"
+    )]
+    Vanished { directory: String },
     /// The object does not exist.
     #[error(
         "E1603 {object} does not exist: check whether someone deleted it, or restore it from another copy"

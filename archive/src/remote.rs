@@ -19,7 +19,7 @@ mod cloud;
 mod directory;
 mod failure;
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -45,6 +45,16 @@ pub fn open(url: &str) -> Result<Arc<dyn Objects>, ObjectError> {
         Place::Azure { container } => Arc::new(Cloud::azure(&[], &container, folder)?),
         Place::Google { bucket } => Arc::new(Cloud::google(&[], &bucket, folder)?),
     })
+}
+
+/// As [`open`], for the node with this data directory. If the node has used an archive in a directory, operations fail
+/// with [`ObjectError::Vanished`] while an empty mount point is in its place.
+///
+/// # Errors
+/// Those of [`open`].
+pub fn open_for_node(url: &str, data_dir: &Path) -> Result<Arc<dyn Objects>, ObjectError> {
+    let Place::Directory(root) = Address::parse(url)?.place else { return open(url) };
+    Ok(Arc::new(Directory::new(Arc::new(OsStorage), root).bound_to(data_dir)))
 }
 
 /// Folder of the objects of [`probe`]. It belongs to no cluster.

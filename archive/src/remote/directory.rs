@@ -14,6 +14,8 @@
 //! Not here: `object_store` has such a store, too. It leaves files after a crash, does not sync removals,
 //! and syncs only the directories that it creates itself.
 
+mod binding;
+
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -29,6 +31,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::objects::{Answer, ObjectError, ObjectInfo, Objects};
+use binding::Binding;
 
 /// Suffix of an object that is being written.
 const UNFINISHED: &str = ".tmp";
@@ -48,11 +51,18 @@ pub(super) struct Directory {
     storage: Arc<dyn Storage>,
     root: PathBuf,
     running: Arc<Semaphore>,
+    /// Only a node has one.
+    binding: Option<Arc<Binding>>,
 }
 
 impl Directory {
     pub(super) fn new(storage: Arc<dyn Storage>, root: PathBuf) -> Self {
-        Self { storage, root, running: Arc::new(Semaphore::new(RUNNING_MAX)) }
+        Self { storage, root, running: Arc::new(Semaphore::new(RUNNING_MAX)), binding: None }
+    }
+
+    /// For the node with this data directory: see [`Binding`].
+    pub(super) fn bound_to(self, data_dir: &Path) -> Self {
+        Self { binding: Some(Arc::new(Binding::new(data_dir))), ..self }
     }
 
     fn store(&self, name: &str, content: &[u8]) -> io::Result<()> {
@@ -155,6 +165,22 @@ impl Directory {
         }
     }
 
+    /// Runs an operation. Its result counts only if the archive is in place before and after it.
+    fn checked<T>(&self, object: &str, operation: impl FnOnce() -> io::Result<T>) -> Result<T, ObjectError> {
+        let explain = |error: io::Error| self.explain(object.to_owned(), &error);
+        let check = || -> Result<(), ObjectError> {
+            if let Some(binding) = &self.binding
+                && binding.has_vanished(self.storage.as_ref(), &self.root).map_err(explain)?
+            {
+                return Err(ObjectError::Vanished { directory: self.root.display().to_string() });
+            }
+            Ok(())
+        };
+        check()?;
+        let done = operation().map_err(explain);
+        check().and(done)
+    }
+
     /// Runs a file operation on a thread that may block.
     fn run<T: Send + 'static>(
         &self,
@@ -170,8 +196,7 @@ impl Directory {
                 let permit = Arc::clone(&directory.running).acquire_owned().await;
                 let object = object.clone();
                 spawn_blocking(move || {
-                    let done =
-                        operation(&directory, &name).map_err(|error| directory.explain(object, &error));
+                    let done = directory.checked(&object, || operation(&directory, &name));
                     drop(permit);
                     done
                 })

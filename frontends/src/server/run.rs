@@ -485,7 +485,7 @@ fn archive(settings: &Settings) -> Result<Option<ArchiveConfig>, ServerError> {
     let Some(url) = &settings.archive_url else { return Ok(None) };
     Ok(Some(ArchiveConfig {
         url: url.clone(),
-        objects: remote::open(url)?,
+        objects: remote::open_for_node(url, &settings.data_dir)?,
         segment_age: Duration::from_secs(settings.archive_segment_minutes.saturating_mul(60)),
         bytes_per_second: settings.archive_bandwidth,
         pause: ARCHIVE_PAUSE,

@@ -106,3 +106,24 @@ async fn an_operation_fails_while_too_many_others_hang() {
     drop(hanging);
     assert_eq!(directory.list("").await, Ok(Vec::new()));
 }
+
+/// Regression: a node booted without the volume of its archive, uploaded into the mount point, and removed its copies.
+#[test]
+fn an_empty_mount_point_is_not_the_archive() {
+    let disk = formatted(0);
+    for dir in ["/data", "/other"] {
+        create_dir_durably(disk.storage().as_ref(), Path::new("/"), Path::new(dir)).unwrap();
+    }
+    let boot = |root: &str| Directory::new(disk.storage(), PathBuf::from(root)).bound_to(Path::new("/data"));
+    let put = |node: &Directory, name: &str| node.checked(name, || node.store(name, CONTENT));
+    put(&boot("/archive"), "clusters/one").unwrap();
+    directory(&disk).remove("clusters/one").unwrap();
+    disk.crash(Crash::PowerCut { seed: 0 });
+
+    let node = boot("/archive");
+    assert!(matches!(put(&node, "clusters/one"), Err(ObjectError::Vanished { .. })));
+    assert!(directory(&disk).files("").unwrap().is_empty());
+    put(&boot("/other"), NAME).unwrap();
+    disk.create_dir(Path::new("/archive/clusters")).unwrap();
+    put(&node, NAME).unwrap();
+}
