@@ -51,8 +51,8 @@ const PORTS_PER_JOB: u16 = 100;
 /// The flags of the disaster test.
 #[derive(Debug, Args)]
 pub(crate) struct Options {
-    /// Seeds to run, both ends included, or one seed. The default is that of the gate.
-    #[arg(long, value_name = "A..B", default_value = "1..4", value_parser = seeds)]
+    /// Seeds to run, both ends included, or one seed. The default is that of the gate: its seeds draw every fault.
+    #[arg(long, value_name = "A..B", default_value = "2..5", value_parser = seeds)]
     seeds: RangeInclusive<u64>,
     /// Seeds that run at the same time.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=30))]
