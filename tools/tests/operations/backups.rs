@@ -309,6 +309,25 @@ fn a_restore_sets_no_default_that_changes_an_existing_channel() {
     assert!(!before.is_null() && new.json(&["channel", "describe", "logs.kept"])["settings"] == before);
 }
 
+/// Regression: a channel kept its records by the default of its prefix. Its verified copy under another name got the
+/// retention of the cluster, which emptied it.
+#[test]
+fn a_copy_keeps_the_retention_that_its_source_had_by_prefix() {
+    let (cluster, _store, _) = archived_cluster();
+    cluster.json(&["channel", "configure", "*", "--retention-age", "1d"]);
+    cluster.json(&["channel", "configure", "ledger.*", "--retention-age", "none"]);
+    cluster.create("ledger.eu", &[]);
+    cluster.send("ledger.eu", &records(0..10));
+    cluster.json(&["backup", "--name", "night"]);
+    for _attempt in ["first", "repeated"] {
+        cluster.json(&["restore", "--backup", "night", "--channel", "ledger.eu", "--as", "copy"]);
+    }
+    let described = cluster.json(&["channel", "describe", "copy"]);
+    let settings = described["settings"].as_array().unwrap();
+    let retention = settings.iter().find(|setting| setting["name"] == "retention.ms").unwrap();
+    assert_eq!(retention["value"], "-1");
+}
+
 /// Regression: no checkpoint has the logs of a deleted channel, so the last archived segment passed for its end.
 /// In the first minute after the deletion, a restore printed "verified" without the last records.
 #[test]

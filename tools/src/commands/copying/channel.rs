@@ -18,12 +18,25 @@ use super::queues::{CopiedQueues, HELD, Scope, holds_retention, set_queues};
 use super::target::{Copied, Copies};
 use crate::error::{CliError, Result};
 
+/// The settings by which a channel without queues removes records.
+const REMOVING: [Setting; 7] = [
+    Setting::CleanupPolicy,
+    Setting::RetentionMs,
+    Setting::RetentionBytes,
+    Setting::RetentionRecords,
+    Setting::DeleteUnusedMs,
+    Setting::DeleteRetentionMs,
+    Setting::MinCompactionLagMs,
+];
+
 /// A channel that will be created like its source.
 pub(in crate::commands) struct Template {
     pub(in crate::commands) name: String,
     replicas: Option<u32>,
     segment_bytes: u64,
     settings: Vec<(String, String)>,
+    /// The values of [`REMOVING`] that the source had from defaults. The copy gets them as its own.
+    inherited: Vec<(String, String)>,
     has_delays: bool,
     /// Whether it has [`HELD`] until its share groups are back.
     holds_retention: bool,
@@ -48,14 +61,31 @@ impl Template {
             segment_bytes: known
                 .map_or(LogConfig::SEGMENT_BYTES_DEFAULT, |(_, channel)| channel.segment_bytes),
             settings: known.map(|(_, channel)| as_text(&channel.settings)).unwrap_or_default(),
+            inherited: known
+                .map(|(catalogue, channel)| inherited(&channel.settings, &catalogue.settings(channel)))
+                .unwrap_or_default(),
             has_delays: known.is_some_and(|(_, channel)| channel.settings.delays()),
             holds_retention: catalogue.is_some_and(|catalogue| holds_retention(catalogue, generation)),
         }
     }
 
+    /// Leaves the inherited values to the defaults of this cluster where these are equal. A client that may not read the
+    /// defaults keeps all values.
+    pub(in crate::commands) async fn for_cluster(mut self, client: &Client) -> Result<Self> {
+        let defaults = match client.settings(&format!("{}*", self.name)).await {
+            Err(error) if error.reply().is_some_and(|reply| reply.code == ErrorCode::Unauthorized) => {
+                Vec::new()
+            }
+            defaults => defaults?,
+        };
+        self.inherited
+            .retain(|(name, value)| !defaults.iter().any(|here| (&here.name, &here.value) == (name, value)));
+        Ok(self)
+    }
+
     /// The settings of the source, or with `is_unfinished` those of a copy that lacks its share groups.
     fn settings(&self, is_unfinished: bool) -> Vec<(String, String)> {
-        let mut settings = self.settings.clone();
+        let mut settings = [self.settings.as_slice(), &self.inherited].concat();
         if is_unfinished && self.holds_retention {
             settings.retain(|(setting, _)| setting != HELD.0);
             settings.push((HELD.0.to_owned(), HELD.1.to_owned()));
@@ -76,7 +106,7 @@ impl Template {
             client.settings(name).await?.into_iter().filter(|setting| setting.is_set && setting.can_change);
         let own: BTreeMap<String, String> = own.map(|setting| (setting.name, setting.value)).collect();
         let is_held = own.get(HELD.0).is_some_and(|value| value == HELD.1);
-        let wanted = self.settings(is_copy && (corrects || is_held));
+        let wanted = if is_copy { self.settings(corrects || is_held) } else { self.settings.clone() };
         let set: Vec<_> =
             wanted.iter().filter(|(setting, value)| own.get(setting) != Some(value)).cloned().collect();
         let reset: Vec<_> =
@@ -114,6 +144,13 @@ pub(in crate::commands) struct Created {
 pub(in crate::commands) fn as_text(settings: &Settings) -> Vec<(String, String)> {
     let own = settings.iter().filter(|(setting, _)| setting.can_change());
     own.map(|(setting, value)| (setting.name().to_owned(), setting.text(value))).collect()
+}
+
+/// The `effective` values of [`REMOVING`] that are not among the `own` ones, by name.
+fn inherited(own: &Settings, effective: &Settings) -> Vec<(String, String)> {
+    let value =
+        |setting: Setting| Some((setting, effective.get(setting).cloned().or_else(|| setting.default())?));
+    as_text(&REMOVING.into_iter().filter(|setting| own.get(*setting).is_none()).filter_map(value).collect())
 }
 
 /// Creates the channel, unless an interrupted command has done it. `begins` has the first offset of each

@@ -110,7 +110,8 @@ pub(super) async fn import(
     let generation = source.generation(&channel, generation)?;
     let mut all = Contents::default();
     let begins = source.begins(generation, skip_damaged, &mut all.skipped)?;
-    let template = Template::new(channel.clone(), source.catalogue.as_ref(), generation);
+    let template =
+        Template::new(channel.clone(), source.catalogue.as_ref(), generation).for_cluster(client).await?;
     let at = begins.iter().map(|begin| (begin.offset, begin.chain)).collect();
     copying::create(client, &template, at).await?;
     let bytes = begins.iter().filter_map(|begin| begin.files.as_ref()).flat_map(|files| &files.segments);

@@ -88,6 +88,7 @@ impl Copier {
     /// source. An empty channel gets those of the source: a client may have created it.
     pub(super) async fn create(&self, channel: SavedChannel) -> Result<(Vec<Partition>, Vec<String>)> {
         let (SavedChannel { template, logs }, client) = (channel, &self.client);
+        let template = template.for_cluster(client).await?;
         let Created { generation, is_new } =
             copying::create(client, &template, logs.iter().map(SavedLog::begin).collect()).await?;
         let (info, mut partitions) = (client.channel(&template.name).await?, Vec::new());
