@@ -265,7 +265,7 @@ impl AskSource for Answers {
             let command = match Question::from_bytes(&request).map_err(|_| AskRefusal::UnknownKind)? {
                 Question::Propose(command) => command,
                 Question::MyReplicas => return Ok(reports(peer.hello.node, &node.group_status()).to_bytes()),
-                Question::Time => return Ok(node.cluster_time().unwrap_or(node.append_time()).to_bytes()),
+                Question::Time => return Ok(node.time_report().as_clock().to_bytes()),
                 Question::TimeReport => return Ok(node.time_report().to_bytes()),
                 Question::Standing(confirms) => return Ok(standing(&node, confirms)),
                 Question::Predecessor => return Ok(or_empty(node.predecessor_of(peer.hello).await)),

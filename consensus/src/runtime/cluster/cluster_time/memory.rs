@@ -16,7 +16,7 @@ use tidelog_wire::ids::TimestampMs;
 const FILE: &str = "time";
 const FORMAT: u16 = 1;
 const FILE_BYTES_MAX: u64 = 1024;
-/// Beyond this number, the oldest corrections are merged.
+/// Beyond this number, the two nearest corrections are merged.
 const CORRECTIONS_MAX: usize = 16;
 
 /// The file has a CRC-32C of the rest, the format in 2 bytes, and these fields.
@@ -31,8 +31,8 @@ pub(in crate::runtime) struct Memory {
     pub(super) corrections: Corrections,
 }
 
-/// The times at which the time of the cluster was put forward, each with its step in ms. Earlier stamps may be too low
-/// by that much. The steps fall, because a correction covers all earlier ones that are not larger.
+/// The periods that the time of the cluster has skipped: the end of each, and its length in ms. They add to no age.
+/// They do not overlap, so a step counts once, however many nodes have made it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Corrections {
     steps: BTreeMap<TimestampMs, i64>,
@@ -44,22 +44,29 @@ encode_struct! {
 }
 
 impl Corrections {
-    fn step_from(&self, time: TimestampMs) -> i64 {
-        self.steps.range(time..).next().map_or(0, |(_, step_ms)| *step_ms)
+    pub(super) fn add(&mut self, at: TimestampMs, step_ms: i64) {
+        self.unite(at.get().saturating_sub(step_ms.max(0)), at.get());
+        if self.steps.len() > CORRECTIONS_MAX {
+            let pairs = self.steps.keys().zip(self.steps.iter().skip(1));
+            let gaps = pairs.map(|(end, (next, ms))| (end.get(), next.get().saturating_sub(*ms)));
+            let shortest = gaps.min_by_key(|(start, end)| end.abs_diff(*start));
+            if let Some((start, end)) = shortest {
+                self.unite(start, end);
+            }
+        }
     }
 
-    pub(super) fn add(&mut self, at: TimestampMs, step_ms: i64) {
-        if step_ms <= self.step_from(at) {
-            return;
-        }
-        self.steps.retain(|time, known_ms| *time > at || *known_ms > step_ms);
-        self.steps.insert(at, step_ms);
-        if self.steps.len() > CORRECTIONS_MAX
-            && let Some((_, largest)) = self.steps.pop_first()
-            && let Some(mut next) = self.steps.first_entry()
-        {
-            next.insert(largest);
-        }
+    /// Adds a period, and merges it with those that it touches.
+    fn unite(&mut self, mut start: i64, mut end: i64) {
+        self.steps.retain(|at, ms| {
+            let (from, to) = (at.get().saturating_sub(*ms), at.get());
+            let is_apart = to < start || from > end;
+            if !is_apart {
+                (start, end) = (start.min(from), end.max(to));
+            }
+            is_apart
+        });
+        self.steps.insert(TimestampMs(end), end.saturating_sub(start));
     }
 
     pub(super) fn merge(&mut self, other: &Self) {
@@ -68,7 +75,9 @@ impl Corrections {
 
     /// The lowest stamp that a record may have if it was appended at `time` or later.
     pub(super) fn lowest_stamp(&self, time: TimestampMs) -> TimestampMs {
-        TimestampMs(time.get().saturating_sub(self.step_from(time)))
+        self.steps.iter().rev().fold(time, |time, (at, step_ms)| {
+            if time <= *at { TimestampMs(time.get().saturating_sub(*step_ms)) } else { time }
+        })
     }
 }
 

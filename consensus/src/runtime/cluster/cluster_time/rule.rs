@@ -25,6 +25,8 @@ use crate::defects::{Defect, plays};
 const LAG_MS_MAX: i64 = 1_000;
 /// The other nodes have this many ms to answer after a start.
 const START_MS: i64 = 10_000;
+/// After a jump, a longer downtime may as well be another jump.
+const DOWNTIME_MS_MAX: i64 = 3_600_000;
 /// The clock of an operator may differ from those of the nodes by this many ms.
 const CONFIRMED_MS_MAX: u64 = 60_000;
 
@@ -84,6 +86,11 @@ pub(in crate::runtime) struct TimeReport {
 encode_struct!(TimeReport { clock, time, is_known, memory });
 
 impl TimeReport {
+    /// What a node of release 0.1 gets as the clock. A guess from other clocks would count one of them twice.
+    pub(in crate::runtime) const fn as_clock(&self) -> TimestampMs {
+        self.time
+    }
+
     /// The report of a node of release 0.1, which tells only its clock.
     pub(in crate::runtime) fn of_clock(clock: TimestampMs) -> Self {
         Self { clock, time: clock, is_known: false, memory: Memory::default() }
@@ -200,7 +207,12 @@ impl TimeState {
     fn corrected_clock(&self, now: Moment) -> i64 {
         let Some((reached, jump_ms)) = self.remembered else { return now.own() };
         let candidates = [now.own().saturating_sub(jump_ms.max(0)), now.own()];
-        candidates.into_iter().find(|origin| *origin > reached || agree(*origin, reached)).unwrap_or(reached)
+        let downtime_max = if agree(jump_ms, 0) { i64::MAX } else { DOWNTIME_MS_MAX };
+        let downtimes = -CLOCK_TOLERANCE_MS..=downtime_max;
+        candidates
+            .into_iter()
+            .find(|origin| downtimes.contains(&origin.saturating_sub(reached)))
+            .unwrap_or(reached)
     }
 
     pub(in crate::runtime) const fn is_known(&self) -> bool {

@@ -123,7 +123,7 @@ fn a_jump_of_all_clocks_lasts_through_restarts_until_they_return() {
         nodes.pass(1_000);
         nodes.expect(0, Some(TimeDoubt::Jumped));
         for _ in 0..2 {
-            nodes.restart(0..count, if error > 0 { HOUR } else { 0 });
+            nodes.restart(0..count, if error > 0 { HOUR / 4 } else { 0 });
             nodes.expect(0, Some(TimeDoubt::Jumped));
         }
         nodes.errors.fill(0);
@@ -156,6 +156,42 @@ fn a_confirmation_reaches_all_nodes_and_makes_no_record_older() {
     assert!(!nodes.removes(stamp) && nodes.removes(stamp - 2 * HOUR));
     nodes.pass(2 * HOUR);
     assert!(nodes.removes(stamp + 8 * DAY));
+}
+
+/// Regression: only the largest step forward counted, so a second confirmation removed fresh records.
+#[test]
+fn steps_forward_add_up() {
+    let mut nodes = Nodes::agreed(3);
+    let stamp = nodes.now;
+    for error in [8 * DAY, 16 * DAY] {
+        nodes.errors.fill(error);
+        nodes.pass(HOUR);
+        assert_eq!(nodes.confirm(error), Ok(true));
+    }
+    assert!(!nodes.removes(stamp) && nodes.removes(stamp - 23 * HOUR));
+}
+
+/// Regression: a node took a clock that had changed again for one that had returned, and delivered records early.
+#[test]
+fn a_start_with_another_wrong_clock_does_not_end_a_doubt() {
+    for (first, second) in [(8, 4), (8, 16), (-8, 8)] {
+        let mut nodes = Nodes::agreed(1);
+        nodes.errors.fill(first * DAY);
+        nodes.pass(1_000);
+        nodes.errors.fill(second * DAY);
+        nodes.restart(0..1, 0);
+        nodes.expect(0, Some(TimeDoubt::Jumped));
+    }
+}
+
+/// Regression: a node told its guess to the node whose slow clock it came from. Then two clocks seemed to agree.
+#[test]
+fn a_guess_is_not_passed_on_as_a_clock() {
+    let mut nodes = Nodes::agreed(3);
+    nodes.errors[0] = -DAY;
+    nodes.restart(0..2, 2 * DAY);
+    let report = nodes.running[1].as_ref().unwrap().report(nodes.moment(1));
+    assert_eq!(report.as_clock(), TimestampMs(nodes.now));
 }
 
 /// Neither node can know whose clock is right. The one with the wrong clock never comes back.
@@ -202,8 +238,11 @@ fn slow_answers_do_not_put_the_time_back() {
 #[test]
 fn merged_corrections_keep_at_least_as_much() {
     let mut memory = Memory::default();
-    (1..100).for_each(|at| memory.corrections.add(TimestampMs(at), 100 - at));
-    assert!((1..100).all(|at| memory.corrections.lowest_stamp(TimestampMs(at)).get() <= at - (100 - at)));
+    (1..100).for_each(|at| memory.corrections.add(TimestampMs(10 * at), 1));
+    assert!(
+        (1..100)
+            .all(|at| memory.corrections.lowest_stamp(TimestampMs(10 * at)).get() <= 10 * at - (100 - at))
+    );
     assert_eq!(Memory::decode(&memory.encode()), Some(memory));
 }
 
