@@ -6,7 +6,7 @@ use tidelog_sim::settings::{Focus, Settings};
 
 /// Seeds that once found a bug, oldest first. A change of the simulator gives each seed another run, so these do not
 /// repeat their stories any more.
-const REGRESSIONS: [u64; 13] = [
+const REGRESSIONS: [u64; 14] = [
     // A learner restarted within a running node while its group was hibernated. Nothing woke the group, so
     // the learner knew no leader until the next record.
     1377,
