@@ -64,7 +64,7 @@ impl RestoredAccess {
             Ok(true) => return Ok(true),
             Ok(false) => self.removed_access.push(name),
             Err(ClientError::Refused { reply, .. }) => {
-                self.failed_access.push(format!("{name}: {}", reply.message))
+                self.failed_access.push(format!("{name}: {}", reply.message));
             }
             Err(error) => return Err(error.into()),
         }
@@ -172,7 +172,7 @@ pub(in crate::commands) async fn restore_quotas(
         match restored.restore(to, item.clone()).await? {
             true if rates == *archived => restored.quotas += 1,
             true => {
-                restored.failed_access.push(format!("{}: the cluster keeps its other rate", name_of(&item)))
+                restored.failed_access.push(format!("{}: the cluster keeps its other rate", name_of(&item)));
             }
             false => {}
         }
