@@ -215,7 +215,7 @@ impl Archiving {
     }
 
     fn show_failure(&self, error: &ReplicaError) {
-        let (now, error) = (self.node.clock().now(), one_line(&error.to_string(), EVENT_TEXT_BYTES_MAX));
+        let (now, error) = (self.node.moment(), one_line(&error.to_string(), EVENT_TEXT_BYTES_MAX));
         self.node.archive_state(|state| {
             state.failing = Some((state.failing.as_ref().map_or(now, |(since, _)| *since), error));
         });

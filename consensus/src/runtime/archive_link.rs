@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tidelog_archive::{ArchiveReader, BackupName};
 use tidelog_engine::replica::{Checkpoint, EntryId};
-use tidelog_wire::ids::{GroupId, LogId, Offset};
+use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
 use tidelog_wire::protocol::{BackupProgress, BackupStep, Drill, HOLD_MAX};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -160,11 +160,30 @@ impl Noted {
     }
 }
 
+/// A reading of both clocks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Moment {
+    pub(crate) monotonic: Duration,
+    pub(crate) wall: TimestampMs,
+}
+
+impl Moment {
+    /// The clocks are read one after the other. A smaller difference does not show that one was set.
+    const STEP_MIN_MS: u64 = 2000;
+
+    /// When this was, by the wall clock of `now`. The result changes only if that clock is set.
+    pub(crate) fn seen_from(self, now: Self) -> TimestampMs {
+        let passed = now.monotonic.saturating_sub(self.monotonic).as_millis().try_into().unwrap_or(0);
+        let derived = now.wall.get().saturating_sub(passed);
+        if derived.abs_diff(self.wall.get()) < Self::STEP_MIN_MS { self.wall } else { TimestampMs(derived) }
+    }
+}
+
 /// What the tasks and the handle tell each other.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ArchiveState {
-    /// Since when archiving fails, by the monotonic clock, and the last error.
-    pub(crate) failing: Option<(Duration, String)>,
+    /// Since when archiving fails, and the last error.
+    pub(crate) failing: Option<(Moment, String)>,
     /// The last drill that succeeded. The catalogue has those that failed.
     pub(crate) passed: Option<Drill>,
     /// The last record that a client could not read. It waits for a drill.
@@ -179,5 +198,20 @@ impl ArchiveLink {
         let lag_max = segment_age.saturating_add(UPLOAD_TIME.max(segment_age / 4));
         let (state, noted, leases, contents) = Default::default();
         (Self { url, reader: OnceLock::new(), backups, lag_max, state, noted, leases, contents }, requests)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: each report derived the start of a failure from both clocks, so it moved by a millisecond.
+    #[test]
+    fn a_past_moment_moves_only_if_the_wall_clock_is_set() {
+        let at =
+            |monotonic, wall| Moment { monotonic: Duration::from_millis(monotonic), wall: TimestampMs(wall) };
+        let start = at(100, 50_000);
+        assert_eq!(start.seen_from(at(600, 50_501)), TimestampMs(50_000));
+        assert_eq!(start.seen_from(at(600, 90_500)), TimestampMs(90_000));
     }
 }

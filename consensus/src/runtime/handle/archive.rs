@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use tidelog_archive::{ArchiveId, ArchiveReader};
 use tidelog_engine::replica::EntryId;
-use tidelog_wire::ids::{GroupId, LogId, Offset, TimestampMs};
+use tidelog_wire::ids::{GroupId, LogId, Offset};
 use tidelog_wire::protocol::{ArchiveReport, BackupProgress, BackupStep, Drill, HOLD_MAX};
 use tokio::sync::oneshot;
 
 use super::NodeHandle;
 use crate::apply::catalogue::FailedDrill;
-use crate::runtime::archive_link::{ArchiveContents, ArchiveState, BackupRequest, Leases, Noted};
+use crate::runtime::archive_link::{ArchiveContents, ArchiveState, BackupRequest, Leases, Moment, Noted};
 use crate::runtime::threads::apply_queue::ApplyInput;
 
 /// How long a request waits for the end of its step.
@@ -53,10 +53,7 @@ impl NodeHandle {
             url: archive.url.clone(),
             lag_seconds: self.shared.metrics.archive_lag_s.get(),
             lag_seconds_max: archive.lag_max.as_secs(),
-            failing: failing.map(|(since, error)| {
-                let ms = self.shared.clock.now().saturating_sub(since).as_millis().try_into().unwrap_or(0);
-                (TimestampMs(self.shared.clock.wall().get().saturating_sub(ms)), error)
-            }),
+            failing: failing.map(|(since, error)| (since.seen_from(self.moment()), error)),
             drill: failed.or(passed),
         })
     }
@@ -68,6 +65,10 @@ impl NodeHandle {
         if leads && self.failed_drills().iter().all(|(failed, _)| *failed != log) {
             self.archive_state(|state| state.doubted = Some((log, offset)));
         }
+    }
+
+    pub(crate) fn moment(&self) -> Moment {
+        Moment { monotonic: self.shared.clock.now(), wall: self.shared.clock.wall() }
     }
 
     /// Reads or changes the state of the archive. `None` without an archive.
