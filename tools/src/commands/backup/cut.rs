@@ -14,13 +14,16 @@
 
 use tidelog_client::{Client, ClientError, CutStep};
 use tidelog_consensus::apply::TRANSACTIONS_VERSION;
-use tidelog_wire::ids::GroupId;
+use tidelog_wire::ids::{GroupId, RaftIndex, Term};
 use tidelog_wire::protocol::{HOLD_MAX, NodeState};
 use tokio::time::{Duration, Instant, timeout};
 
 use super::{Cut, Entries, GROUPS_AT_ONCE, PAUSE, stalled};
 use crate::concurrently::each;
 use crate::error::{CliError, Result};
+
+/// The answer of a group to a step. If it has copied its state, the last entry of that copy.
+type Noted = Result<Option<(Term, RaftIndex)>, ClientError>;
 
 /// Whether every node supports transactions. Until then there are none, and a node may not know cuts.
 pub(super) async fn is_needed(client: &Client) -> Result<bool> {
@@ -59,27 +62,44 @@ pub(super) async fn make(
     tokens: &Cut<u64>,
     groups: &[GroupId],
 ) -> Result<Cut<Entries>, String> {
+    let ask = |token: u64, group: GroupId, step: CutStep| {
+        let client = client.clone();
+        async move { client.cut((token, group), step).await }
+    };
+    take_steps(&ask, tokens, groups).await
+}
+
+async fn take_steps<F: Future<Output = Noted> + Send + 'static>(
+    ask: &impl Fn(u64, GroupId, CutStep) -> F,
+    tokens: &Cut<u64>,
+    groups: &[GroupId],
+) -> Result<Cut<Entries>, String> {
     let token = tokens.ends;
     let late = |_| format!("the groups have not answered within {} s", HOLD_MAX.as_secs());
     let noted = async {
-        in_all(client, token, groups, CutStep::Hold).await?;
-        let positions = in_all(client, tokens.positions, groups, CutStep::Note).await?;
-        let ends = in_all(client, token, groups, CutStep::Note).await?;
+        in_all(ask, token, groups, CutStep::Hold).await?;
+        let positions = in_all(ask, tokens.positions, groups, CutStep::Note).await?;
+        let ends = in_all(ask, token, groups, CutStep::Note).await?;
         Ok::<_, String>(Cut { positions, ends })
     };
     // This time begins before every hold. So it also excludes a hold that ended, and that a late request began again.
     let noted = timeout(HOLD_MAX, noted).await.map_err(late).and_then(|noted| noted);
-    let released = timeout(HOLD_MAX, in_all(client, token, groups, CutStep::Release)).await;
+    let released = timeout(HOLD_MAX, in_all(ask, token, groups, CutStep::Release)).await;
     let noted = noted?;
     released.map_err(late)??;
     Ok(noted)
 }
 
 /// Takes a step in all groups, also if some fail.
-async fn in_all(client: &Client, token: u64, groups: &[GroupId], step: CutStep) -> Result<Entries, String> {
+async fn in_all<F: Future<Output = Noted> + Send + 'static>(
+    ask: &impl Fn(u64, GroupId, CutStep) -> F,
+    token: u64,
+    groups: &[GroupId],
+    step: CutStep,
+) -> Result<Entries, String> {
     let take = |group| {
-        let client = client.clone();
-        async move { Ok((group, client.cut((token, group), step).await)) }
+        let answer = ask(token, group, step);
+        async move { Ok((group, answer.await)) }
     };
     let answers = each(groups.iter().copied(), GROUPS_AT_ONCE, take).await;
     let mut entries = Entries::new();
@@ -88,4 +108,25 @@ async fn in_all(client: &Client, token: u64, groups: &[GroupId], step: CutStep) 
         entries.extend(noted.map(|(term, index)| (group, term, index)));
     }
     Ok(entries)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Regression: each raft group noted its readers and its log ends at a moment of its own. The group behind a slow
+    /// link had accepted jobs, and the other one lacked their results.
+    #[tokio::test(start_paused = true)]
+    async fn no_group_notes_its_log_ends_before_the_slowest_has_noted_its_readers() {
+        let begun = Instant::now();
+        // Each group applies one entry in a millisecond.
+        let ask = |_: u64, group: GroupId, _: CutStep| async move {
+            tokio::time::sleep(Duration::from_millis(if group == GroupId(2) { 150 } else { 1 })).await;
+            Noted::Ok(Some((Term(1), RaftIndex(begun.elapsed().as_millis().try_into().unwrap()))))
+        };
+        let cut = take_steps(&ask, &Cut { positions: 1, ends: 2 }, &[GroupId(1), GroupId(2)]).await.unwrap();
+        let last_position = cut.positions.iter().map(|(.., index)| *index).max().unwrap();
+        let first_end = cut.ends.iter().map(|(.., index)| *index).min().unwrap();
+        assert!(last_position <= first_end, "{cut:?}");
+    }
 }

@@ -173,3 +173,25 @@ async fn a_queue_reads_from_the_archive_and_retention_removes_what_all_queues_ha
         assert!(cluster.consume(&[channel, "--until-end"]) == records(10..20), "{channel}");
     }
 }
+
+/// Regression: workers finished the jobs of a backup, and retention took them out of it. The restore had neither the jobs
+/// nor their results, and printed "verified".
+#[tokio::test]
+async fn a_backup_keeps_the_jobs_that_workers_finish_after_it() {
+    let (cluster, store, _) = archived_cluster();
+    let client = client_of(&cluster);
+    cluster.create("jobs", &["--set", "retention.finished=true"]);
+    subscribe(&client, "senders", "jobs", 0).await;
+    for (name, numbers) in [("night", 0..5), ("deleted", 5..10)] {
+        cluster.send("jobs", &records(numbers));
+        cluster.json(&["backup", "--name", name]);
+    }
+    cluster.json(&["backup", "delete", "deleted"]);
+    let has_second_segment = || !objects(store.path(), &format!("/logs/1/0/{:020}-0000", 5)).is_empty();
+    assert!(has_second_segment());
+    accept(&client, "senders", "jobs", 10).await;
+    cluster.wait_for(&["status"], "retention reaches the archive", |_| !has_second_segment());
+
+    cluster.json(&["restore", "--backup", "night", "--channel", "jobs", "--as", "copy"]);
+    assert_eq!(accept(&client, "senders", "copy", 5).await, [0, 1, 2, 3, 4]);
+}
