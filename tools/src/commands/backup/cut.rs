@@ -116,12 +116,12 @@ mod tests {
 
     /// Regression: each raft group noted its readers and its log ends at a moment of its own. The group behind a slow
     /// link had accepted jobs, and the other one lacked their results.
-    #[tokio::test(start_paused = true)]
+    #[tokio::test]
     async fn no_group_notes_its_log_ends_before_the_slowest_has_noted_its_readers() {
         let begun = Instant::now();
         // Each group applies one entry in a millisecond.
         let ask = |_: u64, group: GroupId, _: CutStep| async move {
-            tokio::time::sleep(Duration::from_millis(if group == GroupId(2) { 150 } else { 1 })).await;
+            tokio::time::sleep(Duration::from_millis(if group == GroupId(2) { 30 } else { 1 })).await;
             Noted::Ok(Some((Term(1), RaftIndex(begun.elapsed().as_millis().try_into().unwrap()))))
         };
         let cut = take_steps(&ask, &Cut { positions: 1, ends: 2 }, &[GroupId(1), GroupId(2)]).await.unwrap();
