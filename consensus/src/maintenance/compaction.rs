@@ -54,10 +54,10 @@ pub(super) struct CompactionGoals {
 
 /// The settings of one channel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Rules {
+struct Rules {
     /// In thousandths.
     dirty_ratio: i64,
-    pub(super) tombstones_ms: u64,
+    tombstones_ms: u64,
     /// The nodes remove records that the archive keeps. Its readers need the tombstones.
     keeps_tombstones: bool,
     lag_min_ms: i64,
@@ -145,7 +145,7 @@ impl CompactionGoals {
 
 impl Rules {
     /// `None` if the channel is not compacted.
-    pub(super) fn of(catalogue: &Catalogue, channel: &Channel) -> Option<Self> {
+    fn of(catalogue: &Catalogue, channel: &Channel) -> Option<Self> {
         let settings = catalogue.settings(channel);
         settings.compacts().then(|| Self {
             dirty_ratio: settings.number(Setting::DirtyRatio),

@@ -20,11 +20,10 @@ use tidelog_engine::log::{LogReader, ReadError};
 use tidelog_engine::replica::LogConfig;
 use tidelog_wire::ids::{LogId, Offset};
 
-use super::compaction::Rules;
 use super::scheduler::Task;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
-use crate::entry::{Setting, Settings};
+use crate::entry::Setting;
 use crate::runtime::{NodeHandle, NodeTuning, ReplicaError};
 
 /// Bytes that are read at once. With 2 MiB, an append on a busy processor waited for several milliseconds.
@@ -114,9 +113,10 @@ impl Compactor {
     /// still needs the old ones.
     async fn compact(&self, reader: LogReader, goal: CompactionGoal) -> Result<bool, CompactionError> {
         let (log, catalogue) = (reader.log(), self.node.catalogue());
-        let rules = catalogue.channel_of(log.generation).and_then(|channel| Rules::of(&catalogue, channel));
-        let default_ms = || Settings::new().number(Setting::DeleteRetentionMs).unsigned_abs();
-        let tombstones_ms = rules.map_or_else(default_ms, |rules| rules.tombstones_ms);
+        // The setting also counts after the policy has changed. Tombstones stay while the channel is unknown.
+        let tombstones_ms = catalogue.channel_of(log.generation).map_or(u64::MAX, |channel| {
+            catalogue.settings(channel).number(Setting::DeleteRetentionMs).unsigned_abs()
+        });
         let due = reader.compacted().tombstones_due(tombstones_ms);
         #[cfg(feature = "defects")]
         let goal = match plays(Defect::CompactBeyondGoal) {

@@ -1,6 +1,9 @@
 //! An administrator who sets the defaults of channels and a quota. In some runs it then keeps changing the settings
 //! of channels and of prefixes.
 //!
+//! A reset of `delete.retention.ms` lets a replica that is behind keep its tombstones for a day. No run is that long, so
+//! the client sets the time again after the faults.
+//!
 //! The checkers learn each change when it is committed.
 
 use std::collections::BTreeMap;
@@ -19,6 +22,8 @@ use crate::settings::Settings;
 const PREFIX: &str = "channel-*";
 /// Later changes also go to a shorter prefix, a longer one, and one that no channel has.
 const PREFIXES: [&str; 4] = [PREFIX, "c*", "channel-0*", "channel-00*"];
+/// The prefix for the change after the faults. No late request resets it.
+const LAST_PREFIX: &str = "ch*";
 
 #[derive(Debug)]
 pub(super) struct Configurator {
@@ -26,6 +31,8 @@ pub(super) struct Configurator {
     defaults: BTreeMap<String, SettingChange>,
     /// The bytes per second of the quota, until it is set.
     quota: Option<u64>,
+    /// The time for tombstones, from a reset until it is set again.
+    tombstones_ms: Option<i64>,
 }
 
 impl Client for Configurator {
@@ -33,10 +40,17 @@ impl Client for Configurator {
         let change_micros = context.settings.kept.change_micros;
         let first = self.first_request(context.chance);
         let pause = if first.is_some() { 40_000 } else { change_micros.unwrap_or(1_000_000) };
-        if context.is_idle()
-            && !context.calm
-            && let Some(request) = first.or_else(|| change_micros.and_then(|_| change(context)))
-        {
+        let request = match (context.is_idle(), context.calm) {
+            (true, false) => first.or_else(|| change_micros.and_then(|_| change(context))),
+            (true, true) => self.last_request(),
+            (false, _) => None,
+        };
+        if let Some(request) = request {
+            if let Request::Configure { changes, .. } = &request
+                && matches!(changes.get(Setting::DeleteRetentionMs.name()), Some(SettingChange::Reset))
+            {
+                self.tombstones_ms = context.settings.tombstones_ms;
+            }
             context.send(None, request);
         }
         context.chance.between(pause / 2, pause * 3 / 2)
@@ -45,6 +59,9 @@ impl Client for Configurator {
     fn hears(&mut self, call: &Call, response: Response, _: &mut Context<'_>) -> Result<(), Violation> {
         match (&call.request, response) {
             (Request::Access(_), Response::Done) => self.quota = None,
+            (Request::Configure { name, .. }, Response::Done) if name == LAST_PREFIX => {
+                self.tombstones_ms = None;
+            }
             (_, Response::Done) => self.defaults.clear(),
             (_, _) => {}
         }
@@ -58,7 +75,13 @@ impl Configurator {
             settings.limits().into_iter().filter(|(setting, _)| settings.kept.by_prefix.contains(setting));
         let defaults =
             defaults.map(|(setting, value)| (setting.name().to_owned(), SettingChange::Set(value)));
-        Self { defaults: defaults.collect(), quota: settings.quota_bytes_per_second }
+        Self { defaults: defaults.collect(), quota: settings.quota_bytes_per_second, tombstones_ms: None }
+    }
+
+    fn last_request(&self) -> Option<Request> {
+        let change = SettingChange::Set(self.tombstones_ms?.to_string());
+        let changes = [(Setting::DeleteRetentionMs.name().to_owned(), change)].into();
+        Some(Request::Configure { name: LAST_PREFIX.to_owned(), changes })
     }
 
     /// Either request may be refused until all nodes are upgraded, and must not hold up the other one.

@@ -2,6 +2,7 @@
 
 use tidelog_consensus::entry::LogCommand;
 use tidelog_consensus::entry::{ChannelChange, Setting};
+use tidelog_engine::log::compaction::CompactionGoal;
 
 use super::*;
 
@@ -60,6 +61,32 @@ fn a_channel_is_deleted_with_its_files_once_nobody_has_used_it_for_the_set_time(
 
         cluster.wait("the channel is deleted", |cluster| !exists(cluster)).await;
         cluster.wait("its files are deleted", |cluster| cluster.segment_files() == 0).await;
+    });
+}
+
+/// Regression: a channel had lost the policy `compact` before each replica had reached the last goal. These replicas
+/// then kept their tombstones for a day instead of `delete.retention.ms`, and differed from the others.
+#[test]
+fn tombstones_stay_for_the_set_time_also_if_a_goal_has_outlived_its_policy() {
+    Cluster::new(1).play(async |cluster| {
+        cluster.settings.archived_beyond = None;
+        let (group, log) = cluster.begin_with_a_sealed_segment().await;
+        let set = [(Setting::DeleteRetentionMs, 10_000)].into();
+        let change = ChannelChange::Settings { set, reset: Vec::new() };
+        let change = Command::Meta(MetaCommand::ChangeChannel { generation: log.generation, change });
+        cluster.done(GroupId::META, change, |outcome| *outcome == Outcome::Noted).await;
+        cluster.append(group, log, 3).await;
+        cluster.pause(Duration::from_secs(10)).await;
+
+        let goal = CompactionGoal { keys: Offset(3), tombstones: Offset(3) };
+        let compact = Command::Log { log, command: LogCommand::Compact { goal } };
+        cluster.done(group, compact, |outcome| *outcome == Outcome::CompactionGoalSet(goal)).await;
+        let finished = |cluster: &Cluster| {
+            let readers = cluster.handles().into_iter().filter_map(|node| node.reader(log));
+            readers.filter(|reader| reader.compacted().has_reached(goal)).count()
+        };
+        cluster.throughout(Duration::from_secs(9), "tombstones stay", |cluster| finished(cluster) == 0).await;
+        cluster.wait("each replica removes them", |cluster| finished(cluster) == 3).await;
     });
 }
 
