@@ -132,3 +132,22 @@ fn a_jump_of_all_clocks_pauses_removal_by_age_until_an_operator_confirms_the_tim
         cluster.wait("the last record expires", |cluster| start(cluster) == Some(Offset(2))).await;
     });
 }
+
+/// Regression: a node remembered a jump that was confirmed while it was down. After a restart of the others, removal
+/// by age paused again.
+#[test]
+fn a_node_that_has_missed_a_confirmation_does_not_bring_the_doubt_back() {
+    Cluster::new(1).play(async |cluster| {
+        cluster.begin_with_limit(Setting::RetentionMs, DAY_MS).await;
+        cluster.set_clocks([8; 3]);
+        cluster.pause(SOME_PASSES).await;
+        cluster.kill(2);
+        let time = TimestampMs(cluster.processes.wall().get() + 8 * DAY_MS);
+        cluster.broker(0).confirm_time(time).await.unwrap();
+        (0..NODES).for_each(|number| cluster.kill(number));
+        cluster.start(2).await;
+        cluster.start(0).await;
+        let removes = |node: &NodeHandle| node.expired_before(0) > Some(time);
+        cluster.wait("both have the confirmed time", |cluster| cluster.handles().iter().all(removes)).await;
+    });
+}

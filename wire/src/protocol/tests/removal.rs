@@ -1,9 +1,10 @@
-//! One message of each kind about the starts of logs, and the expiry of backups.
+//! One message of each kind about the starts of logs, the expiry of backups, and the time.
 
 use super::frames;
-use crate::ids::{Generation, GroupId, Offset, Partition};
+use crate::ids::{Generation, GroupId, Offset, Partition, TimestampMs};
 use crate::protocol::{
-    Answer, BackupStep, ErrorReply, HeldStart, Holder, LogStarts, Request, UsageAnswer, UsageRequest,
+    Answer, BackupStep, ErrorReply, HealthRequest, HeldStart, Holder, LogStarts, Request, UsageAnswer,
+    UsageRequest,
 };
 
 pub(super) fn requests() -> Vec<Request> {
@@ -31,4 +32,11 @@ pub(super) fn answers() -> Vec<Result<Answer, ErrorReply>> {
 fn version_1_bytes_about_removal_never_change() {
     let found = frames(&requests(), &answers());
     assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-removal.bin").as_slice());
+}
+
+#[test]
+fn version_1_bytes_of_a_confirmation_of_the_time_never_change() {
+    let request = Request::Health(HealthRequest::ConfirmTime { time: TimestampMs(1_700_000_000_000) });
+    let found = frames(&[request], &[]);
+    assert_eq!(&found[..], include_bytes!("../../../testdata/format-2/protocol-time.bin").as_slice());
 }

@@ -29,6 +29,8 @@ pub(in crate::runtime) struct Memory {
     /// During a doubt: the time now, by the earliest time with which records may have been stamped.
     pub(super) doubted: Option<TimestampMs>,
     pub(super) corrections: Corrections,
+    /// How many confirmations of operators the time includes.
+    pub(super) confirmations: u32,
 }
 
 /// The periods that the time of the cluster has skipped: the end of each, and its length in ms. They add to no age.
@@ -39,7 +41,7 @@ pub(super) struct Corrections {
 }
 
 encode_struct! {
-    Memory { reached, jump_ms, doubted, corrections }
+    Memory { reached, jump_ms, doubted, corrections, confirmations }
     Corrections { steps: map CORRECTIONS_MAX }
 }
 
@@ -89,6 +91,7 @@ impl Memory {
             || self.doubted < saved.doubted
             || self.reached < saved.reached
             || self.corrections != saved.corrections
+            || self.confirmations != saved.confirmations
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {

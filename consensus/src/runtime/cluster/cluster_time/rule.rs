@@ -7,6 +7,7 @@
 //! |---|---|
 //! | has a time that the clocks support | keeps it, and moves it into the bounds |
 //! | hears of such a time from another node | takes it. So a confirmation spreads, and a suspended machine catches up |
+//! | has missed a confirmation, or hears of a node that has | takes the lower bound, if the clocks still show the confirmed time |
 //! | has or hears of another time | continues with that one: the clocks have jumped |
 //! | knows no time | takes the lower bound. That stays a guess while the bounds are wide, or a node remembers a jump |
 //!
@@ -95,6 +96,14 @@ impl TimeReport {
     pub(in crate::runtime) fn of_clock(clock: TimestampMs) -> Self {
         Self { clock, time: clock, is_known: false, memory: Memory::default() }
     }
+
+    /// Whether the node has just started, and its clock continues an agreed time after a short downtime.
+    fn resumes(&self) -> bool {
+        let downtime = self.memory.reached.map(|reached| self.clock.0.saturating_sub(reached.0));
+        !self.is_known
+            && agree(self.memory.jump_ms, 0)
+            && downtime.is_some_and(|ms| (-CLOCK_TOLERANCE_MS..=DOWNTIME_MS_MAX).contains(&ms))
+    }
 }
 
 /// A report that was made between two moments of the monotonic clock here.
@@ -159,6 +168,19 @@ const fn agree(one: i64, other: i64) -> bool {
     one.abs_diff(other) <= CLOCK_TOLERANCE_MS.unsigned_abs()
 }
 
+/// The most confirmations that one of these nodes knows.
+fn confirmations<'a>(readings: impl IntoIterator<Item = &'a Reading>) -> u32 {
+    readings.into_iter().map(|one| one.report.memory.confirmations).max().unwrap_or(0)
+}
+
+/// Whether some nodes have missed a confirmation, and all others resume the confirmed time with this origin.
+fn is_confirmed(origin: i64, readings: &[Reading]) -> bool {
+    let newest = confirmations(readings);
+    let has_missed = |one: &Reading| one.report.memory.confirmations < newest;
+    let resumes = |one: &Reading| one.report.resumes() && agree(one.low(one.report.clock), origin);
+    readings.iter().any(has_missed) && readings.iter().all(|one| has_missed(one) || resumes(one))
+}
+
 /// What a node knows about its time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Certainty {
@@ -184,6 +206,7 @@ pub(in crate::runtime) struct TimeState {
     /// The lowest origin with which records may have been stamped since the time was last agreed.
     doubted: Option<i64>,
     corrections: Corrections,
+    confirmations: u32,
     /// The other nodes that have answered in the last round.
     heard: BTreeSet<NodeId>,
 }
@@ -197,6 +220,7 @@ impl TimeState {
             remembered: memory.reached.map(|reached| (now.origin(reached), memory.jump_ms)),
             doubted: memory.doubted.map(|doubted| now.origin(doubted)),
             corrections: memory.corrections,
+            confirmations: memory.confirmations,
             heard: BTreeSet::new(),
         };
         state.origin = state.corrected_clock(now);
@@ -234,6 +258,7 @@ impl TimeState {
             jump_ms: known.map_or(0, |(_, jump_ms)| jump_ms),
             doubted: self.doubted.map(|origin| now.time(origin)),
             corrections: self.corrections.clone(),
+            confirmations: self.confirmations,
         }
     }
 
@@ -267,8 +292,13 @@ impl TimeState {
             return;
         }
         let own = self.is_known().then_some(self.origin);
-        let told =
-            round.readings.values().filter(|one| one.report.is_known).map(|one| one.low(one.report.time));
+        // A time from before a confirmation must not replace the memory of the confirmed one.
+        let needed = if self.report(now).resumes() { self.confirmations } else { 0 };
+        let knowing = round
+            .readings
+            .values()
+            .filter(|one| one.report.is_known && one.report.memory.confirmations >= needed);
+        let told = knowing.clone().map(|one| one.low(one.report.time));
         if let Some(origin) = own.into_iter().chain(told.clone()).find(|origin| clocks.support(*origin)) {
             return self.settle(if has_half { clocks.nearest(origin) } else { origin }, &readings, now);
         }
@@ -279,13 +309,19 @@ impl TimeState {
         {
             return self.settle(clocks.lower, &readings, now);
         }
+        let clocks_agree = round.is_current && has_majority && agree(clocks.lower, clocks.upper);
+        if clocks_agree && is_confirmed(clocks.lower, &readings) {
+            return self.settle(clocks.lower, &readings, now);
+        }
         if let Some(origin) = own.or_else(|| told.min()) {
+            if own.is_none() {
+                self.confirmations = self.confirmations.max(confirmations(knowing));
+            }
             (self.origin, self.certainty) = (origin, Certainty::Jumped);
             return self.begin_doubt();
         }
         let guess = Bounds::of(&readings, round.nodes, |report| report.time).lower;
-        if round.is_current && has_majority && agree(clocks.lower, clocks.upper) && agree(guess, clocks.lower)
-        {
+        if clocks_agree && agree(guess, clocks.lower) {
             return self.settle(clocks.lower, &readings, now);
         }
         let is_bound = round.is_current && (has_majority || has_half && self.has_waited(now));
@@ -312,6 +348,7 @@ impl TimeState {
             self.corrections.add(now.time(origin), step_ms);
         }
         (self.origin, self.certainty, self.doubted) = (origin, Certainty::Agreed, None);
+        self.confirmations = confirmations(readings);
     }
 
     /// An operator says that it is about `time`. Takes the nearest clock that the others support. Returns whether that
@@ -332,6 +369,7 @@ impl TimeState {
             return Err(OtherTime { seconds: distance(&origin) / 1_000 });
         }
         self.settle(origin, &readings, now);
+        self.confirmations = self.confirmations.saturating_add(u32::from(!is_agreed));
         Ok(!is_agreed)
     }
 }

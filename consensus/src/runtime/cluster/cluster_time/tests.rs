@@ -158,6 +158,47 @@ fn a_confirmation_reaches_all_nodes_and_makes_no_record_older() {
     assert!(nodes.removes(stamp + 8 * DAY));
 }
 
+/// Three nodes see a jump. Two get its confirmation, and stop. Node 2 is down meanwhile, or runs without links.
+fn after_missed_confirmation(error: i64, keeps_running: bool) -> Nodes {
+    let mut nodes = Nodes::agreed(3);
+    nodes.errors.fill(error);
+    nodes.pass(1_000);
+    let absent = nodes.running[2].take();
+    assert_eq!(nodes.confirm(error), Ok(true));
+    nodes.restart(2..3, HOUR / 4);
+    if keeps_running {
+        nodes.running[2] = absent;
+    }
+    nodes
+}
+
+/// Regression: a node that had missed a confirmation brought the doubt back when the others restarted.
+#[test]
+fn a_node_that_has_missed_a_confirmation_learns_it_from_a_restarted_one() {
+    for error in [8 * DAY, -8 * DAY, 120_000] {
+        for keeps_running in [false, true] {
+            let mut nodes = after_missed_confirmation(error, keeps_running);
+            nodes.start(1);
+            let (round, now) = (Round { is_current: false, ..nodes.round(1) }, nodes.moment(1));
+            nodes.running[1].as_mut().unwrap().update(&round, now);
+            nodes.pass(1_000);
+            nodes.expect(error, None);
+            assert!(!nodes.removes(nodes.now - HOUR));
+        }
+    }
+}
+
+#[test]
+fn a_missed_confirmation_does_not_cover_the_next_jump() {
+    for keeps_running in [false, true] {
+        let mut nodes = after_missed_confirmation(8 * DAY, keeps_running);
+        nodes.errors.fill(16 * DAY);
+        nodes.start(1);
+        nodes.pass(1_000);
+        assert!(nodes.all().all(|(_, state, now)| state.doubt(now).is_some()));
+    }
+}
+
 /// Regression: only the largest step forward counted, so a second confirmation removed fresh records.
 #[test]
 fn steps_forward_add_up() {
@@ -250,8 +291,13 @@ fn merged_corrections_keep_at_least_as_much() {
 fn format_2_bytes_never_change() {
     let mut corrections = Corrections::default();
     corrections.add(TimestampMs(4), 5);
-    let memory =
-        Memory { reached: Some(TimestampMs(1)), jump_ms: 2, doubted: Some(TimestampMs(3)), corrections };
+    let memory = Memory {
+        reached: Some(TimestampMs(1)),
+        jump_ms: 2,
+        doubted: Some(TimestampMs(3)),
+        corrections,
+        confirmations: 6,
+    };
     let bytes = include_bytes!("../../../../testdata/format-2/time.bin");
     assert_eq!(memory.encode(), bytes);
     for at in 0..bytes.len() {
