@@ -216,6 +216,7 @@ impl World {
     /// Tells the checkers what the settings allow.
     fn instruct_checkers(&mut self) {
         self.oracles.compaction.keeping(self.settings.tombstones_ms);
+        self.oracles.log_start.minority = self.clocks.minority(self.settings.nodes);
         self.oracles.queues.begin(&self.settings.queues.groups);
     }
 

@@ -6,7 +6,7 @@ use tidelog_sim::settings::{Focus, Settings};
 
 /// Seeds that once found a bug, oldest first. A change of the simulator gives each seed another run, so these do not
 /// repeat their stories any more.
-const REGRESSIONS: [u64; 14] = [
+const REGRESSIONS: [u64; 16] = [
     // A learner restarted within a running node while its group was hibernated. Nothing woke the group, so
     // the learner knew no leader until the next record.
     1377,
@@ -40,6 +40,8 @@ const REGRESSIONS: [u64; 14] = [
     1586,
     // A new node had met the empty directories of two members, and refused them when their volumes were back.
     698,
+    // A replica kept its tombstones for a day, because its channel had lost the policy `compact`.
+    20257, 20264,
 ];
 
 #[test]
@@ -52,23 +54,17 @@ fn the_same_seed_gives_the_same_trace() {
     }
 }
 
-/// The gate simulates more seeds.
-#[test]
-fn the_first_seeds_have_no_violation() {
-    let summary = play_all(&(1..=20), None, None, 2);
-    assert_eq!(summary.violations.into_iter().collect::<Vec<_>>(), []);
-    assert_eq!(summary.played, 20);
-    let acknowledged = summary.coverage.of(Seen::Acknowledged);
-    assert!(acknowledged > 500, "{acknowledged}");
-    assert!(summary.crashes > 20, "{}", summary.crashes);
-    assert!(!summary.pairs.never().contains(&("cursors", "network.message_lost")), "{}", summary.pairs);
-}
-
+/// Also shows that the runs are not empty, and that their summaries count what has happened.
 #[test]
 fn seeds_that_once_found_a_bug_have_no_violation() {
-    for seed in REGRESSIONS {
-        assert_eq!(play(seed, None, false).violation, None, "seed {seed}");
+    let runs = REGRESSIONS.map(|seed| play_all(&(seed..=seed), None, None, 2));
+    for run in &runs {
+        assert_eq!((run.played, run.violations.first_key_value()), (1, None));
     }
+    let acknowledged: u64 = runs.iter().map(|run| run.coverage.of(Seen::Acknowledged)).sum();
+    let crashes: u64 = runs.iter().map(|run| run.crashes).sum();
+    assert!(acknowledged > 500 && crashes > 20, "{acknowledged} acknowledged, {crashes} crashes");
+    assert!(runs.iter().any(|run| !run.pairs.never().contains(&("cursors", "network.message_lost"))));
 }
 
 /// Simulates the seeds with a focus until all events have occurred, and returns the last one. A change of the timing
@@ -102,4 +98,10 @@ fn transactions_of_a_run_with_faults_are_atomic() {
         Focus::Transactions,
         &[Seen::TransactionCommitted, Seen::TransactionAborted, Seen::AbortedHidden],
     );
+}
+
+/// Regression: readers kept every channel in use, so no run checked the deletion of an unused one.
+#[test]
+fn a_long_run_deletes_an_unused_channel() {
+    play_until(Focus::Snapshots, &[Seen::UnusedDeleted]);
 }

@@ -1,6 +1,8 @@
 //! The admin: creates all missing channels. Now and then it also deletes a channel, trims or purges
 //! a log, or changes a user or a permission. In some runs it adds partitions.
 
+pub(super) mod spare;
+
 use std::collections::BTreeSet;
 
 use tidelog_broker::{BrokerError, Setting};

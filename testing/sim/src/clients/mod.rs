@@ -16,6 +16,7 @@
 //! | `queue_admin` | configures, subscribes and describes a share group |
 //! | `admin` | creates, deletes and trims channels; changes users |
 //! | `configurator` | sets defaults by prefix and a quota; changes settings |
+//! | `admin::spare` | creates a channel that nobody uses |
 //! | `bookmarks` | sets cursors |
 //! | `guest` | a user whose permission comes and goes |
 //! | `intruder` | a user who forges batches, and fills the tables of producers and transactional ids |
@@ -56,6 +57,7 @@ use crate::schedule::Micros;
 use crate::settings::Settings;
 use crate::world::{Event, World};
 use admin::Admin;
+use admin::spare::Spare;
 use auditor::Auditor;
 use bookmarks::Bookmarks;
 use configurator::Configurator;
@@ -191,6 +193,9 @@ impl Clients {
             }
         }
         all.push(Box::new(Configurator::new(settings)));
+        if settings.lingers {
+            all.push(Box::<Spare>::default());
+        }
         let numbered = all.into_iter().zip(0..).map(|(client, id)| (ClientId(id), (client, chance.fork(id))));
         let mut clients = Self { all: numbered.collect(), next_batch: None };
         if TableSizes::current() != TableSizes::REAL {

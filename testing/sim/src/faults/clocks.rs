@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use tidelog_consensus::apply::{EXPIRY_MS, GENESIS_VERSION};
 use tidelog_consensus::runtime::{Executor, NodeHandle};
 use tidelog_wire::ids::{LogId, NodeId, TimestampMs};
+use tidelog_wire::lengths::narrow;
 
 use crate::chance::Chance;
 use crate::coverage::Seen;
@@ -24,7 +25,7 @@ const LAG_MS_MAX: i64 = 2_100;
 /// Which clocks of a run are wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Plan {
-    /// All, from the start. The checkers accept each time that a majority has shown.
+    /// All, from the start. The checkers accept each time that half of the clocks have reached.
     All,
     /// That of one node among three or more, also when it boots.
     Minority(NodeId),
@@ -59,6 +60,11 @@ impl Clocks {
         };
         let is_wrong = matches!(plan, Plan::Minority(_)) && chance.one_in(2);
         Self { plan, is_small, ahead_ms: if is_wrong { far_error(&mut chance) } else { 0 }, chance }
+    }
+
+    /// The highest number of clocks that is less than half of them throughout a run that begins with these `nodes`.
+    pub(crate) fn minority(&self, nodes: u64) -> usize {
+        if self.is_small { 0 } else { narrow((nodes - 1) / 2) }
     }
 }
 

@@ -54,6 +54,8 @@ pub(crate) struct LogStart {
     deletable: BTreeSet<Generation>,
     /// The lowest and the highest error of each clock in milliseconds.
     errors_ms: BTreeMap<NodeId, (i64, i64)>,
+    /// This many clocks cannot move the time of the cluster ahead.
+    pub(crate) minority: usize,
     /// The events that the checker has seen.
     pub(crate) seen: Coverage,
 }
@@ -115,15 +117,23 @@ impl LogStart {
         self.errors_ms.values().map(|(_, highest)| *highest).max().unwrap_or(0)
     }
 
+    /// The highest error that more clocks than a minority have reached. They need not have had it at once, because
+    /// a node compares answers from different moments.
+    fn agreed_error_ms(&self) -> i64 {
+        let mut errors: Vec<i64> = self.errors_ms.values().map(|(_, highest)| *highest).collect();
+        errors.sort_unstable();
+        errors.into_iter().nth_back(self.minority).unwrap_or(0)
+    }
+
     /// The latest time that the cluster may have agreed on, if a correct clock shows `now`.
     pub(crate) fn latest_time(&self, now: TimestampMs) -> TimestampMs {
-        TimestampMs(now.get() + self.highest_error_ms())
+        TimestampMs(now.get() + self.agreed_error_ms())
     }
 
     /// The latest true time that may seem to be `age_ms` before `now`.
     fn before(&self, now: TimestampMs, age_ms: i64) -> i64 {
         let lowest = self.errors_ms.values().map(|(lowest, _)| *lowest).min().unwrap_or(0);
-        now.get() - age_ms + (self.highest_error_ms() - lowest)
+        now.get() - age_ms + (self.agreed_error_ms() - lowest)
     }
 
     /// A channel was created with its `own` settings.

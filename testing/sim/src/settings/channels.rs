@@ -32,7 +32,7 @@ pub struct Kept {
     /// Whether the policy of compacted channels lacks `delete`. The limits must then have no effect.
     every_key: bool,
     /// Whether the cluster deletes unused channels. Only a run that lingers is long enough for that.
-    only_used: bool,
+    pub(crate) only_used: bool,
     /// The settings that are defaults for a prefix.
     pub(crate) by_prefix: BTreeSet<Setting>,
     /// Usual time between two changes of settings. `None`: they never change.

@@ -82,6 +82,18 @@ fn an_append_time_far_in_the_past_makes_no_record_old() {
     assert_eq!(highest_start(&mut checker, 61_000), 11, "the cluster had to believe this clock");
 }
 
+/// Regression: the checkers accepted the time of the one clock that was furthest ahead.
+#[test]
+fn a_minority_of_the_clocks_excuses_no_early_delivery_or_removal() {
+    let mut checker = channel(&[(Setting::RetentionMs, 9_500)]);
+    checker.minority = 1;
+    for (node, ahead_ms) in [(0, 0), (1, 60_000), (2, 2_000)] {
+        checker.clock(NodeId(node), ahead_ms);
+    }
+    assert_eq!(checker.latest_time(TimestampMs(9_000)), TimestampMs(11_000));
+    assert_eq!(highest_start(&mut checker, 9_000), 2);
+}
+
 #[test]
 fn compaction_needs_its_policy_and_waits_for_its_lag() {
     let (mut checker, now) = (channel(&[(Setting::MinCompactionLagMs, 4_500)]), TimestampMs(9_000));
