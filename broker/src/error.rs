@@ -6,7 +6,6 @@
 //!
 //! [`BrokerError::reply`] sums up each error for programs.
 
-use tidelog_consensus::apply::OWNED_PRODUCERS_MAX;
 use tidelog_consensus::core::ProposeError;
 use tidelog_consensus::outcome::{Outcome, Refusal, TransactionRefusal};
 use tidelog_engine::log::ReadError;
@@ -80,7 +79,7 @@ pub enum BrokerError {
     )]
     UnknownProducer { producer: ProducerId, found: i32 },
     #[error(
-        "E2155 log {log}: this principal has {active} active producers, its share of {OWNED_PRODUCERS_MAX}; nothing \
+        "E2155 log {log}: this principal has {active} active producers, its share in this log or its raft group; nothing \
          was appended: retry later, and use each producer for many records"
     )]
     TooManyProducers { log: LogId, active: u64 },

@@ -5,8 +5,9 @@
 //! | source | limits of the channel | further permission |
 //! |---|---|---|
 //! | a producer: Kafka, native, HTTP | hold | |
-//! | an import | hold | `alter-configs` on the channel for what only a setting could cause: gaps, and times that the node has not stamped |
+//! | an import | hold | `alter-configs` on the channel for what only a setting could cause: times that the node has not stamped |
 //! | | | `alter` on the cluster for what can stop readers: transactions, and header keys that are no text |
+//! | | | the same for gaps: no node can verify the chain that such a batch names, and other copies rely on it |
 //! | a restore | do not hold, because the source has acknowledged the records | `alter` on the cluster |
 //!
 //! All protocols share the buckets of the quotas. A request that has arrived completely waits in [`Broker::within_quota`].
@@ -70,11 +71,12 @@ impl Broker {
             return Ok(Permitted { group, append_time, batch, records });
         };
         // No transactional id owns a copied transaction, and it can hide records or hold all committed readers back.
-        if batch.copies_transaction()? || batch.has_binary_header_key() {
+        let can_stop_readers = batch.copies_transaction()? || batch.has_binary_header_key();
+        if can_stop_readers || has_gaps {
             self.check_cluster(Operation::Alter)?;
         }
         let is_administrator = self.may(Operation::Alter, ResourceKind::Cluster, "");
-        if !is_administrator && (has_gaps || settings.stamps_append_time()) {
+        if !is_administrator && settings.stamps_append_time() {
             self.check_log(Operation::AlterConfigs, log)?;
         }
         if !is_administrator || matches!(source, BatchSource::Import { .. }) && batch.has_records() {

@@ -54,7 +54,7 @@ impl AppendShares {
                 task,
             ),
             producers: health.budget(
-                "active producers in one partition",
+                "active producers in one partition or raft group",
                 wide(OWNED_PRODUCERS_MAX),
                 "Find the application of this principal that creates ever new producers, and let it keep them.",
             ),

@@ -52,21 +52,32 @@ async fn only_the_restore_of_an_administrator_passes_the_limits_of_a_channel() {
 }
 
 #[tokio::test]
-async fn a_writer_imports_neither_gaps_nor_append_times_of_its_own() {
+async fn a_writer_imports_no_append_times_of_its_own() {
     let node = TestNode::start().await;
     let own = node.broker(LIMITS);
     let shop = writer(&own).await;
-    for (setting, value, after) in
-        [("message.timestamp.type", "LogAppendTime", None), ("retention.ms", "-1", Some(Chain(1)))]
-    {
-        let (log, chain) = log_with(&own, setting, value).await;
-        let request = Request::Import { log, base: Offset(0), chain, after };
-        let denied = shop.append(&request, batch_of(&["x"])).await.await;
-        assert!(matches!(denied, Err(BrokerError::Denied { .. })), "{denied:?}");
-        let rule = acl("user:shop", "alter-configs", &format!("channel:{setting}"));
-        change_access(&own, AccessRequest::Allow(rule)).await;
-        shop.append(&request, batch_of(&["x"])).await.await.unwrap();
-    }
+    let (log, chain) = log_with(&own, "message.timestamp.type", "LogAppendTime").await;
+    let request = Request::Import { log, base: Offset(0), chain, after: None };
+    let denied = shop.append(&request, batch_of(&["x"])).await.await;
+    assert!(matches!(denied, Err(BrokerError::Denied { .. })), "{denied:?}");
+    change_access(&own, AccessRequest::Allow(acl("user:shop", "alter-configs", "channel:*"))).await;
+    shop.append(&request, batch_of(&["x"])).await.await.unwrap();
+}
+
+/// Regression: a holder of `alter-configs` could give its own batch the chain of another one. The restore of that one
+/// then counted as a duplicate, and the chains seemed to prove it.
+#[tokio::test]
+async fn only_an_administrator_names_the_chain_behind_a_batch() {
+    let node = TestNode::start().await;
+    let own = node.broker(LIMITS);
+    let shop = writer(&own).await;
+    change_access(&own, AccessRequest::Allow(acl("user:shop", "alter-configs", "channel:*"))).await;
+    let (log, chain) = log_with(&own, "retention.ms", "-1").await;
+    let (base, after) = (Offset(0), Some(Chain(1)));
+    let forged = shop.append(&Request::Import { log, base, chain, after }, batch_of(&["forged"])).await.await;
+    let restored = own.append(&Request::Copy { log, base, chain, after }, batch_of(&["paid"])).await.await;
+    assert!(!restored.unwrap().duplicate);
+    assert!(matches!(forged, Err(BrokerError::Denied { .. })), "{forged:?}");
 }
 
 /// Regression: a user with a quota wrote and read at any rate through the admin API.

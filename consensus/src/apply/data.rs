@@ -26,6 +26,7 @@
 //! | `queues` | the work queues of the logs |
 //! | `former_ids` | the last runs of removed transactional ids |
 //! | `producers` | whose the idempotent producers are, and which are evicted |
+//! | `group_producers` | their limit for all logs together |
 //! | `expiry` | which idempotent producers have expired |
 //! | `closed` | which generations are closed permanently |
 //! | `encoding` | this state in a checkpoint |
@@ -39,6 +40,7 @@ pub(super) mod consumers;
 pub(super) mod encoding;
 pub(super) mod expiry;
 pub(super) mod former_ids;
+mod group_producers;
 pub(super) mod home;
 mod log_commands;
 pub(super) mod marks;
@@ -71,6 +73,7 @@ use closed::ClosedGenerations;
 use consumers::ConsumerGroups;
 use encoding::{DataState, LOGS_PER_GROUP_MAX};
 use expiry::{Expiry, expire_before};
+use group_producers::GroupProducers;
 use marks::{CURSORS_PER_GROUP_MAX, CURSORS_PER_LOG_MAX, Marks, SharedMarks};
 use producers::{Producers, SharedProducers};
 use queues::{Queues, SharedQueues};
@@ -121,8 +124,7 @@ pub(super) struct DataMachine {
     cursors: usize,
     /// Logs with producers to expire.
     expiring: BTreeSet<LogId>,
-    /// Logs with producers to evict.
-    crowded: BTreeSet<LogId>,
+    producers: GroupProducers,
     /// Logs to be synced before the next checkpoint.
     to_sync: BTreeSet<LogId>,
 }
@@ -173,7 +175,7 @@ impl DataMachine {
             queues,
             cursors: 0,
             expiring: BTreeSet::new(),
-            crowded: BTreeSet::new(),
+            producers: GroupProducers::default(),
             to_sync: BTreeSet::new(),
         };
         let (leaving, logs): (Vec<_>, Vec<_>) = logs.into_iter().partition(|log| log.closed);
@@ -220,6 +222,7 @@ impl DataMachine {
         self.cursors += marks.cursors.len();
         let marks = SharedMarks::new(marks);
         let expiry = Expiry::of(&producers);
+        self.producers.add(producers.counts());
         let (producers, unsynced) = (SharedProducers::new(producers), Unsynced::default());
         self.readers.insert(log, writer.reader(), (marks.clone(), producers.clone()));
         let opened = OpenedLog { writer, producers, expiry, marks, append_time, unsynced };
@@ -227,17 +230,12 @@ impl DataMachine {
         self.watch_producers(log);
     }
 
-    /// Notes whether a log has producers to expire or to evict.
+    /// Notes whether a log has producers to expire.
     fn watch_producers(&mut self, log: LogId) {
         let Some(opened) = self.logs.get_mut(&log) else { return };
         let producers = opened.producers.read();
         if !self.expiring.contains(&log) && opened.expiry.is_due(&producers, opened.append_time) {
             self.expiring.insert(log);
-        }
-        if producers.is_crowded() {
-            self.crowded.insert(log);
-        } else {
-            self.crowded.remove(&log);
         }
     }
 
@@ -334,9 +332,12 @@ impl DataMachine {
                 LogCommand::ExpireProducers { before: expire_before(self.logs.get(log)?.append_time) },
             ))
         });
-        expired.chain(self.crowded.iter().filter_map(|log| {
-            Some((*log, LogCommand::EvictProducers { below: self.logs.get(log)?.writer.state().end }))
-        }))
+        let kept = self.producers.kept_per_log(self.logs.len());
+        let crowded = self.logs.iter().filter(move |(_, opened)| opened.producers.read().is_crowded(kept));
+        expired.chain(
+            crowded
+                .map(|(log, opened)| (*log, LogCommand::EvictProducers { below: opened.writer.state().end })),
+        )
     }
 
     fn not_open(&self, log: LogId) -> Outcome {
@@ -477,7 +478,7 @@ impl DataMachine {
                     ends.insert(log.partition, end);
                     self.uncount_cursors(at, opened.marks.read(|marks| marks.cursors.len()))?;
                     self.expiring.remove(&log);
-                    self.crowded.remove(&log);
+                    self.producers.subtract(opened.producers.read().counts());
                     let epoch = leader_epoch(opened.writer.config(), at).unwrap_or(LeaderEpoch(i32::MAX));
                     last_epoch = last_epoch.max(epoch);
                     self.leaving.insert(log);

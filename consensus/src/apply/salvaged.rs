@@ -16,8 +16,8 @@ use tidelog_engine::replica::{Checkpoint, Engine};
 use tidelog_engine::transactions::LogTransactions;
 use tidelog_wire::ids::{GroupId, LogId, Offset, ProducerEpoch, ProducerId};
 
-use super::ApplyError;
 use super::data::encoding::DataState;
+use super::{ApplyError, OWNERS_VERSION};
 use crate::entry::Transaction;
 
 /// Adds the transactions in the frames of each log, from its offset in `from` to its end in the checkpoint.
@@ -58,17 +58,31 @@ pub(crate) fn follow_transactions<E: From<ApplyError> + From<LogError>>(
     Ok(())
 }
 
-/// Gives the producers that have an owner the batches that were found in frames.
+/// Gives the producers that have an owner the batches in the frames of each log, from its offset in `from` on. Frames
+/// name no owner, so the state gets a hash of the records of these batches.
 ///
 /// # Errors
-/// [`ApplyError::BadState`]. The checkpoint is unchanged.
-pub(crate) fn follow_producers(checkpoint: &mut Checkpoint) -> Result<(), ApplyError> {
-    let Some(mut state) = data_state(checkpoint)? else { return Ok(()) };
-    for log in &checkpoint.logs {
-        if let Some(owned) = state.producers.get_mut(&log.log) {
-            owned.catch_up(&log.producers);
-        }
+/// A file cannot be read, or the state is not valid. The checkpoint is unchanged.
+pub(crate) fn follow_producers<E: From<ApplyError> + From<LogError>>(
+    engine: &Engine,
+    checkpoint: &mut Checkpoint,
+    from: &BTreeMap<LogId, Offset>,
+) -> Result<(), E> {
+    if checkpoint.apply_version < OWNERS_VERSION {
+        return Ok(());
     }
+    let Some(mut state) = data_state(checkpoint)? else { return Ok(()) };
+    for log in checkpoint.logs.iter().filter(|log| !log.closed && !log.producers.is_empty()) {
+        let Some(&from) = from.get(&log.log).filter(|from| **from < log.state.end) else { continue };
+        let owned = state.producers.entry(log.log).or_default();
+        engine.produced_batches(log.log, &(from..log.state.end), |id, base, records| {
+            if log.producers.contains(id) {
+                owned.note_salvaged(id, base, records);
+            }
+        })?;
+        owned.catch_up(&log.producers);
+    }
+    state.producers.retain(|_, owned| !owned.is_empty());
     checkpoint.state = state.encode().into();
     Ok(())
 }

@@ -9,6 +9,8 @@ use tidelog_engine::replica::PRODUCERS_MAX;
 
 /// Most producers of one log that have an owner.
 pub const OWNED_PRODUCERS_MAX: usize = 65_536;
+/// Most producers with an owner in all logs of one raft group. They take less than half of the largest checkpoint.
+const GROUP_PRODUCERS_MAX: usize = 2_097_152;
 /// Maximum size of the transactional ids of one raft group, and that of their transactions. An id counts its name twice,
 /// 256 bytes, and its logs.
 pub const HOME_BYTES_MAX: usize = 16 << 20;
@@ -24,6 +26,8 @@ pub struct TableSizes {
     pub producers_kept: usize,
     /// The principals share this number of producers in a log.
     pub producers_max: usize,
+    /// The principals share this number of producers in a raft group. Above a quarter of it, its logs evict idle ones.
+    pub group_producers_max: usize,
     /// The principals share these bytes of transactional ids in a home.
     pub id_bytes_max: usize,
     /// Number of removed transactional ids whose last run a home remembers.
@@ -41,6 +45,7 @@ impl TableSizes {
     pub const REAL: Self = Self {
         producers_kept: PRODUCERS_MAX,
         producers_max: OWNED_PRODUCERS_MAX,
+        group_producers_max: GROUP_PRODUCERS_MAX,
         id_bytes_max: HOME_BYTES_MAX,
         former_ids_kept: FORMER_IDS_KEPT,
         finished_kept: FINISHED_KEPT,

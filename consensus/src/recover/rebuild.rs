@@ -31,7 +31,9 @@ use super::remains::{later, salvage};
 use super::{RecoverError, WHY};
 use crate::apply::catalogue::channel::{Channel, ChannelState};
 use crate::apply::catalogue::group_placement::{GroupPlacement, TRANSACTIONS_VERSION};
-use crate::apply::{Catalogue, EXPIRY_MS, follow_transactions, group_genesis, rebuilt_state, versions};
+use crate::apply::{
+    Catalogue, EXPIRY_MS, follow_producers, follow_transactions, group_genesis, rebuilt_state, versions,
+};
 use crate::archived::ARCHIVE_CACHE;
 use crate::core::lets_another_count;
 use crate::entry;
@@ -91,9 +93,11 @@ pub(super) fn restore(
             continue;
         };
         let mut known = checkpoint(engine, catalogue, (*group, placement), *newest)?;
+        known.apply_version = apply_version;
         if apply_version >= TRANSACTIONS_VERSION {
             let first = |(channel, log, _): (&Channel, LogId, _)| (log, channel.begin(log.partition).start);
             let firsts = channel_logs(catalogue, *group).map(first).collect();
+            follow_producers::<RecoverError>(engine, &mut known, &firsts)?;
             follow_transactions::<RecoverError>(engine, &mut known, &firsts)?;
         }
         if let Some(last) = skipped.get(group) {
@@ -102,7 +106,7 @@ pub(super) fn restore(
             known.last_durable = known.applied;
         }
         let members = Members::of_voters(vec![(replica, node)]);
-        engine.replace_damaged::<RecoverError>(&Checkpoint { members, apply_version, ..known }, WHY)?;
+        engine.replace_damaged::<RecoverError>(&Checkpoint { members, ..known }, WHY)?;
     }
     Ok(())
 }

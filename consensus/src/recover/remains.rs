@@ -114,7 +114,7 @@ pub(super) fn salvage(
         drop(engine.open_log(log.log, log.config, durable.get(&log.log))?);
         kept.applied = later(kept.applied, follow(engine, log, applied)?);
     }
-    follow_producers(&mut kept)?;
+    follow_producers::<RecoverError>(engine, &mut kept, &ends)?;
     follow_transactions::<RecoverError>(engine, &mut kept, &ends)?;
     Ok(kept)
 }

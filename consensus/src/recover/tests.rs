@@ -18,6 +18,7 @@ use crate::core::{ApplyTask, Committed};
 use crate::entry::{self, ChannelStart, Command, MetaCommand, NewChannel, OpenLog, Settings};
 use crate::votes::Vote;
 
+mod producers;
 mod transactions;
 
 const NOW: TimestampMs = TimestampMs(0);

@@ -4,8 +4,9 @@ use std::io::{self, ErrorKind};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use tidelog_wire::batch::BatchHeader;
-use tidelog_wire::ids::{GroupId, Incarnation, LeaderEpoch, LogId, Offset, RaftIndex};
+use bytes::Bytes;
+use tidelog_wire::batch::{BatchHeader, HEADER_BYTES};
+use tidelog_wire::ids::{GroupId, Incarnation, LeaderEpoch, LogId, Offset, ProducerId, RaftIndex};
 
 use crate::checkpoint::{
     Checkpoint, CheckpointError, CheckpointFault, LoadedCheckpoint, LogCheckpoint, LogConfig, LogState,
@@ -27,7 +28,7 @@ use crate::log::opening::OpenedLog;
 use crate::log::recovery::consensus::recover_under_consensus;
 use crate::log::recovery::report::QuarantinedPiece;
 use crate::log::writing::sync::SyncJob;
-use crate::producers::ProducerTable;
+use crate::producers::{ProducerStamp, ProducerTable};
 use crate::segment;
 use crate::segment::header::{FIRST_FRAME, SegmentHeader};
 use crate::segment::walk::{Depth, Walk, Walked};
@@ -421,7 +422,7 @@ impl Engine {
         for base in bases.iter().skip(from) {
             self.frames_up_to(log, *base, last, |frame| {
                 if let Some(batch) = frame.batch
-                    && let Some(stamp) = &batch.producer
+                    && let Some(stamp) = &producer_of(frame)
                 {
                     let (chain, append_time) = (frame.header.chain, frame.header.append_time);
                     producers.record(stamp, batch.base_offset, chain, append_time);
@@ -470,7 +471,7 @@ impl Engine {
                         break;
                     }
                     stand_behind(state, base, &frame);
-                    if let Some(stamp) = &batch.producer {
+                    if let Some(stamp) = &producer_of(&frame) {
                         producers.record(stamp, batch.base_offset, state.chain, state.append_time);
                     }
                     newest = Some((frame.header.raft_index, batch.leader_epoch));
@@ -492,6 +493,47 @@ impl Engine {
         offsets: Range<Offset>,
         known: &mut LogTransactions,
     ) -> Result<(), LogError> {
+        let mut next = offsets.start;
+        self.frames_in(log, &offsets, |frame, batch| {
+            if frame.begins() > next {
+                known.skip_to(frame.begins());
+            }
+            next = frame.ends();
+            let header = BatchHeader::parse(batch).ok();
+            if let Some(step) = header.and_then(|header| TransactionStep::of(&header, batch)) {
+                known.note(frame.begins(), step);
+            }
+        })?;
+        if next < offsets.end {
+            known.skip_to(offsets.end);
+        }
+        Ok(())
+    }
+
+    /// Visits the intact batches of idempotent producers in `offsets`, with the base offset and the bytes of the records.
+    ///
+    /// # Errors
+    /// [`LogError::Io`]: a file cannot be read.
+    pub fn produced_batches(
+        &self,
+        log: LogId,
+        offsets: &Range<Offset>,
+        mut take: impl FnMut(ProducerId, Offset, &[u8]),
+    ) -> Result<(), LogError> {
+        self.frames_in(log, offsets, |frame, batch| {
+            if let Some(stamp) = producer_of(frame) {
+                take(stamp.id, frame.begins(), batch.get(HEADER_BYTES..).unwrap_or_default());
+            }
+        })
+    }
+
+    /// Visits the valid frames in `offsets`, each with its batch.
+    fn frames_in(
+        &self,
+        log: LogId,
+        offsets: &Range<Offset>,
+        mut take: impl FnMut(&Walked, &Bytes),
+    ) -> Result<(), LogError> {
         let (tag, mut next) = (LogTag::of(self.core.identity.cluster, log), offsets.start);
         let mut bases: Vec<Offset> = self.files_of(log)?.into_iter().map(|(base, _)| base).collect();
         bases.sort_unstable();
@@ -500,24 +542,13 @@ impl Engine {
             self.inspect_file(log, base, "walk", |file| {
                 let mut walk = Walk::new(file, tag, Depth::Full, FIRST_FRAME, file.len()?, None);
                 while let Some(frame) = walk.next_valid()?.filter(|frame| frame.begins() < offsets.end) {
-                    if frame.ends() <= next {
-                        continue;
-                    }
-                    if frame.begins() > next {
-                        known.skip_to(frame.begins());
-                    }
-                    next = frame.ends();
-                    let batch = walk.batch_bytes(&frame)?;
-                    let header = BatchHeader::parse(&batch).ok();
-                    if let Some(step) = header.and_then(|header| TransactionStep::of(&header, &batch)) {
-                        known.note(frame.begins(), step);
+                    if frame.ends() > next {
+                        next = frame.ends();
+                        take(&frame, &walk.batch_bytes(&frame)?);
                     }
                 }
                 Ok(())
             })?;
-        }
-        if next < offsets.end {
-            known.skip_to(offsets.end);
         }
         Ok(())
     }
@@ -557,6 +588,11 @@ impl Engine {
         let looked = self.core.storage.open(&path, OpenMode::Read).and_then(|file| look(file.as_ref()));
         looked.map_err(|source| LogError::Io { path, action, source })
     }
+}
+
+/// The producer that has sent the batch of `frame` to this log. A copy has leader epoch 0, and a producer id of its source.
+fn producer_of(frame: &Walked) -> Option<ProducerStamp> {
+    frame.batch.filter(|batch| batch.leader_epoch > LeaderEpoch::ZERO)?.producer
 }
 
 /// Sets the state to the position after `frame` of the segment at `base`.

@@ -12,6 +12,7 @@ use tidelog_engine::replica::EntryId;
 use tidelog_wire::ids::{GroupId, LogId, RaftIndex, Term};
 
 use super::appends::{Append, Candidate, Judged, Source, judge};
+use super::group_producers::GroupProducers;
 use super::{DataMachine, OpenedLog, leader_epoch};
 use crate::apply::ApplyError;
 use crate::entry::{self, Command, ConsumerCommand, LogCommand};
@@ -29,7 +30,7 @@ impl DataMachine {
         let Some(opened) = self.logs.get_mut(&log) else { return SpaceAhead::None };
         let space = opened.writer.space_ahead();
         let SpaceAhead::Now(_) = space else { return space };
-        let Some(new) = opened.certain((self.group, log), unapplied) else { return space };
+        let Some(new) = opened.certain((self.group, log), &self.producers, unapplied) else { return space };
         let batches: Vec<_> = new.iter().map(|next| (&next.batch, next.stamp)).collect();
         match opened.writer.write_ahead(&batches) {
             Ok(()) => written.add(self.group, &opened.writer),
@@ -55,7 +56,12 @@ impl DataMachine {
 impl OpenedLog {
     /// The batches that certainly follow the frames that this log has written ahead. `None` if these frames are of
     /// other entries.
-    fn certain(&self, (group, log): (GroupId, LogId), unapplied: &[Entry]) -> Option<Vec<Candidate>> {
+    fn certain(
+        &self,
+        (group, log): (GroupId, LogId),
+        in_group: &GroupProducers,
+        unapplied: &[Entry],
+    ) -> Option<Vec<Candidate>> {
         let (config, ahead) = (self.writer.config(), self.writer.ahead());
         let mut appends = appends((group, log), unapplied);
         let mut producers = Vec::with_capacity(ahead.len());
@@ -67,7 +73,9 @@ impl OpenedLog {
             }
         }
         let is_new = |append| match judge(append, (group, log), config, Source::Producer) {
-            Ok(Judged::Valid(next)) if self.joins(producers.iter().copied(), &next) => {
+            Ok(Judged::Valid(next))
+                if self.joins(producers.iter().copied(), &next, (in_group, unapplied.len())) =>
+            {
                 producers.push(next.sender());
                 Some(next)
             }

@@ -7,8 +7,8 @@
 //! if all earlier ones were in the log already:
 //! - If its producer has another batch in the group, it joins only if it continues the sequence.
 //!   Then it is new for certain.
-//! - If the log has almost too many producers, an append may remove one or take the last space. A batch that this could
-//!   affect joins no others.
+//! - If the log or its raft group has almost too many producers, an append may remove one or take the last space. A batch
+//!   that this could affect joins no others.
 //! - A batch that is not new, or that cannot join, is judged again after the group is written.
 
 use std::collections::BTreeSet;
@@ -22,6 +22,7 @@ use tidelog_wire::batch::{AnyBatch, Batch, BatchError, BatchHeader, BatchLimits}
 use tidelog_wire::ids::{Chain, GroupId, LeaderEpoch, LogId, Offset, TimestampMs};
 use tidelog_wire::lengths::wide;
 
+use super::group_producers::GroupProducers;
 use super::{DataMachine, OpenedLog, leader_epoch};
 use crate::apply::ApplyError;
 use crate::entry::{Command, Owner};
@@ -113,15 +114,28 @@ impl DataMachine {
         let mut together = Vec::with_capacity(appends.len().min(TOGETHER_MAX));
         for append in appends {
             match judge(append, (group, log), opened.writer.config(), Source::Producer) {
-                Ok(Judged::Valid(next)) if opened.joins(together.iter().map(Candidate::sender), &next) => {
+                Ok(Judged::Valid(next))
+                    if opened.joins(
+                        together.iter().map(Candidate::sender),
+                        &next,
+                        (&self.producers, together.len()),
+                    ) =>
+                {
                     together.push(next);
                 }
                 judged => {
-                    opened.write((group, log), &mut together, &mut self.to_sync, outcomes)?;
+                    opened.write(
+                        (group, log),
+                        &mut together,
+                        (&mut self.to_sync, &mut self.producers),
+                        outcomes,
+                    )?;
                     match judged? {
                         Judged::Refused(refusal) => outcomes.push(Outcome::Refused(refusal)),
                         Judged::Valid(next) => {
-                            match opened.inside_transaction(&next).or_else(|| opened.known(log, &next, None))
+                            match opened
+                                .inside_transaction(&next)
+                                .or_else(|| opened.known((log, &self.producers), &next, None))
                             {
                                 Some(known) => outcomes.push(known),
                                 None => together.push(next),
@@ -131,7 +145,7 @@ impl DataMachine {
                 }
             }
         }
-        opened.write((group, log), &mut together, &mut self.to_sync, outcomes)?;
+        opened.write((group, log), &mut together, (&mut self.to_sync, &mut self.producers), outcomes)?;
         #[cfg(feature = "defects")]
         if crate::defects::plays(crate::defects::Defect::LoseOutcome) {
             outcomes.pop();
@@ -154,7 +168,10 @@ impl DataMachine {
             Judged::Valid(next) => Candidate { resumes: resumes.is_some(), ..next },
             Judged::Refused(refusal) => return Ok(Outcome::Refused(refusal)),
         };
-        match opened.inside_transaction(&next).or_else(|| opened.known(log, &next, resumes)) {
+        match opened
+            .inside_transaction(&next)
+            .or_else(|| opened.known((log, &self.producers), &next, resumes))
+        {
             Some(known) => Ok(known),
             None => self.append_one(log, next),
         }
@@ -165,7 +182,12 @@ impl DataMachine {
         let (group, not_open) = (self.group, self.not_open(log));
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(not_open) };
         let mut outcomes = Vec::with_capacity(1);
-        opened.write((group, log), &mut vec![next], &mut self.to_sync, &mut outcomes)?;
+        opened.write(
+            (group, log),
+            &mut vec![next],
+            (&mut self.to_sync, &mut self.producers),
+            &mut outcomes,
+        )?;
         self.watch_producers(log);
         Ok(outcomes.pop().unwrap_or(not_open))
     }
@@ -193,7 +215,12 @@ impl DataMachine {
                 return Ok(refusal.into());
             }
             let mut outcomes = Vec::with_capacity(1);
-            opened.write((group, log), &mut vec![next], &mut self.to_sync, &mut outcomes)?;
+            opened.write(
+                (group, log),
+                &mut vec![next],
+                (&mut self.to_sync, &mut self.producers),
+                &mut outcomes,
+            )?;
             return Ok(outcomes.pop().unwrap_or(not_open));
         }
         let last_delta = next.batch.header().last_offset_delta;
@@ -266,11 +293,12 @@ pub(super) fn judge(
 
 impl OpenedLog {
     /// Whether `next` can be written together with earlier batches, because it is new for certain.
-    /// `earlier` has their senders.
+    /// `earlier` has their senders. At most `pending` batches of all logs are applied before `next`.
     pub(super) fn joins(
         &self,
         earlier: impl DoubleEndedIterator<Item = Sender> + ExactSizeIterator + Clone,
         next: &Candidate,
+        (in_group, pending): (&GroupProducers, usize),
     ) -> bool {
         let together = earlier.len();
         let Some(producer) = next.producer else { return together < TOGETHER_MAX };
@@ -290,7 +318,7 @@ impl OpenedLog {
         let removes_none = !producers.may_evict_unowned(together);
         let is_certain = match next.owner {
             Some(owner) => {
-                producers.has_space(owner, producer.id, together)
+                producers.at_share(in_group, (owner, producer.id), pending).is_none()
                     && (removes_none || earlier.all(|(owner, _)| owner.is_some()))
             }
             None => removes_none && !producers.has_owner(producer.id),
@@ -331,7 +359,12 @@ impl OpenedLog {
 
     /// The outcome for a batch that must not be appended: a duplicate, or a refusal. `resumes` is as in
     /// [`Command::AppendAs`].
-    pub(super) fn known(&self, log: LogId, next: &Candidate, resumes: Option<bool>) -> Option<Outcome> {
+    pub(super) fn known(
+        &self,
+        (log, in_group): (LogId, &GroupProducers),
+        next: &Candidate,
+        resumes: Option<bool>,
+    ) -> Option<Outcome> {
         let stamp = next.producer?;
         let (producer, found, verdict) = (stamp.id, stamp.first_sequence, self.verdict(next.owner, &stamp));
         let producers = self.producers.read();
@@ -339,6 +372,15 @@ impl OpenedLog {
             return Some(Outcome::Refused(Refusal::OwnerMissing { producer }));
         }
         Some(Outcome::Refused(match (verdict, resumes) {
+            (ProducerVerdict::Duplicate(batch), _)
+                if producers.has_salvaged_other(producer, batch.base_offset, &next.batch) =>
+            {
+                Refusal::OutOfOrderSequence {
+                    producer,
+                    expected: batch.last_sequence.saturating_add(1),
+                    found,
+                }
+            }
             (ProducerVerdict::Duplicate(batch), _) => {
                 let RecordedBatch { base_offset, last_offset, chain, append_time, .. } = batch;
                 return Some(Outcome::Appended {
@@ -360,8 +402,8 @@ impl OpenedLog {
                 Refusal::OutOfOrderSequence { producer, expected: 0, found }
             }
             (ProducerVerdict::Append | ProducerVerdict::Unknown, _) => {
-                let at_share = next.owner.filter(|owner| !producers.has_space(*owner, producer, 0))?;
-                Refusal::TooManyProducers { log, active: wide(producers.count_of(at_share)) }
+                let active = producers.at_share(in_group, (next.owner?, producer), 0)?;
+                Refusal::TooManyProducers { log, active: wide(active) }
             }
         }))
     }
@@ -385,7 +427,7 @@ impl OpenedLog {
         &mut self,
         (group, log): (GroupId, LogId),
         together: &mut Vec<Candidate>,
-        to_sync: &mut BTreeSet<LogId>,
+        (to_sync, in_group): (&mut BTreeSet<LogId>, &mut GroupProducers),
         outcomes: &mut Vec<Outcome>,
     ) -> Result<(), ApplyError> {
         if together.is_empty() {
@@ -408,7 +450,12 @@ impl OpenedLog {
             if let Some(producer) = next.producer {
                 let is_open = |id| self.writer.transactions(|known| known.open().contains_key(&id));
                 let kind = (next.owner, next.batch.header().is_transactional());
-                self.producers.write().record(kind, &producer, (base_offset, chain, append_time), is_open);
+                let mut producers = self.producers.write();
+                let before = next.owner.map(|owner| (owner, producers.count_of(owner)));
+                producers.record(kind, &producer, (base_offset, chain, append_time), is_open);
+                if let Some((owner, before)) = before {
+                    in_group.change(owner, before, producers.count_of(owner));
+                }
             }
             outcomes.push(Outcome::Appended {
                 base_offset,

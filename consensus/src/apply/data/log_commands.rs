@@ -31,6 +31,7 @@ impl DataMachine {
         log: LogId,
         command: LogCommand,
     ) -> Result<Outcome, ApplyError> {
+        let kept = self.producers.kept_per_log(self.logs.len());
         let Some(opened) = self.logs.get_mut(&log) else { return Ok(self.not_open(log)) };
         if let Some(refusal) = opened.refuse_beyond_end(log, &command) {
             return Ok(Outcome::Refused(refusal));
@@ -56,18 +57,22 @@ impl DataMachine {
             }
             LogCommand::ExpireProducers { before } => {
                 let is_open = |id| opened.writer.transactions(|known| known.open().contains_key(&id));
+                self.producers.subtract(opened.producers.read().counts());
                 #[cfg(feature = "defects")]
                 if crate::defects::plays(Defect::ExpireOpenProducer) {
                     opened.producers.write().expire(before, |_| false);
                 }
                 opened.producers.write().expire(before, is_open);
+                self.producers.add(opened.producers.read().counts());
                 opened.expiry = Expiry::of(&opened.producers.read());
                 self.expiring.remove(&log);
                 Outcome::ProducersExpired
             }
             LogCommand::EvictProducers { below } => {
                 let is_open = |id| opened.writer.transactions(|known| known.open().contains_key(&id));
-                opened.producers.write().evict(below, is_open);
+                self.producers.subtract(opened.producers.read().counts());
+                opened.producers.write().evict(below, kept, is_open);
+                self.producers.add(opened.producers.read().counts());
                 self.watch_producers(log);
                 Outcome::ProducersExpired
             }

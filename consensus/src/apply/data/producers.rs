@@ -5,7 +5,8 @@
 //! writes first and with whatever epoch.
 //!
 //! **Some producers have no known owner:** those of apply version 1, and those that a recovery has found in frames. A
-//! principal that continues one gets a copy. The original stays, because the true owner may come later.
+//! principal that continues one gets a copy. The original stays, because the true owner may come later. A batch from a frame
+//! may be that of another principal. So only a batch with the same records counts as its retry.
 //!
 //! **An append evicts no producer that may retry.**
 //! 1. A log with more than [`TableSizes::producers_kept`] producers is crowded. Its leader notes the log end, waits, and
@@ -14,17 +15,23 @@
 //! 3. A batch of a finished transaction is never a duplicate. So a principal with many transactional producers replaces
 //!    the oldest of them at once.
 //!
-//! Not here: sequences and epochs ([`ProducerTable`]), and the wait ([`Expiries`](crate::apply::Expiries)).
+//! Not here: sequences and epochs ([`ProducerTable`]), the limit of a raft group ([`GroupProducers`]),
+//! and the wait ([`Expiries`](crate::apply::Expiries)).
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::iter::once;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use tidelog_engine::replica::{PRODUCERS_MAX, ProducerStamp, ProducerTable, ProducerVerdict, RecordedBatch};
+use tidelog_engine::replica::{
+    BATCHES_KEPT, PRODUCERS_MAX, ProducerStamp, ProducerTable, ProducerVerdict, RecordedBatch,
+};
+use tidelog_wire::batch::Batch;
 use tidelog_wire::fields::{Field, FieldReader, FieldWriter, MalformedField};
 use tidelog_wire::ids::{Chain, Offset, ProducerId, TimestampMs};
+use xxhash_rust::xxh3::xxh3_64;
 
+use super::group_producers::GroupProducers;
 use crate::apply::table_sizes::{OWNED_PRODUCERS_MAX, TableSizes, share};
 use crate::entry::Owner;
 
@@ -56,11 +63,22 @@ pub(in crate::apply) struct OwnedProducers {
     owners: BTreeMap<Owner, OfOwner>,
     /// The sum over all owners.
     count: usize,
+    /// For each producer, its last batches that a recovery has found in frames: the hash of the records, by base offset.
+    salvaged: Arc<BTreeMap<ProducerId, BTreeMap<Offset, u64>>>,
 }
 
 impl OwnedProducers {
-    pub(super) const fn is_empty(&self) -> bool {
-        self.count == 0
+    pub(in crate::apply) fn is_empty(&self) -> bool {
+        self.count == 0 && self.salvaged.is_empty()
+    }
+
+    /// Notes the `records` of a batch that a recovery has found in a frame.
+    pub(in crate::apply) fn note_salvaged(&mut self, id: ProducerId, base: Offset, records: &[u8]) {
+        let hashes = Arc::make_mut(&mut self.salvaged).entry(id).or_default();
+        hashes.insert(base, xxh3_64(records));
+        if hashes.len() > BATCHES_KEPT {
+            hashes.pop_first();
+        }
     }
 
     /// Adds the later batches that a recovery has `found` in frames. Frames name no owner.
@@ -71,6 +89,8 @@ impl OwnedProducers {
                 table.catch_up(id, found);
             }
         }
+        let has_owner = |id| self.owners.values().any(|own| own.table_of(id).is_some());
+        Arc::make_mut(&mut self.salvaged).retain(|id, _| found.contains(*id) || has_owner(*id));
     }
 }
 
@@ -117,12 +137,32 @@ impl Producers {
         self.owned.owners.get(&owner).map_or(0, OfOwner::count)
     }
 
-    /// Whether `owner` has or can get this producer, also after `pending` other batches of any principal.
-    pub(super) fn has_space(&self, owner: Owner, id: ProducerId, pending: usize) -> bool {
+    /// The number of producers of each owner.
+    pub(super) fn counts(&self) -> impl Iterator<Item = (Owner, usize)> {
+        self.owned.owners.iter().map(|(owner, own)| (*owner, own.count()))
+    }
+
+    /// Whether a recovery has found the batch at `base` in a frame, with other records than those of `batch`.
+    pub(super) fn has_salvaged_other(&self, id: ProducerId, base: Offset, batch: &Batch) -> bool {
+        let hash = self.owned.salvaged.get(&id).and_then(|hashes| hashes.get(&base));
+        hash.is_some_and(|hash| *hash != xxh3_64(&batch.body()))
+    }
+
+    /// `None` if `owner` has or can get this producer, also after `pending` other batches of any principal. Otherwise the
+    /// number of its producers in this log or in the `group`, whichever is full.
+    pub(super) fn at_share(
+        &self,
+        group: &GroupProducers,
+        (owner, id): (Owner, ProducerId),
+        pending: usize,
+    ) -> Option<usize> {
         let own = self.owned.owners.get(&owner);
+        if own.is_some_and(|own| own.table_of(id).is_some()) {
+            return None;
+        }
         let count = own.map_or(0, OfOwner::count);
-        count + pending < share(TableSizes::current().producers_max, self.owned.count - count)
-            || own.is_some_and(|own| own.table_of(id).is_some())
+        let is_full = count + pending >= share(TableSizes::current().producers_max, self.owned.count - count);
+        if is_full { Some(count) } else { group.at_share(owner, pending) }
     }
 
     /// Whether a batch without an owner may evict a producer, after `pending` others.
@@ -172,16 +212,16 @@ impl Producers {
         }
     }
 
-    /// Whether the log should evict idle producers.
-    pub(super) fn is_crowded(&self) -> bool {
-        !self.owned.is_empty() && self.owned.count + self.unowned.len() > TableSizes::current().producers_kept
+    /// Whether the log should evict idle producers, because it has more than `kept`.
+    pub(super) fn is_crowded(&self, kept: usize) -> bool {
+        self.owned.count > 0 && self.owned.count + self.unowned.len() > kept
     }
 
     /// Evicts producers without a batch from `below` on, until the log is not crowded. The principal with the most
     /// producers loses its oldest one, and each principal keeps an equal part.
-    pub(super) fn evict(&mut self, below: Offset, is_open: impl Fn(ProducerId) -> bool) {
+    pub(super) fn evict(&mut self, below: Offset, kept: usize, is_open: impl Fn(ProducerId) -> bool) {
         let owners = self.by_owner();
-        let part = TableSizes::current().producers_kept.checked_div(owners.len()).unwrap_or(0);
+        let part = kept.checked_div(owners.len()).unwrap_or(0);
         let mut idle = Vec::new();
         for (owner, mut producers) in owners {
             let left = (part..producers.len()).rev();
@@ -190,7 +230,7 @@ impl Producers {
             idle.extend(left.zip(producers).map(|(left, (id, ..))| (left, owner, id)));
         }
         idle.sort_unstable();
-        while self.is_crowded()
+        while self.is_crowded(kept)
             && let Some((_, owner, id)) = idle.pop()
         {
             self.forget(owner, id);
@@ -209,11 +249,16 @@ impl Producers {
     /// Removes a producer. If it is a copy, the original goes too: that is older, and would take its place.
     fn forget(&mut self, owner: Option<Owner>, id: ProducerId) {
         self.unowned.forget(id);
-        let Some(owner) = owner else { return };
-        let Some(own) = self.owned.owners.get_mut(&owner) else { return };
-        self.owned.count -= usize::from(own.plain.remove(id) || own.transactional.remove(id));
-        if own.count() == 0 {
-            self.owned.owners.remove(&owner);
+        if let Some(owner) = owner
+            && let Some(own) = self.owned.owners.get_mut(&owner)
+        {
+            self.owned.count -= usize::from(own.plain.remove(id) || own.transactional.remove(id));
+            if own.count() == 0 {
+                self.owned.owners.remove(&owner);
+            }
+        }
+        if self.owned.salvaged.contains_key(&id) && !self.has_owner(id) {
+            Arc::make_mut(&mut self.owned.salvaged).remove(&id);
         }
     }
 }
@@ -235,12 +280,13 @@ impl Field for OfOwner {
 
 impl Field for OwnedProducers {
     fn write(&self, out: &mut FieldWriter) {
-        out.map(&self.owners, OWNED_PRODUCERS_MAX);
+        out.map(&self.owners, OWNED_PRODUCERS_MAX).map(&self.salvaged, OWNED_PRODUCERS_MAX + PRODUCERS_MAX);
     }
 
     fn read(from: &mut FieldReader<'_>, field: &'static str) -> Result<Self, MalformedField> {
         let owners: BTreeMap<Owner, OfOwner> = from.map(field, OWNED_PRODUCERS_MAX)?;
-        Ok(Self { count: owners.values().map(OfOwner::count).sum(), owners })
+        let salvaged = Arc::new(from.map(field, OWNED_PRODUCERS_MAX + PRODUCERS_MAX)?);
+        Ok(Self { count: owners.values().map(OfOwner::count).sum(), owners, salvaged })
     }
 }
 

@@ -13,6 +13,7 @@ use tidelog_wire::ids::{LeaderEpoch, LogId, ProducerId, TimestampMs};
 use tidelog_wire::records::TransactionEnd;
 
 use super::appends::{Append, Candidate, Judged, Source, judge};
+use super::group_producers::GroupProducers;
 use super::home::{Next, Phase, opening};
 use super::{DataMachine, OpenedLog, leader_epoch};
 use crate::apply::ApplyError;
@@ -161,7 +162,12 @@ impl DataMachine {
         let stamp = AppendStamp { raft_index: at.index, append_time: time, leader_epoch, chain: None };
         let control =
             Candidate { batch: record.to_batch(time), stamp, owner: None, producer: None, resumes: false };
-        opened.write((self.group, log), &mut vec![control], &mut self.to_sync, &mut Vec::new())
+        opened.write(
+            (self.group, log),
+            &mut vec![control],
+            (&mut self.to_sync, &mut self.producers),
+            &mut Vec::new(),
+        )
     }
 
     /// Checks a permit. Aborts an older transaction of its producer, so that the two never merge.
@@ -211,7 +217,9 @@ impl DataMachine {
         {
             return Ok(TransactionRefusal::Full.into());
         }
-        if let Some(known) = opened.known_in_transaction(log, &next, resumes, first_checksum.flatten()) {
+        if let Some(known) =
+            opened.known_in_transaction((log, &self.producers), &next, resumes, first_checksum.flatten())
+        {
             return Ok(known);
         }
         let checksum = permit.follows_abort.then(|| records_checksum(&next));
@@ -255,13 +263,13 @@ impl OpenedLog {
     /// transaction. After an abort, even the first of those may be a late one, and then its checksum differs.
     fn known_in_transaction(
         &self,
-        log: LogId,
+        (log, in_group): (LogId, &GroupProducers),
         next: &Candidate,
         resumes: Option<bool>,
         first_checksum: Option<u32>,
     ) -> Option<Outcome> {
         let producer = next.producer?;
-        let known = self.known(log, next, resumes)?;
+        let known = self.known((log, in_group), next, resumes)?;
         let Outcome::Appended { base_offset, .. } = known else { return Some(known) };
         #[cfg(feature = "defects")]
         if crate::defects::plays(crate::defects::Defect::AckAbortedDuplicate) {

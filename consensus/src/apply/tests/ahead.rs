@@ -132,3 +132,12 @@ fn a_batch_with_an_owner_is_written_ahead_unless_another_sender_has_just_used_it
     expect_references("another producer", owners::append_as("user:bob", 8, 0, 0), &[0, 1, 2]);
     expect_references("the same id", owners::append_as("user:bob", 7, 0, 2), &[0]);
 }
+
+#[test]
+fn no_new_producer_is_written_ahead_if_another_log_may_take_the_last_space_of_the_group() {
+    let _sizes = TableSizes { group_producers_max: 1, ..TableSizes::REAL }.simulate();
+    let [mut world, _] = twins();
+    let first = owners::append_as("user:bob", 8, 0, 0);
+    let commands = [owners::in_log(2, first.clone()), first];
+    assert_eq!(write_ahead(&mut world, &commands), Vec::<usize>::new());
+}

@@ -20,6 +20,14 @@ pub(super) fn append_as(principal: &str, producer: i64, epoch: i16, sequence: i3
     Command::AppendAs { log: log(1), append_time: TimestampMs(5), owner, resumes: None, batch }
 }
 
+/// The same batch for another log.
+pub(super) fn in_log(generation: u64, mut command: Command) -> Command {
+    if let Command::AppendAs { log: target, .. } = &mut command {
+        *target = log(generation);
+    }
+    command
+}
+
 fn resuming(mut command: Command) -> Command {
     if let Command::AppendAs { resumes, .. } = &mut command {
         *resumes = Some(false);
@@ -117,6 +125,38 @@ fn a_crowded_log_evicts_the_producers_of_the_largest_principal_that_were_idle_fo
     assert_eq!(offsets(&world.apply(resuming(append_as(EVE, 15, 0, 1)))), (11, 11, false));
 }
 
+/// Regression: only each log had a limit. The idle producers of about 620 logs could make the checkpoint of their group
+/// too large to be written.
+#[test]
+fn the_logs_of_a_group_share_a_limit_of_producers_and_evict_idle_ones_for_it() {
+    let _sizes = TableSizes { group_producers_max: 16, ..TableSizes::REAL }.simulate();
+    let mut world = World::with_logs(2);
+    let flood = |world: &mut World, generation, ids: std::ops::Range<i64>| {
+        let outcomes = ids.map(|id| world.apply(in_log(generation, append_as(EVE, id, 0, 0))));
+        outcomes
+            .filter(|outcome| !matches!(outcome, Outcome::Refused(Refusal::TooManyProducers { .. })))
+            .count()
+    };
+    assert_eq!([1, 2].map(|generation| flood(&mut world, generation, 10..18)), [8, 4]);
+    world.checkpoint();
+    world.crash_and_replay(Crash::LoseUnsynced);
+    assert_eq!(flood(&mut world, 2, 20..22), 0);
+    assert_eq!(offsets(&world.apply(append_as(EVE, 10, 0, 0))), (0, 0, true));
+    assert_eq!(offsets(&world.apply(append_as(BOB, 1, 0, 0))), (8, 8, false), "others have space");
+
+    let mut expiries = Expiries::default();
+    for seconds in [0, 600] {
+        for (_, command) in expiries.due(&world.machines, &[DATA_GROUP].into(), Duration::from_secs(seconds))
+        {
+            world.apply(command);
+        }
+    }
+    assert_eq!(world.producer_ids(), [1, 17]);
+    assert_eq!(flood(&mut world, 2, 30..50), 9);
+    world.apply(Command::CloseLogs { generations: vec![log(2).generation] });
+    assert_eq!(flood(&mut world, 1, 30..50), 11);
+}
+
 #[test]
 fn ever_new_transactional_producers_replace_only_finished_ones_of_their_principal() {
     let (_sizes, mut world) = (SMALL.simulate(), World::with_logs(1));
@@ -160,8 +200,9 @@ proptest! {
     #[test]
     fn no_outcome_depends_on_which_entries_are_applied_together(
         batches in prop::collection::vec((0..3_usize, 0..6_i64, 0..2_i32), 1..60),
+        group_producers_max in 3..9_usize,
     ) {
-        let _sizes = TableSizes { producers_max: 6, ..SMALL }.simulate();
+        let _sizes = TableSizes { producers_max: 6, group_producers_max, ..SMALL }.simulate();
         let command = |(sender, id, sequence): (usize, i64, i32)| {
             [BOB, EVE].get(sender).map_or_else(|| append(1, id, 0, sequence, 1), |user| append_as(user, id, 0, sequence))
         };

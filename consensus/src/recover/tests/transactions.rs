@@ -12,10 +12,10 @@ use crate::entry::{Owner, Permit};
 use crate::raft_log::{GroupWrite, RaftLog as _};
 use crate::test_transactions::{append, finish, permit};
 
-const LOG: LogId = LogId { generation: Generation(1), partition: Partition(0) };
+pub(super) const LOG: LogId = LogId { generation: Generation(1), partition: Partition(0) };
 
 /// Applies commands, and returns their entries.
-fn apply(machines: &mut Machines, commands: Vec<Command>) -> Vec<Entry> {
+pub(super) fn apply(machines: &mut Machines, commands: Vec<Command>) -> Vec<Entry> {
     let EntryId { index, term } = machines.applied(GROUP).unwrap();
     let entry = |(index, command)| {
         let (context, data) = entry::encode(command);
@@ -34,14 +34,8 @@ fn apply(machines: &mut Machines, commands: Vec<Command>) -> Vec<Entry> {
     entries
 }
 
-/// Writes a channel with one log, and returns the entries after its checkpoint.
-///
-/// | offset | producer | |
-/// |---|---|---|
-/// | 0, 1, 2 | 1, 2, 3 | open at the checkpoint |
-/// | 3, 4 | 1, 2 | a commit and an abort |
-/// | 5, 6 | 1, 4 | still open |
-fn write_history(engine: &Arc<Engine>) -> Vec<Entry> {
+/// The machines of a node that has a channel with one empty log.
+pub(super) fn with_channel(engine: &Arc<Engine>) -> Machines {
     let mut catalogue = Catalogue::genesis(&[GROUP], &[NODE]);
     let (name, uuid) = ("orders".to_owned(), ChannelUuid(1));
     catalogue.apply(MetaCommand::create(vec![NewChannel {
@@ -58,6 +52,26 @@ fn write_history(engine: &Arc<Engine>) -> Vec<Entry> {
     let mut machines = Machines::open(Arc::clone(engine), &[GROUP]).unwrap();
     let open = Command::OpenLogs { logs: vec![OpenLog::first(LOG, 1 << 20)] };
     apply(&mut machines, vec![Command::RaiseApplyVersion { version: APPLY_VERSION }, open]);
+    machines
+}
+
+pub(super) fn damage_checkpoints(storage: &Arc<dyn Storage>, data: &Path) {
+    let checkpoints = data.join("checkpoints").join(GROUP.to_string());
+    for file in storage.list(&checkpoints).unwrap() {
+        let file = storage.open(&checkpoints.join(file.name), OpenMode::ReadWrite).unwrap();
+        file.write_at(Position(30), &[b"damage"]).unwrap();
+    }
+}
+
+/// Writes a channel with one log, and returns the entries after its checkpoint.
+///
+/// | offset | producer | |
+/// |---|---|---|
+/// | 0, 1, 2 | 1, 2, 3 | open at the checkpoint |
+/// | 3, 4 | 1, 2 | a commit and an abort |
+/// | 5, 6 | 1, 4 | still open |
+fn write_history(engine: &Arc<Engine>) -> Vec<Entry> {
+    let mut machines = with_channel(engine);
     apply(&mut machines, (1..=3).map(|producer| append(LOG, &permit(producer, 10), 0)).collect());
     machines.checkpoint_job(GROUP, machines.applied(GROUP).unwrap()).unwrap().run().unwrap();
     let ends = [finish(&permit(1, 10), Commit), finish(&permit(2, 10), Aborted)];
@@ -110,11 +124,7 @@ fn without_checkpoints_the_entries_of_transactions_are_not_applied_again() {
     let write = GroupWrite { entries, hard_state, replica: Some(ReplicaId(1)), ..GroupWrite::new(GROUP) };
     open_raft_log(&storage, &engine).unwrap().write(&[write], true).unwrap();
     drop(engine);
-    let checkpoints = data.join("checkpoints").join(GROUP.to_string());
-    for file in storage.list(&checkpoints).unwrap() {
-        let file = storage.open(&checkpoints.join(file.name), OpenMode::ReadWrite).unwrap();
-        file.write_at(Position(30), &[b"damage"]).unwrap();
-    }
+    damage_checkpoints(&storage, &data);
 
     let loss = accept_loss(&storage, &data, NOW).unwrap();
     assert_eq!((loss.by_files, loss.kept[&GROUP].index), (vec![GROUP], RaftIndex(last)));

@@ -35,7 +35,14 @@ pub(crate) fn table_sizes(seed: u64) -> TableSizes {
     }
     let mut tiny = || chance.pick(&[1, 2, 4]).unwrap_or(1);
     let (producers_kept, former_ids_kept, finished_kept) = (tiny(), 8 * tiny(), tiny());
-    TableSizes { producers_kept, producers_max: 64, id_bytes_max: 6_400, former_ids_kept, finished_kept }
+    TableSizes {
+        producers_kept,
+        producers_max: 64,
+        group_producers_max: 1_024,
+        id_bytes_max: 6_400,
+        former_ids_kept,
+        finished_kept,
+    }
 }
 
 pub(super) fn principal() -> Principal {

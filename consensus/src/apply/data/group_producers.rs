@@ -1,0 +1,66 @@
+//! Limits the idempotent producers in all logs of a raft group, so that its checkpoint can always be written.
+//!
+//! The rules are those of one log ([`super::producers`]). A crowded group has idle producers evicted, and a principal at
+//! its share gets no further one. A producer counts once for each log to which it has written.
+//!
+//! The counts follow from the tables of the logs, so no checkpoint stores them.
+
+use std::collections::BTreeMap;
+
+use crate::apply::table_sizes::{TableSizes, share};
+use crate::entry::Owner;
+
+/// The number of producers with an owner in all logs of a group.
+#[derive(Debug, Default)]
+pub(super) struct GroupProducers {
+    /// Only owners with a producer.
+    owners: BTreeMap<Owner, usize>,
+    /// The sum over all owners.
+    count: usize,
+}
+
+impl GroupProducers {
+    /// Counts the producers of one log.
+    pub(super) fn add(&mut self, log: impl Iterator<Item = (Owner, usize)>) {
+        for (owner, count) in log {
+            self.change(owner, 0, count);
+        }
+    }
+
+    /// Stops counting the producers of one log.
+    pub(super) fn subtract(&mut self, log: impl Iterator<Item = (Owner, usize)>) {
+        for (owner, count) in log {
+            self.change(owner, count, 0);
+        }
+    }
+
+    /// Notes that the number of producers of `owner` in one log has gone from `before` to `after`.
+    pub(super) fn change(&mut self, owner: Owner, before: usize, after: usize) {
+        if before == after {
+            return;
+        }
+        self.count = self.count + after - before;
+        match self.count_of(owner) + after - before {
+            0 => self.owners.remove(&owner),
+            count => self.owners.insert(owner, count),
+        };
+    }
+
+    fn count_of(&self, owner: Owner) -> usize {
+        self.owners.get(&owner).copied().unwrap_or(0)
+    }
+
+    /// The number of producers of `owner`, if it may be at its share after `pending` batches of any principal.
+    pub(super) fn at_share(&self, owner: Owner, pending: usize) -> Option<usize> {
+        let count = self.count_of(owner);
+        (count + pending >= share(TableSizes::current().group_producers_max, self.count - count))
+            .then_some(count)
+    }
+
+    /// The number of producers above which a log evicts idle ones. The `logs` of a crowded group keep equal parts.
+    pub(super) fn kept_per_log(&self, logs: usize) -> usize {
+        let sizes = TableSizes::current();
+        let kept = sizes.group_producers_max / 4;
+        if self.count > kept { sizes.producers_kept.min(kept / logs.max(1)) } else { sizes.producers_kept }
+    }
+}

@@ -1,0 +1,81 @@
+//! Recovery of a single node whose idempotent producers are only in frames.
+
+use bytes::Bytes;
+use raft::eraftpb::Entry;
+use tidelog_wire::batch::ProducerStamp;
+use tidelog_wire::ids::{Chain, ProducerId};
+
+use super::transactions::{LOG, apply, damage_checkpoints, with_channel};
+use super::*;
+use crate::entry::Owner;
+use crate::outcome::{Outcome, Refusal};
+
+const BOB: Owner = Owner(1);
+const EVE: Owner = Owner(2);
+
+fn batch(first_sequence: i32, value: &str) -> Bytes {
+    let mut builder = BatchBuilder::new(Codec::None, BuilderLimits::default());
+    assert_eq!(builder.push(NOW, None, Some(value.as_bytes()), &[]), Ok(Pushed::Taken));
+    builder.build(Some(ProducerStamp { id: ProducerId(7), epoch: 0, first_sequence })).unwrap().into_bytes()
+}
+
+fn append(owner: Owner, sequence: i32, value: &str) -> Command {
+    Command::AppendAs { log: LOG, append_time: NOW, owner, resumes: None, batch: batch(sequence, value) }
+}
+
+/// The outcomes of `next` after two recoveries of `history`: one without the raft log, and one without checkpoints.
+fn after_recoveries(history: &[Command], next: &Command) -> [Outcome; 2] {
+    [false, true].map(|loses_checkpoints| {
+        let (_dir, data, storage) = formatted(&[GROUP]);
+        let engine = || Engine::open(Arc::clone(&storage), &data, Options::new(NOW)).unwrap();
+        let checkpoint = |machines: &mut Machines| {
+            machines.checkpoint_job(GROUP, machines.applied(GROUP).unwrap()).unwrap().run().unwrap();
+        };
+        let mut machines = with_channel(&engine());
+        if loses_checkpoints {
+            apply(&mut machines, history.to_vec());
+            checkpoint(&mut machines);
+            damage_checkpoints(&storage, &data);
+        } else {
+            checkpoint(&mut machines);
+            apply(&mut machines, history.to_vec());
+        }
+        drop(machines);
+        accept_loss(&storage, &data, NOW).unwrap();
+
+        let mut machines = Machines::open(engine(), &[GROUP]).unwrap();
+        let EntryId { index, term } = machines.applied(GROUP).unwrap();
+        let (index, (context, data)) = (index.get() + 1, entry::encode(next.clone()));
+        let entry = Entry { index, term: term.get(), context: context.into(), data, ..Entry::default() };
+        let entries = vec![Committed { index: RaftIndex(index), term, token: None, members: None, entry }];
+        machines.apply(ApplyTask { group: GROUP, entries }).outcomes.pop().unwrap().1
+    })
+}
+
+/// Regression: frames name no owner. After a recovery, the batch of one principal made the next one of another count as
+/// a duplicate, which was acknowledged and not stored.
+#[test]
+fn only_the_same_records_are_a_retry_of_a_batch_in_a_frame() {
+    let history = [append(BOB, 0, "ordered"), append(EVE, 0, "forged"), append(EVE, 1, "forged")];
+    for retry in after_recoveries(&history, &append(BOB, 0, "ordered")) {
+        assert!(
+            matches!(retry, Outcome::Appended { base_offset: Offset(0), duplicate: true, .. }),
+            "{retry:?}"
+        );
+    }
+    for new in after_recoveries(&history, &append(BOB, 1, "paid")) {
+        assert!(matches!(new, Outcome::Refused(Refusal::OutOfOrderSequence { .. })), "{new:?}");
+    }
+}
+
+/// Regression: a recovery took the producer ids in imported batches for those of this cluster. The first batch of a
+/// producer with such an id counted as a duplicate.
+#[test]
+fn a_copied_batch_gets_no_producer() {
+    let (base, chain) = (Offset(0), Chain(0));
+    let copy =
+        Command::Copy { log: LOG, append_time: NOW, base, chain, after: None, batch: batch(0, "paid") };
+    for new in after_recoveries(&[copy], &append(BOB, 0, "paid")) {
+        assert!(matches!(new, Outcome::Appended { base_offset: Offset(1), duplicate: false, .. }), "{new:?}");
+    }
+}
