@@ -91,6 +91,8 @@ pub use config::{
     Addresses, ArchiveConfig, GivenUp, NodeConfig, NodeTuning, Reformat, ScrubPace, Start, StartError,
     WhenDiskFull,
 };
+pub use executor::watchdog::failures::BATCH_COMPACTION;
+pub(crate) use executor::watchdog::failures::note_attempt;
 pub use executor::watchdog::{Pace, Stall, StallCause, Watchdog};
 pub use executor::{Executor, Job, NextStep, NodeThread, TimedOut, TokioExecutor};
 pub use fatal::Fatal;

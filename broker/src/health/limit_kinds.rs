@@ -38,7 +38,7 @@ pub(super) fn share(what: &str, owner: &dyn Display) -> String {
     format!("{what} that {}{SHARE}", quoted(&owner.to_string()))
 }
 
-pub(super) fn stall(stall: Stall) -> LimitUse {
+pub(super) fn stall(stall: &Stall) -> LimitUse {
     let next = NextStep::Person { task: stall.to_string() };
     LimitUse { what: format!("{STALL}{}", stall.task), used: 1, max: 1, next }
 }

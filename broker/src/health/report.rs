@@ -123,7 +123,7 @@ impl Broker {
             Some(LimitUse { what: format!("{what} in one raft group"), used: used?, max, next })
         }));
         all.extend(of_transactions(handle, led));
-        all.extend(handle.watchdog().stalls().into_iter().map(stall));
+        all.extend(handle.watchdog().stalls().iter().map(stall));
         all
     }
 }

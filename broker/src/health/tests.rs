@@ -376,11 +376,22 @@ fn stalled_log_writers_use_up_the_loss_budget_and_then_stop_their_groups() {
     use tidelog_consensus::runtime::{Stall, StallCause};
     let mut world = World::new(None);
     let stall = Stall { task: "log-writer", cause: StallCause::Silent(Duration::from_secs(30)) };
-    world.node(1).limits.push(limit_kinds::stall(stall));
+    world.node(1).limits.push(limit_kinds::stall(&stall));
     assert_eq!(world.found(), [(FindingKind::TaskStalled, Level::Degraded)]);
     assert_eq!(world.judge().0.loss_budget.before_unavailable, Some(0));
-    world.node(2).limits.push(limit_kinds::stall(stall));
+    world.node(2).limits.push(limit_kinds::stall(&stall));
     assert_eq!(world.found(), [(FindingKind::TaskStalled, Level::Unavailable); 2]);
+}
+
+#[test]
+fn a_task_that_fails_degrades_the_cluster_unless_the_batch_of_a_client_is_the_cause() {
+    use tidelog_consensus::runtime::{BATCH_COMPACTION, Stall, StallCause};
+    let mut world = World::new(None);
+    for (task, level) in [(BATCH_COMPACTION, Level::Healthy), ("compaction", Level::Degraded)] {
+        let cause = StallCause::Failing(Duration::from_secs(120), "refused".to_owned());
+        world.node(1).limits.push(limit_kinds::stall(&Stall { task, cause }));
+        assert_eq!(world.found(), [(FindingKind::TaskStalled, level)]);
+    }
 }
 
 #[test]

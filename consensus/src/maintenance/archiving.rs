@@ -52,7 +52,7 @@ use tokio::sync::mpsc;
 
 use super::scheduler::{Led, Scheduler};
 use crate::entry::events::one_line;
-use crate::runtime::{ArchiveConfig, BackupRequest, NodeHandle, Pace, ReplicaError};
+use crate::runtime::{ArchiveConfig, BackupRequest, NodeHandle, Pace, ReplicaError, note_attempt};
 use archived_logs::{ArchivedLogs, Details};
 use backups::Backups;
 use failures::{Failures, PAUSE_MAX, Part};
@@ -207,6 +207,7 @@ impl Archiving {
         Box::pin(self.sweep(&listed)).await?;
         if self.may_try(Part::Drill) {
             let drilled = self.drill_if_due(&led).await;
+            note_attempt("restore drills", "the archive", drilled.as_ref().err());
             self.note(Part::Drill, drilled).await?;
             let drilled = self.drill_if_doubted().await;
             self.note(Part::Drill, drilled).await?;
@@ -260,6 +261,7 @@ impl Archiving {
         }
         if self.may_try(Part::Expiry(led.log)) {
             let expired = self.expire(led).await;
+            note_attempt("archive retention", format_args!("log {}", led.log), expired.as_ref().err());
             self.note(Part::Expiry(led.log), expired).await?;
         }
         Ok(missing.unwrap_or_default())

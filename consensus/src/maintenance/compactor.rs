@@ -24,7 +24,7 @@ use super::scheduler::Task;
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
 use crate::entry::Setting;
-use crate::runtime::{NodeHandle, NodeTuning, ReplicaError};
+use crate::runtime::{BATCH_COMPACTION, NodeHandle, NodeTuning, ReplicaError, note_attempt};
 
 /// Bytes that are read at once. With 2 MiB, an append on a busy processor waited for several milliseconds.
 const PIECE_BYTES: u64 = 256 << 10;
@@ -70,7 +70,9 @@ impl Task for Compactor {
                 continue;
             }
             if let (Some(goal), Some(reader)) = (goal, self.node.reader(log)) {
-                match self.compact(reader, goal).await {
+                let compacted = self.compact(reader, goal).await;
+                note_run(log, compacted.as_ref().err());
+                match compacted {
                     Ok(true) => drop(self.again_at.remove(&log)),
                     // A snapshot may need the segments for long. Every attempt reads the keys again.
                     Ok(false) => {
@@ -85,6 +87,13 @@ impl Task for Compactor {
         }
         self.again_at.retain(|log, _| self.node.reader(*log).is_some());
     }
+}
+
+/// Tells the watchdog how a run has ended.
+fn note_run(log: LogId, error: Option<&CompactionError>) {
+    let is_of_batch = matches!(error, Some(CompactionError::Batch(_)));
+    note_attempt("compaction", format_args!("log {log}"), error.filter(|_| !is_of_batch));
+    note_attempt(BATCH_COMPACTION, format_args!("log {log}"), error.filter(|_| is_of_batch));
 }
 
 impl Compactor {

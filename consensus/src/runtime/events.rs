@@ -29,6 +29,7 @@ use crate::entry::MetaCommand;
 use crate::entry::events::{Cause, Note, Sender, Topic, actor_name, one_line, quoted};
 use crate::outcome::Outcome;
 use crate::recover::unreported;
+use crate::runtime::executor::watchdog::failures::note_attempt;
 
 /// First and longest pause after a failed attempt.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
@@ -132,6 +133,11 @@ impl NodeHandle {
         // A read error may pass, so the first attempt does not give up the details.
         let mut notes = self.with_files(move |engine, _| unreported::read(engine, now)).await;
         let notes = loop {
+            note_attempt(
+                "recovery reports",
+                "the file `losses`",
+                notes.as_ref().ok().and_then(|read| read.as_ref().err()),
+            );
             match notes {
                 Ok(Ok(notes)) => break notes,
                 failed => tracing::warn!(?failed, "cannot read the file `losses`; trying again"),

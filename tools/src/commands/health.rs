@@ -1,10 +1,11 @@
 //! `tidelog health`: prints the verdict that a node computes, and exits with the code of its level.
 //!
-//! The command line judges nothing itself. If no node gives a verdict, the health is unknown, which is never
+//! The command line changes no verdict. If no node gives a verdict, the health is unknown, which is never
 //! a success. `status` and `cluster status` begin with the same verdict: see [`beside`].
 //!
 //! Not here: the rules of the verdict (`docs/operations/health.md`).
 
+mod restart;
 pub(crate) mod text;
 
 use std::path::Path;
@@ -35,6 +36,9 @@ pub(crate) struct HealthFlags {
     /// Waits this long until the cluster is healthy, then prints the last verdict.
     #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u64).range(0..=86_400))]
     wait: Option<u64>,
+    /// Succeeds if a node may be restarted, also while a disk fills slowly or the archive is behind.
+    #[arg(long)]
+    for_restart: bool,
 }
 
 /// The verdict of a node, or why there is none.
@@ -114,34 +118,44 @@ impl Answer for Shown<'_> {
 }
 
 pub(crate) async fn run(flags: HealthFlags, profile: Option<&Path>, output: &Output) -> Result<()> {
-    let HealthFlags { acknowledge, wait } = flags;
+    let HealthFlags { acknowledge, wait, for_restart } = flags;
+    let is_good: fn(&Health) -> bool = if for_restart { restart::is_safe } else { is_healthy };
     if let Some(loss) = acknowledge {
         online::reach(profile, Patience::Work).await?.acknowledge_loss(loss).await?;
     }
     let verdict = match online::connect(profile, Patience::Look) {
         Ok(client) => {
             let wait = Duration::from_secs(wait.unwrap_or(0));
-            progress::during("asking for the verdict", awaited(&client, acknowledge, wait)).await
+            progress::during("asking for the verdict", awaited(&client, acknowledge, wait, is_good)).await
         }
         Err(CliError::Client(error)) => Verdict::Unknown(error.to_string()),
         Err(error) => return Err(error),
     };
     output.print(&Shown { verdict: &verdict, acknowledged: acknowledge });
     match verdict.health() {
-        Ok(health) if health.level == Level::Healthy => Ok(()),
+        Ok(health) if is_good(health) => Ok(()),
         Ok(health) => Err(CliError::NotHealthy { level: health.level }),
         Err(why) => Err(CliError::HealthUnknown { why: printable(why) }),
     }
 }
 
-/// The first healthy verdict within `wait`, or else the last one. A verdict from before the acknowledgement
+fn is_healthy(health: &Health) -> bool {
+    health.level == Level::Healthy
+}
+
+/// The first good verdict within `wait`, or else the last one. A verdict from before the acknowledgement
 /// of a loss does not count.
-async fn awaited(client: &Client, acknowledged: Option<u64>, wait: Duration) -> Verdict {
+async fn awaited(
+    client: &Client,
+    acknowledged: Option<u64>,
+    wait: Duration,
+    is_good: fn(&Health) -> bool,
+) -> Verdict {
     let started = Instant::now();
     loop {
         let verdict = Verdict::of(client).await;
         let patience = match &verdict {
-            Verdict::Known(health) if health.level == Level::Healthy => return verdict,
+            Verdict::Known(health) if is_good(health) => return verdict,
             Verdict::Denied(_) => return verdict,
             Verdict::Known(health)
                 if acknowledged.is_some() && health.findings.iter().any(|one| one.loss == acknowledged) =>

@@ -27,6 +27,7 @@ fn the_exit_codes_follow_the_verdict_while_one_node_after_the_other_fails() {
     // With their exit codes for a degraded cluster, and for an unavailable one.
     let commands = [(&["health"][..], 4, 5), (&["status"], 0, 1), (&["cluster", "status"], 0, 1)];
     assert_eq!(cluster.json(&["health", "--wait", "60"])["level"], "healthy");
+    assert_eq!(cluster.printed(&["health", "--for-restart", "--wait", "60"]).1, Some(0));
 
     cluster.kill(1);
     cluster.wait_for(&["health"], "the others have taken over", |health| {

@@ -20,9 +20,16 @@ pub(super) fn explain(survey: &Survey<'_>, node: NodeId) -> Option<Finding> {
 }
 
 fn without_volume(survey: &Survey<'_>, node: NodeId) -> Finding {
-    let has_leader = |group| survey.replicas(group).any(|(_, replica)| !replica.voters.is_empty());
+    let is_damaged = |leader: NodeId, group: GroupId| {
+        let mut logs =
+            survey.reports.get(&leader).into_iter().flat_map(|one| one.damaged.iter().chain(&one.unreadable));
+        logs.any(|one| survey.group_of(one.log) == Some(group))
+    };
+    let has_intact_leader = |group: GroupId| {
+        survey.replicas(group).any(|(at, replica)| !replica.voters.is_empty() && !is_damaged(at, group))
+    };
     let groups = survey.catalogue.replicas_at_stake(node).into_keys();
-    let needed: BTreeSet<GroupId> = groups.filter(|group| !has_leader(*group)).collect();
+    let needed: BTreeSet<GroupId> = groups.filter(|group| !has_intact_leader(*group)).collect();
     let (risk, next) = if needed.is_empty() {
         let risk = "No record is lost. Each of its raft groups has a majority without it.".to_owned();
         (risk, wait("it has replaced its old directory. If that takes more than a minute, read its log"))

@@ -1,9 +1,10 @@
 //! Findings about threads and background tasks that make no progress.
 
+use tidelog_consensus::runtime::BATCH_COMPACTION;
 use tidelog_wire::ids::NodeId;
 use tidelog_wire::protocol::{Finding, FindingKind, GroupHealth, Level, NodeReport};
 
-use super::draft::{LISTED_MAX, finding, named, person};
+use super::draft::{LISTED_MAX, NOTICE, finding, named, person};
 use crate::health::limit_kinds::LimitKind;
 use crate::health::survey::Survey;
 
@@ -36,14 +37,16 @@ fn of_node(survey: &Survey<'_>, report: &NodeReport) -> Option<Finding> {
             && group.voters.iter().filter(stores).count() * 2 <= group.voters.len()
     };
     let stopped: Vec<_> = survey.groups.iter().filter(is_stopped).map(|group| group.group).collect();
+    let is_of_tenant = stalls(report).all(|(task, _)| task == BATCH_COMPACTION);
     let (level, risk) = match stopped.is_empty() {
+        true if is_of_tenant => (NOTICE, "No record is lost. The partition is not compacted, so it grows."),
         true => (Level::Degraded, "No record is lost. The work of these tasks waits, so the disk may fill."),
         false => (Level::Unavailable, "No record is lost, but some raft groups can store nothing new."),
     };
     let (node, tasks) = (report.node, named("task", stalls(report).map(|(task, _)| format!("`{task}`"))));
     let next = person(format!(
-        "Check the disks of node {node}. A task continues by itself once the disk answers. If the disks work, save \
-         `tidelog doctor --bundle FILE` and restart the node. Keep its data directory."
+        "Remove the cause in the evidence, and check the disks of node {node}. A task then continues by itself. Otherwise \
+         save `tidelog doctor --bundle FILE` and restart the node. Keep its data directory."
     ));
     let summary = format!("node {node} makes no progress in the {tasks}");
     Some(Finding {

@@ -158,6 +158,15 @@ pub(super) fn a_fenced_producer_stays_fenced_when_its_id_is_evicted() {
     assert_eq!(world.apply(init(ID, None, 12)), idle(run(12, 0)));
 }
 
+#[test]
+fn a_new_id_is_refused_while_the_ids_of_other_principals_are_in_use() {
+    let (_sizes, mut world) = (SMALL.simulate(), World::with_logs(1));
+    world.flood(Some("eve"), 12);
+    world.flood(Some("bob"), 3);
+    assert_eq!(world.apply(init_as(Some("ann"), ID, None, 7)), TransactionRefusal::TooManyIds.into());
+    assert_eq!(["eve", "bob", ID].map(|prefix| world.count_ids(prefix)), [12, 3, 0]);
+}
+
 /// Regression: the new raft group of a consumer group replaced the lost one among the participants. The transaction then
 /// committed without the offsets that it had staged there.
 #[test]

@@ -16,7 +16,7 @@ use crate::entry::LogCommand;
 use crate::maintenance::limits::{Limits, Removal};
 use crate::maintenance::scheduler::Led;
 use crate::outcome::Outcome;
-use crate::runtime::ReplicaError;
+use crate::runtime::{ReplicaError, note_attempt};
 
 /// Logs from which one pass removes records.
 const REMOVALS_MAX: usize = 16;
@@ -32,6 +32,7 @@ impl Archiving {
                 continue;
             };
             let removed = self.remove_from_nodes(led, asked).await;
+            note_attempt("local retention", format_args!("log {}", led.log), removed.as_ref().err());
             self.removed = Some(led.log);
             self.note(part, removed).await?;
             left -= 1;

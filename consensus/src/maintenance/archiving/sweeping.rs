@@ -22,7 +22,7 @@ use super::Archiving;
 use super::failures::Part;
 use super::kept_backups::KeptBackups;
 use crate::maintenance::scheduler::{Led, LedLogs};
-use crate::runtime::{Holds, Remover, ReplicaError};
+use crate::runtime::{Holds, Remover, ReplicaError, note_attempt};
 
 /// The regular listing of the backups leaves out one pass for so many of their objects.
 const OBJECTS_PER_PASS: usize = 500;
@@ -37,6 +37,7 @@ impl Archiving {
         }
         if self.node.clock().now() >= self.backups_at {
             let expired = self.expire_backups(led).await;
+            note_attempt("archive cleanup", "the backups", expired.as_ref().err());
             if self.note(Part::Backups, expired).await?.is_none() {
                 return Ok(());
             }
@@ -52,6 +53,7 @@ impl Archiving {
         }
         for (log, segments) in chosen {
             let removed = self.delete(unheld(&self.node.holds_in_archive(log), segments)).await;
+            note_attempt("archive cleanup", format_args!("log {log}"), removed.as_ref().err());
             self.note(Part::Expiry(log), removed).await?;
         }
         Ok(())

@@ -22,7 +22,7 @@ use tidelog_wire::ids::{GroupId, LogId, Offset, RaftIndex};
 
 use super::schedule::{Outcome, Part, rest};
 use crate::raft_log::{RaftLog, RaftLogError};
-use crate::runtime::{NodeHandle, ReplicaError, ScrubPace, new_damage};
+use crate::runtime::{NodeHandle, ReplicaError, ScrubPace, new_damage, note_attempt};
 
 /// Bytes that are read and verified at once.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -40,7 +40,9 @@ impl PartReader {
         match part {
             Part::Segment(log, base) => self.verify_segment(log, base, again).await,
             Part::Group(group) => {
-                let Ok(checkpoints) = self.verify_checkpoints(group).await else {
+                let verified = self.verify_checkpoints(group).await;
+                note_attempt("scrubbing", format_args!("raft group {group}"), verified.as_ref().err());
+                let Ok(checkpoints) = verified else {
                     return (Outcome::Closed, 0);
                 };
                 let (outcome, entries) = self.verify_entries(group).await;

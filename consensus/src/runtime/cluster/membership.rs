@@ -39,6 +39,7 @@ use crate::core::{GroupStatus, Input, MemberChange, Members, Role};
 use crate::entry::{Command, MetaCommand};
 use crate::placement::{self, StartAs, Step};
 use crate::runtime::executor::is_running;
+use crate::runtime::executor::watchdog::failures::note_attempt;
 use crate::runtime::handle::NodeHandle;
 use crate::runtime::replicas::Replicas;
 use crate::runtime::replicas::repair::Repairs;
@@ -215,12 +216,16 @@ impl Membership {
                 continue;
             }
             let genesis = catalogue.group(group).filter(|_| start_as == StartAs::Genesis);
-            if let Err(reason) = replicas.begin(group, replica, genesis).await {
+            let begun = replicas.begin(group, replica, genesis).await;
+            note_attempt("membership", format_args!("raft group {group}"), begun.as_ref().err());
+            if let Err(reason) = begun {
                 tracing::warn!(%group, %replica, "cannot start a replica yet: {reason}");
             }
         }
         for group in changes.stop {
-            if let Err(reason) = replicas.end(group).await {
+            let ended = replicas.end(group).await;
+            note_attempt("membership", format_args!("raft group {group}"), ended.as_ref().err());
+            if let Err(reason) = ended {
                 tracing::warn!(%group, "cannot stop a replica yet: {reason}");
             }
         }

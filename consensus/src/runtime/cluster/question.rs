@@ -76,6 +76,8 @@ encode_enum! {
         13 = Content(groups: BTreeSet<GroupId> as set LISTED_MAX),
         /// Does your catalogue have my data directory as retired?
         14 = IsRetired,
+        /// Which groups have records that you cannot read? The answer is a set of groups.
+        17 = DamagedGroups,
     }
 }
 

@@ -60,14 +60,19 @@ impl NodeHandle {
         if plays(Defect::GiveUpWithoutMajority) || plays(Defect::ReplaceBeforeAccepted) {
             return true;
         }
-        let Some(transport) = self.transport() else { return false };
+        self.leader_without(group, replica).await.is_some()
+    }
+
+    /// The leader of the group, if it confirms a majority without this replica.
+    pub(super) async fn leader_without(&self, group: GroupId, replica: ReplicaId) -> Option<NodeId> {
+        let transport = self.transport()?;
         // A halted replica does not know its leader.
         for (peer, _) in transport.reachable() {
             if self.ask(peer.node, Question::MayReplace((group, replica)), ANSWER_MAX).await == Some(true) {
-                return true;
+                return Some(peer.node);
             }
         }
-        false
+        None
     }
 
     async fn ask_leaders(&self) -> Vec<LeaderReport> {

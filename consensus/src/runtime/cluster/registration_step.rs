@@ -72,8 +72,9 @@ pub enum NotRegistered {
     /// A group needs the old directory of this node.
     #[error(
         "E1164 a volume may be missing: the cluster knows this node with another data directory, and some raft \
-         groups have no majority without it; a replacement may lose {content}: mount the volume and restart this \
-         node, and start all other nodes; only if the volume is lost for good, start once with `tidelogd --join`"
+         groups have no majority without it, or damaged records; a replacement may lose {content}: mount the volume \
+         and restart this node, and start all other nodes; only if the volume is lost for good, \
+         start once with `tidelogd --join`"
     )]
     VolumeMissing { content: String },
     /// No member says whether this node has an old directory.

@@ -5,10 +5,13 @@
 //! 1. The node asks a member for the replicas of the old directory. The member first confirms its catalogue.
 //! 2. It asks the leader of each of these groups for a majority without that replica, as a halted replica
 //!    does (`super::readiness`).
-//! 3. If a group has none, the node waits, and names the content of that group.
+//! 3. It asks these leaders for records that they cannot read.
+//! 4. If a group has no such majority, or such records, the node waits, and names the content of that group.
 //!
 //! Why this is safe: only replicas that run confirm a leader. A voter that is down or empty does not count,
-//! whatever the catalogue says. So two empty nodes cannot rely on each other, in any order.
+//! whatever the catalogue says. So two empty nodes cannot rely on each other, in any order. A leader has all
+//! committed records, so one without damage proves an intact copy. A damaged one repairs itself if another replica has
+//! one, and that ends the wait.
 //!
 //! A start with [`Start::Join`](crate::runtime::Start::Join) skips all this: an operator has decided.
 //!
@@ -18,13 +21,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tidelog_engine::directory::identity::Identity;
+use tidelog_engine::storage::bytes_below;
 use tidelog_wire::encode_struct;
 use tidelog_wire::ids::{GroupId, NodeId, ReplicaId};
 
 use super::member_state::LISTED_MAX;
 use super::question::Question;
 use super::registration_step::NotRegistered;
-use crate::apply::Catalogue;
+use crate::apply::{Catalogue, GENESIS_VERSION};
 #[cfg(feature = "defects")]
 use crate::defects::{Defect, plays};
 use crate::entry::Opaque;
@@ -42,9 +46,11 @@ pub(super) struct Predecessor {
     is_current: bool,
     /// Its replicas. Empty if the join replaces no directory.
     replicas: BTreeMap<GroupId, ReplicaId>,
+    /// The members of release 0.1, which cannot name their damage.
+    outdated: BTreeSet<NodeId>,
 }
 
-encode_struct!(Predecessor { is_current, replicas: map LISTED_MAX });
+encode_struct!(Predecessor { is_current, replicas: map LISTED_MAX, outdated });
 
 /// A data directory that runs with the id of a member, in place of the one that the catalogue lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,22 +71,53 @@ impl NodeHandle {
     /// Checks that this directory may join by itself. The error says what the node waits for.
     pub(super) async fn check_replacement(&self) -> Result<(), NotRegistered> {
         #[cfg(feature = "defects")]
-        if plays(Defect::ReplaceNeededDirectory) {
+        if plays(Defect::ReplaceNeededDirectory)
+            || plays(Defect::GiveUpWithoutMajority)
+            || plays(Defect::ReplaceBeforeAccepted)
+        {
             return Ok(());
         }
         let (member, known) = self.ask_predecessor().await.ok_or(NotRegistered::Unchecked)?;
         let mut needed = BTreeSet::new();
+        let mut led: BTreeMap<NodeId, BTreeSet<GroupId>> = BTreeMap::new();
         for (group, replica) in known.replicas {
-            if !self.may_replace(group, replica).await {
-                needed.insert(group);
-            }
+            match self.leader_without(group, replica).await {
+                Some(leader) => led.entry(leader).or_default().insert(group),
+                None => needed.insert(group),
+            };
         }
+        led.retain(|leader, _| !known.outdated.contains(leader));
+        needed.extend(self.without_intact_copy(led).await.ok_or(NotRegistered::Unchecked)?);
         if needed.is_empty() {
             return if known.is_current { Ok(()) } else { Err(NotRegistered::NoLeader) };
         }
         let content: Option<Opaque> = self.ask(member, Question::Content(needed), ANSWER_MAX).await;
         let Opaque(content) = content.ok_or(NotRegistered::Unchecked)?;
         Err(NotRegistered::VolumeMissing { content: String::from_utf8_lossy(&content).into_owned() })
+    }
+
+    /// The groups whose leader cannot read some records. `None` if a leader does not answer.
+    async fn without_intact_copy(&self, led: BTreeMap<NodeId, BTreeSet<GroupId>>) -> Option<Vec<GroupId>> {
+        let mut found: Vec<GroupId> = Vec::new();
+        for (leader, groups) in led {
+            let damaged: BTreeSet<GroupId> = self.ask(leader, Question::DamagedGroups, ANSWER_MAX).await?;
+            found.extend(groups.intersection(&damaged));
+        }
+        if found.is_empty() {
+            return Some(found);
+        }
+        // A directory that has lost only its raft log keeps its segments. They can repair others only after its join.
+        let kept =
+            self.with_files(|engine, _| bytes_below(engine.storage().as_ref(), &engine.dir().join("logs")));
+        Some(if kept.await.ok()? > 0 { Vec::new() } else { found })
+    }
+
+    /// The answer to [`Question::DamagedGroups`].
+    pub(super) fn damaged_groups(&self) -> BTreeSet<GroupId> {
+        let mut logs = self.readers().damaged_logs();
+        // Damage below the log start costs no record.
+        logs.retain(|log| self.reader(*log).is_none_or(|reader| !reader.damage().is_empty()));
+        logs.into_iter().chain(self.readers().refused_logs()).filter_map(|log| self.group_of(log)).collect()
     }
 
     /// The first answer from a current catalogue, or else any answer.
@@ -99,7 +136,12 @@ impl NodeHandle {
         let is_current = self.confirm_catalogue(CONFIRM_MAX).await;
         let catalogue = self.catalogue();
         let replicas = would_replace(&catalogue, asking).then(|| catalogue.replicas_at_stake(asking.node));
-        Some(Predecessor { is_current, replicas: replicas.unwrap_or_default() })
+        let outdated = catalogue
+            .nodes()
+            .filter(|one| one.apply_version_max == GENESIS_VERSION)
+            .map(|one| one.node)
+            .collect();
+        Some(Predecessor { is_current, replicas: replicas.unwrap_or_default(), outdated })
     }
 
     /// The members that are connected to this node with another directory than the catalogue lists.

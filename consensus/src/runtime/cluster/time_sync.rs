@@ -13,6 +13,7 @@ use super::cluster_time::rule::{OtherTime, Reading, Round, TimeDoubt, TimeReport
 use super::question::Question;
 use crate::apply::GENESIS_VERSION;
 use crate::core::ProposeError;
+use crate::runtime::executor::watchdog::failures::note_attempt;
 use crate::runtime::handle::NodeHandle;
 
 /// How long the node waits for the time of another one.
@@ -146,6 +147,7 @@ impl NodeHandle {
                 let saving =
                     self.with_files(move |engine, _| memory.save(engine.storage().as_ref(), engine.dir()));
                 let failure = saving.await.ok().and_then(Result::err);
+                note_attempt("saving the time", "the file `time`", failure.as_ref());
                 save_at = clock.now().saturating_add(SAVE_PAUSE.1);
                 if let Some(error) = failure {
                     tracing::debug!(%error, "cannot save the time of the cluster; trying again");

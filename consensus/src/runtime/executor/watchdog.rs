@@ -1,7 +1,7 @@
 //! The watchdog: finds the threads and background tasks of a node that make no progress.
 //!
 //! Each one has a deadline for its next sign of progress. The node's [executor](tasks) and [storage](files) give these
-//! signs, so a task needs no code for it.
+//! signs, so a task only has to report its failures.
 //!
 //! | state | next sign | within |
 //! |---|---|---|
@@ -10,14 +10,15 @@
 //! | a thread between two steps | the next step begins | 30 s after it is due |
 //! | a task that runs | a file operation, or the task yields | 10 min |
 //! | a [regular](Pace::Regular) task that waits | it wakes, or work that it has started gives a sign | 10 min after its sleeps |
+//! | a step that [fails](failures) and is repeated | a success | 2 min |
 //! | a task that has panicked | none | |
 //!
 //! No limit applies to a whole pass. So a checkpoint or a compaction may take hours, as long as it advances. The watchdog
 //! has no task of its own that could hang: its caller compares the deadlines with the monotonic clock.
 //!
-//! Not here: a task that runs and fails, which has its own finding, and the node that is cut off because it applies
-//! nothing (`crate::runtime::cluster::confirmation`).
+//! Not here: the node that is cut off because it applies nothing (`crate::runtime::cluster::confirmation`).
 
+pub(in crate::runtime) mod failures;
 mod files;
 mod tasks;
 #[cfg(test)]
@@ -50,7 +51,7 @@ pub enum Pace {
 }
 
 /// A thread or task that makes no progress.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("E1277 the task `{task}` {cause}")]
 pub struct Stall {
     /// Its name.
@@ -60,8 +61,11 @@ pub struct Stall {
 }
 
 /// What a stalled task does, and for how long.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
 pub enum StallCause {
+    /// Each attempt fails. The text has the last error.
+    #[error("has failed at each attempt for {} s: {}", .0.as_secs(), .1)]
+    Failing(Duration, String),
     /// It is in no operation of the node's storage. It may be in one of the raft log.
     #[error("has made no progress for {} s: check the disks, then restart the node", .0.as_secs())]
     Silent(Duration),
@@ -85,6 +89,7 @@ struct Known {
     last_number: u64,
     running: BTreeMap<u64, Arc<Mutex<Progress>>>,
     panicked: BTreeSet<&'static str>,
+    failures: failures::Failures,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -140,10 +145,12 @@ impl Watchdog {
         let (now, known) = (self.clock.now(), locked(&self.known));
         let running = known.running.values().map(|progress| *locked(progress));
         let late = running.filter_map(|progress| Some((progress.name, progress.stall(now)?)));
-        let mut worst = BTreeMap::new();
-        for (task, cause) in late.chain(known.panicked.iter().map(|task| (*task, StallCause::Panicked))) {
-            let known = worst.entry(task).or_insert(cause);
-            *known = cause.max(*known);
+        let mut worst: BTreeMap<&'static str, StallCause> = BTreeMap::new();
+        let panicked = known.panicked.iter().map(|task| (*task, StallCause::Panicked));
+        for (task, cause) in late.chain(panicked).chain(known.failures.stalls(now)) {
+            if worst.get(task).is_none_or(|other| *other < cause) {
+                worst.insert(task, cause);
+            }
         }
         worst.into_iter().map(|(task, cause)| Stall { task, cause }).collect()
     }

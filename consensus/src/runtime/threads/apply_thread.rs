@@ -42,6 +42,7 @@ use crate::entry::MetaCommand;
 use crate::outcome::Outcome;
 use crate::raft_log::WrittenAhead;
 use crate::runtime::config::NodeTuning;
+use crate::runtime::executor::watchdog::failures::note_attempt;
 use crate::runtime::executor::{NextStep, NodeThread};
 use crate::runtime::observer::Observer;
 use crate::runtime::replicas::error::ReplicaError;
@@ -358,6 +359,9 @@ impl ApplyThread {
         }
         self.raft.answer(&self.waiters, told);
         self.raft.push_input(Input::Applied { group, index: applied.applied.index });
+        if self.state.stalled.contains_key(&group) {
+            note_attempt("apply", format_args!("raft group {group}"), applied.stopped.as_ref());
+        }
         match applied.stopped {
             None => {
                 if self.state.stalled.remove(&group).is_some() {
@@ -471,7 +475,9 @@ impl ApplyThread {
     }
 
     fn checkpointed(&mut self, done: &CheckpointDone) {
-        if let Err(error) = self.machines.checkpoint_done(done) {
+        let removed = self.machines.checkpoint_done(done);
+        note_attempt("deleting files", format_args!("raft group {}", done.group), removed.as_ref().err());
+        if let Err(error) = removed {
             tracing::warn!("{error}");
         }
         let (group, newest, compact_to) = (done.group, done.newest, done.compact_to);

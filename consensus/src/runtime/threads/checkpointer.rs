@@ -33,6 +33,7 @@ use crate::core::{Compaction, InstallSnapshot};
 use crate::metrics::NodeMetrics;
 use crate::raft_log::{NotInPlace, RaftLog, RaftLogError};
 use crate::runtime::disk_forecast::DiskForecast;
+use crate::runtime::executor::watchdog::failures::note_attempt;
 use crate::runtime::executor::watchdog::note_progress;
 use crate::runtime::executor::{NextStep, NodeThread, wait_for_input};
 use crate::runtime::fatal::Fatal;
@@ -175,6 +176,7 @@ impl Checkpointer {
         self.metrics.checkpoints_running.set(1);
         let written = self.apply.while_syncing(|| job.run());
         self.metrics.checkpoints_running.set(0);
+        note_attempt("checkpoints", format_args!("raft group {group}"), written.as_ref().err());
         match written {
             Ok(done) => {
                 self.metrics.checkpoint_time.observe(self.clock.now().saturating_sub(begun));
@@ -213,7 +215,9 @@ impl Checkpointer {
     /// and it only costs disk space: the files stay, and a refused write is truncated. (A failed
     /// sync ends the process by itself. So does the log writer after a refused write.)
     fn purge(&self) -> Result<(), DiskUnknown> {
-        match self.raft_log.purge() {
+        let purged = self.raft_log.purge();
+        note_attempt("deleting files", "the raft log", purged.as_ref().err());
+        match purged {
             Ok(groups) if groups.is_empty() => Ok(()),
             Ok(groups) => {
                 self.apply.push(ApplyInput::CheckpointSoon(groups));

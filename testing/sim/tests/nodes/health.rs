@@ -2,6 +2,7 @@
 
 use tidelog_broker::Principal;
 use tidelog_consensus::apply::catalogue::node_state::NodeState;
+use tidelog_engine::storage::sim_disk::{Failure, Fault, Lasting, Operation};
 use tidelog_engine::storage::{Position, read_whole};
 use tidelog_wire::lengths::wide;
 use tidelog_wire::protocol::{Answer, ErrorCode, FindingKind, Health, Level, OffsetSpec, Request};
@@ -9,6 +10,17 @@ use tidelog_wire::protocol::{Answer, ErrorCode, FindingKind, Health, Level, Offs
 use super::*;
 
 impl Cluster {
+    /// Flips a bit of the record at offset 0, and lets the node find that.
+    pub(crate) fn damage_first_record(&self, number: u64, log: LogId) {
+        let (disk, first) = (&self.nodes[usize::try_from(number).unwrap()].disk, batch(0));
+        let path = self.node(number).reader(log).unwrap().segment_path(Offset::ZERO);
+        let bytes = read_whole(disk.storage().as_ref(), &path, 1 << 20).unwrap();
+        let record = &first[first.len() - 16..];
+        let position = bytes.windows(record.len()).position(|found| found == record).unwrap();
+        disk.flip_bit(&path, Position(wide(position)), 0).unwrap();
+        self.node(number).reader(log).unwrap().read(Offset::ZERO, 1).unwrap_err();
+    }
+
     /// Waits until the verdict of a node has exactly these findings.
     pub(crate) async fn verdict(&self, number: usize, expected: &[FindingKind]) -> Arc<Health> {
         let deadline = self.now() + PATIENCE;
@@ -102,6 +114,24 @@ fn a_checkpointer_that_hangs_is_named_and_idle_tasks_are_not() {
     });
 }
 
+/// Regression: each checkpoint of a node failed, so its raft log grew without a limit. The checkpointer counted as alive.
+#[test]
+fn checkpoints_that_keep_failing_are_named_until_one_succeeds() {
+    Cluster::new(8).play(async |cluster| {
+        let (group, log) = cluster.begin().await;
+        cluster.settle(group).await;
+        let fault = Fault::next(Operation::Create, Failure::NoHandles).on_path("checkpoints");
+        cluster.nodes[2].disk.inject(Fault { lasting: Lasting::Always, ..fault });
+        cluster.append(group, log, 3).await;
+        cluster.pause(Duration::from_secs(100)).await;
+        assert_eq!(cluster.broker(0).health().await.unwrap().findings, []);
+        let health = cluster.verdict(0, &[FindingKind::TaskStalled]).await;
+        assert_eq!(health.findings[0].summary, "node 2 makes no progress in the task `checkpoints`");
+        cluster.nodes[2].disk.clear_faults();
+        cluster.verdict(0, &[]).await;
+    });
+}
+
 /// Regression: during a planned change, neither the old leader nor the new one reported that it served. The verdict was
 /// "unavailable".
 #[test]
@@ -175,13 +205,7 @@ fn damage_in_an_idle_log_is_still_known_after_a_restart() {
             // Nobody can repair it.
             cluster.kill(1);
             cluster.kill(2);
-            let (disk, first) = (&cluster.nodes[0].disk, batch(0));
-            let path = cluster.node(0).reader(log).unwrap().segment_path(Offset::ZERO);
-            let bytes = read_whole(disk.storage().as_ref(), &path, 1 << 20).unwrap();
-            let record = &first[first.len() - 16..];
-            let position = bytes.windows(record.len()).position(|found| found == record).unwrap();
-            disk.flip_bit(&path, Position(wide(position)), 0).unwrap();
-            cluster.node(0).reader(log).unwrap().read(Offset::ZERO, 1).unwrap_err();
+            cluster.damage_first_record(0, log);
             let found = cluster.node(0).reader(log).unwrap().damage();
 
             match is_killed {

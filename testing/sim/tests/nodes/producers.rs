@@ -126,6 +126,29 @@ fn a_commit_that_was_decided_before_the_loss_of_a_participant_completes() {
     });
 }
 
+#[test]
+fn a_principal_at_its_share_of_producers_is_refused_and_named_in_a_notice() {
+    use tidelog_consensus::apply::TableSizes;
+    let _sizes = TableSizes { producers_kept: 4, producers_max: 4, ..TableSizes::REAL }.simulate();
+    Cluster::new(1).play(async |cluster| {
+        let (_, log) = cluster.begin_upgraded().await;
+        let (principal, resource) = ("user:eve".parse().unwrap(), "channel:orders".parse().unwrap());
+        let acl = Acl { principal, resource, operations: [Operation::Write].into_iter().collect() };
+        cluster.broker(0).access(AccessRequest::Allow(acl)).await.unwrap();
+        cluster.wait("the leader knows the rule", |all| all.node(1).catalogue().rules().count() > 0).await;
+        let eve = cluster.broker(1).serve_as(Principal::User("eve".to_owned()));
+        for is_refused in [false, false, false, true] {
+            let producer = ProducerEpoch { id: cluster.broker(0).init_producer().await.unwrap(), epoch: 0 };
+            let answer = eve.call(Request::Produce { log }, batch_of(producer, 0).into_bytes()).await;
+            assert_eq!(answer.err().map(|error| error.message.contains("E2155")), is_refused.then_some(true));
+        }
+        let health = cluster.verdict(0, &[protocol::FindingKind::LimitNear]).await;
+        let summary = &health.findings[0].summary;
+        assert!(summary.contains("active producers") && summary.contains("user:eve"), "{summary}");
+        assert_eq!(health.level, protocol::Level::Healthy);
+    });
+}
+
 /// Regression: only the leader described the producers of a partition. Kafka's tool that finds hanging transactions asks
 /// one node about all of its replicas, so it failed.
 #[test]

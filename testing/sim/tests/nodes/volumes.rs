@@ -151,6 +151,37 @@ fn neither_a_voter_that_is_down_nor_an_unfilled_replacement_counts_for_the_major
     });
 }
 
+/// Regression: a record was damaged on two replicas, and the third machine booted without its volume. It joined by itself,
+/// and the cluster retired the only intact copy.
+#[test]
+fn an_empty_node_waits_while_its_volume_has_the_only_intact_copy_of_a_record() {
+    for damaged in [&[0, 1][..], &[1]] {
+        Cluster::new(5).play(async |cluster| {
+            let (group, log) = cluster.begin().await;
+            cluster.settle(group).await;
+            // After two checkpoints, no raft log has the record.
+            for value in 3..6 {
+                cluster.append(group, log, value).await;
+                cluster.pause(Duration::from_secs(5)).await;
+            }
+            cluster.kill(2);
+            for number in damaged {
+                cluster.damage_first_record(*number, log);
+            }
+            let volume = cluster.reboot_empty(2).await;
+            if damaged.len() == 2 {
+                cluster.expect_waiting(2, &Orders { group, log, voters: vec![0, 1, 2], other: 0 }).await;
+                cluster.reboot(2, volume, cluster.usual_start()).await;
+            }
+            let has_it = |node: &NodeHandle| {
+                node.reader(log)
+                    .is_some_and(|reader| reader.end() > Offset::ZERO && reader.read(Offset::ZERO, 1).is_ok())
+            };
+            cluster.wait("all nodes have the record", |all| all.handles().iter().all(has_it)).await;
+        });
+    }
+}
+
 /// Regression: one boot without its volume cost a channel its only replica. So did the new incarnation of a node that
 /// still had `--bootstrap` in its command line.
 #[test]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use tidelog_engine::storage::{DirEntry, DirectoryLock, File, FileFacts, OpenMode, Position, Storage};
 
+use super::failures::note_attempt;
 use super::{State, Watchdog, Watched};
 
 impl Watchdog {
@@ -50,7 +51,11 @@ impl Storage for WatchedStorage {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
-        during("remove a file", || self.0.remove(path))
+        let removed = during("remove a file", || self.0.remove(path));
+        // The engine repeats a failed removal, and tells no caller.
+        let error = removed.as_ref().err().filter(|error| error.kind() != io::ErrorKind::NotFound);
+        note_attempt("deleting files", path.display(), error);
+        removed
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {

@@ -94,3 +94,28 @@ async fn a_thread_hangs_also_outside_of_the_storage() {
     let stalls = world.watchdog.add("log-writer", Kind::Thread, None).run(|| world.stalls_after(DISK_MAX));
     assert_eq!(stalls, [("log-writer", StallCause::Silent(DISK_MAX))]);
 }
+
+/// Regression: a task that failed and retried for ever counted as alive.
+#[tokio::test]
+async fn only_failures_without_a_success_between_them_are_a_stall_and_only_while_they_are_retried() {
+    let (world, minute) = (World::new(), Duration::from_secs(60));
+    let task = world.watchdog.add("compaction", Kind::Task(Pace::OnDemand), None);
+    let attempt = |error: Option<&str>| {
+        task.run(|| {
+            failures::note_attempt("compaction", "log 1", error);
+            failures::note_attempt("compaction", "log 2", None::<&str>);
+        });
+        world.stalls_after(minute)
+    };
+    let refused = Some("refused");
+    for error in [refused, refused, None, refused, refused] {
+        assert_eq!(attempt(error), []);
+    }
+    assert_eq!(
+        attempt(refused),
+        [("compaction", StallCause::Failing(2 * minute, "log 1: refused".to_owned()))]
+    );
+    assert_eq!(world.stalls_after(2 * minute), [], "the log may be deleted");
+    assert_eq!(attempt(refused).len(), 1);
+    assert_eq!(attempt(None), []);
+}

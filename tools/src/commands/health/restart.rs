@@ -1,0 +1,70 @@
+//! Whether a verdict allows the restart of a node.
+//!
+//! The records of one tenant can fill a disk or outrun the archive. That puts all tenants at risk, so the verdict is
+//! degraded. But a restart adds nothing to that risk, and must not wait for the tenant.
+//!
+//! The command line has this rule, because a node of the older release may give the verdict during an upgrade.
+
+use tidelog_wire::protocol::{DiskReport, Finding, FindingKind, Health, Level};
+
+/// While a node is away, the others are needed for a majority. So each disk must last this long.
+const FULL_IN_SECONDS_MIN: u64 = 3600;
+/// Each disk must also have this much space, because a node that has just started has no forecast.
+const FREE_BYTES_MIN: u64 = 1 << 30;
+
+pub(super) fn is_safe(health: &Health) -> bool {
+    let has_space =
+        health.nodes.iter().filter_map(|node| node.report.as_ref()).all(|report| lasts(report.disk));
+    health.findings.iter().all(|finding| is_harmless(finding, has_space))
+}
+
+fn lasts(disk: DiskReport) -> bool {
+    !disk.is_full
+        && disk.free_bytes.is_some_and(|free| free >= FREE_BYTES_MIN)
+        && disk.full_in_seconds.is_none_or(|left| left >= FULL_IN_SECONDS_MIN)
+}
+
+fn is_harmless(finding: &Finding, has_space: bool) -> bool {
+    // Only an archive that fails has a `since`. No tenant causes that, but a new release may.
+    let is_behind = finding.kind == FindingKind::ArchiveLagging && finding.since.is_none();
+    let fills_slowly = finding.kind == FindingKind::DiskFilling && has_space;
+    finding.level == Level::Healthy || is_behind || fills_slowly
+}
+
+#[cfg(test)]
+mod tests {
+    use tidelog_wire::ids::TimestampMs;
+    use tidelog_wire::protocol::{Affected, NextStep};
+
+    use super::*;
+
+    /// Regression: one tenant wrote enough for "full in 2 days", or more than the archive took. That stopped an upgrade.
+    #[test]
+    fn the_records_of_a_tenant_delay_a_restart_only_if_a_disk_may_fill_meanwhile() {
+        let slow =
+            DiskReport { free_bytes: Some(1 << 40), full_in_seconds: Some(86_400), ..DiskReport::default() };
+        for (kind, since, disk, expected) in [
+            (FindingKind::DiskFilling, None, slow, true),
+            (FindingKind::DiskFilling, None, DiskReport { full_in_seconds: Some(600), ..slow }, false),
+            (FindingKind::DiskFilling, None, DiskReport { free_bytes: Some(1 << 20), ..slow }, false),
+            (FindingKind::DiskFilling, None, DiskReport { is_full: true, ..slow }, false),
+            (FindingKind::ArchiveLagging, None, slow, true),
+            (FindingKind::ArchiveLagging, Some(TimestampMs(1)), slow, false),
+            (FindingKind::UnderReplicated, None, slow, false),
+        ] {
+            let finding = Finding {
+                kind,
+                level: Level::Degraded,
+                summary: String::new(),
+                since,
+                nodes: Vec::new(),
+                affected: Affected::default(),
+                evidence: Vec::new(),
+                risk: String::new(),
+                next: NextStep::Wait { until: String::new() },
+                loss: None,
+            };
+            assert_eq!(is_harmless(&finding, lasts(disk)), expected, "{kind:?}, {since:?}, {disk:?}");
+        }
+    }
+}
