@@ -256,9 +256,11 @@ async fn records_follow_the_settings_of_their_topic() {
     assert_eq!(newest, response.log_append_time_ms);
 }
 
+/// The leaders must stay, so an election needs a longer silence than a busy machine causes.
 #[tokio::test(flavor = "multi_thread")]
 async fn partitions_are_added_and_usable_at_once() {
-    let (_cluster, addresses) = start().await;
+    let (_cluster, addresses) =
+        start_with(&["--raft-election-ticks-min", "60", "--raft-election-ticks-max", "90"]).await;
     create(&addresses, vec![topic(TOPIC, 2, &[])]).await;
     let first = leaders(addresses[0], TOPIC).await[0];
     let mut producer = Client::connect(first).await;

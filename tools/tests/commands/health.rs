@@ -68,11 +68,14 @@ fn single_replicas() -> (Cluster, u64) {
     for partition in ["0", "1", "2"] {
         cluster.send_with(&["single", "--partition", partition], partition.as_bytes());
     }
-    let leader = "/channels/0/partitions/1/leader";
-    let node = number(
-        &cluster.wait_until("a leader", |status| status.pointer(leader).is_some_and(Value::is_u64)),
-        leader,
-    );
+    // A node that was slow during the creation gets its partition later.
+    let leader = |partition| format!("/channels/0/partitions/{partition}/leader");
+    let spread = cluster.wait_until("each node leads one partition", |status| {
+        let leads =
+            |node, partition| status.pointer(&leader(partition)).and_then(Value::as_u64) == Some(node);
+        (0..3).all(|node| (0..3).any(|partition| leads(node, partition)))
+    });
+    let node = number(&spread, &leader(1));
     (cluster, node)
 }
 

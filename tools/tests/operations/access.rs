@@ -33,7 +33,7 @@ fn a_client_has_the_permissions_that_an_administrator_gives() {
     let channels = |listed: &Value| listed["channels"].as_array().map(Vec::len);
     assert_eq!(channels(&app.json(&["channel", "list"])), Some(0));
     // The list once blamed the coordinators for the missing permission on the cluster.
-    assert_eq!(app.json(&["group", "list"])["complete"], true);
+    app.wait_for(&["group", "list"], "each coordinator is elected", |listed| listed["complete"] == true);
     let refused = app.refused(1, &["consume", "orders", "--until-end"]);
     assert!(refused.contains("E3107") && refused.contains("permission"), "{refused}");
     assert!(app.refused(1, &["acl", "add", "client:app", "all", "cluster"]).contains("E2270"));
