@@ -479,9 +479,15 @@ async fn a_queue_begins_at_the_first_record_also_if_a_prefix_removes_finished_on
 async fn only_a_client_that_may_see_a_share_group_learns_its_name_from_the_log_start() {
     let Jobs { broker, node: _node, .. } = Jobs::with(LIMITS, &[("retention.finished", "true")], &[]).await;
     let held_by = async |client: &Broker| {
-        let answer = client.usage(UsageRequest::Starts { channel: "jobs".to_owned() }).await;
-        let Ok(UsageAnswer::Starts(starts)) = answer else { return None };
-        Some(starts[0].log.to_string())
+        for _ in 0..60 {
+            let answer = client.usage(UsageRequest::Starts { channel: "jobs".to_owned() }).await;
+            let Ok(UsageAnswer::Starts(starts)) = answer else { return None };
+            // The answer leaves out a leader that is slow.
+            if let Some(first) = starts.first() {
+                return Some(first.log.to_string());
+            }
+        }
+        panic!("the leader does not answer")
     };
     assert_eq!(held_by(&broker).await.unwrap(), "queue: mail");
     let alice = broker.serve_as(Principal::User("alice".to_owned()));

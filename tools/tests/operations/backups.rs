@@ -135,7 +135,9 @@ fn a_backup_keeps_trimmed_records_and_is_not_verified_without_them() {
     assert!(cluster.consume(&["copy", "--until-end"]) == records(0..100));
     cluster.json(&["restore", "--channel", "orders", "--as", "newest"]);
     assert!(cluster.consume(&["newest", "--until-end"]) == records(200..300));
-    let starts = cluster.json(&["channel", "describe", "orders"])["starts"][0].clone();
+    let described = cluster
+        .wait_for(&["channel", "describe", "orders"], "the leader answers", |it| it["starts"][0].is_object());
+    let starts = &described["starts"][0];
     assert_eq!(starts["log"], json!({ "offset": 200, "held_by": "retention", "name": null }));
     assert_eq!(starts["archive"], json!({ "offset": 0, "held_by": "backup", "name": "a" }));
     let listed = cluster.json(&["backup", "list"]);

@@ -7,6 +7,8 @@ use tidelog_wire::protocol::{HOLD_MAX, Holder, LogStarts};
 use super::*;
 
 const TOKEN: u64 = 7;
+/// A backup with a shorter life could be deleted before it has read its own manifest back.
+const MOMENT_MS: u64 = 20_000;
 const DAY: Duration = Duration::from_secs(86_400);
 
 impl Archived {
@@ -66,7 +68,8 @@ async fn a_backup_keeps_its_segments_until_it_is_deleted_or_expires() {
     archived.back_up_one_more("always", None).await;
     archived.trim(1).await;
     archived.back_up_one_more("hour", Some(3_600_000)).await;
-    archived.back_up_one_more("moment", Some(1)).await;
+    archived.back_up_one_more("moment", Some(MOMENT_MS)).await;
+    archived.cluster.clock.jump(Duration::from_millis(MOMENT_MS));
     archived.configure(archived.log, Setting::RetentionMs, 1).await;
     assert_eq!(archived.segments_without(2).await, [0, 1]);
     archived.cluster.has_event("backup `moment` has expired").await;
@@ -91,7 +94,8 @@ async fn a_damaged_manifest_keeps_everything_and_a_lost_one_what_the_checkpoints
     archived.trim(2).await;
     archived.cluster.has_event("backup `first` cannot be read").await;
     // A pass deletes this one, and then whatever it takes for free.
-    archived.complete_backup("moment", Some(1)).await;
+    archived.complete_backup("moment", Some(MOMENT_MS)).await;
+    archived.cluster.clock.jump(Duration::from_millis(MOMENT_MS));
     archived.cluster.has_event("backup `moment` has expired").await;
     assert_eq!(archived.starts().await.archive.unwrap().held_by, Holder::UnknownBackup);
     assert_eq!(archived.segments_without(2).await, [0, 1]);
@@ -105,7 +109,8 @@ async fn an_unfinished_backup_keeps_its_segments_for_a_week() {
     let archived = Archived::start(|_| {}).await;
     archived.cluster.append(archived.log, "first").await;
     archived.back_up().await;
-    archived.back_up_one_more("moment", Some(1)).await;
+    archived.back_up_one_more("moment", Some(MOMENT_MS)).await;
+    archived.cluster.clock.jump(Duration::from_millis(MOMENT_MS));
     archived.trim(2).await;
     assert_eq!(archived.segments_without(1).await, [0]);
     archived.cluster.clock.jump(7 * DAY);

@@ -49,6 +49,7 @@ async fn hours_of_slow_file_operations_are_progress_and_one_that_hangs_is_not() 
     let (world, storage) = (World::new(), Watchdog::storage(SimDisk::new(1).storage()));
     let World { watchdog, executor, .. } = world.clone();
     let (go, gone) = tokio::sync::oneshot::channel();
+    let (end, ended) = tokio::sync::oneshot::channel();
     let work = async move {
         gone.await.unwrap();
         for _ in 0..1_000 {
@@ -58,11 +59,14 @@ async fn hours_of_slow_file_operations_are_progress_and_one_that_hangs_is_not() 
         let stalls = files::during("sync a file", || world.stalls_after(DISK_MAX));
         assert_eq!(stalls, [("compaction", StallCause::Disk(DISK_MAX, "sync a file"))]);
         assert_eq!(world.stalls_after(Duration::ZERO), []);
+        end.send(()).unwrap();
     };
     let task = async move { executor.start_blocking(work).await.unwrap() };
     let mut task = watchdog.watch("compaction", Pace::Regular, task);
     assert!(task.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
     go.send(()).unwrap();
+    // A poll of the task while the work moves the clock would seem to take hours.
+    ended.await.unwrap();
     task.await;
 }
 
